@@ -1,4 +1,4 @@
-//! Settings of one store. Plain data: the clock and the disk are passed separately.
+//! Settings of a bookie's storage engine (the store). The clock and the disk are passed separately.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -171,7 +171,7 @@ impl Config {
         std::iter::once(&self.data_dir).chain(&self.more_data_dirs).chain(&self.journal_dirs)
     }
 
-    /// The numbers of shards, data directories and journal directories.
+    /// The numbers of shards, data directories and separate journal directories, in that order.
     pub(crate) fn layout(&self) -> (u16, u16, u16) {
         (self.shards, 1 + self.more_data_dirs.len() as u16, self.journal_dirs.len() as u16)
     }
@@ -187,8 +187,8 @@ impl Config {
         (self.batch_bytes_max().max(self.entry_bytes_max) as u64 + 2 * 4096).next_multiple_of(4096)
     }
 
-    /// Minimum size of a journal file: the largest entry, its headers and the control reserve, in whole
-    /// pages.
+    /// Minimum size of a journal file, in bytes: room for the largest entry, its headers and
+    /// `control_reserve` (space kept for fences and deletes), rounded up to whole pages.
     #[must_use]
     pub fn journal_file_min(&self) -> u64 {
         (self.entry_bytes_max as u64 + self.control_reserve + 5 * 4096).next_multiple_of(4096)

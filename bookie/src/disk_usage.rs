@@ -50,7 +50,7 @@ impl Watermarks {
             && enter.iter().zip(leave).all(|(e, l)| l < *e)
     }
 
-    /// Returns the next level, given the current level and the free space.
+    /// Returns the disk usage level that applies with this much free `space`, given the current level `now`.
     pub(crate) fn next(&self, now: DiskSpace, space: Space) -> DiskSpace {
         if self.enough_free > 0 && space.available >= self.enough_free {
             return DiskSpace::Open;

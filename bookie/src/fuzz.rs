@@ -12,7 +12,7 @@ use bytes::Bytes;
 use geminga_common::checksum::crc32c;
 use geminga_common::ids::LedgerId;
 
-/// Store id used for the corrected checksums.
+/// The store id that the fuzz targets use when they compute and verify checksums.
 const STORE: u64 = 7;
 const GENERATION: u64 = 1 << 32;
 const SEGMENT: u64 = 9;
@@ -22,7 +22,8 @@ pub fn journal(bytes: &[u8]) {
     let owner = Owner { store: STORE, shard: 0, shards: 1 };
     let header = journal::decode_header(bytes, owner);
     assert!(header.is_none_or(|generation| bytes.starts_with(&journal::encode_header(owner, generation))));
-    // The unmodified input is a valid batch only if it happens to carry the right checksum.
+    // First try the fuzz input unchanged. It decodes as a journal write only if its checksum happens to
+    // match.
     if let Some(found) = journal::decode_batch(bytes, STORE, GENERATION) {
         records(&bytes[BATCH_HEADER..BATCH_HEADER + found.records_len], found.count);
     }
@@ -32,11 +33,12 @@ pub fn journal(bytes: &[u8]) {
     records(body, count % 8);
 }
 
-/// Checks that decoded records encode to the same bytes, in a valid batch.
+/// Decodes `body` as `count` journal records. If that succeeds, checks that they encode to the same bytes,
+/// within a valid journal write.
 fn records(body: &[u8], count: u32) {
     let Some(records) = journal::decode_records(&Bytes::copy_from_slice(body), count) else { return };
     assert_eq!(records.iter().map(Record::len).sum::<usize>(), body.len());
-    // Only verified entries may be encoded into a batch.
+    // The journal encoder requires entries with valid checksums.
     let wrong = |r: &Record| matches!(r, Record::Add { ledger, entry } if !entry.verify(*ledger));
     if records.iter().any(wrong) {
         return;
@@ -83,7 +85,7 @@ pub fn footer(bytes: &[u8]) {
     }
     let encoded = footer.encode(SEGMENT);
     assert_eq!(encoded.len(), footer.runs.len() * 24 + footer.blocks.len() * 32 + TRAILER);
-    // Unordered tables are rejected; all others round-trip.
+    // Decoding rejects a footer whose runs or blocks are out of order. Any other footer must round-trip.
     assert!(Footer::decode(&encoded, SEGMENT).is_none_or(|again| again == footer));
 }
 

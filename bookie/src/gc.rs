@@ -1,4 +1,5 @@
-//! Finds the dead blocks of a segment and picks segments to merge. No I/O.
+//! Finds the dead blocks of a segment (those with only entries of deleted ledgers) and picks segments to
+//! merge. No I/O.
 //!
 //! Invariant: a block is dead only if every ledger that may have an entry in it has a committed tombstone. A
 //! missing ledger row, a missing file or a corrupt footer never counts as a deletion.
@@ -90,7 +91,8 @@ pub(crate) fn pick(candidates: &[Candidate], count: usize, (little, bytes_max): 
     let mut small: Vec<&Candidate> = candidates.iter().filter(|c| c.small || c.live <= little).collect();
     small.sort_by_key(|c| (tier(c), c.live, c.id));
     for same in small.chunk_by(|a, b| tier(a) == tier(b)).filter(|same| same.len() >= count) {
-        // If `count` files exceed `bytes_max`, merge fewer, but at least three.
+        // If `count` segments together have more than `bytes_max` live bytes, merge fewer, but at least
+        // three.
         let mut bytes = 0;
         let fit = same[..count].iter().take_while(|c| {
             bytes += c.live;

@@ -19,7 +19,7 @@ pub struct InProcess {
 }
 
 impl InProcess {
-    /// A transport that reaches these bookies.
+    /// Creates a `BookieRpc` implementation that calls these bookies directly, without a network.
     #[must_use]
     pub fn new(bookies: impl IntoIterator<Item = Bookie>) -> Self {
         let by_name = bookies.into_iter().map(|bookie| (bookie.id().clone(), bookie));
@@ -41,8 +41,9 @@ impl InProcess {
         }
     }
 
-    /// Finds the store for a read or control call, and whether an accepted loss may affect the ledger. Unlike
-    /// `find`, which adds use, this also matches a former incarnation whose loss was accepted.
+    /// Returns the bookie for a read or control call, and whether a data loss that an operator accepted may
+    /// affect the ledger. Unlike `find`, which serves adds, it also matches an incarnation that lost data and
+    /// was replaced.
     fn holder(&self, to: &BookieRef, ledger: LedgerId) -> Result<(Bookie, bool), ControlError> {
         let bookie = self.bookies.get(&to.id).ok_or(ControlError::Unknown("no such bookie"))?;
         let lacks = bookie.has_accepted_loss(to.incarnation, ledger).ok_or(ControlError::WrongIncarnation)?;
@@ -152,7 +153,8 @@ impl BookieRpc for InProcess {
     }
 }
 
-/// Returns the extent of the lost range that starts at the first requested entry.
+/// Answers a read whose first entry is missing after an accepted data loss: finds the last of the consecutive
+/// missing entries and returns `Lost` up to it.
 async fn lost(bookie: &Bookie, read: Read) -> ReadAnswer {
     let ids = IdRange { first: read.first, last: read.last };
     let Ok(Presence { present, doubtful }) = bookie.presence(read.ledger, ids).await else {

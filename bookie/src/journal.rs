@@ -26,12 +26,13 @@ const PAGE: usize = 4096;
 /// device, so chunks are small and written one at a time.
 const PIECE: usize = 512 << 10;
 
-/// The size of a new journal file.
+/// How large to make a new journal file: a maximum size, and a callback that can end the file earlier.
 #[derive(Clone, Copy)]
 pub(crate) struct Size<'a> {
-    /// Maximum size in bytes, a multiple of the page size.
+    /// Maximum size of the new journal file in bytes, a multiple of the page size.
     pub(crate) most: u64,
-    /// Called before each chunk with the bytes written so far. Returns true to end the file there.
+    /// Called with the bytes written so far, before each chunk of zeros is written to the new journal file.
+    /// Returns true to end the file there.
     pub(crate) enough: &'a dyn Fn(u64) -> bool,
 }
 
@@ -56,7 +57,7 @@ pub(crate) fn prepare(
     Ok(file)
 }
 
-/// The journal's identity, as stored in file headers.
+/// The store id and shard that the headers of this shard's journal files must contain.
 pub(crate) fn owner(place: &ShardPaths, store: u64) -> Owner {
     Owner { store, shard: place.shard, shards: place.shards }
 }
@@ -89,7 +90,8 @@ fn create(disk: &dyn Disk, dir: &Path, generation: u64, size: Size<'_>) -> io::R
         Ok(at)
     };
     let capacity = fill().inspect_err(|_| {
-        // Free the space. A failure to remove the file is harmless.
+        // Zero-filling failed, so remove the partial journal file to free its space. If that fails too, no
+        // harm is done.
         let _best_effort = disk.remove(&path);
     })?;
     let file = disk.open(&path, OpenMode::JournalDirect)?;
@@ -101,38 +103,41 @@ pub(crate) struct JournalScan {
     found: Vec<SurveyedFile>,
     chain: BTreeMap<u64, ScannedBatch>,
     invalid: Vec<InvalidBatch>,
-    /// File index and offset of the first unreadable page that may have held the missing batch.
+    /// File index and offset of the first unreadable page that may have held the first missing journal write.
     unreadable: Option<(usize, u64)>,
     replay: Replay,
 }
 
-/// What replay found.
+/// The result of reading the journal at startup: the records to apply, and where writing continues.
 pub(crate) struct Replay {
     /// The records to replay, in order.
     pub(crate) records: Vec<Record>,
     /// Sequence number of the first missing batch (journal write). Writing continues with this number.
     pub(crate) stopped: u64,
-    /// The sequence number at which to continue if the journal is discarded. It is above every existing
-    /// batch, with a gap in between.
+    /// The sequence number for the next journal write if the current files are discarded. It is above that of
+    /// every existing write, with a gap in between.
     pub(crate) resume_at: u64,
-    /// Acknowledged data is missing.
+    /// Whether acknowledged data is missing from the journal.
     pub(crate) damaged: bool,
     /// The journal files, each with the highest sequence number written to it.
     pub(crate) files: Vec<(JournalFile, u64)>,
-    /// File index and end offset of the last replayed batch. Only for [`InjectedBug::ReplayedFileAppended`].
+    /// File index and end offset of the last replayed journal write. Used only by tests that inject
+    /// [`InjectedBug::ReplayedFileAppended`].
     pub(crate) end: Option<(usize, u64)>,
 }
 
-/// Journal batches (writes) by sequence number, and the end of their contiguous sequence.
+/// The journal writes (batches) found on disk, by sequence number, and the first number that is missing.
 pub(crate) struct Chain {
     batches: BTreeMap<u64, ScannedBatch>,
-    /// The first missing sequence number.
+    /// Sequence number of the first journal write that is missing. Replay stops there.
     pub(crate) stopped: u64,
-    /// The highest sequence number known to have been durable. A sequence that ends earlier has lost data.
+    /// Sequence number of the last journal write known to have been durable. If replay stops at or before it,
+    /// data is lost.
     pub(crate) known: u64,
 }
 
-/// Orders the journal batches and finds the first missing sequence number from `mark` on.
+/// Orders the journal writes and finds the first missing sequence number. The search starts at `mark`, the
+/// first write that is not yet flushed to segments.
 pub(crate) fn follow(mut batches: Vec<ScannedBatch>, mark: u64, durable: u64) -> Chain {
     drop_discarded_batches(&mut batches);
     batches.sort_by_key(|b| b.found.head.generation);
@@ -183,7 +188,7 @@ fn interpret(survey: Survey, mark: u64, durable: u64) -> JournalScan {
         replay.damaged = false;
     }
     let beyond = replay.damaged || skip;
-    // Replace each corrupt durable batch with its intact entries.
+    // If data is lost, salvage the intact entries of each corrupt journal write and replay them in its place.
     let lost = invalid.iter_mut().filter(|u| replay.damaged && u.seq >= mark && !chain.contains_key(&u.seq));
     let mut intact: BTreeMap<u64, Vec<Record>> = lost.map(|u| (u.seq, std::mem::take(&mut u.adds))).collect();
     for (seq, batch) in chain.range(mark..).filter(|(seq, _)| **seq < stopped || beyond) {
@@ -203,7 +208,8 @@ fn interpret(survey: Survey, mark: u64, durable: u64) -> JournalScan {
 }
 
 impl JournalScan {
-    /// Whether a durable batch is missing or a file header is corrupt.
+    /// Whether the journal has lost data: a durable write is missing or unreadable, or a file header is
+    /// corrupt.
     pub(crate) fn damaged(&self) -> bool {
         self.replay.damaged
     }
@@ -227,19 +233,20 @@ impl JournalScan {
         }
     }
 
-    /// File, offset and sequence number of the first missing batch, if a corrupt copy of it was found.
+    /// File, offset and sequence number of the journal write at which replay stopped, if it was found
+    /// corrupt.
     pub(crate) fn damaged_batch(&self) -> Option<(&str, u64, u64)> {
         let first = self.invalid.iter().find(|batch| batch.seq == self.replay.stopped)?;
         Some((&self.found.get(first.file)?.name, first.at, first.seq))
     }
 
-    /// File and offset of an unreadable page that may have held the first missing batch.
+    /// File and offset of an unreadable page that may have held the journal write at which replay stopped.
     pub(crate) fn unreadable(&self) -> Option<(&str, u64)> {
         let (file, at) = self.unreadable?;
         Some((&self.found.get(file)?.name, at))
     }
 
-    /// Whether no file has a valid header.
+    /// Whether no journal file with a valid header was found.
     pub(crate) fn is_empty(&self) -> bool {
         self.found.iter().all(|file| file.generation.is_none())
     }
@@ -257,7 +264,7 @@ impl JournalScan {
     /// Opens the files for writing and returns the records to replay.
     pub(crate) fn replay(self, disk: &dyn Disk, place: &ShardPaths) -> io::Result<Replay> {
         let Self { found, chain, mut replay, .. } = self;
-        // Maps file indexes in the survey to indexes in `replay.files`.
+        // Maps each index in `found` (all scanned files) to the index in `replay.files` (the usable ones).
         let mut numbers = BTreeMap::new();
         for (number, file) in found.iter().enumerate() {
             if let Some(taken) = take_over(disk, &place.journal_dir.join(&file.name), file)? {
@@ -273,7 +280,8 @@ impl JournalScan {
     }
 }
 
-/// Opens a scanned file for reuse. Removes a blank file, and leaves one with a corrupt header alone.
+/// Opens an existing journal file for reuse. Returns `None` if it has no valid header: an all-zero file is
+/// then removed, and a corrupt one is left alone.
 fn take_over(disk: &dyn Disk, path: &Path, found: &SurveyedFile) -> io::Result<Option<JournalFile>> {
     let Some(generation) = found.generation else {
         if found.blank {
@@ -284,7 +292,8 @@ fn take_over(disk: &dyn Disk, path: &Path, found: &SurveyedFile) -> io::Result<O
     // Writes of a killed process may still be in the device's cache. Replayed data must be durable.
     disk.open(path, OpenMode::ReadWrite)?.sync_data()?;
     let file = disk.open(path, OpenMode::JournalDirect)?;
-    // The name holds the generation at creation, unless someone renamed the file.
+    // A journal file is named after its first generation number. If someone renamed the file, use the
+    // generation in its header.
     let made = found.name.strip_suffix(".jnl").and_then(|name| u64::from_str_radix(name, 16).ok());
     Ok(Some(JournalFile { generation, made: made.unwrap_or(generation), capacity: found.len, file }))
 }

@@ -53,7 +53,8 @@ const DROPPED: TableDefinition<'_, (u64, u64), u64> = TableDefinition::new("let_
 const LEDGERS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("ledgers");
 const JOURNAL: TableDefinition<'_, u64, (u64, u64)> = TableDefinition::new("journal");
 
-/// A counter at or above this limit is corrupt. The limit also rules out overflow.
+/// A counter read from the manifest is corrupt if it is at or above this limit. The limit also rules out
+/// overflow.
 const WORD_LIMIT: u64 = 1 << 62;
 
 pub(crate) struct Manifest {
@@ -73,9 +74,10 @@ pub(crate) struct History {
 /// Segment id allocation state.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct SegmentNumbers {
-    /// The next unallocated id.
+    /// The next segment id that has not been allocated.
     pub(crate) next: u64,
-    /// The lowest id whose file may not be in the manifest yet.
+    /// The lowest segment id whose file may still be unfinished. Startup removes unlisted files from this id
+    /// on.
     pub(crate) uncommitted: u64,
 }
 
@@ -83,7 +85,7 @@ pub(crate) struct SegmentNumbers {
 pub(crate) struct Content {
     pub(crate) mark: u64,
     pub(crate) durable: u64,
-    /// Generation of the journal file and offset where the first batch to replay was to be written.
+    /// The journal file (by generation number) and offset at which replay starts, if known.
     pub(crate) mark_at: Option<(u64, u64)>,
     /// Upper bound on the size of one write in the journal files, in bytes.
     pub(crate) reach: Option<u64>,
@@ -94,19 +96,20 @@ pub(crate) struct Content {
     pub(crate) segments: Vec<SegmentRow>,
     pub(crate) forgotten: Vec<u64>,
     pub(crate) bad: Vec<BadBlock>,
-    /// Blocks whose loss was accepted.
+    /// Corrupt segment blocks whose loss an operator has accepted.
     pub(crate) dropped: Vec<BadBlock>,
     pub(crate) ledgers: Vec<(LedgerId, LedgerRow)>,
-    /// The start of the store (by boot count) for which the list in `journal` is valid.
+    /// The boot count (number of starts of the store) during which the journal files in `journal` were
+    /// listed. The list is valid only for that start.
     pub(crate) files_of: u64,
     pub(crate) journal: Vec<JournalRow>,
-    /// Number of accepted losses. `LOSSES` must hold at least as many.
+    /// Number of data losses that an operator has accepted. The `LOSSES` file must list at least as many.
     pub(crate) losses: u64,
-    /// Number of transactions, excluding those of versions that did not count them.
+    /// Number of committed manifest transactions, excluding those of versions that did not count them.
     pub(crate) commits: u64,
 }
 
-/// A journal file that must exist.
+/// The manifest's row for a journal file that replay may need. If the file is missing, data may be lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct JournalRow {
     pub(crate) generation: u64,
@@ -115,7 +118,7 @@ pub(crate) struct JournalRow {
     pub(crate) len: u64,
 }
 
-/// A corrupt block.
+/// The location of a corrupt block in a segment file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct BadBlock {
     pub(crate) segment: u64,
@@ -123,10 +126,10 @@ pub(crate) struct BadBlock {
     pub(crate) len: u64,
 }
 
-/// A manifest change other than a flush.
+/// The updates of one manifest transaction, for anything other than a flush of the write cache.
 #[derive(Default)]
 pub(crate) struct Change {
-    /// Rows that are new or have changed.
+    /// Segment rows to insert or update.
     pub(crate) put: Vec<SegmentRow>,
     /// Segments to delete. Their files may be removed after the commit.
     pub(crate) forget: Vec<u64>,
@@ -139,15 +142,18 @@ pub(crate) struct Change {
     pub(crate) dropped: Vec<BadBlock>,
     pub(crate) segment_ids: SegmentNumbers,
     pub(crate) scrub: Option<u64>,
-    /// Journal files that are ready to be written.
+    /// Journal files to add to the manifest's list, before they are first written.
     pub(crate) journal: Vec<JournalRow>,
-    /// Set at startup to the boot count: `journal` replaces the whole list of journal files.
+    /// If set, `journal` replaces the manifest's whole list of journal files instead of adding to it. The
+    /// value is the boot count (number of starts of the store) for which the new list is valid.
     pub(crate) files_of: Option<u64>,
-    /// Lost segments. Their rows are removed; any remains of their files are kept.
+    /// Ids of segments whose files are missing or damaged. Their rows are removed; any remains of the files
+    /// are kept.
     pub(crate) lost: Vec<u64>,
-    /// How many losses have been accepted.
+    /// If set, the new total of data losses that an operator has accepted.
     pub(crate) losses: Option<u64>,
-    /// Set at startup: the maximum batch size in the journal files, or 0 if unknown.
+    /// Set at startup: an upper bound on the size of one write in the journal files, in bytes, or 0 if
+    /// unknown.
     pub(crate) reach: Option<u64>,
 }
 
@@ -261,12 +267,12 @@ impl Manifest {
             content.ledgers.push((LedgerId(id.value()), row));
         }
         content.journal = match txn.open_table(JOURNAL) {
-            // Earlier versions lack this table.
+            // A manifest written by an earlier version has no `journal` table.
             Err(redb::TableError::TableDoesNotExist(_)) => Vec::new(),
             table => journal_files(&table?)?,
         };
         match txn.open_table(FORGOTTEN) {
-            // Format version 1 has neither this table nor `bad`.
+            // A manifest of format version 1 has neither the `forgotten` nor the `bad` table.
             Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Some(content)),
             table => {
                 for item in table?.iter()? {
@@ -284,14 +290,15 @@ impl Manifest {
         };
         content.bad = blocks(txn.open_table(BAD)?)?;
         content.dropped = match txn.open_table(DROPPED) {
-            // Earlier versions lack this table.
+            // A manifest written by an earlier version has no table of blocks whose loss was accepted.
             Err(redb::TableError::TableDoesNotExist(_)) => Vec::new(),
             table => blocks(table?)?,
         };
         Ok(Some(content))
     }
 
-    /// Commits a flush: its segments, ledger states and mark. Idempotent.
+    /// Commits a flush of the write cache: its new segments, the ledger states, and the position at which
+    /// journal replay now starts. Idempotent.
     pub(crate) fn commit(
         &self,
         plan: &FlushPlan,
@@ -327,7 +334,7 @@ impl Manifest {
         })
     }
 
-    /// Commits any other change. Idempotent.
+    /// Applies `change` to the manifest in one durable transaction. Idempotent.
     pub(crate) fn change(&self, change: &Change) -> io::Result<()> {
         self.write(|txn| apply(txn, change))
     }
@@ -360,7 +367,8 @@ fn journal_files(
 
 fn apply(txn: &WriteTransaction, change: &Change) -> Result<(), redb::Error> {
     let mut store = txn.open_table(STORE)?;
-    // A flush and a merge allocate ids concurrently and may commit in either order.
+    // Never lower the stored segment id counters: a flush and a merge allocate ids concurrently and may
+    // commit in either order.
     for (key, number) in
         [("segment", change.segment_ids.next), ("uncommitted", change.segment_ids.uncommitted)]
     {

@@ -3,7 +3,8 @@
 use crate::{Bookie, Health, StoreStats};
 use geminga_common::metrics::{Labels, LatencyHistogram, Metric, Page, SizeHistogram};
 
-/// Shared by all shards. Each is recorded once per journal batch or read request, never per entry.
+/// The histograms of a store, shared by all shards. Each gets one sample per journal write or read request,
+/// never one per entry.
 #[derive(Debug, Default)]
 pub(crate) struct Histograms {
     pub(crate) journal_write: LatencyHistogram,

@@ -21,15 +21,15 @@ const TAIL_BYTES: usize = 1 << 20;
 /// a length from overflowing.
 pub(crate) const ID_LIMIT: u64 = 1 << 63;
 
-/// The result of the first, non-blocking step of a read.
+/// The result of trying a read in the write cache: an answer, or the segments that must be searched.
 pub(crate) enum ReadStart {
     Answered(ReadAnswer),
-    /// Continue in these segments, on a reader thread.
+    /// The write cache cannot answer the read. Search these segments for it, on a reader thread.
     Segments(Arc<SegmentSet>, Read),
 }
 
 impl Store {
-    /// Answers from the write cache, or returns the segments to search.
+    /// Answers a read from the write cache if possible. Otherwise returns the segments to search.
     pub(crate) fn read_start(&self, mut read: Read) -> ReadStart {
         let shard = self.shard.lock();
         if shard.status == Status::Failed {
@@ -49,7 +49,7 @@ impl Store {
         ReadStart::Segments(shard.segments.clone(), read)
     }
 
-    /// Answers from segments. Blocks on the disk.
+    /// Answers a read from the given segments. Blocks on the disk.
     pub(crate) fn read_segments(&self, segments: &SegmentSet, read: &Read) -> ReadAnswer {
         match segments.read(read.ledger, read.first..=read.last, read.bytes_max, &self.blocks) {
             Lookup::Found(entries) => ReadAnswer::Found(entries),
@@ -67,7 +67,7 @@ impl Store {
         self.shard.lock().intact() || active(InjectedBug::AmnesiacNotFound)
     }
 
-    /// Runs both steps of a read. Blocks on the disk.
+    /// Answers a read from the write cache or, failing that, from the segments. Blocks on the disk.
     pub(crate) fn read(&self, read: Read) -> ReadAnswer {
         match self.read_start(read) {
             ReadStart::Answered(answer) => answer,
@@ -92,7 +92,8 @@ impl Store {
                 // unreadable entries. Rejecting them would block a recovery that needs this store for its
                 // quorum.
                 Lookup::Corrupt if copies || add.term > Term(1) => {}
-                // A writer's add is rejected, because it cannot be compared with the unreadable entry.
+                // Reject an ordinary add: it may conflict with the stored entry, which cannot be read to
+                // compare.
                 Lookup::Corrupt => checked = Err(AddError::Unknown("segment is corrupt")),
                 Lookup::Transient => checked = Err(AddError::Unknown("segment cannot be opened now")),
             }
@@ -164,8 +165,8 @@ impl Store {
         Ok(self.present(id, EntryId(0))?.0)
     }
 
-    /// Returns which of these entries are present. Wait for an `Op::Barrier` first, so that earlier adds are
-    /// durable.
+    /// Returns which of these entries are stored here, durable or not. The caller must first wait until
+    /// earlier adds are durable (`Op::Barrier`).
     pub(crate) fn presence(&self, ledger: LedgerId, ids: IdRange) -> Result<Presence, ControlError> {
         let tail = self.present(ledger, ids.first)?.1;
         let cut = |runs: Vec<IdRange>| {
@@ -190,8 +191,8 @@ impl Store {
                     ReadAnswer::Found(entries) => {
                         id = entries.last().map_or(run.last, |e| e.id).next();
                         for entry in entries {
-                            // A read returns at least one entry of any size, but the response has a size
-                            // limit.
+                            // Check the size again: a read returns its first entry however large it is, but
+                            // the tail response must stay within its byte limit.
                             let Some(rest) = left.checked_sub(entry.size()) else {
                                 left = 0;
                                 break;
@@ -201,8 +202,8 @@ impl Store {
                         }
                     }
                     _ => {
-                        // Skip the whole corrupt block. Trying each id would reread it, and a run can have a
-                        // million ids.
+                        // Report the ledger's remaining entries in the unreadable block as doubtful in one
+                        // step. Trying each id would reread the block, and there can be a million ids.
                         let segments = self.shard.lock().segments.clone();
                         let last = segments.unreadable_to(ledger, id).min(run.last);
                         tail.doubtful.push(IdRange { first: id, last });
@@ -217,7 +218,7 @@ impl Store {
     }
 }
 
-/// All ids from `from` on that are not in `runs`.
+/// Returns the ranges of all entry ids from `from` on that are not in the ranges `runs`.
 fn gaps(runs: &[IdRange], from: u64) -> Vec<IdRange> {
     without(&[range(from, u64::MAX - 1)], runs)
 }

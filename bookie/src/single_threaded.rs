@@ -22,7 +22,7 @@ pub struct Steps {
     batches: Vec<(usize, Batch)>,
 }
 
-/// Called when a control operation is durable or rejected.
+/// A callback for a control operation (such as a fence or a delete), called when it is durable or rejected.
 pub type ControlDone = Box<dyn FnOnce(Result<(), ControlError>) + Send>;
 
 impl Steps {
@@ -42,14 +42,16 @@ impl Steps {
         &self.stores[(ledger.0 % self.stores.len() as u64) as usize]
     }
 
-    /// Admits an add. Returns false, without calling `done`, if the write cache or the journal is full.
+    /// Submits an add; `done` gets the result. Returns false, without calling `done`, if the write cache or
+    /// the journal is full.
     pub fn add(&mut self, add: Add, done: AddDone) -> bool {
         let ledger = add.ledger;
         let checked = self.of(ledger).check(&add);
         self.admit(ledger, Op::Add { add, copies: false, checked, stored: None, done })
     }
 
-    /// Admits repair copies of a closed ledger. Returns false like [`Steps::add`].
+    /// Submits repair copies of a closed ledger's entries. Returns false, without calling `done`, if the
+    /// write cache or the journal is full.
     pub fn copies(&mut self, ledger: LedgerId, entries: Vec<Entry>, done: AddDone) -> bool {
         let add = Add { ledger, term: Term(0), lac: None, lafr: None, attributes: None, entries };
         let checked = self.of(ledger).check(&add);
@@ -63,17 +65,18 @@ impl Steps {
         has_accepted_loss(&self.of(ledger).accepted, incarnation, ledger)
     }
 
-    /// Admits a fence.
+    /// Submits a request to fence `ledger` at `term`. `done` is called when it is durable or rejected.
     pub fn fence(&mut self, ledger: LedgerId, term: Term, done: ControlDone) {
         self.admit(ledger, Op::Fence { ledger, term, done });
     }
 
-    /// Admits a seal, which records the last entry of a closed ledger.
+    /// Submits a request to record the last entry of a closed ledger. `done` is called when it is durable or
+    /// rejected.
     pub fn seal(&mut self, ledger: LedgerId, last: Option<EntryId>, done: ControlDone) {
         self.admit(ledger, Op::Seal { ledger, last, done });
     }
 
-    /// Admits a deletion.
+    /// Submits a request to delete `ledger`. `done` is called when it is durable or rejected.
     pub fn delete(&mut self, ledger: LedgerId, done: ControlDone) {
         self.admit(ledger, Op::Delete { ledger, done });
     }
@@ -108,8 +111,9 @@ impl Steps {
         }
     }
 
-    /// Builds a batch for [`Steps::write`] from the first shard with pending records. Returns false if there
-    /// is none. Several batches may be outstanding.
+    /// Builds the next journal write (batch) of the first shard that has pending records, for
+    /// [`Steps::write`] to perform. Returns false if there is none. Several may be built before any is
+    /// written.
     pub fn next_batch(&mut self) -> bool {
         let next = |(at, store): (usize, &Store)| Some((at, store.shard.lock().next_batch()?));
         let batch = self.stores.iter().enumerate().find_map(next);
@@ -124,7 +128,8 @@ impl Steps {
         self.batches.len()
     }
 
-    /// Writes the outstanding batch at index `at`, which allows out-of-order completion.
+    /// Writes to the journal the batch at index `at` of those built but not yet written. Tests use the index
+    /// to complete writes out of order.
     pub fn write(&mut self, at: usize) {
         let (shard, batch) = self.batches.remove(at);
         let store = &self.stores[shard];
@@ -136,7 +141,7 @@ impl Steps {
         }
     }
 
-    /// Writes all pending records in order.
+    /// Writes all accepted records to the journal, in order.
     pub fn write_all(&mut self) {
         while self.outstanding() > 0 || self.next_batch() {
             self.write(0);
@@ -187,7 +192,7 @@ impl Steps {
         })
     }
 
-    /// Runs one merge per shard, if one is due. Returns false on failure.
+    /// Merges segments once in each shard that has segments worth merging. Returns false on failure.
     pub fn merge(&mut self) -> bool {
         self.keep(|store| store.merge_once(&|_| {}).map(drop))
     }
@@ -212,7 +217,7 @@ impl Steps {
         good
     }
 
-    /// Prepares a journal file per shard, if one is wanted.
+    /// Creates or recycles a spare journal file in each shard that needs one.
     pub fn prepare(&mut self) {
         for store in &self.stores {
             let (_, answers) = store.prepare_once();
@@ -226,7 +231,7 @@ impl Steps {
         self.of(read.ledger).read(read)
     }
 
-    /// The tail of a ledger, without fencing.
+    /// Returns a ledger's last entries and the id ranges stored here, as a fence would, but without fencing.
     ///
     /// # Errors
     /// A deleted ledger or a failed store.
@@ -256,7 +261,7 @@ impl Steps {
         self.stores.iter().map(Store::boot).max().unwrap_or(1)
     }
 
-    /// The state of the store.
+    /// Whether the store is serving, has lost data or has failed.
     #[must_use]
     pub fn health(&self) -> Health {
         let status = |status| self.stores.iter().any(|store| store.shard.lock().status == status);
@@ -293,7 +298,8 @@ impl Steps {
         self.stats().segments as usize
     }
 
-    /// Like [`Steps::collect`], but with at most `pieces` truncation steps of deleted files.
+    /// Collects garbage like [`Steps::collect`], but truncates deleted segment files by at most `pieces`
+    /// steps, so that their deletion can be left unfinished.
     #[cfg(test)]
     pub(crate) fn collect_slowly(&mut self, pieces: u32) -> bool {
         self.maintain_all(pieces)

@@ -25,17 +25,17 @@ pub struct StoreStats {
     pub cached_bytes: u64,
     /// Segment files.
     pub segments: u64,
-    /// Entry bytes in segment files.
+    /// Total size of the segment files without their footers, in bytes.
     pub segment_bytes: u64,
-    /// Bytes of segment blocks that hold live entries.
+    /// Bytes of the segment blocks that hold entries of undeleted ledgers.
     pub live_bytes: u64,
     /// Corrupt blocks. Their entries read as `Unknown`.
     pub bad_blocks: u64,
     /// Segments with a corrupt footer.
     pub bad_footers: u64,
-    /// Bytes freed by punching holes.
+    /// Bytes of deleted data freed by punching holes in segment files.
     pub punched_bytes: u64,
-    /// Input segments of completed merges.
+    /// Number of segments that merges have rewritten into new ones.
     pub merged_segments: u64,
     /// Segment files removed.
     pub removed_segments: u64,

@@ -38,7 +38,7 @@ pub fn add(steps: &mut Steps, ledger: u64, entries: Vec<Entry>) {
     steps.write_all();
 }
 
-/// Settings of a small store in `/d`.
+/// Settings of a small test store whose data directory is `/d`.
 #[must_use]
 pub fn config(refuse_losses: bool) -> Config {
     let mut config = Config::new(BookieId::new("b").expect("a name"), "/d".into(), "c");

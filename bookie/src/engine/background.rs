@@ -19,24 +19,25 @@ use std::time::Duration;
 
 /// Interval for retrying a flush on a full disk, and for rechecking a nearly full disk.
 const FULL_RETRY: Duration = Duration::from_secs(5);
-/// Interval between steps that punch holes to free deleted data. Each step uses a tenth of `punch_rate`.
+/// Interval between the steps that free deleted data by punching holes in segment files. Each step punches up
+/// to a tenth of the `punch_rate` setting (holes per second).
 const PUNCH_PAUSE: Duration = Duration::from_millis(100);
-/// Base write rate of a merge, in bytes per second.
+/// Write rate of a merge of segments, in bytes per second. It is multiplied when many merges are waiting.
 const MERGE_RATE: f64 = (64 << 20) as f64;
-/// Interval between truncation steps of deleted segment files.
+/// A deleted segment file is truncated in steps. This is the interval between two steps.
 const SHRINK_PAUSE: Duration = Duration::from_millis(10);
 
-/// Retry delay while the previous scrub step is still running.
+/// Delay before the scrubber tries again if its previous set of blocks is still being verified.
 const SCRUB_BUSY: Duration = Duration::from_millis(100);
 
-/// Pending requests to the background threads.
+/// Flags that ask a shard's background threads to flush, prepare a journal file, run maintenance or stop.
 #[derive(Default)]
 pub(super) struct Background {
     pub(super) flush_armed: bool,
     /// A journal thread saw that a flush is due. The flusher checks again before it starts one, because the
     /// signal may refer to a flush that was already running.
     pub(super) flush_due: bool,
-    /// Flush regardless of size and age.
+    /// Asks the flusher thread to flush the write cache now, regardless of its size and age.
     pub(super) flush: bool,
     pub(super) prepare: bool,
     pub(super) maintain: bool,
@@ -63,7 +64,8 @@ fn take_due(at: &mut Option<Mono>, now: Mono) -> bool {
 }
 
 impl Core {
-    /// Wakes the background threads. The flusher is woken only if it does not know the deadline yet.
+    /// Tells the flusher thread the deadline of the next write cache flush, unless its timer is already set.
+    /// With `prepare`, also wakes the thread that prepares journal files.
     pub(super) fn signal_due(&self, flush: Option<Mono>, now: Mono, prepare: bool) {
         let mut background = self.background.lock();
         if prepare && !background.prepare {
@@ -89,8 +91,8 @@ impl Core {
     }
 
     fn unblock(&self) {
-        // Hold both locks, so that the shard cannot change in between and pending records do not miss their
-        // wake-up.
+        // Hold the shard lock and the request queue (`inbox`) lock together. Otherwise the shard could change
+        // in between, and no journal thread would be woken for its unwritten records.
         let shard = self.store.shard.lock();
         let mut inbox = self.inbox.lock();
         inbox.blocked = false;
@@ -128,7 +130,7 @@ impl Core {
             }
             let now = self.store.clock.mono();
             background.flush |= std::mem::take(&mut reminded) && due.is_some_and(|at| at <= now);
-            // On a full disk, retry periodically regardless of the flush deadline.
+            // On a full disk, retry the flush every `FULL_RETRY`, regardless of the normal flush deadline.
             let retry = full.then(|| *retry_at.get_or_insert(now + FULL_RETRY));
             let due = retry.or(due);
             background.flush_armed = due.is_some();
@@ -156,7 +158,7 @@ impl Core {
         }
     }
 
-    /// Runs one flush, paced by [`FlushPacer`].
+    /// Flushes the write cache to segments, pausing between chunks so that journal writes are not delayed.
     fn flush_paced(&self) -> (Flushed, Vec<Answer>) {
         let clock = &self.store.clock;
         let pacer = RefCell::new(FlushPacer::new(clock.mono()));
@@ -166,8 +168,8 @@ impl Core {
             loop {
                 let Some((bytes, taken, room)) = self.store.shard.lock().flushing() else { return };
                 let Some(wait) = pacer.wait(bytes, taken, room, clock.mono()) else { return };
-                // Stop slowing the flush if an add is waiting for space. That add is not counted as cache
-                // usage, but it blocks every add behind it.
+                // Stop pausing the flush if an add is waiting for write cache or journal space. The pacer
+                // does not see that add, but it blocks every add behind it.
                 if self.inbox.lock().blocked {
                     return;
                 }
@@ -196,7 +198,7 @@ impl Core {
                     self.node.fail();
                 }
                 // Retry blocked adds only if there is a new journal file or the shard has stopped serving.
-                // Otherwise they would spin until the flush ends.
+                // Otherwise they would be retried in a busy loop until a flush frees the write cache.
                 if made || status != Status::Serving {
                     self.unblock();
                 }
@@ -262,7 +264,7 @@ impl Core {
             self.node.room(self.number, room);
         }
         if full && (changed || self.store.freed() > before) {
-            // Space may have been freed: retry the flush and the journal file now.
+            // Disk space may have been freed, so retry the flush and the creation of a journal file now.
             self.signal(true, true);
         }
     }
@@ -295,14 +297,15 @@ impl Core {
         pause
     }
 
-    /// Throttles a merge, which is never urgent. Meanwhile, keeps truncating deleted segment files.
+    /// Sleeps after a merge of segments has written `bytes`, to limit its rate. Also truncates deleted
+    /// segment files by one step, so that a long merge does not hold up their deletion.
     fn merge_pause(&self, bytes: usize) {
         if let Err(error) = self.store.shrink_some(1) {
             tracing::warn!(%error, "cannot truncate a deleted segment file; will retry");
         }
         let mut background = self.background.lock();
         if !background.stop {
-            // Speed up when merges pile up under heavy write load.
+            // Raise the merge's write rate when more merges are waiting, as happens under heavy write load.
             let rate = MERGE_RATE * (1 + self.store.merges_waiting() / 8) as f64;
             let wait = Duration::from_secs_f64(bytes as f64 / rate);
             self.maintainer.wait_for(&mut background, wait);

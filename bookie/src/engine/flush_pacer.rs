@@ -1,5 +1,5 @@
-//! Paces a flush over the available time. Writing tens of megabytes at once delays the next journal write,
-//! and can exhaust the throughput limit of a cloud volume. No I/O.
+//! Spreads a flush of the write cache over time by pausing between chunks. Writing tens of megabytes at once
+//! delays the next journal write, and can exhaust the throughput limit of a cloud volume. No I/O.
 //!
 //! The flush aims to finish when new adds have filled half of the remaining write cache, or after
 //! [`LONGEST`]. It does not pause if adds arrive at half of the disk's speed or more.
@@ -7,14 +7,14 @@
 use geminga_common::clock::Mono;
 use std::time::Duration;
 
-/// Maximum duration to which a flush is stretched.
+/// A flush of the write cache no longer pauses once it has taken this long.
 const LONGEST: Duration = Duration::from_secs(1);
-/// Length of one pause.
+/// Length of one pause between two chunks of a write cache flush.
 const SLEEP: Duration = Duration::from_millis(5);
 
 pub(super) struct FlushPacer {
     begun: Mono,
-    /// Time spent writing, excluding pauses.
+    /// Time that this flush has spent writing, excluding pauses.
     busy: Duration,
     resumed: Mono,
     written: usize,
@@ -25,7 +25,7 @@ impl FlushPacer {
         Self { begun: now, busy: Duration::ZERO, resumed: now, written: 0 }
     }
 
-    /// Records that a chunk was written.
+    /// Records that the flush has written another `bytes` bytes to a segment file.
     pub(super) fn wrote(&mut self, bytes: usize, now: Mono) {
         self.written += bytes;
         self.busy += now.saturating_sub(self.resumed);

@@ -61,8 +61,8 @@ impl Core {
         }
     }
 
-    /// Whether to start another write. The thresholds grow with the writes in flight, because a small write
-    /// costs as much as a large one.
+    /// Whether enough requests are queued, or have waited long enough, to start another journal write. Both
+    /// thresholds grow with the writes in flight, because a small write costs as much as a large one.
     fn ready(&self, inbox: &Inbox, now: Mono) -> bool {
         let config = &self.store.config;
         !inbox.ops.is_empty()
@@ -214,12 +214,13 @@ impl Core {
         let prepare = shard.needs_file();
         let failed = shard.status == Status::Failed;
         {
-            // Hold both locks. Otherwise another journal thread or a new journal file could change the shard
-            // state read above, and pending records would miss their wake-up.
+            // Keep the shard lock while locking the request queue (`inbox`). Otherwise the shard state read
+            // above could change, and no journal thread would be woken for the unwritten records.
             let mut inbox = self.inbox.lock();
             inbox.marker_at = owes.then(|| now + MARKER_DELAY);
             if more {
-                // If no journal file has space, the remaining records wait for the next file.
+                // Write the remaining records at once if a journal file has space. Otherwise they wait for
+                // the next file.
                 inbox.marker_at = shard.can_write().then_some(now);
             }
         }

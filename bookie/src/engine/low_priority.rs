@@ -27,16 +27,19 @@ use std::time::Duration;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 
-/// Queue capacity per thread.
+/// Maximum number of jobs in the queue of each low-priority thread.
 const QUEUE_CAPACITY: usize = 4096;
-/// One in this many jobs is a repair job, if any is waiting.
+/// While repair jobs wait, a low-priority thread gives them one in this many turns. Catch-up reads get the
+/// other turns.
 const REPAIR_SHARE: u64 = 4;
-/// Maximum sleep while throttled, so that shutdown is not delayed.
+/// Longest time that a throttled low-priority thread sleeps at once, so that shutdown is not delayed.
 const SLEEP: Duration = Duration::from_millis(50);
 
-/// Delivers a job's result. Runs on the completion thread.
+/// A callback that delivers the result of a low-priority job. It runs on a thread of normal priority, so it
+/// may take locks.
 pub(super) type Completion = Box<dyn FnOnce(&Core) + Send>;
-/// Work that takes no shared lock. Returns its completion and the number of bytes read.
+/// A job for a low-priority thread. It must take no lock that other threads use. It returns a callback that
+/// delivers its result, and the number of bytes that it read.
 pub(super) type BackgroundJob = Box<dyn FnOnce(&Core, &BlockCache) -> (Completion, u64) + Send>;
 
 /// Handle to the low-priority threads.
@@ -46,7 +49,7 @@ pub(super) struct LowPriorityReaders {
     stop: AtomicBool,
 }
 
-/// The receiving ends of the queues, one per thread.
+/// The receiving ends of the job queues, one per low-priority thread.
 pub(super) type Receivers = Vec<Receiver<(ReadClass, BackgroundJob)>>;
 
 impl LowPriorityReaders {
@@ -65,13 +68,13 @@ impl LowPriorityReaders {
     pub(super) fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
         for queue in &self.queues {
-            // If the queue is full, the thread is already awake.
+            // Send an empty job to wake the thread. If the queue is full, the thread is already awake.
             let _awake = queue.try_send((ReadClass::Repair, Box::new(|_, _| (Box::new(|_| {}), 0))));
         }
     }
 }
 
-/// Jobs that one thread has received, by class.
+/// Jobs that a low-priority thread has received but not run yet, with catch-up and repair kept apart.
 #[derive(Default)]
 struct Waiting {
     catch_up: VecDeque<BackgroundJob>,
@@ -100,7 +103,7 @@ impl Waiting {
     }
 }
 
-/// Starts the threads of a shard.
+/// Starts a shard's low-priority threads, and the thread of normal priority that delivers their results.
 pub(super) fn start(core: &Arc<Core>, ends: Receivers, tasks: &TaskGroup) {
     let (sender, mut told) = channel::<Completion>(QUEUE_CAPACITY);
     for (n, queue) in ends.into_iter().enumerate() {
@@ -148,7 +151,7 @@ fn serve(core: &Core, queue: &mut Receiver<(ReadClass, BackgroundJob)>, sender: 
         let Some(job) = waiting.pop() else { continue };
         let (told, bytes) = job(core, &cache);
         pacer.spend(bytes);
-        // Blocking here delays only low-priority reads.
+        // This send blocks while the result queue is full, which delays only low-priority work.
         let _stopping = block_on(sender.send(told));
     }
 }
@@ -172,7 +175,7 @@ impl Core {
             // The segment set may hold the last reference to a file, so drop it on the completion thread.
             let told: Completion = Box::new(move |_| {
                 drop(segments);
-                // The caller may have gone away.
+                // The send fails if the requester has stopped waiting for the read, which is harmless.
                 let _gone = sender.send(found);
             });
             (told, bytes)
@@ -190,7 +193,7 @@ impl Core {
                 Box::new(move |core| core.push(Op::Add { add, copies: true, checked, stored: None, done }));
             (told, bytes)
         });
-        // On failure `done` is dropped, which closes the caller's channel.
+        // If the job cannot be queued, its callback `done` is dropped, so the caller sees a closed channel.
         let _refused = self.low_priority.send(ReadClass::Repair, job);
     }
 }

@@ -39,13 +39,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::watch;
 
-/// The state of a store.
+/// Whether a bookie's store is serving normally, has lost data or has failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Health {
-    /// Serves reads and writes.
+    /// The store serves reads and writes.
     Serving,
-    /// Has lost acknowledged data. Serves the remaining entries, never answers `NotFound`, and rejects
-    /// writes.
+    /// The store has lost acknowledged data. It serves the remaining entries, never answers `NotFound`, and
+    /// rejects writes.
     DataLoss,
     /// A write or sync failed. All requests fail, and the process should exit.
     Failed,
@@ -66,12 +66,12 @@ struct Inbox {
     stop: bool,
 }
 
-/// Status aggregated over all shards.
+/// Health, disk usage, corruption counts and metrics of the whole store. All shards update it.
 struct SharedStatus {
     health: watch::Sender<Health>,
     rooms: Mutex<Vec<DiskSpace>>,
     room: watch::Sender<DiskSpace>,
-    /// Per shard.
+    /// The number of corrupt segment blocks and footers in each shard.
     damages: Mutex<Vec<u64>>,
     damage: watch::Sender<u64>,
     histograms: Histograms,
@@ -113,17 +113,19 @@ struct Core {
     readers: Condvar,
     maintainer: Condvar,
     low_priority: LowPriorityReaders,
-    /// A scrub step is running.
+    /// Whether a low-priority thread has been given segment blocks to scrub and has not finished yet.
     scrubbing: AtomicBool,
     latency: Latency,
     number: usize,
     node: Arc<SharedStatus>,
 }
 
-/// A running store. Cloning shares it; it stops with its task group.
+/// A bookie's running storage engine (the store). Clones are handles to the same store, which stops with the
+/// task group that it was opened in.
 #[derive(Clone)]
 pub struct Bookie {
-    /// A ledger belongs to shard `ledger id % shards`.
+    /// The store's shards, each with its own journal and segments. A ledger belongs to shard
+    /// `ledger id % shards`.
     shards: Arc<[Arc<Core>]>,
     node: Arc<SharedStatus>,
 }
@@ -225,7 +227,7 @@ impl Bookie {
         self.shards.iter().try_for_each(|core| core.store.remember_data_loss())
     }
 
-    /// Watches the store's state.
+    /// Returns a watch on whether the store is serving, has lost data or has failed.
     #[must_use]
     pub fn health(&self) -> watch::Receiver<Health> {
         self.node.health.subscribe()
@@ -262,7 +264,7 @@ impl Bookie {
     /// # Errors
     /// A deleted ledger or a failed store.
     pub async fn presence(&self, ledger: LedgerId, ids: IdRange) -> Result<Presence, ControlError> {
-        // Wait for the journal, because entries are readable before they are durable.
+        // Wait until all earlier adds are durable in the journal, because entries are visible before that.
         self.control(ledger, |done| Op::Barrier { done }).await?;
         let presence = self.of(ledger).on_reader_thread(move |core| core.store.presence(ledger, ids)).await;
         presence.unwrap_or(Err(ControlError::Unknown("shut down")))
@@ -286,7 +288,8 @@ impl Bookie {
         };
         let unreachable = ReadAnswer::Unknown(geminga_bookie_client::rpc::UnknownReason::Unreachable);
         if read.class != ReadClass::Tail {
-            // Retry once after loading footers. If they were evicted again, fall back to a normal reader.
+            // A low-priority thread cannot load segment footers. If its read fails, load them and retry once,
+            // then fall back to a reader thread of normal priority.
             for _ in 0..2 {
                 match core.read_low_priority(segments.clone(), read).await {
                     Some(Some(entries)) => return ReadAnswer::Found(entries),
@@ -391,7 +394,7 @@ impl Bookie {
         &self.node.histograms
     }
 
-    /// Synced writes of the journal since the start.
+    /// The number of synced journal writes since the store started.
     pub(crate) fn journal_writes(&self) -> u64 {
         self.shards.iter().map(|core| core.store.journal_writes()).sum()
     }
@@ -423,7 +426,7 @@ impl Bookie {
     ) -> Result<(), ControlError> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         self.of(ledger).push(op(Box::new(move |result| {
-            // The caller may have gone away.
+            // The send fails if the requester has stopped waiting for the result, which is harmless.
             let _gone = sender.send(result);
         })));
         receiver.await.unwrap_or(Err(ControlError::Unknown("shut down")))

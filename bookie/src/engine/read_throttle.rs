@@ -6,21 +6,24 @@ use geminga_common::clock::Mono;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Bounds of the read rate, in bytes per second. The maximum is effectively unlimited.
+/// Lower and upper bound of the rate limit for catch-up and repair reads, in bytes per second. The upper
+/// bound is effectively unlimited.
 const RATE_MIN: f64 = (8 << 20) as f64;
 const RATE_MAX: f64 = (4_u64 << 30) as f64;
-/// Rate limit while journal latency is mildly elevated, in bytes per second.
+/// Rate limit for catch-up and repair reads, in bytes per second, while journal write latency is mildly
+/// elevated (see `ELEVATED`).
 const RATE_ELEVATED: f64 = (192 << 20) as f64;
-/// Journal latency counts as mildly elevated above this multiple of the best latency.
+/// Journal write latency counts as mildly elevated above this multiple of the lowest recent latency.
 const ELEVATED: f64 = 1.2;
-/// The rate never drops below this multiple of the add rate, so that readers can catch up.
+/// Throttled reads may always run at this multiple of the bytes per second being added, so that lagging
+/// consumers can catch up.
 const CATCH_UP_FACTOR: f64 = 2.0;
-/// Interval between rate adjustments.
+/// Interval at which the read rate limit is adjusted to the journal's write latency.
 const ADJUST_INTERVAL: Duration = Duration::from_millis(100);
-/// Bucket capacity, in seconds at the current rate.
+/// Capacity of the read throttle's token bucket, in seconds of reading at the current rate limit.
 const BURST: f64 = 0.1;
-/// The journal counts as slow if latency is over twice the best latency and exceeds it by this many
-/// microseconds.
+/// Reads are slowed down only if journal write latency exceeds its lowest recent value by this many
+/// microseconds, and is also more than twice that value.
 const SLACK_US: f64 = 300.0;
 
 /// Moving average of journal write latency. Concurrent updates may be lost, which is fine for an estimate.
@@ -46,9 +49,10 @@ pub(super) struct ReadThrottle {
     tokens: f64,
     at: Mono,
     adjusted: Mono,
-    /// Journal writes and bytes at the last adjustment.
+    /// Total journal writes and journal bytes when the read rate limit was last adjusted.
     seen: (u64, u64),
-    /// Best journal latency, in microseconds. Drifts upwards, because device performance changes.
+    /// Lowest recent journal write latency, in microseconds. Drifts upwards, because device performance
+    /// changes.
     best_us: f64,
 }
 
@@ -73,7 +77,8 @@ impl ReadThrottle {
         (self.tokens < 0.0).then(|| Duration::from_secs_f64((-self.tokens / self.rate).max(0.001)))
     }
 
-    /// Charges a completed read. The bucket can go negative, because the size is known only afterwards.
+    /// Takes the bytes of a completed read from the token bucket. The balance can go negative, because a
+    /// read's size is known only afterwards.
     pub(super) fn spend(&mut self, bytes: u64) {
         self.tokens -= bytes as f64;
     }
@@ -89,8 +94,8 @@ impl ReadThrottle {
         self.best_us = (self.best_us * 1.01).min(mean_us);
         let slow = mean_us > self.best_us * 2.0 && mean_us > self.best_us + SLACK_US;
         let ahead = (now.1 - before.1) as f64 / secs * CATCH_UP_FACTOR;
-        // Decrease fast, increase slowly. A mild rise in latency may be disk noise, so it only caps the top
-        // speed.
+        // Lower the read rate limit fast and raise it slowly. A mild rise in journal latency may be disk
+        // noise, so it only caps the limit at `RATE_ELEVATED`.
         self.rate = if slow {
             (self.rate.min(RATE_MAX / 8.0) * 0.7).max(RATE_MIN.max(ahead))
         } else if mean_us > self.best_us * ELEVATED {
@@ -105,7 +110,8 @@ impl ReadThrottle {
 mod tests {
     use super::*;
 
-    /// Returns the bytes read while one journal write of (latency in µs, bytes) completes every millisecond.
+    /// Simulates `for_ms` ms of reading as fast as the throttle allows, and returns the bytes read. If
+    /// `write` is set, a journal write of that (latency in µs, bytes) completes every millisecond.
     fn run(
         pacer: &mut ReadThrottle,
         latency: &Latency,

@@ -30,7 +30,7 @@ impl Core {
             if jobs.stop || jobs.waiting.len() >= READS_WAITING {
                 return None;
             }
-            // The caller may have gone away.
+            // The job ignores a failed send, because the requester may have stopped waiting for the result.
             jobs.waiting.push_back(Box::new(move |core| drop(sender.send(job(core)))));
             self.readers.notify_one();
         }

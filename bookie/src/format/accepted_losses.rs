@@ -13,9 +13,10 @@ use geminga_common::ids::{Incarnation, LedgerId};
 
 const MAGIC: &[u8; 8] = b"GMLOSSES";
 const VERSION: u32 = 1;
-/// Maximum ledger ranges per loss. More are collapsed into one covering range.
+/// Maximum ledger id ranges stored for one accepted data loss. More are collapsed into one covering range.
 const RANGES_MAX: usize = 64;
-/// Maximum description lines per loss. The last line then counts the omitted ones.
+/// Maximum lines in the description of one accepted data loss. If there are more, the last line says how many
+/// were omitted.
 const LINES_MAX: usize = 32;
 
 /// The range of all ledger ids, for a loss that may affect any ledger.
@@ -101,7 +102,7 @@ pub(crate) fn encode(store: u64, all: &[AcceptedLoss]) -> Vec<u8> {
     out
 }
 
-/// Returns `None` if the file is corrupt or belongs to another store.
+/// Decodes a `LOSSES` file. Returns `None` if it is corrupt or belongs to another store.
 pub(crate) fn decode(bytes: &[u8], store: u64) -> Option<Vec<AcceptedLoss>> {
     let (body, crc) = bytes.split_last_chunk::<4>()?;
     if u32::from_le_bytes(*crc) != crc32c(body) {

@@ -14,7 +14,7 @@ pub(crate) fn encode(id: u64) -> Vec<u8> {
     out
 }
 
-/// Returns `None` if the file is corrupt or of a newer version.
+/// Decodes the cluster id from a `CLUSTER` file. Returns `None` if it is corrupt or of a newer version.
 pub(crate) fn decode(bytes: &[u8]) -> Option<u64> {
     let mut f = Fields(bytes);
     let (magic, id, crc) = (f.take(8)?, f.u64()?, f.u32()?);

@@ -82,7 +82,7 @@ impl Format {
 pub(crate) struct Identity {
     pub(crate) store: u64,
     pub(crate) incarnation: Incarnation,
-    /// Number of starts so far.
+    /// The boot count: how many times this store has been started.
     pub(crate) boot: u64,
     pub(crate) data_loss: bool,
     /// A journal has been created, so an empty journal directory means data loss.

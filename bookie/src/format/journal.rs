@@ -35,14 +35,14 @@ use std::sync::Arc;
 
 const FILE_MAGIC: &[u8; 8] = b"GMJRNL01";
 const BATCH_MAGIC: &[u8; 4] = b"GMBT";
-/// A batch with a higher sequence number is corrupt even if its checksum matches. Startup continues from the
-/// highest number it finds, which must not overflow.
+/// The highest valid sequence number of a journal write; a higher one is corrupt even if its checksum
+/// matches. Startup continues from the highest number it finds, which must not overflow.
 const SEQ_MAX: u64 = 1 << 62;
 const VERSION: u32 = 1;
 pub(crate) const BATCH_HEADER: usize = 40;
 /// Size of an add record without its payload, in bytes.
 const ADD_HEAD: usize = 1 + 16 + 4 + HEADER_LEN + 4;
-/// First byte of [`Record::ReplayStopped`].
+/// The first byte (kind) of the journal record that says at which sequence number a replay stopped.
 const REPLAY_STOPPED: u8 = 7;
 
 /// One journal record.
@@ -146,8 +146,8 @@ impl Record {
     }
 }
 
-/// Decodes id, checksum, header and payload; the payload is a slice of `whole`. Also used for segments.
-/// `u64::MAX` is not a valid id, because other formats store id + 1.
+/// Decodes one entry of a journal record or segment block from `f`, which reads from `whole`. The payload is
+/// a slice of `whole`. The entry id `u64::MAX` is rejected, because other formats store id + 1.
 pub(crate) fn decode_entry(f: &mut Fields<'_>, whole: &Bytes) -> Option<Entry> {
     let (id, crc) = (f.u64().filter(|id| *id < u64::MAX).map(EntryId)?, f.u32()?);
     let header = Header::decode(&f.array()?).ok()?;
@@ -156,7 +156,7 @@ pub(crate) fn decode_entry(f: &mut Fields<'_>, whole: &Bytes) -> Option<Entry> {
     Some(Entry { id, crc, header, payload: payload.into() })
 }
 
-/// Which journal a file belongs to.
+/// The store and shard that a journal file belongs to, as written in the file's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Owner {
     pub(crate) store: u64,
@@ -177,7 +177,8 @@ pub(crate) fn encode_header(owner: Owner, generation: u64) -> [u8; 36] {
     out
 }
 
-/// Returns the generation, or `None` unless the page is a valid header of this journal.
+/// Decodes a journal file's header and returns its generation (a number that changes when the file is
+/// reused). Returns `None` if the header is invalid or belongs to another `owner`.
 pub(crate) fn decode_header(page: &[u8], owner: Owner) -> Option<u64> {
     let generation = u64::from_le_bytes(page.get(24..32)?.try_into().ok()?);
     (page.get(..36)? == encode_header(owner, generation)).then_some(generation)
@@ -191,13 +192,13 @@ pub(crate) struct BatchHead {
     pub(crate) durable: u64,
 }
 
-/// Size on disk of a batch with `records_len` bytes of records.
+/// Size on disk of one journal write with `records_len` bytes of records, including header and padding.
 pub(crate) fn batch_len(records_len: usize) -> usize {
     (BATCH_HEADER + records_len).next_multiple_of(ALIGN)
 }
 
-/// Encodes a batch of verified entries at the start of `out` and returns its length. `out` must hold at least
-/// [`batch_len`] bytes and need not be zeroed.
+/// Encodes one journal write (batch) at the start of `out` and returns its length. The entries' checksums
+/// must already be verified. `out` must hold at least [`batch_len`] bytes and need not be zeroed.
 pub(crate) fn encode_batch(
     out: &mut [u8],
     store: u64,
@@ -239,8 +240,9 @@ pub(crate) struct Found {
     pub(crate) count: u32,
 }
 
-/// Returns the sequence number and padded length from the batch header at the start of `bytes`, or `None` if
-/// no batch of `generation` starts there. The checksum is not verified.
+/// Returns the sequence number and padded length from the header of the journal write at the start of
+/// `bytes`, without verifying its checksum. Returns `None` if no write of this file `generation` starts
+/// there.
 pub(crate) fn claimed(bytes: &[u8], generation: u64) -> Option<(u64, usize)> {
     let mut f = Fields(bytes);
     let magic = f.take(4)? == BATCH_MAGIC;
@@ -268,7 +270,8 @@ pub(crate) fn intact_adds(batch: &Bytes) -> Vec<Record> {
             Some(Record::Add { .. }) => doubt = true,
             Some(_) => {}
             None => {
-                // An entry with a corrupt header still has a length field.
+                // The record does not decode. If it is an add with a corrupt entry header, its length field
+                // still shows where the next record starts.
                 let Some(end) = rest.get(ADD_HEAD - 4..ADD_HEAD).and_then(|len| Fields(len).u32()) else {
                     return sure;
                 };
@@ -285,13 +288,13 @@ pub(crate) fn intact_adds(batch: &Bytes) -> Vec<Record> {
     sure
 }
 
-/// Whether the first record of a batch is [`Record::ReplayStopped`].
+/// Whether a journal write begins with the record that says where an earlier replay stopped.
 pub(crate) fn starts_with_replay_stop(records: &[u8]) -> bool {
     records.first() == Some(&REPLAY_STOPPED)
 }
 
-/// Decodes the batch at the start of `bytes`. Returns `None` unless it is valid for this store and
-/// generation.
+/// Decodes the journal write (batch) at the start of `bytes`. Returns `None` if it is corrupt, belongs to
+/// another store, or is left over from an earlier use (`generation`) of the file.
 pub(crate) fn decode_batch(bytes: &[u8], store: u64, generation: u64) -> Option<Found> {
     let mut f = Fields(bytes);
     if f.take(4)? != BATCH_MAGIC {
@@ -309,7 +312,7 @@ pub(crate) fn decode_batch(bytes: &[u8], store: u64, generation: u64) -> Option<
     (sum == crc).then_some(Found { head, records_len, count })
 }
 
-/// Decodes the records of a valid batch. Returns `None` if one of them is unknown or malformed.
+/// Decodes the `n` records of one journal write. Returns `None` if one of them is unknown or malformed.
 pub(crate) fn decode_records(records: &Bytes, n: u32) -> Option<Vec<Record>> {
     let mut f = Fields(records);
     let out = (0..n).map(|_| Record::decode(&mut f, records)).collect::<Option<Vec<_>>>()?;

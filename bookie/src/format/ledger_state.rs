@@ -20,7 +20,7 @@ pub(crate) struct LedgerRow {
     pub(crate) sealed: Option<Option<EntryId>>,
     pub(crate) lac: Option<EntryId>,
     pub(crate) lafr: Option<EntryId>,
-    /// Highest entry id ever flushed. Higher ids need no segment lookup.
+    /// The ledger's highest entry id that was ever flushed to a segment. Higher ids need no segment lookup.
     pub(crate) flushed: Option<EntryId>,
     pub(crate) attributes: Option<Arc<LedgerAttributes>>,
 }

@@ -59,13 +59,14 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// The stored form of an optional id.
+/// Encodes an optional entry id for storage: id + 1, or 0 for `None`.
 pub(crate) fn id_word(id: Option<EntryId>) -> u64 {
     id.map_or(0, |id| id.0 + 1)
 }
 
-/// Extends the running checksum of `buf` to `end`, where the payload of a verified entry ends, by reusing the
-/// entry's checksum. Small payloads are skipped and summed later with the bytes that follow.
+/// Extends the running checksum `sum` over `buf[summed..end]`, which ends with `entry`'s payload, by reusing
+/// the entry's verified checksum instead of rereading the payload. Does nothing for a small payload, which is
+/// checksummed later with the bytes that follow.
 fn sum_up_to(
     buf: &[u8],
     end: usize,

@@ -17,7 +17,8 @@ pub(crate) fn encode(count: u64, name: &str) -> Vec<u8> {
     out
 }
 
-/// Returns `None` if the file is corrupt or of a newer version.
+/// Decodes a `SEEN` file into its counter and bookie name. Returns `None` if it is corrupt or of a newer
+/// version.
 pub(crate) fn decode(bytes: &[u8]) -> Option<(u64, String)> {
     let mut f = Fields(bytes);
     let magic = f.take(8)?;

@@ -26,7 +26,7 @@ pub(crate) const BLOCK_HEADER: usize = 16;
 pub(crate) const TRAILER: usize = 32;
 const ENTRY_HEAD: usize = 16 + 4 + HEADER_LEN + 4;
 
-/// Contiguous ids of one ledger.
+/// A range of consecutive entry ids of one ledger that a segment holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Run {
     pub(crate) ledger: LedgerId,
@@ -41,7 +41,7 @@ impl Run {
     }
 }
 
-/// The position and first entry of a block.
+/// A segment footer's index record for one block: where the block is in the file, and its first entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Block {
     pub(crate) offset: u64,
@@ -50,7 +50,8 @@ pub(crate) struct Block {
     pub(crate) first: u64,
 }
 
-/// The index of a segment. Both tables ascend by (ledger, entry id), and blocks are contiguous.
+/// The index at the end of a segment file: its entry id ranges (runs) and its blocks. Both lists ascend by
+/// (ledger, entry id), and each block starts where the previous one ends.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Footer {
     pub(crate) runs: Vec<Run>,
@@ -80,7 +81,7 @@ impl OpenBlock {
         out.len() - self.start
     }
 
-    /// Appends a verified entry.
+    /// Appends an entry to the block. The entry's checksum must already be verified.
     pub(crate) fn push(&mut self, out: &mut Vec<u8>, ledger: LedgerId, entry: &Entry) {
         push_entry(out, ledger, entry);
         super::sum_up_to(out, out.len(), (ledger, entry), (&mut self.sum, &mut self.summed));
@@ -140,7 +141,7 @@ pub(crate) fn open_block(block: &Bytes, segment: u64, offset: u64) -> Option<Ent
 }
 
 impl Iterator for Entries {
-    /// `None` if the entry does not parse.
+    /// The next entry of the block with its ledger, or `None` if that entry does not parse.
     type Item = Option<(LedgerId, Entry)>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -174,7 +175,8 @@ pub(crate) fn block_len(head: &[u8]) -> Option<u64> {
     (magic == BLOCK_MAGIC).then_some(u64::from(len) + BLOCK_HEADER as u64)
 }
 
-/// Returns the footer length including the trailer, or `None` if the magic is wrong.
+/// Reads the length of a segment's footer from the trailer (the file's last bytes). The length includes the
+/// trailer. Returns `None` if the magic is wrong.
 pub(crate) fn footer_len(trailer: &[u8; TRAILER]) -> Option<u64> {
     let mut t = Fields(trailer);
     let (magic, _, runs, blocks) = (t.take(8)?, t.u64()?, u64::from(t.u32()?), u64::from(t.u32()?));
@@ -226,8 +228,8 @@ impl Footer {
         Some(Self { runs, blocks }).filter(Self::is_ordered)
     }
 
-    /// Whether runs ascend without overlap and blocks ascend contiguously. Lookups and reads rely on this,
-    /// and a matching checksum does not prove it.
+    /// Whether the footer's entry id ranges ascend without overlap and its blocks ascend without gaps.
+    /// Lookups and reads rely on this, and a matching checksum does not prove it.
     fn is_ordered(&self) -> bool {
         let valid = |run: &Run| run.count > 0 && run.first.checked_add(run.count).is_some();
         let rises =

@@ -183,7 +183,8 @@ fn no_flipped_bit_passes() {
             assert!(!passes, "{name}: flipped bit {at} passes");
         }
     }
-    // Also rejected: a block at the wrong offset, and a batch of another store or generation.
+    // Intact bytes must not decode in the wrong place: a segment block at another offset, or a journal write
+    // in another store or in a reused file (another generation).
     assert!(segment::open_block(&Bytes::from(block()), 9, 8192).is_none());
     assert!(journal::decode_batch(&batch, 0x1123, 7).is_none());
     assert!(journal::decode_batch(&batch, 0x1122, 6).is_none());
@@ -239,8 +240,8 @@ fn the_first_version_is_read() {
 
 #[test]
 fn checksums_of_long_payloads_are_those_of_their_bytes() {
-    // Checksums of long payloads are derived from the entry's checksum; short ones are computed. Mix both
-    // kinds.
+    // The encoder derives the checksum of a long payload from the entry's checksum, and computes that of a
+    // short one. Mix both lengths to cover both paths.
     let lens = [0, 9000, 5, 8 << 10, 200_000, (8 << 10) - 1, 70_000];
     let payload = |n: usize| (0..n).map(|i| (i * i / 3) as u8).collect::<Vec<_>>();
     let entries: Vec<Entry> = lens.iter().zip(0..).map(|(n, id)| entry(7, id, &payload(*n))).collect();

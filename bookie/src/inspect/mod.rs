@@ -25,7 +25,7 @@ use std::sync::Arc;
 /// What to show of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Part {
-    /// A line or two per file, and the findings.
+    /// Show a line or two per file, and the problems found.
     Summary,
     /// Every journal write (batch) with its records.
     Journal,
@@ -38,7 +38,7 @@ pub enum Part {
 }
 
 impl Part {
-    /// Whether to show a ledger's details for this kind of file.
+    /// Whether the user's selection (`self`) includes the details of `ledger` from files of the kind `file`.
     fn shows(self, ledger: LedgerId, file: Part) -> bool {
         self == file || self == Part::Ledger(ledger)
     }
@@ -76,7 +76,7 @@ pub enum InspectError {
          the directory"
     )]
     InUse(String),
-    /// A newer version wrote it.
+    /// The store has this format version, which is newer than this build supports.
     #[error("the store has format version {0}, newer than this program; use the version that wrote it")]
     Newer(u32),
     /// The directory holds no store.
@@ -117,7 +117,8 @@ fn lock(disk: &dyn Disk, config: &crate::Config) -> Result<Vec<Box<dyn Any + Sen
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 return Err(InspectError::InUse(dir.display().to_string()));
             }
-            // The file belongs to another user, whose process may hold the lock.
+            // The lock file belongs to another OS user, whose process may hold the lock, so refuse to
+            // inspect.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 let lock = dir.join("LOCK");
                 let why =
@@ -155,7 +156,7 @@ pub fn inspect(
         Some(f) => {
             config.shards = f.shards;
             match check_directories(disk, &config, f) {
-                // Unreadable files become findings below.
+                // Ignore a disk error here: the inspection below reports unreadable files as problems.
                 Ok(()) | Err(OpenError::Disk(_)) => {}
                 Err(error) => return Err(InspectError::Directories(error)),
             }

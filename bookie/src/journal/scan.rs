@@ -20,15 +20,16 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-/// A corrupt batch that claims to be longer than this is not salvaged: its length field is wrong.
+/// Entries are not salvaged from a corrupt journal write whose header claims more bytes than this, because
+/// that length must be wrong.
 const SALVAGED_MAX: usize = 256 << 20;
 
 /// A valid batch (the records of one journal write) and its position.
 pub(crate) struct ScannedBatch {
     pub(crate) found: Found,
-    /// Index of its file in the survey.
+    /// Index in `Survey::files` of the journal file that holds this batch.
     pub(crate) file: usize,
-    /// Its records; empty if they are already flushed to segments.
+    /// The encoded records of this journal write; empty if they are already flushed to segments.
     pub(crate) records: Bytes,
     pub(super) end: u64,
 }
@@ -38,16 +39,16 @@ pub(crate) struct ScannedBatch {
 pub(crate) struct Range {
     /// Sequence number of the first batch that has not been flushed to segments.
     pub(crate) mark: u64,
-    /// File generation and offset where batch `mark` was to be written, if known. Only lower batches precede
-    /// it in that file.
+    /// The journal file (by generation number) and offset at which the first unflushed write was to go, if
+    /// known. Everything before it in that file is already flushed.
     pub(crate) mark_at: Option<(u64, u64)>,
-    /// Stop reading a file if no batch starts within this many bytes after the last valid one. `None` reads
-    /// to the end.
+    /// Stop reading a journal file if no write starts within this many bytes after the last valid one. `None`
+    /// reads to the end.
     pub(crate) reach: Option<u64>,
 }
 
 impl Range {
-    /// A range that scans files from start to end instead of seeking to batch `mark`.
+    /// A range that reads every journal file from start to end, without skipping the writes already flushed.
     pub(crate) fn whole(mark: u64) -> Self {
         Self { mark, mark_at: None, reach: None }
     }
@@ -57,35 +58,38 @@ impl Range {
 pub(crate) struct SurveyedFile {
     pub(crate) name: String,
     pub(crate) len: u64,
-    /// `None` if the header is not a valid header of this journal.
+    /// The generation number in the file's header, which changes when the file is reused. `None` if the
+    /// header is corrupt or belongs to another journal.
     pub(crate) generation: Option<u64>,
-    /// All zeros: the file's creation was interrupted.
+    /// Whether the file holds only zeros, which means that its creation was interrupted.
     pub(crate) blank: bool,
-    /// Upper bound of the sequence numbers in the skipped part of the file; 0 if nothing was skipped.
+    /// Upper bound of the sequence numbers of the journal writes that the scan skipped in this file; 0 if it
+    /// skipped none.
     pub(super) highest: u64,
 }
 
-/// A batch that has a plausible header but fails verification: a torn write, or corruption.
+/// A journal write (batch) that has a plausible header but fails verification, because it is torn or corrupt.
 pub(crate) struct InvalidBatch {
-    /// The sequence number in its header.
+    /// The sequence number in the header of the invalid journal write.
     pub(crate) seq: u64,
-    /// Index of its file in the survey.
+    /// Index in `Survey::files` of the journal file that holds the invalid write.
     pub(crate) file: usize,
-    /// Offset in the file.
+    /// Byte offset of the invalid write in its journal file.
     pub(crate) at: u64,
-    /// The length in its header, including padding.
+    /// The length in bytes that the invalid write's header claims, including padding.
     pub(crate) len: u64,
-    /// Its intact entries. Empty if the batch is already flushed to segments.
+    /// The entries salvaged from the invalid journal write. Empty if it is already flushed to segments.
     pub(super) adds: Vec<Record>,
 }
 
-/// The content of a journal directory.
+/// The result of scanning a journal directory: its files, their valid and invalid writes, and unreadable
+/// pages.
 #[derive(Default)]
 pub(crate) struct Survey {
     pub(crate) files: Vec<SurveyedFile>,
     pub(crate) batches: Vec<ScannedBatch>,
     pub(crate) invalid: Vec<InvalidBatch>,
-    /// File index and offset of each unreadable page where a batch may have been.
+    /// Index in `files` and offset of each unreadable page that may have held a journal write.
     pub(crate) unreadable: Vec<(usize, u64)>,
 }
 
@@ -142,8 +146,8 @@ fn scan(
     }
     let reach = range.reach.map_or(usize::MAX, |reach| usize::try_from(reach).unwrap_or(usize::MAX));
     let mut until = at.saturating_add(reach);
-    // Unreadable pages matter only below this offset. Writes are acknowledged in order, so none was
-    // acknowledged after a readable page on which no batch starts.
+    // An unreadable page below this offset may have held acknowledged data; one above it cannot. Writes are
+    // acknowledged in order, so none was acknowledged after a readable page on which no write starts.
     let mut may_hold = at + PAGE;
     while at < file.len && at <= until {
         match batch(file, at, store, generation)? {
@@ -185,7 +189,7 @@ fn begins_at(file: &Window, generation: u64, range: Range) -> Option<usize> {
     (of == generation && at > PAGE && at <= file.len && at.is_multiple_of(PAGE)).then_some(at)
 }
 
-/// Reads a valid batch, keeping its records only if replay needs them.
+/// Reads the valid journal write at offset `at`, keeping its records only if replay needs them.
 fn take(
     file: &mut Window,
     at: usize,
@@ -199,8 +203,8 @@ fn take(
     Ok(ScannedBatch { found, file: number, records, end: (at + total) as u64 })
 }
 
-/// Returns the valid batch at `at`. Otherwise returns the sequence number and length in its header, if it has
-/// one.
+/// Returns the journal write (batch) at offset `at` if it is valid. Otherwise the inner `Err` holds the
+/// sequence number and length from its header, if it has one.
 fn batch(
     file: &mut Window,
     at: usize,
@@ -212,7 +216,8 @@ fn batch(
     Ok(format::decode_batch(file.at(at, total)?, store, generation).ok_or(claimed))
 }
 
-/// The buffered part of a file: the size of the requested batch, and at least [`PIECE`] bytes.
+/// A sliding read buffer over a journal file. It is as large as the requested range, and at least [`PIECE`]
+/// bytes.
 struct Window {
     file: Arc<dyn DiskFile>,
     /// File length in bytes, rounded down to whole pages.
@@ -220,7 +225,7 @@ struct Window {
     buf: AlignedBuf,
     start: usize,
     filled: usize,
-    /// Pages that could not be read.
+    /// Byte offsets of the pages of this journal file that could not be read.
     bad: BTreeSet<usize>,
 }
 
@@ -258,7 +263,8 @@ impl Window {
     }
 }
 
-/// Reads a chunk. After a media error, retries page by page and records the unreadable pages.
+/// Fills `piece` from offset `at` of a journal file. After a media error, retries page by page and adds the
+/// offsets of unreadable pages to `bad`.
 fn read(file: &dyn DiskFile, piece: &mut [u8], at: usize, bad: &mut BTreeSet<usize>) -> io::Result<()> {
     match file.read_exact_at(piece, at as u64) {
         Err(error) if unreadable(&error) => {}
@@ -267,7 +273,7 @@ fn read(file: &dyn DiskFile, piece: &mut [u8], at: usize, bad: &mut BTreeSet<usi
     for (at, page) in (at..).step_by(PAGE).zip(piece.chunks_mut(PAGE)) {
         match file.read_exact_at(page, at as u64) {
             Err(error) if unreadable(&error) => {
-                // A failed read may have filled part of the buffer.
+                // Zero the unreadable page, because the failed read may have filled part of it.
                 page.fill(0);
                 bad.insert(at);
             }
@@ -290,8 +296,9 @@ mod tests {
         ShardPaths { data_dir: "/d".into(), journal_dir: "/d/journal".into(), shard: 0, shards: 1 }
     }
 
-    /// Builds journal files from (sequence number, stop position) pairs. A batch holds a `ReplayStopped`
-    /// record if it has a stop position, and otherwise a delete record.
+    /// Builds journal files on a simulated disk, with one write per pair of sequence number and optional stop
+    /// position. A write holds a `ReplayStopped` record if it has a stop position, and otherwise a delete
+    /// record.
     fn journal(files: &[&[(u64, Option<u64>)]]) -> SimDisk {
         let disk = SimDisk::new();
         disk.create_dir_all(&place().journal_dir).expect("directory");
@@ -317,7 +324,8 @@ mod tests {
         disk
     }
 
-    /// Returns the batches found with whether their records were kept, and `highest` of each file.
+    /// Scans the journal. Returns each valid write's sequence number with whether its records were kept, and
+    /// for each file the upper bound of the sequence numbers that were skipped.
     fn found(disk: &SimDisk, mark: u64) -> (Vec<(u64, bool)>, Vec<u64>) {
         found_in(disk, Range::whole(mark))
     }

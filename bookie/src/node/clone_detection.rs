@@ -22,10 +22,11 @@ use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// Connect timeout for probing the other process. After a timeout, the process is assumed to be alive.
+/// Timeout for connecting to another process that is registered under this bookie's name, to see if it is
+/// alive. After a timeout, it is assumed to be alive.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Waits until no other live process has this name.
+/// Waits until no other live process holds the bookie name `id`. Fails if one still does after twice `ttl`.
 pub(super) async fn wait_for_name(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -36,12 +37,13 @@ pub(super) async fn wait_for_name(
     let mut since = None;
     let mut logged = false;
     with_retries(async || {
-        // etcd restarts every lease after an outage, including those of dead processes, so restart the wait
-        // too.
+        // If the read fails, restart the wait for the other process's lease to expire: after an outage, etcd
+        // restarts every lease, including those of dead processes.
         let stored = meta.get(&keys.live_bookie(id)).await.inspect_err(|_| since = None)?;
         let waited = since.get_or_insert_with(tokio::time::Instant::now).elapsed();
         let Some(stored) = stored else { return Ok(Some(())) };
-        // An undecodable key still has an owner until its lease expires.
+        // If the liveness key's value does not decode, assume that its process is alive until the lease
+        // expires.
         let other = LiveRecord::decode(&stored.value).ok();
         if let Some(other) = &other
             && !may_live(other, mine).await
@@ -65,9 +67,9 @@ pub(super) async fn wait_for_name(
     .await
 }
 
-/// Whether the holder of the liveness key may still be alive. A holder with the same incarnation is usually a
-/// killed predecessor. It is known to be dead if this process has its address or that address refuses
-/// connections.
+/// Whether the process that wrote this bookie's liveness key (`holder`) may still be running. One with the
+/// same incarnation is usually a killed predecessor. It is known to be dead if this process has its address
+/// or that address refuses connections.
 async fn may_live(holder: &LiveRecord, mine: &LiveRecord) -> bool {
     if holder.incarnation != mine.incarnation {
         return true;
@@ -84,13 +86,14 @@ async fn may_live(holder: &LiveRecord, mine: &LiveRecord) -> bool {
 pub(super) enum Conflict {
     /// A clone of the store was started at this address.
     Twin(String),
-    /// The record says DataLoss, but the store registered as healthy.
+    /// The bookie's metadata record is in the DataLoss state, although this process registered as healthy.
     DataLoss,
-    /// Another store has this name, or had it in metadata that was restored.
+    /// Another store is registered under this bookie's name, possibly because older metadata was restored.
     Replaced,
 }
 
-/// Compares the current record with the one that this process `registered`.
+/// Compares the bookie's current metadata record with the one that this process `registered`, and returns the
+/// conflict, if any.
 pub(super) fn conflict(now: &BookieRecord, registered: &BookieRecord) -> Option<Conflict> {
     if now.incarnation != registered.incarnation {
         Some(Conflict::Replaced)
@@ -103,8 +106,8 @@ pub(super) fn conflict(now: &BookieRecord, registered: &BookieRecord) -> Option<
     }
 }
 
-/// Sets the record to DataLoss, which applies to every clone of the store. Retries while metadata is
-/// unavailable.
+/// Sets the bookie's metadata record to the DataLoss state, which applies to every clone of the store.
+/// Retries while the metadata store is unavailable.
 pub(super) async fn mark_data_loss(
     meta: &dyn MetadataStore,
     keys: &Keys,

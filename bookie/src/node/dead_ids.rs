@@ -10,7 +10,8 @@ use geminga_common::tasks::{OnFailure, TaskGroup};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Polling interval. The watermark rises about once an hour, and nothing waits for it.
+/// Interval for polling the dead-id watermark (the ledger id up to which no ledger is open). It rises about
+/// once an hour, and nothing waits for it.
 const POLL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Polls the dead-id watermark (the ledger id up to which all writers are rejected) and applies it to

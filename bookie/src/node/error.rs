@@ -20,19 +20,19 @@ pub enum NodeError {
         /// The cause.
         error: std::io::Error,
     },
-    /// Another live process has this name and a different store.
+    /// Another live process, with a different store, is registered under this bookie's name.
     #[error("another bookie named {0} is running with a different store; give this bookie a unique name")]
     NameTaken(String),
-    /// Another live process has this name and a clone of this store.
+    /// Another live process runs under this bookie's name with a clone of this store.
     #[error(
         "bookie {id} is already running at {address} with the same store; its machine or directory may have \
          been cloned. Nothing was registered. Give a clone an empty data directory and a unique name; if \
          nothing runs at that address, start this bookie again"
     )]
     CloneRunning {
-        /// The name that both use.
+        /// The bookie name that both processes use.
         id: String,
-        /// Where the other one listens.
+        /// The address of the process that runs the other copy of the store.
         address: String,
     },
     /// A clone of this store was started while this node was running.
@@ -42,9 +42,9 @@ pub enum NodeError {
          bookies"
     )]
     CloneStarted {
-        /// The name that both use.
+        /// The bookie name that both processes use.
         id: String,
-        /// Where the other one listens.
+        /// The address of the process that runs the other copy of the store.
         address: String,
     },
     /// The bookie's record says that the store has lost data. The node restarts in the data-loss state.
@@ -53,8 +53,8 @@ pub enum NodeError {
          copy acknowledged"
     )]
     MarkedDataLoss(String),
-    /// Another store has registered under this name. The node restarts, and is refused if the other one is
-    /// alive.
+    /// Another store has registered under this bookie's name. This node restarts, and fails to start if the
+    /// other process is alive.
     #[error("another process has registered as bookie {0} with different data; names must be unique")]
     Replaced(String),
     /// The store belongs to another cluster with the same name.
@@ -64,9 +64,9 @@ pub enum NodeError {
          replaces the cluster's lost metadata, remove the file CLUSTER from the store's directory"
     )]
     OtherCluster {
-        /// The id on the disk.
+        /// The cluster id in the store's `CLUSTER` file.
         store: u64,
-        /// The id in the metadata.
+        /// The cluster id in the metadata store.
         metadata: u64,
     },
     /// The store's `CLUSTER` file is unreadable, and this cluster has no record of the store.
@@ -83,7 +83,7 @@ pub enum NodeError {
          Put this bookie's own directory back, or start it as {other}; nothing was registered"
     )]
     OtherBookie {
-        /// The configured name.
+        /// The bookie name that this process was configured with.
         id: String,
         /// The name under which the store is registered.
         other: String,
@@ -91,7 +91,7 @@ pub enum NodeError {
     /// The cluster has decommissioned this store: no ledger depends on it any more.
     #[error("the cluster has decommissioned the store of bookie {0}; start it with an empty data directory")]
     Retired(String),
-    /// The record in metadata cannot be read.
+    /// The bookie's record in the metadata store cannot be decoded.
     #[error("the record of bookie {0} in metadata cannot be read; it may be of a newer version")]
     Record(String),
     /// The cluster level is too high for this build, or unreadable.
@@ -107,13 +107,14 @@ pub enum NodeError {
     /// incarnation.
     #[error("no ledger depends on the data that this store lost; it restarts under a new incarnation")]
     Released,
-    /// The metadata was rolled back while the node was running. The node restarts and waits.
+    /// The cluster metadata was rolled back while the node was running. The node restarts and waits until an
+    /// operator restores newer metadata or accepts the rollback.
     #[error("metadata rollback detected: bookie {0} has seen newer metadata than etcd holds now")]
     MetadataRollback(String),
     /// Shutdown was requested before the node was ready.
     #[error("the bookie was stopped before it was ready")]
     Stopped,
-    /// The service ended.
+    /// The bookie's gRPC server stopped unexpectedly.
     #[error("the bookie's gRPC service ended: {0}")]
     Service(String),
 }

@@ -45,7 +45,7 @@ struct Condition {
     health: Health,
     stopping: bool,
     holds_lease: bool,
-    /// The state in the bookie's record.
+    /// The bookie's state, such as Draining, according to its record in the metadata store.
     state: Option<NodeState>,
     disk_full: bool,
 }
@@ -88,8 +88,8 @@ pub struct HttpServer(Arc<Shared>);
 struct Shared {
     labels: Labels,
     limiter: Arc<ConnectionLimiter>,
-    /// Weak, because a store that is still referenced keeps its directory locked, and the node could not
-    /// restart.
+    /// The running node that the endpoints report on. The reference is weak, because a store that is still
+    /// referenced keeps its directory locked, and the node could not restart.
     probe: Mutex<Weak<Probe>>,
 }
 
@@ -109,8 +109,8 @@ impl HttpServer {
         let server = Self(Arc::new(shared));
         let router = Router::new()
             .route("/metrics", get(scrape))
-            // Brokers serve the path with a trailing slash; accept it so that one scrape configuration fits
-            // both.
+            // Brokers serve `/metrics/` with a trailing slash. Accept it too, so that one Prometheus scrape
+            // configuration fits brokers and bookies.
             .route("/metrics/", get(scrape))
             .route("/health", get(health))
             .route("/ready", get(ready))
@@ -140,7 +140,8 @@ async fn scrape(State(server): State<HttpServer>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page.encode())
 }
 
-/// Fails only for a failed store. A restart helps with none of the other reasons for not being ready.
+/// Handles `/health`. It fails only after a disk write or sync has failed, because a restart helps with none
+/// of the other reasons for not being ready.
 async fn health(State(server): State<HttpServer>) -> impl IntoResponse {
     let failed = server.probe().is_some_and(|probe| probe.bookie.failed());
     respond(if failed { Err(FAILED) } else { Ok(()) })

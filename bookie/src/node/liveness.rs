@@ -13,21 +13,21 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Handle to the thread that maintains the key.
+/// Handle to the thread that keeps this bookie's liveness key in the metadata store by renewing its lease.
 pub(super) struct Liveness {
     end: CancellationToken,
     ended: watch::Receiver<bool>,
     expires: watch::Receiver<Option<Instant>>,
 }
 
-/// A view of the lease, for the readiness check.
+/// The state of this bookie's liveness lease, as the `/ready` endpoint reads it.
 pub(super) struct LeaseStatus {
     end: CancellationToken,
     expires: watch::Receiver<Option<Instant>>,
 }
 
 impl LeaseStatus {
-    /// Whether the key was written or renewed less than a time to live ago.
+    /// Whether this bookie's liveness lease is still valid: it was taken or renewed within its time to live.
     pub(super) fn is_held(&self) -> bool {
         self.expires.borrow().is_some_and(|expires| Instant::now() < expires)
     }
@@ -47,7 +47,8 @@ struct LeaseRenewer {
 }
 
 impl Liveness {
-    /// Maintains the key until [`Self::end`] is called or `tasks` stop.
+    /// Starts a thread that writes this bookie's liveness key and renews its lease, until [`Self::end`] is
+    /// called or `tasks` stop.
     pub(super) fn start(
         meta: Arc<dyn MetadataStore>,
         key: String,
@@ -71,7 +72,7 @@ impl Liveness {
         LeaseStatus { end: self.end.clone(), expires: self.expires.clone() }
     }
 
-    /// Removes the key, waiting at most `deadline`.
+    /// Removes this bookie's liveness key from the metadata store, waiting at most `deadline`.
     pub(super) async fn end(&self, deadline: Duration) {
         self.end.cancel();
         let mut ended = self.ended.clone();
@@ -131,11 +132,11 @@ impl LeaseRenewer {
         }
     }
 
-    /// Renews the lease, or takes a new one and writes the key.
+    /// Renews this bookie's lease, or takes a new lease and writes the liveness key with it.
     async fn renew(&self, lease: Option<LeaseId>) -> Result<LeaseId, MetaError> {
         if let Some(lease) = lease {
             self.meta.lease_keep_alive(lease).await?;
-            // The key may be deleted or overwritten while the lease is alive, so read it back.
+            // The liveness key may be deleted or overwritten while its lease is alive, so read it back.
             let there = self.meta.get(&self.key).await?;
             if there.is_some_and(|there| there.value == self.value) {
                 return Ok(lease);

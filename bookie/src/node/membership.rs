@@ -89,7 +89,7 @@ impl<'a> Membership<'a> {
             let id = self.on_disk.unwrap_or_else(|| Rng::from_system().next_u64());
             let ops = vec![Op::put(self.key.clone(), format!("{id:016x}"))];
             self.parts.metadata.txn(Txn { compares: vec![Compare::Absent(self.key.clone())], ops }).await?;
-            // Read the id back: another bookie may have won the race.
+            // Read the cluster id back, because another bookie may have written a different one first.
             self.compare().await
         });
         let id = id.await?;
@@ -98,7 +98,8 @@ impl<'a> Membership<'a> {
         }
         let (disk, dir) = (self.parts.disk.clone(), self.data_dir.to_owned());
         let write = move || Ok(replace_file(&*disk, &dir, FILE, &format::encode(id))?);
-        // A store must start on a full disk, because only deletions free space.
+        // Only warn if the write fails. A bookie must be able to start on a full disk, because it has to run
+        // to delete data.
         if let Err(error) = on_thread(self.tasks, "bookie-cluster", write).await {
             tracing::warn!(%error, "cannot write the CLUSTER file; will retry at the next start");
         }

@@ -102,18 +102,19 @@ pub struct NodeDeps {
     pub clock: Arc<dyn Clock>,
 }
 
-/// Timeout for pending calls at shutdown.
+/// How long shutdown waits for pending gRPC calls to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Retry delay while the previous node in this process still holds the store's lock.
+/// Delay between attempts to reopen the store after a restart within this process, while the stopped node
+/// still holds the directory lock.
 const RENEW_PAUSE: Duration = Duration::from_millis(100);
-/// Timeout for the store's threads at shutdown.
+/// How long shutdown waits for the store's threads to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running node.
 pub struct Node {
     bookie: Bookie,
     address: SocketAddr,
-    /// The record that this node wrote at registration.
+    /// The bookie's metadata record as this node wrote it at registration.
     registered: BookieRecord,
     metadata: Arc<dyn MetadataStore>,
     keys: Keys,
@@ -137,7 +138,8 @@ pub async fn run(
     ready: impl Fn(&Node),
     shutdown: CancellationToken,
 ) -> Result<(), NodeError> {
-    // After a restart, the previous node may hold the store's lock for a moment.
+    // Attempts left to open a store that is in use. After a restart within this loop, the stopped node may
+    // hold the directory lock for a moment.
     let mut retries_left = 0;
     loop {
         let started = tokio::select! {
@@ -165,8 +167,8 @@ pub async fn run(
             ) => {
                 tracing::error!(code = %error.code(), "{error}; restarting the bookie");
                 if matches!(error, NodeError::Replaced(_)) {
-                    // The liveness key may have been deleted with this node's lease. Wait for the other node
-                    // to rewrite it.
+                    // The other store's process shares this bookie's liveness key, which may have been
+                    // deleted with this node's lease. Give that process time to write it again.
                     shutdown.run_until_cancelled(tokio::time::sleep(config.lease_ttl)).await;
                 }
                 retries_left = DRAIN_TIMEOUT.as_millis() / RENEW_PAUSE.as_millis();
@@ -182,7 +184,7 @@ pub async fn run(
 
 /// Gives a store that lost data a new incarnation (identity), and keeps its readable entries.
 async fn renew(config: &crate::Config, parts: &NodeDeps) -> Result<(), NodeError> {
-    // The previous node may hold the store's lock for a moment.
+    // Retry while the store is in use: the node that just stopped may hold its directory lock for a moment.
     let mut left = DRAIN_TIMEOUT.as_millis() / RENEW_PAUSE.as_millis();
     loop {
         let (tasks, config) = (TaskGroup::new(), config.clone());
@@ -291,19 +293,19 @@ impl Node {
         })
     }
 
-    /// Its store.
+    /// The storage engine that this node serves.
     #[must_use]
     pub fn bookie(&self) -> &Bookie {
         &self.bookie
     }
 
-    /// Where it listens.
+    /// The address on which this node's gRPC service listens.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The state it registered with.
+    /// The state that this node wrote to its metadata record when it registered.
     #[must_use]
     pub fn state(&self) -> NodeState {
         self.registered.state
@@ -333,7 +335,8 @@ impl Node {
         }
     }
 
-    /// Completes when the bookie's record conflicts with this running store.
+    /// Waits until the bookie's metadata record shows that this store was replaced, cloned or marked as
+    /// having lost data, and returns the matching error.
     async fn conflicted(&self) -> NodeError {
         let id = self.bookie.id();
         let conflict =
@@ -343,8 +346,8 @@ impl Node {
             Some(Conflict::Replaced) => NodeError::Replaced(id.to_string()),
             Some(Conflict::DataLoss) => NodeError::MarkedDataLoss(id.to_string()),
             Some(Conflict::Twin(address)) => {
-                // Mark the local store first: that needs no metadata, and takes effect even if the write
-                // fails.
+                // Record the data loss in the local store before the metadata. That step does not need the
+                // metadata store, and takes effect in memory even if its disk write fails.
                 let declared = declare_data_loss(&self.bookie, &self.storage_tasks).await;
                 let receiver = clone_detection::mark_data_loss(
                     &*self.metadata,
@@ -405,8 +408,8 @@ async fn declare_data_loss(bookie: &Bookie, tasks: &TaskGroup) -> Result<(), Nod
     Ok(on_thread(tasks, "bookie-loss", move || Ok(bookie.declare_data_loss()?)).await?)
 }
 
-/// Registers a store whose rollback detection counter (from the file `SEEN`) is `seen`. A loss that only the
-/// cluster can detect is persisted in the store.
+/// Registers the bookie in the metadata store. `seen` is the rollback detection counter from its `SEEN` file.
+/// If the metadata shows that the store has lost data, that is also recorded on its disk.
 async fn register(
     detector: &rollback_detection::RollbackDetector,
     mut mine: registration::LocalState,
@@ -443,7 +446,8 @@ async fn open(config: &crate::Config, parts: &NodeDeps, tasks: &TaskGroup) -> Re
     let keys = Keys::new(&config.cluster);
     let check_not_another_bookie =
         |store| registration::check_not_another_bookie(&*parts.metadata, &keys, &config.id, store);
-    // Check before opening: a store opened with the wrong directories would record them as lost.
+    // Check whose store this is before opening it: opening with the wrong directories would record a data
+    // loss in them.
     let (looked_at, disk) = (config.clone(), parts.disk.clone());
     let whose =
         on_thread(tasks, "bookie-whose", move || Ok(crate::identify_store(&looked_at, &*disk)?)).await;
@@ -453,7 +457,7 @@ async fn open(config: &crate::Config, parts: &NodeDeps, tasks: &TaskGroup) -> Re
     let (opened, disk, clock, group) =
         (config.clone(), parts.disk.clone(), parts.clock.clone(), tasks.clone());
     let bookie = on_thread(tasks, "bookie-open", move || Bookie::open(opened, disk, clock, &group)).await?;
-    // Check again: the incarnation of a corrupt store may be known only after opening.
+    // Check the store's owner again: the incarnation of a corrupt store may be known only after opening.
     check_not_another_bookie(bookie.incarnation()).await?;
     Ok(bookie)
 }

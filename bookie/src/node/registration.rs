@@ -30,19 +30,19 @@ use std::time::Duration;
 pub(super) const BACKOFF: Backoff =
     Backoff { first: Duration::from_millis(100), max: Duration::from_secs(5), attempts_max: None };
 
-/// A store's own view of its state.
+/// What a starting bookie knows about itself from its disk and settings, to compare with its metadata record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LocalState {
-    /// The record that the store would write.
+    /// The metadata record that this bookie would register.
     pub record: BookieRecord,
     /// Whether the store has lost data.
     pub data_loss: bool,
 }
 
-/// The outcome of a registration attempt.
+/// The decision on whether and how a starting bookie may register in the metadata store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Start {
-    /// Write this record.
+    /// The bookie may start after writing this record to the metadata store.
     Write(BookieRecord),
     /// The cluster has decommissioned this store.
     Refused,
@@ -50,7 +50,8 @@ pub enum Start {
     Released,
 }
 
-/// Decides the outcome from the record `known` in metadata; see the table in the module documentation.
+/// Decides whether and how a starting bookie registers, from its existing metadata record `known` and its
+/// local state. The module documentation lists the cases.
 #[must_use]
 pub fn decide(known: Option<&BookieRecord>, mine: &LocalState) -> Start {
     let same = known.filter(|known| known.incarnation == mine.record.incarnation);
@@ -81,7 +82,8 @@ pub(super) async fn check_not_another_bookie(
     .await
 }
 
-/// Writes the record, retrying while the metadata store is unavailable. Returns the registered state.
+/// Writes the bookie's metadata record, retrying while the metadata store is unavailable. Returns the
+/// registered state.
 pub(super) async fn register(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -136,13 +138,13 @@ async fn attempt(
             }
             Ok(Some(record.state))
         }
-        // The record was changed concurrently: retry.
+        // Another process changed the bookie's metadata record since it was read, so retry.
         TxnOutcome::CompareFailed => Ok(None),
     }
 }
 
-/// The writes that store a record. They include the highest cluster level that this bookie supports, which
-/// counts only if it is written in the same transaction.
+/// Returns the metadata operations that write a bookie's record and the highest cluster level that it
+/// supports. That level counts only if it is written in the same transaction as the record.
 fn put_record(keys: &Keys, id: &BookieId, record: &BookieRecord) -> Vec<Op> {
     vec![Op::put(keys.bookie(id), record.encode()), level::announce_bookie(keys, id)]
 }
@@ -157,7 +159,7 @@ async fn other_name_of(
     let own = keys.bookie(id);
     let all = list_all(meta, &keys.bookies_prefix()).await?;
     let other = all.iter().filter(|stored| stored.key != own).find(|stored| {
-        // An unreadable record is no evidence of a conflict.
+        // Skip a bookie record that does not decode: it does not show that this store has another name.
         BookieRecord::decode(&stored.value).is_ok_and(|other| {
             let decommissioned = matches!(other.state, NodeState::Gone | NodeState::Lost);
             other.incarnation == store && !decommissioned
@@ -180,8 +182,8 @@ fn warn_if_replaced(id: &BookieId, known: &BookieRecord, mine: &LocalState) {
     }
 }
 
-/// Updates the record with the result of `change`, if that is `Some` and the record belongs to this
-/// incarnation. Returns `None` if the record was changed concurrently.
+/// Updates the bookie's metadata record with the result of `change`, if that is `Some` and the record belongs
+/// to this incarnation. Returns `None` if the record was changed concurrently.
 pub(super) async fn amend(
     meta: &dyn MetadataStore,
     keys: &Keys,

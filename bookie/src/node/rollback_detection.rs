@@ -37,11 +37,11 @@ use tokio_util::sync::CancellationToken;
 const FILE: &str = "SEEN";
 /// Interval for checking whether the store has written anything. The check is a few atomic loads.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout for the final counter update at shutdown.
+/// Timeout for the last increment of the rollback detection counter, at shutdown.
 const FINAL_UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Reads the counter from `SEEN`. Returns 0 if the file is missing, corrupt or written under another bookie
-/// name.
+/// Reads the rollback detection counter from the store's `SEEN` file. Returns 0 if the file is missing,
+/// corrupt or written under another bookie name.
 ///
 /// # Errors
 /// The disk cannot be read.
@@ -58,7 +58,8 @@ pub fn read_counter(disk: &dyn Disk, data_dir: &Path, id: &BookieId) -> io::Resu
     Ok(own.map_or(0, |(count, _)| count))
 }
 
-/// Durably writes a counter to `SEEN`. The value must already be committed in metadata.
+/// Durably writes the rollback detection counter to the store's `SEEN` file. The value must already be
+/// committed in the metadata store.
 ///
 /// # Errors
 /// The write failed. The file then holds either the old or the new value.
@@ -66,7 +67,8 @@ pub fn write_counter(disk: &dyn Disk, data_dir: &Path, id: &BookieId, count: u64
     replace_file(disk, data_dir, FILE, &format::encode(count, id.as_str()))
 }
 
-/// Compares a store's counter with the metadata and advances it.
+/// Detects that the cluster metadata or this bookie's disk was restored to an older state. It keeps a counter
+/// in both, increments it and compares the two.
 #[derive(Clone)]
 pub(super) struct RollbackDetector {
     pub(super) meta: Arc<dyn MetadataStore>,
@@ -76,8 +78,8 @@ pub(super) struct RollbackDetector {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) data_dir: PathBuf,
     pub(super) tasks: TaskGroup,
-    /// The highest counter submitted for writing. Locked during the write, so that an abandoned write cannot
-    /// overwrite a later one.
+    /// The highest counter value submitted for writing to the `SEEN` file. Locked during the write, so that
+    /// an abandoned write cannot overwrite a later one.
     pub(super) highest: Arc<Mutex<u64>>,
 }
 
@@ -95,8 +97,9 @@ impl RollbackDetector {
         }
     }
 
-    /// Waits until the metadata is at least as new as the store's counter, and returns the counter. Does not
-    /// increment it: a store that has written nothing may still switch to other metadata.
+    /// Waits until no bookie, including this one, reports a metadata rollback, and returns the counter from
+    /// the `SEEN` file. Does not increment it: a store that has written nothing may still switch to other
+    /// metadata.
     pub(super) async fn current(&self) -> Result<u64, NodeError> {
         let count = self.on_disk(read_counter).await?;
         let begun = Instant::now();
@@ -105,8 +108,8 @@ impl RollbackDetector {
             let who = match self.count(count, false).await? {
                 Counted::Raced => return Ok(None),
                 Counted::Behind => self.bookie.id().clone(),
-                // Update this bookie's own record first, so that two bookies that could both proceed do not
-                // wait for each other.
+                // Look for other bookies that report a rollback only after clearing this bookie's own report.
+                // Otherwise two bookies could wait for each other forever.
                 Counted::As(_) => match self.another_waits().await? {
                     None => return Ok(Some(())),
                     Some(other) => other,
@@ -115,7 +118,7 @@ impl RollbackDetector {
             if reminders.due(begun.elapsed()) {
                 self.log_rollback(&who);
             }
-            // Poll slowly: this needs an operator's decision.
+            // Poll slowly, because a metadata rollback lasts until an operator resolves it.
             tokio::time::sleep(Duration::from_secs(1)).await;
             Ok(None)
         });
@@ -126,7 +129,8 @@ impl RollbackDetector {
         Ok(count)
     }
 
-    /// Whether the volume, whose `SEEN` file holds `count`, has been rolled back.
+    /// Whether this bookie's disk was restored to an older state: the metadata shows that its `SEEN` file
+    /// once held a higher counter than `count`.
     pub(super) async fn volume_rolled_back(&self, count: u64) -> Result<bool, NodeError> {
         let key = self.keys.seen(self.bookie.id());
         let (record, _) =
@@ -155,8 +159,8 @@ impl RollbackDetector {
         Ok(waiting.into_iter().map(|one| one.bookie).find(|who| who != self.bookie.id()))
     }
 
-    /// Compares `count` with the metadata. Records there whether this store is waiting for newer metadata,
-    /// and increments the counter if `writes` is set.
+    /// Compares this bookie's rollback detection counter `count` with the metadata, and records there whether
+    /// the bookie is waiting for newer metadata. Otherwise increments the counter there if `writes` is set.
     async fn count(&self, count: u64, writes: bool) -> Result<Counted, MetaError> {
         let key = self.keys.seen(self.bookie.id());
         // Read the store's highest ledger id before the metadata's next unallocated one, so that a ledger
@@ -182,7 +186,8 @@ impl RollbackDetector {
         })
     }
 
-    /// Increments the counter after the store's first write, periodically while it writes, and at shutdown.
+    /// Starts the task that increments the rollback detection counter: after the store's first write,
+    /// periodically while it writes, and at shutdown.
     pub(super) fn keep_counting(self, count: u64) -> Counting {
         let (sender, ended) = watch::channel(Ended::No);
         let end = self.tasks.token().child_token();
@@ -206,7 +211,8 @@ impl RollbackDetector {
         Counting { end, ended }
     }
 
-    /// Returns when the metadata has been rolled back while the store is running.
+    /// Keeps incrementing the rollback detection counter while the store writes. Returns only when it detects
+    /// a metadata rollback.
     async fn follow(&self, progress: &mut Progress) {
         let mut rng = Rng::from_system();
         loop {
@@ -240,7 +246,8 @@ impl RollbackDetector {
         }
     }
 
-    /// Writes the counter to the disk, then records that in metadata. Returns whether both succeeded.
+    /// Writes the rollback detection counter to the `SEEN` file, then records in the metadata that the disk
+    /// has it. Returns whether both succeeded.
     async fn keep(&self, count: u64) -> bool {
         let highest = self.highest.clone();
         let write = move |disk: &dyn Disk, dir: &Path, id: &BookieId| {
@@ -253,7 +260,8 @@ impl RollbackDetector {
             let key = self.keys.seen(self.bookie.id());
             let (record, unchanged) = rollback_detection::read(&*self.meta, &key).await?;
             let told = RollbackRecord { kept: Some((self.bookie.incarnation(), count)), ..record };
-            // A different count means that the metadata was just rolled back. The next check detects it.
+            // If the counter in the metadata differs from the one just written to disk, the metadata was
+            // rolled back in between. Write nothing; the next periodic check reports it.
             Ok(record.count == count
                 && rollback_detection::write(&*self.meta, &key, &told, unchanged).await?)
         };
@@ -279,7 +287,7 @@ impl RollbackDetector {
 /// State of the task that increments the rollback detection counter.
 struct Progress {
     count: u64,
-    /// Journal writes at the last increment.
+    /// The store's number of journal writes when the rollback detection counter was last incremented.
     writes: u64,
     counted: Option<Instant>,
     scanned: Instant,
@@ -306,19 +314,20 @@ impl Counting {
         }
     }
 
-    /// Stops the task after a final increment, if the metadata store is reachable.
+    /// Stops the task that increments the rollback detection counter, and waits for it. The task tries one
+    /// last increment if the store has written since the previous one.
     pub(super) async fn end(&self) {
         self.end.cancel();
         drop(self.ended.clone().wait_for(|ended| *ended != Ended::No).await);
     }
 }
 
-/// The result of comparing the counter with the metadata.
+/// The result of comparing this bookie's rollback detection counter with the one in the metadata store.
 enum Counted {
-    /// The current value of the counter.
+    /// No rollback was found. Holds the counter's current value.
     As(u64),
-    /// The record was changed concurrently.
+    /// The counter's metadata record was changed concurrently, so the comparison must be repeated.
     Raced,
-    /// The metadata are older than the store's count.
+    /// The metadata was rolled back: it is older than what this bookie has already seen.
     Behind,
 }

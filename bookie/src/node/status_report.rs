@@ -59,6 +59,7 @@ async fn with_retries(meta: &dyn MetadataStore, keys: &Keys, bookie: &Bookie, re
     }
 }
 
+/// Writes the corruption count and disk usage level to the bookie's metadata record, if they differ from it.
 /// Returns `None` if the record was changed concurrently.
 async fn publish(
     meta: &dyn MetadataStore,

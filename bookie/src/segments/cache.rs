@@ -5,7 +5,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// Segment and offset of a block.
+/// The key of a cached block: its segment id and its byte offset in that file.
 pub(crate) type Key = (u64, u64);
 
 /// Maximum share of the cache for protected blocks (those used more than once), in percent.
@@ -24,7 +24,7 @@ struct State {
     clock: u64,
 }
 
-/// Blocks by the time of their last use.
+/// One of the block cache's two LRU lists: blocks used once (probation) or more than once (protected).
 #[derive(Default)]
 struct Part {
     order: BTreeMap<u64, Key>,
@@ -59,7 +59,8 @@ impl BlockCache {
             && state.protected.order.len() > 1
             && let Some((used, oldest)) = state.protected.order.pop_first()
         {
-            // Demote the block to probation instead of evicting it.
+            // The list of repeatedly used (protected) blocks is too large. Move its oldest block to the list
+            // that is evicted first (probation).
             let Some(slot) = state.blocks.get_mut(&oldest) else { continue };
             slot.protected = false;
             state.protected.bytes -= slot.block.len();
@@ -75,7 +76,7 @@ impl BlockCache {
         if block.len() > self.limit || state.blocks.contains_key(&key) {
             return;
         }
-        // Copy, because a slice would pin the whole read buffer.
+        // Copy the block, because a slice would keep the whole read buffer in memory.
         let block = Bytes::copy_from_slice(block);
         state.clock += 1;
         state.probation.order.insert(state.clock, key);

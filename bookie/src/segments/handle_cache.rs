@@ -17,7 +17,8 @@ use std::sync::{Arc, Weak};
 
 pub(super) type File = Arc<dyn DiskFile>;
 
-/// A cache slot, owned by its segment.
+/// Holds a segment's open file or decoded footer while it is cached. The segment owns the slot, and eviction
+/// empties it.
 pub(super) struct Slot<T> {
     value: ArcSwapOption<T>,
     used: AtomicBool,
@@ -32,7 +33,8 @@ impl<T> Default for Slot<T> {
 impl<T> Slot<T> {
     pub(super) fn get(&self) -> Option<Arc<T>> {
         let value = self.value.load_full();
-        // Write only if the flag is clear, so that the CPU cache line stays shared between cores.
+        // Set `used` only if it is clear. Writing on every lookup would make cores contend for its CPU cache
+        // line.
         if value.is_some() && !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
         }
@@ -44,7 +46,8 @@ impl<T> Slot<T> {
     }
 }
 
-/// A cache of one kind of value, bounded by total weight.
+/// A cache of either open segment files or decoded footers, bounded by total weight: 1 per file, or a
+/// footer's size in bytes.
 pub(super) struct Pool<T> {
     handles: Mutex<Ring<T>>,
     most: usize,
@@ -75,7 +78,8 @@ impl<T> Pool<T> {
         ring.weight += weight;
         let gone = ring.shrink(self.most);
         drop(ring);
-        // Drop outside the lock: closing the last handle of a removed file frees its blocks, which is slow.
+        // Drop the evicted values outside the lock: closing the last handle of a removed file frees its disk
+        // blocks, which is slow.
         drop(gone);
         value
     }
@@ -130,7 +134,8 @@ impl HandleCache {
             Ok((found, file)) if found == len => (Some(file), None),
             Ok((found, file)) => (Some(file), Some(FileProblem::Length(found))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => (None, Some(FileProblem::Missing)),
-            // Open it on first use instead. The length is checked when the footer is loaded.
+            // The process is out of file descriptors or memory, so leave the file to be opened on first use.
+            // Its length is then checked when the footer is loaded.
             Err(error) if exhausted(&error) => (None, None),
             Err(error) => (None, Some(FileProblem::Unreadable(error.kind()))),
         }

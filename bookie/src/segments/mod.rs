@@ -76,7 +76,7 @@ impl From<io::Error> for ReadFailure {
 pub(crate) enum FileProblem {
     Missing,
     Unreadable(io::ErrorKind),
-    /// The file has this length instead.
+    /// The segment file has this length in bytes, which differs from the length in the manifest.
     Length(u64),
 }
 
@@ -104,12 +104,13 @@ pub(crate) struct Segment {
     logged: Mutex<BTreeSet<u64>>,
     /// Offsets of blocks that failed a read and await verification.
     suspects: Mutex<BTreeSet<u64>>,
-    /// The current value of `row.live`.
+    /// Bytes of the blocks that hold entries of undeleted ledgers. `row.live` keeps the value from when the
+    /// segment was opened.
     pub(crate) live: AtomicU64,
     pub(crate) punch_due: AtomicBool,
-    /// Holes below this offset have been punched.
+    /// The file offset up to which deleted data has been freed by punching holes.
     pub(crate) punched_to: AtomicU64,
-    /// Excluded from merges because it is corrupt.
+    /// Set when a merge found corruption in this segment, which excludes it from later merges.
     pub(crate) unmergeable: AtomicBool,
 }
 
@@ -163,7 +164,8 @@ impl Segment {
         }
         let file = match self.handles.reopen(&self.path, lock_free) {
             Ok(file) => file,
-            // The file may have just been unlinked.
+            // The segment may have just been deleted. Deletion leaves an open handle in `kept_open`, so use
+            // that.
             Err(error) => return self.kept_open.get().cloned().ok_or_else(|| error.into()),
         };
         Ok(if lock_free { file } else { File::clone(&self.handles.files.put(&self.file, file, 1)) })
@@ -181,7 +183,8 @@ impl Segment {
         }
     }
 
-    /// The problem found when the file was first opened, if any.
+    /// How the segment file differed from its manifest row when first opened (for example, missing), if at
+    /// all.
     pub(crate) fn file_problem(&self) -> Option<FileProblem> {
         self.file_problem
     }
@@ -210,7 +213,7 @@ impl Segment {
         }
     }
 
-    /// The manifest row with current values.
+    /// Returns this segment's row for the manifest, updated with its current in-memory state.
     pub(crate) fn row(&self) -> SegmentRow {
         let (live, punch_due) = (self.live.load(Ordering::Relaxed), self.punch_due.load(Ordering::Relaxed));
         SegmentRow { live, punch_due, ..self.row.clone() }
@@ -229,8 +232,8 @@ impl Segment {
         self.has_bad.load(Ordering::Acquire) && self.bad.lock().contains(&offset)
     }
 
-    /// Drops a block from the index, so that its entries count as absent. Its bytes stay in the file, so the
-    /// segment is never merged.
+    /// Makes the entries of the corrupt block at `offset` count as absent, once their loss is accepted. The
+    /// block's bytes stay in the file, so the segment is never merged.
     pub(crate) fn drop_corrupt(&self, offset: u64) {
         self.bad.lock().remove(&offset);
         self.suspects.lock().remove(&offset);
@@ -243,7 +246,8 @@ impl Segment {
         self.has_dropped.load(Ordering::Acquire) && self.dropped.lock().contains(&offset)
     }
 
-    /// Whether a block is neither marked corrupt nor dropped.
+    /// Whether the block at `offset` may be read: it is neither marked corrupt nor given up as an accepted
+    /// loss.
     pub(crate) fn counts(&self, offset: u64) -> bool {
         !self.is_bad(offset) && !self.is_dropped(offset)
     }
@@ -278,8 +282,8 @@ impl Segment {
         self.suspects.lock().clone()
     }
 
-    /// Removes verified blocks from `suspects`. Mark the corrupt ones first, so that they are always in
-    /// `suspects` or in `bad`.
+    /// Removes these blocks from the set that awaits verification (`suspects`). Mark the corrupt ones first,
+    /// so that a corrupt block is always in `suspects` or in `bad`.
     pub(crate) fn clear_suspects(&self, offsets: &BTreeSet<u64>) {
         self.suspects.lock().retain(|offset| !offsets.contains(offset));
     }
@@ -305,9 +309,10 @@ impl Segment {
             None if self.footer_is_bad() => return Some(format!("the footer of {file} is corrupt")),
             None => {}
         }
-        // Do not load a footer just for a message. If it is not cached, report nothing.
+        // Do not read the footer from disk just to describe corruption. If it is not cached, return `None`.
         let footer = self.footer.get()?;
-        // Read `suspects` first: a block is added to `bad` before it leaves `suspects`.
+        // Read `suspects` (blocks awaiting verification) before `bad` (confirmed corrupt). A block enters
+        // `bad` before it leaves `suspects`, so this order misses none.
         let report_corrupt: Vec<u64> =
             [&self.suspects, &self.bad].iter().flat_map(|known| known.lock().clone()).collect();
         let block = (0..footer.blocks.len()).find(|at| {
@@ -324,8 +329,8 @@ impl Segment {
         if self.counts(block.offset) { self.verify_in(&self.file(false)?, block) } else { Err(Corrupt) }
     }
 
-    /// Like [`Self::verified`], but takes no lock, and reads the block even if it is marked corrupt or
-    /// dropped.
+    /// Reads a block and verifies its checksums without taking a lock, even if the block is marked corrupt or
+    /// its loss was accepted.
     pub(crate) fn verify_lock_free(&self, block: &Block) -> Result<Vec<(LedgerId, Entry)>, ReadFailure> {
         self.verify_in(&self.file(true)?, block)
     }
@@ -344,7 +349,7 @@ impl Segment {
         entries.map(sound).collect()
     }
 
-    /// Returns a ledger's id ranges in corrupt blocks, and those in dropped blocks.
+    /// Returns a ledger's entry id ranges in corrupt blocks, and those in blocks whose loss was accepted.
     fn marked_ranges(&self, ledger: LedgerId, footer: &Footer) -> (Vec<IdRange>, Vec<IdRange>) {
         let within = |offsets: &BTreeSet<u64>| {
             let blocks = (0..footer.blocks.len()).filter(|at| offsets.contains(&footer.blocks[*at].offset));
@@ -430,13 +435,13 @@ impl Segment {
         Ok(run)
     }
 
-    /// Whether any block is marked corrupt or dropped.
+    /// Whether any block of this segment is marked corrupt or was given up as an accepted loss.
     fn is_marked(&self) -> bool {
         self.has_bad.load(Ordering::Acquire) || self.has_dropped.load(Ordering::Acquire)
     }
 
-    /// Reads entries from `first` to `last`, which must be in one run. With `lock_free`, the caller has
-    /// checked that no block is marked, and failures are not recorded.
+    /// Reads entries `first` to `last` of a ledger, all of which this segment must hold. With `lock_free`,
+    /// the caller has checked that the segment has no known corrupt blocks, and failures are not recorded.
     fn read(
         &self,
         blocks: &[Block],

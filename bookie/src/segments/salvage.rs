@@ -52,8 +52,8 @@ impl Segment {
         out
     }
 
-    /// Without using the footer, passes to `take` the entries of all leading valid blocks and the leading
-    /// valid entries of the next block. Returns whether all blocks were valid.
+    /// Salvages a segment without using its footer: reads from the start and passes the entries to `take`, up
+    /// to the first corrupt entry. Returns whether all blocks were valid.
     pub(crate) fn salvage_whole(
         &self,
         take: &mut dyn FnMut(Vec<(LedgerId, Entry)>) -> io::Result<()>,

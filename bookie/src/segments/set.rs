@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 #[derive(Clone, Default)]
 pub(crate) struct SegmentSet {
-    /// Oldest first.
+    /// All segments of the shard, in the order in which they were committed (oldest first).
     pub(crate) all: Vec<Arc<Segment>>,
 }
 
@@ -20,12 +20,13 @@ pub(crate) enum Lookup {
     Found(Vec<Entry>),
     Absent,
     Corrupt,
-    /// Unknown for now: the process is out of file descriptors or memory.
+    /// The lookup could not be completed, because the process is out of file descriptors or memory.
     Transient,
 }
 
 impl SegmentSet {
-    /// The contiguous entries from `first` on, from the newest segment that holds it.
+    /// Reads consecutive entries from the start of `ids`, from the newest segment that can serve the first
+    /// one.
     pub(crate) fn read(
         &self,
         ledger: LedgerId,
@@ -50,7 +51,8 @@ impl SegmentSet {
             }
         }
         match unread {
-            // A transient failure takes precedence: the entry may be intact.
+            // If one segment was corrupt and another failed only transiently, report `Transient`: a retry may
+            // find the entry intact.
             Some(Transient) => Lookup::Transient,
             Some(Corrupt) => Lookup::Corrupt,
             None => Lookup::Absent,
@@ -69,7 +71,7 @@ impl SegmentSet {
         for segment in self.all.iter().rev().filter(|s| s.may_have(ledger)) {
             let Some(footer) = segment.footer.get() else {
                 if segment.footer_is_bad() {
-                    // An older segment may hold the entry.
+                    // Skip this segment, whose footer is corrupt. An older segment may also hold the entry.
                     continue;
                 }
                 return None;
@@ -91,7 +93,8 @@ impl SegmentSet {
         of.filter(|s| s.footer().is_ok()).count() > 0
     }
 
-    /// Given that `id` is unreadable, returns the last id of the same run in the same block.
+    /// Returns the last of the ledger's consecutive entries that share a block with the unreadable entry
+    /// `id`, so that the caller can skip them all.
     pub(crate) fn unreadable_to(&self, ledger: LedgerId, id: EntryId) -> EntryId {
         for segment in self.all.iter().rev() {
             if let (Ok(Some(run)), Ok(footer)) = (segment.run(ledger, id), segment.footer()) {

@@ -11,8 +11,8 @@ use geminga_common::ids::{EntryId, LedgerId};
 use std::io;
 use std::path::Path;
 
-/// Size of one write, in bytes. Each write updates the file's length and extent list. With 1 MiB, ingesting
-/// large entries takes 6 % more CPU; more than 2 MiB gains nothing.
+/// Bytes per write call to a segment file. Each write updates the file's length and extent list. With 1 MiB,
+/// ingesting large entries takes 6 % more CPU; more than 2 MiB gains nothing.
 const PIECE: usize = 2 << 20;
 
 /// Called with the size of each written chunk. May sleep to throttle the writer.
@@ -100,7 +100,7 @@ impl<'a> Writer<'a> {
         let len = self.file.len();
         let file = self.file.finish()?;
         if let Err(error) = file.sync_data() {
-            // A failed sync is fatal. Only the injected bug retries.
+            // A failed sync is fatal. It is retried only when a test injects the bug `SyncRetried`.
             if !active(InjectedBug::SyncRetried) || file.sync_data().is_err() {
                 return Err(error);
             }
@@ -131,7 +131,7 @@ pub(crate) fn flush(
     finish(disk, dir, [long, short])
 }
 
-/// Completes the files and syncs their directory.
+/// Completes and syncs the segment files of both writers, then syncs their directory.
 pub(crate) fn finish(disk: &dyn Disk, dir: &Path, writers: [Writer<'_>; 2]) -> io::Result<Vec<SegmentRow>> {
     let mut rows = Vec::new();
     for writer in writers {

@@ -34,7 +34,7 @@ pub(super) const SHARE_MIN: u64 = 256 << 10;
 /// reads.
 const PENDING_OUTCOMES_MAX: usize = 16_384;
 
-/// Opens a stream.
+/// Opens a gRPC stream on which a client sends adds, and returns the stream of responses.
 pub(super) async fn open<S: Backend>(
     shared: Arc<Shared<S>>,
     mut incoming: Incoming<wire::AddRequest>,
@@ -63,8 +63,8 @@ pub(super) async fn open<S: Backend>(
     Ok(Response::new(Box::pin(Responses(outcomes))))
 }
 
-/// Gives a new stream its credit (bytes of unanswered adds): an eighth of the remaining memory budget, so
-/// that streams opened later also get a share.
+/// Reserves a new add stream's limit on unanswered bytes (its credit). It gets an eighth of the remaining
+/// memory budget, so that streams opened later also get a share.
 fn share(shared: &Shared<impl Backend>) -> Result<Permit, Status> {
     let (config, adds) = (&shared.config, &shared.adds);
     let least = SHARE_MIN.min(config.add_stream_bytes);
@@ -74,7 +74,8 @@ fn share(shared: &Shared<impl Backend>) -> Result<Permit, Status> {
     share.or_else(|| adds.try_take(least)).ok_or_else(none)
 }
 
-/// Submits batches to the store until the client ends the stream or violates the protocol.
+/// Receives adds from the gRPC stream and submits them to the store, until the client ends the stream or
+/// violates the protocol.
 async fn take<S: Backend>(
     shared: &Shared<S>,
     incoming: &mut Incoming<wire::AddRequest>,
@@ -130,12 +131,12 @@ struct PendingOutcomes {
     waker: Option<Waker>,
 }
 
-/// Outcomes that the store has reported and the transport has not yet sent.
+/// The results of a stream's adds (durable or refused) that have not been sent to the client yet.
 struct Outcomes {
     pending: Mutex<PendingOutcomes>,
     room: Notify,
     credit: usize,
-    /// The stream's credit, held until the last outcome is reported.
+    /// This stream's share of the bookie's memory budget for adds, held until the last add has its result.
     _share: Permit,
 }
 
@@ -194,7 +195,7 @@ impl Outcomes {
         }
     }
 
-    /// Marks the end of the request stream.
+    /// Records that the client's stream of adds has ended, with the error `status` if it failed.
     fn end(&self, status: Option<Status>) {
         let mut pending = self.pending.lock();
         pending.ended = true;
@@ -227,7 +228,7 @@ impl Outcomes {
     }
 }
 
-/// The response stream.
+/// The gRPC response stream that reports the results of adds to the client.
 struct Responses(Arc<Outcomes>);
 
 impl Stream for Responses {

@@ -18,7 +18,8 @@ use std::sync::Arc;
 use tokio::sync::SemaphorePermit;
 use tonic::{Response, Status};
 
-/// A call that passed the identity check and the concurrency limit, with its ledger.
+/// A unary RPC about one ledger that names this cluster and bookie and is within the limit on concurrent
+/// calls.
 struct Admitted<'s> {
     ledger: LedgerId,
     _permit: SemaphorePermit<'s>,
@@ -45,7 +46,7 @@ fn done(result: Result<(), ControlError>) -> Answered<wire::ControlAnswer> {
     Ok(Response::new(wire::ControlAnswer { refusal: result.err().as_ref().map(control_refusal) }))
 }
 
-/// See [`Backend::fence_tail`].
+/// Handles the RPC that fences a ledger and returns its last entries. See [`Backend::fence_tail`].
 pub(super) async fn fence_tail<S: Backend>(
     shared: Arc<Shared<S>>,
     request: wire::FenceTailRequest,
@@ -64,7 +65,7 @@ pub(super) async fn fence_tail<S: Backend>(
     Ok(Response::new(wire::FenceTailAnswer { kind: Some(kind) }))
 }
 
-/// See [`Backend::seal`].
+/// Handles the RPC that records the last entry of a closed ledger. See [`Backend::seal`].
 pub(super) async fn seal<S: Backend>(
     shared: Arc<Shared<S>>,
     request: wire::SealRequest,
@@ -75,7 +76,7 @@ pub(super) async fn seal<S: Backend>(
     }
 }
 
-/// See [`Backend::delete`].
+/// Handles the RPC that deletes a ledger from this bookie. See [`Backend::delete`].
 pub(super) async fn delete<S: Backend>(
     shared: Arc<Shared<S>>,
     request: wire::DeleteRequest,
@@ -86,7 +87,7 @@ pub(super) async fn delete<S: Backend>(
     }
 }
 
-/// See [`Backend::stat`].
+/// Handles the RPC that returns this bookie's state of a ledger. See [`Backend::stat`].
 pub(super) async fn stat<S: Backend>(
     shared: Arc<Shared<S>>,
     request: wire::StatRequest,
@@ -102,7 +103,8 @@ pub(super) async fn stat<S: Backend>(
     Ok(Response::new(wire::StatAnswer { kind: Some(kind) }))
 }
 
-/// See [`geminga_bookie_client::rpc::BookieRpc::replicate`]. The copies come from the peers of this node.
+/// Handles the repair RPC that makes this bookie copy entries from other bookies. See
+/// [`geminga_bookie_client::rpc::BookieRpc::replicate`].
 pub(super) async fn replicate<S: Backend>(
     shared: Arc<Shared<S>>,
     request: wire::ReplicateRequest,

@@ -10,7 +10,7 @@ use geminga_proto::bookie as wire;
 use std::time::Duration;
 use tonic::Status;
 
-/// Timeout for a stream's hello message.
+/// How long the bookie waits for the client's first message (hello) on a new add or read stream.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A gRPC status whose message begins with a `GM-` error code.
@@ -54,13 +54,15 @@ impl<S: Backend> Shared<S> {
         })
     }
 
-    /// Takes a stream permit, which is held until the stream ends.
+    /// Counts a new gRPC stream against the bookie's limit on open streams, or fails if the limit is reached.
+    /// Hold the returned permit until the stream ends.
     pub(super) fn permit(&self) -> Result<tokio::sync::OwnedSemaphorePermit, Status> {
         let permit = self.streams.clone().try_acquire_owned();
         permit.map_err(|_| refused(Code::TOO_MANY_REQUESTS, "too many open streams on this bookie"))
     }
 
-    /// Validates the target of a control call. Returns false if it names another incarnation.
+    /// Fails unless a unary RPC is addressed to this cluster and bookie. Returns false if it names another
+    /// incarnation.
     pub(super) fn target(&self, target: Option<&wire::Target>) -> Result<bool, Status> {
         let target = target.ok_or_else(|| refused(Code::BAD_REQUEST, "the request names no bookie"))?;
         if target.protocol != PROTOCOL {

@@ -18,7 +18,8 @@ use tonic::codegen::{Body as _, Service, http};
 use tonic::server::NamedService;
 use tonic::{Code, Request, Status};
 
-/// Frames below this size are copied and coalesced, because keeping a frame pins its whole read buffer.
+/// HTTP/2 data frames below this many bytes are copied into one buffer, because keeping a frame would keep
+/// its whole read buffer in memory.
 const COALESCE_BELOW: usize = 16 << 10;
 /// Size of the gRPC message prefix: a compression flag (u8) and the length (u32).
 const PREFIX: usize = 5;
@@ -55,7 +56,7 @@ impl<S: Service<http::Request<Body>>> Service<http::Request<Body>> for Direct<S>
     }
 }
 
-/// The messages of one call.
+/// Decodes the request messages of one streaming gRPC call from its raw HTTP body.
 pub(super) struct Incoming<M> {
     body: Body,
     read: Pieces,
@@ -90,14 +91,14 @@ impl<M: Message + Default> Incoming<M> {
     }
 }
 
-/// Received bytes, in their original buffers.
+/// Bytes of a request body that have arrived but are not decoded yet, mostly in their original buffers.
 #[derive(Default)]
 struct Pieces {
     whole: VecDeque<Bytes>,
-    /// Coalesced small frames that follow `whole`.
+    /// Copies of small HTTP/2 frames, joined in one buffer. These bytes come after those in `whole`.
     small: BytesMut,
     len: usize,
-    /// Length of the message whose prefix was taken.
+    /// Length in bytes of the next gRPC message, once its length prefix has been consumed.
     wanted: Option<usize>,
 }
 

@@ -143,7 +143,7 @@ impl<S: Backend> Service<S> {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_frame_size(1 << 20)
             .max_concurrent_streams(CONCURRENT)
-            // Ping a peer that has been silent for this long.
+            // Send an HTTP/2 ping after 10 s without traffic, to detect dead connections.
             .http2_keepalive_interval(Some(Duration::from_secs(10)))
             .http2_keepalive_timeout(Some(Duration::from_secs(10)))
             .add_service(Direct { service, path: ADDS })
@@ -152,7 +152,7 @@ impl<S: Backend> Service<S> {
     }
 }
 
-/// The gRPC method whose messages are decoded by `incoming`.
+/// The path of the gRPC method for add streams. The `incoming` module decodes its messages, to avoid a copy.
 const ADDS: &str = "/geminga.bookie.v1.Bookie/AddStream";
 /// Maximum concurrent calls per connection.
 const CONCURRENT: u32 = 256;

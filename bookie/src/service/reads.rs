@@ -25,14 +25,14 @@ use tonic::{Response, Status, Streaming};
 
 /// Maximum concurrent reads per stream. Further reads wait in the transport.
 const IN_FLIGHT_MAX: usize = 256;
-/// Maximum reads per message.
+/// Maximum number of read requests in one gRPC message from a client.
 const MESSAGE_READS: usize = 1024;
-/// Minimum bytes charged to the budget per read.
+/// Each read counts as at least this many bytes against its stream's limit on response bytes in flight.
 const COST_MIN: u64 = 4 << 10;
 
 type Out = (wire::ReadAnswers, Option<Permit>);
 
-/// Opens a stream.
+/// Opens a gRPC stream on which a client sends reads, and returns the stream of responses.
 pub(super) async fn open<S: Backend>(
     shared: Arc<Shared<S>>,
     mut incoming: Streaming<wire::ReadRequest>,
@@ -56,12 +56,13 @@ pub(super) async fn open<S: Backend>(
             end = answer(&shared, class, &budget, &mut incoming, &out) => end,
         };
         if let Err(status) = end {
-            // The client may have gone away.
+            // Send the error if possible. The client may have disconnected already.
             let _gone = out.try_send(Err(status));
         }
         drop(permit);
     });
-    // The permit is released when the response is handed to the transport.
+    // Each response holds a share of the stream's byte budget, which is released when tonic takes the
+    // response.
     let stream = futures::stream::unfold(answers, |mut answers| async {
         let answer = answers.recv().await?;
         Some((answer.map(|(answer, _permit)| answer), answers))
@@ -95,7 +96,7 @@ async fn answer<S: Backend>(
             }
         }
     }
-    // The client has finished sending, but may still be waiting for these responses.
+    // The client has closed its side of the stream. Still answer the reads that are in flight.
     while let Some(answer) = in_flight.next().await {
         if out.send(Ok(answer)).await.is_err() {
             return Ok(());

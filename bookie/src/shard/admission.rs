@@ -23,7 +23,8 @@ enum Reserve {
 impl Shard {
     pub(crate) fn admit(&mut self, op: Op, now: Mono) -> Admitted {
         match self.status {
-            // Nothing is admitted in this state, so all visible data came from the disk and is durable.
+            // A barrier waits for earlier adds to become durable. After a data loss no adds are accepted, so
+            // answer it at once.
             Status::DataLoss if let Op::Barrier { done } = op => {
                 return Admitted::Answered((Done::Control(done), Ok(())));
             }
@@ -150,9 +151,9 @@ impl Shard {
         self.waits_for_space() || self.room >= DiskSpace::RecoveryOnly
     }
 
-    /// From the disk usage level `RecoveryOnly` on, admits only recovery write-backs (term above 1), repair
-    /// copies and cursor log entries, each up to its reserve. Cursor log entries are admitted at the highest
-    /// level too, because deletion depends on them.
+    /// Fails an add with `DiskFull` if the disk is too full for it. From the usage level `RecoveryOnly` on,
+    /// only ledger recovery (term above 1), repair copies and cursor logs may write, each up to its reserve.
+    /// Cursor logs may write at the highest level too, because deletion depends on them.
     fn disk_refusal(&self, add: &Add, copies: bool, bytes: usize) -> Result<(), AddError> {
         if add.entries.is_empty() || self.room < DiskSpace::RecoveryOnly {
             return Ok(());
@@ -195,7 +196,8 @@ impl Shard {
         }
     }
 
-    /// Applies an add that has passed all checks.
+    /// Puts the new entries of an add that has passed all checks into the write cache, and queues its journal
+    /// records.
     fn store(&mut self, add: &Add, reserve: Reserve, fresh: Vec<Entry>, now: Mono) {
         let id = add.ledger;
         let _checked_before = self.raise(id, add.term, now);
@@ -252,7 +254,8 @@ impl Shard {
         self.cache_bytes = self.cache_bytes.saturating_sub(freed);
     }
 
-    /// Applies a journal record without repeating the admission checks.
+    /// Applies a record from journal replay to the shard. The checks that its request passed are not
+    /// repeated.
     pub(crate) fn replay(&mut self, record: Record, now: Mono) {
         match record {
             Record::Add { ledger, entry } => {

@@ -88,7 +88,7 @@ pub(crate) fn ids_of(entries: &[Entry], from: u64, out: &mut Vec<IdRange>) {
     }
 }
 
-/// Sorts runs and joins those that touch or overlap.
+/// Sorts entry id ranges and joins those that touch or overlap.
 pub(crate) fn join(mut runs: Vec<IdRange>) -> Vec<IdRange> {
     runs.sort_unstable();
     let mut out: Vec<IdRange> = Vec::with_capacity(runs.len());
@@ -103,7 +103,7 @@ pub(crate) fn join(mut runs: Vec<IdRange>) -> Vec<IdRange> {
     out
 }
 
-/// Subtracts `holes` from `runs`. Both must be sorted, and `runs` disjoint.
+/// Subtracts the entry id ranges `holes` from the ranges `runs`. Both must be sorted, and `runs` disjoint.
 pub(crate) fn without(runs: &[IdRange], holes: &[IdRange]) -> Vec<IdRange> {
     let mut out = Vec::new();
     for run in runs {

@@ -15,19 +15,20 @@ use std::sync::Arc;
 /// below `mark`.
 pub(crate) struct FlushPlan {
     pub(crate) mark: u64,
-    /// File generation and offset where batch `mark` will be written, unless the journal rolls first.
+    /// The journal file (by generation number) and offset for the first write that this flush does not cover.
+    /// That write goes elsewhere if the journal moves to a new file first.
     pub(crate) mark_at: Option<(u64, u64)>,
     /// Sequence number of the last durable journal write. A journal that ends earlier has lost data.
     pub(crate) durable: u64,
     pub(crate) dead_below: Option<LedgerId>,
-    /// Sorted by ledger.
+    /// Each changed ledger with its state and the entries to flush, sorted by ledger id.
     pub(crate) ledgers: Vec<(LedgerId, LedgerRow, Option<Frozen>)>,
     /// Generations of the journal files that are not needed once the flush is committed.
     pub(crate) spent: Vec<u64>,
 }
 
-/// Maximum journal files from earlier starts before a flush is forced. Each start adds a file, so a crash
-/// loop would otherwise make every replay longer.
+/// If earlier starts of the bookie left more journal files than this, a flush is forced. Each start adds a
+/// file, so a crash loop would otherwise make every replay longer.
 const OLD_FILES_MAX: usize = 4;
 
 impl Shard {
@@ -43,7 +44,8 @@ impl Shard {
     pub(crate) fn flush_due(&self) -> Option<Mono> {
         let since = self.dirty_since?;
         let half = self.cache_bytes > self.config.write_cache / 2;
-        // Replay reads both the cached entries and the page padding of small batches.
+        // Small journal writes are padded to a page, and replay has to read that padding. Much padding
+        // therefore triggers a flush even if the write cache is nearly empty.
         let padding = self.journal_bytes.saturating_sub(self.cache_bytes as u64);
         if half || self.too_many_old_files || padding > self.config.journal_file_size / 2 {
             Some(Mono::ZERO)
@@ -68,7 +70,8 @@ impl Shard {
         Some(self.plan(self.next_seq))
     }
 
-    /// Freezes all unflushed state into a flush after which replay starts at `mark`.
+    /// Begins a flush: makes all unflushed entries immutable and returns them with their ledgers' state. Once
+    /// the flush is committed, journal replay starts at sequence number `mark`.
     pub(crate) fn plan(&mut self, mark: u64) -> FlushPlan {
         self.flushing = true;
         self.dirty_since = None;
@@ -91,7 +94,8 @@ impl Shard {
             row.flushed = row.flushed.max(entries.as_ref().and_then(|e| e.last()).map(|e| e.id));
             ledgers.push((id, row, entries));
         }
-        // Only these files may be recycled. The manifest still lists the others, and expects to find them.
+        // Only journal files whose writes this flush covers entirely may be recycled. The manifest still
+        // lists the others, and expects to find them.
         let spent =
             self.retired.iter().filter(|(_, last)| *last < mark).map(|(file, _)| file.generation).collect();
         let mark_at = self.current.as_ref().filter(|_| mark == self.next_seq);
@@ -99,7 +103,8 @@ impl Shard {
         FlushPlan { mark, mark_at, durable: self.durable, dead_below: self.dead_below, ledgers, spent }
     }
 
-    /// Completes a committed flush.
+    /// Completes a flush that the manifest has committed: installs the new `segments`, frees the flushed
+    /// entries from the write cache, and releases journal files for reuse.
     pub(crate) fn end_flush(&mut self, plan: FlushPlan, segments: Arc<SegmentSet>) {
         self.segments = segments;
         self.flushing = false;
@@ -147,8 +152,8 @@ impl Shard {
         }
     }
 
-    /// Stops accepting adds because no journal file can be created. Keeps requesting a file, since no add
-    /// will do so now.
+    /// Stops accepting adds because the disk is too full for a new journal file. Keeps requesting that file,
+    /// which a blocked add would normally do.
     pub(crate) fn disk_full(&mut self) {
         self.starved = true;
         self.file_refused = true;
@@ -168,7 +173,8 @@ impl Shard {
         self.fail()
     }
 
-    /// Whether the index is complete, so that it can prove an entry absent.
+    /// Whether the shard has neither lost data nor failed, so that it may answer that an entry does not
+    /// exist.
     pub(crate) fn intact(&self) -> bool {
         matches!(self.status, Status::Serving | Status::DiskFull)
     }
@@ -195,7 +201,7 @@ impl Shard {
         if Some(read.first) > ledger.row.flushed { absent() } else { None }
     }
 
-    /// Cached ids of a ledger from `from` on, as runs.
+    /// Returns the ranges of a ledger's entry ids in the write cache, starting at `from`.
     pub(crate) fn cached_ids(&self, id: LedgerId, from: EntryId) -> Vec<IdRange> {
         let mut out = Vec::new();
         if let Some(ledger) = self.ledgers.get(&id) {

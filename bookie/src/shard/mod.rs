@@ -49,7 +49,7 @@ impl Hasher for IdHasher {
 
 pub(crate) type IdMap<V> = HashMap<LedgerId, V, BuildHasherDefault<IdHasher>>;
 
-/// A completion callback.
+/// The callback that receives the result of an add or of a control operation, such as a fence.
 pub(crate) enum Done {
     Add(AddDone),
     Control(ControlDone),
@@ -70,8 +70,8 @@ pub(crate) fn answer((done, result): Answer) {
     }
 }
 
-/// A request to admit. With `copies`, an add holds repair copies of a closed ledger, and the term is neither
-/// checked nor changed.
+/// A request to a shard. An add with `copies` set holds repair copies of a closed ledger, and the ledger's
+/// term is neither checked nor changed.
 pub(crate) enum Op {
     Add {
         add: Add,
@@ -80,7 +80,7 @@ pub(crate) enum Op {
         stored: Option<Stored>,
         done: AddDone,
     },
-    /// Answered once everything admitted before it is durable.
+    /// A request that changes nothing and is answered once all earlier requests to the shard are durable.
     Barrier {
         done: ControlDone,
     },
@@ -124,20 +124,22 @@ impl Op {
     }
 }
 
-/// Checksums of an add's entries that are already in segments. Valid only while the flush count equals
-/// `flushes`.
+/// The checksums of those entries of an add that segments already hold, for detecting duplicates. Outdated as
+/// soon as the shard's number of completed flushes differs from `flushes`.
 pub(crate) struct Stored {
     pub(crate) flushes: u64,
     pub(crate) crcs: BTreeMap<EntryId, u32>,
 }
 
-/// The outcome of admission.
+/// What a shard did with a request: queued it for the journal, answered it, or handed it back.
 pub(crate) enum Admitted {
-    /// The response waits for the journal write.
+    /// The request was accepted. It is answered when its journal write is durable.
     Queued,
-    /// Answered at once.
+    /// The request needs no journal write, for example because it was rejected. The caller delivers this
+    /// answer.
     Answered(Answer),
-    /// The segments must be checked for duplicates first.
+    /// The add may repeat entries that are already in segments. The caller must look them up and submit it
+    /// again.
     Lookup(Op),
     /// The write cache or the journal is full. Retry after a flush or a new journal file.
     Blocked(Op),
@@ -152,7 +154,8 @@ pub(crate) struct Ledger {
     pub(crate) row: LedgerRow,
     pub(crate) active: Cache,
     pub(crate) frozen: Option<Frozen>,
-    /// Whether the ledger is listed for the next flush.
+    /// Whether the ledger has changed since the last flush began, and so is in the shard's list for the next
+    /// one.
     pub(crate) changed: bool,
     /// The tombstone is committed in the manifest, so the ledger's data may be removed.
     pub(crate) deleted: bool,
@@ -179,7 +182,7 @@ impl Ledger {
 pub(crate) enum Status {
     Serving,
     DiskFull,
-    /// A write or sync failed. All requests fail from now on.
+    /// A disk write or sync failed. All requests fail from now on.
     Failed,
     /// Acknowledged data is missing.
     DataLoss,
@@ -216,8 +219,8 @@ pub(crate) struct Shard {
     pub(crate) status: Status,
     pub(crate) segments: Arc<SegmentSet>,
     changed: Vec<LedgerId>,
-    /// Accepted records that are not part of a journal write yet. Each of `pending_answers` holds the serial
-    /// number of the record that it waits for.
+    /// Accepted records that are not part of a journal write yet. Their callbacks are in `pending_answers`,
+    /// each with the serial number of the record that it waits for.
     pending: VecDeque<Record>,
     pending_bytes: usize,
     pending_answers: VecDeque<(u64, Done)>,
@@ -248,14 +251,16 @@ pub(crate) struct Shard {
     pub(crate) deleted: Vec<LedgerId>,
     /// The dead-id watermark. Writers' adds to ledgers up to this id are rejected, whatever their term.
     pub(crate) dead_below: Option<LedgerId>,
-    /// `dead_below` as committed in the manifest. Ledger state up to it may be dropped.
+    /// The ledger id up to which all writers are rejected (`dead_below`), as committed in the manifest. The
+    /// state of deleted or empty ledgers up to it may be dropped.
     pub(crate) dead_below_durable: Option<LedgerId>,
-    /// The state of some ledgers up to `dead_below_durable` may be ready to drop.
+    /// Asks garbage collection to look for deleted or empty ledgers up to `dead_below_durable` and drop their
+    /// state.
     pub(crate) covered_due: bool,
     pub(crate) room: DiskSpace,
-    /// Remaining bytes of the recovery reserve.
+    /// Bytes that ledger recovery and repair may still write while the disk is too full for ordinary adds.
     recovery_left: u64,
-    /// Remaining bytes of the cursor log reserve.
+    /// Bytes that cursor logs may still write while the disk is too full for messages.
     cursors_left: u64,
 }
 
@@ -319,7 +324,8 @@ impl Shard {
         self.push(Record::ReplayStopped { seq });
     }
 
-    /// Appends to a replayed file. Only for the injected bug `ReplayedFileAppended`.
+    /// Resumes journal writes at the end of a replayed file instead of in a new one. Used only by tests that
+    /// inject the bug `ReplayedFileAppended`.
     pub(crate) fn append(
         &mut self,
         seq: u64,
@@ -351,7 +357,7 @@ impl Shard {
         self.pending.push_back(record);
     }
 
-    /// Puts a ledger in the list of the next flush.
+    /// Marks a ledger as changed, so that the next flush writes its state and cached entries.
     pub(crate) fn touch(&mut self, id: LedgerId, now: Mono) {
         let ledger = self.ledgers.entry(id).or_default();
         if !ledger.changed {
@@ -466,7 +472,8 @@ impl Shard {
         Some(())
     }
 
-    /// Records the result of a batch write and returns the responses that are now due.
+    /// Records whether the journal write `seq` succeeded (`good`), and returns the responses that can now be
+    /// sent.
     pub(crate) fn written(&mut self, seq: u64, good: bool) -> Vec<Answer> {
         if !good {
             self.status = Status::Failed;
@@ -519,7 +526,8 @@ impl Shard {
         wanted
     }
 
-    /// Whether an add had to wait or file creation failed, and no spare file has arrived since.
+    /// Whether a spare journal file is needed urgently: an add had to wait or creating a file failed, and no
+    /// spare has arrived since.
     pub(crate) fn is_starved(&self) -> bool {
         self.starved
     }

@@ -174,7 +174,8 @@ fn journal_padding_triggers_a_flush() {
     let mut config = (*story.shard.config).clone();
     (config.journal_file_size, config.write_cache) = (40 << 10, 1 << 20);
     story.shard.config = Arc::new(config);
-    // Each batch takes a page for an entry of a few bytes. The first batch was written at startup.
+    // Each of these tiny entries takes a whole journal page, most of it padding. Startup has already written
+    // one page.
     for id in 0..5 {
         let due = story.shard.flush_due();
         assert!(due.is_none_or(|due| due > Mono::ZERO), "{id}");

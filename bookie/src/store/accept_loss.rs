@@ -45,12 +45,12 @@ use geminga_common::rng::Rng;
 use std::io;
 use std::sync::Arc;
 
-/// The result of accepting a loss.
+/// The result of an operator's command to accept a store's data loss and continue with the remaining data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Accepted {
     /// The store's new incarnation.
     pub incarnation: Incarnation,
-    /// What was lost.
+    /// The missing or corrupt files whose loss was accepted.
     pub lost: Vec<Lost>,
 }
 
@@ -87,8 +87,8 @@ impl LossView {
         self.stores.first().map(|store| store.incarnation)
     }
 
-    /// Converts this scan result into the input of [`accept`]. `lacking` adds losses that are known from
-    /// metadata.
+    /// Converts this scan result into the list of losses that [`accept`] records. `lacking` adds losses that
+    /// only the cluster metadata reveals.
     #[must_use]
     pub fn into_findings(self, lacking: Vec<Lost>) -> LossFindings {
         LossFindings { damage: self.damage, lacking }
@@ -150,13 +150,15 @@ pub(crate) fn view(
     Ok(LossView { lost, damage, stores })
 }
 
-/// Adds the corruption findings to `lost`. They replace the less detailed finding for a truncated file.
+/// Adds the corrupt blocks and footers in `damage` to the list of losses `lost`. They replace a less detailed
+/// item that says only that their file is truncated.
 fn merge_findings(lost: &mut Vec<Lost>, damage: &[Corruption]) {
     lost.retain(|lost| damage.iter().all(|damage| damage.lost.path != lost.path));
     lost.extend(damage.iter().map(|damage| damage.lost.clone()));
 }
 
-/// Reads the accepted losses from the copy of `LOSSES` that has the most.
+/// Reads the data losses that an operator has accepted. The store keeps several copies of its `LOSSES` file;
+/// the one with the most losses is used.
 pub(crate) fn read(disk: &dyn Disk, shard_paths: &[ShardPaths], store: u64) -> io::Result<Vec<AcceptedLoss>> {
     let mut best = Vec::new();
     for place in shard_paths {
@@ -211,8 +213,8 @@ pub(crate) fn accept(
     Ok(Accepted { incarnation, lost })
 }
 
-/// Returns all accepted losses including this one. An interrupted attempt may already have recorded the
-/// incarnation, with findings that are no longer visible; those are kept.
+/// Returns the store's list of accepted data losses, extended by `lost`. If an interrupted attempt already
+/// recorded losses for this incarnation, they are kept, because a new scan may no longer find them.
 fn record(stores: &[Store], lost: &[Lost], known: &[Incarnation]) -> Vec<AcceptedLoss> {
     let Some(first) = stores.first() else { return Vec::new() };
     let mut all = first.accepted.to_vec();

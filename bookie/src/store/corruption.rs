@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// Maximum id ranges listed in a message.
+/// Maximum number of entry id ranges named in a message that describes corruption.
 const LISTED_MAX: usize = 4;
 
 type Ids = Vec<(LedgerId, IdRange)>;
@@ -33,22 +33,23 @@ pub(crate) struct Corruption {
     pub(super) segment: u64,
     /// Offset and length of the block, or `None` for the footer.
     block: Option<(u64, u64)>,
-    /// The intact entries.
+    /// The ids of the entries in the corrupt part whose own checksums still match.
     pub(super) kept: Ids,
     /// The lost entries, as far as their ids are known.
     pub(super) gone: Ids,
-    /// The finding to report.
+    /// The description of this corruption for the operator.
     pub lost: Lost,
 }
 
 impl Store {
-    /// Maximum bytes that [`Self::find_damage`] reads.
+    /// The most bytes that a scan of this shard's segments for corruption ([`Self::find_damage`]) reads.
     pub(super) fn readable_bytes(&self) -> u64 {
         let set = self.shard.lock().segments.clone();
         set.all.iter().map(|segment| segment.row.len).sum()
     }
 
-    /// Scans all segment files, including truncated ones. Skips blocks of deleted ledgers.
+    /// Scans all segment files, including truncated ones, and returns their corrupt blocks and footers. Skips
+    /// blocks of deleted ledgers.
     pub(super) fn find_damage(&self, shard: usize, read: &mut dyn FnMut(u64)) -> Vec<Corruption> {
         let set = self.shard.lock().segments.clone();
         let mut found = Vec::new();
@@ -155,8 +156,8 @@ impl Store {
                     segment.salvage_whole(&mut keep)?;
                 }
             }
-            // A transient I/O error or a lack of file descriptors must not enlarge the loss that was
-            // accepted.
+            // Fail if fewer entries were salvaged than the earlier scan found. A transient read error must
+            // not make the loss larger than the one that the operator accepted.
             if count(&kept) < count(&damage.kept) {
                 let text =
                     format!("{} has fewer readable entries than during the scan", segment.path().display());

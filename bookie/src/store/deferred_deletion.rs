@@ -18,12 +18,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// A renamed file that awaits deletion.
+/// A deleted segment's file, renamed to `<id>.gone`, that is truncated in steps and then removed.
 pub(super) struct PendingDeletion {
     path: PathBuf,
-    /// Remaining length, or `None` before the first truncation.
+    /// The file's remaining length in bytes, or `None` before it is first truncated.
     len: Option<u64>,
-    /// The segment, shared with any remaining readers.
+    /// The deleted segment, kept to see whether any reader still uses its file.
     read: Option<Arc<Segment>>,
 }
 
@@ -81,7 +81,7 @@ impl Store {
         Ok(())
     }
 
-    /// Runs up to `most` truncation steps. Returns whether files remain.
+    /// Truncates deleted segment files by up to `most` steps. Returns whether any files still await removal.
     pub(crate) fn shrink_some(&self, most: u32) -> io::Result<bool> {
         let short = self.is_low_on_space();
         let mut files = std::mem::take(&mut *self.pending_deletions.lock());

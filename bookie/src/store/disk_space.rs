@@ -52,7 +52,8 @@ impl Store {
                 ballast.unsupported = true;
             }
             Err(error) if super::is_full(&error) => {
-                // Free the partial allocation.
+                // The disk is too full for the whole ballast file (reserved disk space), so free the part
+                // that was allocated.
                 file.set_len(0)?;
             }
             Err(error) => return Err(error),

@@ -18,7 +18,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Maximum ledgers checked per acquisition of the shard lock.
+/// Maximum number of ledgers that garbage collection checks before it releases the shard lock.
 const SLICE: usize = 4096;
 
 impl Store {
@@ -75,7 +75,7 @@ impl Store {
         }
         let result = self.replace(&set, change, Vec::new());
         if result.is_err() || transient {
-            // The next collection retries the same tombstones.
+            // Garbage collection did not finish, so queue the deleted ledgers again for its next run.
             self.shard.lock().deleted.extend(fresh);
         }
         result
@@ -107,7 +107,8 @@ impl Store {
         }
         debug_assert!(change.forget.iter().all(|id| before.all.iter().any(|s| s.row.id == *id)));
         match self.start_deletion(&change.forget, &before.all) {
-            // The change is committed, so do not report a failure. The next start finishes the deletion.
+            // The manifest has already dropped these segments, so a full disk is not a failure here. The next
+            // start removes their files.
             Err(error) if is_full(&error) => {
                 tracing::warn!(%error, "disk full: cannot delete segment files until the next start");
                 Ok(())
@@ -116,7 +117,7 @@ impl Store {
         }
     }
 
-    /// Punches up to `most` holes. Returns whether more are due.
+    /// Frees deleted data in segment files by punching up to `most` holes. Returns whether more remain.
     pub(crate) fn punch_some(&self, most: u32) -> io::Result<bool> {
         let _maintenance = self.maintenance.lock();
         let set = self.shard.lock().segments.clone();
@@ -187,8 +188,9 @@ impl Store {
         self.forget(&ledgers)
     }
 
-    /// Removes ledger rows. Repair copies can arrive for any ledger at any time, so each ledger is rechecked
-    /// under the manifest lock. A concurrent flush is then either seen here or rewrites the row afterwards.
+    /// Removes these ledgers' state from the manifest and from memory. Repair copies can arrive for any
+    /// ledger at any time, so each ledger is rechecked under the manifest lock. A concurrent flush is then
+    /// either seen here or rewrites the manifest row afterwards.
     pub(super) fn forget(&self, ledgers: &[LedgerId]) -> io::Result<()> {
         let still_free = || {
             let shard = self.shard.lock();
@@ -200,7 +202,8 @@ impl Store {
         self.transact(forgotten)?;
         let mut shard = self.shard.lock();
         for id in ledgers {
-            // Keep a ledger that changed in the meantime. The next flush rewrites its row.
+            // Keep a ledger in memory if it changed during the manifest transaction, for example through a
+            // repair copy. The next flush writes its manifest row again.
             if shard.ledgers.get(id).is_some_and(is_free) {
                 shard.ledgers.remove(id);
             }

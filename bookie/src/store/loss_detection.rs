@@ -21,13 +21,13 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Maximum losses listed in a message.
+/// Maximum number of lost files named in one error message.
 const LISTED_MAX: usize = 4;
 
 /// A missing, truncated or corrupt file or directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Lost {
-    /// Its path.
+    /// The path of the missing or damaged file or directory.
     pub path: PathBuf,
     /// The problem and its consequence, worded to follow the path in a sentence.
     pub what: String,
@@ -36,13 +36,13 @@ pub struct Lost {
 }
 
 impl Lost {
-    /// A loss that may affect every ledger.
+    /// Describes a lost file or directory that may have held data of any ledger.
     #[must_use]
     pub fn of_all(path: PathBuf, what: impl Into<String>) -> Self {
         Self { path, what: what.into(), ledgers: vec![EVERY_LEDGER] }
     }
 
-    /// The path followed by the description.
+    /// Formats the loss for the operator: the file's path, followed by what is wrong with it.
     #[must_use]
     pub fn line(&self) -> String {
         format!("{} {}", self.path.display(), self.what)
@@ -126,8 +126,9 @@ pub(super) fn segments(all: &[Arc<Segment>]) -> Vec<Lost> {
     all.iter().filter_map(lost).collect()
 }
 
-/// Finds missing journal data. `start` is the previous boot count, for which the manifest may list files.
-/// Without a manifest (`known` is false), the position at which replay must start is unknown.
+/// Finds lost journal files and writes. `start` is the boot count of the store's previous start; the
+/// manifest's list of journal files is used only if it is from that start. `known` is false if the manifest
+/// is lost, and with it the position at which replay must start.
 pub(super) fn journal(
     place: &ShardPaths,
     (content, known): (&Content, bool),

@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering;
 
 /// Why a merge ended without a result.
 enum Stopped {
-    /// Reading the input at this index failed.
+    /// Reading one of the segments being merged failed. The number is its index in the merge's inputs.
     ReadFailure(usize, ReadFailure),
     Disk(io::Error),
 }
@@ -37,8 +37,8 @@ impl From<io::Error> for Stopped {
 }
 
 impl Store {
-    /// Runs one merge if one is due and the disk has space. Returns whether to look for another. `pause` is
-    /// called between written chunks.
+    /// Merges one group of segments, if any is worth merging and the disk has space. Returns whether the
+    /// caller should call again. `pause` is called between written chunks.
     pub(crate) fn merge_once(&self, pause: Pause<'_>) -> io::Result<bool> {
         let _maintenance = self.maintenance.lock();
         let set = self.shard.lock().segments.clone();
@@ -51,8 +51,8 @@ impl Store {
                 small: s.row.small,
             })
             .collect();
-        // Segments up to this size are worth merging. They typically come from flushes that the timer
-        // triggered, not a full cache.
+        // Segments with up to this many live bytes are worth merging. They typically come from flushes that
+        // the timer triggered before the write cache had filled.
         let little = self.config.write_cache as u64 / 4;
         let waits = |c: &&Candidate| c.live <= little || (c.small && c.live <= self.config.merge_bytes / 8);
         let mergeable = candidates.iter().filter(waits).count();
@@ -118,8 +118,8 @@ impl Store {
         self.ending.store(true, Ordering::Relaxed);
     }
 
-    /// A merge must leave enough space for flushes and journal files. Rewriting a single segment is always
-    /// allowed, because it frees more than it uses.
+    /// Whether merging `inputs` leaves enough disk space for flushes and journal files. Rewriting a single
+    /// segment is always allowed, because it frees more than it uses.
     fn has_space_for(&self, inputs: &[Arc<Segment>]) -> bool {
         let live: u64 = inputs.iter().map(|segment| segment.live.load(Ordering::Relaxed)).sum();
         let kept = self.config.write_cache as u64 + self.config.ballast + 2 * self.config.journal_file_size;
@@ -127,8 +127,8 @@ impl Store {
         inputs.len() == 1 || fits()
     }
 
-    /// Writes the entries of undeleted ledgers to two segments: one for ledgers with much data, one for the
-    /// others. Also returns their ledgers.
+    /// Writes the inputs' entries of undeleted ledgers to two new segments: one for ledgers with much data,
+    /// one for the others. Returns the new segments' manifest rows and the ids of their ledgers.
     fn rewrite(
         &self,
         inputs: &[Arc<Segment>],
@@ -158,7 +158,7 @@ impl Store {
             if bytes >= self.config.small_run {
                 goes_on = Some(ledger);
             }
-            // Keep the short end of a long run in the same segment.
+            // Once a ledger has gone to the segment for large ledgers, its last few entries go there too.
             let out = if goes_on == Some(ledger) { &mut long } else { &mut short };
             out.push(ledger, &entries)?;
         }

@@ -1,4 +1,5 @@
-//! One shard on its directories, without threads. The engine's threads or a crash test call its steps.
+//! The storage of one shard: its journal, manifest and segments. It has no threads; the `engine` module's
+//! threads or a crash test call its operations, such as flush and merge.
 //!
 //! Lock order: `maintenance` (serialises collection, hole punching, merging and scrubbing), the manifest, the
 //! shard. The shard lock is held only for admission and bookkeeping, never across disk I/O.
@@ -73,7 +74,7 @@ pub(crate) struct Store {
     next_generation: AtomicU64,
     segment_ids: SegmentIds,
     held: Arc<HandleCache>,
-    /// Number of merge candidates.
+    /// Number of segments that were small enough to be merged at the last check.
     mergeable: AtomicUsize,
     ending: AtomicBool,
     segment_dir: PathBuf,
@@ -141,7 +142,7 @@ impl Store {
         encode_batch(buf.as_mut_slice(), self.id, batch.head, &batch.records, batch.records_len);
         let bytes = &buf.as_slice()[..total];
         let written = match batch.file.write_all_at(bytes, batch.offset) {
-            // Only the injected bug retries.
+            // A failed journal write is fatal. It is retried only when a test injects the bug `SyncRetried`.
             Err(_) if active(InjectedBug::SyncRetried) => batch.file.write_all_at(bytes, batch.offset),
             other => other,
         };
@@ -179,7 +180,8 @@ impl Store {
     fn list_file(&self, file: JournalFile) -> io::Result<JournalFile> {
         let listed = self.change(&Change { journal: vec![JournalRow::from(&file)], ..Change::default() });
         if listed.as_ref().is_err_and(is_full) {
-            // The file cannot be used, so free its space.
+            // A journal file that the manifest does not list must not be used, so remove it to free its
+            // space.
             let _best_effort = self.disk.remove(&journal::path(&self.place.journal_dir, file.made));
         }
         listed.map(|()| file)
@@ -250,7 +252,8 @@ impl Store {
         }
     }
 
-    /// Like [`Self::discard`], after a failed write. A file that already existed is not ours and is kept.
+    /// Removes the uncommitted segment files of a flush or merge that failed with `error`. If the error is
+    /// that a file already existed, that file was not written by this attempt and is kept.
     fn discard_after(&self, error: &io::Error, id: u64) {
         if error.kind() != io::ErrorKind::AlreadyExists {
             self.discard(id);
@@ -288,7 +291,8 @@ impl Store {
             if is_in {
                 return Ok(());
             }
-            // If reopening has just released the ballast, there is space for another attempt.
+            // Retry the transaction only if the ballast (reserved disk space) was released while the manifest
+            // was reopened, or can be released now.
             if room == before && !self.release_ballast() {
                 return Err(error);
             }
@@ -300,7 +304,7 @@ impl Store {
         segments::path(&self.segment_dir, id)
     }
 
-    /// Whether segments and manifest may be changed.
+    /// Whether the shard's state allows background maintenance to change its segments and manifest.
     pub(crate) fn may_maintain(&self) -> bool {
         self.shard.lock().intact()
     }

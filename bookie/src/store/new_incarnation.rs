@@ -85,7 +85,7 @@ impl Store {
             let rows = shard.ledgers.iter().map(|(id, ledger)| (*id, ledger.row.clone(), None));
             let mut ledgers: Vec<_> = rows.collect();
             ledgers.sort_by_key(|(id, ..)| *id);
-            // Replay starts at the beginning of the journal until the following flush is committed.
+            // `mark: 1` makes replay start at the beginning of the journal, until a later flush is committed.
             let dead_below = shard.dead_below;
             (put, FlushPlan { mark: 1, mark_at: None, durable: 0, dead_below, ledgers, spent: Vec::new() })
         };
@@ -99,8 +99,8 @@ impl Store {
     /// Flushes all readable data, commits `besides` to the manifest, and removes the journal files.
     pub(super) fn settle(&self, besides: Change) -> io::Result<()> {
         let dir = &self.place.data_dir;
-        // Do not reuse the ids of files from an interrupted earlier attempt, or of files unknown to a
-        // rolled-back manifest.
+        // Allocate segment ids above every existing file. Files from an interrupted attempt, or files that a
+        // rolled-back manifest does not list, must not have their ids reused.
         let taken = self.disk.list(&self.segment_dir)?.iter().filter_map(|name| segments::id_of(name)).max();
         self.segment_ids.skip_to(taken.map_or(1, |id| id + 1));
         let rebuilt = self.manifest.lock().is_none();
@@ -124,7 +124,7 @@ impl Store {
         };
         self.flush(&plan, &|_| {})?;
         // Invalidate the manifest's list of journal files, so that their removal does not look like a loss.
-        // No start has boot count 0.
+        // `files_of` is the boot count for which the list is valid, and no start has boot count 0.
         self.change(&Change { files_of: Some(0), ..besides })?;
         for name in self.disk.list(&self.place.journal_dir)? {
             if name.ends_with(".jnl") {

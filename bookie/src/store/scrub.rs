@@ -24,7 +24,7 @@ use std::time::Duration;
 pub(super) struct Scrub {
     segment: u64,
     block: usize,
-    /// The segment at which the running step began.
+    /// The id of the segment at which the blocks now being verified begin, or `None` between scrub steps.
     checking: Option<u64>,
 }
 
@@ -41,12 +41,13 @@ impl Scrub {
 /// Bytes that the scrubber verifies in one step.
 pub(crate) const STEP: u64 = 4 << 20;
 
-/// The blocks of one scrub step, each with whether it failed. Verification takes no lock and drops no
-/// segment, because dropping the last reference can make the file system free the file.
+/// The segment blocks that one scrub step verifies, each with whether it failed. Verification runs at low
+/// priority, so it takes no lock and drops no segment: dropping the last reference can make the file system
+/// free the file.
 #[derive(Default)]
 pub(crate) struct ScrubStep {
     blocks: Vec<(Arc<Segment>, Block, bool)>,
-    /// Bytes to be read.
+    /// Total size of the blocks that this scrub step reads, in bytes.
     pub(crate) bytes: u64,
 }
 
@@ -77,12 +78,13 @@ impl Store {
         Ok(())
     }
 
-    /// Marks the running step as finished.
+    /// Records that the blocks last chosen for scrubbing are verified, so that a restart may resume after
+    /// them.
     pub(crate) fn scrubbed(&self) {
         self.scrub.lock().checking = None;
     }
 
-    /// Chooses the next blocks, up to `bytes_max` bytes or the end of a pass.
+    /// Chooses the next segment blocks to scrub, up to `bytes_max` bytes or the end of the last segment.
     pub(crate) fn scrub_next(&self, bytes_max: u64) -> ScrubStep {
         let _maintenance = self.maintenance.lock();
         let mut scrub = self.scrub.lock();
@@ -90,7 +92,8 @@ impl Store {
         scrub.checking = Some(scrub.segment);
         let mut step = ScrubStep::default();
         while step.bytes < bytes_max {
-            // The set is in commit order, not in id order.
+            // Search for the lowest segment id still to scrub, because `set.all` is in commit order, not in
+            // id order.
             let next = set.all.iter().filter(|s| s.row.id >= scrub.segment).min_by_key(|s| s.row.id);
             let Some(segment) = next else {
                 scrub.go_to(0);
@@ -108,7 +111,8 @@ impl Store {
         step
     }
 
-    /// Chooses blocks from one segment. Returns whether it reached the segment's end.
+    /// Adds blocks of `segment`, from index `at` on, to the scrub `step`. Returns whether it reached the
+    /// segment's end.
     fn choose(&self, segment: &Arc<Segment>, at: &mut usize, bytes_max: u64, step: &mut ScrubStep) -> bool {
         let Ok(footer) = segment.footer() else { return true };
         let gone = self.gone(&footer.runs.iter().map(|run| run.ledger).collect());
@@ -152,7 +156,8 @@ impl Store {
                     Some(Corrupt) => {
                         bad.push(BadBlock { segment: segment.row.id, offset: block.offset, len: block.len });
                     }
-                    // Keep it as a suspect for the next attempt.
+                    // The read failed transiently. Remove the block from the local list of checked blocks, so
+                    // that the segment keeps it queued for verification.
                     Some(Transient) => drop(suspects.remove(&block.offset)),
                     None => {}
                 }
@@ -197,8 +202,8 @@ impl Store {
         scrub.checking.unwrap_or(scrub.segment)
     }
 
-    /// The delay after a step that read `read` bytes: its share of the scrub period, or longer if the rate
-    /// limit requires.
+    /// How long the scrubber waits after reading `read` bytes, so that a full pass takes `scrub_period` and
+    /// stays within `scrub_rate`.
     pub(crate) fn scrub_pause(&self, read: u64) -> Option<Duration> {
         let set = self.shard.lock().segments.clone();
         let total: u64 = set.all.iter().map(|s| s.live.load(Ordering::Relaxed)).sum();
@@ -206,12 +211,14 @@ impl Store {
     }
 }
 
-/// See [`Store::scrub_pause`]. Returns `None` if there is nothing to scrub.
+/// Computes the scrubber's delay after reading `read` of `total` bytes, so that a full pass takes `period`
+/// and stays within `rate` bytes per second. Returns `None` if there is nothing to scrub.
 fn pause(read: u64, total: u64, period: Duration, rate: u64) -> Option<Duration> {
     if total == 0 {
         return None;
     }
-    // A step that found little to read still takes its share of the period.
+    // Count a short read as a full scrub step, so that the scrubber does not speed up when it finds little to
+    // read.
     let share = read.clamp(STEP.min(total), total.max(read)) as f64 / total as f64;
     let by_period = period.mul_f64(share.min(1.0));
     let by_rate = Duration::from_secs_f64(read as f64 / rate as f64);

@@ -32,12 +32,12 @@ impl SegmentIds {
         id
     }
 
-    /// Records that the files of this allocation are committed or removed.
+    /// Records that the files of segments `id` and `id + 1` are committed to the manifest or removed.
     pub(super) fn done(&self, id: u64) {
         self.0.lock().open.remove(&id);
     }
 
-    /// The state to commit together with the files of `id`.
+    /// The segment id counters to store in the manifest transaction that commits segments `id` and `id + 1`.
     pub(super) fn with(&self, id: u64) -> SegmentNumbers {
         let ids = self.0.lock();
         let uncommitted = ids.open.iter().copied().find(|open| *open != id).unwrap_or(ids.next);
@@ -50,7 +50,7 @@ impl SegmentIds {
         ids.next = ids.next.max(next);
     }
 
-    /// The state to commit when no segment is being written.
+    /// The segment id counters to store in the manifest when no segment is being written.
     pub(super) fn at_rest(&self) -> SegmentNumbers {
         let next = self.0.lock().next;
         SegmentNumbers { next, uncommitted: next }

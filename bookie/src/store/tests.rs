@@ -30,7 +30,7 @@ fn lost(steps: &Steps, ids: std::ops::Range<u64>) -> Option<u64> {
     })
 }
 
-/// More rows than fit one manifest page.
+/// The ids of the ledgers that these tests fence: so many that their rows do not fit in one manifest page.
 const FENCED: std::ops::Range<u64> = 100..1600;
 
 fn fence(steps: &mut Steps) {
@@ -44,8 +44,8 @@ fn fences_lost(steps: &Steps) -> usize {
     FENCED.filter(|ledger| !fenced(ledger)).count()
 }
 
-/// The page cache still holds writes that never reached the disk. A manifest read from it would look
-/// committed, and later transactions would build on missing pages.
+/// After a failed sync, the page cache still holds manifest writes that never reached the disk. They must be
+/// rewritten, or they would look committed and later transactions would build on missing pages.
 #[test]
 fn a_manifest_is_rewritten_after_its_sync_hit_a_full_disk() {
     for n in 0.. {
@@ -69,8 +69,8 @@ fn a_manifest_is_rewritten_after_its_sync_hit_a_full_disk() {
     }
 }
 
-/// The records are not journalled yet when the flush begins, so the flush changes only the ledger rows, not
-/// the position at which replay starts.
+/// Fences must survive a flush whose manifest transaction hits a full disk. They are not in the journal yet
+/// when the flush begins, so it changes only ledger rows, not the position at which replay starts.
 #[test]
 fn fences_are_not_taken_for_written_when_the_disk_was_full() {
     let disk = SimDisk::new();

@@ -9,7 +9,7 @@ use geminga_common::ids::{BookieId, EntryId, LedgerId, Term};
 use std::sync::Arc;
 
 const PIECE: u64 = 4096;
-/// Bytes in each of the two ledgers.
+/// Payload bytes in each of the two ledgers that `filled` writes.
 const HELD: u64 = 10 * 3000;
 
 fn open(disk: &SimDisk) -> Steps {
@@ -20,7 +20,7 @@ fn open(disk: &SimDisk) -> Steps {
     Steps::open(config, Arc::new(disk.clone()), Arc::new(ManualClock::at_wall_ms(0))).unwrap()
 }
 
-/// Ledgers 4 and 5, each in a segment of its own.
+/// Returns a store that holds ledgers 4 and 5, each in a segment of its own.
 fn filled(disk: &SimDisk) -> Steps {
     let mut steps = open(disk);
     for ledger in [4, 5] {

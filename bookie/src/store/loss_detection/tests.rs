@@ -29,7 +29,8 @@ fn killed() -> SimDisk {
     killed_at_rest(true)
 }
 
-/// With `rest`, the store is idle before it is killed, so its journal records that all writes are durable.
+/// Returns the disk of a store that was flushed several times and then killed. With `rest`, the store is idle
+/// before the kill, so its journal records that all writes are durable.
 fn killed_at_rest(rest: bool) -> SimDisk {
     let disk = SimDisk::new();
     let mut steps = open(&disk, true).unwrap();
@@ -65,7 +66,8 @@ fn cut(disk: &SimDisk, path: &Path, len: u64) {
     file.sync_data().unwrap();
 }
 
-/// A recycled file keeps its name, so its generation is read from the header.
+/// Reads a journal file's generation number from its header. The file name does not show it, because a
+/// recycled file keeps its name.
 fn generation(disk: &SimDisk, path: &Path) -> u64 {
     let format = Format::decode(&disk.bytes(Path::new("/d/FORMAT")).unwrap()).ok().unwrap();
     let owner = Owner { store: format.store, shard: 0, shards: 1 };
@@ -88,7 +90,8 @@ fn readable(steps: &Steps) -> u64 {
     found
 }
 
-/// After an interrupted start, the next start must use the batch size limit that the manifest recorded.
+/// The manifest records the largest possible journal write. After a restart with smaller limits, it must keep
+/// the larger value until the older journal files are flushed.
 #[test]
 fn while_older_files_stay_the_largest_batch_of_all_is_remembered() {
     let disk = SimDisk::new();
@@ -176,7 +179,7 @@ fn an_unreadable_page_counts_as_a_loss_and_the_store_still_opens() {
     for sound in [killed_at_rest(true), killed_at_rest(false)] {
         let other = |path: &Path| path.extension().is_none_or(|is| is != "seg") && !path.ends_with("FORMAT");
         for (path, len) in sound.files().into_iter().filter(|(path, len)| other(path) && *len > 0) {
-            // The manifest is large and much of it unused.
+            // Test only every seventh page of the manifest, which is large and mostly unused.
             let step = if path.ends_with("manifest.redb") { 7 * 4096 } else { 4096 };
             for at in (0..len).step_by(step) {
                 let disk = sound.fork();

@@ -95,7 +95,8 @@ fn a_merge_leaves_space_for_flushes_and_the_journal() {
     let mut steps = open(&disk);
     (0..8).for_each(|flush| add(&mut steps, flush, 1000));
     let before = files(&disk);
-    // The journal needs two megabytes, the cache 64.
+    // Leave 60 MiB free. That is too little for a merge, which must leave 64 MiB for the write cache and 2
+    // MiB for journal files.
     disk.capacity(Some(disk.used() + (60 << 20)));
     assert!(steps.merge());
     assert_eq!(files(&disk), before);
@@ -105,7 +106,8 @@ fn a_merge_leaves_space_for_flushes_and_the_journal() {
     assert!((0..8 * RUN).all(|id| reads(&steps, id, 1000)));
 }
 
-/// Flushes continue during a merge and are committed with higher segment ids.
+/// A restart must remove the unfinished output of a killed merge, even if a flush committed a higher segment
+/// id during the merge.
 #[test]
 fn a_merge_that_was_killed_leaves_nothing_behind() {
     let disk = SimDisk::new();

@@ -17,10 +17,10 @@ pub enum OpenError {
         "{0} is in use by another process; stop that one first, or give each bookie directories of its own"
     )]
     InUse(PathBuf),
-    /// A newer version wrote it; nothing was changed.
+    /// The store has this format version, which is newer than this build supports; nothing was changed.
     #[error("the store has format version {0}, newer than this program; start the version that wrote it")]
     Newer(u32),
-    /// It belongs to another cluster; nothing was changed.
+    /// The store belongs to the cluster with this name, not to the configured one; nothing was changed.
     #[error("the store belongs to cluster {0}; correct the cluster's name, or pass another data directory")]
     OtherCluster(String),
     /// One of the directories belongs to another store; nothing was changed.
@@ -41,9 +41,9 @@ pub enum OpenError {
          that share a volume need a subdirectory each"
     )]
     Misplaced {
-        /// Where the data is.
+        /// The directory in which the misplaced data was found.
         found: PathBuf,
-        /// Where the configuration expects it.
+        /// The directory in which the configuration expects that data.
         belongs: PathBuf,
     },
     /// `FORMAT` is corrupt, or is missing although data exists; nothing was changed.

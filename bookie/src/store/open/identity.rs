@@ -35,7 +35,8 @@ impl Opening<'_> {
     pub(super) fn format(&self) -> Result<Format, OpenError> {
         let config = self.config;
         let Some(bytes) = read_file(self.disk, &config.data_dir.join("FORMAT"))? else {
-            // Refuse to format over data. These files cannot be left over from an interrupted formatting.
+            // `FORMAT` is missing. Refuse to create a new store if a manifest, segment or journal file
+            // exists, because an interrupted creation leaves none of those.
             for place in &self.shard_paths {
                 for dir in [&place.data_dir, &place.data_dir.join("segments"), &place.journal_dir] {
                     let data = |name: &String| {
@@ -54,7 +55,8 @@ impl Opening<'_> {
             Ok(format) => format,
         };
         if format.encode() != bytes {
-            // Upgrade from version 1 before writing anything that version 1 cannot read.
+            // Rewrite `FORMAT` in the current version first, so that an older build refuses the store instead
+            // of misreading newer files.
             replace_file(self.disk, &config.data_dir, "FORMAT", &format.encode())?;
         }
         Ok(format)
@@ -99,7 +101,8 @@ impl Opening<'_> {
                 let mut rng = self.config.seed.map_or_else(Rng::from_system, |s| Rng::seeded(s ^ 1));
                 Incarnation(rng.next_u64() >> 1 | 1)
             });
-        // A shard that is more than one start behind was rolled back.
+        // If a shard's boot count is more than one behind the others, its directories were restored from an
+        // older copy.
         let latest = found.iter().flatten().map(|identity| identity.boot).max().unwrap_or(0);
         let all = self.shard_paths.iter().zip(found).map(|(place, identity)| match identity {
             Some(identity) => {
@@ -140,12 +143,14 @@ impl Opening<'_> {
         };
         Ok(match (read(&place.data_dir)?, read(&place.journal_dir)?) {
             (Some(a), Some(b)) => {
-                // The data directory is written first, so a crash can leave it one start ahead.
+                // Each start updates the data directory's `IDENTITY` before the journal directory's, so a
+                // crash can leave its boot count one higher.
                 let torn = a.boot == b.boot || a.boot == b.boot + 1;
                 let sound = a.incarnation == b.incarnation && torn;
                 let data_loss = a.data_loss || b.data_loss || !sound;
                 if sound && a.boot > b.boot {
-                    // Update the journal directory's copy now, so that the copies are never two starts apart.
+                    // Update the journal directory's `IDENTITY` now, so that the two boot counts never differ
+                    // by two.
                     replace_file(self.disk, &place.journal_dir, "IDENTITY", &a.encode())?;
                 }
                 let journaled = a.journaled || b.journaled;

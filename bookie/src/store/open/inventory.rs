@@ -38,7 +38,8 @@ impl Opening<'_> {
         lost.extend(loss_detection::segments(&segments));
         let range = Range { mark: content.mark, mark_at: content.mark_at, reach: content.reach };
         let scanned = journal::look(self.disk, place, store, (range, content.durable))?;
-        // With this injected bug, a directory without an identity is treated as new.
+        // If a test injects the bug `IdentityMissingOk`, a directory without an `IDENTITY` file is treated as
+        // new.
         let taken_back = active(InjectedBug::IdentityMissingOk) && !identity.journaled;
         let unnoticed = active(InjectedBug::JournalLossUnnoticed) || taken_back;
         let mut missing = if unnoticed {
@@ -66,7 +67,7 @@ fn manifest(
     let path = dir.join("manifest.redb");
     let mut known = disk.list(dir)?.iter().any(|name| name == "manifest.redb");
     if known && identity.boot > 0 {
-        // redb would initialise an empty file as a new database.
+        // Treat an empty manifest file as lost, because redb would silently initialise it as a new database.
         known = disk.open(&path, OpenMode::Read)?.len()? > 0;
     }
     if identity.boot > 0 && !known {
@@ -79,7 +80,7 @@ fn manifest(
     }
     match Manifest::open(disk, &path) {
         Ok((manifest, content)) => {
-            // A manifest from a later start means that the `IDENTITY` file was rolled back.
+            // If the manifest has a higher boot count than the `IDENTITY` file, that file was rolled back.
             if content.boot > identity.boot {
                 losses.push(loss_detection::manifest(place, "is newer than the IDENTITY file"));
                 identity.data_loss = true;

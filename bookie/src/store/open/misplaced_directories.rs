@@ -32,8 +32,8 @@ pub(crate) fn check_directories(disk: &dyn Disk, config: &Config, format: &Forma
             if own(dir)? == Some(place.shard) {
                 continue;
             }
-            // Search other directories only if the shard is missing. Stray files do not matter to a complete
-            // store.
+            // This directory lacks the shard's `IDENTITY`, so look for it in the other directories. They are
+            // searched only in this case, because stray files do not matter to a complete store.
             for other in with_shards(disk, further(config).chain([config.data_dir.clone()]))? {
                 if own(&other)? == Some(place.shard) && !dirs.contains(&&other) {
                     return misplaced(&other, dir);
@@ -73,8 +73,8 @@ fn further(config: &Config) -> impl Iterator<Item = PathBuf> {
     config.directories().skip(1).flat_map(move |dir| [dir.clone(), dir.join(first)])
 }
 
-/// Reads an identity, ignoring that of a store that never started. An interrupted formatting leaves such
-/// files.
+/// Reads the `IDENTITY` file in `dir`. Ignores that of a store that never started, which is left over from an
+/// interrupted creation.
 fn identity(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Identity>> {
     let bytes = read_file(disk, &dir.join("IDENTITY"))?;
     Ok(bytes.and_then(|bytes| Identity::decode(&bytes)).filter(|identity| identity.boot > 0))

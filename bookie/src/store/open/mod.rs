@@ -48,12 +48,13 @@ use std::sync::Arc;
 /// What a store is opened for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// To serve requests.
+    /// Open the store to serve requests.
     Serve,
-    /// To view the remaining data, read-only.
+    /// Open the store read-only, to show what remains after a data loss.
     View,
-    /// To accept a loss. The data-loss flag is made durable in every shard before any other change. `seen`
-    /// means that corruption was found or metadata shows a loss, even if no file is missing.
+    /// Open the store to accept a data loss. The data-loss flag is made durable in every shard before any
+    /// other change. `seen` means that corruption was found or metadata shows a loss, even if no file is
+    /// missing.
     Accept { seen: bool },
 }
 
@@ -100,7 +101,7 @@ fn try_open(
     opening.refuse_others()?;
     let mut lost = opening.lost_directories()?;
     if purpose == Purpose::View && !lost.is_empty() {
-        // Viewing would have to create the missing directories, but is read-only.
+        // Opening would have to create the missing directories, which a read-only view must not do.
         return Err(OpenError::Lost(Losses(lost)));
     }
     if purpose == Purpose::Serve {

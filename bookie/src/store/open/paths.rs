@@ -46,14 +46,14 @@ pub enum StoreIdentity {
     Nothing,
     /// A store with a readable identity.
     Store {
-        /// Its incarnation.
+        /// The incarnation in the store's `IDENTITY` file.
         incarnation: Incarnation,
         /// The number of times the store has started.
         boot: u64,
         /// Former incarnations, whose losses were accepted.
         former: Vec<Incarnation>,
     },
-    /// A store without a readable identity. Opening it gives details.
+    /// A store exists, but its `IDENTITY` files are missing or unreadable. Opening it reports the details.
     Damaged,
 }
 

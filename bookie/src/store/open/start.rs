@@ -167,7 +167,8 @@ impl Store {
     fn remove_orphans(&self, content: &Content) -> io::Result<()> {
         let listed: BTreeSet<u64> = known(content).collect();
         let SegmentNumbers { next, uncommitted: from } = content.segment_ids;
-        // Earlier versions do not store `uncommitted`.
+        // A manifest from an earlier version has no `uncommitted` segment id (it reads as 0). Use the next
+        // unallocated id instead.
         let from = if from == 0 { next } else { from };
         let mut uncommitted = Vec::new();
         for name in self.disk.list(&self.segment_dir)? {
@@ -201,7 +202,7 @@ fn known(content: &Content) -> impl Iterator<Item = u64> {
     content.segments.iter().map(|row| row.id).chain(content.forgotten.iter().copied())
 }
 
-/// The first unused segment id. Committed ids can be higher than uncommitted ones.
+/// The first segment id above every id that the manifest has allocated or listed.
 fn first_free(content: &Content) -> u64 {
     known(content).map(|id| id + 1).max().unwrap_or(0).max(content.segment_ids.next)
 }

@@ -65,7 +65,8 @@ fn directories_that_are_mixed_up_are_refused_and_no_loss() {
         paths.map(|path| (disk.bytes(&path).unwrap(), path)).collect::<Vec<_>>()
     };
     let before = contents();
-    // Swap each of this store's directories with each other one of the ten.
+    // There are ten directories, five for each of two stores. Swap each of the first store's with every other
+    // one.
     for (one, other) in (0..5).flat_map(|one| (one + 1..10).map(move |other| (one, other))) {
         let mut all = [OURS, OTHERS].concat();
         all.swap(one, other);
