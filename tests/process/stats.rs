@@ -87,6 +87,17 @@ fn a_delayed_message_that_is_due_counts_as_backlog_without_a_consumer() -> Resul
 }
 
 #[test]
+fn a_subscription_that_has_not_read_yet_is_positioned_at_its_first_message() -> Result<()> {
+    let server = Server::start()?;
+    server.call("PUT", "t/subscription/s", "")?;
+    let first = server.producer("t")?.send()?;
+    let expected = json!({ "readPosition": format!("{}:{}", first.ledger_id, first.entry_id) });
+    has_fields(&server.get("t/internalStats")?["cursors"]["s"], &expected)?;
+    server.call("PUT", "t/unload", "")?;
+    has_fields(&server.get("t/internalStats")?["cursors"]["s"], &expected)
+}
+
+#[test]
 fn a_subscription_keeps_its_type_when_its_consumers_leave() -> Result<()> {
     let server = Server::start()?;
     server.call("PUT", "t/subscription/s", "")?;

@@ -242,7 +242,8 @@ fn cursor(sub: &SubscriptionSnapshot, entries_added: u64) -> CursorStats {
     let (ledger, entry) = sub.mark_delete;
     CursorStats {
         mark_delete_position: format!("{ledger}:{entry}"),
-        read_position: sub.dispatcher.read_position.to_string(),
+        // A dispatcher that has not read yet may be positioned before the topic's first ledger.
+        read_position: sub.dispatcher.read_position.max(sub.floor).to_string(),
         waiting_read_op: sub.read == ReadState::Waiting,
         pending_read_ops: u64::from(matches!(sub.read, ReadState::Forward | ReadState::Replay)),
         subscription_have_pending_read: matches!(sub.read, ReadState::Forward | ReadState::Waiting),
