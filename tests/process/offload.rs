@@ -87,7 +87,14 @@ fn offload_covers_all_partitions_and_exits_nonzero_on_failure() -> Result<()> {
     let output = offload(&server, "many", &["--wait"])?;
     let (shown, told) = said(&output);
     ensure!(output.status.success(), "{shown}{told}");
-    says(&shown, &["many-partition-0: done, 0 of 0 ledgers", "many-partition-1: done, 1 of 1 ledgers"])?;
+    says(
+        &shown,
+        &[
+            "many-partition-0: done, 0 of 0 ledgers",
+            "only after it closes",
+            "many-partition-1: done, 1 of 1 ledgers",
+        ],
+    )?;
 
     let unknown = said(&offload(&server, "nobodys", &["--status"])?).1;
     says(&unknown, &["geminga: GM-", "nobodys"])?;

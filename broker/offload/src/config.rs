@@ -91,9 +91,7 @@ pub struct Config {
     pub threads: usize,
     /// Ledgers of a topic that are smaller than this are combined into compound objects. Default 0: one
     /// object per ledger. At most 64 MiB. This saves requests and objects when there are many small ledgers,
-    /// for example below `block_size`. A build without compound objects refuses to serve a topic that has one
-    /// (`offload state 5 is not known`), so leave this at 0 until all brokers support them and you no longer
-    /// need to roll back. Setting it back to 0 does not change existing objects.
+    /// for example below `block_size`. Setting it back to 0 does not change existing objects.
     pub compound_below: ByteSize,
     /// Target size of a compound object. Default 64 MiB, 1 MiB to 1 GiB. A larger size saves requests, but
     /// the object is kept until its last ledger leaves the topic, and a failed upload is repeated in full. An

@@ -6,7 +6,7 @@
 //!
 //! The reader handles all frames from one read before it waits again.
 
-use crate::client_library::ClientLibrary;
+use crate::client_detection::ClientLibrary;
 use crate::context::{Context, End};
 use crate::keepalive::{Keepalive, Verdict};
 use crate::outbox::UNREAD_MAX;

@@ -10,11 +10,11 @@
 //! | `produce`, `consume`, `lookup`, `schemas` | the other handlers |
 //! | `producer_sink`, `consumer_sink` | the events of a topic as commands |
 //! | `respond`, `wire_error` | response frames and error codes |
-//! | `peer`, `client_library` | the state of a connection that topics and handlers share |
+//! | `peer`, `client_detection` | the state of a connection that topics and handlers share |
 //! | `outbox`, `write_scheduler`, `writer` | the outgoing queue, its fair use by consumers, and the writer task |
 //! | `format` | the metadata of stored entries |
 
-mod client_library;
+mod client_detection;
 mod commands;
 mod connection;
 mod consume;

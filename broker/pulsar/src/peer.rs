@@ -4,7 +4,7 @@
 //! producers and consumers. A topic clears a slot when it closes one of them. The slots' lock is never held
 //! across an await.
 
-use crate::client_library::ClientLibrary;
+use crate::client_detection::ClientLibrary;
 use crate::outbox::{Outbox, UNREAD_MAX};
 use futures::future::BoxFuture;
 use geminga_broker_core::session::{Consumer, Producer};

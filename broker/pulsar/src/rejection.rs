@@ -4,7 +4,7 @@
 //! each: a send that can never be stored fails in the application, and a send that the client repeats is not overtaken by later
 //! ones. `docs/client-behaviour.md` has the table.
 
-use crate::client_library::ClientLibrary;
+use crate::client_detection::ClientLibrary;
 use crate::peer::Peer;
 use crate::respond;
 use geminga_broker_core::topic::Rejection;

@@ -65,7 +65,10 @@ async fn remove_bookie(args: RemoveBookieArgs) -> anyhow::Result<()> {
     tasks.stop();
     let (code, why) = match removed {
         Removed::Done => {
-            writeln!(std::io::stdout(), "bookie {id} is removed; its ledgers are being re-replicated")?;
+            writeln!(
+                std::io::stdout(),
+                "bookie {id} is removed; repair copies its ledgers to a spare bookie, so add one if there is none"
+            )?;
             return Ok(());
         }
         Removed::OtherAway(other) => (
@@ -78,7 +81,9 @@ async fn remove_bookie(args: RemoveBookieArgs) -> anyhow::Result<()> {
         Removed::Unknown => (Code::NOT_FOUND, format!("cluster {} has no bookie {id}", storage.cluster)),
         Removed::Alive => (
             Code::PRECONDITION_FAILED,
-            format!("bookie {id} is running; stop it first, and wait for its lease to expire"),
+            format!(
+                "bookie {id} is running or has just stopped; stop it first, and wait for its lease to expire"
+            ),
         ),
     };
     Err(failure::coded(code, why))

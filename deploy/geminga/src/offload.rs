@@ -51,6 +51,9 @@ fn describe(progress: &OffloadProgress) -> String {
     let detail = match (progress.status, &progress.wait_reason) {
         (OperationState::Error, _) => format!("; {}", progress.last_error),
         (OperationState::Running, Some(reason)) => format!("; waiting: {reason}"),
+        (OperationState::Success, _) if progress.ledgers == 0 => {
+            "; the current ledger is offloaded only after it closes, for example on an unload".to_owned()
+        }
         _ => String::new(),
     };
     let OffloadProgress { ledgers, offloaded_ledgers, .. } = progress;

@@ -34,8 +34,9 @@ pub(super) async fn follow(
         }
         if !observed.suspects.is_empty() {
             let suspects = Arc::new(observed.suspects);
+            let bookies: Vec<String> = suspects.iter().map(|suspect| suspect.id.to_string()).collect();
             tracing::info!(
-                ?suspects,
+                bookies = %bookies.join(","),
                 "bookies seem to have failed or lost data; open ledgers are probing them"
             );
             topics.loaded().iter().for_each(|topic| topic.probe_bookies(suspects.clone()));

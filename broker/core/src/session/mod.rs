@@ -1,13 +1,13 @@
 //! The only way into the core, for protocols, the HTTP API and internal clients alike.
 
 mod admin;
-mod clients;
+mod producer_consumer;
 mod schemas;
 #[cfg(test)]
 mod tests;
 
 pub use admin::Admin;
-pub use clients::{Consumer, Producer};
+pub use producer_consumer::{Consumer, Producer};
 
 use crate::auth::{NamespaceOperation, Permission, Principal, Resource, TopicOperation};
 use crate::core::Core;

@@ -176,7 +176,8 @@ pub fn decode(bytes: &[u8]) -> Result<(State, u64), RecordError> {
     for s in stored.segments {
         let ledger = ClosedLedger::decode(&s.ledger)?;
         let segment = Segment::new(ledger, MessageIndex(s.first_index), s.first_publish_ms, s.closed_ms);
-        let mut segment = segment.ok_or(RecordError::Inconsistent("a closed ledger is empty"))?;
+        let mut segment = segment
+            .ok_or(RecordError::Inconsistent("the topic record lists a closed ledger without entries"))?;
         if let Some(offload) = &s.offload {
             segment.offload = OffloadState::decode(offload)?;
         }

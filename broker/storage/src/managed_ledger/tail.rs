@@ -81,9 +81,9 @@ impl Tail {
 
     /// Records that a rollover was started because the open ledger is under-replicated.
     pub(super) fn rolling_for_repair(&mut self, cx: &Context, state: &State, now: Mono) {
-        let ledger = state.open().map(|open| open.id);
+        let ledger = state.open().map(|open| open.id.0);
         tracing::info!(
-            topic = %cx.topic.as_str(), ?ledger, reason = "repair_due",
+            topic = %cx.topic.as_str(), ledger, reason = "repair_due",
             "closing an under-replicated ledger early so that it can be repaired"
         );
         self.repair_roll.rolled(now);

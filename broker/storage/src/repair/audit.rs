@@ -66,7 +66,9 @@ impl ReplicaAudit<'_> {
         if !stats.leader {
             return Err(match with_timeout(METADATA, leader_name(self.metadata, self.keys)).await? {
                 Some(member) => {
-                    format!("broker {member} is the repair leader until its lease expires; query that broker")
+                    format!(
+                        "broker {member} is the repair leader until its lease expires; query its HTTP port"
+                    )
                 }
                 None => "no repair leader has been elected yet".to_owned(),
             });
