@@ -101,7 +101,7 @@ fn nodes_run_as_an_etcd_user_limited_to_their_prefix() -> Result<()> {
     let _bookie = Node::start("bookie", CLUSTER, &etcd, &login)?;
     let broker = Node::start("broker", CLUSTER, &etcd, &login)?;
     broker.create_topic("limited")?;
-    broker.logs(&["WARN", "not compacting etcd", "may not check", "broker.etcd_compaction.mode"])
+    broker.logs(&["WARN", "not compacting etcd", "lacks the permission", "broker.etcd_compaction.mode"])
 }
 
 #[test]

@@ -192,7 +192,7 @@ fn invalid_configuration_files_are_reported() -> Result<()> {
         (
             "[standalone.bookie]\njournal_file_size = '1 MiB'\n",
             "GM-6004",
-            &["journal_file_size is 1048576 bytes", "5394432 are needed", "max_message_size"],
+            &["journal_file_size is 1048576 bytes", "needs 5394432", "max_message_size"],
         ),
         ("[standalone.bookie]\nid = 'a b'\n", "GM-6004", &["id is not a valid name"]),
     ];
@@ -248,7 +248,7 @@ fn damaged_files_are_named() -> Result<()> {
     used(&data)?;
     let format = data.join("bookie/FORMAT");
     damage(&format, 14)?;
-    refusal(&refused(&data, &[])?, "GM-4005", &[text(&data.join("bookie")), "FORMAT", "copy"])?;
+    refusal(&refused(&data, &[])?, "GM-4005", &[text(&data.join("bookie")), "FORMAT", "backup"])?;
     damage(&format, 14)?;
     let metadata = data.join("metadata.redb");
     let whole = std::fs::read(&metadata)?;
@@ -260,7 +260,7 @@ fn damaged_files_are_named() -> Result<()> {
         match Standalone::start(&data, &[]) {
             Ok(server) => server.kill()?,
             Err(_) => {
-                refusal(&refused(&data, &[])?, "GM-4005", &[text(&metadata), "copy"])
+                refusal(&refused(&data, &[])?, "GM-4005", &[text(&metadata), "backup"])
                     .with_context(|| format!("byte {offset}"))?;
                 refusals += 1;
             }
@@ -274,7 +274,7 @@ fn damaged_files_are_named() -> Result<()> {
     emptied[4096..].fill(0);
     for content in [&emptied[..], b"not a database"] {
         std::fs::write(&metadata, content)?;
-        refusal(&refused(&data, &[])?, "GM-4005", &[text(&metadata), "copy"])?;
+        refusal(&refused(&data, &[])?, "GM-4005", &[text(&metadata), "backup"])?;
     }
     std::fs::write(&metadata, &whole)?;
     starts_with_its_messages(&data)
@@ -404,7 +404,8 @@ fn malformed_frames_are_logged_with_a_rate_limit() -> Result<()> {
         let _reset = stranger.read(&mut [0; 16]);
     }
     let said = std::fs::read_to_string(&log)?;
-    let lines: Vec<&str> = said.lines().filter(|line| line.contains("closed for what it sent")).collect();
+    let lines: Vec<&str> =
+        said.lines().filter(|line| line.contains("closed a connection for invalid data")).collect();
     ensure!((1..=2).contains(&lines.len()), "{} lines for 20 strangers: {said}", lines.len());
     says(lines[0], &["INFO", &peers[0], "reason=malformed frame"])
 }

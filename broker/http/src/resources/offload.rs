@@ -46,7 +46,7 @@ async fn start(rest: &Rest, req: &Request, OffloadTopic(topic): &OffloadTopic) -
         return Err(RestError::not_implemented(NO_STORE));
     }
     let Target::At { position, .. } = PositionBody::required(req)?.start() else {
-        return Err(RestError::bad_request("the body must be the id of the message to offload up to"));
+        return Err(RestError::bad_request("the body must be the message id to offload up to"));
     };
     rest.broker.offload_topic(topic, position).await?;
     Ok(NoContent)

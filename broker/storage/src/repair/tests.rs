@@ -434,7 +434,7 @@ async fn repair_waits_for_an_unreachable_bookie_and_skips_open_ledgers() {
     let (found, status) = scene.round(&[2]).await;
     assert!(found.stuck);
     assert_eq!(found.open_on_lost.into_iter().collect::<Vec<_>>(), [LedgerId(9)]);
-    assert!(status.stats().stuck[&LedgerId(5)].contains("away"), "{:?}", status.stats());
+    assert!(status.stats().stuck[&LedgerId(5)].contains("unreachable"), "{:?}", status.stats());
     let (_, status) = scene.look(&Scan { dead: &[2], all: true, ..Scan::default() }).await;
     assert_eq!(status.stats().due, 1, "it is met in its own record and in its topic's");
     assert_eq!(scene.stored_chain().await, before);
