@@ -4,7 +4,7 @@
 
 use bytes::{Bytes, BytesMut};
 use geminga_bookie_client::entry::{Entry, Header, Kind};
-use geminga_bookie_client::grpc::{convert, table};
+use geminga_bookie_client::grpc::{batch_encoding, convert};
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::record::{
     Fragment, LedgerAttributes, LedgerKind, LedgerRecord, LedgerState, OpId, RepairRange,
@@ -309,8 +309,8 @@ fn rpc() -> Seeds {
         attributes: Some(ledger().attributes),
         entries: vec![entry(1), entry(2)],
     };
-    let adds = table::pack_adds(Incarnation(7), &[add.clone(), Add { attributes: None, ..add }]);
-    let entries = table::pack_entries(id, &[entry(1), entry(2)]);
+    let adds = batch_encoding::pack_adds(Incarnation(7), &[add.clone(), Add { attributes: None, ..add }]);
+    let entries = batch_encoding::pack_entries(id, &[entry(1), entry(2)]);
     let mended = |packed: Packed| {
         let (table, data) = packed.into_blob();
         let table = &table[..table.len() - 4];
