@@ -1,5 +1,6 @@
 //! Fault simulation of the offload protocol over the simulated store.
 
+pub(crate) mod faulty_stores;
 mod missing_object;
 mod restored_metadata;
 mod store_swap;

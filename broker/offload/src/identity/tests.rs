@@ -4,7 +4,7 @@
 use super::guard::{GuardedStore, Ownership, StoreLocation};
 use super::*;
 use crate::blob::sim::{FAULTS, Fault, Faults, SimBlobs};
-use crate::tests::world::FaultyMeta;
+use crate::tests::faulty_stores::FaultyMeta;
 use futures::FutureExt as _;
 use geminga_common::clock::ManualClock;
 use geminga_common::error::{Code, Coded};

@@ -1,8 +1,9 @@
 //! A model of one topic for fault simulations: its closed ledgers, topic record, object store and bookie
 //! copies. It is small enough to check all invariants after every step.
 
+use super::faulty_stores::{FaultyMeta, RECORD, Tampering};
 use crate::blob::sim::{Fault, Faults, SimBlobs};
-use crate::blob::{BlobError, BlobStore, ListedObject, Part, StoreFuture, UploadId};
+use crate::blob::{BlobError, BlobStore};
 use crate::config::Config;
 use crate::format::attributes::Attributes;
 use crate::format::block::Entry;
@@ -28,7 +29,6 @@ use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Re
 use geminga_common::rng::Rng;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::ThreadId;
@@ -38,149 +38,11 @@ const LEDGER: LedgerId = LedgerId(7);
 /// The number of entries in each test ledger.
 const ENTRIES: u64 = 20;
 const TOPIC: TopicId = TopicId(3);
-const RECORD: &str = "/geminga/c/v1/t/topic";
 /// How far the store's clock is behind ours: the largest skew that S3 accepts.
 const BEHIND_MS: u64 = 900_000;
 /// Size and number of the clock advances, each followed by a deletion of unreferenced objects. Together they
 /// exceed every timeout, grace period and lag.
 const STEPS: (Duration, usize) = (Duration::from_secs(300), 30);
-
-/// A metadata store that injects the same faults as the object store, and returns stale listings.
-pub(crate) struct FaultyMeta {
-    inner: Arc<MemoryStore>,
-    faults: Faults,
-    late: Mutex<Vec<Txn>>,
-    asleep: Mutex<Vec<Txn>>,
-}
-
-impl FaultyMeta {
-    pub(crate) fn new(inner: Arc<MemoryStore>, faults: Faults) -> Self {
-        Self { inner, faults, late: Mutex::default(), asleep: Mutex::default() }
-    }
-
-    pub(crate) async fn wake(&self) {
-        let asleep = std::mem::take(&mut *self.asleep.lock());
-        for txn in asleep {
-            let _either_way = self.inner.txn(txn).await;
-        }
-    }
-
-    pub(crate) async fn land(&self) {
-        let late = std::mem::take(&mut *self.late.lock());
-        for txn in late {
-            let _either_way = self.inner.txn(txn).await;
-        }
-    }
-}
-
-impl MetadataStore for FaultyMeta {
-    geminga_common::delegate_store!(inner: get watch leases);
-
-    fn list<'a>(
-        &'a self,
-        prefix: &'a str,
-        after: Option<&'a str>,
-        limit: usize,
-    ) -> BoxFuture<'a, Result<Vec<Record>, MetaError>> {
-        async move {
-            let mut found = self.inner.list(prefix, after, limit).await?;
-            // A stale listing, which lacks the topic record.
-            found.retain(|record| record.key != RECORD);
-            Ok(found)
-        }
-        .boxed()
-    }
-    fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> {
-        async move {
-            tokio::task::yield_now().await;
-            match self.faults.next() {
-                None => self.inner.txn(txn).await,
-                Some(Fault::FailBefore) => Err(MetaError::Unavailable("simulated".into())),
-                Some(Fault::FailAfter) => {
-                    self.inner.txn(txn).await?;
-                    Err(MetaError::Unknown("simulated".into()))
-                }
-                Some(Fault::Late) => {
-                    self.late.lock().push(txn);
-                    Err(MetaError::Unknown("simulated".into()))
-                }
-                Some(Fault::CrashBefore) => self.faults.die().await,
-                Some(Fault::CrashAfter) => {
-                    self.inner.txn(txn).await?;
-                    self.faults.die().await
-                }
-                Some(Fault::Stalled) => {
-                    self.asleep.lock().push(txn);
-                    self.faults.die().await
-                }
-            }
-        }
-        .boxed()
-    }
-}
-
-/// A store that corrupts every uploaded object once switched on.
-struct Tampering {
-    inner: SimBlobs,
-    on: Arc<AtomicBool>,
-}
-
-impl BlobStore for Tampering {
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
-        self.inner.create(key, bytes)
-    }
-    fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes> {
-        self.inner.get_small(key)
-    }
-    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> StoreFuture<'a, ()> {
-        async move {
-            self.inner.put(key, bytes, until_ms).await?;
-            if self.on.load(Ordering::Relaxed) {
-                self.inner.tamper(key, |bytes| bytes[60] ^= 1);
-            }
-            Ok(())
-        }
-        .boxed()
-    }
-    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> StoreFuture<'a, UploadId> {
-        self.inner.begin(key, until_ms)
-    }
-    fn part<'a>(
-        &'a self,
-        key: &'a str,
-        upload: &'a UploadId,
-        number: usize,
-        bytes: Vec<Bytes>,
-    ) -> StoreFuture<'a, Part> {
-        self.inner.part(key, upload, number, bytes)
-    }
-    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> StoreFuture<'a, ()> {
-        self.inner.complete(key, upload, parts)
-    }
-    fn size<'a>(&'a self, key: &'a str) -> StoreFuture<'a, u64> {
-        self.inner.size(key)
-    }
-    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
-        self.inner.range(key, range)
-    }
-    fn uploads<'a>(&'a self, prefix: &'a str) -> StoreFuture<'a, Vec<(String, UploadId)>> {
-        self.inner.uploads(prefix)
-    }
-    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> StoreFuture<'a, ()> {
-        self.inner.abort(key, upload)
-    }
-    fn remove<'a>(&'a self, key: &'a str) -> StoreFuture<'a, ()> {
-        self.inner.remove(key)
-    }
-    fn list<'a>(
-        &'a self,
-        prefix: &'a str,
-        after: Option<&'a str>,
-        limit: usize,
-    ) -> StoreFuture<'a, Vec<ListedObject>> {
-        self.inner.list(prefix, after, limit)
-    }
-}
 
 /// One owner's view of the topic record. Unusable after the first write with an unknown outcome.
 struct Handle {
