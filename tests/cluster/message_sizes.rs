@@ -43,7 +43,7 @@ fn largest_message_round_trips_and_a_lower_bookie_limit_applies() -> Result<()> 
     cluster.start()?;
     again(|| {
         let told = Client::connect(&cluster.pulsar, PATIENCE)?.message_max();
-        ensure!(told == 5 << 20, "clients are told of {told} bytes");
+        ensure!(told == 5 << 20, "the broker advertises a limit of {told} bytes");
         Ok(())
     })?;
     let topic = "persistent://public/default/narrow";

@@ -1,6 +1,6 @@
 //! Repair in a cluster of three bookies, one of which restarts with or without its data.
 //!
-//! Publishing must continue meanwhile, across rollovers and new topics. Afterwards every closed ledger must
+//! Publishing must continue throughout, across rollovers and new topics. Afterwards every closed ledger must
 //! be fully replicated, according to metadata and the bookies themselves, not the broker.
 
 use super::{Cluster, PATIENCE, again, payload};

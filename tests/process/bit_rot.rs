@@ -52,7 +52,7 @@ fn a_flipped_bit_in_a_segment_is_named_in_the_log() -> Result<()> {
         log.lines().filter(met).map(str::to_owned).collect()
     };
     eventually(Duration::from_secs(10), || Ok(!named(&std::fs::read_to_string(&log)?).is_empty()))?;
-    std::thread::sleep(Duration::from_secs(1)); // the broker retries the read meanwhile
+    std::thread::sleep(Duration::from_secs(1)); // gives the broker time to retry the read
     let lines = named(&std::fs::read_to_string(&log)?);
     let log = std::fs::read_to_string(&log)?;
     let failed = log.lines().filter(|line| line.contains("a read failed")).count();

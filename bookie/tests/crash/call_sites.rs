@@ -61,7 +61,7 @@ pub(crate) fn on(disk: &SimDisk) -> Arc<dyn Disk> {
     }
 }
 
-/// Runs `body` and returns the store's source lines that modified the disk meanwhile.
+/// Runs `body` and returns the store's source lines that modified the disk while it ran.
 pub(crate) fn seen(body: impl FnOnce()) -> BTreeSet<Site> {
     SEEN.set(Some(Seen::default()));
     body();

@@ -2,7 +2,7 @@
 //!
 //! If the topic closes a producer whose PRODUCER command is not answered yet, the client gets an ERROR for that request
 //! and nothing else: CLOSE_PRODUCER would name a producer that it does not have, and leave the request open. A slot
-//! that the client has meanwhile reused for another producer is left alone.
+//! that the client has already reused for another producer is left alone.
 
 use crate::peer::{Attached, Peer, ProducerSlot, Slots};
 use crate::respond;

@@ -69,7 +69,7 @@ impl BundleRange {
         self.upper
     }
 
-    /// Whether a topic hash lies in this range.
+    /// Whether this range contains the hash of a topic name.
     #[must_use]
     pub fn contains(self, hash: u32) -> bool {
         hash >= self.lower && (hash < self.upper || self.upper == HASH_MAX)

@@ -67,7 +67,7 @@ enum Link {
     Opening,
     Up,
     Backoff,
-    /// The stream's task has stopped for good. New requests are rejected on the caller's thread.
+    /// The stream's task has stopped permanently. New requests are rejected on the caller's thread.
     Stopped,
 }
 

@@ -97,7 +97,7 @@ impl Releases {
             let key = keys.bookie(&bookie.id);
             let Some(stored) = store.get(&key).await? else { continue };
             let Some(txn) = release_txn(bookie, &stored) else { continue };
-            // If the bookie's record has changed meanwhile, this fails and the next repair scan retries it.
+            // If the bookie's record changed since it was read, this fails and the next repair scan retries it.
             let outcome = store.txn(txn).await?;
             tracing::warn!(
                 %bookie, ?outcome,

@@ -245,7 +245,8 @@ async fn an_unknown_type_or_mode_is_refused_by_its_number() {
     );
 }
 
-/// Only as many connections are closed as exceed the limit on partial frames, and other clients are served meanwhile.
+/// When incomplete frames exceed their limit, the broker closes just enough connections to get below it, and
+/// keeps serving other clients.
 #[tokio::test]
 async fn large_frames_that_are_never_finished_are_dropped() {
     const LARGEST: u32 = 5 << 20;

@@ -47,7 +47,7 @@ pub trait Log {
         self.span_from(p.ledger).is_some_and(|span| span.ledger == p.ledger && p.entry.0 < span.entries)
     }
 
-    /// How many entries lie in `from..to`.
+    /// The number of entries in `from..to`.
     fn entries_between(&self, from: Position, to: Position) -> u64 {
         let mut entries = 0;
         let mut at = from;

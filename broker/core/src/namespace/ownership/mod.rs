@@ -263,7 +263,7 @@ impl Ownership {
                     Grant { bundle: bundle.clone(), epoch: owner.epoch, guard, acquisition_id, generation };
                 tracing::info!(%bundle, epoch = %grant.epoch, "acquired bundle");
                 self.inner.held.lock().insert(bundle.clone(), grant);
-                // The lease may have been lost meanwhile.
+                // The lease may have been lost since the last check.
                 self.held(&bundle).map(BundleOwner::Local).ok_or(OwnershipError::NoSession)
             }
             Outcome::Remote(owner) => Ok(BundleOwner::Remote(owner.member)),

@@ -202,7 +202,7 @@ impl Producers {
     }
 
     /// Records that storing a topic epoch has succeeded or failed. Returns `false` if the producer that it
-    /// was stored for was removed meanwhile.
+    /// was stored for was removed before the write finished.
     pub(super) fn epoch_stored(&mut self, epoch: u64) -> bool {
         self.storing.remove(&epoch).is_none_or(|(claimant, _)| claimant != Claimant::Removed)
     }

@@ -1,6 +1,6 @@
 //! The task of a cursor log. It owns the ledger writer and the in-memory copy of all cursors.
 //!
-//! One group commit is in flight at a time, and the requests queued meanwhile form the next. When a rollover
+//! One group commit is in flight at a time, and requests that arrive during it form the next. When a rollover
 //! is due, the snapshot at the start of the new ledger already contains the group's changes, so the group is
 //! not written separately. Old ledgers are deleted only after the snapshot is durable;
 //! `cursor/ledger_list.rs` lists the steps. Only rollovers and the final close access the metadata store.
