@@ -91,6 +91,14 @@ fn read_stat(id: u32) -> Option<(char, u32, u64)> {
     Some((state, threads, fields.nth(1)?.parse().ok()?))
 }
 
+/// Whether a process has been sent SIGKILL. It keeps its state until it gets a CPU or its disk call returns.
+fn has_pending_kill(id: u32) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
+    let pending =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("ShdPnd:")?.trim(), 16).ok());
+    pending.is_some_and(|signals| signals & (1 << (Signal::KILL.as_raw() - 1)) != 0)
+}
+
 pub(super) fn status_of(process: &Process) -> Status {
     match process.running.and_then(|running| Some((running, read_stat(running.id)?))) {
         Some((running, (state, threads, started))) if running.started == started => match state {
@@ -98,6 +106,7 @@ pub(super) fn status_of(process: &Process) -> Status {
             // CPU at their low priority, and the process's files stay open until they exit.
             'Z' | 'X' if threads > 1 => Status::Ending,
             'Z' | 'X' => Status::Down,
+            _ if has_pending_kill(running.id) => Status::Ending,
             'T' | 't' => Status::Paused,
             _ => Status::Running,
         },
@@ -302,6 +311,19 @@ mod tests {
         wait_exited(&process, Duration::from_secs(20), &mut poller).unwrap();
         assert_eq!(status_of(&process), Status::Down);
         child.wait().unwrap();
+    }
+
+    /// Otherwise `cluster up` right after `kill -9` would not restart the process.
+    #[test]
+    fn a_killed_process_is_never_reported_as_running() {
+        for _ in 0..100 {
+            let mut child = Command::new("sleep").arg("60").spawn().unwrap();
+            let running = Some(Running { id: child.id(), started: read_stat(child.id()).unwrap().2 });
+            child.kill().unwrap();
+            let status = status_of(&Process { running, ..of_this_process(0) });
+            child.wait().unwrap();
+            assert_ne!(status, Status::Running);
+        }
     }
 
     #[test]
