@@ -16,6 +16,8 @@
 //! | [`checksum`] | CRC32C over several slices |
 //! | [`connections`] | connection limits for listeners |
 //! | [`http`] | an HTTP server with a connection limit and a header read timeout |
+//! | [`tls`] | TLS for listeners and outgoing connections; certificate generation |
+//! | [`watched_files`] | values that are reloaded when their files change |
 //! | [`metrics`] | Prometheus encoding, histograms, process metrics |
 //! | [`log_limit`] | rate limiting for log lines |
 //! | [`ports`] | free ports for processes that must restart on the same port |
@@ -41,4 +43,6 @@ pub mod ports;
 pub mod retry;
 pub mod rng;
 pub mod tasks;
+pub mod tls;
+pub mod watched_files;
 pub mod watermark;

@@ -1,0 +1,76 @@
+//! The server side of a TLS connection.
+
+use super::{KeyPairFiles, Stream, pem, provider, within_handshake_timeout};
+use crate::watched_files::{File, FileError, Watched};
+use rustls::ServerConfig;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::net::TcpStream;
+
+/// Whether a listener asks clients for a certificate, and the CA file against which it is verified.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ClientAuth {
+    /// No certificate is requested.
+    None,
+    /// A client may present none, but an invalid one ends the handshake.
+    Optional(PathBuf),
+    /// Every client needs a valid certificate.
+    Required(PathBuf),
+}
+
+/// Performs the server's TLS handshake with the current certificate. Cheap to clone.
+#[derive(Clone)]
+pub struct Acceptor(Arc<Watched<ServerConfig>>);
+
+impl Acceptor {
+    /// Loads the certificates. `alpn` lists the application protocols to offer, and may be empty.
+    pub fn load(
+        own: &KeyPairFiles,
+        clients: &ClientAuth,
+        alpn: &'static [&'static str],
+    ) -> Result<Self, FileError> {
+        let mut paths = vec![own.cert.clone(), own.key.clone()];
+        if let ClientAuth::Optional(ca) | ClientAuth::Required(ca) = clients {
+            paths.push(ca.clone());
+        }
+        let required = matches!(clients, ClientAuth::Required(_));
+        let build = move |files: &[File]| server_config(&files[0], &files[1], files.get(2), required, alpn);
+        Ok(Self(Arc::new(Watched::load(paths, build)?)))
+    }
+
+    /// Performs the handshake, within [`super::HANDSHAKE_TIMEOUT`].
+    pub async fn accept(&self, socket: TcpStream) -> std::io::Result<Stream> {
+        let handshake = tokio_rustls::TlsAcceptor::from(self.0.get()).accept(socket);
+        Ok(Stream::Tls(Box::new(within_handshake_timeout(handshake).await?.into())))
+    }
+}
+
+fn server_config(
+    cert: &File,
+    key: &File,
+    ca: Option<&File>,
+    required: bool,
+    alpn: &[&str],
+) -> Result<ServerConfig, FileError> {
+    let verifier = match ca {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(ca) => {
+            let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(pem::roots(ca)?), provider());
+            let builder = if required { builder } else { builder.allow_unauthenticated() };
+            builder.build().map_err(|error| ca.invalid(error))?
+        }
+    };
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports TLS 1.2 and 1.3")
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(pem::certificates(cert)?, pem::private_key(key)?)
+        .map_err(|error| pem::unusable_pair(cert, &error))?;
+    config.alpn_protocols = alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
+    config.ignore_client_order = true;
+    // A resumed session would skip the verification of a client certificate that has since expired.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(config)
+}

@@ -1,0 +1,53 @@
+//! The client side of a TLS connection.
+
+use super::{KeyPairFiles, Stream, pem, provider, within_handshake_timeout};
+use crate::watched_files::{File, FileError, Watched};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use std::io::{Error, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+use tokio::net::TcpStream;
+
+/// Performs a client's TLS handshake. The server's certificate and name are always verified. Cheap to clone.
+#[derive(Clone)]
+pub struct Connector(Arc<Watched<ClientConfig>>);
+
+impl Connector {
+    /// Loads the CA certificates to trust and, for mutual TLS, the client's own certificate. `alpn` lists the
+    /// application protocols to offer, and may be empty.
+    pub fn load(
+        ca: &Path,
+        own: Option<&KeyPairFiles>,
+        alpn: &'static [&'static str],
+    ) -> Result<Self, FileError> {
+        let mut paths = vec![ca.to_owned()];
+        paths.extend(own.into_iter().flat_map(|own| [own.cert.clone(), own.key.clone()]));
+        Ok(Self(Arc::new(Watched::load(paths, move |files| client_config(files, alpn))?)))
+    }
+
+    /// Performs the handshake, within [`super::HANDSHAKE_TIMEOUT`]. The server's certificate must be valid
+    /// for `host`, a DNS name or an IP address.
+    pub async fn connect(&self, host: &str, socket: TcpStream) -> std::io::Result<Stream> {
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
+            .map_err(|error| Error::new(ErrorKind::InvalidInput, error))?;
+        let handshake = tokio_rustls::TlsConnector::from(self.0.get()).connect(name, socket);
+        Ok(Stream::Tls(Box::new(within_handshake_timeout(handshake).await?.into())))
+    }
+}
+
+/// `files` is the CA file, optionally followed by the client's certificate and key.
+fn client_config(files: &[File], alpn: &[&str]) -> Result<ClientConfig, FileError> {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports TLS 1.2 and 1.3")
+        .with_root_certificates(pem::roots(&files[0])?);
+    let mut config = match files {
+        [_, cert, key] => builder
+            .with_client_auth_cert(pem::certificates(cert)?, pem::private_key(key)?)
+            .map_err(|error| pem::unusable_pair(cert, &error))?,
+        _ => builder.with_no_client_auth(),
+    };
+    config.alpn_protocols = alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
+    Ok(config)
+}
