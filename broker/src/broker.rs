@@ -3,6 +3,7 @@
 //! Start: the core, then its background tasks, then the listeners. Stop: [`Broker::drain`] unloads the topics while
 //! clients are still connected, and stopping the task group then ends the listeners and the connections.
 
+use crate::listeners::Listeners;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_broker_core::format::EntryFormats;
@@ -15,7 +16,6 @@ use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
 
 /// A running broker: the protocol-neutral core, which serves topics, with the Pulsar and HTTP ports on top.
 pub struct Broker {
@@ -31,7 +31,7 @@ impl Broker {
     /// The metadata store cannot be read or written.
     pub async fn start(config: Config, deps: Deps) -> Result<Arc<Self>, NamespaceError> {
         let (catch_up, metadata_url) = (deps.catch_up.clone(), deps.metadata_url.clone());
-        let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]), ..Plugins::default() };
+        let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]) };
         Ok(Arc::new(Self { core: Core::start(config, deps, plugins).await?, catch_up, metadata_url }))
     }
 
@@ -41,7 +41,8 @@ impl Broker {
     }
 
     /// Starts the background tasks, and serves clients on the bound listeners.
-    pub fn serve(&self, pulsar: TcpListener, http: TcpListener, limits: ConnectionLimits) {
+    pub fn serve(&self, listeners: Listeners, limits: ConnectionLimits) {
+        let (pulsar, http) = listeners.by_protocol();
         self.core.start_maintenance();
         let (limiters, tasks) = (PortLimiters::new(limits), self.core.tasks());
         let clients = geminga_broker_pulsar::serve(

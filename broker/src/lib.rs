@@ -1,16 +1,18 @@
 //! A broker: the protocol-neutral core with the Pulsar protocol and the HTTP port on top. This crate only wires them
 //! together; `README.md` maps the crates.
 
-mod addresses;
 mod broker;
+mod listeners;
 #[cfg(test)]
 mod scenarios;
 
-pub use addresses::advertised_addresses;
 pub use broker::Broker;
+pub use geminga_broker_auth as auth;
+pub use geminga_broker_core::auth::{AUDIT_TARGET, Security};
 pub use geminga_broker_core::namespace::ownership::{GatedStore, Member};
 pub use geminga_broker_core::{
     Addresses, Config, Deps, ENTRY_OVERHEAD_MAX, IsDiskFull, LowestEntryLimit, OutOfRange, namespace,
 };
 pub use geminga_broker_http as http;
 pub use geminga_broker_storage::{cursor, managed_ledger, repair};
+pub use listeners::{Listeners, PortPair};

@@ -1,17 +1,22 @@
 //! Connection limits for listeners.
 //!
-//! Every connection is an open file, and the bookie's storage fails when it cannot open one. A connection
-//! over the limit is therefore closed right after it is accepted, and is logged and counted. Each port has
-//! its own limit, so that health checks and metrics still answer while the Pulsar port is full.
+//! Every connection is an open file, and the bookie's storage fails when it cannot open one. At the limit,
+//! a new connection therefore replaces the one that has waited longest for its handshake or next request, so
+//! that slow clients cannot lock others out. If there is none, the new connection is closed. Both cases are
+//! logged and counted. Each protocol has its own limit, so that health checks and metrics still answer while
+//! the Pulsar ports are full.
 
 use crate::clock::{Clock, Mono};
 use crate::error::Code;
 use crate::log_limit::LogLimiter;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
 
 /// The fewest file descriptors to reserve for storage files and outgoing connections, if the open-file limit
 /// allows that many.
@@ -56,17 +61,52 @@ pub struct ConnectionLimiter {
     max: usize,
     open: AtomicUsize,
     refused: AtomicU64,
+    /// The eviction signals of the connections that wait for their client, oldest first.
+    idle: Mutex<BTreeMap<u64, CancellationToken>>,
+    next_idle_key: AtomicU64,
     refusal_log: LogLimiter,
     failure_log: LogLimiter,
 }
 
-/// Counts one connection against the limit until it is dropped.
+/// Counts one connection against the limit until it is dropped. The connection starts as idle.
 #[derive(Debug)]
-pub struct ConnectionPermit(Arc<ConnectionLimiter>);
+pub struct ConnectionPermit {
+    limiter: Arc<ConnectionLimiter>,
+    evicted: CancellationToken,
+    /// The connection's last key in [`ConnectionLimiter::idle`], or 0.
+    idle_key: AtomicU64,
+}
+
+impl ConnectionPermit {
+    fn new(limiter: Arc<ConnectionLimiter>) -> Self {
+        let permit = Self { limiter, evicted: CancellationToken::new(), idle_key: AtomicU64::new(0) };
+        permit.set_idle();
+        permit
+    }
+
+    /// Marks the connection as waiting for its client, so that a new connection may replace it.
+    pub fn set_idle(&self) {
+        let key = self.limiter.next_idle_key.fetch_add(1, Ordering::Relaxed);
+        let mut idle = self.limiter.idle.lock();
+        idle.remove(&self.idle_key.swap(key, Ordering::Relaxed));
+        idle.insert(key, self.evicted.clone());
+    }
+
+    /// Marks the connection as in use, so that it is not replaced.
+    pub fn set_active(&self) {
+        self.limiter.idle.lock().remove(&self.idle_key.load(Ordering::Relaxed));
+    }
+
+    /// Completes when a new connection has replaced this one. The holder must then close it at once.
+    pub async fn evicted(&self) {
+        self.evicted.cancelled().await;
+    }
+}
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.0.open.fetch_sub(1, Ordering::Relaxed);
+        self.set_active();
+        self.limiter.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -92,6 +132,8 @@ impl ConnectionLimiter {
             max,
             open: AtomicUsize::new(0),
             refused: AtomicU64::new(0),
+            idle: Mutex::default(),
+            next_idle_key: AtomicU64::new(1),
             refusal_log: LogLimiter::default(),
             failure_log: LogLimiter::default(),
         })
@@ -106,6 +148,10 @@ impl ConnectionLimiter {
         loop {
             match listener.accept().await {
                 Ok((socket, address)) => {
+                    if self.open.load(Ordering::Relaxed) > self.max {
+                        // Let evicted connections close their files before more are admitted.
+                        tokio::task::yield_now().await;
+                    }
                     if let Some(permit) = self.admit(address, clock.mono()) {
                         return (socket, address, permit);
                     }
@@ -124,9 +170,8 @@ impl ConnectionLimiter {
 
     fn admit(self: &Arc<Self>, address: SocketAddr, now: Mono) -> Option<ConnectionPermit> {
         if self.open.fetch_add(1, Ordering::Relaxed) < self.max {
-            return Some(ConnectionPermit(self.clone()));
+            return Some(ConnectionPermit::new(self.clone()));
         }
-        self.open.fetch_sub(1, Ordering::Relaxed);
         self.refused.fetch_add(1, Ordering::Relaxed);
         if let Some(suppressed) = self.refusal_log.admit(now) {
             tracing::warn!(
@@ -134,13 +179,18 @@ impl ConnectionLimiter {
                 max = self.max,
                 %address,
                 suppressed,
-                "{}: connection refused: this port has reached its connection limit, which is derived from the \
+                "{}: a connection was closed: this port has reached its connection limit, which is derived from the \
                  open-file limit (`ulimit -n`; at most {HTTP_MAX} for HTTP). Find the client that holds the \
                  connections, or raise the limit and restart.",
                 Code::TOO_MANY_CONNECTIONS
             );
         }
-        None
+        let Some((_, oldest)) = self.idle.lock().pop_first() else {
+            self.open.fetch_sub(1, Ordering::Relaxed);
+            return None;
+        };
+        oldest.cancel();
+        Some(ConnectionPermit::new(self.clone()))
     }
 
     /// Returns the port's current connection counts.
@@ -196,11 +246,21 @@ mod tests {
     #[test]
     fn dropping_a_permit_admits_the_next_connection() {
         let (limiter, address) = (ConnectionLimiter::new("pulsar", 2), SocketAddr::from(([127, 0, 0, 1], 1)));
-        let admit = || limiter.admit(address, Mono::ZERO);
+        let admit = || limiter.admit(address, Mono::ZERO).inspect(ConnectionPermit::set_active);
         let (first, second) = (admit(), admit());
         assert!(first.is_some() && second.is_some() && admit().is_none() && admit().is_none());
         assert_eq!(limiter.stats(), ConnectionStats { port: "pulsar", open: 2, max: 2, refused: 2 });
         drop(first);
         assert!(admit().is_some());
+    }
+
+    #[test]
+    fn a_new_connection_replaces_the_one_that_has_been_idle_longest() {
+        let (limiter, address) = (ConnectionLimiter::new("http", 3), SocketAddr::from(([127, 0, 0, 1], 1)));
+        let held = [(); 3].map(|()| limiter.admit(address, Mono::ZERO).unwrap());
+        held[0].set_active();
+        held[1].set_idle();
+        let _new = limiter.admit(address, Mono::ZERO).unwrap();
+        assert_eq!(held.each_ref().map(|permit| permit.evicted.is_cancelled()), [false, false, true]);
     }
 }

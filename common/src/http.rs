@@ -1,59 +1,130 @@
-//! An HTTP/1.1 server with a connection limit and a header read timeout.
+//! An HTTP/1.1 server with optional TLS, a connection limit and a header read timeout.
 //!
-//! Without the timeout, clients that connect and send nothing could use up the limit and lock out health
-//! checks.
+//! A connection counts as idle until a whole request has arrived. At the connection limit, a new connection
+//! replaces an idle one, so clients that send nothing or half a request cannot lock out health checks.
 
 use crate::clock::Clock;
 use crate::connections::{ConnectionLimiter, ConnectionPermit};
+use crate::listener::Listener;
+use crate::tls::{PeerCertificate, Stream};
 use axum::Router;
+use bytes::Bytes;
+use hyper::Request;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1::Builder;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use std::pin::pin;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 /// Time that a client has to send a request head, counted from the connection's start or the last response.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The connection on which a request arrived. Every request has an `Arc` of this in its extensions.
+#[derive(Debug)]
+pub struct ConnectionInfo {
+    /// The client's address.
+    pub address: Arc<str>,
+    /// Whether the connection uses TLS.
+    pub is_tls: bool,
+    /// The client's verified certificate, if it presented one.
+    pub certificate: Option<PeerCertificate>,
+}
+
 /// Serves `router` until `stop` is cancelled, then finishes the requests in progress.
 pub async fn serve(
-    listener: TcpListener,
+    listener: impl Into<Listener>,
     limiter: Arc<ConnectionLimiter>,
     clock: Arc<dyn Clock>,
     router: Router,
     head_timeout: Duration,
     stop: CancellationToken,
 ) {
-    let mut connections = JoinSet::new();
-    loop {
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => break,
-            Some(_) = connections.join_next(), if !connections.is_empty() => {}
-            (stream, _, permit) = limiter.accept(&listener, &*clock) => {
-                connections.spawn(connection(stream, permit, router.clone(), head_timeout, stop.clone()));
+    let (Listener { socket: listener, transport }, mut connections) = (listener.into(), JoinSet::new());
+    while let Some((socket, address, permit)) =
+        stop.run_until_cancelled(limiter.accept(&listener, &*clock)).await
+    {
+        while connections.try_join_next().is_some() {}
+        let (transport, clock, router, stop) =
+            (transport.clone(), clock.clone(), router.clone(), stop.clone());
+        connections.spawn(async move {
+            let permit = Arc::new(permit);
+            let serve = async {
+                if let Some(Some(stream)) =
+                    stop.run_until_cancelled(transport.open(socket, address, &*clock)).await
+                {
+                    connection(stream, address, permit.clone(), router, head_timeout, &stop).await;
+                }
+            };
+            tokio::select! {
+                () = serve => {}
+                () = permit.evicted() => {}
             }
-        }
+        });
     }
     drop(listener);
     while connections.join_next().await.is_some() {}
 }
 
+/// A request body that marks its connection as active once it has fully arrived.
+struct TrackedBody(Incoming, Arc<ConnectionPermit>);
+
+impl Body for TrackedBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        let frame = ready!(Pin::new(&mut self.0).poll_frame(cx));
+        if frame.is_none() {
+            self.1.set_active();
+        }
+        Poll::Ready(frame)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.size_hint()
+    }
+}
+
 async fn connection(
-    stream: TcpStream,
-    _permit: ConnectionPermit,
+    stream: Stream,
+    address: SocketAddr,
+    permit: Arc<ConnectionPermit>,
     router: Router,
     head_timeout: Duration,
-    stop: CancellationToken,
+    stop: &CancellationToken,
 ) {
-    let _latency_over_packets = stream.set_nodelay(true);
+    let info = Arc::new(ConnectionInfo {
+        address: address.to_string().into(),
+        is_tls: matches!(stream, Stream::Tls(_)),
+        certificate: stream.peer_certificate(),
+    });
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(info.clone());
+        if request.body().is_end_stream() {
+            permit.set_active();
+        }
+        let (response, permit) =
+            (router.call(request.map(|body| TrackedBody(body, permit.clone()))), permit.clone());
+        async move {
+            let response = response.await;
+            permit.set_idle();
+            response
+        }
+    });
     let mut builder = Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(head_timeout);
-    let mut served = pin!(builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router)));
+    let mut served = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let ended = tokio::select! {
         ended = served.as_mut() => ended,
         () = stop.cancelled() => {
@@ -70,46 +141,53 @@ async fn connection(
 mod tests {
     use super::*;
     use crate::clock::SystemClock;
-    use crate::connections::{ConnectionLimits, PortLimiters};
     use axum::routing::get;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, TcpStream};
 
-    /// While clients with incomplete requests use up the connection limit, new clients are refused. They are
-    /// served again once the incomplete requests time out.
-    #[tokio::test]
-    async fn a_request_that_never_arrives_frees_its_connection() {
+    /// Serves a route that reads its body, with a limit of two connections, while `clients` runs.
+    async fn with_server(head_timeout: Duration, clients: impl AsyncFnOnce(SocketAddr)) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let limiters = PortLimiters::new(ConnectionLimits { pulsar: 1, http: 2 });
-        let router = Router::new().route("/here", get(async || "yes"));
-        let stop = CancellationToken::new();
-        let timeout = Duration::from_millis(300);
-        let serving =
-            serve(listener, limiters.http.clone(), SystemClock::shared(), router, timeout, stop.clone());
-        let clients = async {
-            let mut held = Vec::new();
-            for head in ["GET /here HTTP/1.1\r\nHost: a\r\n", ""] {
-                let mut client = TcpStream::connect(address).await.unwrap();
-                client.write_all(head.as_bytes()).await.unwrap();
-                held.push(client);
-            }
-            let asked = async || {
-                let mut client = TcpStream::connect(address).await?;
-                client.write_all(b"GET /here HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await?;
+        let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
+        let router = Router::new().route("/here", get(async |_: Bytes| "yes"));
+        let limiter = ConnectionLimiter::new("http", 2);
+        let serving = serve(listener, limiter, SystemClock::shared(), router, head_timeout, stop.clone());
+        tokio::join!(serving, async {
+            clients(address).await;
+            stop.cancel();
+        });
+    }
+
+    async fn send(address: SocketAddr, text: &str) -> TcpStream {
+        let mut client = TcpStream::connect(address).await.unwrap();
+        client.write_all(text.as_bytes()).await.unwrap();
+        client
+    }
+
+    #[tokio::test]
+    async fn half_sent_requests_do_not_lock_out_a_new_client() {
+        for half in
+            ["", "GET /here HTTP/1.1\r\nHost: a\r\n", "GET /here HTTP/1.1\r\nContent-Length: 9\r\n\r\nhalf"]
+        {
+            with_server(HEAD_TIMEOUT, async |address| {
+                let _held = [send(address, half).await, send(address, half).await];
+                let mut client =
+                    send(address, "GET /here HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
                 let mut answer = String::new();
-                client.read_to_string(&mut answer).await?;
-                std::io::Result::Ok(answer)
-            };
-            for _ in 0..100 {
-                if asked().await.is_ok_and(|answer| answer.ends_with("yes")) {
-                    stop.cancel();
-                    return limiters.http.stats().refused;
-                }
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-            panic!("nobody is let in");
-        };
-        let ((), refused) = tokio::join!(serving, clients);
-        assert!(refused > 0, "no connection was refused");
+                client.read_to_string(&mut answer).await.unwrap();
+                assert!(answer.ends_with("yes"), "{half:?}: {answer}");
+            })
+            .await;
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_head_that_never_ends_times_out() {
+        with_server(Duration::from_millis(100), async |address| {
+            let mut client = send(address, "GET /here HTTP/1.1\r\n").await;
+            let closed = tokio::time::timeout(HEAD_TIMEOUT, client.read_to_end(&mut Vec::new())).await;
+            assert!(closed.is_ok());
+        })
+        .await;
     }
 }

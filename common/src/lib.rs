@@ -14,7 +14,7 @@
 //! | [`low_priority`] | a low-priority thread pool for work that no acknowledgement waits for |
 //! | [`watermark`], [`budget`], [`retry`] | monotonic progress markers, byte budgets, backoff |
 //! | [`checksum`] | CRC32C over several slices |
-//! | [`connections`] | connection limits for listeners |
+//! | [`listener`], [`connections`] | listening ports with optional TLS; their connection limits |
 //! | [`http`] | an HTTP server with a connection limit and a header read timeout |
 //! | [`tls`] | TLS for listeners and outgoing connections; certificate generation |
 //! | [`watched_files`] | values that are reloaded when their files change |
@@ -33,6 +33,7 @@ pub mod disk;
 pub mod error;
 pub mod http;
 pub mod ids;
+pub mod listener;
 pub mod log_limit;
 pub mod low_priority;
 pub mod metadata;

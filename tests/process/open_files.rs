@@ -65,7 +65,7 @@ fn connection_limits_reserve_files_for_the_store() -> Result<()> {
     // The publisher uses one connection.
     eventually(Duration::from_secs(5), || Ok(held(&pulsar) == PULSAR - 1))
         .with_context(|| format!("{} are held", held(&pulsar)))?;
-    ensure!(Wire::connect(&server.pulsar).is_err(), "one more was let in");
+    let _late = Wire::connect(&server.pulsar).context("a new client replaces one that has sent nothing")?;
     let (_, metrics) = server.request("GET", "/metrics/")?;
     let cluster = "{cluster=\"standalone\",port=\"pulsar\"}";
     says(

@@ -54,6 +54,8 @@ pub struct Standalone {
     pub pulsar: String,
     /// The admin API's URL, from the `ready:` line that the server prints.
     pub http: String,
+    /// The Pulsar and HTTP URLs of the TLS ports, if they are open beside the plain ones.
+    pub tls_urls: Vec<String>,
     /// Time from spawning the server until it printed its `ready:` line.
     pub ready_after: Duration,
 }
@@ -114,16 +116,22 @@ impl Standalone {
             // The send fails if the test has stopped waiting for the line, which is harmless.
             let _ = line.send(read.map(|_| text));
         })?;
-        let mut server =
-            Self { child, pulsar: String::new(), http: String::new(), ready_after: Duration::ZERO };
+        let mut server = Self {
+            child,
+            pulsar: String::new(),
+            http: String::new(),
+            tls_urls: Vec::new(),
+            ready_after: Duration::ZERO,
+        };
         let text = lines.recv_timeout(LIMIT).context("no ready line in time")??;
         server.ready_after = begun.elapsed();
         let words: Vec<&str> = text.split_whitespace().collect();
-        let ["ready:", pulsar, http, "data", dir] = words.as_slice() else {
+        let ["ready:", pulsar, http, tls @ .., "data", dir] = words.as_slice() else {
             bail!("no ready line: {text:?}")
         };
         ensure!(Path::new(dir) == data_dir, "the ready line names {dir}");
         (server.pulsar, server.http) = ((*pulsar).to_owned(), (*http).to_owned());
+        server.tls_urls = tls.iter().map(|url| (*url).to_owned()).collect();
         Ok(server)
     }
 
@@ -187,13 +195,27 @@ impl Standalone {
     /// # Errors
     /// The connection fails or the response is not HTTP.
     pub fn request_with(&self, method: &str, path: &str, body: &str) -> Result<(u16, String)> {
+        self.request_with_headers(method, path, "", body)
+    }
+
+    /// Like [`Self::request_with`], with additional header lines that each end in CR LF.
+    ///
+    /// # Errors
+    /// The connection fails or the response is not HTTP.
+    pub fn request_with_headers(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &str,
+        body: &str,
+    ) -> Result<(u16, String)> {
         let host = self.http.trim_start_matches("http://");
         let mut stream = TcpStream::connect(host)?;
         stream.set_read_timeout(Some(LIMIT))?;
         write!(
             stream,
             "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Type: application/json\r\n\
-             Content-Length: {}\r\n\r\n{body}",
+             {headers}Content-Length: {}\r\n\r\n{body}",
             body.len()
         )?;
         let mut answer = String::new();

@@ -55,7 +55,10 @@ impl Server {
         let address = pulsar.local_addr()?.to_string();
         let deps = Deps::alone(metadata, Arc::new(ledgers), &tasks, &address).await;
         let broker = Broker::start(config, deps).await?;
-        broker.serve(pulsar, http, geminga_common::connections::ConnectionLimits::NONE);
+        broker.serve(
+            geminga_broker::Listeners::plain(pulsar, http),
+            geminga_common::connections::ConnectionLimits::NONE,
+        );
         Ok(Self { pulsar: address, broker, tasks })
     }
 

@@ -58,12 +58,20 @@ impl Wire {
     /// # Errors
     /// CONNECTED does not arrive.
     pub fn connect(url: &str) -> Result<Self> {
+        Self::connect_with(url, wire::CommandConnect::default())
+    }
+
+    /// Connects and performs the handshake with these credentials and feature flags.
+    ///
+    /// # Errors
+    /// CONNECTED does not arrive.
+    pub fn connect_with(url: &str, connect: wire::CommandConnect) -> Result<Self> {
         let mut wire = Self::silent(url)?;
         wire.send(&command(Type::Connect, |c| {
             c.connect = Some(Box::new(wire::CommandConnect {
                 client_version: "geminga-tests".to_owned(),
                 protocol_version: Some(21),
-                ..Default::default()
+                ..connect
             }));
         }))?;
         wire.expect(|c| c.connected.is_some())?;

@@ -1,11 +1,14 @@
 //! The cluster as this broker sees it: brokers, bookies, placement and repair.
 
-use crate::deps::{Addresses, Deps};
+use crate::addresses::{Addresses, TlsUrls};
+use crate::deps::Deps;
+use crate::error::TopicError;
 use crate::namespace::NamespaceError;
 use crate::namespace::ownership::Member;
 use crate::storage::Storage;
 use geminga_bookie_client::placement::PlacementStats;
 use geminga_broker_storage::repair;
+use geminga_common::error::Code;
 use geminga_common::metadata::list_all;
 use std::sync::Arc;
 
@@ -60,6 +63,18 @@ impl Cluster {
     #[must_use]
     pub fn member(&self) -> &Member {
         &self.member
+    }
+
+    /// The TLS URLs of a broker. `None` if it has none, or if this broker has none: clients that reach this
+    /// broker do not use TLS then.
+    pub async fn tls_urls(&self, member: &Member) -> Result<Option<TlsUrls>, TopicError> {
+        if self.addresses.tls.is_none() || *member == self.member {
+            return Ok(self.addresses.tls.clone());
+        }
+        let key = self.storage.keys.broker_tls_urls(&member.id);
+        let record = self.storage.metadata.get(&key).await.map_err(|error| TopicError::metadata(&error))?;
+        let unreadable = |error| TopicError::Metadata(Code::RECORD_UNREADABLE, format!("{key}: {error}"));
+        record.map(|record| serde_json::from_slice(&record.value).map_err(unreadable)).transpose()
     }
 
     /// The live brokers, always including this one.

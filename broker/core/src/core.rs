@@ -1,10 +1,11 @@
 //! Assembles the components of the broker core, starts them and shuts them down in order.
 
-use crate::auth::Authorizer;
+use crate::addresses::Addresses;
+use crate::auth::Gate;
 use crate::bundles::Bundles;
 use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::deps::{Addresses, Deps, IsDiskFull, Plugins};
+use crate::deps::{Deps, IsDiskFull, Plugins};
 use crate::health::HealthCheck;
 use crate::maintenance;
 use crate::namespace::ownership::{self, Ownership};
@@ -24,7 +25,7 @@ use geminga_common::tasks::TaskGroup;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 /// The version that the broker reports: the Pulsar release whose behaviour it offers.
@@ -39,7 +40,8 @@ pub struct Core {
     pub(crate) schemas: SchemaRegistry,
     pub(crate) cluster: Cluster,
     pub(crate) health: HealthCheck,
-    pub(crate) authorizer: Arc<dyn Authorizer>,
+    /// `None` if authentication is off.
+    pub(crate) gate: Option<Gate>,
     pub(crate) is_disk_full: IsDiskFull,
     publish_budget: Budget,
     size_limits: SizeLimits,
@@ -81,6 +83,8 @@ impl Core {
             ids: AtomicU64::new(1),
             config: config.clone(),
         });
+        let security = deps.security.clone();
+        let gate = security.map(|it| Gate::start(it, namespaces.clone(), deps.clock.clone(), &deps.tasks));
         let topics = Topics::new(context, storage.clone(), Bundles { namespaces, ownership });
         maintenance::follow_changes(&topics, lost);
         Ok(Arc::new(Self {
@@ -88,7 +92,7 @@ impl Core {
             schemas: SchemaRegistry::new(deps.metadata.clone(), &config.cluster),
             cluster: Cluster::new(storage.clone(), &deps),
             health: HealthCheck::new(storage),
-            authorizer: plugins.authorizer,
+            gate,
             is_disk_full: deps.full,
             publish_budget: Budget::new(config.publish_budget.0),
             size_limits: SizeLimits::new(deps.lowest_entry_limit, config.max_message()),
@@ -134,6 +138,13 @@ impl Core {
     #[must_use]
     pub fn is_draining(&self) -> bool {
         self.topics.context.draining.is_cancelled()
+    }
+
+    /// A receiver that is notified when grants may have changed. Its value changes when keys or passwords do.
+    /// `None` if authentication is off.
+    #[must_use]
+    pub fn access_changes(&self) -> Option<watch::Receiver<u64>> {
+        self.gate.as_ref().map(Gate::changes)
     }
 
     /// The broker's settings.

@@ -1,8 +1,8 @@
 //! The dependencies of a broker. All access to the outside world is passed in here.
 
-use crate::auth::{AllowAll, Authorizer};
+use crate::addresses::Addresses;
+use crate::auth::Security;
 use crate::format::EntryFormats;
-use crate::namespace::ownership::Member;
 use geminga_bookie_client::ledgers::Ledgers;
 use geminga_common::clock::Clock;
 use geminga_common::ids::BookieId;
@@ -36,6 +36,8 @@ pub struct Deps {
     pub boot: u64,
     /// The addresses that clients use.
     pub addresses: Addresses,
+    /// Authentication methods and configured roles. With `None`, every client may do everything.
+    pub security: Option<Security>,
     /// Other brokers may share the metadata, so their bundles must be recovered when they die.
     pub in_cluster: bool,
     /// The dependencies of ledger repair; `None` with a single bookie.
@@ -54,38 +56,11 @@ pub type IsDiskFull = Arc<dyn Fn() -> bool + Send + Sync>;
 /// Returns the bookie with the lowest entry size limit and that limit in bytes, if any limit is known.
 pub type LowestEntryLimit = Arc<dyn Fn() -> Option<(BookieId, u64)> + Send + Sync>;
 
-/// Trait implementations that the code which starts the core supplies: entry formats and the authorizer.
+/// Trait implementations that the code which starts the core supplies.
+#[derive(Default)]
 pub struct Plugins {
     /// The entry format of each protocol.
     pub formats: EntryFormats,
-    /// Allows or refuses each client and admin request.
-    pub authorizer: Arc<dyn Authorizer>,
-}
-
-impl Default for Plugins {
-    fn default() -> Self {
-        Self { formats: EntryFormats::default(), authorizer: Arc::new(AllowAll) }
-    }
-}
-
-/// The URLs under which clients reach a broker.
-#[derive(Clone, Debug)]
-pub struct Addresses {
-    /// `pulsar://host:port`.
-    pub pulsar: String,
-    /// `http://host:port`.
-    pub http: String,
-    /// The broker listens on a loopback address.
-    pub loopback: bool,
-}
-
-impl Addresses {
-    /// The broker as a cluster member. Its id is the address of its Pulsar port.
-    #[must_use]
-    pub fn member(&self) -> Member {
-        let id = self.pulsar.trim_start_matches("pulsar://").to_owned();
-        Member { id, pulsar_url: self.pulsar.clone(), http_url: self.http.clone() }
-    }
 }
 
 #[cfg(any(test, feature = "test-util"))]
@@ -117,8 +92,10 @@ impl Deps {
             addresses: Addresses {
                 pulsar: format!("pulsar://{address}"),
                 http: format!("http://{address}"),
+                tls: None,
                 loopback: true,
             },
+            security: None,
             in_cluster: false,
             repair: None,
             tier: None,

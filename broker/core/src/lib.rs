@@ -5,7 +5,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | [`session`], [`auth`] | the entry point, and the authorization check that each of its methods makes |
+//! | [`session`], [`auth`] | the entry point; authentication, authorization and the audit log |
 //! | [`topic`] | the task that owns a loaded topic; the sink traits that protocols implement |
 //! | [`mod@format`] | the trait through which the core parses a protocol's entries |
 //! | [`dispatch`] | pure state machines that assign entries to consumers |
@@ -17,6 +17,7 @@
 //! | `maintenance` | background tasks |
 //! | `cluster`, `health`, `size_limits` | the state of the cluster as this broker sees it |
 
+mod addresses;
 pub mod auth;
 mod bundles;
 mod cluster;
@@ -45,9 +46,10 @@ pub mod topic;
 mod topics;
 
 pub use self::core::{Core, SERVER_VERSION};
+pub use addresses::{Addresses, TlsUrls, authority};
 pub use cluster::Cluster;
 pub use config::{Config, ENTRY_OVERHEAD_MAX, OutOfRange};
-pub use deps::{Addresses, Deps, IsDiskFull, LowestEntryLimit, Plugins};
+pub use deps::{Deps, IsDiskFull, LowestEntryLimit, Plugins};
 pub use error::TopicError;
 pub use health::Unhealthy;
 pub use policies::Exceeded;

@@ -115,7 +115,7 @@ pub struct TestCore {
 impl TestCore {
     #[must_use]
     pub fn new(core: Arc<Core>) -> Self {
-        let session = Session::new(core.clone(), Principal::Anonymous);
+        let session = Session::new(core.clone(), Principal::Role(SUPER_USER.into()), "test".into());
         let admin = session.admin(Permission::SuperUser, &Resource::Cluster).unwrap();
         Self { core, session, admin }
     }
@@ -282,3 +282,6 @@ impl ConsumerSink for Recorder {
         self.record([Event::ConsumerClosed(reason)]);
     }
 }
+
+/// The role of [`TestCore`]'s session, which is a super user where authentication is on.
+pub const SUPER_USER: &str = "root";

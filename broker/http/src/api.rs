@@ -7,6 +7,8 @@ use super::stats::{InternalStats, TopicStats};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::placement::PlacementStats;
+use geminga_broker_core::auth::RefusalCounts;
+use geminga_broker_core::namespace::ownership::Member;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::{BundleRange, NamespaceName, SubscriptionName, TopicName};
 use std::collections::BTreeMap;
@@ -49,9 +51,9 @@ pub enum ApiError {
     /// The feature is not implemented (501).
     #[error("{0}")]
     NotSupported(String),
-    /// Another broker owns the topic. Holds that broker's HTTP service URL (307).
-    #[error("the topic is served by {0}; send the request to that broker")]
-    NotOwner(String),
+    /// Another broker owns the topic. The client is redirected to it (307).
+    #[error("the topic is served by {}; send the request to that broker", .0.http_url)]
+    NotOwner(Box<Member>),
     /// The data exceeds a storage limit, so retrying does not help (413).
     #[error("{0}")]
     TooLarge(String),
@@ -204,6 +206,10 @@ pub trait BrokerApi: Send + Sync + 'static {
     // --- cluster
     /// This broker's addresses.
     fn this_broker(&self) -> BrokerAddresses;
+    /// The addresses of a broker, including those of its TLS ports.
+    fn addresses<'a>(&'a self, member: &'a Member) -> ApiFuture<'a, BrokerAddresses>;
+    /// How many requests were refused; `None` if authentication is off.
+    fn refusals(&self) -> Option<RefusalCounts>;
     /// Ids of the live brokers.
     fn brokers(&self) -> ApiFuture<'_, Vec<String>>;
     /// The broker to report as the leader. [`crate::Backend`] always reports this broker.

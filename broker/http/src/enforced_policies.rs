@@ -25,6 +25,7 @@ pub(super) const NAMESPACE: &[&str] = &[
     "retention",
     "schemaCompatibilityStrategy",
     "schemaValidationEnforced",
+    "subscriptionAuthMode",
 ];
 
 /// The enforced topic policies, each named by the last segment of its REST path.

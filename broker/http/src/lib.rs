@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `server` | the HTTP server |
 //! | `routing` | the ordered route table, dispatch with authorization, OpenAPI, gzip |
+//! | `credentials` | the credentials in a request |
 //! | `resources` | routes and handlers, one file per resource |
 //! | `route`, `path_pattern`, `query` | the route type and its builder, path patterns, query parameters |
 //! | `request`, `extract`, `position` | the parsed request, handler arguments, message ids in bodies |
@@ -19,6 +20,7 @@
 
 pub mod api;
 mod backend;
+mod credentials;
 mod enforced_policies;
 mod extract;
 #[cfg(feature = "test-util")]

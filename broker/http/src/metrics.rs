@@ -7,10 +7,27 @@ mod topics;
 
 use super::stats::TopicStats;
 use crate::state::Rest;
+use geminga_broker_core::auth::{Permission, Resource};
 use geminga_common::metrics::{self, Labels, Page};
 use geminga_common::names::TopicName;
 
-/// Renders the `/metrics` page from the stats of the loaded topics.
+/// The page that the caller may see: everything, or only the series of the tenants that it administers.
+pub(super) async fn scrape(rest: &Rest) -> String {
+    if rest.session.allows(Permission::Metrics, &Resource::Cluster) {
+        return render(rest, &rest.broker.snapshot().await);
+    }
+    let mut tenants = rest.namespaces.tenants();
+    tenants.retain(|tenant| rest.session.allows(Permission::Metrics, &Resource::Tenant(tenant.clone())));
+    let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
+    if !tenants.is_empty() {
+        let mut stats = rest.broker.snapshot().await;
+        stats.retain(|(topic, _)| tenants.contains(topic.tenant()));
+        topics::add(&mut page, &labels, &stats);
+    }
+    page.encode()
+}
+
+/// Renders the whole page from the stats of the loaded topics.
 pub(super) fn render(rest: &Rest, stats: &[(TopicName, TopicStats)]) -> String {
     let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
     topics::add(&mut page, &labels, stats);
@@ -24,6 +41,12 @@ pub(super) fn render(rest: &Rest, stats: &[(TopicName, TopicStats)]) -> String {
     if let Some(latency) = rest.broker.publish_latency() {
         let help = "Time from the arrival of a producer's group of sends at the topic to its last receipt.";
         page.histogram("geminga_publish_latency_seconds", help, &labels, latency);
+    }
+    if let Some(refusals) = rest.broker.refusals() {
+        let help = "Connections and requests with missing or invalid credentials.";
+        page.counter("geminga_authentication_failures_total", help, &labels, refusals.authentication as f64);
+        let help = "Requests that were denied for a missing permission.";
+        page.counter("geminga_authorization_denials_total", help, &labels, refusals.authorization as f64);
     }
     let version = labels.with("version", &rest.version);
     page.gauge("pulsar_version_info", "Always 1; the label has the version.", &version, 1.0);

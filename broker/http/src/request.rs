@@ -7,6 +7,7 @@ use super::response::RestError;
 use crate::path_pattern::Pattern;
 use crate::query::{Query, QueryKind};
 use axum::body::{Body, Bytes};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use geminga_broker_core::namespace::lenient_json;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TenantName, TopicName, percent_decode};
@@ -43,8 +44,8 @@ pub(super) fn path_segments(path: &str) -> Vec<String> {
 }
 
 impl Request {
-    pub(super) async fn read(request: axum::extract::Request) -> Result<Self, RestError> {
-        let (parts, body) = request.into_parts();
+    /// Parses the request's head. The body stays empty until [`Self::read_body`] is called.
+    pub(super) fn parse(parts: Parts) -> Result<Self, RestError> {
         let segments = path_segments(parts.uri.path());
         if parts.uri.path().contains("%00") {
             return Err(RestError::bad_request("the path must not contain %00"));
@@ -58,8 +59,19 @@ impl Request {
                 .ok_or_else(|| RestError::bad_request("invalid percent-encoding in the query string"))?;
             query.insert(key, value);
         }
-        let body = read_body(&parts.headers, body).await?;
-        Ok(Self { pattern: None, segments, trailing_slash, query, headers: parts.headers, body })
+        Ok(Self {
+            pattern: None,
+            segments,
+            trailing_slash,
+            query,
+            headers: parts.headers,
+            body: Bytes::new(),
+        })
+    }
+
+    pub(super) async fn read_body(&mut self, body: Body) -> Result<(), RestError> {
+        self.body = read_body(&self.headers, body).await?;
+        Ok(())
     }
 
     fn find_param(&self, name: &str) -> Option<&str> {

@@ -3,6 +3,8 @@
 use super::api::{ApiError, PartialPosition};
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
+use geminga_broker_core::auth::AuthError;
+use geminga_broker_core::namespace::ownership::Member;
 use geminga_broker_core::namespace::{NamespaceError, ResolveError};
 use geminga_broker_core::schema::{Incompatibility, SchemaError};
 use geminga_common::error::Coded as _;
@@ -29,8 +31,8 @@ pub(crate) struct RestError {
     pub status: StatusCode,
     /// The error message for a person to read, sent as `reason` in the response body.
     pub reason: String,
-    /// HTTP service URL of the broker to ask instead; the path stays the same.
-    pub redirect_to: Option<String>,
+    /// The broker to ask instead; the path stays the same.
+    pub redirect_to: Option<Box<Member>>,
 }
 
 impl RestError {
@@ -88,6 +90,16 @@ impl RestError {
 
     pub(super) fn into_response(self) -> Response<Body> {
         with_type(self.status, JSON, json!(ErrorBody { reason: self.reason }).to_string())
+    }
+}
+
+impl From<AuthError> for RestError {
+    fn from(error: AuthError) -> Self {
+        let status = match error {
+            AuthError::Refused(_) => StatusCode::UNAUTHORIZED,
+            AuthError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error.to_string())
     }
 }
 
@@ -284,7 +296,7 @@ impl From<ApiError> for RestError {
         };
         let reason = error.to_string();
         let redirect_to = match error {
-            ApiError::NotOwner(url) => Some(url),
+            ApiError::NotOwner(owner) => Some(owner),
             _ => None,
         };
         Self { redirect_to, ..Self::new(status, reason) }

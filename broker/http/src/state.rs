@@ -1,6 +1,7 @@
 //! The broker access and settings that are passed to every handler.
 
 use crate::api::BrokerApi;
+use geminga_broker_core::Session;
 use geminga_broker_core::namespace::Namespaces;
 use geminga_broker_core::schema::SchemaRegistry;
 use geminga_common::clock::Clock;
@@ -10,6 +11,8 @@ use std::sync::Arc;
 /// Access to the broker for one request. It exists only after the request has been authorized.
 #[derive(Clone)]
 pub(crate) struct Rest {
+    /// The caller's session, for handlers that filter their response by permission.
+    pub(crate) session: Session,
     pub(crate) namespaces: Namespaces,
     pub(crate) schemas: SchemaRegistry,
     pub(crate) broker: Arc<dyn BrokerApi>,

@@ -1,6 +1,7 @@
 //! Table-driven tests: each row has a method, path and body, and the expected status and response. They use
 //! the real server on a loopback port, with a fake broker.
 
+mod access;
 mod fake;
 mod routing;
 

@@ -26,7 +26,6 @@ pub(crate) fn handle(cx: &Context, kind: Type, c: BaseCommand) -> Result<(), End
         Type::GetTopicsOfNamespace => lookup::topics(cx, *required(c.get_topics_of_namespace)?),
         Type::GetSchema => schemas::get(cx, *required(c.get_schema)?),
         Type::GetOrCreateSchema => schemas::get_or_create(cx, *required(c.get_or_create_schema)?),
-        Type::AuthResponse => {} // the broker sends no challenge
         other => unsupported(cx, other, &c),
     }
     Ok(())

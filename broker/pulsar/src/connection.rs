@@ -6,45 +6,47 @@
 //!
 //! The reader handles all frames from one read before it waits again.
 
-use crate::client_detection::ClientLibrary;
 use crate::context::{Context, End};
 use crate::keepalive::{Keepalive, Verdict};
 use crate::outbox::UNREAD_MAX;
 use crate::partial_frames::{PartialFrame, PartialFrameBudget};
-use crate::peer::{Handshake, Peer};
+use crate::peer::Peer;
 use crate::read_ahead::{CHUNK_MIN, ReadAhead};
 use crate::send::SendBuffer;
-use crate::{commands, respond, writer};
+use crate::{access, commands, handshake, writer};
 use bytes::buf::Limit;
 use bytes::{BufMut, BytesMut};
 use futures::future::OptionFuture;
-use geminga_broker_core::auth::Principal;
-use geminga_broker_core::{Core, SERVER_VERSION, Session};
+use geminga_broker_core::auth::AuthError;
+use geminga_broker_core::{Core, Session};
+use geminga_common::connections::ConnectionPermit;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::OnFailure;
+use geminga_common::tls::{PeerCertificate, ReadHalf, Stream};
 use geminga_proto::decode::{DecodeError, decode_command, decode_connect, peek_type};
 use geminga_proto::encode;
-use geminga_proto::frame::{self, Frame, FrameLimits};
+use geminga_proto::frame::{self, Frame, FrameError, FrameLimits};
 use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::{self as wire};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedReadHalf;
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// The newest protocol version that the broker speaks.
-const PROTOCOL_VERSION: i32 = 21;
 /// The bytes by which a frame may exceed the largest message.
 const FRAME_SLACK: usize = 10 * 1024;
 /// The largest frame before CONNECT.
 const HANDSHAKE_FRAME_MAX: usize = 32 * 1024;
 /// The most bytes of PONG frames that may be queued before CONNECT.
 const HANDSHAKE_OUTBOX_MAX: usize = 8 * 1024;
+/// How long the input of a refused client is discarded. Closing a socket with unread input resets the
+/// connection, and the client could then miss the error.
+const REFUSAL_LINGER: Duration = Duration::from_secs(1);
 
-/// The state that all connections of a listener share.
+/// The state that all connections share.
 pub(crate) struct Shared {
     core: Arc<Core>,
     catch_up: LowPriorityPool,
@@ -73,7 +75,7 @@ impl Shared {
         {
             tracing::info!(
                 %address, reason = %end, suppressed,
-                "closed a connection for invalid data. Check that the client speaks the Pulsar protocol without TLS."
+                "closed a connection for invalid data. Check that the client speaks the Pulsar protocol, and uses TLS only on the TLS port."
             );
         }
         if matches!(end, End::TooSlow)
@@ -86,9 +88,14 @@ impl Shared {
 
 /// Serves one client until its socket is closed. When the reader has ended, the writer gets one keep-alive interval
 /// for the queued frames; without that limit, a client that does not read would keep the socket forever.
-pub(crate) async fn serve(shared: Arc<Shared>, socket: TcpStream, address: SocketAddr) {
-    let _works_without = socket.set_nodelay(true);
-    let (read_half, write_half) = socket.into_split();
+pub(crate) async fn serve(
+    shared: Arc<Shared>,
+    stream: Stream,
+    address: SocketAddr,
+    permit: &ConnectionPermit,
+) {
+    let certificate = stream.peer_certificate();
+    let (mut read_half, write_half) = stream.into_split();
     let core = &shared.core;
     let peer = Peer::new(core.next_id(), format!("/{address}"));
     let (abort, (writer_alive, writer_ended)) =
@@ -106,30 +113,48 @@ pub(crate) async fn serve(shared: Arc<Shared>, socket: TcpStream, address: Socke
     let mut connection = Connection {
         cx: Context {
             core: core.clone(),
-            session: Session::new(core.clone(), Principal::Anonymous),
+            session: Session::unauthenticated(core.clone(), address.to_string().into()),
             peer: peer.clone(),
         },
         buffer: BytesMut::with_capacity(CHUNK_MIN),
         read_ahead: ReadAhead::new(),
         partial_frame: PartialFrame::new(shared.partial_frames.clone()),
         sends: SendBuffer::default(),
+        permit,
+        certificate,
+        auth_responses: None,
     };
-    shared.log_end(address, &connection.run(read_half).await);
+    let end = connection.run(&mut read_half).await;
+    shared.log_end(address, &end);
+    if let End::Unauthenticated(error) = end {
+        access::refuse(&connection.cx, error);
+    }
     peer.detach();
+    if let End::Unauthenticated(_) = end {
+        let mut discard = tokio::io::sink();
+        tokio::select! {
+            _ = tokio::time::timeout(REFUSAL_LINGER, tokio::io::copy(&mut read_half, &mut discard)) => {}
+            () = permit.evicted() => {}
+        }
+    }
     let _closed_either_way = tokio::time::timeout(core.config().keep_alive_interval(), writer_ended).await;
 }
 
 /// The state of the task that reads and handles one client's frames.
-struct Connection {
+struct Connection<'a> {
     cx: Context,
+    permit: &'a ConnectionPermit,
+    certificate: Option<PeerCertificate>,
+    /// Passes AUTH_RESPONSE to the connection's access monitor. `None` if authentication is off.
+    auth_responses: Option<mpsc::Sender<wire::AuthData>>,
     sends: SendBuffer,
     buffer: BytesMut,
     read_ahead: ReadAhead,
     partial_frame: PartialFrame,
 }
 
-impl Connection {
-    async fn run(&mut self, mut socket: OwnedReadHalf) -> End {
+impl Connection<'_> {
+    async fn run(&mut self, socket: &mut ReadHalf) -> End {
         let Context { core, peer, .. } = self.cx.clone();
         let mut ticks = tokio::time::interval(core.config().keep_alive_interval());
         ticks.tick().await; // the first tick is immediate
@@ -160,6 +185,7 @@ impl Connection {
                 () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => peer.mark_active(),
                 _ = OptionFuture::from(backlog), if !reading && pause.is_none() => {}
                 () = &mut handshake_timeout, if peer.handshake().is_none() => return End::NoConnect,
+                () = self.permit.evicted(), if peer.handshake().is_none() => return End::Evicted,
                 () = tokio::time::sleep(check_again.unwrap_or_default()), if check_again.is_some() => {}
                 read = socket.read_buf(&mut space), if reading => match read {
                     Ok(0) => return End::ClosedByPeer,
@@ -206,12 +232,16 @@ impl Connection {
             } else {
                 HANDSHAKE_FRAME_MAX
             };
-            let Some(frame) = frame::next_frame(&mut self.buffer, FrameLimits { max_frame })? else {
-                return Ok(());
-            };
+            let next = frame::next_frame(&mut self.buffer, FrameLimits { max_frame });
+            let Some(frame) = next.map_err(|error| self.frame_error(error))? else { return Ok(()) };
             self.read_ahead.frame_taken(frame.command.len() + frame.rest.len() + 8);
             self.partial_frame.release();
-            if is_connected && peek_type(&frame.command) == Some(Type::Send as i32) {
+            if !is_connected {
+                // Boxed, so that authentication does not enlarge the future that handles every read.
+                Box::pin(self.before_connect(&frame.command)).await?;
+                continue;
+            }
+            if peek_type(&frame.command) == Some(Type::Send as i32) {
                 self.sends.add(&self.cx, &frame)?;
                 continue;
             }
@@ -229,9 +259,6 @@ impl Connection {
     }
 
     fn frame(&mut self, frame: Frame) -> Result<(), End> {
-        if self.cx.peer.handshake().is_none() {
-            return self.before_connect(&frame.command);
-        }
         let command = decode_command(frame.command)?;
         let Ok(kind) = Type::try_from(command.r#type) else {
             return Err(End::Violation("unknown command type"));
@@ -239,6 +266,12 @@ impl Connection {
         match kind {
             Type::Ping => self.cx.peer.outbox.frame(encode::pong),
             Type::Pong => {}
+            Type::AuthResponse => {
+                if let Some(monitor) = &self.auth_responses {
+                    let response = command.auth_response.and_then(|body| body.response).unwrap_or_default();
+                    let _dropped_if_not_requested = monitor.try_send(response);
+                }
+            }
             Type::Connect => return Err(End::Violation("the client sent a second CONNECT")),
             kind => commands::handle(&self.cx, kind, command)?,
         }
@@ -246,11 +279,11 @@ impl Connection {
     }
 
     /// Decodes only the commands that are allowed before CONNECT, so that a frame costs no more memory than its size.
-    fn before_connect(&mut self, command: &[u8]) -> Result<(), End> {
+    async fn before_connect(&mut self, command: &[u8]) -> Result<(), End> {
         match peek_type(command).map(Type::try_from) {
             Some(Ok(Type::Ping)) => self.cx.peer.outbox.frame(encode::pong),
             Some(Ok(Type::Pong)) => {}
-            Some(Ok(Type::Connect)) => self.connect(decode_connect(command)?),
+            Some(Ok(Type::Connect)) => self.connect(decode_connect(command)?).await?,
             Some(Ok(_)) => return Err(End::Violation("the client sent a command before CONNECT")),
             Some(Err(_)) => return Err(End::Violation("unknown command type")),
             None => return Err(End::Command(DecodeError::Missing("type"))),
@@ -258,31 +291,28 @@ impl Connection {
         Ok(())
     }
 
-    fn connect(&mut self, connect: wire::CommandConnect) {
-        let protocol_version = connect.protocol_version().min(PROTOCOL_VERSION);
+    async fn connect(&mut self, connect: wire::CommandConnect) -> Result<(), End> {
+        self.auth_responses = tokio::select! {
+            biased;
+            () = self.permit.evicted() => return Err(End::Evicted),
+            result = handshake::authenticate(&mut self.cx, &connect, self.certificate.as_ref()) => result?,
+        };
+        self.permit.set_active();
         self.read_ahead.allow_large_chunks();
-        let supports_partial_producer =
-            connect.feature_flags.is_some_and(|flags| flags.supports_partial_producer());
-        let library = ClientLibrary::parse(&connect.client_version);
-        self.cx.peer.set_handshake(Handshake {
-            client_version: connect.client_version,
-            library,
-            protocol_version,
-            supports_partial_producer,
-        });
         self.sends.announced_size_limit = self.cx.size_limit();
-        let max_message_size = self.sends.announced_size_limit as i32;
-        respond::command(&self.cx.peer, Type::Connected, |c| {
-            c.connected = Some(Box::new(wire::CommandConnected {
-                server_version: SERVER_VERSION.to_owned(),
-                protocol_version: Some(protocol_version),
-                max_message_size: Some(max_message_size),
-                feature_flags: Some(wire::FeatureFlags {
-                    supports_get_partitioned_metadata_without_auto_creation: Some(true),
-                    ..Default::default()
-                }),
-            }));
-        });
+        handshake::accept(&self.cx, connect, self.sends.announced_size_limit);
+        Ok(())
+    }
+
+    /// A frame that is too large for CONNECT most likely holds oversized credentials.
+    fn frame_error(&self, error: FrameError) -> End {
+        let needs_login = self.cx.peer.handshake().is_none() && self.cx.core.access_changes().is_some();
+        match error {
+            FrameError::TooLarge { .. } if needs_login => {
+                End::Unauthenticated(AuthError::Refused("the first frame is larger than 32 KiB"))
+            }
+            error => error.into(),
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! What command handlers work with, and the reasons for which a connection ends.
 
 use crate::peer::Peer;
+use geminga_broker_core::auth::AuthError;
 use geminga_broker_core::{Core, Session, TopicError};
 use geminga_common::names::TopicName;
 use geminga_common::tasks::OnFailure;
@@ -63,6 +64,10 @@ pub(crate) enum End {
     Violation(&'static str),
     #[error("the client did not send CONNECT within the handshake timeout")]
     NoConnect,
+    #[error("replaced by a new connection before it completed its handshake, because the port is full")]
+    Evicted,
+    #[error(transparent)]
+    Unauthenticated(AuthError),
     #[error("the client did not answer a keep-alive PING")]
     Silent,
     #[error(

@@ -14,6 +14,7 @@
 //! | `outbox`, `write_scheduler`, `writer` | the outgoing queue, its fair use by consumers, and the writer task |
 //! | `format` | the metadata of stored entries |
 
+mod access;
 mod client_detection;
 mod commands;
 mod connection;
@@ -21,6 +22,7 @@ mod consume;
 mod consumer_sink;
 mod context;
 mod format;
+mod handshake;
 mod keepalive;
 mod lookup;
 mod outbox;

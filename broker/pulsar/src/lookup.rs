@@ -62,6 +62,7 @@ pub(crate) fn lookup(cx: &Context, command: wire::CommandLookupTopic) {
             }
             (Ok(owner), None) => wire::CommandLookupTopicResponse {
                 broker_service_url: Some(owner.member.pulsar_url),
+                broker_service_url_tls: owner.tls.map(|urls| urls.pulsar),
                 response: Some(LookupType::Connect as i32),
                 request_id,
                 authoritative: Some(true),

@@ -6,17 +6,19 @@
 //! receipts would wait in the pool. Other responses do wait there, but at most for [`POOL_TIMEOUT`].
 //!
 //! The kernel locks a socket during a write, so reading from that connection may wait for one write of the pool.
+//! TLS connections never use the pool: their reader shares a lock with the writer, and would block its thread
+//! for as long as a preempted pool thread holds that lock.
 
 use crate::outbox::Batch;
 use crate::peer::{Peer, ProducerSlot};
 use bytes::Buf as _;
 use geminga_common::low_priority::LowPriorityPool;
+use geminga_common::tls::WriteHalf;
 use std::io::IoSlice;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::tcp::OwnedWriteHalf;
 use tokio::time::timeout;
 
 /// Most slices handed to one vectored write.
@@ -39,7 +41,7 @@ const POOL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A socket and what is to be written to it.
 struct Writer {
-    socket: OwnedWriteHalf,
+    socket: WriteHalf,
     batch: Batch,
     /// The total bytes written to the socket. The connection's outgoing queue shares this counter.
     written: Arc<AtomicU64>,
@@ -47,12 +49,13 @@ struct Writer {
 
 /// Writes a connection's outgoing queue to its socket until the connection closes or fails. `catch_up` is the
 /// low-priority thread pool that writes to consumers that are far behind.
-pub(crate) async fn drain(peer: &Peer, socket: OwnedWriteHalf, catch_up: &LowPriorityPool) {
+pub(crate) async fn drain(peer: &Peer, socket: WriteHalf, catch_up: &LowPriorityPool) {
     let outbox = &peer.outbox;
+    let is_plain = matches!(socket, WriteHalf::Plain(_));
     let mut writer = Writer { socket, batch: Batch::default(), written: outbox.written.clone() };
     while outbox.take(&mut writer.batch).await {
         let Batch { bytes, catching_up, .. } = writer.batch;
-        if catching_up && bytes >= POOL_BATCH_MIN && !publishes(peer) {
+        if is_plain && catching_up && bytes >= POOL_BATCH_MIN && !publishes(peer) {
             match catch_up.run(writer.write_for(POOL_TIMEOUT, POOL_WRITE_MAX)).await {
                 Ok(Ok(begun)) => writer = begun,
                 Ok(Err(_)) | Err(_) => return outbox.close(),
@@ -111,7 +114,7 @@ impl Writer {
                 tokio::task::yield_now().await;
             }
         }
-        Ok(())
+        self.socket.flush().await
     }
 }
 
@@ -126,13 +129,13 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     /// Our half of a connection, and the client's end.
-    async fn connected() -> (OwnedWriteHalf, TcpStream) {
+    async fn connected() -> (WriteHalf, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (ours, theirs) =
             tokio::join!(TcpStream::connect(listener.local_addr().unwrap()), listener.accept());
         let ours = ours.unwrap();
         ours.writable().await.unwrap();
-        (ours.into_split().1, theirs.unwrap().0)
+        (WriteHalf::Plain(ours.into_split().1), theirs.unwrap().0)
     }
 
     /// Reads and counts the bytes that have already reached the client, without waiting.

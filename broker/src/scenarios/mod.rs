@@ -120,7 +120,10 @@ impl Server {
         let listen = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
         let pulsar = listen().await;
         let address = pulsar.local_addr().unwrap();
-        broker.serve(pulsar, listen().await, geminga_common::connections::ConnectionLimits::NONE);
+        broker.serve(
+            crate::Listeners::plain(pulsar, listen().await),
+            geminga_common::connections::ConnectionLimits::NONE,
+        );
         Self {
             admin: Backend(TestCore::new(broker.core.clone()).admin),
             metadata,

@@ -247,8 +247,8 @@ codes! {
     6006 PORT_IN_USE: "the port is in use", pulsar 0, http 500, grpc 9,
         retry false, advice "Stop the other process, or choose another port. Port 0 picks a free one.";
     6007 INSECURE_BIND: "a non-loopback address needs `--insecure`", pulsar 0, http 500, grpc 9,
-        retry false, advice "Clients are not authenticated. Pass `--insecure` on a trusted network, or bind \
-        to 127.0.0.1.";
+        retry false, advice "Turn on [TLS](tls.md) and [authentication](security.md) and close the plain \
+        ports. Or pass `--insecure` on a trusted network, or bind to 127.0.0.1.";
     6008 DATA_DIRECTORY_FOREIGN: "the data directory does not match its metadata", pulsar 0, http 500, grpc 9,
         retry false, advice "Restore metadata and data directories that were in use together, with the same \
         cluster name, bookie id and order of directories. Or start with an empty `--data-dir`. See \
@@ -272,10 +272,10 @@ codes! {
     6015 CLUSTER_LEVEL_UNSUPPORTED: "this build is too old for the cluster level", pulsar 0, http 500, grpc 9,
         retry false, advice "Upgrade this node. See [Upgrades](upgrades.md).";
     7001 AUTHENTICATION: "authentication failed", pulsar 3, http 401, grpc 16,
-        retry false, advice "Check the credentials, including those of any proxy in front of the broker.";
+        retry false, advice "The message says what is wrong with the credentials. See [Security](security.md).";
     7002 AUTHORIZATION: "not authorized", pulsar 4, http 403, grpc 7,
-        retry false, advice "Check the role's permissions, including those of any proxy in front of the \
-        broker.";
+        retry false, advice "Ask an administrator of the tenant for the grant. Behind a proxy, the proxy's role \
+        needs it too. See [Security](security.md).";
     9001 INTERNAL: "internal error", pulsar 0, http 500, grpc 13,
         retry false, advice "Report the bug with the message, the log and the output of `geminga \
         --version`.";

@@ -7,6 +7,7 @@
 //! | `id` | the cluster's random id, chosen by its first bookie: 16 hex digits |
 //! | `b/{id}` | a bookie's record, not leased |
 //! | `live/b/{id}`, `live/r/{id}` | liveness of a bookie and of a broker; leased |
+//! | `tls/{id}` | the URLs of a broker's TLS ports; leased |
 //! | `seen/{id}` | a bookie's counter for detecting a restore of older metadata (a rollback), not leased |
 //! | `owner/{tenant}/{ns}/{range}` | the owner of a bundle; leased |
 //! | `bd/{tenant}/{ns}/{range}` | a bundle's epoch counter |
@@ -191,6 +192,12 @@ impl Keys {
     #[must_use]
     pub fn live_broker(&self, broker: &str) -> String {
         self.at(format_args!("live/r/{}", percent_encode(broker)))
+    }
+
+    /// The leased key with the URLs of a broker's TLS ports.
+    #[must_use]
+    pub fn broker_tls_urls(&self, broker: &str) -> String {
+        self.at(format_args!("tls/{}", percent_encode(broker)))
     }
 
     /// The prefix of the leased keys that show which brokers are running.

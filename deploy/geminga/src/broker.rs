@@ -6,6 +6,7 @@
 
 use crate::admin::Storage;
 use crate::cli::BrokerArgs;
+use crate::client_ports::{self, ClientPorts};
 use crate::{cluster_level, compaction, failure, metadata, process};
 use anyhow::Context as _;
 use geminga_bookie_client::grpc::{self, GrpcBookies};
@@ -17,7 +18,7 @@ use geminga_bookie_client::registry::{Registry, rollback_detection};
 use geminga_bookie_client::rollback::RollbackBookies;
 use geminga_bookie_client::rpc::BookieRpc;
 use geminga_bookie_client::writer::state::Limits;
-use geminga_broker::{Addresses, Broker, GatedStore, Member};
+use geminga_broker::{Addresses, Broker, GatedStore};
 use geminga_common::clock::{Clock, SystemClock};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::metadata::MetadataStore;
@@ -40,7 +41,8 @@ pub(crate) struct Config {
     /// so it must never change. It overrides `service.cluster`.
     #[serde(deserialize_with = "geminga_common::names::deserialize_cluster")]
     cluster: String,
-    /// Address to listen on. A non-loopback address needs `insecure`.
+    /// Address to listen on. A non-loopback address needs either `insecure`, or TLS and authentication with
+    /// `plain_ports = false`.
     bind: IpAddr,
     /// Host name or address that clients and other brokers connect to. If empty, `bind` is used. Required if
     /// `bind` is `0.0.0.0` or `::`.
@@ -49,9 +51,15 @@ pub(crate) struct Config {
     pulsar_port: u16,
     /// Port of the REST API and metrics. 0 picks a free port.
     http_port: u16,
+    /// Port of the Pulsar protocol over TLS. It is opened if `tls.cert_file` is set. 0 picks a free port.
+    pulsar_tls_port: u16,
+    /// Port of the REST API and metrics over TLS. It is opened if `tls.cert_file` is set. 0 picks a free port.
+    https_port: u16,
+    /// Open `pulsar_port` and `http_port`, which do not use TLS.
+    plain_ports: bool,
     /// Log filter: a level, or directives such as `info,geminga_broker=debug`.
     log: String,
-    /// Allow a non-loopback `bind` address, although clients are not authenticated.
+    /// Allow a non-loopback `bind` address, without TLS and authentication, or with plain ports.
     insecure: bool,
     /// Threads that serve connections and topics, at most 256. 0 uses half of the cores.
     threads: usize,
@@ -75,6 +83,10 @@ pub(crate) struct Config {
     /// A short time causes needless copying when a bookie restarts. A long time leaves ledgers
     /// under-replicated for longer.
     repair_after_ms: u64,
+    /// TLS certificates, as PEM files. Changed files are reloaded within seconds.
+    tls: geminga_common::tls::Settings,
+    /// Authentication and authorization. Setting any key turns both on. Changed files are reloaded within seconds.
+    auth: geminga_broker::auth::Config,
     /// Tiered storage. Offloading is disabled unless `url` is set.
     offload: geminga_offload::Config,
     /// Settings for topics and connections.
@@ -89,6 +101,9 @@ impl Default for Config {
             advertised_host: String::new(),
             pulsar_port: 6650,
             http_port: 8080,
+            pulsar_tls_port: client_ports::PULSAR_TLS_PORT,
+            https_port: client_ports::HTTPS_PORT,
+            plain_ports: true,
             log: "info".to_owned(),
             insecure: false,
             threads: 0,
@@ -98,6 +113,8 @@ impl Default for Config {
             bookie_grace_ms: 5_000,
             quorum: "3/3/2".to_owned(),
             repair_after_ms: 600_000,
+            tls: Default::default(),
+            auth: Default::default(),
             offload: geminga_offload::Config::default(),
             service: geminga_broker::Config::default(),
         }
@@ -105,6 +122,19 @@ impl Default for Config {
 }
 
 impl Config {
+    fn client_ports(&self) -> ClientPorts<'_> {
+        ClientPorts {
+            table: "broker",
+            bind: self.bind,
+            advertised_host: &self.advertised_host,
+            insecure: self.insecure,
+            plain: self.plain_ports.then_some([self.pulsar_port, self.http_port]),
+            secure: [self.pulsar_tls_port, self.https_port],
+            tls: &self.tls,
+            auth: &self.auth,
+        }
+    }
+
     fn absence_timeouts(&self) -> AbsenceTimeouts {
         let [grace, repair_after] = [self.bookie_grace_ms, self.repair_after_ms].map(Duration::from_millis);
         AbsenceTimeouts { grace, repair_after }
@@ -160,12 +190,7 @@ pub(crate) fn main(args: BrokerArgs) -> anyhow::Result<()> {
     config.service.cluster.clone_from(&config.cluster);
     process::start_log(&config.log)?;
     process::raise_open_files();
-    process::check_bind(config.bind, config.insecure)?;
-    process::check_advertised(
-        config.bind,
-        &config.advertised_host,
-        "'broker.advertised_host' (--advertised-host)",
-    )?;
+    config.client_ports().validate()?;
     config.validate()?;
     process::runtime(config.threads)?.block_on(run(config))
 }
@@ -182,6 +207,9 @@ fn load(args: &BrokerArgs) -> anyhow::Result<Config> {
         ("pulsar_port", args.pulsar_port.map(|port| i64::from(port).into())),
         ("http_port", args.http_port.map(|port| i64::from(port).into())),
         ("quorum", args.quorum.clone().map(Into::into)),
+        ("pulsar_tls_port", args.tls_ports.pulsar_tls_port.map(|port| i64::from(port).into())),
+        ("https_port", args.tls_ports.https_port.map(|port| i64::from(port).into())),
+        ("plain_ports", args.tls_ports.no_plain_ports.then_some(toml::Value::Boolean(false))),
         ("log", args.log.clone().map(Into::into)),
         ("insecure", args.insecure.then_some(toml::Value::Boolean(true))),
     ];
@@ -206,8 +234,8 @@ async fn run(config: Config) -> anyhow::Result<()> {
             start_broker(&config, metadata.clone(), &tasks, &base_tasks).await?;
         let identity = (Keys::new(&config.cluster), addresses.member().id);
         compaction::start(&config.etcd_compaction, metadata.clone(), identity, SystemClock::shared(), &tasks);
-        let Addresses { pulsar, http, .. } = &addresses;
-        process::print_ready(format_args!("{pulsar} {http} metadata {}", config.metadata.url));
+        let urls = client_ports::ready_urls(&addresses);
+        process::print_ready(format_args!("{urls} metadata {}", config.metadata.url));
         anyhow::Ok((broker, metadata, session))
     };
     let (broker, metadata, session) = tokio::select! {
@@ -244,21 +272,22 @@ async fn with_rollback_handling(
 }
 
 /// Takes the broker's etcd lease, if this build supports the cluster level. The returned `Session` renews the
-/// lease and holds the keys that mark the broker as live and state the level that it supports.
+/// lease and holds the keys that mark the broker as live and state its level and TLS ports.
 async fn take_lease(
     config: &Config,
     metadata: &Arc<dyn MetadataStore>,
     clock: &Arc<dyn Clock>,
-    member: &Member,
+    addresses: &Addresses,
     tasks: &TaskGroup,
 ) -> anyhow::Result<Session> {
-    let keys = Keys::new(&config.cluster);
+    let (keys, member) = (Keys::new(&config.cluster), addresses.member());
     level::initialize(&**metadata, &keys).await.map_err(cluster_level::failed)?;
     level::check(&**metadata, &keys).await.map_err(cluster_level::failed)?;
-    let leased = vec![
+    let mut leased = vec![
         (keys.live_broker(&member.id), member.encode()),
         (keys.broker_level(&member.id), Level::SUPPORTED.encode()),
     ];
+    leased.extend(addresses.tls.iter().map(|urls| (keys.broker_tls_urls(&member.id), urls.encode())));
     let settings = session::Settings { ttl: Duration::from_millis(config.lease_ms), keys: leased };
     let session = Session::start(metadata.clone(), clock.clone(), settings, tasks).await;
     let session = session.context("GM-5001: getting a lease from the metadata store")?;
@@ -276,11 +305,10 @@ async fn start_broker(
     base_tasks: &TaskGroup,
 ) -> anyhow::Result<(Arc<Broker>, Addresses, Session)> {
     let clock = SystemClock::shared();
-    let pulsar = process::listen(config.bind, config.pulsar_port).await?;
-    let http = process::listen(config.bind, config.http_port).await?;
-    let addresses = process::addresses(&pulsar, &http, &config.advertised_host)?;
+    let security = config.client_ports().security(&clock)?;
+    let (listeners, addresses) = config.client_ports().listen().await?;
     let (keys, member) = (Keys::new(&config.cluster), addresses.member());
-    let session = take_lease(config, &metadata, &clock, &member, base_tasks).await?;
+    let session = take_lease(config, &metadata, &clock, &addresses, base_tasks).await?;
     let registry = Registry::start(metadata.clone(), keys.clone(), tasks)
         .await
         .context("GM-5001: listing the bookies")?;
@@ -326,12 +354,13 @@ async fn start_broker(
         bookies: Vec::new(),
         boot: Rng::from_system().next_u64(),
         addresses: addresses.clone(),
+        security,
         in_cluster: true,
         repair: Some(repair),
     };
     let broker = Broker::start(config.service.clone(), deps).await.context("starting the broker")?;
     broker.follow_bookies(&registry, config.absence_timeouts());
-    broker.serve(pulsar, http, process::connection_limits());
+    broker.serve(listeners, process::connection_limits());
     Ok((broker, addresses, session))
 }
 

@@ -85,13 +85,15 @@ pub(crate) struct StandaloneArgs {
     /// Port of the REST API and metrics; 0 picks a free port. Default 8080.
     #[arg(long)]
     pub(crate) http_port: Option<u16>,
+    #[command(flatten)]
+    pub(crate) tls_ports: crate::client_ports::TlsPortArgs,
     /// Configuration file (TOML, table `[standalone]`).
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
     /// Log filter: a level, or directives such as `info,geminga_broker=debug`. Default `info`.
     #[arg(long)]
     pub(crate) log: Option<String>,
-    /// Allow a non-loopback `--bind` address, although clients are not authenticated.
+    /// Allow a non-loopback `--bind` address, without TLS and authentication, or with plain ports.
     #[arg(long)]
     pub(crate) insecure: bool,
     /// Start even if the store has lost files, and serve the remaining data. Some effects are permanent: read
@@ -122,6 +124,8 @@ pub(crate) struct BrokerArgs {
     /// Port of the REST API and metrics; 0 picks a free port. Default 8080.
     #[arg(long)]
     pub(crate) http_port: Option<u16>,
+    #[command(flatten)]
+    pub(crate) tls_ports: crate::client_ports::TlsPortArgs,
     /// Ensemble size, write quorum and ack quorum of new ledgers. Default `3/3/2`.
     #[arg(long)]
     pub(crate) quorum: Option<String>,
@@ -131,7 +135,7 @@ pub(crate) struct BrokerArgs {
     /// Log filter: a level, or directives such as `info,geminga_broker=debug`. Default `info`.
     #[arg(long)]
     pub(crate) log: Option<String>,
-    /// Allow a non-loopback `--bind` address, although clients are not authenticated.
+    /// Allow a non-loopback `--bind` address, without TLS and authentication, or with plain ports.
     #[arg(long)]
     pub(crate) insecure: bool,
 }

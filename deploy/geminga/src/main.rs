@@ -8,6 +8,7 @@ mod bookie_inspect;
 mod bookie_settings;
 mod broker;
 mod cli;
+mod client_ports;
 mod cluster;
 mod cluster_level;
 mod compaction;

@@ -4,7 +4,7 @@
 use crate::failure;
 use crate::log_format::EscapedFields;
 use anyhow::Context as _;
-use geminga_broker::{Addresses, Broker};
+use geminga_broker::{AUDIT_TARGET, Broker};
 use geminga_common::config::{self, ConfigError};
 use geminga_common::connections::ConnectionLimits;
 use geminga_common::error::{Code, Coded as _};
@@ -94,6 +94,11 @@ pub(crate) fn start_log(directives: &str) -> anyhow::Result<()> {
             format_args!("'log' is `{directives}`, which is not a valid log filter ({error}); {help}"),
         )
     })?;
+    // The audit log stays on at any log level, unless a directive names it.
+    let filter = match directives.contains(AUDIT_TARGET) {
+        true => filter,
+        false => filter.add_directive(format!("{AUDIT_TARGET}=info").parse()?),
+    };
     // Keep serving if standard error is closed.
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false);
     log.log_internal_errors(false).fmt_fields(EscapedFields::default()).init();
@@ -113,6 +118,7 @@ const LOG_CRATES: &[&str] = &[
     "geminga_bookie",
     "geminga_bookie_client",
     "geminga_broker",
+    "geminga_broker_auth",
     "geminga_broker_core",
     "geminga_broker_http",
     "geminga_broker_pulsar",
@@ -252,15 +258,6 @@ pub(crate) async fn listen(bind: IpAddr, port: u16) -> anyhow::Result<TcpListene
             format_args!("cannot listen on {address}: {error}; correct 'bind' and the port"),
         ),
     })
-}
-
-/// The addresses that a broker advertises. If `advertised` is not empty, it replaces the listeners' host.
-pub(crate) fn addresses(
-    pulsar: &TcpListener,
-    http: &TcpListener,
-    advertised: &str,
-) -> anyhow::Result<Addresses> {
-    Ok(geminga_broker::advertised_addresses(pulsar.local_addr()?, http.local_addr()?, advertised))
 }
 
 /// Listeners for SIGTERM and SIGINT, which ask a server to shut down.

@@ -6,6 +6,7 @@
 
 use crate::admin::Storage;
 use crate::cli::StandaloneArgs;
+use crate::client_ports::{self, ClientPorts};
 use crate::data_dir_check::{CheckResult, DataDirCheck};
 use crate::{cluster_level, failure, process};
 use anyhow::Context as _;
@@ -38,7 +39,8 @@ use std::time::Duration;
 pub(crate) struct Config {
     /// Directory for all data. It is created if it is missing.
     data_dir: PathBuf,
-    /// Address to listen on. A non-loopback address needs `insecure`.
+    /// Address to listen on. A non-loopback address needs either `insecure`, or TLS and authentication with
+    /// `plain_ports = false`.
     bind: IpAddr,
     /// Host name or address that clients connect to. If empty, `bind` is used. Required if `bind` is
     /// `0.0.0.0` or `::`.
@@ -47,9 +49,15 @@ pub(crate) struct Config {
     pulsar_port: u16,
     /// Port of the REST API and metrics. 0 picks a free port.
     http_port: u16,
+    /// Port of the Pulsar protocol over TLS. It is opened if `tls.cert_file` is set. 0 picks a free port.
+    pulsar_tls_port: u16,
+    /// Port of the REST API and metrics over TLS. It is opened if `tls.cert_file` is set. 0 picks a free port.
+    https_port: u16,
+    /// Open `pulsar_port` and `http_port`, which do not use TLS.
+    plain_ports: bool,
     /// Log filter: a level, or directives such as `info,geminga_broker=debug`.
     log: String,
-    /// Allow a non-loopback `bind` address, although clients are not authenticated.
+    /// Allow a non-loopback `bind` address, without TLS and authentication, or with plain ports.
     insecure: bool,
     /// Start even if the store has lost files, in order to read the remaining data. To continue in normal
     /// operation, use `geminga admin accept-loss` instead. If false, the server refuses to start and changes
@@ -63,6 +71,10 @@ pub(crate) struct Config {
     threads: usize,
     /// Settings for topics and connections.
     broker: geminga_broker::Config,
+    /// TLS certificates, as PEM files. Changed files are reloaded within seconds.
+    tls: geminga_common::tls::Settings,
+    /// Authentication and authorization. Setting any key turns both on. Changed files are reloaded within seconds.
+    auth: geminga_broker::auth::Config,
     /// Tiered storage. Offloading is disabled unless `url` is set.
     offload: geminga_offload::Config,
     /// The bookie's storage engine.
@@ -77,13 +89,33 @@ impl Default for Config {
             advertised_host: String::new(),
             pulsar_port: 6650,
             http_port: 8080,
+            pulsar_tls_port: client_ports::PULSAR_TLS_PORT,
+            https_port: client_ports::HTTPS_PORT,
+            plain_ports: true,
             log: "info".to_owned(),
             insecure: false,
             serve_damaged: false,
             threads: 0,
             broker: geminga_broker::Config::default(),
+            tls: Default::default(),
+            auth: Default::default(),
             offload: geminga_offload::Config::default(),
             bookie: crate::bookie_settings::Settings::standalone(),
+        }
+    }
+}
+
+impl Config {
+    fn client_ports(&self) -> ClientPorts<'_> {
+        ClientPorts {
+            table: "standalone",
+            bind: self.bind,
+            advertised_host: &self.advertised_host,
+            insecure: self.insecure,
+            plain: self.plain_ports.then_some([self.pulsar_port, self.http_port]),
+            secure: [self.pulsar_tls_port, self.https_port],
+            tls: &self.tls,
+            auth: &self.auth,
         }
     }
 }
@@ -96,12 +128,7 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
     let config = load(&args)?;
     process::start_log(&config.log)?;
     process::raise_open_files();
-    process::check_bind(config.bind, config.insecure)?;
-    process::check_advertised(
-        config.bind,
-        &config.advertised_host,
-        "'standalone.advertised_host' (--advertised-host)",
-    )?;
+    config.client_ports().validate()?;
     config
         .broker
         .validate()
@@ -119,6 +146,9 @@ fn load(args: &StandaloneArgs) -> anyhow::Result<Config> {
         ("advertised_host", args.advertised_host.clone().map(Into::into)),
         ("pulsar_port", args.pulsar_port.map(|port| i64::from(port).into())),
         ("http_port", args.http_port.map(|port| i64::from(port).into())),
+        ("pulsar_tls_port", args.tls_ports.pulsar_tls_port.map(|port| i64::from(port).into())),
+        ("https_port", args.tls_ports.https_port.map(|port| i64::from(port).into())),
+        ("plain_ports", args.tls_ports.no_plain_ports.then_some(toml::Value::Boolean(false))),
         ("log", args.log.clone().map(Into::into)),
         ("insecure", args.insecure.then_some(toml::Value::Boolean(true))),
         ("serve_damaged", args.serve_damaged.then_some(toml::Value::Boolean(true))),
@@ -214,7 +244,7 @@ async fn run_in(config: Config, dir: &Path) -> anyhow::Result<()> {
     let _metrics = metrics::register(move |page| geminga_bookie::add_metrics(page, &labels, &store));
     let (broker, addresses) =
         start_broker(&config, &bookie, metadata, clock, (&tasks, &storage_tasks)).await?;
-    process::print_ready(format_args!("{} {} data {}", addresses.pulsar, addresses.http, dir.display()));
+    process::print_ready(format_args!("{} data {}", client_ports::ready_urls(&addresses), dir.display()));
     let mut health = bookie.health();
     tokio::select! {
         () = signals.received() => {}
@@ -332,9 +362,8 @@ async fn start_broker(
     clock: Arc<dyn Clock>,
     (tasks, storage_tasks): (&TaskGroup, &TaskGroup),
 ) -> anyhow::Result<(Arc<Broker>, Addresses)> {
-    let pulsar = process::listen(config.bind, config.pulsar_port).await?;
-    let http = process::listen(config.bind, config.http_port).await?;
-    let addresses = process::addresses(&pulsar, &http, &config.advertised_host)?;
+    let security = config.client_ports().security(&clock)?;
+    let (listeners, addresses) = config.client_ports().listen().await?;
     // A standalone broker registers no keys under its metadata lease. The embedded metadata store (redb)
     // purges the leases of earlier processes when it opens.
     let session = session::Settings { ttl: LEASE, keys: Vec::new() };
@@ -381,10 +410,11 @@ async fn start_broker(
         bookies: bookies.iter().map(|bookie| bookie.id.to_string()).collect(),
         boot: Rng::from_system().next_u64() >> 32,
         addresses: addresses.clone(),
+        security,
         in_cluster: false,
         repair: None,
     };
     let broker = Broker::start(config.broker.clone(), deps).await.context("starting the broker")?;
-    broker.serve(pulsar, http, process::connection_limits());
+    broker.serve(listeners, process::connection_limits());
     Ok((broker, addresses))
 }

@@ -1,5 +1,6 @@
 //! The administrative interface of the core.
 
+use crate::auth::{Gate, RefusalCounts};
 use crate::cluster::Cluster;
 use crate::core::Core;
 use crate::error::TopicError;
@@ -70,6 +71,12 @@ impl Admin {
     #[must_use]
     pub fn publish_latency(&self) -> HistogramSnapshot {
         self.core.topics.context.publish_latency.snapshot()
+    }
+
+    /// How many requests were refused; `None` if authentication is off.
+    #[must_use]
+    pub fn refusals(&self) -> Option<RefusalCounts> {
+        self.core.gate.as_ref().map(Gate::refusals)
     }
 
     /// The broker's clock.

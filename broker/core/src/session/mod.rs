@@ -1,22 +1,25 @@
 //! The only way into the core, for protocols, the HTTP API and internal clients alike.
 
 mod admin;
+mod login;
 mod producer_consumer;
 mod schemas;
 #[cfg(test)]
 mod tests;
 
 pub use admin::Admin;
+pub use login::{Login, LoginRequest};
 pub use producer_consumer::{Consumer, Producer};
 
-use crate::auth::{NamespaceOperation, Permission, Principal, Resource, TopicOperation};
+use crate::addresses::TlsUrls;
+use crate::auth::{AuditedChange, NamespaceOperation, Permission, Principal, Resource, TopicOperation};
 use crate::core::Core;
 use crate::error::TopicError;
 use crate::namespace::ownership::{BundleOwner, Member};
 use crate::namespace::{DomainMode, NamespaceError};
 use crate::schema::{SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema};
 use crate::topic::{Attach, Client, ConsumerSpec, ProducerSpec, SeekTarget};
-use geminga_common::names::{NamespaceName, TopicName};
+use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
 use std::sync::Arc;
 
 /// The broker that serves a topic.
@@ -24,6 +27,8 @@ use std::sync::Arc;
 pub struct Owner {
     /// The owning broker's id and addresses.
     pub member: Member,
+    /// The owning broker's TLS addresses, if it and this broker have TLS on.
+    pub tls: Option<TlsUrls>,
     /// Whether this broker is the owner.
     pub is_local: bool,
 }
@@ -39,26 +44,72 @@ pub struct SubscribeOptions {
 
 /// A principal's access to the core. Cheap to clone.
 ///
-/// Every method first asks the [`crate::auth::Authorizer`], and fails with [`TopicError::Forbidden`] if that refuses.
+/// Every method first checks the principal's permission, and fails with [`TopicError::Forbidden`] without it.
 #[derive(Clone)]
 pub struct Session {
     core: Arc<Core>,
     principal: Principal,
+    /// The client's address, for the audit log.
+    client: Arc<str>,
 }
 
 impl Session {
-    /// Opens a session. The caller is responsible for having authenticated the principal.
+    pub(crate) fn new(core: Arc<Core>, principal: Principal, client: Arc<str>) -> Self {
+        Self { core, principal, client }
+    }
+
+    /// The session of a client that has not authenticated; [`LoginRequest`] opens the others. If
+    /// authentication is on, it has only [`Permission::Public`].
     #[must_use]
-    pub fn new(core: Arc<Core>, principal: Principal) -> Self {
-        Self { core, principal }
+    pub fn unauthenticated(core: Arc<Core>, client: Arc<str>) -> Self {
+        Self::new(core, Principal::Unauthenticated, client)
+    }
+
+    /// The identity on whose behalf the session acts.
+    #[must_use]
+    pub fn principal(&self) -> &Principal {
+        &self.principal
+    }
+
+    /// Whether the principal has a permission, for filtering lists. A refusal is not logged.
+    #[must_use]
+    pub fn allows(&self, permission: Permission, resource: &Resource) -> bool {
+        self.core.gate.as_ref().is_none_or(|gate| gate.allows(&self.principal, permission, resource))
+    }
+
+    /// Starts the audit record of an administrative change. `None` if authentication is off.
+    #[must_use]
+    pub fn audit(&self, request: String) -> Option<AuditedChange> {
+        let (client, principal) = (self.client.clone(), self.principal.clone());
+        self.core.gate.as_ref().map(|_| AuditedChange { client, principal, request, status: None })
+    }
+
+    /// Checks that a producer is still allowed. Call this when [`Core::access_changes`] is notified.
+    pub fn recheck_producer(&self, producer: &Producer) -> Result<(), TopicError> {
+        self.check_topic(TopicOperation::Produce, producer.topic())
+    }
+
+    /// Checks that a consumer is still allowed. Call this when [`Core::access_changes`] is notified.
+    pub fn recheck_consumer(&self, consumer: &Consumer) -> Result<(), TopicError> {
+        self.check_subscription(TopicOperation::Consume, consumer.topic(), consumer.subscription())
     }
 
     fn check(&self, permission: Permission, resource: &Resource) -> Result<(), TopicError> {
-        self.core.authorizer.check(&self.principal, permission, resource).map_err(TopicError::Forbidden)
+        let Some(gate) = &self.core.gate else { return Ok(()) };
+        gate.check(&self.principal, &self.client, permission, resource)
     }
 
     fn check_topic(&self, operation: TopicOperation, name: &TopicName) -> Result<(), TopicError> {
         self.check(Permission::Topic(operation), &Resource::Topic(name.clone()))
+    }
+
+    fn check_subscription(
+        &self,
+        operation: TopicOperation,
+        topic: &TopicName,
+        subscription: &SubscriptionName,
+    ) -> Result<(), TopicError> {
+        self.check(Permission::Topic(operation), &Resource::Subscription(topic.clone(), subscription.clone()))
     }
 
     /// Returns the administrative interface, for one operation that needs this permission on this resource.
@@ -69,10 +120,11 @@ impl Session {
     /// Finds the owner of a topic without loading it. This broker becomes the owner if there is none.
     pub async fn lookup(&self, name: &TopicName) -> Result<Owner, TopicError> {
         self.check_topic(TopicOperation::Lookup, name)?;
-        Ok(match self.core.topics.bundles.owner(name).await? {
-            BundleOwner::Local(_) => Owner { member: self.core.cluster.member().clone(), is_local: true },
-            BundleOwner::Remote(member) => Owner { member, is_local: false },
-        })
+        let (member, is_local) = match self.core.topics.bundles.owner(name).await? {
+            BundleOwner::Local(_) => (self.core.cluster.member().clone(), true),
+            BundleOwner::Remote(member) => (member, false),
+        };
+        Ok(Owner { tls: self.core.cluster.tls_urls(&member).await?, member, is_local })
     }
 
     /// The number of partitions, or 0 for a non-partitioned topic. With `may_create`, auto-creation applies.
@@ -133,8 +185,8 @@ impl Session {
         schema: Option<&SchemaData>,
     ) -> Result<Producer, TopicError> {
         self.check_topic(TopicOperation::Produce, name)?;
-        if spec.initial_subscription.is_some() {
-            self.check_topic(TopicOperation::Subscribe, name)?;
+        if let Some(subscription) = &spec.initial_subscription {
+            self.check_subscription(TopicOperation::Subscribe, name, subscription)?;
         }
         // Check the disk-full backoff before loading the topic: the backoff exists to prevent repeated loads.
         let context = &self.core.topics.context;
@@ -156,7 +208,7 @@ impl Session {
         spec: ConsumerSpec,
         options: &SubscribeOptions,
     ) -> Result<Consumer, TopicError> {
-        self.check_topic(TopicOperation::Consume, name)?;
+        self.check_subscription(TopicOperation::Consume, name, &spec.subscription)?;
         let topics = &self.core.topics;
         let topic = if options.create_topic {
             topics.open_or_auto_create(name).await?

@@ -37,6 +37,10 @@ impl Producer {
         Self { topic, key, name: name.into(), schema_version, topic_epoch, is_waiting: !ready }
     }
 
+    pub(super) fn topic(&self) -> &TopicName {
+        self.topic.name()
+    }
+
     /// Appends entries in order. `permit` comes from [`crate::Core::publish_budget`], and is held until all
     /// are answered. `rejection` is a later send that the protocol refused; its error is sent after the
     /// receipts of these entries.
@@ -71,6 +75,10 @@ impl Consumer {
     #[must_use]
     pub fn topic(&self) -> &TopicName {
         self.topic.name()
+    }
+
+    pub(super) fn subscription(&self) -> &SubscriptionName {
+        &self.subscription
     }
 
     /// Allows the delivery of this many more messages.

@@ -1,7 +1,6 @@
 //! Topics as a protocol uses them: through a session, without a broker or a socket.
 
 use super::*;
-use crate::auth::Authorizer;
 use crate::reply::Reply;
 use crate::testing::{Event, Recorder, TestCluster, TestCore, topic};
 use crate::topic::{AccessMode, Ack, AckedId, AdminRequest, ConsumerClosed, InitialPosition};
@@ -139,28 +138,14 @@ async fn a_partition_follows_the_subscription_creation_policy_of_its_partitioned
     assert_eq!(refused.err(), Some(TopicError::SubscriptionNotFound("s".to_owned())));
 }
 
-struct DenyRoles;
-
-impl Authorizer for DenyRoles {
-    fn check(
-        &self,
-        principal: &Principal,
-        permission: Permission,
-        resource: &Resource,
-    ) -> Result<(), String> {
-        match principal {
-            Principal::Anonymous => Ok(()),
-            Principal::Role(role) => Err(format!("{role} may not {permission:?} on {resource}")),
-        }
-    }
-}
-
 #[tokio::test]
 async fn every_method_asks_the_authorizer_before_it_acts() {
-    let plugins = Plugins { authorizer: Arc::new(DenyRoles), ..Plugins::default() };
-    let core = Core::start(Config::default(), TestCluster::new(1).deps().await, plugins).await.unwrap();
-    let (session, client, name) =
-        (Session::new(core.clone(), Principal::Role("eve".into())), Recorder::new(), topic("t"));
+    let core = crate::auth::testing::secure_core(&TestCluster::new(1), Plugins::default()).await;
+    let (session, client, name) = (
+        Session::new(core.clone(), Principal::Role("eve".into()), "test".into()),
+        Recorder::new(),
+        topic("t"),
+    );
     let schema = SchemaData {
         schema_type: SchemaType::NONE,
         name: String::new(),

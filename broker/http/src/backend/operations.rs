@@ -10,9 +10,11 @@ use crate::stats::{InternalStats, TopicStats};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use geminga_bookie_client::placement::PlacementStats;
+use geminga_broker_core::auth::RefusalCounts;
 use geminga_broker_core::namespace::ownership::Member;
 use geminga_broker_core::topic::AdminRequest as Request;
 use geminga_broker_core::topic::snapshot;
+use geminga_broker_core::{TlsUrls, authority};
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::Position;
 use geminga_common::names::{BundleRange, NamespaceName, SubscriptionName, TopicName, topic_hash};
@@ -22,13 +24,14 @@ use std::collections::BTreeMap;
 const ANALYSIS_ENTRIES_MAX: u64 = 10_000;
 
 /// The addresses of a broker. As in Pulsar, its id is its HTTP address.
-fn addresses_of(member: &Member) -> BrokerAddresses {
+fn addresses_of(member: &Member, tls: Option<TlsUrls>) -> BrokerAddresses {
+    let (broker_url_tls, http_url_tls) = tls.map(|urls| (urls.pulsar, urls.http)).unzip();
     BrokerAddresses {
-        broker_id: member.http_url.trim_start_matches("http://").to_owned(),
+        broker_id: authority(&member.http_url).to_owned(),
         broker_url: member.pulsar_url.clone(),
-        broker_url_tls: None,
+        broker_url_tls,
         http_url: member.http_url.clone(),
-        http_url_tls: None,
+        http_url_tls,
     }
 }
 
@@ -38,7 +41,19 @@ fn stored(entry: ReadEntry) -> StoredEntry {
 
 impl BrokerApi for Backend {
     fn this_broker(&self) -> BrokerAddresses {
-        addresses_of(self.0.cluster().member())
+        addresses_of(self.0.cluster().member(), self.0.cluster().addresses().tls.clone())
+    }
+
+    fn addresses<'a>(&'a self, member: &'a Member) -> ApiFuture<'a, BrokerAddresses> {
+        async move {
+            let tls = self.0.cluster().tls_urls(member).await;
+            Ok(addresses_of(member, tls.map_err(|error| ApiError::Unavailable(error.to_string()))?))
+        }
+        .boxed()
+    }
+
+    fn refusals(&self) -> Option<RefusalCounts> {
+        self.0.refusals()
     }
 
     fn brokers(&self) -> ApiFuture<'_, Vec<String>> {
@@ -49,7 +64,7 @@ impl BrokerApi for Backend {
                 .live_members()
                 .await
                 .map_err(|error| ApiError::Unavailable(error.to_string()))?;
-            Ok(live.iter().map(|member| addresses_of(member).broker_id).collect())
+            Ok(live.iter().map(|member| authority(&member.http_url).to_owned()).collect())
         }
         .boxed()
     }
@@ -75,11 +90,8 @@ impl BrokerApi for Backend {
             if let Some(name) = listener.filter(|name| !name.is_empty()) {
                 return Err(ApiError::Unavailable(format!("the broker do not have {name} listener")));
             }
-            self.0
-                .owner(topic)
-                .await
-                .map(|owner| addresses_of(&owner))
-                .map_err(|error| api_error(topic, None, error))
+            let owner = self.0.owner(topic).await.map_err(|error| api_error(topic, None, error))?;
+            self.addresses(&owner).await
         }
         .boxed()
     }

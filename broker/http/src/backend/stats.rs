@@ -67,7 +67,7 @@ pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
             .iter()
             .map(|sub| sub.hole_bytes)
             .sum(),
-        owner_broker: Some(broker.cluster().addresses().http.trim_start_matches("http://").to_owned()),
+        owner_broker: Some(geminga_broker_core::authority(&broker.cluster().addresses().http).to_owned()),
         topic_creation_time_stamp: topic.created_ms,
         last_publish_time_stamp: topic.publishing.last_publish_ms,
         ..TopicStats::unused()

@@ -92,7 +92,7 @@ pub(super) fn api_error(
         ) => ApiError::TooLarge(text),
         // The topic was closed while the request was in progress.
         (TopicError::Metadata(Code::TOPIC_FENCED, _), _) => ApiError::Unavailable(text),
-        (TopicError::NotOwner(member), _) => ApiError::NotOwner(member.http_url),
+        (TopicError::NotOwner(member), _) => ApiError::NotOwner(member),
         (TopicError::Conflict(_), _) => ApiError::Conflict(text),
         (TopicError::Precondition(_), _) => ApiError::Busy(text),
         (TopicError::Forbidden(_), _) => ApiError::Forbidden(text),

@@ -1,13 +1,13 @@
-//! Grants of actions to roles, on namespaces and topics. Grants are stored but not enforced.
+//! Grants of actions to roles, on namespaces and topics, and the roles that may use a subscription.
 
 use super::{namespace_path, topic_path};
 use crate::extract::{KnownNamespace, LiveTopic};
 use crate::record_schemas::{Grants, Stored};
-use crate::request::Request;
+use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{NamespaceOperation, Permission, TopicOperation};
+use geminga_broker_core::auth::{NamespaceOperation, Permission, TopicOperation, check_role_name};
 use geminga_broker_core::namespace::{AuthAction, Policies};
 use geminga_common::names::{NamespaceName, TopicName, percent_decode};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,14 +19,6 @@ pub(crate) fn routes() -> Vec<Route> {
     use {NamespaceOperation as N, TopicOperation as T};
     let namespace = |suffix: &str| namespace_path(&format!("/permissions{suffix}"));
     let topic = |suffix: &str| topic_path(&format!("/permissions{suffix}"));
-    let unsupported = |method, operation| {
-        Route::unsupported::<NamespaceName>(
-            method,
-            namespace("/*"),
-            Namespace(operation),
-            "permissions on subscriptions",
-        )
-    };
     vec![
         Route::new(GET, namespace(""), Namespace(N::GetPermission), of_namespace)
             .doc("Get the grants on a namespace"),
@@ -37,8 +29,21 @@ pub(crate) fn routes() -> Vec<Route> {
             .doc("Set a role's actions on a namespace"),
         Route::new(DELETE, namespace("/{role}"), Namespace(N::RevokePermission), revoke_on_namespace)
             .doc("Revoke a role's actions on a namespace"),
-        unsupported(POST, N::GrantPermission),
-        unsupported(DELETE, N::RevokePermission),
+        Route::new(
+            POST,
+            namespace("/subscription/{subscription}"),
+            Namespace(N::GrantPermission),
+            grant_on_subscription,
+        )
+        .body::<BTreeSet<String>>()
+        .doc("Set the roles that may use the subscriptions of this name"),
+        Route::new(
+            DELETE,
+            namespace("/{subscription}/{role}"),
+            Namespace(N::RevokePermission),
+            revoke_on_subscription,
+        )
+        .doc("Remove a role from those that may use the subscriptions of this name"),
         Route::other_methods::<NamespaceName>(namespace("/*"), Namespace(N::GetPermission)),
         Route::new(GET, topic(""), Topic(T::GetPermission), of_topic)
             .doc("Get the grants on a topic, including those on its namespace"),
@@ -95,6 +100,51 @@ async fn revoke_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -
     Ok(NoContent)
 }
 
+async fn grant_on_subscription(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
+    let (subscription, roles) = (req.subscription()?, typed::<BTreeSet<String>>(req.json_required()?)?);
+    // An empty list would open the subscription to every consumer, which is hardly what a grant means.
+    if roles.is_empty() {
+        return Err(RestError::precondition("the list of roles must not be empty"));
+    }
+    roles.iter().try_for_each(|role| check_role_name(role)).map_err(RestError::precondition)?;
+    let change = |policies: &mut Policies| {
+        policies.auth_policies.subscription_auth_roles.insert(subscription.to_string(), roles.clone());
+        Ok(())
+    };
+    rest.namespaces.update_policies(name, change).await?;
+    Ok(NoContent)
+}
+
+async fn revoke_on_subscription(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
+    let (subscription, role) = (req.subscription()?, decoded_role(req)?);
+    let change = |policies: &mut Policies| {
+        let subscriptions = &mut policies.auth_policies.subscription_auth_roles;
+        if let Some(roles) = subscriptions.get_mut(subscription.as_str())
+            && roles.remove(&role)
+            && roles.is_empty()
+        {
+            subscriptions.remove(subscription.as_str());
+        }
+        Ok(())
+    };
+    rest.namespaces.update_policies(name, change).await?;
+    Ok(NoContent)
+}
+
+/// Removes the grants on a deleted topic, so that they do not apply to a new topic of the same name.
+pub(super) async fn remove_from_topic(rest: &Rest, topic: &TopicName) -> RestResult<()> {
+    let is_of_topic = |name: &String| TopicName::parse(name).is_ok_and(|granted| granted.base() == *topic);
+    let policies = rest.namespaces.policies(topic.namespace());
+    if policies.is_some_and(|policies| policies.auth_policies.destination_auth.keys().any(is_of_topic)) {
+        let change = |policies: &mut Policies| {
+            policies.auth_policies.destination_auth.retain(|name, _| !is_of_topic(name));
+            Ok(())
+        };
+        rest.namespaces.update_policies(topic.namespace(), change).await?;
+    }
+    Ok(())
+}
+
 async fn of_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<Stored<Grants>>> {
     let policies = rest.namespaces.live_policies(topic.namespace())?;
     let mut grants = policies.auth_policies.namespace_auth.clone();
@@ -107,11 +157,11 @@ async fn of_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Jso
 }
 
 async fn grant_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
-    set_on_topic(rest, topic, req.param("role"), Some(actions(req)?)).await
+    set_on_topic(rest, topic, &decoded_role(req)?, Some(actions(req)?)).await
 }
 
 async fn revoke_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
-    set_on_topic(rest, topic, req.param("role"), None).await
+    set_on_topic(rest, topic, &decoded_role(req)?, None).await
 }
 
 async fn set_on_topic(

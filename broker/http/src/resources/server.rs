@@ -11,10 +11,11 @@ use geminga_broker_core::auth::Permission;
 use schemars::SchemaGenerator;
 
 pub(crate) fn routes() -> Vec<Route> {
-    use Permission::Public;
+    use Permission::{Authenticated, Public};
     vec![
-        Route::new(GET, "/metrics/", Public, scrape).doc("Get Prometheus metrics"),
-        Route::other_methods::<()>("/metrics", Public),
+        Route::new(GET, "/metrics/", Authenticated, scrape)
+            .doc("Get the Prometheus metrics that the caller may see"),
+        Route::other_methods::<()>("/metrics", Authenticated),
         Route::new(GET, "/status.html", Public, liveness).doc("Check that the process is running"),
     ]
 }
@@ -53,7 +54,7 @@ async fn scrape(rest: &Rest, req: &Request, _: &()) -> RestResult<Metrics> {
     if !req.trailing_slash {
         return Ok(Metrics::Redirect);
     }
-    Ok(Metrics::Page(metrics::render(rest, &rest.broker.snapshot().await)))
+    Ok(Metrics::Page(metrics::scrape(rest).await))
 }
 
 /// Answers a liveness probe with `OK`. Unlike the broker health check, it contacts neither the metadata store

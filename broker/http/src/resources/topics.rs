@@ -142,6 +142,7 @@ async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
 
 /// Deletes a topic's policies and properties, and its schemas if the request asks for that.
 pub(super) async fn delete_metadata(rest: &Rest, req: &Request, topic: &TopicName) -> Result<(), RestError> {
+    super::permissions::remove_from_topic(rest, topic).await?;
     rest.namespaces.delete_topic_record(topic).await?;
     if req.flag(DELETE_SCHEMA) {
         rest.schemas.delete(topic).await?;

@@ -1,40 +1,48 @@
-//! Serves one request: finds its route, authorizes it, runs the handler and encodes the response.
+//! Serves one request: authenticates it, finds its route, authorizes it, runs the handler and encodes the
+//! response. The body is read only after authorization.
 
 use super::{gzip, table};
-use crate::header_case;
 use crate::request::{Request, path_segments};
 use crate::response::{HttpResponse, RestError, RestResult, empty_response};
+use crate::route::Route;
 use crate::state::Rest;
+use crate::{credentials, header_case};
 use axum::Router;
-use axum::extract::State;
+use axum::body::Body;
+use axum::extract::{Extension, State};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
-use geminga_broker_core::TopicError;
 use geminga_broker_core::auth::{Permission, Resource};
-use geminga_common::clock::Clock;
+use geminga_broker_core::session::Admin;
+use geminga_broker_core::{Core, Session};
+use geminga_common::http::ConnectionInfo;
 use geminga_common::log_limit::LogLimiter;
 use std::sync::Arc;
 
-/// Checks a permission, and returns access to the broker if it is granted.
-pub(crate) type Authorize = Box<dyn Fn(Permission, &Resource) -> Result<Rest, TopicError> + Send + Sync>;
+/// Builds a handler's access to the broker, once its request is authorized.
+pub(crate) type MakeRest = Box<dyn Fn(Session, Admin) -> Rest + Send + Sync>;
 
 struct Dispatcher {
-    authorize: Authorize,
-    clock: Arc<dyn Clock>,
+    core: Arc<Core>,
+    make_rest: MakeRest,
     failure_log: LogLimiter,
 }
 
 /// Builds an axum router that looks up every request in this crate's route table.
-pub(crate) fn router(authorize: Authorize, clock: Arc<dyn Clock>) -> Router {
-    let dispatcher = Dispatcher { authorize, clock, failure_log: LogLimiter::default() };
+pub(crate) fn router(core: Arc<Core>, make_rest: MakeRest) -> Router {
+    let dispatcher = Dispatcher { core, make_rest, failure_log: LogLimiter::default() };
     Router::new().fallback(handle).with_state(Arc::new(dispatcher))
 }
 
-async fn handle(State(dispatcher): State<Arc<Dispatcher>>, request: axum::extract::Request) -> HttpResponse {
+async fn handle(
+    State(dispatcher): State<Arc<Dispatcher>>,
+    Extension(connection): Extension<Arc<ConnectionInfo>>,
+    request: axum::extract::Request,
+) -> HttpResponse {
     let uri = request.uri().clone();
     // HEAD is served as GET. The server then sends the headers, including the length, without the body.
     let method = if request.method() == Method::HEAD { Method::GET } else { request.method().clone() };
     let preference = gzip::Preference::of(request.headers());
-    let response = match dispatch(&dispatcher, &method, request).await {
+    let response = match dispatch(&dispatcher, &connection, &method, request).await {
         Ok(response) => response,
         Err(error) => error_response(&dispatcher, &method, &uri, error),
     };
@@ -43,31 +51,87 @@ async fn handle(State(dispatcher): State<Arc<Dispatcher>>, request: axum::extrac
 
 async fn dispatch(
     dispatcher: &Dispatcher,
+    connection: &ConnectionInfo,
     method: &Method,
     request: axum::extract::Request,
 ) -> RestResult<HttpResponse> {
-    let mut req = Request::read(request).await?;
+    let (parts, body) = request.into_parts();
+    let mut req = Request::parse(parts)?;
+    let route = table::find(method, &req.segments);
+    let session = if route.is_some_and(|route| route.permission == Permission::Public) {
+        Session::unauthenticated(dispatcher.core.clone(), connection.address.clone())
+    } else {
+        let login = credentials::login_request(&req.headers, connection).authenticate(&dispatcher.core).await;
+        login?.session
+    };
     if method == Method::OPTIONS
         && let Some(response) = options(&req.segments)
     {
         return Ok(response);
     }
-    let route = table::find(method, &req.segments).ok_or_else(RestError::unknown_path)?;
+    let Some(route) = route else { return req.read_body(body).await.and(Err(RestError::unknown_path())) };
     req.pattern = Some(&route.pattern);
-    let rest = (dispatcher.authorize)(route.permission, &resource(route.permission, &req)?)
+    let admin = session
+        .admin(route.permission, &resource(route.permission, &req)?)
         .map_err(|refusal| RestError::new(StatusCode::FORBIDDEN, refusal.to_string()))?;
-    (route.handler)(&rest, &req).await
+    let rest = (dispatcher.make_rest)(session, admin);
+    match run(route, &rest, method, req, body).await {
+        Err(error) if connection.is_tls => Err(keep_redirect_on_tls(&rest, error).await),
+        result => result,
+    }
+}
+
+/// Runs the handler of an authorized request, and records a change in the audit log.
+async fn run(
+    route: &Route,
+    rest: &Rest,
+    method: &Method,
+    mut req: Request,
+    body: Body,
+) -> RestResult<HttpResponse> {
+    req.read_body(body).await?;
+    let is_change = method != Method::GET && route.is_served();
+    let mut change =
+        is_change.then(|| rest.session.audit(format!("{method} /{}", req.segments.join("/")))).flatten();
+    let result = (route.handler)(rest, &req).await;
+    if let Some(change) = &mut change {
+        change.status =
+            Some(result.as_ref().map_or_else(|error| error.status, HttpResponse::status).as_u16());
+    }
+    result
+}
+
+/// Points a redirect at the other broker's HTTPS port. Clients resend their credentials after a redirect, so it
+/// must never lead from TLS to a plain port.
+async fn keep_redirect_on_tls(rest: &Rest, mut error: RestError) -> RestError {
+    let Some(owner) = &mut error.redirect_to else { return error };
+    match rest.broker.addresses(owner).await.map(|addresses| addresses.http_url_tls) {
+        Ok(Some(url)) => owner.http_url = url,
+        Ok(None) => {
+            let reason = format!("the topic's broker {} has no HTTPS port, or has just stopped", owner.id);
+            return RestError::new(StatusCode::SERVICE_UNAVAILABLE, reason);
+        }
+        Err(failure) => return failure.into(),
+    }
+    error
 }
 
 /// Parses the resource to authorize, such as a namespace or topic, from the path. Fails with 412 if a name is
 /// invalid, and reads no metadata.
 fn resource(permission: Permission, req: &Request) -> Result<Resource, RestError> {
+    let has_subscription = req.has_param("subscription");
     Ok(match permission {
-        Permission::Public | Permission::Authenticated | Permission::SuperUser => Resource::Cluster,
+        Permission::Public | Permission::Authenticated | Permission::SuperUser | Permission::Metrics => {
+            Resource::Cluster
+        }
         Permission::TenantAdmin if req.has_param("namespace") => {
             Resource::Tenant(req.namespace()?.tenant().clone())
         }
         Permission::TenantAdmin => Resource::Tenant(req.tenant()?),
+        Permission::Namespace(_) if has_subscription => {
+            Resource::NamespaceSubscription(req.namespace()?, req.subscription()?)
+        }
+        Permission::Topic(_) if has_subscription => Resource::Subscription(req.topic()?, req.subscription()?),
         Permission::Namespace(_) | Permission::NamespacePolicy(_) => Resource::Namespace(req.namespace()?),
         Permission::Topic(_) | Permission::TopicPolicy(_) => Resource::Topic(req.topic()?),
     })
@@ -103,14 +167,21 @@ fn allow(served: &[Method], refused: Option<&Method>) -> String {
 
 fn error_response(dispatcher: &Dispatcher, method: &Method, uri: &Uri, error: RestError) -> HttpResponse {
     if error.is_failure()
-        && let Some(others) = dispatcher.failure_log.admit(dispatcher.clock.mono())
+        && let Some(others) = dispatcher.failure_log.admit(dispatcher.core.clock().mono())
     {
         tracing::warn!(status = error.status.as_u16(), reason = %error.reason, others, "rest request failed");
     }
-    let location = error.redirect_to.as_ref().map(|url| format!("{url}{uri}"));
+    let location = error.redirect_to.as_ref().map(|owner| format!("{}{uri}", owner.http_url));
     let mut response = error.into_response();
     if let Some(location) = location {
         set_header(&mut response, header::LOCATION, &location);
+    }
+    if response.status() == StatusCode::UNAUTHORIZED {
+        set_header(
+            &mut response,
+            header::WWW_AUTHENTICATE,
+            r#"Bearer realm="geminga", Basic realm="geminga""#,
+        );
     }
     if response.status() == StatusCode::METHOD_NOT_ALLOWED {
         let served = table::served_methods(&path_segments(uri.path()));

@@ -5,10 +5,12 @@ use super::super::stats::{InternalStats, SubscriptionStats, TopicStats};
 use crate::server::HttpServer;
 use crate::state::Rest;
 use bytes::BytesMut;
-use geminga_broker_core::TopicError;
-use geminga_broker_core::auth::Permission;
+use geminga_broker_core::auth::RefusalCounts;
+use geminga_broker_core::namespace::ownership::Member;
 use geminga_broker_core::namespace::{Defaults, Namespaces};
 use geminga_broker_core::schema::SchemaRegistry;
+use geminga_broker_core::testing::TestCluster;
+use geminga_broker_core::{Config, Core, Session};
 use geminga_common::clock::ManualClock;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::metadata::memory::MemoryStore;
@@ -66,7 +68,18 @@ pub(super) fn ready<'a, T: Send + 'a>(answer: Result<T, ApiError>) -> ApiFuture<
     Box::pin(async move { answer })
 }
 
+fn not_owner() -> ApiError {
+    let (pulsar_url, http_url) = ("pulsar://other:6650".into(), "http://other:8080".into());
+    ApiError::NotOwner(Box::new(Member { id: "other:6650".into(), pulsar_url, http_url }))
+}
+
 impl BrokerApi for Fake {
+    fn addresses<'a>(&'a self, _: &'a Member) -> ApiFuture<'a, BrokerAddresses> {
+        ready(Ok(self.this_broker()))
+    }
+    fn refusals(&self) -> Option<RefusalCounts> {
+        None
+    }
     fn this_broker(&self) -> BrokerAddresses {
         BrokerAddresses {
             broker_id: "h:8080".into(),
@@ -125,7 +138,7 @@ impl BrokerApi for Fake {
     fn delete_topic<'a>(&'a self, topic: &'a TopicName, force: bool) -> ApiFuture<'a, ()> {
         Box::pin(async move {
             if self.remote_topic.lock().as_ref() == Some(topic) {
-                return Err(ApiError::NotOwner("http://other:8080".into()));
+                return Err(not_owner());
             }
             // Simulates a producer that reconnects while other partitions are being deleted.
             if topic.partition_index().is_some() && self.namespaces.topic_creation_guard(topic).await.is_ok()
@@ -199,7 +212,7 @@ impl BrokerApi for Fake {
         properties: BTreeMap<String, String>,
     ) -> ApiFuture<'a, ()> {
         if self.remote_topic.lock().as_ref() == Some(topic) {
-            return ready(Err(ApiError::NotOwner("http://other:8080".into())));
+            return ready(Err(not_owner()));
         }
         self.calls.lock().push(format!("create {sub} {at:?}"));
         let mut topics = self.topics.lock();
@@ -324,12 +337,12 @@ pub(super) struct Server {
 
 /// Starts a server that allows every request.
 pub(super) async fn server() -> Server {
-    server_with_authorizer(|_| Ok(())).await
+    server_on(TestCluster::new(1).start(Config::default()).await.core).await
 }
 
-pub(super) async fn server_with_authorizer(
-    check: impl Fn(Permission) -> Result<(), TopicError> + Send + Sync + 'static,
-) -> Server {
+/// Starts a server whose requests `core` authorizes. Handlers work on separate metadata and a fake broker, so
+/// no request can change the grants.
+pub(super) async fn server_on(core: Arc<Core>) -> Server {
     let clock = Arc::new(ManualClock::at_wall_ms(1000));
     let store: Arc<dyn MetadataStore> = Arc::new(MemoryStore::new(clock.clone()));
     let tasks = TaskGroup::new();
@@ -343,6 +356,7 @@ pub(super) async fn server_with_authorizer(
         remote_topic: Mutex::default(),
     });
     let rest = Rest {
+        session: Session::unauthenticated(core.clone(), "test".into()),
         namespaces,
         schemas: SchemaRegistry::new(store, "c1"),
         broker: fake.clone(),
@@ -356,9 +370,9 @@ pub(super) async fn server_with_authorizer(
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let granted = rest.clone();
-    let authorize = Box::new(move |permission, _: &_| check(permission).map(|()| granted.clone()));
-    let server = HttpServer { authorize, clock: rest.clock.clone(), limiter: rest.limiters.http.clone() };
-    tasks.spawn("rest", OnFailure::Log, server.serve(listener, tasks.token()));
+    let make_rest = Box::new(move |session, _| Rest { session, ..granted.clone() });
+    let server = HttpServer { core, make_rest, limiter: rest.limiters.http.clone() };
+    tasks.spawn("rest", OnFailure::Log, server.serve(vec![listener.into()], tasks.token()));
     Server { port, tasks, fake, rest }
 }
 
@@ -371,11 +385,22 @@ impl Server {
         kind: &str,
         body: &str,
     ) -> (u16, String, String) {
-        let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", self.port)).await.unwrap();
         let kind = if kind.is_empty() { String::new() } else { format!("content-type: {kind}\r\n") };
+        self.ask_with(method, path, &kind, body).await
+    }
+
+    /// Like [`Self::ask`], with header lines that each end in CR LF.
+    pub(super) async fn ask_with(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &str,
+        body: &str,
+    ) -> (u16, String, String) {
+        let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", self.port)).await.unwrap();
         let size = body.len();
         let text = format!(
-            "{method} {path} HTTP/1.1\r\nhost: h\r\nconnection: close\r\n{kind}content-length: {size}\r\n\r\n{body}"
+            "{method} {path} HTTP/1.1\r\nhost: h\r\nconnection: close\r\n{headers}content-length: {size}\r\n\r\n{body}"
         );
         stream.write_all(text.as_bytes()).await.unwrap();
         let mut answer = Vec::new();

@@ -1,17 +1,14 @@
 //! Properties of the route table as a whole, and of the OpenAPI document that is generated from it.
 
-use super::fake::{server, server_with_authorizer};
+use super::fake::server;
 use crate::path_pattern::Segment;
 use crate::route::Route;
 use crate::routing::openapi;
 use crate::routing::table::{self, METHODS, ROUTES};
 use axum::http::Method;
-use geminga_broker_core::TopicError;
 use geminga_broker_core::auth::{Permission, PolicyOperation};
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// Replaces the parameters of a path template with the names of existing resources, or with `1`.
 fn fill(template: &str) -> Vec<String> {
@@ -28,7 +25,7 @@ fn fill(template: &str) -> Vec<String> {
 }
 
 /// A method and path that match the template and that the table resolves to this route.
-fn request_for(route: &Route, template: &str) -> Option<(Method, String)> {
+pub(super) fn request_for(route: &Route, template: &str) -> Option<(Method, String)> {
     let methods = route.method.clone().map_or_else(|| [&METHODS[..], &[Method::PATCH]].concat(), |m| vec![m]);
     let extra_max = if route.pattern.open_ended { 3 } else { 0 };
     (0..=extra_max).find_map(|extra| {
@@ -37,29 +34,6 @@ fn request_for(route: &Route, template: &str) -> Option<(Method, String)> {
             |method: &&Method| table::find(method, &path).is_some_and(|found| std::ptr::eq(found, route));
         Some((methods.iter().find(reaches)?.clone(), format!("/{}", path.join("/"))))
     })
-}
-
-/// A handler that ran despite the failed authorization would be detected: it would replace the authorizer's
-/// error text with its own response, or change the fake broker's state.
-#[tokio::test]
-async fn every_route_answers_403_without_running_its_handler_when_authorization_fails() {
-    let checked = Arc::new(Mutex::new(Vec::new()));
-    let log = checked.clone();
-    let s = server_with_authorizer(move |permission| {
-        log.lock().push(permission);
-        Err(TopicError::Forbidden("denied".into()))
-    })
-    .await;
-    for route in ROUTES.iter() {
-        for template in route.pattern.templates() {
-            let (method, path) = request_for(route, &template).unwrap();
-            let (status, _, body) = s.ask(method.as_str(), &path, "", "").await;
-            assert_eq!((status, body.as_str()), (403, r#"{"reason":"denied"}"#), "{method} {path}");
-            assert_eq!(std::mem::take(&mut *checked.lock()), [route.permission], "{method} {path}");
-        }
-    }
-    assert!(s.fake.calls.lock().is_empty() && s.fake.topics.lock().is_empty());
-    s.tasks.stop();
 }
 
 #[test]
@@ -75,7 +49,9 @@ fn no_route_is_shadowed_by_an_earlier_one() {
 fn every_route_has_a_permission_whose_resource_is_in_its_path() {
     for route in ROUTES.iter() {
         let needed: &[&str] = match route.permission {
-            Permission::Public | Permission::Authenticated | Permission::SuperUser => &[],
+            Permission::Public | Permission::Authenticated | Permission::SuperUser | Permission::Metrics => {
+                &[]
+            }
             Permission::TenantAdmin => &["tenant"],
             Permission::Namespace(_) | Permission::NamespacePolicy(_) => &["tenant", "namespace"],
             Permission::Topic(_) | Permission::TopicPolicy(_) => &["tenant", "namespace", "topic"],
@@ -92,11 +68,11 @@ fn only_the_listed_routes_skip_a_role_check_and_writes_need_write_access() {
     let with = |permission| -> Vec<String> {
         served().filter(|route| route.permission == permission).map(|r| r.pattern.to_string()).collect()
     };
+    assert_eq!(with(Permission::Public), ["/status.html", "/openapi.json", "/admin/v2/brokers/ready"]);
     assert_eq!(
-        with(Permission::Public),
-        ["/metrics/", "/status.html", "/openapi.json", "/admin/v2/brokers/ready"]
+        with(Permission::Authenticated),
+        ["/metrics/", "/admin/v2/clusters", "/admin/v2/brokers/version"]
     );
-    assert_eq!(with(Permission::Authenticated), ["/admin/v2/clusters", "/admin/v2/brokers/version"]);
     for route in served() {
         assert!(route.method.is_some() && !route.pattern.open_ended, "{} is too broad", route.pattern);
         if let Permission::NamespacePolicy(access) | Permission::TopicPolicy(access) = route.permission {

@@ -1,6 +1,7 @@
 //! Tests of connections and sinks on a core in memory, over real sockets.
 #![allow(clippy::disallowed_methods)] // real sockets, so real time
 
+mod access;
 mod backpressure;
 mod closing;
 mod floods;
@@ -14,6 +15,7 @@ use geminga_broker_core::testing::{TestCluster, TestCore};
 use geminga_broker_core::{Config, Core, Plugins};
 use geminga_common::connections::ConnectionLimiter;
 use geminga_common::low_priority::LowPriorityPool;
+use geminga_common::tls::WriteHalf;
 use geminga_proto::encode::encode_command;
 use geminga_proto::frame::{FrameLimits, next_frame};
 use geminga_proto::pulsar::BaseCommand;
@@ -27,7 +29,7 @@ use tokio::task::JoinHandle;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn start(cluster: &TestCluster, config: Config) -> TestCore {
-    let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]), ..Plugins::default() };
+    let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]) };
     TestCore::new(Core::start(config, cluster.deps().await, plugins).await.unwrap())
 }
 
@@ -43,7 +45,12 @@ fn listen(server: &TestCore) -> SocketAddr {
     let listener = socket.listen(16).unwrap();
     let address = listener.local_addr().unwrap();
     let limiter = ConnectionLimiter::new("pulsar", usize::MAX);
-    tokio::spawn(crate::serve(server.core.clone(), listener, limiter, LowPriorityPool::inline()));
+    tokio::spawn(crate::serve(
+        server.core.clone(),
+        vec![listener.into()],
+        limiter,
+        LowPriorityPool::inline(),
+    ));
     address
 }
 
@@ -59,7 +66,7 @@ impl TestClient {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (ours, theirs) =
             tokio::join!(TcpStream::connect(listener.local_addr().unwrap()), listener.accept());
-        let (peer, socket) = (peer.clone(), ours.unwrap().into_split().1);
+        let (peer, socket) = (peer.clone(), WriteHalf::Plain(ours.unwrap().into_split().1));
         let writer = tokio::spawn(async move { drain(&peer, socket, &LowPriorityPool::inline()).await });
         (Self { socket: theirs.unwrap().0, buffer: BytesMut::new() }, writer)
     }

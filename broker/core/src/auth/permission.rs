@@ -1,36 +1,9 @@
-//! Authorization, in the terms of Pulsar's model: may this principal use this permission on this resource?
+//! Permissions and resources, in the terms of Pulsar's authorization model.
 #![allow(missing_docs)] // the operations have Pulsar's names
 
-use geminga_common::names::{NamespaceName, TenantName, TopicName};
+use geminga_common::names::{NamespaceName, SubscriptionName, TenantName, TopicName};
 use serde::Serialize;
 use std::fmt;
-use std::sync::Arc;
-
-/// The identity on whose behalf a session acts.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Principal {
-    /// A client that has not authenticated.
-    Anonymous,
-    /// An authenticated role.
-    Role(Arc<str>),
-}
-
-/// Decides every request of every session.
-pub trait Authorizer: Send + Sync {
-    /// Checks whether `principal` has `permission` on the resource. The error is the reason for a refusal.
-    /// This method must not block.
-    fn check(&self, principal: &Principal, permission: Permission, resource: &Resource)
-    -> Result<(), String>;
-}
-
-/// The authorizer of a broker without authentication.
-pub struct AllowAll;
-
-impl Authorizer for AllowAll {
-    fn check(&self, _: &Principal, _: Permission, _: &Resource) -> Result<(), String> {
-        Ok(())
-    }
-}
 
 /// An action and the kind of resource that it applies to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -41,12 +14,28 @@ pub enum Permission {
     /// The action is open to any authenticated principal.
     Authenticated,
     SuperUser,
+    /// Reading the metrics of the resource: a tenant, or the whole cluster.
+    Metrics,
     /// The action needs an administrator of the tenant that the resource names.
     TenantAdmin,
     Namespace(NamespaceOperation),
     Topic(TopicOperation),
     NamespacePolicy(PolicyOperation),
     TopicPolicy(PolicyOperation),
+}
+
+impl fmt::Display for Permission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Namespace(operation) => write!(f, "{operation:?}"),
+            Self::Topic(operation) => write!(f, "{operation:?}"),
+            Self::NamespacePolicy(access) | Self::TopicPolicy(access) => match access {
+                PolicyOperation::Read(policy) => write!(f, "ReadPolicy({policy})"),
+                PolicyOperation::Write(policy) => write!(f, "WritePolicy({policy})"),
+            },
+            other => write!(f, "{other:?}"),
+        }
+    }
 }
 
 /// An operation on a namespace.
@@ -112,15 +101,54 @@ pub enum Resource {
     Tenant(TenantName),
     Namespace(NamespaceName),
     Topic(TopicName),
+    /// The subscriptions of this name on all topics of a namespace.
+    NamespaceSubscription(NamespaceName, SubscriptionName),
+    Subscription(TopicName, SubscriptionName),
+}
+
+impl Resource {
+    pub(super) fn tenant(&self) -> Option<&TenantName> {
+        match self {
+            Self::Tenant(tenant) => Some(tenant),
+            other => other.namespace().map(NamespaceName::tenant),
+        }
+    }
+
+    pub(super) fn namespace(&self) -> Option<&NamespaceName> {
+        match self {
+            Self::Namespace(namespace) | Self::NamespaceSubscription(namespace, _) => Some(namespace),
+            other => other.topic().map(TopicName::namespace),
+        }
+    }
+
+    pub(super) fn topic(&self) -> Option<&TopicName> {
+        match self {
+            Self::Topic(topic) | Self::Subscription(topic, _) => Some(topic),
+            _ => None,
+        }
+    }
+
+    pub(super) fn subscription(&self) -> Option<&SubscriptionName> {
+        match self {
+            Self::NamespaceSubscription(_, subscription) | Self::Subscription(_, subscription) => {
+                Some(subscription)
+            }
+            _ => None,
+        }
+    }
 }
 
 impl fmt::Display for Resource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Cluster => f.write_str("cluster"),
+            Self::Cluster => f.write_str("the cluster"),
             Self::Tenant(name) => write!(f, "tenant {name}"),
             Self::Namespace(name) => write!(f, "namespace {name}"),
             Self::Topic(name) => write!(f, "topic {name}"),
+            Self::NamespaceSubscription(namespace, name) => {
+                write!(f, "subscription {name} of namespace {namespace}")
+            }
+            Self::Subscription(topic, name) => write!(f, "subscription {name} of topic {topic}"),
         }
     }
 }

@@ -1,0 +1,60 @@
+//! The interface to the authentication methods.
+
+use futures::future::BoxFuture;
+use geminga_common::error::{Code, Coded};
+use geminga_common::tls::PeerCertificate;
+use std::sync::Arc;
+
+/// What a client presents to authenticate. It has no `Debug` implementation, so that it cannot be logged.
+#[derive(Clone)]
+pub enum Credentials {
+    /// The client presented nothing.
+    None,
+    /// A JSON Web Token.
+    Token(Vec<u8>),
+    /// A user name and a password, as `user:password`.
+    Password(Vec<u8>),
+    /// A certificate that the TLS handshake has verified.
+    Certificate(PeerCertificate),
+    /// Credentials that the protocol could not decode, with the reason.
+    Malformed(&'static str),
+}
+
+/// The result of a successful authentication.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Identity {
+    /// The client's role.
+    pub role: Arc<str>,
+    /// When the credentials expire, in milliseconds since the Unix epoch.
+    pub expires_ms: Option<u64>,
+}
+
+/// Why a client was not authenticated. The texts are constants, so they cannot contain credentials.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum AuthError {
+    /// The credentials are missing or invalid.
+    #[error("{code}: authentication failed: {0}", code = Code::AUTHENTICATION)]
+    Refused(&'static str),
+    /// The credentials cannot be checked right now. Retryable.
+    #[error("{code}: cannot check the credentials: {0}. Try again", code = Code::SERVICE_NOT_READY)]
+    Unavailable(&'static str),
+}
+
+impl Coded for AuthError {
+    fn code(&self) -> Code {
+        match self {
+            Self::Refused(_) => Code::AUTHENTICATION,
+            Self::Unavailable(_) => Code::SERVICE_NOT_READY,
+        }
+    }
+}
+
+/// Verifies credentials.
+pub trait Authenticator: Send + Sync {
+    /// Returns the identity that the credentials prove. Slow work must not block the calling thread.
+    fn authenticate<'a>(&'a self, credentials: &'a Credentials)
+    -> BoxFuture<'a, Result<Identity, AuthError>>;
+
+    /// A number that changes when keys or passwords change. Open connections are then verified again.
+    fn version(&self) -> u64;
+}

@@ -1,0 +1,137 @@
+//! Tries every route as every kind of caller, on its own and on another tenant, and compares the result with
+//! `access_table.txt`.
+
+use super::fake::{Server, server_on};
+use super::routing::request_for;
+use crate::route::Route;
+use crate::routing::table::ROUTES;
+use geminga_broker_core::Plugins;
+use geminga_broker_core::auth::testing::{CALLERS, Caller, Level, secure_core};
+use geminga_broker_core::testing::TestCluster;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The written table: the level of each row name.
+fn table() -> BTreeMap<String, Level> {
+    use Level::*;
+    let levels = [
+        Public,
+        AnyRole,
+        NamespaceClient,
+        NamespaceSubscriber,
+        Client,
+        Producer,
+        Consumer,
+        Subscriber,
+        TenantAdmin,
+        SuperUser,
+    ];
+    let rows =
+        include_str!("access_table.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    rows.map(|row| {
+        let (level, name) = row.split_once(' ').unwrap();
+        (name.trim().to_owned(), *levels.iter().find(|known| format!("{known:?}") == level).expect(row))
+    })
+    .collect()
+}
+
+/// A route's method and pattern, with the abbreviations that the table explains.
+fn row_name(route: &Route) -> String {
+    let path = route
+        .pattern
+        .to_string()
+        .replace("/admin/v2/namespaces/{tenant}/{namespace}", "NAMESPACE")
+        .replace("/admin/v2/{domain:persistent|non-persistent}/{tenant}/{namespace}/{topic}", "TOPIC");
+    let path = path.split_once("{policy:").map_or(path.clone(), |(start, _)| format!("{start}{{policy}}"));
+    format!("{} {path}", route.method.as_ref().map_or("ANY", |method| method.as_str()))
+}
+
+fn headers(caller: &Caller) -> String {
+    match caller.proxy {
+        Some(proxy) => format!("authorization: Bearer {proxy}\r\nx-original-principal: {}\r\n", caller.role),
+        None => format!("authorization: Bearer {}\r\n", caller.role),
+    }
+}
+
+async fn secure_server() -> Server {
+    server_on(secure_core(&TestCluster::new(1), Plugins::default()).await).await
+}
+
+#[test]
+fn the_table_has_exactly_one_row_for_each_route() {
+    let (rows, routes): (BTreeSet<_>, BTreeSet<_>) =
+        (table().into_keys().collect(), ROUTES.iter().map(row_name).collect());
+    let describe = |route: &Route| format!("{} needs {}", row_name(route), route.permission);
+    let missing: Vec<_> =
+        ROUTES.iter().filter(|route| !rows.contains(&row_name(route))).map(describe).collect();
+    assert!(missing.is_empty(), "add rows to access_table.txt for:\n{}", missing.join("\n"));
+    assert_eq!(rows.difference(&routes).collect::<Vec<_>>(), [""; 0], "rows without a route");
+}
+
+#[tokio::test]
+async fn every_route_allows_exactly_the_callers_in_the_table() {
+    let (server, table) = (secure_server().await, table());
+    for (route, tenant) in ROUTES.iter().flat_map(|route| [(route, "own"), (route, "other")]) {
+        let level = table[&row_name(route)];
+        // The first template has the persistent domain, on which the topic grants are.
+        let names = [("{tenant}", tenant), ("{namespace}", "ns"), ("{topic}", "t"), ("{subscription}", "s")];
+        let template = names
+            .iter()
+            .fold(route.pattern.templates().remove(0), |path, (name, value)| path.replace(name, value));
+        let (method, path) = request_for(route, &template).unwrap();
+        let (status, head, _) = server.ask_with(method.as_str(), &path, "", "").await;
+        let is_challenged = status == 401 && head.contains("www-authenticate: bearer");
+        assert_eq!(is_challenged, level != Level::Public, "{method} {path} without credentials: {status}");
+        for caller in CALLERS {
+            let calls = server.fake.calls.lock().len();
+            let (status, _, body) = server.ask_with(method.as_str(), &path, &headers(caller), "").await;
+            let is_denied = status == 403 && body.contains("GM-7002");
+            assert!(
+                status != 401 && is_denied != caller.may(level, tenant),
+                "{method} {path} as {caller:?}: {status} {body}"
+            );
+            assert!(!is_denied || server.fake.calls.lock().len() == calls, "{method} {path} ran its handler");
+        }
+    }
+    server.tasks.stop();
+}
+
+#[tokio::test]
+async fn encoded_and_relative_paths_do_not_reach_another_tenant() {
+    let server = secure_server().await;
+    let long = format!("own/ns/{}", "x".repeat(10_000));
+    for path in [
+        "own/../other/ns/t",
+        "own/ns/../../other/ns/t",
+        "own/%2e%2e/t",
+        "own%2f..%2fother/ns/t",
+        "own/ns%2f..%2f..%2fother%2fns/t",
+        "/other//ns/t",
+        "%6fther/ns/t",
+        "OWN/ns/t",
+        "own%00/ns/t",
+        "own%0d%0a/ns/t",
+        "own%e2%80%ae/ns/t",
+        &long,
+    ] {
+        let path = format!("/admin/v2/persistent/{path}");
+        let (status, _, body) = server.ask_with("PUT", &path, "authorization: Bearer admin\r\n", "").await;
+        assert!([400, 403, 404, 412].contains(&status), "{path}: {status} {body}");
+    }
+    assert!(server.fake.calls.lock().is_empty() && server.fake.topics.lock().is_empty());
+    server.tasks.stop();
+}
+
+#[tokio::test]
+async fn ambiguous_credentials_are_refused() {
+    let server = secure_server().await;
+    for headers in [
+        "authorization: Bearer admin\r\nx-original-principal: root\r\n",
+        "authorization: Bearer root-proxy\r\n",
+        "authorization: Bearer root-proxy\r\nx-original-principal: root\r\nx-original-principal: nobody\r\n",
+        "authorization: Bearer root\r\nauthorization: Bearer nobody\r\n",
+        "authorization: root\r\n",
+    ] {
+        assert_eq!(server.ask_with("GET", "/admin/v2/tenants", headers, "").await.0, 401, "{headers}");
+    }
+    server.tasks.stop();
+}

@@ -1,0 +1,69 @@
+//! CONNECT: authenticates the client and answers with CONNECTED.
+
+use crate::access::{self, AccessMonitor};
+use crate::client_detection::ClientLibrary;
+use crate::context::{Context, End};
+use crate::peer::Handshake;
+use crate::respond;
+use geminga_broker_core::SERVER_VERSION;
+use geminga_broker_core::auth::Credentials;
+use geminga_broker_core::session::LoginRequest;
+use geminga_common::tls::PeerCertificate;
+use geminga_proto::pulsar as wire;
+use geminga_proto::pulsar::base_command::Type;
+use tokio::sync::mpsc;
+
+/// The newest protocol version that the broker speaks.
+const PROTOCOL_VERSION: i32 = 21;
+
+/// Authenticates the client and sets the context's session. If authentication is on, starts the connection's
+/// [`AccessMonitor`] and returns the channel that passes AUTH_RESPONSE commands to it.
+pub(crate) async fn authenticate(
+    cx: &mut Context,
+    connect: &wire::CommandConnect,
+    certificate: Option<&PeerCertificate>,
+) -> Result<Option<mpsc::Sender<wire::AuthData>>, End> {
+    let Some(changes) = cx.core.access_changes() else { return Ok(None) };
+    let (method, keys_version) = (connect.auth_method_name(), *changes.borrow());
+    let request = LoginRequest {
+        credentials: access::credentials(method, connect.auth_data(), certificate),
+        original_principal: connect.original_principal.clone().filter(|role| !role.is_empty()),
+        client: cx.peer.address.trim_start_matches('/').into(),
+    };
+    let login = request.authenticate(&cx.core).await.map_err(End::Unauthenticated)?;
+    cx.session = login.session;
+    // A certificate cannot be replaced on an open connection.
+    let can_refresh = connect.feature_flags.is_some_and(|flags| flags.supports_auth_refresh())
+        && matches!(request.credentials, Credentials::Token(_) | Credentials::Password(_));
+    let (sender, responses) = mpsc::channel(1);
+    cx.spawn(format!("access of {}", cx.peer.address), |cx| {
+        let (expires_ms, refresh_method) = (login.expires_ms, can_refresh.then(|| method.to_owned()));
+        AccessMonitor { cx, login: request, expires_ms, refresh_method, responses, changes, keys_version }
+            .run()
+    });
+    Ok(Some(sender))
+}
+
+/// Records what the client announced, and sends CONNECTED.
+pub(crate) fn accept(cx: &Context, connect: wire::CommandConnect, max_message_size: usize) {
+    let protocol_version = connect.protocol_version().min(PROTOCOL_VERSION);
+    cx.peer.set_handshake(Handshake {
+        library: ClientLibrary::parse(&connect.client_version),
+        client_version: connect.client_version,
+        protocol_version,
+        supports_partial_producer: connect
+            .feature_flags
+            .is_some_and(|flags| flags.supports_partial_producer()),
+    });
+    respond::command(&cx.peer, Type::Connected, |c| {
+        c.connected = Some(Box::new(wire::CommandConnected {
+            server_version: SERVER_VERSION.to_owned(),
+            protocol_version: Some(protocol_version),
+            max_message_size: Some(max_message_size as i32),
+            feature_flags: Some(wire::FeatureFlags {
+                supports_get_partitioned_metadata_without_auto_creation: Some(true),
+                ..Default::default()
+            }),
+        }));
+    });
+}

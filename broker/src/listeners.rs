@@ -1,0 +1,88 @@
+//! A broker's ports, and the URLs that it advertises for them.
+
+use geminga_broker_core::{Addresses, TlsUrls};
+use geminga_common::listener::Listener;
+use geminga_common::tls::Acceptor;
+use std::io;
+use std::net::{Ipv6Addr, SocketAddr};
+use tokio::net::TcpListener;
+
+/// A bound port for the Pulsar protocol and one for HTTP.
+pub struct PortPair {
+    /// The port of the Pulsar protocol.
+    pub pulsar: TcpListener,
+    /// The port of the REST API and metrics.
+    pub http: TcpListener,
+}
+
+/// A broker's bound ports. At least one pair must be present.
+pub struct Listeners {
+    /// The ports without TLS.
+    pub plain: Option<PortPair>,
+    /// The ports with TLS.
+    pub tls: Option<(PortPair, Acceptor)>,
+}
+
+impl Listeners {
+    /// Ports without TLS.
+    #[must_use]
+    pub fn plain(pulsar: TcpListener, http: TcpListener) -> Self {
+        Self { plain: Some(PortPair { pulsar, http }), tls: None }
+    }
+
+    /// The URLs of the ports. A non-empty `advertised` replaces their host.
+    pub fn addresses(&self, advertised: &str) -> io::Result<Addresses> {
+        let urls = |ports: &PortPair, schemes: [&str; 2]| {
+            let (pulsar, http) = (ports.pulsar.local_addr()?, ports.http.local_addr()?);
+            io::Result::Ok((
+                url(schemes[0], pulsar, advertised),
+                url(schemes[1], http, advertised),
+                pulsar.ip(),
+            ))
+        };
+        let tls = self.tls.as_ref().map(|(ports, _)| urls(ports, ["pulsar+ssl", "https"])).transpose()?;
+        let plain = self.plain.as_ref().map(|ports| urls(ports, ["pulsar", "http"])).transpose()?;
+        let (pulsar, http, ip) =
+            plain.or_else(|| tls.clone()).ok_or_else(|| io::Error::other("no port is open"))?;
+        let tls = tls.map(|(pulsar, http, _)| TlsUrls { pulsar, http });
+        Ok(Addresses { pulsar, http, tls, loopback: ip.is_loopback() })
+    }
+
+    /// The listeners of the Pulsar protocol and those of HTTP.
+    pub(crate) fn by_protocol(self) -> (Vec<Listener>, Vec<Listener>) {
+        let pairs = self.plain.map(|ports| (ports, None)).into_iter();
+        pairs
+            .chain(self.tls.map(|(ports, tls)| (ports, Some(tls))))
+            .map(|(ports, tls)| (Listener::new(ports.pulsar, tls.clone()), Listener::new(ports.http, tls)))
+            .unzip()
+    }
+}
+
+fn url(scheme: &str, address: SocketAddr, advertised: &str) -> String {
+    match (advertised, advertised.parse::<Ipv6Addr>()) {
+        ("", _) => format!("{scheme}://{address}"),
+        (_, Ok(host)) => format!("{scheme}://[{host}]:{}", address.port()),
+        (host, Err(_)) => format!("{scheme}://{host}:{}", address.port()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_ipv6_host_is_put_in_brackets() {
+        for (advertised, host) in [
+            ("", "[::1]"),
+            ("2001:db8::7", "[2001:db8::7]"),
+            ("[2001:db8::7]", "[2001:db8::7]"),
+            ("10.0.0.7", "10.0.0.7"),
+            ("broker-7.example", "broker-7.example"),
+        ] {
+            assert_eq!(
+                url("pulsar", "[::1]:6650".parse().unwrap(), advertised),
+                format!("pulsar://{host}:6650")
+            );
+        }
+    }
+}
