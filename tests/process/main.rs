@@ -22,6 +22,7 @@ mod open_files;
 mod peek;
 mod policies;
 mod positions;
+mod quotas;
 mod refusals;
 mod stats;
 mod terminated;

@@ -10,6 +10,7 @@ use crate::maintenance;
 use crate::namespace::ownership::{self, Ownership};
 use crate::namespace::{Defaults, NamespaceError, Namespaces};
 use crate::policies::PolicyResolver;
+use crate::quota::{Quotas, UsageTracker};
 use crate::schema::SchemaRegistry;
 use crate::size_limits::SizeLimits;
 use crate::storage::Storage;
@@ -39,6 +40,7 @@ pub struct Core {
     pub(crate) schemas: SchemaRegistry,
     pub(crate) cluster: Cluster,
     pub(crate) health: HealthCheck,
+    pub(crate) usage: Arc<UsageTracker>,
     pub(crate) authorizer: Arc<dyn Authorizer>,
     pub(crate) is_disk_full: IsDiskFull,
     publish_budget: Budget,
@@ -73,6 +75,7 @@ impl Core {
             tasks: deps.tasks.clone(),
             draining: CancellationToken::new(),
             policies: PolicyResolver::new(namespaces.clone(), &config, deps.tier.as_deref()),
+            quotas: Quotas::new(namespaces.clone(), deps.clock.clone()),
             formats: plugins.formats,
             tier: deps.tier.clone(),
             disk_full: Default::default(),
@@ -84,6 +87,7 @@ impl Core {
         let topics = Topics::new(context, storage.clone(), Bundles { namespaces, ownership });
         maintenance::follow_changes(&topics, lost);
         Ok(Arc::new(Self {
+            usage: UsageTracker::new(topics.clone(), deps.in_cluster),
             topics,
             schemas: SchemaRegistry::new(deps.metadata.clone(), &config.cluster),
             cluster: Cluster::new(storage.clone(), &deps),
@@ -99,7 +103,7 @@ impl Core {
 
     /// Starts the background tasks: recovery of unowned bundles, repair, deletion and policies of unloaded topics.
     pub fn start_maintenance(&self) {
-        maintenance::start(&self.topics, self.in_cluster, self.bookies_settled.clone());
+        maintenance::start(&self.topics, &self.usage, self.in_cluster, self.bookies_settled.clone());
         self.cluster.start_repair();
     }
 

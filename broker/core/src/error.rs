@@ -3,6 +3,7 @@
 use crate::namespace::ownership::Member;
 use crate::namespace::{NamespaceError, ResolveError};
 use crate::policies::Exceeded;
+use crate::quota::TenantLimit;
 use crate::schema::SchemaError;
 use geminga_broker_storage::managed_ledger::ReadError;
 use geminga_common::error::{Code, Coded};
@@ -82,6 +83,9 @@ pub enum TopicError {
     /// The backlog exceeds a quota that blocks producers.
     #[error("Cannot create producer on topic with backlog quota exceeded ({})", .0.name())]
     QuotaExceeded(Exceeded),
+    /// The tenant has reached one of its quotas.
+    #[error(transparent)]
+    TenantLimit(#[from] TenantLimit),
     /// The topic has reached its producer limit.
     #[error("{0}")]
     Limit(String),
@@ -116,6 +120,7 @@ impl TopicError {
             NamespaceError::Resolve(ResolveError::NotFound(_)) => Self::NotFound(name.clone()),
             NamespaceError::Resolve(error) => Self::NotAllowed(error.to_string()),
             NamespaceError::TooManyTopics(_) => Self::NotAllowed(error.to_string()),
+            NamespaceError::TenantLimit(limit) => Self::TenantLimit(limit),
             NamespaceError::Metadata(error) => Self::metadata(&error),
             NamespaceError::Decode(_) => Self::Metadata(Code::RECORD_UNREADABLE, error.to_string()),
             other => Self::Metadata(Code::CONFLICT, other.to_string()),

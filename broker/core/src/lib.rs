@@ -14,6 +14,7 @@
 //! | `core` | assembles the parts; start and drain |
 //! | `topics`, `bundles`, `cursor_logs`, `storage` | loading a topic, and the things that a load needs |
 //! | `policies` | the policies in effect on a topic |
+//! | [`quota`] | limits that topics share, and the usage of each tenant |
 //! | `maintenance` | background tasks |
 //! | `cluster`, `health`, `size_limits` | the state of the cluster as this broker sees it |
 
@@ -34,6 +35,7 @@ mod maintenance;
 mod meter;
 pub mod namespace;
 mod policies;
+pub mod quota;
 mod reply;
 pub mod schema;
 pub mod session;

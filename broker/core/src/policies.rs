@@ -4,13 +4,16 @@
 use crate::config::Config;
 use crate::dispatch::DispatchConfig;
 use crate::namespace::{
-    self, BacklogQuotaType, Namespaces, Policies, PublishRate, QuotaPolicy, SchemaCompatibility,
+    self, BacklogQuotaType, DispatchRate, Namespaces, Policies, QuotaPolicy, SchemaCompatibility,
+    SubscribeRate,
 };
+use crate::quota::Rate;
 use geminga_broker_storage::managed_ledger::Retention;
 use geminga_broker_storage::managed_ledger::offload::Rules as OffloadRules;
-use geminga_common::names::TopicName;
+use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_offload::Tier;
 use geminga_offload::config::CompoundPolicy;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -93,6 +96,23 @@ pub(crate) struct Limits {
     pub(crate) subscriptions: Option<u64>,
 }
 
+/// The rate limits of a topic and its subscriptions. `None` means unlimited.
+#[derive(Clone, Debug)]
+pub(crate) struct Rates {
+    pub(crate) publish: Option<Rate>,
+    pub(crate) dispatch: Option<Rate>,
+    pub(crate) subscribe: Option<SubscribeRate>,
+    each_subscription: Option<DispatchRate>,
+    by_subscription: BTreeMap<String, DispatchRate>,
+}
+
+impl Rates {
+    /// The dispatch rate limit of one subscription.
+    pub(crate) fn of_subscription(&self, name: &SubscriptionName) -> Option<Rate> {
+        Rate::of_dispatch(self.by_subscription.get(name.as_str()).copied().or(self.each_subscription)?)
+    }
+}
+
 /// Rules for the schemas of producers and consumers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SchemaRules {
@@ -109,7 +129,7 @@ pub(crate) struct TopicPolicies {
     pub(crate) limits: Limits,
     pub(crate) encryption_required: bool,
     pub(crate) auto_create_subscriptions: bool,
-    pub(crate) publish_rate: Option<PublishRate>,
+    pub(crate) rates: Rates,
     pub(crate) dispatch: DispatchConfig,
     pub(crate) backlog: BacklogRules,
     pub(crate) offload: OffloadRules,
@@ -155,8 +175,7 @@ impl PolicyResolver {
             encryption_required: levels.namespace.is_some_and(|n| n.encryption_required),
             auto_create_subscriptions: auto_create
                 .unwrap_or(self.namespaces.defaults().auto_subscription_creation),
-            publish_rate: levels
-                .first(|t| t.publish_rate, |n| n.publish_max_message_rate.get(&self.cluster).copied()),
+            rates: levels.rates(&self.cluster),
             dispatch: levels.dispatch(self.dispatch.clone()),
             backlog: levels.backlog(),
             offload: levels.offload(self.offload_lag_ms, self.offload_together),
@@ -189,6 +208,22 @@ impl Levels<'_> {
                 self.first(|t| t.max_consumers_per_subscription, |n| n.max_consumers_per_subscription),
             ),
             subscriptions: positive(self.first(|t| t.max_subscriptions, |n| n.max_subscriptions_per_topic)),
+        }
+    }
+
+    fn rates(&self, cluster: &str) -> Rates {
+        let publish = self.first(|t| t.publish_rate, |n| n.publish_max_message_rate.get(cluster).copied());
+        let dispatch = self.first(|t| t.dispatch_rate, |n| n.topic_dispatch_rate.get(cluster).copied());
+        let subscribe = self.first(|t| t.subscribe_rate, |n| n.cluster_subscribe_rate.get(cluster).copied());
+        Rates {
+            publish: publish.and_then(|rate| Rate::from_signed(rate.messages, rate.bytes)),
+            dispatch: dispatch.and_then(Rate::of_dispatch),
+            subscribe: subscribe.filter(|rate| rate.per_consumer > 0),
+            each_subscription: self.first(
+                |t| t.subscription_dispatch_rate,
+                |n| n.subscription_dispatch_rate.get(cluster).copied(),
+            ),
+            by_subscription: self.topic.map(|t| t.dispatch_rate_by_subscription.clone()).unwrap_or_default(),
         }
     }
 

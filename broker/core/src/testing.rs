@@ -207,6 +207,11 @@ impl Recorder {
         }
     }
 
+    /// Removes and returns the events so far.
+    pub fn take_events(&self) -> Vec<Event> {
+        self.events.lock().drain(..).collect()
+    }
+
     fn record(&self, events: impl IntoIterator<Item = Event>) {
         self.events.lock().extend(events);
         self.recorded.notify_one();

@@ -130,7 +130,8 @@ impl Topics {
         let ledger = self.open_ledger(&name, &grant, create, mailbox.log_events()).await?;
         let stored =
             cursors.subscriptions(ledger.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
-        let task = TopicTask::new(self.context.clone(), name.clone(), mailbox, ledger, cursors, stored);
+        let size = self.context.quotas.storage.track(&grant.bundle, grant.epoch, &name);
+        let task = TopicTask::new(self.context.clone(), name.clone(), mailbox, ledger, size, cursors, stored);
         let handle = task.handle();
         {
             let mut slots = self.slots.lock();
@@ -161,8 +162,8 @@ impl Topics {
         let namespaces = &self.bundles.namespaces;
         let refusal = |error| TopicError::namespace(name, error);
         let mut mode = ml::CreateMode::MustExist;
-        // The namespace's lock is held until the topic exists, so that concurrent creations cannot exceed the
-        // namespace's topic limit.
+        // The tenant's lock is held until the topic exists, so that concurrent creations cannot exceed a
+        // topic limit.
         let mut reservation = None;
         for _ in 0..CREATION_ATTEMPTS {
             let deps = self.storage.ledger_deps(grant.epoch, grant.guard.clone());

@@ -7,8 +7,9 @@ use super::stats::{InternalStats, TopicStats};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::placement::PlacementStats;
+use geminga_broker_core::quota::TenantUsage;
 use geminga_common::ids::{EntryId, LedgerId, Position};
-use geminga_common::names::{BundleRange, NamespaceName, SubscriptionName, TopicName};
+use geminga_common::names::{BundleRange, NamespaceName, SubscriptionName, TenantName, TopicName};
 use std::collections::BTreeMap;
 
 /// Why a broker operation failed. The variant determines the HTTP status.
@@ -37,6 +38,9 @@ pub enum ApiError {
     /// The request would have no effect, and Pulsar reports that as a conflict (409).
     #[error("{0}")]
     NothingToDo(String),
+    /// The tenant has reached one of its quotas (409).
+    #[error("{0}")]
+    TenantLimit(String),
     /// The authorizer refused the operation (403).
     #[error("{0}")]
     Forbidden(String),
@@ -224,6 +228,13 @@ pub trait BrokerApi: Send + Sync + 'static {
         namespace: &'a NamespaceName,
         range: Option<BundleRange>,
     ) -> ApiFuture<'a, ()>;
+
+    // --- tenants
+    /// A tenant's usage in the whole cluster.
+    fn tenant_usage<'a>(&'a self, tenant: &'a TenantName) -> ApiFuture<'a, TenantUsage>;
+    /// Each tenant's traffic and connections on this broker, with its storage and topics in the whole
+    /// cluster.
+    fn tenant_usage_on_broker(&self) -> BTreeMap<TenantName, TenantUsage>;
 
     // --- topics
     /// The loaded topics of a namespace, persistent and non-persistent. Non-persistent topics can be listed

@@ -6,6 +6,7 @@ pub(super) const NAMESPACE: &[&str] = &[
     "autoSubscriptionCreation",
     "autoTopicCreation",
     "backlogQuota",
+    "dispatchRate",
     "isAllowAutoUpdateSchema",
     "maxConsumersPerSubscription",
     "maxConsumersPerTopic",
@@ -25,11 +26,14 @@ pub(super) const NAMESPACE: &[&str] = &[
     "retention",
     "schemaCompatibilityStrategy",
     "schemaValidationEnforced",
+    "subscribeRate",
+    "subscriptionDispatchRate",
 ];
 
 /// The enforced topic policies, each named by the last segment of its REST path.
 pub(super) const TOPIC: &[&str] = &[
     "backlogQuota",
+    "dispatchRate",
     "maxConsumers",
     "maxConsumersPerSubscription",
     "maxProducers",
@@ -42,4 +46,6 @@ pub(super) const TOPIC: &[&str] = &[
     "retention",
     "schemaCompatibilityStrategy",
     "schemaValidationEnforced",
+    "subscribeRate",
+    "subscriptionDispatchRate",
 ];

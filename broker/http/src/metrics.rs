@@ -3,6 +3,7 @@
 
 mod cluster;
 mod offload;
+mod tenants;
 mod topics;
 
 use super::stats::TopicStats;
@@ -14,6 +15,7 @@ use geminga_common::names::TopicName;
 pub(super) fn render(rest: &Rest, stats: &[(TopicName, TopicStats)]) -> String {
     let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
     topics::add(&mut page, &labels, stats);
+    tenants::add(&mut page, &labels, &rest.broker.tenant_usage_on_broker());
     offload::add_broker(&mut page, &labels, rest);
     if let Some(stats) = rest.broker.repair_stats() {
         page.add_all(cluster::REPAIR, &labels, &stats);

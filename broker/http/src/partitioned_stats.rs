@@ -161,7 +161,27 @@ impl SubscriptionStats {
         self.non_contiguous_deleted_messages_ranges_serialized_size +=
             part.non_contiguous_deleted_messages_ranges_serialized_size;
         self.delayed_message_index_size_in_bytes += part.delayed_message_index_size_in_bytes;
+        self.add_throttling(part);
         add_consumers(&mut self.consumers, &part.consumers);
+    }
+
+    fn add_throttling(&mut self, part: &SubscriptionStats) {
+        if self.dispatch_throttled_by.is_none() && part.dispatch_throttled_by.is_some() {
+            self.dispatch_throttled_by.clone_from(&part.dispatch_throttled_by);
+            self.wait_reason.clone_from(&part.wait_reason);
+        }
+        self.dispatch_throttled_msg_events_by_subscription_limit +=
+            part.dispatch_throttled_msg_events_by_subscription_limit;
+        self.dispatch_throttled_bytes_events_by_subscription_limit +=
+            part.dispatch_throttled_bytes_events_by_subscription_limit;
+        self.dispatch_throttled_msg_events_by_topic_limit +=
+            part.dispatch_throttled_msg_events_by_topic_limit;
+        self.dispatch_throttled_bytes_events_by_topic_limit +=
+            part.dispatch_throttled_bytes_events_by_topic_limit;
+        self.dispatch_throttled_msg_events_by_broker_limit +=
+            part.dispatch_throttled_msg_events_by_broker_limit;
+        self.dispatch_throttled_bytes_events_by_broker_limit +=
+            part.dispatch_throttled_bytes_events_by_broker_limit;
     }
 }
 

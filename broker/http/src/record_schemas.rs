@@ -6,7 +6,7 @@
 use geminga_broker_core::namespace::{
     AuthAction, AutoSubscriptionCreation, AutoTopicCreation, BacklogQuota, BacklogQuotaType, BundlesData,
     DelayedDelivery, DispatchRate, InactiveTopicPolicies, OffloadPolicies, Persistence, PublishRate,
-    Retention, SchemaCompatibility, SubscribeRate, Tenant,
+    ResourceGroup, Retention, SchemaCompatibility, SubscribeRate, Tenant,
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;
@@ -85,6 +85,7 @@ inferred! {
     },
     Persistence: { "managedLedgerStorageClassName": "bookkeeper" },
     PublishRate: {},
+    ResourceGroup: {},
     Retention: { "retentionTimeInMinutes": 60, "retentionSizeInMB": 1024 },
     SubscribeRate: {},
     Tenant: { "adminRoles": ["admin"], "allowedClusters": ["standalone"] },

@@ -272,7 +272,9 @@ impl From<ApiError> for RestError {
             ApiError::TopicNotFound(_)
             | ApiError::SubscriptionNotFound { .. }
             | ApiError::MessageNotFound(_) => StatusCode::NOT_FOUND,
-            ApiError::Conflict(_) | ApiError::NothingToDo(_) => StatusCode::CONFLICT,
+            ApiError::Conflict(_) | ApiError::NothingToDo(_) | ApiError::TenantLimit(_) => {
+                StatusCode::CONFLICT
+            }
             ApiError::Busy(_) | ApiError::Precondition(_) => StatusCode::PRECONDITION_FAILED,
             ApiError::Forbidden(_) => StatusCode::FORBIDDEN,
             ApiError::NotAllowed(_) => StatusCode::METHOD_NOT_ALLOWED,
@@ -295,9 +297,10 @@ impl From<NamespaceError> for RestError {
     fn from(error: NamespaceError) -> Self {
         use NamespaceError as E;
         let status = match &error {
-            E::TenantNotFound(_) | E::NamespaceNotFound(_) | E::Resolve(ResolveError::NotFound(_)) => {
-                StatusCode::NOT_FOUND
-            }
+            E::TenantNotFound(_)
+            | E::NamespaceNotFound(_)
+            | E::ResourceGroupNotFound
+            | E::Resolve(ResolveError::NotFound(_)) => StatusCode::NOT_FOUND,
             E::TenantExists(_)
             | E::TenantNotEmpty(_)
             | E::NamespaceExists(_)
@@ -306,6 +309,7 @@ impl From<NamespaceError> for RestError {
             | E::TopicDeleting(_)
             | E::TopicExists(_)
             | E::NotPartitioned(_)
+            | E::TenantLimit(_)
             | E::Conflict => StatusCode::CONFLICT,
             E::PartitionsFewer { .. } => StatusCode::UNPROCESSABLE_ENTITY,
             E::PartitionCount(_) => StatusCode::NOT_ACCEPTABLE,

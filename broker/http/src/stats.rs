@@ -173,6 +173,9 @@ pub struct SubscriptionStats {
     /// Geminga extension: why dispatch is paused. Absent while messages are delivered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wait_reason: Option<String>,
+    /// Geminga extension: the dispatch rate limit that is delaying messages. Absent when none is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dispatch_throttled_by: Option<String>,
     /// Geminga extension: permanently lost entries skipped since the topic was loaded. Absent if none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_entries: Option<u64>,

@@ -2,6 +2,7 @@
 //! the real server on a loopback port, with a fake broker.
 
 mod fake;
+mod quotas;
 mod routing;
 
 use super::api::BrokerApi as _;
@@ -192,8 +193,8 @@ async fn policies_are_set_read_and_refused_as_pulsar_does() {
             "Unknown topic type [x]",
         ),
         ("POST", &at("deduplication"), r#""x""#, 400, "boolean"),
-        ("POST", &at("dispatchRate"), "{}", 501, "dispatchRate"),
-        ("GET", &at("dispatchRate"), "", 200, "="),
+        ("POST", &at("replicatorDispatchRate"), "{}", 501, "replicatorDispatchRate"),
+        ("GET", &at("replicatorDispatchRate"), "", 200, "="),
         ("POST", &at("replication"), r#"["nope"]"#, 403, "Invalid cluster id: nope"),
         ("POST", &at("replication"), "[]", 412, "ClusterIds"),
         ("PUT", &at("property/a/b%20c"), "", 204, "="),

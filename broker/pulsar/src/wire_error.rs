@@ -2,6 +2,7 @@
 
 use geminga_broker_core::TopicError;
 use geminga_broker_core::namespace::QuotaPolicy;
+use geminga_broker_core::quota::TenantLimit;
 use geminga_common::error::Code;
 use geminga_proto::pulsar::ServerError;
 
@@ -33,6 +34,12 @@ pub(crate) fn server_error(error: &TopicError) -> ServerError {
         TopicError::IncompatibleSchema(_) => ServerError::IncompatibleSchema,
         TopicError::InvalidName(_) => ServerError::InvalidTopicName,
         TopicError::Limit(_) => ServerError::ProducerBusy,
+        TopicError::TenantLimit(TenantLimit::Storage(..)) => {
+            ServerError::ProducerBlockedQuotaExceededException
+        }
+        TopicError::TenantLimit(TenantLimit::Topics(..) | TenantLimit::Connections(..)) => {
+            ServerError::NotAllowedError
+        }
         TopicError::QuotaExceeded(exceeded) => match exceeded.policy() {
             QuotaPolicy::ProducerException => ServerError::ProducerBlockedQuotaExceededException,
             QuotaPolicy::ProducerRequestHold | QuotaPolicy::ConsumerBacklogEviction => {

@@ -128,6 +128,18 @@ codes! {
     3009 OUT_OF_MEMORY_BUDGET: "the memory budget is exhausted", pulsar 14, http 503, grpc 8,
         retry true, advice "Retry. If the error persists, check whether the bookie's disk keeps up with the \
         write rate.";
+    3010 TENANT_STORAGE_QUOTA: "the tenant has reached its storage quota", pulsar 8, http 507, grpc 8,
+        retry false, advice "Consume or delete messages, shorten the retention, or raise `maxStorageBytes` \
+        in the [tenant's quota](quotas.md#tenant-quotas).";
+    3011 TENANT_TOPIC_QUOTA: "the tenant has reached its topic quota", pulsar 22, http 409, grpc 8,
+        retry false, advice "Delete unused topics, or raise `maxTopics` in the \
+        [tenant's quota](quotas.md#tenant-quotas).";
+    3012 TENANT_CONNECTION_QUOTA: "the tenant has reached its connection quota", pulsar 22, http 409, grpc 8,
+        retry false, advice "Close unused clients, or raise `maxConnections` in the \
+        [tenant's quota](quotas.md#tenant-quotas).";
+    3013 SUBSCRIBE_RATE_EXCEEDED: "the consumer subscribes too often", pulsar 22, http 429, grpc 8,
+        retry true, advice "Retry after the period of the [`subscribeRate` policy](quotas.md#rate-policies), \
+        or raise the limit.";
     3020 BOOKIE_SLOW: "a bookie is much slower than the others", pulsar 1, http 503, grpc 14,
         retry true, advice "Check the disk, CPU load and network of the bookie that the message names.";
     4001 PERSISTENCE: "the data could not be stored", pulsar 2, http 500, grpc 14,

@@ -11,6 +11,8 @@
 //! | `owner/{tenant}/{ns}/{range}` | the owner of a bundle; leased |
 //! | `bd/{tenant}/{ns}/{range}` | a bundle's epoch counter |
 //! | `tn/{tenant}`, `ns/{tenant}/{ns}` | tenant; namespace |
+//! | `quota/{tenant}`, `rg/{name}` | a tenant's quota; a resource group |
+//! | `usage/{broker}/{tenant}` | a tenant's traffic, connections and stored bytes on one broker; leased |
 //! | `pt/{tenant}/{ns}/{topic}` | partition count |
 //! | `tp/{tenant}/{ns}/{topic}` | policies and properties of one topic, shared by its partitions |
 //! | `cl/{tenant}/{ns}/{range}` | ledgers of a bundle's cursor log |
@@ -271,6 +273,56 @@ impl Keys {
     pub fn tenant_of_key(&self, key: &str) -> Option<TenantName> {
         let [tenant] = self.segments("tn", key)?;
         TenantName::parse(tenant).ok()
+    }
+
+    /// The key of a tenant's quota.
+    #[must_use]
+    pub fn tenant_quota(&self, tenant: &TenantName) -> String {
+        self.at(format_args!("quota/{tenant}"))
+    }
+
+    /// The key prefix of all tenants' quotas.
+    #[must_use]
+    pub fn tenant_quotas_prefix(&self) -> String {
+        self.at(format_args!("quota/"))
+    }
+
+    /// The key of a resource group.
+    #[must_use]
+    pub fn resource_group(&self, name: &str) -> String {
+        self.at(format_args!("rg/{}", percent_encode(name)))
+    }
+
+    /// The key prefix of all resource groups.
+    #[must_use]
+    pub fn resource_groups_prefix(&self) -> String {
+        self.at(format_args!("rg/"))
+    }
+
+    /// Parses the name from a [`Self::resource_group`] key.
+    #[must_use]
+    pub fn resource_group_of_key(&self, key: &str) -> Option<String> {
+        let [name] = self.segments("rg", key)?;
+        percent_decode(name)
+    }
+
+    /// The leased key of a broker's report of a tenant's usage. `broker` is its `host:port`.
+    #[must_use]
+    pub fn usage(&self, broker: &str, tenant: &TenantName) -> String {
+        self.at(format_args!("usage/{}/{tenant}", percent_encode(broker)))
+    }
+
+    /// The key prefix of all brokers' usage reports.
+    #[must_use]
+    pub fn usage_prefix(&self) -> String {
+        self.at(format_args!("usage/"))
+    }
+
+    /// Parses the broker and the tenant from a [`Self::usage`] key.
+    #[must_use]
+    pub fn usage_of_key(&self, key: &str) -> Option<(String, TenantName)> {
+        let [broker, tenant] = self.segments("usage", key)?;
+        Some((percent_decode(broker)?, TenantName::parse(tenant).ok()?))
     }
 
     /// The key of a namespace's record.

@@ -230,6 +230,12 @@ impl Dispatcher {
         self.reader_mut().fail(read);
     }
 
+    /// Cancels the read that `decide` has just returned, because a rate limit forbids it. A later `decide`
+    /// requests it again.
+    pub fn cancel_read(&mut self) {
+        self.reader_mut().cancel();
+    }
+
     /// Records that a whole entry is acknowledged. Returns the released messages if a consumer held the
     /// entry.
     pub fn acked(&mut self, position: Position) -> Option<Released> {

@@ -32,6 +32,7 @@ pub(super) async fn policies(topics: Arc<Topics>) {
     while changes.changed().await.is_ok() {
         tokio::time::sleep(DEBOUNCE).await;
         changes.mark_unchanged();
+        topics.context.quotas.forget_unused();
         topics.loaded().iter().for_each(TopicHandle::policies_changed);
     }
 }

@@ -16,6 +16,7 @@ mod object_store;
 mod orphans;
 pub(crate) mod unloaded_topics;
 
+use crate::quota::UsageTracker;
 use crate::topics::Topics;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
@@ -54,7 +55,12 @@ pub(crate) fn follow_bookies(
     spawn(topics, "follow bookies", OnFailure::StopProcess, &topics.context.tasks.token(), follow);
 }
 
-pub(crate) fn start(topics: &Arc<Topics>, in_cluster: bool, bookies_settled: Arc<Notify>) {
+pub(crate) fn start(
+    topics: &Arc<Topics>,
+    usage: &Arc<UsageTracker>,
+    in_cluster: bool,
+    bookies_settled: Arc<Notify>,
+) {
     let (storage, log) = (|| topics.storage.clone(), OnFailure::Log);
     let (stop, draining) = (&topics.context.tasks.token(), &topics.context.draining);
     spawn(
@@ -72,6 +78,7 @@ pub(crate) fn start(topics: &Arc<Topics>, in_cluster: bool, bookies_settled: Arc
         None => spawn(topics, "find offloaded ledgers", log, stop, object_store::warn_if_needed(storage())),
     }
     spawn(topics, "unloaded topics", log, draining, unloaded_topics::scan_periodically(topics.clone()));
+    spawn(topics, "tenant usage", log, draining, usage.clone().run());
     spawn(topics, "orphans", log, draining, orphans::recover(topics.clone(), in_cluster));
 }
 

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The result of a write by this process.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum WriteResult {
     /// The revision of the write and the new value, or `None` if the record was deleted.
     Written(Revision, Option<Bytes>),

@@ -4,6 +4,7 @@
 use super::cache::RecordCache;
 use super::partitioned::PartitionedTopicMetadata;
 use super::policies::{Policies, Tenant};
+use super::quota_records::{ResourceGroup, TenantQuota};
 use super::topic_policies::TopicRecord;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore};
@@ -21,6 +22,8 @@ pub(super) struct Caches {
     pub(super) namespaces: RecordCache<Policies>,
     pub(super) partitioned: RecordCache<PartitionedTopicMetadata>,
     pub(super) topics: RecordCache<TopicRecord>,
+    pub(super) quotas: RecordCache<TenantQuota>,
+    pub(super) groups: RecordCache<ResourceGroup>,
     changes: watch::Sender<u64>,
 }
 
@@ -36,12 +39,16 @@ impl Caches {
             namespaces: RecordCache::new(keys.all_namespaces_prefix()),
             partitioned: RecordCache::new(keys.all_partitioned_prefix()),
             topics: RecordCache::new(keys.all_topic_settings_prefix()),
+            quotas: RecordCache::new(keys.tenant_quotas_prefix()),
+            groups: RecordCache::new(keys.resource_groups_prefix()),
             changes: watch::Sender::new(0),
         });
         watch_prefix(&caches, store, tasks, "tenants", |c| &c.tenants).await?;
         watch_prefix(&caches, store, tasks, "namespaces", |c| &c.namespaces).await?;
         watch_prefix(&caches, store, tasks, "partitioned", |c| &c.partitioned).await?;
         watch_prefix(&caches, store, tasks, "topic-settings", |c| &c.topics).await?;
+        watch_prefix(&caches, store, tasks, "quotas", |c| &c.quotas).await?;
+        watch_prefix(&caches, store, tasks, "resource-groups", |c| &c.groups).await?;
         Ok(caches)
     }
 

@@ -7,6 +7,7 @@
 use super::codec::DecodeError;
 use super::creation::ResolveError;
 use super::partitioned::PARTITIONS_MAX;
+use crate::quota::TenantLimit;
 use geminga_common::metadata::MetaError;
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
 
@@ -60,6 +61,12 @@ pub enum NamespaceError {
     /// The namespace has as many topics as its policy allows.
     #[error("Exceed maximum number of topics in namespace.")]
     TooManyTopics(NamespaceName),
+    /// The tenant's quota does not allow more topics.
+    #[error(transparent)]
+    TenantLimit(TenantLimit),
+    /// The resource group does not exist.
+    #[error("ResourceGroup does not exist")]
+    ResourceGroupNotFound,
     /// The topic's name conflicts with the partition metadata, or the topic does not exist.
     #[error(transparent)]
     Resolve(#[from] ResolveError),

@@ -1,8 +1,8 @@
 //! A lock per name, for check-then-create sequences. Without it, two concurrent requests could both pass the
 //! check.
 //!
-//! The locks are local to this broker. As in Pulsar, brokers that create topics in one namespace at the same
-//! time can together exceed its topic limit.
+//! The locks are local to this broker. As in Pulsar, brokers that create topics in one namespace or tenant
+//! at the same time can together exceed its topic limit.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::Arc;

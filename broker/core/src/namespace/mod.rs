@@ -7,6 +7,7 @@
 //! | `topics` | its operations on topics: partition counts, listing, topic policies |
 //! | `bootstrap` | creation of `public/default` and `pulsar/system` |
 //! | `policies`, `topic_policies`, `policy_values`, `partitioned` | the record types |
+//! | `quota_records` | tenant quotas and resource groups |
 //! | `creation` | rules for loading and auto-creating topics; broker defaults |
 //! | `listing` | topic list hash and pattern filter |
 //! | [`ownership`] | bundle ownership: epochs, guards, lost leases, orphaned bundles |
@@ -33,6 +34,7 @@ pub mod ownership;
 mod partitioned;
 mod policies;
 mod policy_values;
+mod quota_records;
 mod registry;
 mod topic_policies;
 mod topics;
@@ -51,6 +53,7 @@ pub use policy_values::{
     DelayedDelivery, DispatchRate, InactiveDeleteMode, InactiveTopicPolicies, OffloadPolicies, Persistence,
     PublishRate, QuotaPolicy, Retention, SchemaCompatibility, SubscribeRate, TopicType,
 };
+pub use quota_records::{QuotaRecords, ResourceGroup, TenantQuota};
 pub use registry::Namespaces;
 pub use topic_policies::{TopicPolicies, TopicRecord};
 pub use topics::Deletion;

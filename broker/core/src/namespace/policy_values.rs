@@ -269,6 +269,12 @@ pub struct DispatchRate {
     pub period_seconds: i32,
 }
 
+impl DispatchRate {
+    /// The rate in effect where none is set.
+    pub const UNLIMITED: Self =
+        Self { messages: -1, bytes: -1, relative_to_publish_rate: false, period_seconds: 1 };
+}
+
 /// A subscribe rate limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SubscribeRate {
@@ -282,6 +288,11 @@ pub struct SubscribeRate {
     /// The period in seconds.
     #[serde(rename = "ratePeriodInSecond", default = "thirty", deserialize_with = "lenient_json::int")]
     pub period_seconds: i32,
+}
+
+impl SubscribeRate {
+    /// The rate in effect where none is set.
+    pub const UNLIMITED: Self = Self { per_consumer: -1, period_seconds: 30 };
 }
 
 /// Delayed delivery.

@@ -18,6 +18,7 @@ use super::error::NamespaceError;
 use super::keyed_lock::KeyedLock;
 use super::policies::{Policies, Tenant};
 use super::policy_values::BundlesData;
+use super::quota_records::QuotaRecords;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetadataStore, Op, Txn};
 use geminga_common::names::{NamespaceName, TenantName};
@@ -36,7 +37,7 @@ pub(super) struct Inner {
     keys: Keys,
     defaults: Defaults,
     caches: Arc<Caches>,
-    /// Locks by namespace name, which serialize topic creation in namespaces that have a topic limit.
+    /// Locks by tenant name, which serialize topic creation where a namespace or tenant has a topic limit.
     pub(super) limit_locks: KeyedLock,
     /// Locks by topic name, which serialize explicit requests to create a topic.
     pub(super) creation_locks: KeyedLock,
@@ -78,6 +79,12 @@ impl Namespaces {
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.caches().subscribe()
+    }
+
+    /// Tenant quotas and resource groups.
+    #[must_use]
+    pub fn quotas(&self) -> QuotaRecords<'_> {
+        QuotaRecords(self)
     }
 
     pub(super) fn store(&self) -> &dyn MetadataStore {
@@ -158,7 +165,7 @@ impl Namespaces {
         Ok(())
     }
 
-    /// Deletes a tenant that has no namespaces.
+    /// Deletes a tenant that has no namespaces, and its quota.
     ///
     /// # Errors
     /// The tenant does not exist or has namespaces, or a metadata error.
@@ -173,8 +180,10 @@ impl Namespaces {
                 return Err(NamespaceError::TenantNotEmpty(tenant.clone()));
             }
             let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-            let txn = Txn { compares, ops: vec![Op::delete(key.clone())] };
+            let quota_key = self.keys().tenant_quota(tenant);
+            let txn = Txn { compares, ops: vec![Op::delete(key.clone()), Op::delete(quota_key.clone())] };
             if let Some(applied) = cas::commit(self.store(), &key, txn, None).await? {
+                self.caches().quotas.apply(&quota_key, applied.clone());
                 self.caches().tenants.apply(&key, applied);
                 self.caches().notify();
                 return Ok(());

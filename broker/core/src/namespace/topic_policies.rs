@@ -67,6 +67,9 @@ pub struct TopicPolicies {
     /// Dispatch rate limit of each subscription.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscription_dispatch_rate: Option<DispatchRate>,
+    /// Dispatch rate limits of single subscriptions, by name. They override `subscription_dispatch_rate`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub dispatch_rate_by_subscription: BTreeMap<String, DispatchRate>,
     /// Subscribe rate limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscribe_rate: Option<SubscribeRate>,

@@ -14,6 +14,7 @@ use super::listing::DomainMode;
 use super::partitioned::{PARTITIONS_MAX, PartitionedTopicMetadata};
 use super::registry::Namespaces;
 use super::topic_policies::TopicRecord;
+use crate::quota::TenantLimit;
 use geminga_common::metadata::{Compare, Op, Revision, Txn, list_all};
 use geminga_common::names::{NamespaceName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
@@ -339,8 +340,9 @@ impl Namespaces {
         Ok(topics.into_iter().filter(|topic| mode.includes(topic)).collect())
     }
 
-    /// Checks that the namespace's topic limit allows `more` new topics. Each partition counts as one topic.
-    /// Hold the returned guard until the topics are created. Returns `None` if there is no limit.
+    /// Checks that the topic limits of the namespace and its tenant allow `more` new topics. Each partition
+    /// counts as one topic. Hold the returned guard until the topics are created. Returns `None` if there is
+    /// no limit.
     ///
     /// # Errors
     /// The limit would be exceeded, the namespace does not exist or is being deleted, or a metadata error.
@@ -350,13 +352,27 @@ impl Namespaces {
         more: u32,
     ) -> Result<Option<KeyedGuard>, NamespaceError> {
         let limit = self.live_policies(namespace)?.max_topics_per_namespace.unwrap_or(0);
-        if limit <= 0 {
+        let (limit, tenant) = (usize::try_from(limit).unwrap_or(0), namespace.tenant());
+        let tenant_limit = self.quotas().of_tenant(tenant).max_topics;
+        if limit == 0 && tenant_limit.is_none() {
             return Ok(None);
         }
-        let guard = self.inner.limit_locks.lock(namespace).await;
-        let existing = self.topics(namespace, DomainMode::All).await?.len();
-        let fits = usize::try_from(limit).is_ok_and(|limit| existing + more as usize <= limit);
-        if fits { Ok(Some(guard)) } else { Err(NamespaceError::TooManyTopics(namespace.clone())) }
+        let guard = self.inner.limit_locks.lock(tenant).await;
+        let mut count = self.topics(namespace, DomainMode::All).await?.len() + more as usize;
+        if limit > 0 && count > limit {
+            return Err(NamespaceError::TooManyTopics(namespace.clone()));
+        }
+        let Some(max) = tenant_limit else { return Ok(Some(guard)) };
+        for other in self.namespaces_of(tenant).iter().filter(|other| *other != namespace) {
+            count += match self.topics(other, DomainMode::All).await {
+                Err(NamespaceError::NamespaceNotFound(_)) => 0,
+                topics => topics?.len(),
+            };
+        }
+        if count as u64 > max.get() {
+            return Err(NamespaceError::TenantLimit(TenantLimit::Topics(tenant.clone(), max.get())));
+        }
+        Ok(Some(guard))
     }
 
     /// Checks that the name refers to a stored topic, a partitioned topic, or one of its partitions.

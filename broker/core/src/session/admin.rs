@@ -7,14 +7,17 @@ use crate::format::EntryFormats;
 use crate::health::Unhealthy;
 use crate::namespace::Namespaces;
 use crate::namespace::ownership::{BundleOwner, Member};
+use crate::quota::TenantUsage;
 use crate::schema::SchemaRegistry;
 use crate::topic::snapshot::Snapshot;
 use crate::topic::{AdminRequest, TopicHandle};
 use futures::StreamExt as _;
 use geminga_common::clock::Clock;
+use geminga_common::metadata::MetaError;
 use geminga_common::metrics::HistogramSnapshot;
-use geminga_common::names::TopicName;
+use geminga_common::names::{TenantName, TopicName};
 use geminga_offload::Tier;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,6 +73,18 @@ impl Admin {
     #[must_use]
     pub fn publish_latency(&self) -> HistogramSnapshot {
         self.core.topics.context.publish_latency.snapshot()
+    }
+
+    /// A tenant's usage in the whole cluster. The figures of other brokers are a few seconds old.
+    pub async fn tenant_usage(&self, tenant: &TenantName) -> Result<TenantUsage, MetaError> {
+        self.core.usage.in_cluster(tenant).await
+    }
+
+    /// Each tenant's traffic and connections on this broker, with its storage and topics in the whole
+    /// cluster.
+    #[must_use]
+    pub fn tenant_usage_on_broker(&self) -> BTreeMap<TenantName, TenantUsage> {
+        self.core.usage.on_broker()
     }
 
     /// The broker's clock.
@@ -146,7 +161,7 @@ impl Admin {
 
     /// Runs the periodic scan of unloaded topics now.
     #[cfg(any(test, feature = "test-util"))]
-    pub async fn scan_unloaded_topics(&self) -> Result<(), geminga_common::metadata::MetaError> {
+    pub async fn scan_unloaded_topics(&self) -> Result<(), MetaError> {
         crate::maintenance::unloaded_topics::scan(&self.core.topics).await
     }
 

@@ -129,7 +129,7 @@ impl Session {
     pub async fn producer(
         &self,
         name: &TopicName,
-        spec: ProducerSpec,
+        mut spec: ProducerSpec,
         schema: Option<&SchemaData>,
     ) -> Result<Producer, TopicError> {
         self.check_topic(TopicOperation::Produce, name)?;
@@ -143,6 +143,7 @@ impl Session {
         if let Some(remaining) = backoff {
             return Err(TopicError::DiskFull(remaining));
         }
+        spec.client = context.quotas.admit(name.namespace().tenant(), &spec.client)?;
         let topic = self.core.topics.open_or_auto_create(name).await?;
         let schema_version = schemas::for_producer(&self.core, name, schema).await?;
         let admitted = self.attach(&*spec.client, || topic.add_producer(spec.clone())).await?;
@@ -153,11 +154,12 @@ impl Session {
     pub async fn subscribe(
         &self,
         name: &TopicName,
-        spec: ConsumerSpec,
+        mut spec: ConsumerSpec,
         options: &SubscribeOptions,
     ) -> Result<Consumer, TopicError> {
         self.check_topic(TopicOperation::Consume, name)?;
         let topics = &self.core.topics;
+        spec.client = topics.context.quotas.admit(name.namespace().tenant(), &spec.client)?;
         let topic = if options.create_topic {
             topics.open_or_auto_create(name).await?
         } else {

@@ -4,6 +4,7 @@ use super::disk_full::DiskFullBackoff;
 use crate::config::Config;
 use crate::format::EntryFormats;
 use crate::policies::PolicyResolver;
+use crate::quota::Quotas;
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::metrics::LatencyHistogram;
 use geminga_common::tasks::TaskGroup;
@@ -28,6 +29,7 @@ pub(crate) struct TopicContext {
     /// Cancelled when the broker starts to shut down.
     pub(crate) draining: CancellationToken,
     pub(crate) policies: PolicyResolver,
+    pub(crate) quotas: Quotas,
     pub(crate) formats: EntryFormats,
     /// The object store, if one is configured.
     pub(crate) tier: Option<Arc<Tier>>,

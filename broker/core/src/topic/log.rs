@@ -47,6 +47,8 @@ topic_log! {
     fn created_ms(&self) -> u64;
     fn is_terminated(&self) -> bool;
     fn stats(&self) -> Stats;
+    fn stored_bytes(&self) -> u64;
+    fn offloaded_bytes(&self) -> u64;
 
     fn first_position(&self) -> Position;
     /// The last durable entry.

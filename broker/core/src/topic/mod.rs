@@ -5,7 +5,7 @@
 //! | `sink`, `request`, `snapshot` | the types that protocols implement, pass in and get back |
 //! | `handle`, `message` | the handle, and the messages that it sends |
 //! | `task`, `admin` | the task, which routes messages to the four parts below |
-//! | `publisher` | producers, appends, receipts, the publish rate |
+//! | `publisher` | producers, appends, receipts, publish rates |
 //! | `subscriptions` | consumers, delivery, acknowledgements, seeks |
 //! | `retention` | TTL, backlog quotas, trimming |
 //! | `offloader` | uploads to the object store, release of bookie copies |

@@ -6,6 +6,7 @@
 use super::access_mode::AccessMode;
 use crate::dispatch::{ConsumerKey, DispatcherStats, SubscriptionType};
 use crate::policies::Exceeded;
+use crate::quota::RateScope;
 use geminga_broker_storage::managed_ledger as ml;
 use geminga_broker_storage::managed_ledger::offload::LedgerTotals;
 use geminga_common::ids::{LedgerId, Position};
@@ -33,8 +34,9 @@ impl Snapshot {
     #[must_use]
     pub fn publish_wait(&self) -> Option<&'static str> {
         let full = self.publishing.disk_full.then_some("disk_full");
-        let throttled = self.publishing.throttled.then_some("publish_rate");
-        full.or(self.quota.exceeded.map(Exceeded::name)).or(throttled)
+        let storage = self.publishing.storage_quota_reached.then_some("tenant_storage_quota");
+        let throttled = self.publishing.throttled_by.map(RateScope::publish_limit);
+        full.or(self.quota.exceeded.map(Exceeded::name)).or(storage).or(throttled)
     }
 }
 
@@ -54,8 +56,10 @@ pub struct PublishingSnapshot {
     pub publishers: Vec<PublisherSnapshot>,
     /// The topic was closed for a full disk and has stored nothing since.
     pub disk_full: bool,
-    /// Whether the publish rate limit is pausing connections now.
-    pub throttled: bool,
+    /// The tenant's storage quota is reached, so producers are refused.
+    pub storage_quota_reached: bool,
+    /// The publish rate limit that is pausing connections now.
+    pub throttled_by: Option<RateScope>,
     pub throttled_times: u64,
 }
 
@@ -164,8 +168,21 @@ pub struct SubscriptionSnapshot {
     pub active_consumer: Option<String>,
     /// Why nothing is being delivered.
     pub wait: Option<String>,
+    /// The dispatch rate limit that is delaying messages now.
+    pub throttled_by: Option<RateScope>,
+    pub throttle_events: ThrottleEvents,
     pub dispatcher: DispatcherStats,
     pub consumers: Vec<ConsumerSnapshot>,
+}
+
+/// How often a subscription waited for a dispatch rate limit. Each field counts the waits for the limit on
+/// messages, then those for the limit on bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ThrottleEvents {
+    pub subscription: [u64; 2],
+    pub topic: [u64; 2],
+    /// The limits of the resource group and the tenant.
+    pub shared: [u64; 2],
 }
 
 /// The read that a subscription has in progress.

@@ -4,6 +4,7 @@ use super::context::{Now, TopicContext};
 use super::log::TopicLog;
 use crate::error::TopicError;
 use crate::policies::{Exceeded, TopicPolicies};
+use crate::quota::{SharedQuotas, TenantLimit, TopicSize};
 use crate::reply::Reply;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadOutcome, Token};
 use geminga_common::clock::Mono;
@@ -19,6 +20,10 @@ pub(super) struct TopicState {
     pub(super) name: Arc<TopicName>,
     pub(super) log: Box<dyn TopicLog>,
     pub(super) policies: TopicPolicies,
+    /// The limits of the topic's tenant and resource group.
+    pub(super) quotas: SharedQuotas,
+    /// The topic's part of its tenant's stored bytes.
+    pub(super) size: TopicSize,
     /// The topic is being unloaded or has ended, and accepts no new clients.
     pub(super) closing: bool,
     /// The backlog quota that blocks producers now.
@@ -33,8 +38,17 @@ pub(super) struct TopicState {
 }
 
 impl TopicState {
-    pub(super) fn new(context: Arc<TopicContext>, name: Arc<TopicName>, log: Box<dyn TopicLog>) -> Self {
+    pub(super) fn new(
+        context: Arc<TopicContext>,
+        name: Arc<TopicName>,
+        log: Box<dyn TopicLog>,
+        size: TopicSize,
+    ) -> Self {
+        size.set_stored(log.stored_bytes());
+        size.set_offloaded(log.offloaded_bytes());
         Self {
+            quotas: context.quotas.of_namespace(name.namespace()),
+            size,
             policies: context.policies.resolve(&name),
             context,
             name,
@@ -46,6 +60,12 @@ impl TopicState {
             reads: HashMap::new(),
             searches: HashMap::new(),
         }
+    }
+
+    /// The tenant's storage quota, if it is reached.
+    pub(super) fn storage_limit(&self) -> Option<TenantLimit> {
+        let max = self.quotas.storage_max.filter(|max| self.size.tenant_stored() >= *max)?;
+        Some(TenantLimit::Storage(self.name.namespace().tenant().clone(), max))
     }
 
     pub(super) fn now(&self) -> Now {

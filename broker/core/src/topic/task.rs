@@ -17,6 +17,7 @@ use super::state::TopicState;
 use super::subscriptions::{self, Delivery, Subscriptions};
 use crate::error::TopicError;
 use crate::mailbox::{Inbox, Mailbox, mailbox};
+use crate::quota::TopicSize;
 use crate::reply::Reply;
 use geminga_bookie_client::ledgers::AppendError;
 use geminga_broker_storage::cursor::{self, CursorLog};
@@ -107,6 +108,8 @@ pub(crate) struct TopicTask {
     /// of loaded topics.
     after_exit: Vec<(Reply<()>, Result<(), TopicError>)>,
     ownership_in_doubt: bool,
+    /// The open ledger was closed because the tenant's storage quota is reached.
+    rolled_for_quota: bool,
     outputs: Vec<ml::Output>,
     ticked: Mono,
 }
@@ -119,12 +122,13 @@ impl TopicTask {
         name: TopicName,
         TopicMailbox { mailbox, inbox }: TopicMailbox,
         ledger: ManagedLedger,
+        size: TopicSize,
         cursors: CursorLog,
         stored: cursor::log::Subscriptions,
     ) -> Box<Self> {
         // Subscribe to policy changes before reading the policies, so that no change is missed.
         let policy_changes = context.policies.changes();
-        let topic = TopicState::new(context, Arc::new(name), Box::new(ledger));
+        let topic = TopicState::new(context, Arc::new(name), Box::new(ledger), size);
         let held = HeldClients { deadline: topic.mono() + AGE_CHECK_TIMEOUT, requests: Vec::new() };
         Box::new(Self {
             publisher: Publisher::new(&topic),
@@ -134,7 +138,7 @@ impl TopicTask {
                 stored,
                 resume(&mailbox, Message::Subscriptions),
             ),
-            delivery: Delivery::default(),
+            delivery: Delivery::new(&topic),
             retention: Retention::new(resume(&mailbox, Message::Retention)),
             offloader: Offloader::new(resume(&mailbox, Message::Offloader)),
             record_changes: HashMap::new(),
@@ -145,6 +149,7 @@ impl TopicTask {
             held: topic.policies.backlog.depend_on_age().then_some(held),
             after_exit: Vec::new(),
             ownership_in_doubt: false,
+            rolled_for_quota: false,
             outputs: Vec::new(),
             ticked: Mono::ZERO,
             topic,
@@ -198,12 +203,14 @@ impl TopicTask {
         self.policy_changes.mark_unchanged();
         let policies = self.topic.context.policies.resolve(&self.topic.name);
         let old = std::mem::replace(&mut self.topic.policies, policies);
+        self.topic.quotas = self.topic.context.quotas.of_namespace(self.topic.name.namespace());
         if old.backlog != self.topic.policies.backlog {
             self.retention.rules_changed();
             self.retention.trim(&mut self.topic, &self.subscriptions);
         }
         self.offloader.reconsider();
         self.publisher.policies_changed(&self.topic);
+        self.delivery.policies_changed(&self.topic);
         self.subscriptions.policies_changed(&self.topic);
     }
 
@@ -287,13 +294,31 @@ impl TopicTask {
         if let Some(exceeded) = self.retention.enforce(&mut self.topic, &mut self.subscriptions) {
             self.drain_producers(&TopicError::QuotaExceeded(exceeded));
         }
+        self.enforce_storage_quota();
         let checked = self.held.take_if(|held| !self.retention.is_checking_age() || now >= held.deadline);
         for request in checked.into_iter().flat_map(|held| held.requests) {
             self.handle_message(request);
         }
         self.offloader.run(&mut self.topic);
-        self.delivery.dispatch_all(&mut self.subscriptions, &mut self.topic);
+        self.delivery.dispatch_all(&mut self.subscriptions, &mut self.topic, self.publisher.traffic());
         subscriptions::finish_turn(&mut self.subscriptions, &self.topic);
+    }
+
+    /// While the tenant's storage quota is reached, closes the producers and then the open ledger. An open
+    /// ledger cannot be trimmed, so consuming its messages would free nothing.
+    fn enforce_storage_quota(&mut self) {
+        let Some(limit) = self.topic.storage_limit().filter(|_| !self.topic.closing) else {
+            self.rolled_for_quota = false;
+            return;
+        };
+        if self.publisher.producer_count() > 0 {
+            self.drain_producers(&limit.into());
+        }
+        if !self.rolled_for_quota && self.publisher.producer_count() == 0 && self.topic.log.has_open_ledger()
+        {
+            self.rolled_for_quota = true;
+            self.topic.log.roll_now();
+        }
     }
 
     /// The earliest time at which the task must wake, even if its mailbox stays empty.
@@ -342,6 +367,12 @@ impl TopicTask {
 
     fn handle_outputs(&mut self) {
         let mut outputs = std::mem::take(&mut self.outputs);
+        // Update the tenant's usage before any client learns of these outputs.
+        self.topic.size.set_stored(self.topic.log.stored_bytes());
+        if outputs.iter().any(|o| matches!(o, ml::Output::RecordChanged { .. } | ml::Output::Trimmed { .. }))
+        {
+            self.topic.size.set_offloaded(self.topic.log.offloaded_bytes());
+        }
         for output in outputs.drain(..) {
             self.handle_output(output);
         }
@@ -393,6 +424,9 @@ impl TopicTask {
                 reply.send(result.map(|()| self.topic.log.last_confirmed()));
             }
             RecordChange::Delete(reply) => {
+                if result.is_ok() {
+                    self.topic.context.quotas.storage.remove(&self.topic.name, &self.topic.size);
+                }
                 self.after_exit.push((reply, result));
                 self.end(&TopicError::NotReady);
             }

@@ -11,11 +11,15 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use geminga_bookie_client::placement::PlacementStats;
 use geminga_broker_core::namespace::ownership::Member;
+use geminga_broker_core::quota::TenantUsage;
 use geminga_broker_core::topic::AdminRequest as Request;
 use geminga_broker_core::topic::snapshot;
 use geminga_broker_storage::managed_ledger::ReadEntry;
+use geminga_common::error::Coded as _;
 use geminga_common::ids::Position;
-use geminga_common::names::{BundleRange, NamespaceName, SubscriptionName, TopicName, topic_hash};
+use geminga_common::names::{
+    BundleRange, NamespaceName, SubscriptionName, TenantName, TopicName, topic_hash,
+};
 use std::collections::BTreeMap;
 
 /// Maximum number of entries that one backlog analysis reads.
@@ -99,6 +103,18 @@ impl BrokerApi for Backend {
             Ok(())
         }
         .boxed()
+    }
+
+    fn tenant_usage<'a>(&'a self, tenant: &'a TenantName) -> ApiFuture<'a, TenantUsage> {
+        async move {
+            let usage = self.0.tenant_usage(tenant).await;
+            usage.map_err(|error| ApiError::Unavailable(format!("{}: {error}", error.code())))
+        }
+        .boxed()
+    }
+
+    fn tenant_usage_on_broker(&self) -> BTreeMap<TenantName, TenantUsage> {
+        self.0.tenant_usage_on_broker()
     }
 
     fn loaded_topics(&self, namespace: &NamespaceName) -> Vec<TopicName> {

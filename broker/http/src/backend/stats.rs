@@ -99,7 +99,7 @@ fn publisher(p: &PublisherSnapshot) -> PublisherStats {
 }
 
 fn subscription(sub: &SubscriptionSnapshot) -> SubscriptionStats {
-    let d = &sub.dispatcher;
+    let (d, events) = (&sub.dispatcher, sub.throttle_events);
     let [msg_rate_out, msg_throughput_out, msg_rate_redeliver, message_ack_rate, msg_rate_expired] =
         sub.rates;
     let key_shared = sub.mode.filter(|mode| mode.kind == SubscriptionType::KeyShared);
@@ -145,6 +145,13 @@ fn subscription(sub: &SubscriptionSnapshot) -> SubscriptionStats {
         non_contiguous_deleted_messages_ranges_serialized_size: sub.hole_bytes,
         subscription_properties: sub.properties.clone(),
         wait_reason: sub.wait.clone(),
+        dispatch_throttled_by: sub.throttled_by.map(|scope| scope.dispatch_limit().to_owned()),
+        dispatch_throttled_msg_events_by_subscription_limit: events.subscription[0],
+        dispatch_throttled_bytes_events_by_subscription_limit: events.subscription[1],
+        dispatch_throttled_msg_events_by_topic_limit: events.topic[0],
+        dispatch_throttled_bytes_events_by_topic_limit: events.topic[1],
+        dispatch_throttled_msg_events_by_broker_limit: events.shared[0],
+        dispatch_throttled_bytes_events_by_broker_limit: events.shared[1],
         ..SubscriptionStats::default()
     }
 }

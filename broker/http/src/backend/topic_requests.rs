@@ -94,6 +94,7 @@ pub(super) fn api_error(
         (TopicError::Metadata(Code::TOPIC_FENCED, _), _) => ApiError::Unavailable(text),
         (TopicError::NotOwner(member), _) => ApiError::NotOwner(member.http_url),
         (TopicError::Conflict(_), _) => ApiError::Conflict(text),
+        (TopicError::TenantLimit(_), _) => ApiError::TenantLimit(text),
         (TopicError::Precondition(_), _) => ApiError::Busy(text),
         (TopicError::Forbidden(_), _) => ApiError::Forbidden(text),
         (TopicError::NotAllowed(_), _) => ApiError::NotAllowed(text),

@@ -15,14 +15,16 @@ use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{ALL_POLICIES, Permission, PolicyOperation};
-use geminga_broker_core::namespace::{NamespaceError, Policies, TopicPolicies, TopicRecord, lenient_json};
+use geminga_broker_core::namespace::{
+    DispatchRate, NamespaceError, Policies, SubscribeRate, TopicPolicies, TopicRecord, lenient_json,
+};
 use geminga_common::names::{NamespaceName, TopicName};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, Error as _};
 use serde_json::{Map, Value, json};
 
 pub(super) const APPLIED: Query = Query::flag("applied", "Return the inherited value if the topic has none.");
-const GLOBAL: Query = Query::flag("isGlobal", "Global policies are refused with 501.");
+pub(super) const GLOBAL: Query = Query::flag("isGlobal", "Global policies are refused with 501.");
 const MESSAGE_TTL: Query =
     Query::new("messageTTL", QueryKind::Integer, "The TTL in seconds, instead of a body.");
 
@@ -100,7 +102,7 @@ fn find(table: &'static [Row], path: &str) -> RestResult<&'static Row> {
     table.iter().find(|row| row.path == path).ok_or_else(RestError::unknown_path)
 }
 
-fn object(record: &impl Serialize) -> Map<String, Value> {
+pub(super) fn object(record: &impl Serialize) -> Map<String, Value> {
     match serde_json::to_value(record) {
         Ok(Value::Object(map)) => map,
         _ => Map::new(),
@@ -131,7 +133,10 @@ fn with_field<T: Serialize + DeserializeOwned>(
 ///
 /// Pulsar ignores unknown fields so that newer tools work. But a policy with only misspelt fields would be
 /// reset to its defaults, and resetting retention deletes messages.
-fn unknown_fields<'g>(given: &'g Map<String, Value>, taken: &Map<String, Value>) -> Option<Vec<&'g str>> {
+pub(super) fn unknown_fields<'g>(
+    given: &'g Map<String, Value>,
+    taken: &Map<String, Value>,
+) -> Option<Vec<&'g str>> {
     let given = || given.iter().filter(|(_, value)| !value.is_null());
     for (name, value) in given() {
         // Per-cluster policies are nested one level deeper.
@@ -284,6 +289,13 @@ async fn remove_from_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &Poli
     set_topic_field(rest, req, topic, find(TOPIC, req.param("policy"))?, None).await
 }
 
+pub(super) fn refuse_global(req: &Request) -> RestResult<()> {
+    if req.flag(GLOBAL) {
+        return Err(RestError::not_implemented("global topic policies (there is no geo-replication)"));
+    }
+    Ok(())
+}
+
 async fn set_topic_field(
     rest: &Rest,
     req: &Request,
@@ -291,9 +303,7 @@ async fn set_topic_field(
     row: &Row,
     value: Option<Value>,
 ) -> RestResult {
-    if req.flag(GLOBAL) {
-        return Err(RestError::not_implemented("global topic policies (there is no geo-replication)"));
-    }
+    refuse_global(req)?;
     let mut invalid = None;
     let outcome = rest.namespaces.update_topic_record(topic, |record| {
         match with_field::<TopicPolicies>(&record.policies, row.field, value.clone()) {
@@ -327,6 +337,7 @@ fn applied(rest: &Rest, topic: &TopicName, row: &Row) -> Option<Value> {
     let policies = rest.namespaces.policies(topic.namespace())?;
     let cluster = &rest.namespaces.defaults().cluster;
     let field = |name: &str| object(&*policies).remove(name);
+    let rate = |name: &str, default| field(name)?.get(cluster).cloned().or(Some(default));
     match row.path {
         "messageTTL" => field("message_ttl_in_seconds").or(Some(json!(0))),
         "retention" => field("retention_policies")
@@ -340,6 +351,9 @@ fn applied(rest: &Rest, topic: &TopicName, row: &Row) -> Option<Value> {
             field("max_unacked_messages_per_subscription").or(Some(json!(200_000)))
         }
         "publishRate" => field("publishMaxMessageRate")?.get(cluster).cloned(),
+        "dispatchRate" => rate("topicDispatchRate", json!(DispatchRate::UNLIMITED)),
+        "subscriptionDispatchRate" => rate("subscriptionDispatchRate", json!(DispatchRate::UNLIMITED)),
+        "subscribeRate" => rate("clusterSubscribeRate", json!(SubscribeRate::UNLIMITED)),
         "deduplicationEnabled" => field("deduplicationEnabled").or(Some(json!(false))),
         "schemaCompatibilityStrategy" => {
             field("schema_compatibility_strategy").filter(|s| s != "UNDEFINED").or(Some(json!("FULL")))
@@ -367,6 +381,11 @@ const OTHERS: &[&str] = &[
     "replication_clusters", // checked by the caller
 ];
 
+/// A key of a per-cluster policy that is not this cluster's name. Its value would never take effect.
+fn other_cluster<'v>(rest: &Rest, by_cluster: &'v Value) -> Option<&'v String> {
+    by_cluster.as_object()?.keys().find(|cluster| **cluster != rest.namespaces.defaults().cluster)
+}
+
 /// Validates the policies of a new namespace, and refuses any that is not enforced.
 pub(super) fn check_all(rest: &Rest, policies: &Policies) -> Result<(), RestError> {
     let (given, empty) = (object(policies), object(&Policies::default()));
@@ -377,7 +396,17 @@ pub(super) fn check_all(rest: &Rest, policies: &Policies) -> Result<(), RestErro
                 refuse_unenforced(enforced_policies::NAMESPACE, row, value)?;
                 if !row.per_cluster {
                     check(row.check, value)?;
+                } else if let Some(other) = other_cluster(rest, value) {
+                    return Err(RestError::precondition(format!(
+                        "{field} names the unknown cluster {other}"
+                    )));
                 }
+            }
+            None if field == "resource_group_name" => {
+                return Err(RestError::precondition(
+                    "resource_group_name cannot be set when a namespace is created. A super user can attach \
+                     the namespace afterwards with POST .../resourcegroup/{name}.",
+                ));
             }
             None if OTHERS.contains(&field.as_str()) => {}
             None => {

@@ -118,7 +118,6 @@ pub(super) const NAMESPACE: &[Row] = &[
     fixed::<String>("subscriptionAuthMode", "subscription_auth_mode", false),
     fixed::<bool>("encryptionRequired", "encryption_required", false),
     row::<String>("antiAffinity", "namespaceAntiAffinityGroup", Check::Any),
-    row::<String>("resourcegroup", "resource_group_name", Check::Any),
     row::<bool>(
         "dispatcherPauseOnAckStatePersistent",
         "dispatcherPauseOnAckStatePersistentEnabled",
@@ -214,6 +213,7 @@ impl StoredSchema for Policies {
             for row in NAMESPACE.iter().filter(|row| !row.per_cluster) {
                 fields.insert(row.field.to_owned(), (row.schema)(generator).into());
             }
+            fields.insert("resource_group_name".to_owned(), generator.subschema_for::<String>().into());
         }
         schema
     }

@@ -1,10 +1,8 @@
 //! Pulsar features that Geminga does not have. A feature that Pulsar can turn off answers as it does when
 //! off.
 
-use crate::request::Request;
-use crate::response::{Json, RestError, RestResult};
-use crate::route::{ANY, GET, Route};
-use crate::state::Rest;
+use crate::response::RestError;
+use crate::route::{ANY, Route};
 use axum::http::StatusCode;
 use geminga_broker_core::auth::Permission;
 
@@ -19,7 +17,6 @@ pub(crate) fn routes() -> Vec<Route> {
     let no_packages = unavailable("Package Management Service is not enabled in the broker.");
     let no_transactions =
         unavailable("This Broker is not configured with transactionCoordinatorEnabled=true.");
-    let no_group = RestError::not_found("ResourceGroup does not exist");
     vec![
         refuse("/admin/v2/worker|worker-stats|functions/*", no_worker.clone()),
         refuse("/admin/v3/functions|function|sinks|sink|sources|source/*", no_worker),
@@ -28,13 +25,5 @@ pub(crate) fn routes() -> Vec<Route> {
         unsupported("/admin/v2/resource-quotas/*", "resource quotas"),
         unsupported("/topics/*", "producing over HTTP"),
         unsupported("/ws/*", "the WebSocket proxy"),
-        Route::new(GET, "/admin/v2/resourcegroups", Permission::SuperUser, resource_groups)
-            .doc("List resource groups (always empty)"),
-        Route::refuse::<()>(GET, "/admin/v2/resourcegroups/{group}", Permission::SuperUser, no_group),
-        unsupported("/admin/v2/resourcegroups/*", "resource groups"),
     ]
-}
-
-async fn resource_groups(_: &Rest, _: &Request, _: &()) -> RestResult<Json<Vec<String>>> {
-    Ok(Json(Vec::new()))
 }

@@ -8,8 +8,8 @@ use super::openapi;
 use crate::request::Request;
 use crate::resources::{
     backlog_quotas, bookies, broker_stats, brokers, bundles, clusters, lookup, messages, namespaces, offload,
-    partitions, permissions, policies, properties, schemas, server, subscriptions, tenants, topic_stats,
-    topics, unsupported_features,
+    partitions, permissions, policies, properties, resource_groups, schemas, server, subscription_rates,
+    subscriptions, tenant_quotas, tenants, topic_stats, topics, unsupported_features,
 };
 use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
@@ -31,6 +31,8 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         broker_stats::routes(),
         bookies::routes(),
         tenants::routes(),
+        tenant_quotas::routes(),
+        resource_groups::routes(),
         namespaces::routes(),
         permissions::routes(),
         properties::routes(),
@@ -47,6 +49,8 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         messages::routes(),
         offload::routes(),
         subscriptions::routes(),
+        // After the other topic routes, because `{subscription}` matches any segment.
+        subscription_rates::routes(),
         topics::unknown_paths(),
     ];
     groups.into_iter().flatten().collect()

@@ -8,12 +8,13 @@ use bytes::BytesMut;
 use geminga_broker_core::TopicError;
 use geminga_broker_core::auth::Permission;
 use geminga_broker_core::namespace::{Defaults, Namespaces};
+use geminga_broker_core::quota::TenantUsage;
 use geminga_broker_core::schema::SchemaRegistry;
 use geminga_common::clock::ManualClock;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::metadata::memory::MemoryStore;
 use geminga_common::metadata::{MetadataStore, Op, Txn};
-use geminga_common::names::{BundleRange, NamespaceName, SubscriptionName, TopicName};
+use geminga_common::names::{BundleRange, NamespaceName, SubscriptionName, TenantName, TopicName};
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use geminga_proto::pulsar::{KeyValue, MessageMetadata};
 use parking_lot::Mutex;
@@ -75,6 +76,12 @@ impl BrokerApi for Fake {
             http_url: "http://h:8080".into(),
             http_url_tls: None,
         }
+    }
+    fn tenant_usage<'a>(&'a self, _: &'a TenantName) -> ApiFuture<'a, TenantUsage> {
+        ready(Ok(TenantUsage { topics: 3, ..TenantUsage::default() }))
+    }
+    fn tenant_usage_on_broker(&self) -> BTreeMap<TenantName, TenantUsage> {
+        BTreeMap::new()
     }
     fn brokers(&self) -> ApiFuture<'_, Vec<String>> {
         ready(Ok(vec!["h:8080".into()]))

@@ -82,6 +82,18 @@ impl ManagedLedger {
         self.state().next_index.0
     }
 
+    /// Stored bytes of headers and payloads, including offloaded ones.
+    #[must_use]
+    pub fn stored_bytes(&self) -> u64 {
+        self.state().totals().1
+    }
+
+    /// The bytes of the ledgers that are in the object store. This visits every ledger.
+    #[must_use]
+    pub fn offloaded_bytes(&self) -> u64 {
+        self.state().offloaded_bytes()
+    }
+
     /// The managed ledger's current stats.
     #[must_use]
     pub fn stats(&self) -> Stats {

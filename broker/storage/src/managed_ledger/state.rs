@@ -531,6 +531,12 @@ impl State {
         self.open.as_ref().map_or((entries, bytes), |o| (entries + o.confirmed, bytes + o.confirmed_bytes))
     }
 
+    /// The bytes of the ledgers that have a verified copy in the object store.
+    #[must_use]
+    pub fn offloaded_bytes(&self) -> u64 {
+        self.segments.iter().filter(|ledger| ledger.offload.object().is_some()).map(Segment::bytes).sum()
+    }
+
     /// The ledgers to search, with their entry counts: the last ledger whose first entry satisfies `before`,
     /// and the ledger after it. `before` gets the first entry's timestamp and index, and must be true for a
     /// prefix of the chain. Empty ledgers are omitted.

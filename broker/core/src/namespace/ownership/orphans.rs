@@ -37,7 +37,7 @@ pub(crate) struct AssignedBundle {
     /// The bundle.
     pub(crate) bundle: Bundle,
     /// The epoch of the current or most recent owner.
-    epoch: OwnerEpoch,
+    pub(crate) epoch: OwnerEpoch,
     is_own: bool,
 }
 

@@ -12,6 +12,7 @@ use super::snapshot::{PublisherSnapshot, PublishingSnapshot};
 use super::state::TopicState;
 use crate::error::TopicError;
 use crate::meter::Meter;
+use crate::quota::{Amount, Direction};
 use crate::reply::Reply;
 use geminga_broker_storage::error_codes;
 use geminga_broker_storage::managed_ledger::{self as ml, AppendFailure};
@@ -56,7 +57,7 @@ pub(super) struct Publisher {
     appends: Vec<ml::Append>,
     pending: PendingSends,
     storing_epochs: HashMap<ml::Token, PendingExclusive>,
-    throttle: Option<Throttle>,
+    throttle: Throttle,
     counters: Counters,
     /// Counters and rates of published messages and bytes.
     traffic: Meter<2>,
@@ -66,13 +67,14 @@ pub(super) struct Publisher {
 
 impl Publisher {
     pub(super) fn new(topic: &TopicState) -> Self {
-        let now = topic.mono();
+        let (now, mut throttle) = (topic.mono(), Throttle::default());
+        throttle.configure(topic.policies.rates.publish, now);
         Self {
             producers: Producers::new(topic.log.topic_epoch()),
             appends: Vec::new(),
             pending: PendingSends::default(),
             storing_epochs: HashMap::new(),
-            throttle: topic.policies.publish_rate.and_then(|rate| Throttle::new(rate, now)),
+            throttle,
             counters: Counters::default(),
             traffic: Meter::new(now),
             disk_was_full: topic.context.disk_full.lock().contains(&topic.name),
@@ -80,10 +82,12 @@ impl Publisher {
     }
 
     pub(super) fn policies_changed(&mut self, topic: &TopicState) {
-        let rate = topic.policies.publish_rate;
-        if self.throttle.as_ref().map(Throttle::rate) != rate {
-            self.throttle = rate.and_then(|rate| Throttle::new(rate, topic.mono()));
-        }
+        self.throttle.configure(topic.policies.rates.publish, topic.mono());
+    }
+
+    /// The meter of published messages and bytes.
+    pub(super) fn traffic(&self) -> &Meter<2> {
+        &self.traffic
     }
 
     /// The number of producers, without those that wait for exclusive access.
@@ -250,7 +254,9 @@ impl Publisher {
         self.traffic.add([messages, bytes], now);
         producer.traffic.add([messages, bytes, chunks], now);
         let sink = producer.spec.sink.clone();
-        if let Some(until) = self.throttle.as_mut().and_then(|throttle| throttle.take(messages, bytes, now)) {
+        let amount = Amount { messages, bytes };
+        topic.quotas.count(Direction::Publish, amount);
+        if let Some(until) = self.throttle.take(&topic.quotas, amount, now) {
             sink.throttle(until);
         }
         self.pending.push(Run::new(key, sink, sends, rejection, permit, now));
@@ -361,8 +367,9 @@ impl Publisher {
             waiting_producers: self.producers.waiting(),
             publishers: publishers.collect(),
             disk_full: self.disk_was_full,
-            throttled: self.throttle.as_ref().is_some_and(|throttle| throttle.is_holding(now)),
-            throttled_times: self.throttle.as_ref().map_or(0, Throttle::times),
+            storage_quota_reached: topic.storage_limit().is_some(),
+            throttled_by: self.throttle.holding(now),
+            throttled_times: self.throttle.times(),
         }
     }
 }
@@ -373,6 +380,9 @@ fn check_writable(topic: &TopicState) -> Result<(), TopicError> {
     }
     if topic.log.is_terminated() {
         return Err(TopicError::Terminated);
+    }
+    if let Some(limit) = topic.storage_limit() {
+        return Err(limit.into());
     }
     topic.quota_exceeded.map_or(Ok(()), |exceeded| Err(TopicError::QuotaExceeded(exceeded)))
 }

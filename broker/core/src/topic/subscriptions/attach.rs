@@ -27,6 +27,11 @@ pub(in crate::topic) fn subscribe(
     if topic.closing {
         return reply.send(Err(TopicError::NotReady));
     }
+    if let Some(rate) = topic.policies.rates.subscribe
+        && let Err(error) = subs.subscribe_counts.admit(rate, &spec, topic.mono())
+    {
+        return reply.send(Err(error));
+    }
     if spec.reads_compacted && matches!(spec.kind, SubscriptionType::Shared | SubscriptionType::KeyShared) {
         let text = "the compacted view can only be read by Exclusive and Failover subscriptions";
         return reply.send(Err(TopicError::NotAllowed(text.to_owned())));

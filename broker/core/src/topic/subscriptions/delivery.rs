@@ -3,8 +3,11 @@
 
 use super::subscription::{Reading, Subscription};
 use super::table::Subscriptions;
+use super::throttle::OuterLimits;
 use super::{acks, backpressure};
 use crate::dispatch::{self, Decision, Effect, EntryMeta, LogView, Offered, ReadId, SubscriptionType};
+use crate::meter::Meter;
+use crate::quota::{Amount, Direction, RateLimiter};
 use crate::topic::continuation::Resume;
 use crate::topic::sink::{DeliveredEntry, DeliveryInfo};
 use crate::topic::state::TopicState;
@@ -27,6 +30,8 @@ pub(in crate::topic) struct Delivery {
     /// A subscription stopped after `ROUNDS_MAX` reads, so the task must dispatch again without waiting for a
     /// message.
     has_more: bool,
+    /// The limiter of the topic's dispatch rate.
+    limiter: Option<Box<RateLimiter>>,
     messages_out: u64,
     bytes_out: u64,
     // Buffers that are reused between reads.
@@ -38,6 +43,16 @@ pub(in crate::topic) struct Delivery {
 }
 
 impl Delivery {
+    pub(in crate::topic) fn new(topic: &TopicState) -> Self {
+        let mut delivery = Self::default();
+        delivery.policies_changed(topic);
+        delivery
+    }
+
+    pub(in crate::topic) fn policies_changed(&mut self, topic: &TopicState) {
+        RateLimiter::configure(&mut self.limiter, topic.policies.rates.dispatch, topic.mono());
+    }
+
     pub(in crate::topic) fn has_more(&self) -> bool {
         self.has_more
     }
@@ -52,13 +67,23 @@ impl Delivery {
         self.reads.contains_key(&token)
     }
 
-    /// Dispatches every subscription until it has to wait.
-    pub(in crate::topic) fn dispatch_all(&mut self, subs: &mut Subscriptions, topic: &mut TopicState) {
+    /// Dispatches every subscription until it has to wait. `published` is the topic's incoming traffic.
+    pub(in crate::topic) fn dispatch_all(
+        &mut self,
+        subs: &mut Subscriptions,
+        topic: &mut TopicState,
+        published: &Meter<2>,
+    ) {
         self.has_more = false;
         if topic.closing {
             return;
         }
+        if let Some(limiter) = &mut self.limiter {
+            limiter.follow_publish_rate(|| published.rates(topic.mono()));
+        }
         for sub in subs.by_name.values_mut().filter(|sub| !sub.consumers.is_empty()) {
+            sub.throttle.follow_publish_rate(|| published.rates(topic.mono()));
+            sub.throttle.expire(|| topic.mono());
             Dispatch { shared: self, sub, topic, durable: &mut subs.durable, resume: &subs.resume }.run();
         }
     }
@@ -113,19 +138,61 @@ impl Dispatch<'_> {
             match decision {
                 Decision::Wait(_) => return self.notify_end_of_topic(),
                 Decision::Read { read, from, entries, bytes, .. } => {
-                    self.read_forward(
-                        read,
-                        from,
-                        end,
-                        ReadLimit { entries: entries as usize, bytes: bytes as usize },
-                    );
+                    let Some(limit) = self.throttled(entries as usize, bytes) else { return };
+                    self.read_forward(read, from, end, limit);
                 }
-                Decision::Replay { read, positions, bytes } => self.replay(read, &positions, bytes as usize),
+                Decision::Replay { read, positions, bytes } => {
+                    let Some(limit) = self.throttled(positions.len(), bytes) else { return };
+                    self.replay(read, &positions[..limit.entries], limit.bytes);
+                }
             }
         }
         // The limit on reads is reached. Each may have covered only a few entries between acknowledged ones,
         // so more may be ready.
         self.shared.has_more |= self.sub.reading.is_none();
+    }
+
+    /// Shrinks the read that the dispatcher has requested to what the rate limits allow. If they allow none
+    /// now, cancels the read and returns `None`.
+    fn throttled(&mut self, entries: usize, bytes: u32) -> Option<ReadLimit> {
+        let mut outer = OuterLimits { topic: &mut self.shared.limiter, shared: &self.topic.quotas };
+        let mut allowed = Amount { messages: entries as u64, bytes: bytes.into() };
+        if self.sub.throttle.is_limited(&outer) {
+            let now = self.topic.mono();
+            if !self.sub.throttle.may_read(&mut outer, now) {
+                self.sub.dispatcher.cancel_read();
+                return None;
+            }
+            let Amount { messages, bytes } = self.sub.throttle.allowance(&mut outer, now);
+            allowed = allowed.min(Amount { messages: messages.max(1), bytes: bytes.max(1) });
+        }
+        Some(ReadLimit { entries: allowed.messages as usize, bytes: allowed.bytes as usize })
+    }
+
+    /// The number of leading entries that the rate limits allow, at least one. A read cannot be limited
+    /// exactly, because the sizes of batches are not known before it.
+    fn allowed_entries(&mut self, entries: &[ReadEntry]) -> usize {
+        let mut outer = OuterLimits { topic: &mut self.shared.limiter, shared: &self.topic.quotas };
+        if entries.len() <= 1 || !self.sub.throttle.is_limited(&outer) {
+            return entries.len();
+        }
+        let (allowed, mut total) =
+            (self.sub.throttle.allowance(&mut outer, self.topic.mono()), Amount::default());
+        let fits = |read: &&ReadEntry| {
+            total.messages += u64::from(read.entry.header.messages);
+            total.bytes += read.entry.payload.len() as u64;
+            total.messages <= allowed.messages && total.bytes <= allowed.bytes
+        };
+        entries.iter().take_while(fits).count().max(1)
+    }
+
+    /// Counts a delivery in the tenant's usage and against the rate limits.
+    fn charge(&mut self, delivered: Amount) {
+        self.topic.quotas.count(Direction::Dispatch, delivered);
+        let mut outer = OuterLimits { topic: &mut self.shared.limiter, shared: &self.topic.quotas };
+        if self.sub.throttle.is_limited(&outer) {
+            self.sub.throttle.charge(&mut outer, delivered, self.topic.mono());
+        }
     }
 
     /// The position at which reads for this subscription stop: the end of the topic, or just after the last
@@ -212,6 +279,8 @@ impl Dispatch<'_> {
 
     /// Offers entries to the dispatcher and queues those that it assigns. `next` is where the read stopped.
     fn offer(&mut self, read: ReadId, entries: &[ReadEntry], next: Position) {
+        let (entries, deferred) = entries.split_at(self.allowed_entries(entries));
+        let next = deferred.first().map_or(next, |first| first.position);
         let Self { shared, sub, topic, .. } = self;
         shared.metas.clear();
         shared.origins.clear();
@@ -250,13 +319,16 @@ impl Dispatch<'_> {
         let now_ms = topic.wall_ms();
         if sub.dispatcher.offer(read, &shared.metas, next, now_ms, &mut shared.assignments) == Offered::Taken
         {
-            self.queue(entries, now_ms);
+            let delivered = self.queue(entries, now_ms);
+            if delivered.messages > 0 {
+                self.charge(delivered);
+            }
         }
     }
 
     /// Passes the entries that the dispatcher assigned to their consumers' connections, with one call for
-    /// consecutive entries of the same consumer.
-    fn queue(&mut self, entries: &[ReadEntry], now_ms: u64) {
+    /// consecutive entries of the same consumer. Returns their total.
+    fn queue(&mut self, entries: &[ReadEntry], now_ms: u64) -> Amount {
         let Self { shared, sub, topic, resume, .. } = self;
         let now = topic.mono();
         let catching_up = entries.first().is_some_and(|first| topic.log.has_closed(first.position.ledger));
@@ -266,6 +338,7 @@ impl Dispatch<'_> {
         // but only on topics that have had chunked messages.
         let is_chunk =
             |entry| topic.context.formats.inspect(entry, false).is_some_and(|info| info.chunk.is_some());
+        let mut total = Amount::default();
         for run in shared.assignments.chunk_by(|a, b| a.consumer == b.consumer) {
             let key = run[0].consumer;
             let Some(consumer) = sub.consumers.get_mut(&key) else { continue };
@@ -302,8 +375,11 @@ impl Dispatch<'_> {
             sub.counters.bytes_out += bytes;
             shared.messages_out += messages;
             shared.bytes_out += bytes;
+            total.messages += messages;
+            total.bytes += bytes;
             backpressure::pause_if_full(resume, key, consumer, &mut sub.dispatcher, bytes);
         }
+        total
     }
 
     /// Notifies the consumers of a terminated topic, once, when no backlog is left.

@@ -7,6 +7,7 @@
 //! | `attach` | creating and deleting subscriptions, adding and removing consumers |
 //! | `delivery` | reading entries and passing them to consumers |
 //! | `backpressure` | consumers whose connection is full |
+//! | `throttle`, `subscribe_rate` | dispatch rate limits; the limit on subscribe requests |
 //! | `read_backoff` | retries of failed reads |
 //! | `acks`, `persist` | applying acknowledgements, and writing them to the cursor log |
 //! | `seek` | moving a subscription |
@@ -21,8 +22,10 @@ mod persist;
 mod queries;
 mod read_backoff;
 mod seek;
+mod subscribe_rate;
 mod subscription;
 mod table;
+mod throttle;
 
 pub(super) use acks::expire_all;
 pub(super) use attach::{create_initial, subscribe};

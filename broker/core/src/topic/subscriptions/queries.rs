@@ -125,6 +125,11 @@ pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> Subs
     let (delayed, delay_index_bytes) = sub.dispatcher.delayed(topic.wall_ms());
     let [.., expired_recently] = sub.traffic.recent(now);
     let active = sub.dispatcher.active_consumer().and_then(|key| sub.consumers.get(&key));
+    let delay = sub.throttle.delay().filter(|(_, until)| now < *until && !sub.consumers.is_empty());
+    let throttled_by = delay.map(|(scope, _)| scope);
+    let throttled =
+        throttled_by.map(|scope| format!("delivery is slowed by the limit {}", scope.dispatch_limit()));
+    let dispatcher_wait = || sub.wait_reason().map(|reason| reason.to_string());
     SubscriptionSnapshot {
         name: sub.name.clone(),
         mode: sub.mode,
@@ -155,7 +160,9 @@ pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> Subs
         last_acked_ms: sub.counters.last_acked_ms,
         last_floor_ms: sub.counters.last_floor_ms,
         active_consumer: active.map(|consumer| consumer.spec.name.clone()),
-        wait: sub.read_backoff.wait_reason().or_else(|| sub.wait_reason().map(|reason| reason.to_string())),
+        wait: sub.read_backoff.wait_reason().or(throttled).or_else(dispatcher_wait),
+        throttled_by,
+        throttle_events: sub.throttle.events,
         dispatcher: sub.dispatcher.stats(),
         consumers: sub
             .consumers

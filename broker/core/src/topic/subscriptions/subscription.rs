@@ -3,6 +3,7 @@
 //! The *floor* is the first position that is not acknowledged; Pulsar's mark-delete position lies just before it.
 
 use super::read_backoff::ReadBackoff;
+use super::throttle::Throttle;
 use crate::dispatch::{
     self, AddError, ConsumerKey, Dispatcher, Effect, ReadId, SubscriptionType, TopicInfo, WaitReason,
 };
@@ -159,6 +160,7 @@ pub(in crate::topic) struct Subscription {
     pub(super) consumers: BTreeMap<ConsumerKey, Consumer>,
     pub(in crate::topic) reading: Option<Reading>,
     pub(super) read_backoff: ReadBackoff,
+    pub(super) throttle: Throttle,
     /// A seek or a deletion is in progress: nothing is delivered, and consumers and other seeks are refused.
     pub(super) fenced: bool,
     /// The consumers that the last seek of a non-durable subscription closed. They resume here when they return.
@@ -180,6 +182,8 @@ impl Subscription {
         acked: Acked,
     ) -> Self {
         let (kind, now) = (SubscriptionType::Exclusive, topic.mono());
+        let mut throttle = Throttle::default();
+        throttle.configure(topic.policies.rates.of_subscription(&name), now);
         Self {
             name,
             incarnation: topic.context.next_id(),
@@ -193,6 +197,7 @@ impl Subscription {
             consumers: BTreeMap::new(),
             reading: None,
             read_backoff: ReadBackoff::default(),
+            throttle,
             fenced: false,
             closed_by_seek: Vec::new(),
             replicated: false,

@@ -1,5 +1,6 @@
 //! The subscriptions of a topic, by name and by consumer.
 
+use super::subscribe_rate::SubscribeCounts;
 use super::subscription::Subscription;
 use crate::dispatch::ConsumerKey;
 use crate::reply::Reply;
@@ -32,6 +33,7 @@ pub(in crate::topic) struct Subscriptions {
     pub(super) durable: DurableFloor,
     /// Space that connections have reserved for consumers since the task last woke.
     pub(super) grants: Vec<(ConsumerKey, Box<dyn WriteGrant>)>,
+    pub(super) subscribe_counts: SubscribeCounts,
     pub(super) cursors: CursorLog,
     pub(super) resume: Resume<Self>,
 }
@@ -50,6 +52,7 @@ impl Subscriptions {
             awaiting_readers: BTreeMap::new(),
             durable: DurableFloor::default(),
             grants: Vec::new(),
+            subscribe_counts: SubscribeCounts::default(),
             cursors,
             resume,
         };
@@ -120,6 +123,7 @@ impl Subscriptions {
     pub(in crate::topic) fn policies_changed(&mut self, topic: &TopicState) {
         let limits = &topic.policies.dispatch;
         for sub in self.by_name.values_mut() {
+            sub.throttle.configure(topic.policies.rates.of_subscription(&sub.name), topic.mono());
             sub.dispatcher.set_unacked_limits(
                 limits.unacked_messages_per_consumer_max,
                 limits.unacked_messages_per_subscription_max,
@@ -161,6 +165,7 @@ impl Subscriptions {
                 sub.writes.dirty_since.map(|since| since + write_interval),
                 dispatch.map(|at_ms| now.mono + Duration::from_millis(at_ms.saturating_sub(now.wall_ms))),
                 sub.read_backoff.retry_at().filter(|_| has_consumers),
+                sub.throttle.delay().map(|(_, until)| until).filter(|_| has_consumers && !topic.closing),
                 sub.reading.as_ref().and_then(|reading| reading.grants_until),
             ]
         });

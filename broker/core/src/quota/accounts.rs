@@ -1,0 +1,185 @@
+//! This broker's limiters and counters for each tenant and resource group.
+
+use super::connections::Connections;
+use super::limiter::{Amount, Rate, RateLimiter, SharedLimiter};
+use super::limits::{RateScope, TenantLimit};
+use super::storage::StorageTable;
+use super::usage::Activity;
+use crate::namespace::{Namespaces, ResourceGroup, TenantQuota};
+use crate::topic::Client;
+use geminga_common::clock::Clock;
+use geminga_common::names::{NamespaceName, TenantName};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap};
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// Whether messages enter or leave the broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Direction {
+    Publish,
+    Dispatch,
+}
+
+/// One limiter for each [`Direction`].
+type Limiters = [SharedLimiter; 2];
+
+#[derive(Default)]
+struct TenantAccount {
+    limiters: Limiters,
+    /// Messages and bytes in each [`Direction`] since the broker started.
+    traffic: [[AtomicU64; 2]; 2],
+    connections: Connections,
+    /// The tenant's connections to other brokers, from their latest reports.
+    connections_elsewhere: AtomicU64,
+}
+
+/// The quota state of all tenants and resource groups on this broker.
+pub(crate) struct Quotas {
+    namespaces: Namespaces,
+    clock: Arc<dyn Clock>,
+    tenants: Mutex<HashMap<TenantName, Arc<TenantAccount>>>,
+    groups: Mutex<HashMap<String, Arc<Limiters>>>,
+    pub(crate) storage: StorageTable,
+}
+
+impl Quotas {
+    pub(crate) fn new(namespaces: Namespaces, clock: Arc<dyn Clock>) -> Self {
+        let (tenants, groups, storage) = Default::default();
+        Self { namespaces, clock, tenants, groups, storage }
+    }
+
+    /// Returns the limits that the topics of a namespace share with others, set to the cached records. Call
+    /// it again whenever policies change.
+    pub(crate) fn of_namespace(&self, namespace: &NamespaceName) -> SharedQuotas {
+        let (tenant, quota) = self.tenant(namespace.tenant());
+        let policies = self.namespaces.policies(namespace);
+        let group = policies.as_ref().and_then(|policies| policies.resource_group_name.as_deref());
+        SharedQuotas {
+            tenant,
+            group: group.map(|name| self.group(name)),
+            storage_max: quota.max_storage_bytes.map(NonZeroU64::get),
+        }
+    }
+
+    fn tenant(&self, name: &TenantName) -> (Arc<TenantAccount>, TenantQuota) {
+        // Read the record under the lock, so that an older one is never applied after a newer one.
+        let mut tenants = self.tenants.lock();
+        let (quota, account) = (self.namespaces.quotas().of_tenant(name), tenants.entry(name.clone()));
+        let account = account.or_default();
+        let number = |limit: Option<NonZeroU64>| limit.map_or(0, NonZeroU64::get);
+        let publish =
+            Rate::per_second(number(quota.publish_rate_in_msgs), number(quota.publish_rate_in_bytes));
+        let dispatch =
+            Rate::per_second(number(quota.dispatch_rate_in_msgs), number(quota.dispatch_rate_in_bytes));
+        self.configure(&account.limiters, [publish, dispatch]);
+        (account.clone(), quota)
+    }
+
+    fn group(&self, name: &str) -> Arc<Limiters> {
+        let mut groups = self.groups.lock();
+        let group: ResourceGroup = self.namespaces.quotas().group(name).unwrap_or_default();
+        let limiters = groups.entry(name.to_owned()).or_default();
+        let publish = Rate::from_signed(group.publish_rate_in_msgs, group.publish_rate_in_bytes);
+        let dispatch = Rate::from_signed(group.dispatch_rate_in_msgs, group.dispatch_rate_in_bytes);
+        self.configure(limiters, [publish, dispatch]);
+        limiters.clone()
+    }
+
+    fn configure(&self, limiters: &Limiters, rates: [Option<Rate>; 2]) {
+        for (limiter, rate) in limiters.iter().zip(rates) {
+            limiter.configure(rate, self.clock.mono());
+        }
+    }
+
+    /// Checks the tenant's connection quota for a new producer or consumer. Its connection counts for as long
+    /// as the returned handle exists.
+    pub(crate) fn admit(
+        &self,
+        tenant: &TenantName,
+        client: &Arc<dyn Client>,
+    ) -> Result<Arc<dyn Client>, TenantLimit> {
+        // A client can name any tenant. Keep no state for one that does not exist; the topic is refused later.
+        if self.namespaces.tenant(tenant).is_none() {
+            return Ok(client.clone());
+        }
+        let (account, quota) = self.tenant(tenant);
+        let max = quota.max_connections.map_or(u64::MAX, NonZeroU64::get);
+        let max_here = max.saturating_sub(account.connections_elsewhere.load(Relaxed));
+        account
+            .connections
+            .admit(client, max_here)
+            .ok_or_else(|| TenantLimit::Connections(tenant.clone(), max))
+    }
+
+    /// The traffic and connections of each tenant on this broker.
+    pub(super) fn activity(&self) -> BTreeMap<TenantName, Activity> {
+        let activity = |account: &TenantAccount| {
+            let [[messages_in, bytes_in], [messages_out, bytes_out]] =
+                account.traffic.each_ref().map(|counters| counters.each_ref().map(|n| n.load(Relaxed)));
+            Activity {
+                messages_in,
+                bytes_in,
+                messages_out,
+                bytes_out,
+                connections: account.connections.count(),
+            }
+        };
+        self.tenants.lock().iter().map(|(name, account)| (name.clone(), activity(account))).collect()
+    }
+
+    /// Records how many connections each tenant has to other brokers.
+    pub(super) fn set_elsewhere(&self, elsewhere: &BTreeMap<TenantName, Activity>) {
+        let mut tenants = self.tenants.lock();
+        for name in elsewhere.keys().filter(|name| self.namespaces.tenant(name).is_some()) {
+            tenants.entry(name.clone()).or_default();
+        }
+        for (name, account) in tenants.iter() {
+            account.connections_elsewhere.store(elsewhere.get(name).map_or(0, |a| a.connections), Relaxed);
+        }
+    }
+
+    /// Drops the state of deleted tenants, and of resource groups that no loaded topic uses.
+    pub(crate) fn forget_unused(&self) {
+        self.tenants.lock().retain(|name, _| self.namespaces.tenant(name).is_some());
+        self.groups.lock().retain(|_, limiters| Arc::strong_count(limiters) > 1);
+    }
+}
+
+/// The limits that a topic shares with the other topics of its tenant and of its resource group.
+pub(crate) struct SharedQuotas {
+    tenant: Arc<TenantAccount>,
+    group: Option<Arc<Limiters>>,
+    /// The tenant's quota of stored bytes.
+    pub(crate) storage_max: Option<u64>,
+}
+
+impl SharedQuotas {
+    /// Adds one batch to the tenant's usage.
+    pub(crate) fn count(&self, direction: Direction, amount: Amount) {
+        let [messages, bytes] = &self.tenant.traffic[direction as usize];
+        messages.fetch_add(amount.messages, Relaxed);
+        bytes.fetch_add(amount.bytes, Relaxed);
+    }
+
+    fn limiters(&self, direction: Direction) -> impl Iterator<Item = (RateScope, &SharedLimiter)> {
+        let group = self.group.as_ref().map(|group| (RateScope::ResourceGroup, &group[direction as usize]));
+        group.into_iter().chain([(RateScope::Tenant, &self.tenant.limiters[direction as usize])])
+    }
+
+    pub(crate) fn has_rate(&self, direction: Direction) -> bool {
+        self.limiters(direction).any(|(_, limiter)| limiter.is_set())
+    }
+
+    /// Calls `visit` with each limiter that has a rate.
+    pub(crate) fn each_limiter(
+        &self,
+        direction: Direction,
+        mut visit: impl FnMut(RateScope, &mut RateLimiter),
+    ) {
+        for (scope, limiter) in self.limiters(direction) {
+            limiter.visit(|limiter| visit(scope, limiter));
+        }
+    }
+}

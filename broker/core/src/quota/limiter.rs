@@ -1,0 +1,283 @@
+//! Rate limiters: one token bucket for messages and one for bytes.
+//!
+//! A bucket can go into debt. Work is charged after it is done, and the caller then waits until the debt is
+//! paid. A rate therefore holds over time even if one batch is larger than the bucket.
+
+use geminga_common::clock::Mono;
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// The traffic that a caller may send in one turn, as time at the full rate.
+const TURN: Duration = Duration::from_millis(10);
+/// The longest wait that is reported. With a tiny rate, a wait could overflow a `Duration`.
+const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// A number of messages and their bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Amount {
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Amount {
+    pub(crate) const UNLIMITED: Self = Self { messages: u64::MAX, bytes: u64::MAX };
+
+    pub(crate) fn min(self, other: Self) -> Self {
+        Self { messages: self.messages.min(other.messages), bytes: self.bytes.min(other.bytes) }
+    }
+}
+
+/// A limit on messages, on bytes or on both.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Rate {
+    /// Messages and bytes per period; 0 means unlimited.
+    per_period: [u64; 2],
+    period_seconds: u32,
+    /// The topic's current publish rate is added to the limit.
+    relative: bool,
+}
+
+impl Rate {
+    /// Returns `None` if both numbers are 0, which means unlimited.
+    pub(crate) fn per_second(messages: u64, bytes: u64) -> Option<Self> {
+        let rate = Self { per_period: [messages, bytes], period_seconds: 1, relative: false };
+        (messages > 0 || bytes > 0).then_some(rate)
+    }
+
+    /// Converts Pulsar's numbers, where 0 or less means unlimited.
+    pub(crate) fn from_signed(messages: i32, bytes: i64) -> Option<Self> {
+        Self::per_second(u64::try_from(messages).unwrap_or(0), u64::try_from(bytes).unwrap_or(0))
+    }
+
+    /// Converts a dispatch rate policy. As in Pulsar, a period below one second counts as one second.
+    pub(crate) fn of_dispatch(policy: crate::namespace::DispatchRate) -> Option<Self> {
+        Some(Self {
+            period_seconds: policy.period_seconds.max(1).unsigned_abs(),
+            relative: policy.relative_to_publish_rate,
+            ..Self::from_signed(policy.messages, policy.bytes)?
+        })
+    }
+}
+
+/// What a bucket counts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Unit {
+    Messages,
+    Bytes,
+}
+
+/// How long a caller must wait, and the bucket that takes longest.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Wait {
+    pub(crate) time: Duration,
+    pub(crate) unit: Unit,
+}
+
+/// A token bucket that holds at most one period's worth of tokens.
+#[derive(Clone, Debug)]
+struct Bucket {
+    per_second: f64,
+    capacity: f64,
+    tokens: f64,
+}
+
+impl Bucket {
+    fn time_until(&self, tokens: f64) -> Option<Duration> {
+        let seconds = (tokens - self.tokens) / self.per_second;
+        (seconds > 0.0).then(|| Duration::from_secs_f64(seconds.min(WAIT_MAX.as_secs_f64())))
+    }
+
+    /// The tokens in the bucket, or one turn's worth if that is more. A turn shrinks as the debt grows, so
+    /// that many callers together overshoot by at most one period.
+    fn allowance(&self) -> u64 {
+        let credit_left = (1.0 + self.tokens / self.capacity).clamp(0.0, 1.0);
+        self.tokens.max(self.per_second * TURN.as_secs_f64() * credit_left) as u64
+    }
+}
+
+/// Enforces one [`Rate`].
+#[derive(Clone, Debug)]
+pub(crate) struct RateLimiter {
+    rate: Rate,
+    /// The buckets for messages and for bytes.
+    buckets: [Option<Bucket>; 2],
+    refilled: Mono,
+}
+
+impl RateLimiter {
+    /// Applies a rate to the limiter in `slot`. An unchanged rate keeps its tokens or debt. A new one starts
+    /// with full buckets.
+    pub(crate) fn configure(slot: &mut Option<Box<Self>>, rate: Option<Rate>, now: Mono) {
+        if slot.as_ref().map(|limiter| limiter.rate) != rate {
+            *slot = rate.map(|rate| Box::new(Self::new(rate, now)));
+        }
+    }
+
+    fn new(rate: Rate, now: Mono) -> Self {
+        let bucket = |limit: u64| {
+            let (capacity, period) = (limit as f64, f64::from(rate.period_seconds));
+            (limit > 0).then_some(Bucket { per_second: capacity / period, capacity, tokens: capacity })
+        };
+        Self { rate, buckets: rate.per_period.map(bucket), refilled: now }
+    }
+
+    /// Adds the topic's published messages and bytes per second to a limit that is relative to them.
+    pub(crate) fn follow_publish_rate(&mut self, published: impl FnOnce() -> [f64; 2]) {
+        if !self.rate.relative {
+            return;
+        }
+        let period = f64::from(self.rate.period_seconds);
+        for ((bucket, limit), published) in self.buckets.iter_mut().zip(self.rate.per_period).zip(published())
+        {
+            if let Some(bucket) = bucket {
+                bucket.per_second = limit as f64 / period + published;
+                bucket.capacity = bucket.per_second * period;
+            }
+        }
+    }
+
+    /// Adds the tokens earned until `now`. Several tasks share a limiter, so `now` may be slightly stale.
+    fn refill(&mut self, now: Mono) {
+        let elapsed = now.saturating_sub(self.refilled).as_secs_f64();
+        self.refilled = self.refilled.max(now);
+        for bucket in self.buckets.iter_mut().flatten() {
+            bucket.tokens = (bucket.tokens + bucket.per_second * elapsed).min(bucket.capacity);
+        }
+    }
+
+    /// Takes tokens, even if that puts a bucket into debt.
+    pub(crate) fn charge(&mut self, amount: Amount, now: Mono) {
+        self.refill(now);
+        for (bucket, count) in self.buckets.iter_mut().zip([amount.messages, amount.bytes]) {
+            if let Some(bucket) = bucket {
+                bucket.tokens -= count as f64;
+            }
+        }
+    }
+
+    /// The time until both buckets hold `tokens`, or `None` if they do now.
+    pub(crate) fn wait_for(&mut self, tokens: u8, now: Mono) -> Option<Wait> {
+        self.refill(now);
+        let waits = self.buckets.iter().zip([Unit::Messages, Unit::Bytes]).filter_map(|(bucket, unit)| {
+            Some(Wait { time: bucket.as_ref()?.time_until(f64::from(tokens))?, unit })
+        });
+        waits.max_by_key(|wait| wait.time)
+    }
+
+    /// How much a caller that has finished waiting may send.
+    pub(crate) fn allowance(&mut self, now: Mono) -> Amount {
+        self.refill(now);
+        let [messages, bytes] =
+            self.buckets.each_ref().map(|b| b.as_ref().map_or(u64::MAX, Bucket::allowance));
+        Amount { messages, bytes }
+    }
+}
+
+/// A limiter that several topics share. Without a rate, using it costs one atomic load.
+#[derive(Default)]
+pub(crate) struct SharedLimiter {
+    is_set: AtomicBool,
+    limiter: Mutex<Option<Box<RateLimiter>>>,
+}
+
+impl SharedLimiter {
+    pub(crate) fn configure(&self, rate: Option<Rate>, now: Mono) {
+        let mut limiter = self.limiter.lock();
+        RateLimiter::configure(&mut limiter, rate, now);
+        self.is_set.store(limiter.is_some(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_set(&self) -> bool {
+        self.is_set.load(Ordering::Relaxed)
+    }
+
+    /// Calls `visit` with the limiter, if a rate is set.
+    pub(crate) fn visit(&self, visit: impl FnOnce(&mut RateLimiter)) {
+        if self.is_set()
+            && let Some(limiter) = self.limiter.lock().as_mut()
+        {
+            visit(limiter);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::DispatchRate;
+
+    fn ms(n: u64) -> Duration {
+        Duration::from_millis(n)
+    }
+
+    fn limiter(rate: Option<Rate>) -> RateLimiter {
+        RateLimiter::new(rate.unwrap(), ms(0))
+    }
+
+    fn dispatch(messages: i32, period_seconds: i32, relative_to_publish_rate: bool) -> RateLimiter {
+        limiter(Rate::of_dispatch(DispatchRate {
+            messages,
+            bytes: -1,
+            relative_to_publish_rate,
+            period_seconds,
+        }))
+    }
+
+    /// Charges the limiter and returns the time until its debt is paid.
+    fn debt(limiter: &mut RateLimiter, messages: u64, bytes: u64, now: Mono) -> Option<(Duration, Unit)> {
+        limiter.charge(Amount { messages, bytes }, now);
+        limiter.wait_for(0, now).map(|wait| (wait.time, wait.unit))
+    }
+
+    #[test]
+    fn one_period_may_be_saved_up_and_a_debt_is_paid_in_time() {
+        let mut limiter = limiter(Rate::from_signed(100, -1));
+        assert_eq!(debt(&mut limiter, 100, 1 << 30, ms(0)), None);
+        assert_eq!(debt(&mut limiter, 50, 0, ms(0)), Some((ms(500), Unit::Messages)));
+        assert_eq!(debt(&mut limiter, 100, 0, ms(500)), Some((ms(1000), Unit::Messages)));
+        assert_eq!(debt(&mut limiter, 100, 0, ms(60_000)), None, "a second is saved, not a minute");
+        assert_eq!(debt(&mut limiter, 1, 0, ms(60_000)), Some((ms(10), Unit::Messages)));
+    }
+
+    #[test]
+    fn the_stricter_bucket_holds_and_a_wait_cannot_overflow() {
+        let mut limiter = limiter(Rate::per_second(1, 10));
+        assert_eq!(debt(&mut limiter, 1, 20, ms(0)), Some((ms(1000), Unit::Bytes)));
+        assert_eq!(debt(&mut limiter, u64::MAX, 0, ms(0)), Some((WAIT_MAX, Unit::Messages)));
+        assert_eq!(Rate::from_signed(0, -1), None);
+    }
+
+    #[test]
+    fn a_stale_time_earns_no_tokens_twice() {
+        let mut limiter = limiter(Rate::per_second(100, 0));
+        debt(&mut limiter, 100, 0, ms(1000));
+        debt(&mut limiter, 0, 0, ms(500));
+        assert_eq!(debt(&mut limiter, 50, 0, ms(1000)), Some((ms(500), Unit::Messages)));
+    }
+
+    #[test]
+    fn a_longer_period_allows_a_larger_burst_at_a_lower_rate() {
+        assert_eq!(debt(&mut dispatch(30, 30, false), 32, 0, ms(0)), Some((ms(2000), Unit::Messages)));
+        assert_eq!(debt(&mut dispatch(1, -5, false), 2, 0, ms(0)), Some((ms(1000), Unit::Messages)));
+    }
+
+    #[test]
+    fn only_a_relative_rate_follows_the_publish_rate() {
+        for (relative, wait) in [(true, ms(1000)), (false, ms(10_000))] {
+            let mut limiter = dispatch(10, 1, relative);
+            limiter.follow_publish_rate(|| [90.0, 1e6]);
+            assert_eq!(debt(&mut limiter, 110, 0, ms(0)), Some((wait, Unit::Messages)));
+        }
+    }
+
+    #[test]
+    fn a_turn_shrinks_as_the_debt_grows() {
+        let mut limiter = limiter(Rate::per_second(10_000, 0));
+        let mut allowed_after = |messages| {
+            limiter.charge(Amount { messages, bytes: 0 }, ms(0));
+            limiter.allowance(ms(0)).messages
+        };
+        assert_eq!([0, 10_000, 5_000, 5_000].map(&mut allowed_after), [10_000, 100, 50, 0]);
+    }
+}

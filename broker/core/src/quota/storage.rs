@@ -1,0 +1,327 @@
+//! The bytes that each tenant stores in the whole cluster, as far as this broker knows.
+//!
+//! The unit of accounting is the bundle. Each bundle has one source of figures, so that none counts twice:
+//! either this broker tracks its topics, or the figures are another broker's. The source with the higher
+//! ownership epoch wins. Only an owner changes topics, so a bundle's records are read once per epoch, and
+//! loaded topics keep their sizes current after that.
+
+use geminga_common::ids::OwnerEpoch;
+use geminga_common::names::{Bundle, TenantName, TopicName};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+/// The size of one or more topics, without replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Size {
+    /// Bytes on bookies or in the object store.
+    pub(crate) stored: u64,
+    /// The part of `stored` that is in the object store.
+    pub(crate) offloaded: u64,
+    /// Non-partitioned topics. Partitions are counted from their parent's record, because an unused
+    /// partition has no record of its own.
+    pub(crate) topics: u64,
+}
+
+impl Size {
+    pub(crate) fn of_topic(name: &TopicName, stored: u64, offloaded: u64) -> Self {
+        Self { stored, offloaded, topics: name.partition_index().is_none().into() }
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self {
+            stored: self.stored + other.stored,
+            offloaded: self.offloaded + other.offloaded,
+            topics: self.topics + other.topics,
+        }
+    }
+}
+
+/// A size that counts towards a tenant's stored bytes for as long as it exists.
+struct Share {
+    /// The ownership epoch in which the size was measured.
+    epoch: OwnerEpoch,
+    stored: AtomicU64,
+    offloaded: AtomicU64,
+    topics: u64,
+    /// The topic was deleted. The share stays until its bundle is scanned, so that a scan in progress does
+    /// not add the topic again.
+    deleted: AtomicBool,
+    tenant_stored: Arc<AtomicU64>,
+}
+
+impl Share {
+    fn new(tenant_stored: &Arc<AtomicU64>, epoch: OwnerEpoch, size: Size) -> Self {
+        tenant_stored.fetch_add(size.stored, Relaxed);
+        Self {
+            epoch,
+            stored: size.stored.into(),
+            offloaded: size.offloaded.into(),
+            topics: size.topics,
+            deleted: false.into(),
+            tenant_stored: tenant_stored.clone(),
+        }
+    }
+
+    fn set_stored(&self, bytes: u64) {
+        if self.stored.load(Relaxed) != bytes {
+            self.tenant_stored.fetch_add(bytes.wrapping_sub(self.stored.swap(bytes, Relaxed)), Relaxed);
+        }
+    }
+
+    fn size(&self) -> Size {
+        if self.deleted.load(Relaxed) {
+            return Size::default();
+        }
+        Size {
+            stored: self.stored.load(Relaxed),
+            offloaded: self.offloaded.load(Relaxed),
+            topics: self.topics,
+        }
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.set_stored(0);
+    }
+}
+
+/// What is known about the size of one bundle.
+struct BundleSizes {
+    epoch: OwnerEpoch,
+    /// The total from another broker. If it is set, `topics` is empty.
+    reported: Option<Share>,
+    topics: HashMap<TopicName, Arc<Share>>,
+    /// `topics` includes the unloaded topics, as of `epoch`.
+    is_scanned: bool,
+}
+
+impl BundleSizes {
+    fn total(&self) -> Size {
+        let shares = self.topics.values().map(|share| &**share).chain(&self.reported);
+        shares.map(Share::size).fold(Size::default(), Size::plus)
+    }
+
+    fn set_reported(&mut self, tenant_stored: &Arc<AtomicU64>, epoch: OwnerEpoch, size: Size) {
+        // Drop the old figures first. The tenant's total may be too low for a moment, but never too high.
+        *self = Self { epoch, reported: None, topics: HashMap::new(), is_scanned: false };
+        self.reported = Some(Share::new(tenant_stored, epoch, size));
+    }
+
+    /// Makes this broker the source of the bundle's figures.
+    fn track(&mut self, epoch: OwnerEpoch) {
+        self.reported = None;
+        self.is_scanned &= epoch <= self.epoch;
+        self.epoch = self.epoch.max(epoch);
+    }
+}
+
+#[derive(Default)]
+struct Table {
+    bundles: HashMap<Bundle, BundleSizes>,
+    /// The sum of each tenant's shares.
+    tenants: HashMap<TenantName, Arc<AtomicU64>>,
+}
+
+impl Table {
+    fn entry(&mut self, bundle: &Bundle) -> (&mut BundleSizes, &Arc<AtomicU64>) {
+        let empty = || BundleSizes {
+            epoch: OwnerEpoch(0),
+            reported: None,
+            topics: HashMap::new(),
+            is_scanned: false,
+        };
+        let tenant = self.tenants.entry(bundle.namespace.tenant().clone()).or_default();
+        (self.bundles.entry(bundle.clone()).or_insert_with(empty), tenant)
+    }
+}
+
+/// The sizes of all bundles. Loaded topics update theirs without taking the lock.
+#[derive(Default)]
+pub(crate) struct StorageTable(Mutex<Table>);
+
+impl StorageTable {
+    /// Starts to track a topic that was just loaded.
+    pub(crate) fn track(&self, bundle: &Bundle, epoch: OwnerEpoch, name: &TopicName) -> TopicSize {
+        let mut table = self.0.lock();
+        let (sizes, tenant_stored) = table.entry(bundle);
+        sizes.track(epoch);
+        let share = Arc::new(Share::new(tenant_stored, epoch, Size::of_topic(name, 0, 0)));
+        sizes.topics.insert(name.clone(), share.clone());
+        TopicSize { bundle: bundle.clone(), share }
+    }
+
+    /// Stops counting a topic that was deleted.
+    pub(crate) fn remove(&self, name: &TopicName, topic: &TopicSize) {
+        topic.share.deleted.store(true, Relaxed);
+        topic.share.set_stored(0);
+        if let Some(sizes) = self.0.lock().bundles.get_mut(&topic.bundle).filter(|sizes| sizes.is_scanned) {
+            sizes.topics.remove(name);
+        }
+    }
+
+    /// Takes over the bundles for which this broker is responsible. It keeps the last figures of any other
+    /// bundle until another broker reports them.
+    pub(super) fn assign(&self, assigned: &HashMap<Bundle, OwnerEpoch>) {
+        let mut table = self.0.lock();
+        let Table { bundles, tenants } = &mut *table;
+        for (bundle, sizes) in bundles.iter_mut().filter(|(bundle, _)| !assigned.contains_key(bundle)) {
+            // A topic is loaded if this broker acquired the bundle after the assignment was read.
+            let is_in_use = sizes.topics.values().any(|share| Arc::strong_count(share) > 1);
+            if let Some(tenant_stored) = tenants.get(bundle.namespace.tenant()).filter(|_| !is_in_use) {
+                sizes.set_reported(tenant_stored, sizes.epoch, sizes.total());
+            }
+        }
+        for (bundle, epoch) in assigned {
+            let (sizes, _) = table.entry(bundle);
+            if *epoch >= sizes.epoch {
+                sizes.track(*epoch);
+            }
+        }
+    }
+
+    /// The bundles whose topic records must be read, each with its epoch.
+    pub(super) fn unscanned(&self) -> Vec<(Bundle, OwnerEpoch)> {
+        let table = self.0.lock();
+        let due = table.bundles.iter().filter(|(_, sizes)| sizes.reported.is_none() && !sizes.is_scanned);
+        due.map(|(bundle, sizes)| (bundle.clone(), sizes.epoch)).collect()
+    }
+
+    /// Adds the topics from a bundle's records. A topic that was loaded in this epoch keeps its own size,
+    /// which is newer and includes its open ledger.
+    pub(super) fn scanned(&self, bundle: &Bundle, epoch: OwnerEpoch, topics: Vec<(TopicName, Size)>) {
+        let mut table = self.0.lock();
+        let (sizes, tenant_stored) = table.entry(bundle);
+        if sizes.epoch != epoch || sizes.reported.is_some() {
+            return;
+        }
+        sizes.topics.retain(|_, share| share.epoch >= epoch);
+        for (name, size) in topics {
+            sizes.topics.entry(name).or_insert_with(|| Arc::new(Share::new(tenant_stored, epoch, size)));
+        }
+        sizes.topics.retain(|_, share| !share.deleted.load(Relaxed));
+        sizes.is_scanned = true;
+    }
+
+    /// Applies another broker's figures for a bundle, unless newer ones are known.
+    pub(super) fn reported(&self, bundle: &Bundle, epoch: OwnerEpoch, size: Size) {
+        let mut table = self.0.lock();
+        let (sizes, tenant_stored) = table.entry(bundle);
+        if epoch > sizes.epoch || (epoch == sizes.epoch && sizes.reported.is_some()) {
+            sizes.set_reported(tenant_stored, epoch, size);
+        }
+    }
+
+    /// Forgets the bundles that no longer exist.
+    pub(super) fn retain(&self, exists: impl Fn(&Bundle) -> bool) {
+        let mut table = self.0.lock();
+        table.bundles.retain(|bundle, _| exists(bundle));
+        let tenants: HashSet<_> =
+            table.bundles.keys().map(|bundle| bundle.namespace.tenant().clone()).collect();
+        table.tenants.retain(|tenant, _| tenants.contains(tenant));
+    }
+
+    /// The complete figures of the bundles that this broker tracks.
+    pub(super) fn own_bundles(&self) -> Vec<(Bundle, OwnerEpoch, Size)> {
+        let table = self.0.lock();
+        let own = table.bundles.iter().filter(|(_, sizes)| sizes.is_scanned);
+        own.map(|(bundle, sizes)| (bundle.clone(), sizes.epoch, sizes.total())).collect()
+    }
+
+    /// Each tenant's size in the whole cluster.
+    pub(super) fn totals(&self) -> BTreeMap<TenantName, Size> {
+        let mut totals = BTreeMap::<TenantName, Size>::new();
+        for (bundle, sizes) in &self.0.lock().bundles {
+            let total = totals.entry(bundle.namespace.tenant().clone()).or_default();
+            *total = total.plus(sizes.total());
+        }
+        totals
+    }
+}
+
+/// A loaded topic's entry in the [`StorageTable`]. The last size keeps counting after the topic is unloaded.
+pub(crate) struct TopicSize {
+    bundle: Bundle,
+    share: Arc<Share>,
+}
+
+impl TopicSize {
+    pub(crate) fn set_stored(&self, bytes: u64) {
+        if !self.share.deleted.load(Relaxed) {
+            self.share.set_stored(bytes);
+        }
+    }
+
+    pub(crate) fn set_offloaded(&self, bytes: u64) {
+        self.share.offloaded.store(bytes, Relaxed);
+    }
+
+    /// The bytes that the topic's tenant stores in the whole cluster.
+    pub(crate) fn tenant_stored(&self) -> u64 {
+        self.share.tenant_stored.load(Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::topic;
+
+    fn bundle() -> Bundle {
+        Bundle::parse("public/default/0x00000000_0xffffffff").unwrap()
+    }
+
+    fn record(name: &str, stored: u64) -> (TopicName, Size) {
+        (topic(name), Size::of_topic(&topic(name), stored, 0))
+    }
+
+    fn stored_and_topics(table: &StorageTable) -> (u64, u64) {
+        let total = table.totals()[topic("t").namespace().tenant()];
+        assert_eq!(table.0.lock().entry(&bundle()).1.load(Relaxed), total.stored);
+        (total.stored, total.topics)
+    }
+
+    #[test]
+    fn a_scan_neither_overwrites_a_loaded_topic_nor_restores_a_deleted_one() {
+        let (table, epoch) = (StorageTable::default(), OwnerEpoch(1));
+        table.track(&bundle(), epoch, &topic("grown")).set_stored(100);
+        let deleted = table.track(&bundle(), epoch, &topic("deleted"));
+        deleted.set_stored(20);
+        assert_eq!(table.unscanned(), [(bundle(), epoch)]);
+        table.remove(&topic("deleted"), &deleted);
+        let records = vec![record("grown", 1), record("deleted", 20), record("p-partition-0", 3)];
+        table.scanned(&bundle(), epoch, records);
+        assert_eq!((stored_and_topics(&table), table.unscanned().len()), ((103, 1), 0));
+    }
+
+    #[test]
+    fn a_bundle_that_changes_its_owner_is_never_counted_twice() {
+        let table = StorageTable::default();
+        let report = |epoch, stored| {
+            table.reported(&bundle(), OwnerEpoch(epoch), Size { stored, offloaded: 0, topics: 2 });
+            stored_and_topics(&table)
+        };
+        assert_eq!([report(1, 50), report(1, 60)], [(50, 2), (60, 2)]);
+        table.track(&bundle(), OwnerEpoch(2), &topic("a")).set_stored(40);
+        assert_eq!(report(1, 60), (40, 1), "the previous owner's report is out of date");
+        table.scanned(&bundle(), OwnerEpoch(2), vec![record("a", 40), record("b", 20)]);
+        assert_eq!((stored_and_topics(&table), table.own_bundles().len()), ((60, 2), 1));
+        table.assign(&HashMap::new());
+        assert_eq!((stored_and_topics(&table), table.own_bundles().len()), ((60, 2), 0));
+        assert_eq!(report(3, 70), (70, 2));
+    }
+
+    #[test]
+    fn a_new_epoch_replaces_the_sizes_of_an_earlier_one() {
+        let table = StorageTable::default();
+        table.track(&bundle(), OwnerEpoch(1), &topic("a")).set_stored(40);
+        table.assign(&HashMap::from([(bundle(), OwnerEpoch(3))]));
+        table.scanned(&bundle(), OwnerEpoch(1), vec![record("stale", 1)]);
+        table.scanned(&bundle(), OwnerEpoch(3), vec![record("b", 5)]);
+        assert_eq!(stored_and_topics(&table), (5, 1));
+    }
+}

@@ -1,0 +1,70 @@
+//! The quota and the usage of a tenant. Pulsar has neither.
+
+use super::policies::object;
+use crate::extract::Extract;
+use crate::request::{Request, typed};
+use crate::response::{Json, NoContent, RestError, RestResult};
+use crate::route::{DELETE, GET, POST, Route};
+use crate::state::Rest;
+use geminga_broker_core::auth::Permission;
+use geminga_broker_core::namespace::TenantQuota;
+use geminga_broker_core::quota::TenantUsage;
+use geminga_common::names::TenantName;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+pub(crate) fn routes() -> Vec<Route> {
+    use Permission::{SuperUser, TenantAdmin};
+    let (quota, used) = ("/admin/v2/tenants/{tenant}/quota", "/admin/v2/tenants/{tenant}/usage");
+    vec![
+        Route::new(GET, quota, TenantAdmin, get).doc("Get the quota of a tenant"),
+        Route::new(POST, quota, SuperUser, set).body::<TenantQuota>().doc("Replace the quota of a tenant"),
+        Route::new(DELETE, quota, SuperUser, remove).doc("Remove the quota of a tenant"),
+        Route::other_methods::<()>(quota, TenantAdmin),
+        Route::new(GET, used, TenantAdmin, usage).doc("Get the usage of a tenant in the whole cluster"),
+        Route::other_methods::<()>(used, TenantAdmin),
+    ]
+}
+
+/// A tenant that exists.
+struct KnownTenant(TenantName);
+
+impl Extract for KnownTenant {
+    async fn extract(rest: &Rest, req: &Request) -> RestResult<Self> {
+        let tenant = req.tenant()?;
+        rest.namespaces.tenant(&tenant).ok_or_else(|| RestError::not_found("Tenant does not exist"))?;
+        Ok(Self(tenant))
+    }
+}
+
+/// Returns the fields of a body that are not null, after checking that they form a valid `T`. An unknown field
+/// is refused, because a misspelt limit would silently be no limit.
+pub(super) fn limit_fields<T: Serialize + DeserializeOwned>(req: &Request) -> RestResult<Map<String, Value>> {
+    let mut given: Map<String, Value> = typed(req.json_required()?)?;
+    given.retain(|_, value| !value.is_null());
+    let known = object(&typed::<T>(given.clone().into())?);
+    match given.keys().find(|name| !known.contains_key(*name)) {
+        Some(name) => Err(RestError::bad_request(format!("invalid request body: unknown field {name}"))),
+        None => Ok(given),
+    }
+}
+
+async fn get(rest: &Rest, _: &Request, KnownTenant(tenant): &KnownTenant) -> RestResult<Json<TenantQuota>> {
+    Ok(Json(rest.namespaces.quotas().of_tenant(tenant)))
+}
+
+async fn set(rest: &Rest, req: &Request, KnownTenant(tenant): &KnownTenant) -> RestResult {
+    let quota = typed(limit_fields::<TenantQuota>(req)?.into())?;
+    rest.namespaces.quotas().set_for_tenant(tenant, quota).await?;
+    Ok(NoContent)
+}
+
+async fn remove(rest: &Rest, _: &Request, KnownTenant(tenant): &KnownTenant) -> RestResult {
+    rest.namespaces.quotas().set_for_tenant(tenant, TenantQuota::default()).await?;
+    Ok(NoContent)
+}
+
+async fn usage(rest: &Rest, _: &Request, KnownTenant(tenant): &KnownTenant) -> RestResult<Json<TenantUsage>> {
+    Ok(Json(rest.broker.tenant_usage(tenant).await?))
+}
