@@ -28,6 +28,10 @@ pub struct Config {
     /// the same size; when that is used up, connections that send such a frame at less than 64 KiB/s are
     /// closed.
     pub publish_budget: ByteSize,
+    /// Maximum size of one tenant's messages in flight to the bookies while other tenants publish too, 4 KiB to
+    /// 1 TiB. A smaller window shortens the wait of the others. A larger one raises a busy tenant's throughput,
+    /// which is about one window per write latency.
+    pub publish_window: ByteSize,
     /// Size of the cache of recent messages for tailing consumers, 0 to 1 TiB. 0 disables the cache.
     pub cache: ByteSize,
     /// Keep-alive interval in milliseconds, 100 to 300000. A client that is silent for two intervals is
@@ -64,6 +68,7 @@ impl Default for Config {
             cluster: "standalone".to_owned(),
             max_message_size: ByteSize(5 << 20),
             publish_budget: ByteSize(64 << 20),
+            publish_window: ByteSize(512 << 10),
             cache: ByteSize(32 << 20),
             keep_alive_ms: 30_000,
             liveness_timeout_ms: 5_000,
@@ -105,6 +110,7 @@ impl Config {
         )?;
         let budget_min = self.max_message_size.0;
         check("publish_budget", self.publish_budget.0, budget_min, SIZE_MAX, "max_message_size to 1 TiB")?;
+        check("publish_window", self.publish_window.0, 4 << 10, SIZE_MAX, "4 KiB to 1 TiB")?;
         check("cache", self.cache.0, 0, SIZE_MAX, "0 to 1 TiB")?;
         check("keep_alive_ms", self.keep_alive_ms, 100, 300_000, "100 to 300000")?;
         check("liveness_timeout_ms", self.liveness_timeout_ms, 10, 60_000, "10 to 60000")?;

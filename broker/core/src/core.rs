@@ -18,7 +18,6 @@ use crate::topic::context::TopicContext;
 use crate::topics::Topics;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
-use geminga_common::budget::Budget;
 use geminga_common::clock::Clock;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
@@ -43,7 +42,6 @@ pub struct Core {
     pub(crate) usage: Arc<UsageTracker>,
     pub(crate) authorizer: Arc<dyn Authorizer>,
     pub(crate) is_disk_full: IsDiskFull,
-    publish_budget: Budget,
     size_limits: SizeLimits,
     in_cluster: bool,
     /// Notified when a bookie has returned or was decommissioned, so that waiting ledger deletions can finish.
@@ -75,7 +73,7 @@ impl Core {
             tasks: deps.tasks.clone(),
             draining: CancellationToken::new(),
             policies: PolicyResolver::new(namespaces.clone(), &config, deps.tier.as_deref()),
-            quotas: Quotas::new(namespaces.clone(), deps.clock.clone()),
+            quotas: Quotas::new(namespaces.clone(), &config, deps.clock.clone()),
             formats: plugins.formats,
             tier: deps.tier.clone(),
             disk_full: Default::default(),
@@ -94,7 +92,6 @@ impl Core {
             health: HealthCheck::new(storage),
             authorizer: plugins.authorizer,
             is_disk_full: deps.full,
-            publish_budget: Budget::new(config.publish_budget.0),
             size_limits: SizeLimits::new(deps.lowest_entry_limit, config.max_message()),
             in_cluster: deps.in_cluster,
             bookies_settled: Arc::default(),
@@ -168,13 +165,6 @@ impl Core {
     #[must_use]
     pub fn next_id(&self) -> u64 {
         self.topics.context.next_id()
-    }
-
-    /// The budget that limits the total bytes of messages waiting to be stored, over all connections and
-    /// protocols.
-    #[must_use]
-    pub fn publish_budget(&self) -> &Budget {
-        &self.publish_budget
     }
 
     /// The limits on message size.

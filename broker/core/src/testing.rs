@@ -138,7 +138,7 @@ impl TestCore {
             payload: payload.into(),
             chunk: false,
         });
-        producer.publish(entries.collect(), None, self.core.publish_budget().take(0).await);
+        producer.publish(entries.collect(), None, producer.reserve(0).await);
     }
 
     /// Publishes the payloads through a new producer, and returns their positions.

@@ -85,11 +85,11 @@ impl SendBuffer {
         Ok(self.groups.last_mut())
     }
 
-    /// Passes the sends to their topics. Waits while unstored messages fill `publish_budget`, which is the
-    /// back-pressure on producers.
-    pub(crate) async fn flush(&mut self, cx: &Context) {
+    /// Passes the sends to their topics. Waits while unstored messages fill their tenant's share of
+    /// `publish_budget`, which is the back-pressure on producers.
+    pub(crate) async fn flush(&mut self, _: &Context) {
         for group in self.groups.drain(..) {
-            let permit = cx.core.publish_budget().take(group.bytes as u64).await;
+            let permit = group.producer.reserve(group.bytes as u64).await;
             group.producer.publish(group.entries, group.rejection, permit);
         }
     }

@@ -1,10 +1,12 @@
 //! This broker's limiters and counters for each tenant and resource group.
 
+use super::budget::{BudgetShare, PublishBudget};
 use super::connections::Connections;
 use super::limiter::{Amount, Rate, RateLimiter, SharedLimiter};
 use super::limits::{RateScope, TenantLimit};
 use super::storage::StorageTable;
 use super::usage::Activity;
+use crate::config::Config;
 use crate::namespace::{Namespaces, ResourceGroup, TenantQuota};
 use crate::topic::Client;
 use geminga_common::clock::Clock;
@@ -12,8 +14,8 @@ use geminga_common::names::{NamespaceName, TenantName};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroU64;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 /// Whether messages enter or leave the broker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,6 +32,8 @@ struct TenantAccount {
     limiters: Limiters,
     /// Messages and bytes in each [`Direction`] since the broker started.
     traffic: [[AtomicU64; 2]; 2],
+    /// Opened for the first producer.
+    budget: OnceLock<BudgetShare>,
     connections: Connections,
     /// The tenant's connections to other brokers, from their latest reports.
     connections_elsewhere: AtomicU64,
@@ -39,15 +43,17 @@ struct TenantAccount {
 pub(crate) struct Quotas {
     namespaces: Namespaces,
     clock: Arc<dyn Clock>,
+    budget: PublishBudget,
     tenants: Mutex<HashMap<TenantName, Arc<TenantAccount>>>,
     groups: Mutex<HashMap<String, Arc<Limiters>>>,
     pub(crate) storage: StorageTable,
 }
 
 impl Quotas {
-    pub(crate) fn new(namespaces: Namespaces, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(namespaces: Namespaces, config: &Config, clock: Arc<dyn Clock>) -> Self {
+        let budget = PublishBudget::new(config.publish_budget.0, config.publish_window.0, clock.clone());
         let (tenants, groups, storage) = Default::default();
-        Self { namespaces, clock, tenants, groups, storage }
+        Self { namespaces, clock, budget, tenants, groups, storage }
     }
 
     /// Returns the limits that the topics of a namespace share with others, set to the cached records. Call
@@ -91,6 +97,11 @@ impl Quotas {
         for (limiter, rate) in limiters.iter().zip(rates) {
             limiter.configure(rate, self.clock.mono());
         }
+    }
+
+    /// A tenant's access to the publish budget.
+    pub(crate) fn budget_of(&self, tenant: &TenantName) -> BudgetShare {
+        self.tenant(tenant).0.budget.get_or_init(|| self.budget.share()).clone()
     }
 
     /// Checks the tenant's connection quota for a new producer or consumer. Its connection counts for as long

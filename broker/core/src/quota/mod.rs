@@ -5,6 +5,7 @@
 //! | `limiter` | token buckets |
 //! | `limits` | the names and errors of the limits |
 //! | `accounts` | the limiters and counters of each tenant and resource group on this broker |
+//! | `budget` | the publish budget, shared fairly between tenants |
 //! | `connections` | the connections of a tenant |
 //! | `storage` | the stored bytes of each tenant, by bundle |
 //! | `usage` | scans of unloaded topics, and the exchange of figures between brokers |
@@ -13,6 +14,7 @@
 //! `topic::publisher::throttle` and `topic::subscriptions::throttle`, once per batch.
 
 mod accounts;
+mod budget;
 mod connections;
 mod limiter;
 mod limits;
@@ -22,6 +24,8 @@ mod tests;
 mod usage;
 
 pub(crate) use accounts::{Direction, Quotas, SharedQuotas};
+pub(crate) use budget::BudgetShare;
+pub use budget::PublishPermit;
 pub(crate) use limiter::{Amount, Rate, RateLimiter, Unit, Wait};
 pub use limits::{RateScope, TenantLimit};
 pub(crate) use storage::TopicSize;

@@ -188,7 +188,7 @@ async fn a_batch_counts_with_all_its_messages_and_is_never_stuck() {
         payload: Bytes::from_static(b"batch").into(),
         chunk: false,
     };
-    producer.publish((0..3).map(batch).collect(), None, broker.server.core.publish_budget().take(0).await);
+    producer.publish((0..3).map(batch).collect(), None, producer.reserve(0).await);
     while !matches!(sender.next().await, Event::Receipt(2, _)) {}
     for (ms, expected) in [(0, 1), (2000, 0), (200, 1), (2800, 0), (200, 1)] {
         broker.advance(ms).await;

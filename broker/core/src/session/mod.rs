@@ -147,7 +147,8 @@ impl Session {
         let topic = self.core.topics.open_or_auto_create(name).await?;
         let schema_version = schemas::for_producer(&self.core, name, schema).await?;
         let admitted = self.attach(&*spec.client, || topic.add_producer(spec.clone())).await?;
-        Ok(Producer::new(topic, admitted.ok_or(TopicError::ProducerBusy(spec.name))?, schema_version))
+        let budget = context.quotas.budget_of(name.namespace().tenant());
+        Ok(Producer::new(topic, admitted.ok_or(TopicError::ProducerBusy(spec.name))?, schema_version, budget))
     }
 
     /// Adds a consumer to a subscription, which is created if the topic's policies allow that.

@@ -1,16 +1,17 @@
 //! The handles of a producer and of a consumer.
 //!
-//! No method waits: each puts one request into the topic's mailbox, and results arrive through a sink or a [`Reply`].
+//! Only [`Producer::reserve`] waits. Every other method puts one request into the topic's mailbox, and results
+//! arrive through a sink or a [`Reply`].
 //! Dropping a handle does not detach the client. Its owner must call `close`, unless the sink has reported `closed`.
 
 use crate::dispatch::ConsumerKey;
+use crate::quota::{BudgetShare, PublishPermit};
 use crate::reply::Reply;
 use crate::schema::SchemaVersion;
 use crate::topic::snapshot::ConsumerStats;
 use crate::topic::{
     Ack, Admitted, ConsumerRequest, LastMessage, NewEntry, ProducerKey, Rejection, SeekTarget, TopicHandle,
 };
-use geminga_common::budget::Permit;
 use geminga_common::ids::Position;
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 pub struct Producer {
     topic: TopicHandle,
     key: ProducerKey,
+    budget: BudgetShare,
     /// The producer's name, which is generated if the client gave none.
     pub name: Arc<str>,
     /// The version of the producer's schema, if it has one.
@@ -32,15 +34,26 @@ pub struct Producer {
 }
 
 impl Producer {
-    pub(super) fn new(topic: TopicHandle, admitted: Admitted, schema_version: Option<SchemaVersion>) -> Self {
+    pub(super) fn new(
+        topic: TopicHandle,
+        admitted: Admitted,
+        schema_version: Option<SchemaVersion>,
+        budget: BudgetShare,
+    ) -> Self {
         let Admitted { key, name, topic_epoch, ready } = admitted;
-        Self { topic, key, name: name.into(), schema_version, topic_epoch, is_waiting: !ready }
+        Self { topic, key, budget, name: name.into(), schema_version, topic_epoch, is_waiting: !ready }
     }
 
-    /// Appends entries in order. `permit` comes from [`crate::Core::publish_budget`], and is held until all
+    /// Waits until the tenant's share of the publish budget has room for `bytes`. This is the back-pressure on
+    /// producers, so read nothing more from the client in the meantime. Cancel-safe.
+    pub async fn reserve(&self, bytes: u64) -> PublishPermit {
+        self.budget.take(bytes).await
+    }
+
+    /// Appends entries in order. `permit` comes from [`Self::reserve`], and is held until all
     /// are answered. `rejection` is a later send that the protocol refused; its error is sent after the
     /// receipts of these entries.
-    pub fn publish(&self, entries: Vec<NewEntry>, rejection: Option<Rejection>, permit: Permit) {
+    pub fn publish(&self, entries: Vec<NewEntry>, rejection: Option<Rejection>, permit: PublishPermit) {
         self.topic.publish(self.key, entries, rejection, permit);
     }
 

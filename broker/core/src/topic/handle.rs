@@ -9,9 +9,9 @@ use super::request::{
 use crate::dispatch::ConsumerKey;
 use crate::error::TopicError;
 use crate::mailbox::Mailbox;
+use crate::quota::PublishPermit;
 use crate::reply::Reply;
 use geminga_bookie_client::registry::suspects::Suspect;
-use geminga_common::budget::Permit;
 use geminga_common::names::TopicName;
 use std::sync::Arc;
 
@@ -72,7 +72,7 @@ impl TopicHandle {
         producer: ProducerKey,
         entries: Vec<NewEntry>,
         rejection: Option<Rejection>,
-        permit: Permit,
+        permit: PublishPermit,
     ) {
         self.mailbox.put(Message::Publish(Publish { producer, entries, rejection, permit }));
     }

@@ -12,11 +12,10 @@ use super::snapshot::{PublisherSnapshot, PublishingSnapshot};
 use super::state::TopicState;
 use crate::error::TopicError;
 use crate::meter::Meter;
-use crate::quota::{Amount, Direction};
+use crate::quota::{Amount, Direction, PublishPermit};
 use crate::reply::Reply;
 use geminga_broker_storage::error_codes;
 use geminga_broker_storage::managed_ledger::{self as ml, AppendFailure};
-use geminga_common::budget::Permit;
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, Position};
 use pending_sends::{PendingSends, Run};
@@ -31,7 +30,7 @@ pub(super) struct Publish {
     /// The producer's next send after these entries, if the protocol layer rejected it.
     pub(super) rejection: Option<Rejection>,
     /// These sends' share of the broker's publish budget, released when all are answered.
-    pub(super) permit: Permit,
+    pub(super) permit: PublishPermit,
 }
 
 /// A producer that gets exclusive access once its topic epoch is stored.

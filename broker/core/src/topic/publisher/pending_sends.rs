@@ -3,10 +3,10 @@
 //! Clients match each answer against their oldest pending send, so a producer's receipts and errors must leave in
 //! the order of its sends. A send that the protocol rejected therefore waits here behind the sends before it.
 
+use crate::quota::PublishPermit;
 use crate::topic::context::TopicContext;
 use crate::topic::request::{ProducerKey, Rejection};
 use crate::topic::sink::{ProducerSink, SequenceIds};
-use geminga_common::budget::Permit;
 use geminga_common::clock::Mono;
 use geminga_common::ids::Position;
 use std::collections::VecDeque;
@@ -24,7 +24,7 @@ pub(super) struct Run {
     /// The number of leading sends that have a receipt.
     answered: usize,
     /// These sends' share of the broker's publish budget, released when this struct is dropped.
-    _permit: Permit,
+    _permit: PublishPermit,
 }
 
 impl Run {
@@ -33,7 +33,7 @@ impl Run {
         sink: Arc<dyn ProducerSink>,
         sends: Vec<SequenceIds>,
         rejection: Option<Rejection>,
-        permit: Permit,
+        permit: PublishPermit,
         received: Mono,
     ) -> Self {
         Self { producer, rejection, received, sink, sends, answered: 0, _permit: permit }
