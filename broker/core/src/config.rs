@@ -28,9 +28,9 @@ pub struct Config {
     /// the same size; when that is used up, connections that send such a frame at less than 64 KiB/s are
     /// closed.
     pub publish_budget: ByteSize,
-    /// Maximum size of one tenant's messages in flight to the bookies while other tenants publish too, 4 KiB to
-    /// 1 TiB. A smaller window shortens the wait of the others. A larger one raises a busy tenant's throughput,
-    /// which is about one window per write latency.
+    /// Maximum size of one tenant's messages in flight to the bookies while other tenants publish too, 4 KiB
+    /// to 1 TiB. A smaller window shortens the wait of the others. A larger one raises a busy tenant's
+    /// throughput, which is about one window per write latency.
     pub publish_window: ByteSize,
     /// Size of the cache of recent messages for tailing consumers, 0 to 1 TiB. 0 disables the cache.
     pub cache: ByteSize,

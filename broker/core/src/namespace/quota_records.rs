@@ -1,7 +1,7 @@
 //! The records of tenant quotas and resource groups, and the operations on them.
 //!
-//! Attaching a namespace to a group rewrites the group's record, and deleting a group compares the revision of
-//! that record. So a group is never deleted while a namespace uses it.
+//! Attaching a namespace to a group rewrites the group's record, and deleting a group compares the revision
+//! of that record. So a group is never deleted while a namespace uses it.
 
 use super::cas::{self, ATTEMPTS};
 use super::codec::{decode, encode};

@@ -111,7 +111,8 @@ impl Quotas {
         tenant: &TenantName,
         client: &Arc<dyn Client>,
     ) -> Result<Arc<dyn Client>, TenantLimit> {
-        // A client can name any tenant. Keep no state for one that does not exist; the topic is refused later.
+        // A client can name any tenant. Keep no state for one that does not exist; the topic is refused
+        // later.
         if self.namespaces.tenant(tenant).is_none() {
             return Ok(client.clone());
         }

@@ -5,8 +5,8 @@
 //! amount small:
 //!
 //! - A tenant that publishes alone may use the whole budget.
-//! - While others publish too, a tenant may have one *window* of recent bytes in flight. The rest of its flood
-//!   waits in its own sockets.
+//! - While others publish too, a tenant may have one *window* of recent bytes in flight. The rest of its
+//!   flood waits in its own sockets.
 //! - Bytes that have been in flight for long no longer count against the window, so that one stalled topic
 //!   does not stop the tenant's other topics. A tenant can then hold up to half of the budget.
 //! - When the budget is used up, the waiting tenant that holds the least goes first.

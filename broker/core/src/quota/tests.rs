@@ -109,6 +109,15 @@ impl Broker {
         self.server.admin.tenant_usage(&public()).await.unwrap()
     }
 
+    async fn wait_until_nothing_is_stored(&self) {
+        let freed = async {
+            while self.usage().await.storage_size > 0 {
+                self.advance(100).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), freed).await.expect("the ledger is closed and trimmed");
+    }
+
     /// Sends messages, and returns whether the broker paused the producer for them.
     async fn is_paused_after(&self, name: &TopicName, count: usize) -> bool {
         let client = Recorder::new();
@@ -328,13 +337,18 @@ async fn the_storage_quota_closes_producers_after_their_receipts_and_ends_when_t
     let (handle, subscription) =
         (broker.server.admin.topic(&name).await.unwrap(), SubscriptionName::parse("s"));
     handle.admin(|reply| AdminRequest::Skip(subscription.unwrap(), None, reply)).await.unwrap();
-    let freed = async {
-        while broker.usage().await.storage_size > 0 {
-            broker.advance(1).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), freed).await.expect("the ledger is closed and trimmed");
+    broker.wait_until_nothing_is_stored().await;
     broker.producer(&name, &sender).await.unwrap();
+}
+
+#[tokio::test]
+async fn messages_that_nobody_needs_do_not_fill_the_storage_quota() {
+    let (broker, name) = (Broker::start().await, topic("t"));
+    broker.set_quota(TenantQuota { max_storage_bytes: limit(10 * ENTRY), ..TenantQuota::default() }).await;
+    for _ in 0..3 {
+        broker.server.publish(&name, payloads(6)).await;
+        broker.wait_until_nothing_is_stored().await;
+    }
 }
 
 #[tokio::test]

@@ -155,8 +155,8 @@ impl UsageTracker {
         namespaces.tenants().into_iter().map(usage).collect()
     }
 
-    /// Whether a bundle belongs to a namespace as it is now. The epoch counters of a deleted namespace stay in
-    /// the metadata store, and may overlap the bundles of a new namespace with the same name.
+    /// Whether a bundle belongs to a namespace as it is now. The epoch counters of a deleted namespace stay
+    /// in the metadata store, and may overlap the bundles of a new namespace with the same name.
     fn exists(&self, bundle: &Bundle) -> bool {
         let bounds = self.namespaces().policies(&bundle.namespace).and_then(|p| p.bundles.bounds());
         let range = [bundle.range.lower(), bundle.range.upper()];

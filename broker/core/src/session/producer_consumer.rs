@@ -1,8 +1,8 @@
 //! The handles of a producer and of a consumer.
 //!
-//! Only [`Producer::reserve`] waits. Every other method puts one request into the topic's mailbox, and results
-//! arrive through a sink or a [`Reply`].
-//! Dropping a handle does not detach the client. Its owner must call `close`, unless the sink has reported `closed`.
+//! Only [`Producer::reserve`] waits. Every other method puts one request into the topic's mailbox, and
+//! results arrive through a sink or a [`Reply`]. Dropping a handle does not detach the client. Its owner must
+//! call `close`, unless the sink has reported `closed`.
 
 use crate::dispatch::ConsumerKey;
 use crate::quota::{BudgetShare, PublishPermit};
@@ -44,8 +44,8 @@ impl Producer {
         Self { topic, key, budget, name: name.into(), schema_version, topic_epoch, is_waiting: !ready }
     }
 
-    /// Waits until the tenant's share of the publish budget has room for `bytes`. This is the back-pressure on
-    /// producers, so read nothing more from the client in the meantime. Cancel-safe.
+    /// Waits until the tenant's share of the publish budget has room for `bytes`. This is the back-pressure
+    /// on producers, so read nothing more from the client in the meantime. Cancel-safe.
     pub async fn reserve(&self, bytes: u64) -> PublishPermit {
         self.budget.take(bytes).await
     }

@@ -9,6 +9,7 @@
 //! | `subscriptions` | consumers, delivery, acknowledgements, seeks |
 //! | `retention` | TTL, backlog quotas, trimming |
 //! | `offloader` | uploads to the object store, release of bookie copies |
+//! | `quota_rollover` | early rollover near the tenant's storage quota |
 //! | `state`, `context`, `log`, `continuation` | what the parts share |
 //!
 //! The parts never call each other, except that retention acknowledges on behalf of subscriptions. A part that
@@ -24,6 +25,7 @@ mod log;
 mod message;
 mod offloader;
 mod publisher;
+mod quota_rollover;
 mod request;
 mod retention;
 mod sink;

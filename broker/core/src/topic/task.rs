@@ -11,6 +11,7 @@ use super::handle::TopicHandle;
 use super::message::Message;
 use super::offloader::Offloader;
 use super::publisher::Publisher;
+use super::quota_rollover::QuotaRollover;
 use super::request::{Admitted, Attach, ProducerSpec};
 use super::retention::Retention;
 use super::state::TopicState;
@@ -108,8 +109,7 @@ pub(crate) struct TopicTask {
     /// of loaded topics.
     after_exit: Vec<(Reply<()>, Result<(), TopicError>)>,
     ownership_in_doubt: bool,
-    /// The open ledger was closed because the tenant's storage quota is reached.
-    rolled_for_quota: bool,
+    quota_rollover: QuotaRollover,
     outputs: Vec<ml::Output>,
     ticked: Mono,
 }
@@ -149,7 +149,7 @@ impl TopicTask {
             held: topic.policies.backlog.depend_on_age().then_some(held),
             after_exit: Vec::new(),
             ownership_in_doubt: false,
-            rolled_for_quota: false,
+            quota_rollover: QuotaRollover::default(),
             outputs: Vec::new(),
             ticked: Mono::ZERO,
             topic,
@@ -294,7 +294,10 @@ impl TopicTask {
         if let Some(exceeded) = self.retention.enforce(&mut self.topic, &mut self.subscriptions) {
             self.drain_producers(&TopicError::QuotaExceeded(exceeded));
         }
-        self.enforce_storage_quota();
+        if let Some(limit) = self.topic.storage_limit().filter(|_| !self.topic.closing) {
+            self.drain_producers(&limit.into());
+        }
+        self.quota_rollover.run(&mut self.topic, now);
         let checked = self.held.take_if(|held| !self.retention.is_checking_age() || now >= held.deadline);
         for request in checked.into_iter().flat_map(|held| held.requests) {
             self.handle_message(request);
@@ -302,23 +305,6 @@ impl TopicTask {
         self.offloader.run(&mut self.topic);
         self.delivery.dispatch_all(&mut self.subscriptions, &mut self.topic, self.publisher.traffic());
         subscriptions::finish_turn(&mut self.subscriptions, &self.topic);
-    }
-
-    /// While the tenant's storage quota is reached, closes the producers and then the open ledger. An open
-    /// ledger cannot be trimmed, so consuming its messages would free nothing.
-    fn enforce_storage_quota(&mut self) {
-        let Some(limit) = self.topic.storage_limit().filter(|_| !self.topic.closing) else {
-            self.rolled_for_quota = false;
-            return;
-        };
-        if self.publisher.producer_count() > 0 {
-            self.drain_producers(&limit.into());
-        }
-        if !self.rolled_for_quota && self.publisher.producer_count() == 0 && self.topic.log.has_open_ledger()
-        {
-            self.rolled_for_quota = true;
-            self.topic.log.roll_now();
-        }
     }
 
     /// The earliest time at which the task must wake, even if its mailbox stays empty.

@@ -1,5 +1,5 @@
-//! The dispatch rate limit of a single subscription. It is a policy of the topic, so the subscription need not
-//! exist.
+//! The dispatch rate limit of a single subscription. It is a policy of the topic, so the subscription need
+//! not exist.
 
 use super::policies::{APPLIED, GLOBAL, object, refuse_global, unknown_fields};
 use super::topic_path;

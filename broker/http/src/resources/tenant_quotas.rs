@@ -38,8 +38,8 @@ impl Extract for KnownTenant {
     }
 }
 
-/// Returns the fields of a body that are not null, after checking that they form a valid `T`. An unknown field
-/// is refused, because a misspelt limit would silently be no limit.
+/// Returns the fields of a body that are not null, after checking that they form a valid `T`. An unknown
+/// field is refused, because a misspelt limit would silently be no limit.
 pub(super) fn limit_fields<T: Serialize + DeserializeOwned>(req: &Request) -> RestResult<Map<String, Value>> {
     let mut given: Map<String, Value> = typed(req.json_required()?)?;
     given.retain(|_, value| !value.is_null());

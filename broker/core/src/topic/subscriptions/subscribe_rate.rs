@@ -1,5 +1,5 @@
-//! Limits how often one consumer may subscribe to a topic. As in Pulsar, a consumer is identified by its host,
-//! name and id, and all counts start again with each period.
+//! Limits how often one consumer may subscribe to a topic. As in Pulsar, a consumer is identified by its
+//! host, name and id, and all counts start again with each period.
 
 use crate::error::TopicError;
 use crate::namespace::SubscribeRate;
