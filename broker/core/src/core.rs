@@ -11,6 +11,7 @@ use crate::maintenance;
 use crate::namespace::ownership::{self, Ownership};
 use crate::namespace::{Defaults, NamespaceError, Namespaces};
 use crate::policies::PolicyResolver;
+use crate::quota::{Quotas, UsageTracker};
 use crate::schema::SchemaRegistry;
 use crate::size_limits::SizeLimits;
 use crate::storage::Storage;
@@ -18,7 +19,6 @@ use crate::topic::context::TopicContext;
 use crate::topics::Topics;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
-use geminga_common::budget::Budget;
 use geminga_common::clock::Clock;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
@@ -42,8 +42,8 @@ pub struct Core {
     pub(crate) health: HealthCheck,
     /// `None` if authentication is off.
     pub(crate) gate: Option<Gate>,
+    pub(crate) usage: Arc<UsageTracker>,
     pub(crate) is_disk_full: IsDiskFull,
-    publish_budget: Budget,
     size_limits: SizeLimits,
     in_cluster: bool,
     /// Notified when a bookie has returned or was decommissioned, so that waiting ledger deletions can finish.
@@ -75,6 +75,7 @@ impl Core {
             tasks: deps.tasks.clone(),
             draining: CancellationToken::new(),
             policies: PolicyResolver::new(namespaces.clone(), &config, deps.tier.as_deref()),
+            quotas: Quotas::new(namespaces.clone(), &config, deps.clock.clone()),
             formats: plugins.formats,
             tier: deps.tier.clone(),
             disk_full: Default::default(),
@@ -88,13 +89,13 @@ impl Core {
         let topics = Topics::new(context, storage.clone(), Bundles { namespaces, ownership });
         maintenance::follow_changes(&topics, lost);
         Ok(Arc::new(Self {
+            usage: UsageTracker::new(topics.clone(), deps.in_cluster),
             topics,
             schemas: SchemaRegistry::new(deps.metadata.clone(), &config.cluster),
             cluster: Cluster::new(storage.clone(), &deps),
             health: HealthCheck::new(storage),
             gate,
             is_disk_full: deps.full,
-            publish_budget: Budget::new(config.publish_budget.0),
             size_limits: SizeLimits::new(deps.lowest_entry_limit, config.max_message()),
             in_cluster: deps.in_cluster,
             bookies_settled: Arc::default(),
@@ -103,7 +104,7 @@ impl Core {
 
     /// Starts the background tasks: recovery of unowned bundles, repair, deletion and policies of unloaded topics.
     pub fn start_maintenance(&self) {
-        maintenance::start(&self.topics, self.in_cluster, self.bookies_settled.clone());
+        maintenance::start(&self.topics, &self.usage, self.in_cluster, self.bookies_settled.clone());
         self.cluster.start_repair();
     }
 
@@ -175,13 +176,6 @@ impl Core {
     #[must_use]
     pub fn next_id(&self) -> u64 {
         self.topics.context.next_id()
-    }
-
-    /// The budget that limits the total bytes of messages waiting to be stored, over all connections and
-    /// protocols.
-    #[must_use]
-    pub fn publish_budget(&self) -> &Budget {
-        &self.publish_budget
     }
 
     /// The limits on message size.

@@ -138,7 +138,7 @@ impl TestCore {
             payload: payload.into(),
             chunk: false,
         });
-        producer.publish(entries.collect(), None, self.core.publish_budget().take(0).await);
+        producer.publish(entries.collect(), None, producer.reserve(0).await);
     }
 
     /// Publishes the payloads through a new producer, and returns their positions.
@@ -205,6 +205,11 @@ impl Recorder {
             }
             tokio::time::timeout(Duration::from_secs(20), self.recorded.notified()).await.expect("an event");
         }
+    }
+
+    /// Removes and returns the events so far.
+    pub fn take_events(&self) -> Vec<Event> {
+        self.events.lock().drain(..).collect()
     }
 
     fn record(&self, events: impl IntoIterator<Item = Event>) {

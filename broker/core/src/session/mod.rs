@@ -181,7 +181,7 @@ impl Session {
     pub async fn producer(
         &self,
         name: &TopicName,
-        spec: ProducerSpec,
+        mut spec: ProducerSpec,
         schema: Option<&SchemaData>,
     ) -> Result<Producer, TopicError> {
         self.check_topic(TopicOperation::Produce, name)?;
@@ -195,21 +195,24 @@ impl Session {
         if let Some(remaining) = backoff {
             return Err(TopicError::DiskFull(remaining));
         }
+        spec.client = context.quotas.admit(name.namespace().tenant(), &spec.client)?;
         let topic = self.core.topics.open_or_auto_create(name).await?;
         let schema_version = schemas::for_producer(&self.core, name, schema).await?;
         let admitted = self.attach(&*spec.client, || topic.add_producer(spec.clone())).await?;
-        Ok(Producer::new(topic, admitted.ok_or(TopicError::ProducerBusy(spec.name))?, schema_version))
+        let budget = context.quotas.budget_of(name.namespace().tenant());
+        Ok(Producer::new(topic, admitted.ok_or(TopicError::ProducerBusy(spec.name))?, schema_version, budget))
     }
 
     /// Adds a consumer to a subscription, which is created if the topic's policies allow that.
     pub async fn subscribe(
         &self,
         name: &TopicName,
-        spec: ConsumerSpec,
+        mut spec: ConsumerSpec,
         options: &SubscribeOptions,
     ) -> Result<Consumer, TopicError> {
         self.check_subscription(TopicOperation::Consume, name, &spec.subscription)?;
         let topics = &self.core.topics;
+        spec.client = topics.context.quotas.admit(name.namespace().tenant(), &spec.client)?;
         let topic = if options.create_topic {
             topics.open_or_auto_create(name).await?
         } else {
