@@ -9,6 +9,7 @@ mod health;
 mod ledger_client;
 mod message_sizes;
 mod metadata_rollback;
+mod mutual_tls;
 mod repair;
 
 use anyhow::{Context as _, Result, bail, ensure};

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods)] // real processes and clocks
 
 use anyhow::{Context as _, Result, ensure};
+use geminga_bookie_client::grpc::link::MutualTls;
 use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::record::{ClosedLedger, LedgerRecord};
 use geminga_bookie_client::registry::record::NodeState;
@@ -16,6 +17,7 @@ use geminga_common::metadata::etcd::{Config, EtcdStore};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::list_all;
 use geminga_common::tasks::TaskGroup;
+use geminga_common::tls;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -51,11 +53,19 @@ impl Auditor {
     /// # Errors
     /// etcd is unreachable.
     pub async fn new(etcd: String) -> Result<Self> {
+        Self::with_tls(etcd, &tls::Settings::default()).await
+    }
+
+    /// Like [`Self::new`], for bookies that require mutual TLS.
+    ///
+    /// # Errors
+    /// etcd is unreachable, or a certificate is unusable.
+    pub async fn with_tls(etcd: String, tls: &tls::Settings) -> Result<Self> {
+        let rpc = grpc::Config { tls: MutualTls::load(tls)?, ..grpc::Config::new("local", "audit") };
         let (tasks, keys) = (TaskGroup::new(), Keys::new("local"));
         let store = Arc::new(EtcdStore::connect(Config::plain(vec![etcd]), &tasks).await?);
         let registry = Registry::start(store.clone(), keys.clone(), &tasks).await?;
-        let bookies =
-            GrpcBookies::new(grpc::Config::new("local", "audit"), registry.resolve(), tasks.clone());
+        let bookies = GrpcBookies::new(rpc, registry.resolve(), tasks.clone());
         Ok(Self { store, registry, bookies, keys, _tasks: tasks })
     }
 

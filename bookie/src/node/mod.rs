@@ -36,6 +36,7 @@ pub use http::HttpServer;
 use crate::service::{self, Service};
 use crate::{Bookie, Health, OpenError, StoreIdentity};
 use clone_detection::Conflict;
+use geminga_bookie_client::grpc::link::MutualTls;
 use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::registry::record::{BookieRecord, Labels, LiveRecord, NodeState};
 use geminga_bookie_client::registry::{Registry, View};
@@ -66,6 +67,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The `host:port` that other nodes connect to. Defaults to the listen address.
     pub advertised: Option<String>,
+    /// The certificates for mutual TLS with brokers and other bookies. Without them, links are plain.
+    pub tls: Option<MutualTls>,
     /// Placement labels, such as the zone.
     pub labels: Labels,
     /// Size of its data volume in bytes, 0 when not known.
@@ -84,6 +87,7 @@ impl Config {
             store,
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             advertised: None,
+            tls: None,
             labels: Labels::default(),
             capacity_bytes: 0,
             lease_ttl: Duration::from_secs(10),
@@ -253,18 +257,11 @@ impl Node {
             BookieRecord { state: register(&detector, mine.clone(), seen).await?, ..mine.record };
         // Track the other bookies, because repair fetches copies of entries from them.
         let registry = Registry::start(parts.metadata.clone(), keys.clone(), &service_tasks).await?;
-        let calls = grpc::Config::new(&config.store.cluster, bookie.id().as_str());
-        let peers = GrpcBookies::new(calls, registry.resolve(), service_tasks.clone());
-        let service = Service::new(
-            bookie.clone(),
-            &config.store.cluster,
-            config.service,
-            Arc::new(peers),
-            service_tasks.clone(),
-        );
+        let service = new_service(&config, &bookie, &registry, &service_tasks);
+        let acceptor = config.tls.map(|tls| tls.acceptor);
         let (sender, ended) = watch::channel(None);
         service_tasks.spawn("bookie-service", OnFailure::StopProcess, async move {
-            let why = service.serve(listener).await.err().map(|error| error.to_string());
+            let why = service.serve(listener, acceptor).await.err().map(|error| error.to_string());
             sender.send_replace(Some(why.unwrap_or_else(|| "stopped".to_owned())));
         });
         let counting = detector.keep_counting(seen);
@@ -385,6 +382,14 @@ impl Drop for Node {
         self.service_tasks.stop();
         self.storage_tasks.stop();
     }
+}
+
+/// Creates the gRPC service, with a client for the other bookies.
+fn new_service(config: &Config, bookie: &Bookie, registry: &Registry, tasks: &TaskGroup) -> Service<Bookie> {
+    let cluster = &config.store.cluster;
+    let calls = grpc::Config { tls: config.tls.clone(), ..grpc::Config::new(cluster, bookie.id().as_str()) };
+    let peers = GrpcBookies::new(calls, registry.resolve(), tasks.clone());
+    Service::new(bookie.clone(), cluster, config.service.clone(), Arc::new(peers), tasks.clone())
 }
 
 /// Builds the registration of a store that has just opened.

@@ -2,6 +2,7 @@
 //!
 //! | File | Contents |
 //! |---|---|
+//! | `listener` | accepts connections, with or without mutual TLS |
 //! | `handshake` | the stream handshake |
 //! | `adds` | add streams: credits, and responses as ranges |
 //! | `incoming` | zero-copy decoding of add streams |
@@ -17,6 +18,7 @@ mod backend;
 mod control;
 mod handshake;
 mod incoming;
+mod listener;
 mod reads;
 
 pub use backend::Backend;
@@ -26,6 +28,7 @@ use geminga_bookie_client::grpc::{CONNECTION_WINDOW, STREAM_WINDOW};
 use geminga_bookie_client::rpc::{BookieRef, BookieRpc};
 use geminga_common::budget::Budget;
 use geminga_common::tasks::TaskGroup;
+use geminga_common::tls::Acceptor;
 use geminga_proto::bookie as wire;
 use geminga_proto::bookie::bookie_server::{self, BookieServer};
 use incoming::{Direct, Incoming};
@@ -35,7 +38,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
-use tonic::transport::server::{Connected, TcpIncoming};
+use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Settings of the gRPC service.
@@ -114,12 +117,17 @@ impl<S: Backend> Service<S> {
         }
     }
 
-    /// Serves until the task group stops, then until open calls have ended.
+    /// Serves until the task group stops, then until open calls have ended. With `tls`, peers must complete
+    /// its handshake first.
     ///
     /// # Errors
     /// The listener fails.
-    pub async fn serve(self, listener: TcpListener) -> Result<(), tonic::transport::Error> {
-        self.serve_on(TcpIncoming::from(listener).with_nodelay(Some(true))).await
+    pub async fn serve(
+        self,
+        listener: TcpListener,
+        tls: Option<Acceptor>,
+    ) -> Result<(), tonic::transport::Error> {
+        self.serve_on(listener::links(listener, tls)).await
     }
 
     /// Like [`Self::serve`], for any source of connections.

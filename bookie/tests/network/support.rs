@@ -46,7 +46,7 @@ impl Server {
         let address = listener.local_addr().unwrap();
         let edge =
             Service::new(bookie.clone(), CLUSTER, settings, Arc::new(InProcess::default()), service.clone());
-        service.spawn("service", OnFailure::Log, async move { edge.serve(listener).await.unwrap() });
+        service.spawn("service", OnFailure::Log, async move { edge.serve(listener, None).await.unwrap() });
         Self { bookie, address, service, storage }
     }
 

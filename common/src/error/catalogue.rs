@@ -276,6 +276,12 @@ codes! {
     7002 AUTHORIZATION: "not authorized", pulsar 4, http 403, grpc 7,
         retry false, advice "Ask an administrator of the tenant for the grant. Behind a proxy, the proxy's role \
         needs it too. See [Security](security.md).";
+    7010 TLS_HANDSHAKE: "a TLS handshake failed", pulsar 3, http 401, grpc 16,
+        retry false, advice "Check that both sides use TLS, that each trusts the CA of the other's \
+        certificate, and that the server's certificate names the host. See [TLS](tls.md#troubleshooting).";
+    7011 TOKEN_UNUSABLE: "a token or its key cannot be read or created", pulsar 3, http 401, grpc 16,
+        retry false, advice "Check the file that the message names. A secret key is at least 32 raw bytes, \
+        and a private key is PKCS#8. `geminga token create-key` never overwrites a file.";
     9001 INTERNAL: "internal error", pulsar 0, http 500, grpc 13,
         retry false, advice "Report the bug with the message, the log and the output of `geminga \
         --version`.";

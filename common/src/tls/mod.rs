@@ -2,6 +2,7 @@
 
 mod acceptor;
 mod connector;
+mod diagnosis;
 pub mod generate;
 mod pem;
 mod settings;
@@ -11,6 +12,7 @@ mod tests;
 
 pub use acceptor::{Acceptor, ClientAuth};
 pub use connector::Connector;
+pub use diagnosis::{explain, starts_like_tls};
 pub use settings::Settings;
 pub use stream::{PeerCertificate, ReadHalf, Stream, WriteHalf};
 

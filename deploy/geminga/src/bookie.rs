@@ -8,6 +8,7 @@ use crate::cli::{BookieArgs, BookieCommand};
 use crate::{failure, metadata, process};
 use anyhow::Context as _;
 use geminga_bookie::node::{self, HttpServer, Node, NodeError};
+use geminga_bookie_client::grpc::link::MutualTls;
 use geminga_bookie_client::registry::record::Labels;
 use geminga_common::clock::SystemClock;
 use geminga_common::config::ByteSize;
@@ -30,7 +31,7 @@ pub(crate) struct Config {
     /// Name of the cluster. The bookie rejects a data directory or a broker of another cluster.
     #[serde(deserialize_with = "geminga_common::names::deserialize_cluster")]
     cluster: String,
-    /// Address to listen on. A non-loopback address needs `insecure`.
+    /// Address to listen on. A non-loopback address needs `tls.cluster_ca_file` or `insecure`.
     bind: IpAddr,
     /// Port of the bookie service. 0 picks a free port.
     port: u16,
@@ -60,6 +61,8 @@ pub(crate) struct Config {
     /// Maximum message size. Use the same value as on the brokers. Brokers lower their limit to the smallest
     /// value of any bookie, and log that.
     max_message_size: ByteSize,
+    /// Certificates for mutual TLS with brokers and other bookies, and for the HTTPS port.
+    tls: geminga_common::tls::Settings,
     /// The connection to etcd.
     metadata: metadata::Settings,
     /// The storage engine, and the bookie's name (`id`).
@@ -83,6 +86,7 @@ impl Default for Config {
             capacity: ByteSize(0),
             lease_ms: 10_000,
             max_message_size: ByteSize(5 << 20),
+            tls: Default::default(),
             metadata: metadata::Settings::default(),
             store: crate::bookie_settings::Settings::default(),
         }
@@ -100,7 +104,7 @@ pub(crate) fn main(mut args: BookieArgs) -> anyhow::Result<()> {
     let config = load(&args)?;
     process::start_log(&config.log)?;
     process::raise_open_files();
-    process::check_bind(config.bind, config.insecure)?;
+    config.validate()?;
     process::check_advertised(config.bind, &config.advertised, "'bookie.advertised' (--advertised)")?;
     process::runtime(config.threads)?.block_on(run(config))
 }
@@ -144,6 +148,19 @@ fn store_flags(args: &BookieArgs) -> Option<toml::Value> {
 }
 
 impl Config {
+    fn validate(&self) -> anyhow::Result<()> {
+        let invalid = |error| failure::coded(Code::CONFIG_INVALID, format_args!("[bookie.tls] {error}"));
+        self.tls.validate().map_err(invalid)?;
+        anyhow::ensure!(
+            self.bind.is_loopback() || self.insecure || self.tls.cluster().is_some(),
+            "{}: {} is not a loopback address, and peers are not authenticated. Set bookie.tls.cluster_ca_file, \
+             pass --insecure or bind to 127.0.0.1",
+            Code::INSECURE_BIND,
+            self.bind
+        );
+        Ok(())
+    }
+
     fn node(&self, dir: &Path) -> anyhow::Result<node::Config> {
         anyhow::ensure!(
             (1_000..=60_000).contains(&self.lease_ms),
@@ -163,6 +180,7 @@ impl Config {
             node::Config::new(self.store.config(dir.join("bookie"), &self.cluster, message_max)?);
         node.listen = SocketAddr::new(self.bind, self.port);
         node.advertised = Some(self.advertised.clone()).filter(|advertised| !advertised.is_empty());
+        node.tls = MutualTls::load(&self.tls).map_err(|error| failure::coded(error.code(), error))?;
         node.labels = Labels { zone: self.zone.clone(), rack: self.rack.clone() };
         node.capacity_bytes = self.capacity.0;
         node.lease_ttl = Duration::from_millis(self.lease_ms);

@@ -9,6 +9,7 @@ use crate::cli::BrokerArgs;
 use crate::client_ports::{self, ClientPorts};
 use crate::{cluster_level, compaction, failure, metadata, process};
 use anyhow::Context as _;
+use geminga_bookie_client::grpc::link::MutualTls;
 use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::placement::zones::ZonePlacement;
@@ -138,6 +139,11 @@ impl Config {
     fn absence_timeouts(&self) -> AbsenceTimeouts {
         let [grace, repair_after] = [self.bookie_grace_ms, self.repair_after_ms].map(Duration::from_millis);
         AbsenceTimeouts { grace, repair_after }
+    }
+
+    fn bookie_client(&self, name: &str) -> anyhow::Result<grpc::Config> {
+        let tls = MutualTls::load(&self.tls).map_err(|error| failure::coded(error.code(), error))?;
+        Ok(grpc::Config { tls, ..grpc::Config::new(&self.cluster, name) })
     }
 
     fn quorum(&self) -> anyhow::Result<QuorumSpec> {
@@ -312,8 +318,7 @@ async fn start_broker(
     let registry = Registry::start(metadata.clone(), keys.clone(), tasks)
         .await
         .context("GM-5001: listing the bookies")?;
-    let rpc = grpc::Config::new(&config.cluster, &member.id);
-    let rpc = GrpcBookies::new(rpc, registry.resolve(), tasks.clone());
+    let rpc = GrpcBookies::new(config.bookie_client(&member.id)?, registry.resolve(), tasks.clone());
     let quorum = config.quorum()?;
     let health = Some(rpc.health().clone());
     let placement = ZonePlacement::new(registry.clone(), health, quorum.write(), Rng::from_system());

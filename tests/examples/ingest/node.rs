@@ -40,7 +40,7 @@ pub(crate) async fn serve(args: &Args) -> Result<()> {
     say(&format!("ready {} {}", listener.local_addr()?, bookie.incarnation().0))?;
     let served =
         Service::new(bookie.clone(), CLUSTER, settings, Arc::new(InProcess::default()), edge.clone());
-    edge.spawn("service", OnFailure::Log, async move { drop(served.serve(listener).await) });
+    edge.spawn("service", OnFailure::Log, async move { drop(served.serve(listener, None).await) });
     let told = tokio::task::spawn_blocking(move || {
         for line in std::io::stdin().lock().lines() {
             if line? == "flush" {

@@ -1,13 +1,19 @@
-//! A pluggable connector, so that simulations can replace the TCP connections to bookies.
+//! Connects to bookies over TCP, with or without mutual TLS. Simulations plug in their own connections.
 
+use super::link::{HandshakeLog, Link, MutualTls};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use geminga_common::tls;
+use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use std::error::Error as _;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite};
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader};
+use tokio::net::TcpStream;
 use tonic::codegen::Service;
 use tonic::transport::Uri;
 
@@ -27,6 +33,44 @@ impl Connector {
     pub fn new(connect: impl Fn(String) -> Connected + Send + Sync + 'static) -> Self {
         Self(Arc::new(connect))
     }
+
+    /// Creates a connector for TCP. With `tls`, a bookie's certificate must name the host in its address.
+    pub(super) fn tcp(tls: Option<MutualTls>, timeout: Duration) -> Self {
+        // It tries all addresses of a host name within the timeout.
+        let mut tcp = HttpConnector::new();
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(timeout));
+        let log = Arc::new(HandshakeLog::default());
+        Self::new(move |address| {
+            let (mut tcp, tls, log) = (tcp.clone(), tls.clone(), log.clone());
+            async move {
+                let uri: Uri = format!("http://{address}").parse().map_err(io::Error::other)?;
+                let socket = tcp.call(uri.clone()).await.map_err(|error| match error.source() {
+                    Some(cause) => io::Error::other(format!("{error}: {cause}")),
+                    None => io::Error::other(error),
+                })?;
+                let pipe: Box<dyn Pipe> = match tls {
+                    None => Box::new(Link::plain(socket.into_inner(), address, log)),
+                    Some(tls) => {
+                        handshake(&tls.connector, uri.host().unwrap_or_default(), socket.into_inner())
+                            .await
+                            .map_err(|error| log.failed(&address, &tls::explain(&error)))?
+                    }
+                };
+                Ok(pipe)
+            }
+            .boxed()
+        })
+    }
+}
+
+/// Performs the TLS handshake, and waits for the first byte of the bookie's HTTP/2 settings. A bookie that
+/// refuses our certificate sends an alert instead, whose reason would get lost inside HTTP/2.
+async fn handshake(connector: &tls::Connector, host: &str, socket: TcpStream) -> io::Result<Box<dyn Pipe>> {
+    // Later reads bypass a buffer of one byte.
+    let mut stream = BufReader::with_capacity(1, connector.connect(host, socket).await?);
+    stream.fill_buf().await?;
+    Ok(Box::new(stream))
 }
 
 impl fmt::Debug for Connector {

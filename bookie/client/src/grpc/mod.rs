@@ -6,6 +6,7 @@
 //! | [`convert`] | conversions between gRPC messages and this crate's types |
 //! | [`health`] | slow bookie detection |
 //! | [`connect`] | pluggable connector |
+//! | [`link`] | a connection with or without mutual TLS |
 //! | `flow_control` | flow control and deadlines for adds |
 //! | `stream` | one reconnecting stream to one bookie |
 //! | `adds`, `reads` | the two kinds of stream |
@@ -22,6 +23,7 @@ mod control;
 pub mod convert;
 mod flow_control;
 pub mod health;
+pub mod link;
 mod reads;
 mod stream;
 
@@ -40,6 +42,7 @@ use geminga_common::tasks::TaskGroup;
 use geminga_proto::bookie::bookie_client::BookieClient;
 use geminga_proto::bookie::{Hello, Welcome};
 use health::Health;
+use link::MutualTls;
 use parking_lot::{Mutex, RwLock};
 use reads::Reads;
 use std::collections::HashMap;
@@ -90,7 +93,9 @@ pub struct Config {
     pub reads_waiting_max: usize,
     /// Delay between connection attempts. Default 50 ms, doubling up to 2 s.
     pub backoff: Backoff,
-    /// Custom connector; `None` uses TCP.
+    /// The certificates for mutual TLS; `None` connects without TLS.
+    pub tls: Option<MutualTls>,
+    /// Custom connector, which replaces TCP and TLS.
     pub connector: Option<Connector>,
     /// Seed for the backoff jitter; `None` seeds from the operating system.
     pub seed: Option<u64>,
@@ -111,6 +116,7 @@ impl Config {
             batch_bytes: 512 << 10,
             reads_waiting_max: 4096,
             backoff: Backoff::new(Duration::from_millis(50), Duration::from_secs(2)),
+            tls: None,
             connector: None,
             seed: None,
         }
@@ -120,6 +126,7 @@ impl Config {
 /// Configuration and runtime handles shared by all connections.
 struct Shared {
     config: Config,
+    connector: Connector,
     resolve: Resolve,
     tasks: TaskGroup,
     runtime: tokio::runtime::Handle,
@@ -178,17 +185,13 @@ impl Endpoint {
         }
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_| format!("invalid bookie address {address}"))?
-            .tcp_nodelay(true)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .connect_timeout(shared.config.connect_timeout)
             .http2_keep_alive_interval(PING)
             .keep_alive_timeout(PING);
         let _entered = shared.runtime.enter();
-        let channel = match &shared.config.connector {
-            Some(connector) => endpoint.connect_with_connector_lazy(connector.clone()),
-            None => endpoint.connect_lazy(),
-        };
+        let channel = endpoint.connect_with_connector_lazy(shared.connector.clone());
         *cached = Some((address, channel.clone()));
         Ok(channel)
     }
@@ -233,7 +236,9 @@ impl GrpcBookies {
     #[must_use]
     pub fn new(config: Config, resolve: Resolve, tasks: TaskGroup) -> Self {
         let runtime = tokio::runtime::Handle::current();
-        let shared = Arc::new(Shared { config, resolve, tasks, runtime });
+        let tcp = || Connector::tcp(config.tls.clone(), config.connect_timeout);
+        let connector = config.connector.clone().unwrap_or_else(tcp);
+        let shared = Arc::new(Shared { config, connector, resolve, tasks, runtime });
         Self { shared, bookies: Arc::default(), health: Arc::default() }
     }
 
