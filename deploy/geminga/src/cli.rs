@@ -271,7 +271,7 @@ pub(crate) struct OffloadArgs {
     /// The topic. For a partitioned topic, all partitions are offloaded.
     #[arg(value_parser = TopicName::parse)]
     pub(crate) topic: TopicName,
-    /// URL of the REST API of any broker in the cluster.
+    /// URL of the REST API of any broker in the cluster, `http://` or `https://`.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
     pub(crate) http: String,
     /// Keep the newest ledgers on bookies, up to this size per partition, such as `10GiB`. The open ledger is
@@ -284,6 +284,8 @@ pub(crate) struct OffloadArgs {
     /// Show the status of the latest offload instead of starting one.
     #[arg(long, conflicts_with = "keep")]
     pub(crate) status: bool,
+    #[command(flatten)]
+    pub(crate) credentials: geminga_perf::Credentials,
 }
 
 /// Flags of `admin remove-bookie`.

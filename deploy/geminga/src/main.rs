@@ -19,6 +19,7 @@ mod metadata;
 mod offload;
 mod process;
 mod reference;
+mod rest_client;
 mod standalone;
 
 use clap::{CommandFactory as _, Parser as _};

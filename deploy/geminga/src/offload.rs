@@ -2,6 +2,7 @@
 
 use crate::cli::OffloadArgs;
 use crate::failure;
+use crate::rest_client::RestClient;
 use anyhow::Context as _;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
@@ -15,8 +16,6 @@ use std::time::Duration;
 
 /// Interval between requests for the offload's status while the command waits for it to end.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Timeout of one request to the broker's REST API.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `geminga admin offload` for a topic, or for each of its partitions.
 pub(crate) async fn main(args: OffloadArgs) -> anyhow::Result<()> {
@@ -24,7 +23,7 @@ pub(crate) async fn main(args: OffloadArgs) -> anyhow::Result<()> {
         let text = format_args!("{}: a non-persistent topic has nothing to offload", args.topic);
         return Err(failure::coded(Code::UNSUPPORTED, text));
     }
-    let broker = Broker::new(&args.http)?;
+    let broker = Broker(RestClient::new(&args.http, &args.credentials)?);
     let topics = broker.partitions(&args.topic).await?;
     if !args.status {
         for topic in &topics {
@@ -73,18 +72,9 @@ fn first_kept(ledgers: &[LedgerStats], keep: u64) -> u64 {
 }
 
 /// A client for one broker's REST API.
-struct Broker {
-    client: reqwest::Client,
-    http: String,
-}
+struct Broker(RestClient);
 
 impl Broker {
-    fn new(http: &str) -> anyhow::Result<Self> {
-        // Connect without a proxy, as Pulsar's tools do.
-        let client = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).build()?;
-        Ok(Self { client, http: http.trim_end_matches('/').to_owned() })
-    }
-
     /// Sends a request and returns the body of a successful response.
     async fn request(
         &self,
@@ -94,12 +84,7 @@ impl Broker {
         body: String,
     ) -> anyhow::Result<String> {
         let path = format!("{}/{}/{what}", topic.namespace(), topic.local_encoded());
-        let request = self.client.request(method, format!("{}/admin/v2/persistent/{path}", self.http));
-        let sent = request.header("content-type", "application/json").body(body).send().await;
-        let answer = sent.with_context(|| {
-            let code = Code::SERVICE_NOT_READY;
-            format!("{code}: no broker answers at {}. Pass the URL of its REST API with --http", self.http)
-        })?;
+        let answer = self.0.send(method, &format!("/admin/v2/persistent/{path}"), body).await?;
         let status = answer.status();
         let text = answer.text().await?;
         if status.is_success() { Ok(text) } else { Err(refused(topic, status, &text)) }
@@ -111,7 +96,7 @@ impl Broker {
             let code = Code::UNSUPPORTED_VERSION;
             format!(
                 "{code}: unexpected {what} response from {}. Check that it is a broker of this version",
-                self.http
+                self.0.url
             )
         })
     }

@@ -1,5 +1,6 @@
 //! The command line of `geminga perf` and its validation.
 
+use crate::credentials::Credentials;
 use anyhow::{Result, ensure};
 use geminga_common::config::ByteSize;
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub enum Command {
 /// Options shared by both workloads.
 #[derive(clap::Args, Clone, Debug)]
 pub struct CommonArgs {
-    /// Service URL.
+    /// Service URL: `pulsar://host:port`, or `pulsar+ssl://host:port` for TLS.
     #[arg(long, default_value = "pulsar://127.0.0.1:6650")]
     pub url: String,
     /// Topic name, or the name prefix if --topics is above 1.
@@ -54,6 +55,9 @@ pub struct CommonArgs {
     /// Print the report as one JSON object.
     #[arg(long)]
     pub json: bool,
+    /// Certificates and token.
+    #[command(flatten)]
+    pub credentials: Credentials,
 }
 
 /// Options of `perf produce`.

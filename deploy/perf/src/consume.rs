@@ -21,7 +21,7 @@ pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
     let tasks = TaskGroup::new();
     let recorder = Arc::new(Recorder::new());
     let (failure, mut failures) = mpsc::channel(1);
-    let mut pool = Pool::new(&args.common.url, args.common.connections, tasks.clone(), failure)?;
+    let mut pool = Pool::new(&args.common, tasks.clone(), failure)?;
     let consumers = Arc::new(open_consumers(&args, &mut pool, &recorder, &clock).await?);
     tasks.spawn("perf-acks", OnFailure::StopProcess, {
         let consumers = consumers.clone();

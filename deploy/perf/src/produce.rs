@@ -49,7 +49,7 @@ pub(crate) async fn run(args: ProduceArgs) -> Result<()> {
     let tasks = TaskGroup::new();
     let recorder = Arc::new(Recorder::new());
     let (failure, mut failures) = mpsc::channel(1);
-    let mut pool = Pool::new(&args.common.url, args.common.connections, tasks.clone(), failure)?;
+    let mut pool = Pool::new(&args.common, tasks.clone(), failure)?;
     let waker = Arc::new(Waker::default());
     let producers = open_producers(&args, &mut pool, &recorder, &waker, &clock).await?;
     let limit = match args.common.messages() {

@@ -1,29 +1,31 @@
-//! A broker connection shared by many producers and consumers, and the connection pool.
+//! A broker connection shared by many producers and consumers.
 //!
 //! A reader task decodes frames and calls the producer or consumer directly, in order. A writer task sends
 //! the output buffer. That buffer stays bounded: it holds only the producers' pending messages
 //! (`--max-pending`), and the acks and permits for received messages.
 
+use super::dialer::Dialer;
 use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::{Bytes, BytesMut};
+use geminga_common::error::Code;
 use geminga_common::tasks::{OnFailure, TaskGroup};
+use geminga_common::tls::{self, ReadHalf, WriteHalf};
 use geminga_proto::decode::decode_command;
 use geminga_proto::encode::{encode_command, pong};
 use geminga_proto::frame::{Frame, FrameLimits, next_frame};
 use geminga_proto::pulsar::{
-    BaseCommand, CommandConnect, CommandMessage, CommandSendError, CommandSendReceipt, FeatureFlags,
-    base_command::Type,
+    BaseCommand, CommandAuthResponse, CommandConnect, CommandMessage, CommandSendError, CommandSendReceipt,
+    FeatureFlags, ServerError, base_command::Type,
 };
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 /// The newest protocol version that this client supports.
 const PROTOCOL_VERSION: i32 = 20;
+const CLIENT_VERSION: &str = concat!("geminga-perf-", env!("CARGO_PKG_VERSION"));
 /// The request id under which CONNECT, which has none, awaits its response. Real request ids are higher.
 const CONNECT_REQUEST: u64 = 0;
 /// Bytes requested by each socket read.
@@ -58,6 +60,7 @@ struct Sinks {
 
 /// A connection to a broker, shared by many producers and consumers.
 pub(crate) struct Connection {
+    dialer: Arc<Dialer>,
     out: Mutex<BytesMut>,
     wake: Notify,
     waiting: Mutex<HashMap<u64, oneshot::Sender<BaseCommand>>>,
@@ -65,6 +68,8 @@ pub(crate) struct Connection {
     next_id: AtomicU64,
     /// The broker's maximum message size in bytes.
     message_max: AtomicUsize,
+    /// Why the connection ended.
+    closed: OnceLock<String>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -73,17 +78,18 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Connection {
     /// Connects and performs the handshake. `broker` is the target broker if `address` is a proxy.
-    async fn open(
+    pub(super) async fn open(
+        dialer: Arc<Dialer>,
         address: &str,
         broker: Option<&str>,
         tasks: &TaskGroup,
         failure: FailureSender,
     ) -> Result<Arc<Self>> {
-        let stream =
-            TcpStream::connect(address).await.with_context(|| format!("cannot connect to {address}"))?;
-        stream.set_nodelay(true)?;
-        let (reader, writer) = stream.into_split();
+        let credentials = dialer.auth_data()?;
+        let (reader, writer) = dialer.connect(address).await?.into_split();
         let connection = Arc::new(Self {
+            dialer,
+            closed: OnceLock::new(),
             out: Mutex::default(),
             wake: Notify::new(),
             waiting: Mutex::default(),
@@ -108,10 +114,15 @@ impl Connection {
             }
         });
         let connect = CommandConnect {
-            client_version: format!("geminga-perf-{}", env!("CARGO_PKG_VERSION")),
+            client_version: CLIENT_VERSION.to_owned(),
+            auth_method_name: credentials.auth_method_name,
+            auth_data: credentials.auth_data,
             protocol_version: Some(PROTOCOL_VERSION),
             proxy_to_broker_url: broker.map(str::to_owned),
-            feature_flags: Some(FeatureFlags::default()),
+            feature_flags: Some(FeatureFlags {
+                supports_auth_refresh: Some(true),
+                ..FeatureFlags::default()
+            }),
             ..CommandConnect::default()
         };
         let command = BaseCommand {
@@ -153,11 +164,15 @@ impl Connection {
     async fn exchange(&self, request_id: u64, command: &BaseCommand) -> Result<BaseCommand> {
         let (answer, wait) = oneshot::channel();
         lock(&self.waiting).insert(request_id, answer);
+        if let Some(why) = self.closed.get() {
+            bail!("{why}");
+        }
         self.write(|out| encode_command(command, out));
         self.flush();
         let answered = tokio::time::timeout(REQUEST_TIMEOUT, wait).await;
         lock(&self.waiting).remove(&request_id);
-        answered.context("no response within 30 s")?.context("the connection was lost")
+        let lost = |_| anyhow!("{}", self.closed.get().map_or("the connection was lost", String::as_str));
+        answered.context("no response within 30 s")?.map_err(lost)
     }
 
     /// Appends frames to the connection's output buffer. [`Self::flush`] sends them.
@@ -181,13 +196,14 @@ impl Connection {
     }
 
     fn close(&self, failure: &FailureSender, why: String) {
+        let why = self.closed.get_or_init(|| why).clone();
         // If the channel is full, an earlier failure was already reported.
         let _ = failure.try_send(why);
         lock(&self.waiting).clear();
         *lock(&self.sinks) = Sinks::default();
     }
 
-    async fn write_frames(&self, mut writer: OwnedWriteHalf) -> Result<()> {
+    async fn write_frames(&self, mut writer: WriteHalf) -> Result<()> {
         loop {
             let mut bytes = lock(&self.out).split();
             if bytes.is_empty() {
@@ -195,11 +211,16 @@ impl Connection {
                 continue;
             }
             writer.write_all_buf(&mut bytes).await?;
+            writer.flush().await?;
         }
     }
 
-    async fn read_frames(&self, mut reader: OwnedReadHalf) -> Result<()> {
+    async fn read_frames(&self, mut reader: ReadHalf) -> Result<()> {
         let mut buffer = BytesMut::with_capacity(READ_CHUNK);
+        reader.read_buf(&mut buffer).await.map_err(socket_error)?;
+        if tls::starts_like_tls(&buffer) {
+            bail!("{}: this port uses TLS. Pass a pulsar+ssl:// URL", Code::TLS_HANDSHAKE);
+        }
         loop {
             while let Some(frame) = next_frame(&mut buffer, FrameLimits::default())? {
                 self.handle(frame)?;
@@ -230,15 +251,37 @@ impl Connection {
             self.flush();
             return Ok(());
         }
+        if command.auth_challenge.is_some() {
+            return self.answer_challenge();
+        }
         if command.close_producer.is_some() || command.close_consumer.is_some() {
             bail!("the broker closed a producer or consumer: its topic was unloaded or moved");
         }
-        if let Some(id) = answered_request(&command)
-            && let Some(waiting) = lock(&self.waiting).remove(&id)
-        {
+        let Some(id) = answered_request(&command) else { return Ok(()) };
+        match lock(&self.waiting).remove(&id) {
             // The send fails if the request has already timed out, which is harmless.
-            let _ = waiting.send(command);
+            Some(waiting) => drop(waiting.send(command)),
+            // An error about the whole connection, such as refused credentials after a challenge.
+            None if id == CONNECT_REQUEST && command.error.is_some() => bail!("{}", describe_error(&command)),
+            None => {}
         }
+        Ok(())
+    }
+
+    /// Sends the current credentials. The broker asks for them when the earlier ones expire.
+    fn answer_challenge(&self) -> Result<()> {
+        let response = CommandAuthResponse {
+            client_version: Some(CLIENT_VERSION.to_owned()),
+            response: Some(self.dialer.auth_data()?),
+            protocol_version: Some(PROTOCOL_VERSION),
+        };
+        let command = BaseCommand {
+            r#type: Type::AuthResponse as i32,
+            auth_response: Some(Box::new(response)),
+            ..Default::default()
+        };
+        self.write(|out| encode_command(&command, out));
+        self.flush();
         Ok(())
     }
 }
@@ -262,91 +305,30 @@ fn answered_request(command: &BaseCommand) -> Option<u64> {
 /// Formats an ERROR command.
 fn describe_error(command: &BaseCommand) -> String {
     match &command.error {
-        Some(error) => format!("{}: {}", error.error().as_str_name(), error.message),
+        Some(error) => describe(error.error(), &error.message),
         None => format!("unexpected response of type {}", command.r#type),
     }
 }
 
-/// Connections keyed by broker and proxy. The connections to one broker are used round-robin.
-pub(crate) struct Pool {
-    service: String,
-    per_broker: usize,
-    tasks: TaskGroup,
-    failure: FailureSender,
-    open: HashMap<(String, Option<String>, usize), Arc<Connection>>,
-    turn: usize,
-}
-
-impl Pool {
-    /// Creates a connection pool for the cluster at a Pulsar service URL.
-    pub(crate) fn new(
-        url: &str,
-        per_broker: usize,
-        tasks: TaskGroup,
-        failure: FailureSender,
-    ) -> Result<Self> {
-        let service = address(url)?;
-        Ok(Self { service, per_broker, tasks, failure, open: HashMap::new(), turn: 0 })
-    }
-
-    /// The first connection to the service URL, for lookups.
-    pub(crate) async fn service(&mut self) -> Result<Arc<Connection>> {
-        let service = self.service.clone();
-        self.get(service, None, 0).await
-    }
-
-    /// The first connection to the broker that a lookup was redirected to.
-    pub(crate) async fn redirected(&mut self, url: &str) -> Result<Arc<Connection>> {
-        self.get(address(url)?, None, 0).await
-    }
-
-    /// A connection to the broker at `url`, proxied through the service URL if `through_service` is set.
-    pub(crate) async fn broker(&mut self, url: &str, through_service: bool) -> Result<Arc<Connection>> {
-        self.turn += 1;
-        let nth = self.turn % self.per_broker;
-        let broker = address(url)?;
-        if through_service && broker != self.service {
-            let service = self.service.clone();
-            return self.get(service, Some(broker), nth).await;
+/// Formats an error of the broker. A refusal of the client gets a code and advice.
+pub(super) fn describe(error: ServerError, message: &str) -> String {
+    let (code, advice) = match error {
+        ServerError::AuthenticationError => {
+            (Code::AUTHENTICATION, "Pass a valid --token-file or --tls-cert-file, or set GEMINGA_TOKEN")
         }
-        self.get(broker, None, nth).await
-    }
-
-    async fn get(&mut self, to: String, broker: Option<String>, nth: usize) -> Result<Arc<Connection>> {
-        let key = (to, broker, nth);
-        if let Some(connection) = self.open.get(&key) {
-            return Ok(connection.clone());
-        }
-        let opened = Connection::open(&key.0, key.1.as_deref(), &self.tasks, self.failure.clone()).await?;
-        self.open.insert(key, opened.clone());
-        Ok(opened)
-    }
-}
-
-/// `host:port` of a service URL.
-fn address(url: &str) -> Result<String> {
-    let Some(rest) = url.strip_prefix("pulsar://") else {
-        bail!("{url} is not a pulsar:// URL; TLS is not supported by this load generator")
+        ServerError::AuthorizationError => (Code::AUTHORIZATION, "Grant the role access to the topic"),
+        _ => return format!("{}: {message}", error.as_str_name()),
     };
-    let host = rest.trim_end_matches('/');
-    if host.is_empty() || host.contains('/') {
-        bail!("{url} is not a valid service URL; expected pulsar://host:port");
-    }
-    let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    Ok(if has_port { host.to_owned() } else { format!("{host}:6650") })
+    let message = message.trim_start_matches(&format!("{code}: ")).trim_end_matches('.');
+    format!("{code}: {}: {message}. {advice}", error.as_str_name())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::address;
-
-    #[test]
-    fn a_url_names_one_host_and_maybe_a_port() {
-        assert_eq!(address("pulsar://a:1").expect("valid"), "a:1");
-        assert_eq!(address("pulsar://a/").expect("valid"), "a:6650");
-        assert_eq!(address("pulsar://[::1]:7").expect("valid"), "[::1]:7");
-        for bad in ["http://a:1", "pulsar+ssl://a", "pulsar://", "pulsar://a/b"] {
-            assert!(address(bad).is_err(), "{bad}");
+/// Converts an error of the socket. Only TLS reports `InvalidData`.
+fn socket_error(error: std::io::Error) -> anyhow::Error {
+    match error.kind() {
+        std::io::ErrorKind::InvalidData => {
+            anyhow!("{}: {}. Check --tls-cert-file", Code::TLS_HANDSHAKE, tls::explain(&error))
         }
+        _ => error.into(),
     }
 }

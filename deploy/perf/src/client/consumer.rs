@@ -3,8 +3,9 @@
 //! The connection's reader task calls [`Consumer::message`], and a timer calls [`Consumer::send_acks`]. Acks
 //! are grouped: cumulative if the subscription type allows it, otherwise as lists of ids.
 
-use super::connection::{Connection, MessageSink, Pool};
+use super::connection::{Connection, MessageSink};
 use super::lookup;
+use super::pool::Pool;
 use crate::args::{InitialPosition, SubscriptionType};
 use crate::payload::{self, WallClock};
 use crate::report::Recorder;

@@ -1,6 +1,7 @@
 //! Topic lookup: gets the partition count, then finds the broker of each topic or partition.
 
-use super::connection::{Connection, Pool};
+use super::connection::{Connection, describe};
+use super::pool::Pool;
 use anyhow::{Context as _, Result, bail};
 use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::{
@@ -25,7 +26,7 @@ pub(crate) async fn expand_partitions(pool: &mut Pool, topic: &str) -> Result<Ve
     let answer = connection.request(request_id, &command).await?;
     let answer = answer.partition_metadata_response.context("no partition count in the response")?;
     if answer.response() == command_partitioned_topic_metadata_response::LookupType::Failed {
-        bail!("{topic}: {}: {}", answer.error().as_str_name(), answer.message());
+        bail!("{topic}: {}", describe(answer.error(), answer.message()));
     }
     Ok(match answer.partitions() {
         0 => vec![topic.to_owned()],
@@ -53,13 +54,11 @@ pub(super) async fn connect(pool: &mut Pool, topic: &str) -> Result<Arc<Connecti
         let answer = connection.request(request_id, &command).await?;
         let answer = answer.lookup_topic_response.context("unexpected response to a lookup")?;
         match answer.response() {
-            LookupType::Failed => bail!("{topic}: {}: {}", answer.error().as_str_name(), answer.message()),
-            LookupType::Connect => {
-                return pool.broker(answer.broker_service_url(), answer.proxy_through_service_url()).await;
-            }
+            LookupType::Failed => bail!("{topic}: {}", describe(answer.error(), answer.message())),
+            LookupType::Connect => return pool.broker(&answer).await,
             LookupType::Redirect => {
                 authoritative = answer.authoritative();
-                connection = pool.redirected(answer.broker_service_url()).await?;
+                connection = pool.redirected(&answer).await?;
             }
         }
     }

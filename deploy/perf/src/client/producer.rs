@@ -3,8 +3,9 @@
 //! The pacing thread calls [`Producer`], and the connection's reader task calls [`Shared`]. Receipts must
 //! arrive in send order, so each one matches the head of the pending queue; any other order ends the run.
 
-use super::connection::{Connection, Pool, ReceiptSink};
+use super::connection::{Connection, ReceiptSink};
 use super::lookup;
+use super::pool::Pool;
 use crate::payload::WallClock;
 use crate::report::Recorder;
 use crate::schedule::Pace;
