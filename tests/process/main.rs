@@ -26,6 +26,7 @@ mod refusals;
 mod security;
 mod stats;
 mod terminated;
+mod token;
 
 use anyhow::{Context as _, Result, ensure};
 use geminga_tests::process::{Standalone, refused, refused_as};

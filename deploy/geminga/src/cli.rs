@@ -32,6 +32,9 @@ pub(crate) enum Command {
     Admin(AdminCommand),
     /// Generate publish or consume load, and report throughput and latency.
     Perf(geminga_perf::Args),
+    /// Create keys and tokens for authentication.
+    #[command(subcommand)]
+    Token(crate::token::Command),
     /// Show the configuration keys.
     #[command(subcommand)]
     Config(ConfigCommand),

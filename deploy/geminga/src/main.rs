@@ -21,6 +21,7 @@ mod process;
 mod reference;
 mod rest_client;
 mod standalone;
+mod token;
 
 use clap::{CommandFactory as _, Parser as _};
 use std::io::Write as _;
@@ -35,6 +36,7 @@ fn main() -> std::process::ExitCode {
         cli::Command::Bookie(args) => bookie::main(*args),
         cli::Command::Admin(command) => return exit_code(admin::main(command)),
         cli::Command::Perf(args) => perf(args),
+        cli::Command::Token(command) => token::main(command),
         cli::Command::Config(cli::ConfigCommand::Print { role }) => reference::print_config(role),
         cli::Command::Docs { page } => reference::print_page(page),
         cli::Command::Completions { shell } => completions(shell),
