@@ -17,11 +17,11 @@ use geminga_common::clock::Clock;
 use geminga_common::connections::ConnectionLimiter;
 use geminga_common::error::Code;
 use geminga_common::http;
+use geminga_common::listener::Listener;
 use geminga_common::metrics::{self, Labels, Page};
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
-use tokio::net::TcpListener;
 
 /// The parts of a running node that the endpoints read.
 pub(super) struct Probe {
@@ -94,10 +94,10 @@ struct Shared {
 }
 
 impl HttpServer {
-    /// Serves on `listener`, with at most `max_connections` at a time, until `tasks` stop.
+    /// Serves on `listeners`, with at most `max_connections` in total, until `tasks` stop.
     #[must_use]
     pub fn start(
-        listener: TcpListener,
+        listeners: Vec<Listener>,
         cluster: &str,
         max_connections: usize,
         clock: Arc<dyn Clock>,
@@ -115,8 +115,11 @@ impl HttpServer {
             .route("/health", get(health))
             .route("/ready", get(ready))
             .with_state(server.clone());
-        let serving = http::serve(listener, limiter, clock, router, http::HEAD_TIMEOUT, tasks.token());
-        tasks.spawn("bookie-http", OnFailure::StopProcess, serving);
+        for listener in listeners {
+            let (limiter, clock, router) = (limiter.clone(), clock.clone(), router.clone());
+            let serving = http::serve(listener, limiter, clock, router, http::HEAD_TIMEOUT, tasks.token());
+            tasks.spawn("bookie-http", OnFailure::StopProcess, serving);
+        }
         server
     }
 

@@ -14,7 +14,9 @@ use geminga_common::clock::SystemClock;
 use geminga_common::config::ByteSize;
 use geminga_common::disk::RealDisk;
 use geminga_common::error::{Code, Coded as _};
+use geminga_common::listener::Listener;
 use geminga_common::tasks::TaskGroup;
+use geminga_common::tls::Acceptor;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
@@ -38,12 +40,16 @@ pub(crate) struct Config {
     /// Port of `/metrics`, `/health` and `/ready`, on the `bind` address. 0 picks a free port, which is
     /// logged at start.
     http_port: u16,
+    /// The same port with TLS. It is opened if `tls.cert_file` is set. 0 picks a free port.
+    https_port: u16,
+    /// Open `http_port`, which does not use TLS.
+    plain_ports: bool,
     /// The `host:port` that brokers connect to. If empty, the listening address is used. Required if `bind`
     /// is `0.0.0.0` or `::`.
     advertised: String,
     /// Log filter: a level, or directives such as `info,geminga_bookie=debug`.
     log: String,
-    /// Allow a non-loopback `bind` address, although peers are not authenticated.
+    /// Allow a non-loopback `bind` address without mutual TLS.
     insecure: bool,
     /// Threads that serve connections, at most 256. 0 uses half of the cores. The storage engine has its own
     /// threads.
@@ -77,6 +83,8 @@ impl Default for Config {
             bind: IpAddr::from([127, 0, 0, 1]),
             port: 3181,
             http_port: 0,
+            https_port: 0,
+            plain_ports: true,
             advertised: String::new(),
             log: "info".to_owned(),
             insecure: false,
@@ -120,6 +128,8 @@ fn load(args: &BookieArgs) -> anyhow::Result<Config> {
         ("bind", text(&args.bind)),
         ("port", args.port.map(|port| i64::from(port).into())),
         ("http_port", args.http_port.map(|port| i64::from(port).into())),
+        ("https_port", args.https_port.map(|port| i64::from(port).into())),
+        ("plain_ports", args.no_plain_ports.then_some(toml::Value::Boolean(false))),
         ("advertised", text(&args.advertised)),
         ("log", text(&args.log)),
         ("insecure", args.insecure.then_some(toml::Value::Boolean(true))),
@@ -151,6 +161,11 @@ impl Config {
     fn validate(&self) -> anyhow::Result<()> {
         let invalid = |error| failure::coded(Code::CONFIG_INVALID, format_args!("[bookie.tls] {error}"));
         self.tls.validate().map_err(invalid)?;
+        anyhow::ensure!(
+            self.tls.server().is_some() || self.plain_ports && self.https_port == 0,
+            "GM-6004: [bookie] https_port and plain_ports = false need a certificate. Set tls.cert_file and \
+             tls.key_file"
+        );
         anyhow::ensure!(
             self.bind.is_loopback() || self.insecure || self.tls.cluster().is_some(),
             "{}: {} is not a loopback address, and peers are not authenticated. Set bookie.tls.cluster_ca_file, \
@@ -244,13 +259,21 @@ fn how_to_start_empty(store: &geminga_bookie::Config) -> String {
     )
 }
 
-/// Starts the HTTP port before anything that can take long, so that a liveness probe succeeds during
+/// Starts the HTTP ports before anything that can take long, so that a liveness probe succeeds during
 /// start-up.
 async fn serve_http(config: &Config, tasks: &TaskGroup) -> anyhow::Result<HttpServer> {
-    let listener = process::listen(config.bind, config.http_port).await?;
-    tracing::info!("serving /metrics, /health and /ready on http://{}", listener.local_addr()?);
+    let acceptor = config.tls.server().map(|own| Acceptor::load(&own, &config.tls.client_auth(), &[]));
+    let acceptor = acceptor.transpose().map_err(|error| failure::coded(error.code(), error))?;
+    let plain = config.plain_ports.then_some(("http", config.http_port, None));
+    let secure = acceptor.map(|acceptor| ("https", config.https_port, Some(acceptor)));
+    let mut listeners = Vec::new();
+    for (scheme, port, acceptor) in plain.into_iter().chain(secure) {
+        let socket = process::listen(config.bind, port).await?;
+        tracing::info!("serving /metrics, /health and /ready on {scheme}://{}", socket.local_addr()?);
+        listeners.push(Listener::new(socket, acceptor));
+    }
     Ok(HttpServer::start(
-        listener,
+        listeners,
         &config.cluster,
         process::connection_limits().http,
         SystemClock::shared(),

@@ -179,6 +179,12 @@ pub(crate) struct BookieArgs {
     /// Port of `/metrics`, `/health` and `/ready`. Default 0: any free port, which is logged at start.
     #[arg(long)]
     pub(crate) http_port: Option<u16>,
+    /// The same port with TLS. Needs `tls.cert_file`. Default 0: any free port, which is logged at start.
+    #[arg(long)]
+    pub(crate) https_port: Option<u16>,
+    /// Serve `/metrics`, `/health` and `/ready` only over TLS.
+    #[arg(long, conflicts_with = "http_port")]
+    pub(crate) no_plain_ports: bool,
     /// The `host:port` that brokers connect to. Default: the listening address. Required if `--bind` is
     /// `0.0.0.0` or `::`.
     #[arg(long)]
@@ -198,7 +204,7 @@ pub(crate) struct BookieArgs {
     /// Log filter: a level, or directives such as `info,geminga_bookie=debug`. Default `info`.
     #[arg(long)]
     pub(crate) log: Option<String>,
-    /// Allow a non-loopback `--bind` address, although peers are not authenticated.
+    /// Allow a non-loopback `--bind` address without mutual TLS.
     #[arg(long)]
     pub(crate) insecure: bool,
 }

@@ -178,16 +178,6 @@ pub(crate) fn print_ready(line: std::fmt::Arguments<'_>) {
     }
 }
 
-/// Rejects a non-loopback address unless `insecure` is set.
-pub(crate) fn check_bind(bind: IpAddr, insecure: bool) -> anyhow::Result<()> {
-    anyhow::ensure!(
-        bind.is_loopback() || insecure,
-        "GM-6007: {bind} is not a loopback address, and clients are not authenticated. Pass --insecure or \
-         bind to 127.0.0.1"
-    );
-    Ok(())
-}
-
 /// Rejects advertising `0.0.0.0` or `::`, which would make peers connect to their own machine. `setting`
 /// names the key and flag for the error message.
 pub(crate) fn check_advertised(bind: IpAddr, advertised: &str, setting: &str) -> anyhow::Result<()> {
