@@ -11,6 +11,7 @@ mod message_sizes;
 mod metadata_rollback;
 mod mutual_tls;
 mod repair;
+mod secure;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use geminga_common::metadata::etcd::local;

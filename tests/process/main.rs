@@ -23,6 +23,7 @@ mod peek;
 mod policies;
 mod positions;
 mod refusals;
+mod secure;
 mod security;
 mod stats;
 mod terminated;

@@ -11,12 +11,14 @@
 //!
 //! - [`audit`]: compares metadata with the entries that bookies hold; `examples/audit` is its command
 //! - [`client`]: a Pulsar client that never retries
+//! - [`https`]: a minimal HTTPS client
 //! - [`process`]: runs `geminga standalone` as a child process
 //! - [`server`]: runs a server inside the test's process
 //! - [`wire`]: a low-level Pulsar client that reads only on request
 
 pub mod audit;
 pub mod client;
+pub mod https;
 pub mod process;
 pub mod server;
 pub mod wire;

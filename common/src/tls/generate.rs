@@ -21,7 +21,7 @@ pub struct Issued {
     pub key: String,
 }
 
-/// A certificate authority. Its private key exists only in memory.
+/// A certificate authority.
 pub struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     now: SystemTime,
@@ -30,16 +30,32 @@ pub struct Authority {
 impl Authority {
     /// Creates a CA. It and its certificates are valid for ten years from `now`.
     pub fn new(common_name: &str, now: SystemTime) -> Result<Self, Error> {
+        Self::with_key(common_name, KeyPair::generate()?, now)
+    }
+
+    /// Restores a CA from its name and the result of [`Self::key`]. The certificates that it issues are
+    /// trusted by peers that hold its earlier certificate.
+    pub fn restore(common_name: &str, key: &str, now: SystemTime) -> Result<Self, Error> {
+        Self::with_key(common_name, KeyPair::from_pem(key)?, now)
+    }
+
+    fn with_key(common_name: &str, key: KeyPair, now: SystemTime) -> Result<Self, Error> {
         let mut params = params(common_name, &[], now)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        Ok(Self { issuer: CertifiedIssuer::self_signed(params, KeyPair::generate()?)?, now })
+        Ok(Self { issuer: CertifiedIssuer::self_signed(params, key)?, now })
     }
 
     /// The CA's certificate as PEM.
     #[must_use]
     pub fn cert(&self) -> String {
         self.issuer.pem()
+    }
+
+    /// The CA's private key as PEM.
+    #[must_use]
+    pub fn key(&self) -> String {
+        self.issuer.key().serialize_pem()
     }
 
     /// Issues a certificate for a server with these DNS names or IP addresses.

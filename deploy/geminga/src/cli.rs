@@ -90,6 +90,10 @@ pub(crate) struct StandaloneArgs {
     pub(crate) http_port: Option<u16>,
     #[command(flatten)]
     pub(crate) tls_ports: crate::client_ports::TlsPortArgs,
+    /// Turn on TLS and authentication, and close the plain ports. A CA, a certificate and a token for the
+    /// super user `admin` are generated in `DATA-DIR/security`, unless the configuration has its own.
+    #[arg(long)]
+    pub(crate) secure: bool,
     /// Configuration file (TOML, table `[standalone]`).
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,

@@ -20,6 +20,7 @@ mod offload;
 mod process;
 mod reference;
 mod rest_client;
+mod secure;
 mod standalone;
 mod token;
 

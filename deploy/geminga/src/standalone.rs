@@ -8,6 +8,7 @@ use crate::admin::Storage;
 use crate::cli::StandaloneArgs;
 use crate::client_ports::{self, ClientPorts};
 use crate::data_dir_check::{CheckResult, DataDirCheck};
+use crate::secure::{self, SecurityDir};
 use crate::{cluster_level, failure, process};
 use anyhow::Context as _;
 use geminga_bookie::{Bookie, Health, InProcess, OpenError};
@@ -28,6 +29,7 @@ use geminga_common::metrics::{self, Labels};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use serde::{Deserialize, Serialize};
+use std::io::Write as _;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -55,6 +57,9 @@ pub(crate) struct Config {
     https_port: u16,
     /// Open `pulsar_port` and `http_port`, which do not use TLS.
     plain_ports: bool,
+    /// Turn on TLS and authentication, and make `plain_ports` false by default. A CA, a certificate and a
+    /// token for the super user `admin` are generated in `data_dir`, unless `tls` and `auth` name other files.
+    secure: bool,
     /// Log filter: a level, or directives such as `info,geminga_broker=debug`.
     log: String,
     /// Allow a non-loopback `bind` address, without TLS and authentication, or with plain ports.
@@ -92,6 +97,7 @@ impl Default for Config {
             pulsar_tls_port: client_ports::PULSAR_TLS_PORT,
             https_port: client_ports::HTTPS_PORT,
             plain_ports: true,
+            secure: false,
             log: "info".to_owned(),
             insecure: false,
             serve_damaged: false,
@@ -102,6 +108,17 @@ impl Default for Config {
             offload: geminga_offload::Config::default(),
             bookie: crate::bookie_settings::Settings::standalone(),
         }
+    }
+}
+
+/// The configuration with the defaults of `secure`.
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+struct SecureConfig(Config);
+
+impl Default for SecureConfig {
+    fn default() -> Self {
+        Self(Config { plain_ports: false, ..Config::default() })
     }
 }
 
@@ -125,9 +142,14 @@ const LEASE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Runs the server until SIGTERM or SIGINT.
 pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
-    let config = load(&args)?;
+    let mut config = load(&args)?;
     process::start_log(&config.log)?;
     process::raise_open_files();
+    let dir = process::absolute(&config.data_dir)?;
+    let generated = config.secure.then(|| secure::Defaults::apply(&dir, &mut config.tls, &mut config.auth));
+    if !config.auth.is_enabled() && SecurityDir::within(&dir).exists() {
+        tracing::warn!("this data directory was used with --secure, but authentication is off now");
+    }
     config.client_ports().validate()?;
     config
         .broker
@@ -136,7 +158,8 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
     config.offload.validate().map_err(|error| {
         failure::coded(Code::CONFIG_INVALID, format_args!("[standalone.offload] {error}"))
     })?;
-    process::runtime(config.threads)?.block_on(run(config))
+    let outcome = process::runtime(config.threads)?.block_on(run(config, &dir, generated));
+    outcome.map_err(|error| failure::explain(error, &dir))
 }
 
 fn load(args: &StandaloneArgs) -> anyhow::Result<Config> {
@@ -149,11 +172,22 @@ fn load(args: &StandaloneArgs) -> anyhow::Result<Config> {
         ("pulsar_tls_port", args.tls_ports.pulsar_tls_port.map(|port| i64::from(port).into())),
         ("https_port", args.tls_ports.https_port.map(|port| i64::from(port).into())),
         ("plain_ports", args.tls_ports.no_plain_ports.then_some(toml::Value::Boolean(false))),
+        ("secure", args.secure.then_some(toml::Value::Boolean(true))),
         ("log", args.log.clone().map(Into::into)),
         ("insecure", args.insecure.then_some(toml::Value::Boolean(true))),
         ("serve_damaged", args.serve_damaged.then_some(toml::Value::Boolean(true))),
     ];
-    process::load("standalone", args.config.as_deref(), flags)
+    let config: Config = process::load("standalone", args.config.as_deref(), flags.clone())?;
+    if !config.secure {
+        return Ok(config);
+    }
+    let SecureConfig(config) = process::load("standalone", args.config.as_deref(), flags)?;
+    anyhow::ensure!(
+        config.plain_ports || [args.pulsar_port, args.http_port].iter().flatten().all(|port| *port == 0),
+        "GM-6004: --secure closes the ports that --pulsar-port and --http-port set. Pass --pulsar-tls-port \
+         and --https-port"
+    );
+    Ok(config)
 }
 
 /// Opens the metadata of a stopped standalone server for an admin command.
@@ -222,12 +256,7 @@ pub(crate) async fn offline(
     Ok(Offline { dir, settings, metadata, dir_check, checked, lock })
 }
 
-async fn run(config: Config) -> anyhow::Result<()> {
-    let dir = process::absolute(&config.data_dir)?;
-    run_in(config, &dir).await.map_err(|error| failure::explain(error, &dir))
-}
-
-async fn run_in(config: Config, dir: &Path) -> anyhow::Result<()> {
+async fn run(config: Config, dir: &Path, generated: Option<secure::Defaults>) -> anyhow::Result<()> {
     let mut signals = process::StopSignals::listen()?;
     let clock = SystemClock::shared();
     let storage_tasks = TaskGroup::new();
@@ -240,11 +269,18 @@ async fn run_in(config: Config, dir: &Path) -> anyhow::Result<()> {
     settings.refuse_losses = !config.serve_damaged;
     let _lock = lock(disk.as_ref(), dir)?;
     let (metadata, bookie) = open_stores(settings, &disk, &clock, dir, &storage_tasks).await?;
+    if let Some(generated) = &generated {
+        generated.generate(config.bind, &config.advertised_host)?;
+    }
     let (labels, store) = (Labels::cluster(&config.broker.cluster), bookie.clone());
     let _metrics = metrics::register(move |page| geminga_bookie::add_metrics(page, &labels, &store));
     let (broker, addresses) =
         start_broker(&config, &bookie, metadata, clock, (&tasks, &storage_tasks)).await?;
     process::print_ready(format_args!("{} data {}", client_ports::ready_urls(&addresses), dir.display()));
+    if let Some((generated, urls)) = generated.zip(addresses.tls.as_ref()) {
+        let text = generated.instructions.text(&urls.pulsar, &urls.http);
+        let _stdout_may_be_closed = writeln!(std::io::stdout(), "{text}");
+    }
     let mut health = bookie.health();
     tokio::select! {
         () = signals.received() => {}

@@ -5,15 +5,17 @@
 //! | `state` | `cluster.json`: ports and process ids |
 //! | `process` | starting, checking and stopping processes |
 //! | `up` | start-up order and readiness |
+//! | `security` | certificates and settings for `--secure` |
 //! | `settings` | the shared configuration file and `admin.toml` |
 //!
 //! One directory holds everything: `cluster.json`, `admin.toml`, `logs/`, `etcd/` and `bookie-N/`. `up`
 //! starts the processes that are not running, so it also restarts killed ones, on the same ports unless flags
 //! change them. `down` stops the broker, the bookies and etcd in that order, and keeps the data. All
-//! processes listen on loopback, because there is no authentication.
+//! processes listen on loopback.
 #![allow(clippy::disallowed_methods)] // manages real files and processes, and is never simulated
 
 mod process;
+mod security;
 mod settings;
 mod state;
 mod up;
@@ -70,13 +72,17 @@ pub(crate) struct UpArgs {
     #[arg(long)]
     etcd: Option<PathBuf>,
     /// Port of the Pulsar protocol; 0 picks a free port. It is remembered, and can be changed while the
-    /// broker is stopped. Default 6650.
+    /// broker is stopped. Default 6650, or 6651 with `--secure`.
     #[arg(long)]
     pulsar_port: Option<u16>,
     /// Port of the REST API and metrics; 0 picks a free port. It is remembered, and can be changed while the
-    /// broker is stopped. Default 8080.
+    /// broker is stopped. Default 8080, or 8443 with `--secure`.
     #[arg(long)]
     http_port: Option<u16>,
+    /// Use TLS on all ports, mutual TLS between the processes, and tokens for clients. Certificates and a
+    /// token for the super user `admin` are generated in `DIR/security`. It is remembered for later starts.
+    #[arg(long)]
+    secure: bool,
 }
 
 /// Flags of `down`.
@@ -137,7 +143,7 @@ fn status(dir: &Path) -> Result<()> {
         };
         down += usize::from(label != "running");
         let has_http = p.kind != Kind::Etcd && p.second_port != 0;
-        let http = if has_http { format!(" http://127.0.0.1:{}", p.second_port) } else { String::new() };
+        let http = if has_http { format!(" {}", cluster.http_url(p.second_port)) } else { String::new() };
         print_line(format_args!("{:<10} {label:<8} process {id:<8} 127.0.0.1:{}{http}", p.name, p.port))?;
     }
     anyhow::ensure!(

@@ -1,6 +1,7 @@
 //! Starts, checks and stops the processes of a local cluster. They outlive the command that starts them. A
 //! process is identified by its id and its start time, because ids are reused.
 
+use super::security::Security;
 use super::state::{Cluster, Kind, Process, Running, log};
 use crate::process::StopSignals;
 use anyhow::{Context as _, Result};
@@ -115,9 +116,11 @@ pub(super) fn status_of(process: &Process) -> Status {
 }
 
 fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> {
-    let url = |port: u16| format!("http://127.0.0.1:{port}");
+    let url = |port: u16| cluster.http_url(port);
     let data = dir.join(&process.name);
-    let metadata = format!("etcd:{}", url(cluster.of(Kind::Etcd).port));
+    let metadata = cluster.metadata_url();
+    let (pulsar_flag, http_flag) =
+        if cluster.secure { ("--pulsar-tls-port", "--https-port") } else { ("--pulsar-port", "--http-port") };
     let own = std::env::current_exe().context("finding the geminga binary")?;
     let port = process.port.to_string();
     let configured = |command: &mut Command| {
@@ -140,7 +143,7 @@ fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> 
         Kind::Bookie => {
             let mut command = Command::new(own);
             command.args(["bookie", "--id", &process.name, "--cluster", CLUSTER, "--metadata", &metadata]);
-            command.args(["--port", &port, "--http-port", &process.second_port.to_string()]);
+            command.args(["--port", &port, http_flag, &process.second_port.to_string()]);
             command.arg("--data-dir").arg(data);
             configured(&mut command);
             command
@@ -149,7 +152,7 @@ fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> 
             let mut command = Command::new(own);
             let http = process.second_port.to_string();
             command.args(["broker", "--cluster", CLUSTER, "--metadata", &metadata]);
-            command.args(["--pulsar-port", &port, "--http-port", &http]);
+            command.args([pulsar_flag, &port, http_flag, &http]);
             let copies = cluster.bookies().min(3);
             let acks = (copies / 2 + 1).min(copies);
             command.args(["--quorum", &format!("{copies}/{copies}/{acks}")]);
@@ -169,6 +172,9 @@ pub(super) fn start(dir: &Path, cluster: &Cluster, n: usize) -> Result<Running> 
     let out = File::options().create(true).append(true).open(&path);
     let out = out.with_context(|| format!("writing {}", path.display()))?;
     let mut command = command(dir, cluster, process)?;
+    if let Some(security) = Security::of(dir, cluster)? {
+        security.apply(process, &mut command);
+    }
     command.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out).current_dir(dir).process_group(0);
     let begun = path.metadata()?.len();
     std::fs::write(log_offset_file(dir, &process.name), begun.to_string())?;

@@ -1,6 +1,7 @@
 //! Checks a local cluster's shared configuration file, and writes `admin.toml`.
 
 use super::process;
+use super::security::Security;
 use super::state::{Cluster, Kind};
 use anyhow::{Context as _, Result};
 use std::path::Path;
@@ -12,6 +13,11 @@ const PER_BOOKIE_KEYS: [&str; 2] = ["more_data_dirs", "journal_dirs"];
 fn read(file: &Path) -> Result<Table> {
     // `read_config` has already parsed the text once.
     Ok(crate::process::read_config(file)?.parse()?)
+}
+
+/// The configuration file of the broker and the bookies. Empty if the cluster has none.
+pub(super) fn shared(cluster: &Cluster) -> Result<Table> {
+    cluster.config.as_deref().map_or_else(|| Ok(Table::new()), read)
 }
 
 /// Rejects a configuration file that is invalid or would make the bookies share a directory.
@@ -32,17 +38,19 @@ pub(super) fn check(file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes `admin.toml` for `geminga admin … --config`: the cluster's configuration plus its name and metadata
-/// URL.
+/// Writes `admin.toml` for `geminga admin … --config`: the cluster's configuration plus its name and the
+/// connection to etcd.
 pub(super) fn write_for_admin(dir: &Path, cluster: &Cluster) -> Result<()> {
-    let mut settings = match &cluster.config {
-        Some(file) => read(file)?,
-        None => Table::new(),
-    };
+    let mut settings = shared(cluster)?;
     let broker = table(&mut settings, "broker");
     broker.insert("cluster".into(), Value::String(process::CLUSTER.into()));
-    let url = format!("etcd:http://127.0.0.1:{}", cluster.of(Kind::Etcd).port);
-    table(broker, "metadata").insert("url".into(), Value::String(url));
+    let metadata = table(broker, "metadata");
+    metadata.insert("url".into(), Value::String(cluster.metadata_url()));
+    if let Some(security) = Security::of(dir, cluster)? {
+        for (key, file) in security.etcd_client(&cluster.of(Kind::Broker).name) {
+            metadata.insert(key.into(), Value::String(file.to_string_lossy().into_owned()));
+        }
+    }
     let text = format!("# Written by `geminga cluster up`, for `geminga admin … --config`.\n{settings}");
     let path = dir.join("admin.toml");
     std::fs::write(&path, text).with_context(|| format!("writing {}", path.display()))

@@ -50,6 +50,9 @@ pub(super) struct Cluster {
     /// The etcd binary, if `--etcd` was given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) etcd: Option<PathBuf>,
+    /// Whether all ports use TLS, and clients are authenticated.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) secure: bool,
 }
 
 /// The path of the log file of the process `name`.
@@ -96,7 +99,7 @@ impl Cluster {
         let or = |port, any| if port == 0 { any } else { port };
         let (pulsar, http) = (or(pulsar_port, any_pulsar), or(http_port, any_http));
         processes.push(process("broker".into(), Kind::Broker, pulsar, http));
-        Ok(Self { version: VERSION, processes, config: None, etcd: None })
+        Ok(Self { version: VERSION, processes, config: None, etcd: None, secure: false })
     }
 
     /// Reads `cluster.json` in `dir`. Returns `None` if the directory holds no cluster.
@@ -140,6 +143,22 @@ impl Cluster {
     /// The first process of a kind; every cluster has one of each.
     pub(super) fn of(&self, kind: Kind) -> &Process {
         self.processes.iter().find(|p| p.kind == kind).expect("every cluster has etcd, a bookie and a broker")
+    }
+
+    /// The URL of an HTTP port of one of the processes.
+    pub(super) fn http_url(&self, port: u16) -> String {
+        format!("{}://127.0.0.1:{port}", if self.secure { "https" } else { "http" })
+    }
+
+    /// The broker's service URL.
+    pub(super) fn pulsar_url(&self) -> String {
+        let scheme = if self.secure { "pulsar+ssl" } else { "pulsar" };
+        format!("{scheme}://127.0.0.1:{}", self.of(Kind::Broker).port)
+    }
+
+    /// The value of `metadata.url`.
+    pub(super) fn metadata_url(&self) -> String {
+        format!("etcd:{}", self.http_url(self.of(Kind::Etcd).port))
     }
 
     /// The indexes of the named processes in start order, or of all if `names` is empty.

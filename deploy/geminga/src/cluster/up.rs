@@ -3,6 +3,7 @@
 //! bookies fail, the broker still starts, and the command then fails and names them.
 
 use super::process::{self, Poller, Status};
+use super::security::Security;
 use super::state::{self, Cluster, Kind};
 use super::{UpArgs, print_line, settings};
 use anyhow::{Context as _, Result};
@@ -19,7 +20,8 @@ pub(super) fn up(args: &UpArgs) -> Result<()> {
     let mut cluster = match Cluster::load(&dir)? {
         Some(cluster) => cluster,
         None => {
-            let (pulsar, http) = (args.pulsar_port.unwrap_or(6650), args.http_port.unwrap_or(8080));
+            let (pulsar, http) = if args.secure { (6651, 8443) } else { (6650, 8080) };
+            let (pulsar, http) = (args.pulsar_port.unwrap_or(pulsar), args.http_port.unwrap_or(http));
             Cluster::new(&dir, args.bookies.unwrap_or(3), pulsar, http)?
         }
     };
@@ -39,13 +41,12 @@ pub(super) fn up(args: &UpArgs) -> Result<()> {
     }
     poller.interrupted()?;
     if serves {
-        let broker = cluster.of(Kind::Broker);
-        let (pulsar, http, doing) =
-            (broker.port, broker.second_port, if failed.is_empty() { "ready" } else { "runs" });
-        print_line(format_args!(
-            "{doing}: pulsar://127.0.0.1:{pulsar} http://127.0.0.1:{http} dir {}",
-            dir.display()
-        ))?;
+        let (pulsar, http) = (cluster.pulsar_url(), cluster.http_url(cluster.of(Kind::Broker).second_port));
+        let doing = if failed.is_empty() { "ready" } else { "runs" };
+        print_line(format_args!("{doing}: {pulsar} {http} dir {}", dir.display()))?;
+        if let Some(security) = Security::of(&dir, &cluster)? {
+            print_line(format_args!("{}", security.instructions().text(&pulsar, &http)))?;
+        }
     }
     let Some((_, first)) = failed.pop() else { return Ok(()) };
     // Join the errors. Each names its process.
@@ -122,6 +123,15 @@ fn start(
 /// Applies the flags to the saved cluster state, or rejects them.
 fn apply_flags(cluster: &mut Cluster, dir: &Path, args: &UpArgs, poller: &mut Poller) -> Result<()> {
     cluster.check_bookie_count(dir, args.bookies)?;
+    if args.secure && !cluster.secure {
+        anyhow::ensure!(
+            cluster.processes.iter().all(|p| process::status_of(p) == Status::Down),
+            "GM-6004: the cluster in {0} is running without --secure. Stop it first with `geminga cluster \
+             down --dir {0}`",
+            dir.display()
+        );
+        cluster.secure = true;
+    }
     if let Some(etcd) = &args.etcd {
         cluster.etcd = Some(process::etcd_at(etcd)?);
     }
@@ -147,6 +157,9 @@ fn apply_flags(cluster: &mut Cluster, dir: &Path, args: &UpArgs, poller: &mut Po
         process::wait_exited(broker, READY_TIMEOUT, poller)?;
         let runs = process::status_of(broker) != Status::Down;
         cluster.change_ports(dir, args.pulsar_port, args.http_port, runs)?;
+    }
+    if let Some(security) = Security::of(dir, cluster)? {
+        security.generate(cluster)?;
     }
     // Save `cluster.json` last, so that a rejected flag changes nothing.
     cluster.store(dir)?;
