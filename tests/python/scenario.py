@@ -4,6 +4,7 @@ while the server is killed at random moments. Nothing acknowledged may be lost, 
 receipted; the order per key must hold on first deliveries.
 
     scenario.py --server target/release/geminga --consumer SCENARIO-GO [--config FILE] [--records N] [--kills N] [--seed N]
+                [--secure-cluster ETCD]
 
 The official Python client publishes: keyed by Section, key-based batches, zstd, each record numbered within its key. The
 official Go client consumes with ack receipts and batch-index acks (the Python one has no switch for receipts).
@@ -16,6 +17,7 @@ apart by their ids, since a producer's retry may store a record twice. A last ch
 subscriptions afresh after one more kill: nothing that was receipted may come.
 """
 import argparse
+import atexit
 import collections
 import glob
 import hashlib
@@ -33,6 +35,7 @@ import urllib.request
 
 import pulsar
 
+from secure_cluster import SecureCluster
 from server import Server
 
 ORDERED = ("exclusive", "failover", "key_shared")
@@ -63,13 +66,14 @@ def package_records(limit):
 class Publisher(threading.Thread):
     """Sends every record; a send stays open across crashes until its receipt comes."""
 
-    def __init__(self, url, topic, records, portions):
+    def __init__(self, url, topic, records, portions, credentials=None):
         super().__init__(daemon=True)
         self.records, self.portion = records, -(-len(records) // portions)
         self.released = threading.Semaphore(0)
         self.acked, self.failed = {}, []
         quiet = pulsar.FileLogger(pulsar.LoggerLevel.Error, "/dev/null")
-        self.client = pulsar.Client(url, logger=quiet, operation_timeout_seconds=30, connection_timeout_ms=2000)
+        self.client = pulsar.Client(url, logger=quiet, operation_timeout_seconds=30, connection_timeout_ms=2000,
+                                    **(credentials.python_options() if credentials else {}))
         self.producer = self.client.create_producer(
             topic, batching_enabled=True, batching_type=pulsar.BatchingType.KeyBased, batching_max_messages=100,
             batching_max_publish_delay_ms=5, compression_type=pulsar.CompressionType.ZSTD, send_timeout_millis=0,
@@ -99,8 +103,8 @@ class ClientStuck(RuntimeError):
 class Consumer:
     """The Go process."""
 
-    def __init__(self, binary, url, topic, log):
-        self.command = [binary, "-url", url, "-topic", topic, "-log", log]
+    def __init__(self, binary, url, topic, log, credentials=None):
+        self.command = [binary, "-url", url, "-topic", topic, "-log", log, *(credentials.go_flags() if credentials else [])]
         self.errors = log + ".errors"
         with open(self.errors, "w") as errors:
             self.process = subprocess.Popen(self.command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, text=True)
@@ -144,11 +148,14 @@ class Consumer:
         self.process.wait(20)
 
 
-def make_partitions(http, topic, count):
+def make_partitions(http, topic, count, credentials=None):
     path = f"{http}/admin/v2/persistent/public/default/{topic}/partitions"
     request = urllib.request.Request(path, data=str(count).encode(), method="PUT",
                                      headers={"Content-Type": "application/json"})
-    urllib.request.urlopen(request, timeout=10).close()
+    if credentials:
+        credentials.send(request)
+    else:
+        urllib.request.urlopen(request, timeout=10).close()
 
 
 def ledgers_seen(acked):
@@ -269,6 +276,7 @@ def main():
     parser.add_argument("--server", help="the geminga binary")
     parser.add_argument("--consumer", required=True, help="the built tests/go/scenario")
     parser.add_argument("--config", help="settings of the server")
+    parser.add_argument("--secure-cluster", metavar="ETCD", help="use `cluster up --secure` with this etcd binary")
     parser.add_argument("--url", help="use a running server instead of --server; no kills then")
     parser.add_argument("--http")
     parser.add_argument("--records", type=int, default=0, help="0 for all")
@@ -285,15 +293,21 @@ def main():
     say(f"seed {args.seed}: {len(records)} records, {len(counts)} keys, {sum(len(b) for _, _, b in records) / 1e6:.1f} MB")
     work = tempfile.mkdtemp(prefix="geminga-scenario-")
     events, topic = os.path.join(work, "events.tsv"), f"packages-{args.seed}-{os.getpid()}"
-    server = None
+    server = credentials = None
     if args.url:
         url, http, args.kills = args.url, args.http, 0
+    elif args.secure_cluster:
+        server = SecureCluster(args.server, os.path.join(work, "cluster"), args.secure_cluster, args.config)
+        # Its processes are not our children, and would outlive a failed run.
+        atexit.register(server.stop)
+        server.start()
+        url, http, credentials = server.url, server.http, server.credentials
     else:
         server = Server(args.server, os.path.join(work, "data"), args.config).start()
         url, http = server.url, server.http
-    make_partitions(http, topic, 4)
-    consumer = Consumer(args.consumer, url, f"persistent://public/default/{topic}", events)
-    publisher = Publisher(url, topic, records, args.kills + 1)
+    make_partitions(http, topic, 4, credentials)
+    consumer = Consumer(args.consumer, url, f"persistent://public/default/{topic}", events, credentials)
+    publisher = Publisher(url, topic, records, args.kills + 1, credentials)
     publisher.start()
     recreated = [False]
     if args.kills:
@@ -325,7 +339,7 @@ def main():
 
 def begin_anew(server, work, error, say):
     """The same run once more, twice at most."""
-    server.kill()
+    server.stop()
     tries = int(os.environ.get(TRIES, "1"))
     if tries == 3:
         raise error

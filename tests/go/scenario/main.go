@@ -60,6 +60,8 @@ func main() {
 	topic := flag.String("topic", "", "topic")
 	log := flag.String("log", "", "event log")
 	only := flag.String("only", "", "subscriptions, comma-separated; all when empty")
+	ca := flag.String("ca", "", "CA certificate file, for a pulsar+ssl:// URL")
+	token := flag.String("token", "", "token file")
 	flag.Parse()
 	file, err := os.OpenFile(*log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
@@ -68,9 +70,13 @@ func main() {
 	out = bufio.NewWriterSize(file, 1<<20)
 	logger := logrus.New()
 	logger.SetLevel(logrus.FatalLevel)
+	var authentication pulsar.Authentication
+	if *token != "" {
+		authentication = pulsar.NewAuthenticationTokenFromFile(*token)
+	}
 	client, err := pulsar.NewClient(pulsar.ClientOptions{
 		URL: *url, Logger: plog.NewLoggerWithLogrus(logger), OperationTimeout: 10 * time.Second, ConnectionTimeout: 2 * time.Second,
-		KeepAliveInterval: 5 * time.Second,
+		KeepAliveInterval: 5 * time.Second, TLSTrustCertsFilePath: *ca, TLSValidateHostname: true, Authentication: authentication,
 	})
 	if err != nil {
 		fail(err)
