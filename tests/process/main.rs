@@ -24,9 +24,11 @@ mod policies;
 mod positions;
 mod quotas;
 mod refusals;
+mod secure;
 mod security;
 mod stats;
 mod terminated;
+mod token;
 
 use anyhow::{Context as _, Result, ensure};
 use geminga_tests::process::{Standalone, refused, refused_as};

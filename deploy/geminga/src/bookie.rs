@@ -8,12 +8,15 @@ use crate::cli::{BookieArgs, BookieCommand};
 use crate::{failure, metadata, process};
 use anyhow::Context as _;
 use geminga_bookie::node::{self, HttpServer, Node, NodeError};
+use geminga_bookie_client::grpc::link::MutualTls;
 use geminga_bookie_client::registry::record::Labels;
 use geminga_common::clock::SystemClock;
 use geminga_common::config::ByteSize;
 use geminga_common::disk::RealDisk;
 use geminga_common::error::{Code, Coded as _};
+use geminga_common::listener::Listener;
 use geminga_common::tasks::TaskGroup;
+use geminga_common::tls::Acceptor;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
@@ -30,19 +33,23 @@ pub(crate) struct Config {
     /// Name of the cluster. The bookie rejects a data directory or a broker of another cluster.
     #[serde(deserialize_with = "geminga_common::names::deserialize_cluster")]
     cluster: String,
-    /// Address to listen on. A non-loopback address needs `insecure`.
+    /// Address to listen on. A non-loopback address needs `tls.cluster_ca_file` or `insecure`.
     bind: IpAddr,
     /// Port of the bookie service. 0 picks a free port.
     port: u16,
     /// Port of `/metrics`, `/health` and `/ready`, on the `bind` address. 0 picks a free port, which is
     /// logged at start.
     http_port: u16,
+    /// The same port with TLS. It is opened if `tls.cert_file` is set. 0 picks a free port.
+    https_port: u16,
+    /// Open `http_port`, which does not use TLS.
+    plain_ports: bool,
     /// The `host:port` that brokers connect to. If empty, the listening address is used. Required if `bind`
     /// is `0.0.0.0` or `::`.
     advertised: String,
     /// Log filter: a level, or directives such as `info,geminga_bookie=debug`.
     log: String,
-    /// Allow a non-loopback `bind` address, although peers are not authenticated.
+    /// Allow a non-loopback `bind` address without mutual TLS.
     insecure: bool,
     /// Threads that serve connections, at most 256. 0 uses half of the cores. The storage engine has its own
     /// threads.
@@ -60,6 +67,8 @@ pub(crate) struct Config {
     /// Maximum message size. Use the same value as on the brokers. Brokers lower their limit to the smallest
     /// value of any bookie, and log that.
     max_message_size: ByteSize,
+    /// Certificates for mutual TLS with brokers and other bookies, and for the HTTPS port.
+    tls: geminga_common::tls::Settings,
     /// The connection to etcd.
     metadata: metadata::Settings,
     /// The storage engine, and the bookie's name (`id`).
@@ -74,6 +83,8 @@ impl Default for Config {
             bind: IpAddr::from([127, 0, 0, 1]),
             port: 3181,
             http_port: 0,
+            https_port: 0,
+            plain_ports: true,
             advertised: String::new(),
             log: "info".to_owned(),
             insecure: false,
@@ -83,6 +94,7 @@ impl Default for Config {
             capacity: ByteSize(0),
             lease_ms: 10_000,
             max_message_size: ByteSize(5 << 20),
+            tls: Default::default(),
             metadata: metadata::Settings::default(),
             store: crate::bookie_settings::Settings::default(),
         }
@@ -100,7 +112,7 @@ pub(crate) fn main(mut args: BookieArgs) -> anyhow::Result<()> {
     let config = load(&args)?;
     process::start_log(&config.log)?;
     process::raise_open_files();
-    process::check_bind(config.bind, config.insecure)?;
+    config.validate()?;
     process::check_advertised(config.bind, &config.advertised, "'bookie.advertised' (--advertised)")?;
     process::runtime(config.threads)?.block_on(run(config))
 }
@@ -116,6 +128,8 @@ fn load(args: &BookieArgs) -> anyhow::Result<Config> {
         ("bind", text(&args.bind)),
         ("port", args.port.map(|port| i64::from(port).into())),
         ("http_port", args.http_port.map(|port| i64::from(port).into())),
+        ("https_port", args.https_port.map(|port| i64::from(port).into())),
+        ("plain_ports", args.no_plain_ports.then_some(toml::Value::Boolean(false))),
         ("advertised", text(&args.advertised)),
         ("log", text(&args.log)),
         ("insecure", args.insecure.then_some(toml::Value::Boolean(true))),
@@ -144,6 +158,24 @@ fn store_flags(args: &BookieArgs) -> Option<toml::Value> {
 }
 
 impl Config {
+    fn validate(&self) -> anyhow::Result<()> {
+        let invalid = |error| failure::coded(Code::CONFIG_INVALID, format_args!("[bookie.tls] {error}"));
+        self.tls.validate().map_err(invalid)?;
+        anyhow::ensure!(
+            self.tls.server().is_some() || self.plain_ports && self.https_port == 0,
+            "GM-6004: [bookie] https_port and plain_ports = false need a certificate. Set tls.cert_file and \
+             tls.key_file"
+        );
+        anyhow::ensure!(
+            self.bind.is_loopback() || self.insecure || self.tls.cluster().is_some(),
+            "{}: {} is not a loopback address, and peers are not authenticated. Set bookie.tls.cluster_ca_file, \
+             pass --insecure or bind to 127.0.0.1",
+            Code::INSECURE_BIND,
+            self.bind
+        );
+        Ok(())
+    }
+
     fn node(&self, dir: &Path) -> anyhow::Result<node::Config> {
         anyhow::ensure!(
             (1_000..=60_000).contains(&self.lease_ms),
@@ -163,6 +195,7 @@ impl Config {
             node::Config::new(self.store.config(dir.join("bookie"), &self.cluster, message_max)?);
         node.listen = SocketAddr::new(self.bind, self.port);
         node.advertised = Some(self.advertised.clone()).filter(|advertised| !advertised.is_empty());
+        node.tls = MutualTls::load(&self.tls).map_err(|error| failure::coded(error.code(), error))?;
         node.labels = Labels { zone: self.zone.clone(), rack: self.rack.clone() };
         node.capacity_bytes = self.capacity.0;
         node.lease_ttl = Duration::from_millis(self.lease_ms);
@@ -226,13 +259,21 @@ fn how_to_start_empty(store: &geminga_bookie::Config) -> String {
     )
 }
 
-/// Starts the HTTP port before anything that can take long, so that a liveness probe succeeds during
+/// Starts the HTTP ports before anything that can take long, so that a liveness probe succeeds during
 /// start-up.
 async fn serve_http(config: &Config, tasks: &TaskGroup) -> anyhow::Result<HttpServer> {
-    let listener = process::listen(config.bind, config.http_port).await?;
-    tracing::info!("serving /metrics, /health and /ready on http://{}", listener.local_addr()?);
+    let acceptor = config.tls.server().map(|own| Acceptor::load(&own, &config.tls.client_auth(), &[]));
+    let acceptor = acceptor.transpose().map_err(|error| failure::coded(error.code(), error))?;
+    let plain = config.plain_ports.then_some(("http", config.http_port, None));
+    let secure = acceptor.map(|acceptor| ("https", config.https_port, Some(acceptor)));
+    let mut listeners = Vec::new();
+    for (scheme, port, acceptor) in plain.into_iter().chain(secure) {
+        let socket = process::listen(config.bind, port).await?;
+        tracing::info!("serving /metrics, /health and /ready on {scheme}://{}", socket.local_addr()?);
+        listeners.push(Listener::new(socket, acceptor));
+    }
     Ok(HttpServer::start(
-        listener,
+        listeners,
         &config.cluster,
         process::connection_limits().http,
         SystemClock::shared(),

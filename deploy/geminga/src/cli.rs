@@ -32,6 +32,9 @@ pub(crate) enum Command {
     Admin(AdminCommand),
     /// Generate publish or consume load, and report throughput and latency.
     Perf(geminga_perf::Args),
+    /// Create keys and tokens for authentication.
+    #[command(subcommand)]
+    Token(crate::token::Command),
     /// Show the configuration keys.
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -87,6 +90,10 @@ pub(crate) struct StandaloneArgs {
     pub(crate) http_port: Option<u16>,
     #[command(flatten)]
     pub(crate) tls_ports: crate::client_ports::TlsPortArgs,
+    /// Turn on TLS and authentication, and close the plain ports. A CA, a certificate and a token for the
+    /// super user `admin` are generated in `DATA-DIR/security`, unless the configuration has its own.
+    #[arg(long)]
+    pub(crate) secure: bool,
     /// Configuration file (TOML, table `[standalone]`).
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
@@ -176,6 +183,12 @@ pub(crate) struct BookieArgs {
     /// Port of `/metrics`, `/health` and `/ready`. Default 0: any free port, which is logged at start.
     #[arg(long)]
     pub(crate) http_port: Option<u16>,
+    /// The same port with TLS. Needs `tls.cert_file`. Default 0: any free port, which is logged at start.
+    #[arg(long)]
+    pub(crate) https_port: Option<u16>,
+    /// Serve `/metrics`, `/health` and `/ready` only over TLS.
+    #[arg(long, conflicts_with = "http_port")]
+    pub(crate) no_plain_ports: bool,
     /// The `host:port` that brokers connect to. Default: the listening address. Required if `--bind` is
     /// `0.0.0.0` or `::`.
     #[arg(long)]
@@ -195,7 +208,7 @@ pub(crate) struct BookieArgs {
     /// Log filter: a level, or directives such as `info,geminga_bookie=debug`. Default `info`.
     #[arg(long)]
     pub(crate) log: Option<String>,
-    /// Allow a non-loopback `--bind` address, although peers are not authenticated.
+    /// Allow a non-loopback `--bind` address without mutual TLS.
     #[arg(long)]
     pub(crate) insecure: bool,
 }
@@ -271,7 +284,7 @@ pub(crate) struct OffloadArgs {
     /// The topic. For a partitioned topic, all partitions are offloaded.
     #[arg(value_parser = TopicName::parse)]
     pub(crate) topic: TopicName,
-    /// URL of the REST API of any broker in the cluster.
+    /// URL of the REST API of any broker in the cluster, `http://` or `https://`.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
     pub(crate) http: String,
     /// Keep the newest ledgers on bookies, up to this size per partition, such as `10GiB`. The open ledger is
@@ -284,6 +297,8 @@ pub(crate) struct OffloadArgs {
     /// Show the status of the latest offload instead of starting one.
     #[arg(long, conflicts_with = "keep")]
     pub(crate) status: bool,
+    #[command(flatten)]
+    pub(crate) credentials: geminga_perf::Credentials,
 }
 
 /// Flags of `admin remove-bookie`.

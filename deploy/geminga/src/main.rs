@@ -19,7 +19,10 @@ mod metadata;
 mod offload;
 mod process;
 mod reference;
+mod rest_client;
+mod secure;
 mod standalone;
+mod token;
 
 use clap::{CommandFactory as _, Parser as _};
 use std::io::Write as _;
@@ -34,6 +37,7 @@ fn main() -> std::process::ExitCode {
         cli::Command::Bookie(args) => bookie::main(*args),
         cli::Command::Admin(command) => return exit_code(admin::main(command)),
         cli::Command::Perf(args) => perf(args),
+        cli::Command::Token(command) => token::main(command),
         cli::Command::Config(cli::ConfigCommand::Print { role }) => reference::print_config(role),
         cli::Command::Docs { page } => reference::print_page(page),
         cli::Command::Completions { shell } => completions(shell),
