@@ -13,9 +13,13 @@ const MAY: &[(&str, &str)] = &[
     // These two crates may not import `proto`, which keeps Pulsar wire commands out of them.
     ("geminga-broker-storage", "common bookie-client offload"),
     ("geminga-broker-core", "common bookie-client offload broker-storage"),
+    ("geminga-broker-auth", "common broker-core"),
     ("geminga-broker-pulsar", "common proto bookie-client broker-core"),
     ("geminga-broker-http", "common proto bookie-client offload broker-storage broker-core"),
-    ("geminga-broker", "common proto bookie-client broker-storage broker-core broker-pulsar broker-http"),
+    (
+        "geminga-broker",
+        "common proto bookie-client broker-storage broker-core broker-auth broker-pulsar broker-http",
+    ),
     ("geminga-recovery", "common bookie-client offload broker-storage broker-core"),
     ("geminga-allocator", ""),
     ("geminga-admin", "common proto"),

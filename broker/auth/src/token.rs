@@ -5,14 +5,15 @@
 
 use geminga_broker_core::auth::AuthError::{self, Refused};
 use geminga_broker_core::auth::Identity;
-use jsonwebtoken::{Algorithm, DecodingKey, Header, Validation};
-use serde::de::{self, Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
+use jsonwebtoken::{Algorithm, DecodingKey, Header};
+use serde::de::{self, Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::{Map, Value};
 
 /// The longest token, in bytes.
 const TOKEN_MAX: usize = 16 << 10;
-/// How far `nbf` may lie in the future, because the issuer's clock may be ahead.
+/// How far `nbf` may be in the future, because the issuer's clock may be ahead.
 const CLOCK_SKEW_MS: u64 = 5_000;
+const MALFORMED: AuthError = Refused("the token is malformed, unsigned or uses an unsupported algorithm");
 
 pub(crate) const HMAC: &[Algorithm] = &[Algorithm::HS256, Algorithm::HS384, Algorithm::HS512];
 pub(crate) const RSA: &[Algorithm] = &[Algorithm::RS256, Algorithm::RS384, Algorithm::RS512];
@@ -35,7 +36,9 @@ pub(crate) struct ClaimRules {
 
 /// A well-formed token whose signature has not been verified.
 pub(crate) struct Token<'a> {
-    text: &'a [u8],
+    /// The encoded header and claims, which the signature covers.
+    signed: &'a str,
+    signature: &'a str,
     header: Header,
     claims: Map<String, Value>,
 }
@@ -47,13 +50,14 @@ impl<'a> Token<'a> {
         if text.len() > TOKEN_MAX {
             return Err(Refused("the token is longer than 16 KiB"));
         }
-        let parsed = jsonwebtoken::dangerous::insecure_decode::<UniqueClaims>(text)
-            .map_err(|_| Refused("the token is malformed, unsigned or uses an unsupported algorithm"))?;
+        let parsed = jsonwebtoken::dangerous::insecure_decode::<UniqueClaims>(text).map_err(|_| MALFORMED)?;
+        let (signed, signature) =
+            str::from_utf8(text).ok().and_then(|text| text.rsplit_once('.')).ok_or(MALFORMED)?;
         let header = parsed.header;
-        if header.jku.is_some() || header.jwk.is_some() || header.x5u.is_some() {
-            return Err(Refused("the token must not have the headers jku, jwk or x5u"));
+        if header.jku.is_some() || header.jwk.is_some() || header.x5u.is_some() || header.crit.is_some() {
+            return Err(Refused("the token must not have the headers jku, jwk, x5u or crit"));
         }
-        Ok(Self { text, header, claims: parsed.claims.0 })
+        Ok(Self { signed, signature, header, claims: parsed.claims.0 })
     }
 
     /// The unverified `iss` claim.
@@ -74,12 +78,11 @@ impl<'a> Token<'a> {
         rules: &ClaimRules,
         now_ms: u64,
     ) -> Result<Identity, AuthError> {
-        // The library checks only the signature. It would compare times with the system clock, not ours.
-        let mut validation = Validation::new(self.header.alg);
-        validation.required_spec_claims.clear();
-        (validation.validate_exp, validation.validate_aud) = (false, false);
-        let signed_with =
-            |key: &Key| jsonwebtoken::decode::<IgnoredAny>(self.text, &key.key, &validation).is_ok();
+        // The library checks only the signature. Its checks of claims would use the system clock, not ours.
+        let signed_with = |key: &Key| {
+            jsonwebtoken::crypto::verify(self.signature, self.signed.as_bytes(), &key.key, self.header.alg)
+                .unwrap_or(false)
+        };
         if !keys.iter().any(|key| self.fits(key) && signed_with(key)) {
             return Err(Refused("the token is not signed with a key that this broker trusts"));
         }

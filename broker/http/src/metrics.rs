@@ -17,13 +17,16 @@ pub(super) async fn scrape(rest: &Rest) -> String {
     if rest.session.allows(Permission::Metrics, &Resource::Cluster) {
         return render(rest, &rest.broker.snapshot().await);
     }
-    let mut tenants = rest.namespaces.tenants();
-    tenants.retain(|tenant| rest.session.allows(Permission::Metrics, &Resource::Tenant(tenant.clone())));
+    let mut visible = rest.namespaces.tenants();
+    visible.retain(|tenant| rest.session.allows(Permission::Metrics, &Resource::Tenant(tenant.clone())));
     let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
-    if !tenants.is_empty() {
+    if !visible.is_empty() {
         let mut stats = rest.broker.snapshot().await;
-        stats.retain(|(topic, _)| tenants.contains(topic.tenant()));
+        stats.retain(|(topic, _)| visible.contains(topic.tenant()));
         topics::add(&mut page, &labels, &stats);
+        let mut usage = rest.broker.tenant_usage_on_broker();
+        usage.retain(|tenant, _| visible.contains(tenant));
+        tenants::add(&mut page, &labels, &usage);
     }
     page.encode()
 }

@@ -2,8 +2,9 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `server` | the listener |
-//! | `connection` | the reader task of a connection: handshake, keep-alive, the read loop |
+//! | `server` | the listeners |
+//! | `connection` | the reader task of a connection: keep-alive and the read loop |
+//! | `handshake`, `access` | CONNECT; expiry of credentials and revoked grants on an open connection |
 //! | `keepalive`, `partial_frames`, `read_ahead` | pure decisions of that loop |
 //! | `commands`, `context` | routes a command to its handler |
 //! | `send`, `rejection` | SEND, and the answer to a rejected one |

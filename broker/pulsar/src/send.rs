@@ -87,7 +87,7 @@ impl SendBuffer {
 
     /// Passes the sends to their topics. Waits while unstored messages fill their tenant's share of
     /// `publish_budget`, which is the back-pressure on producers.
-    pub(crate) async fn flush(&mut self, _: &Context) {
+    pub(crate) async fn flush(&mut self) {
         for group in self.groups.drain(..) {
             let permit = group.producer.reserve(group.bytes as u64).await;
             group.producer.publish(group.entries, group.rejection, permit);

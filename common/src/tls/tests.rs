@@ -1,3 +1,4 @@
+//! Handshakes over real sockets, with generated certificates.
 #![allow(clippy::disallowed_methods)] // real files and sockets
 
 use super::generate::{Authority, Issued};

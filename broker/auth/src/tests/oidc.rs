@@ -1,3 +1,5 @@
+//! Tokens of an OpenID Connect issuer on a loopback port.
+
 use super::*;
 use axum::http::StatusCode;
 use axum::routing::get;

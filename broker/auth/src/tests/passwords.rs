@@ -1,3 +1,5 @@
+//! Passwords in an htpasswd file.
+
 use super::*;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

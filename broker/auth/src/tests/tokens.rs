@@ -1,3 +1,5 @@
+//! Tokens that are signed with keys from files.
+
 use super::*;
 use aws_lc_rs::encoding::AsDer as _;
 use aws_lc_rs::rsa::{KeyPair as RsaKeyPair, KeySize};
@@ -73,6 +75,7 @@ async fn forged_and_malformed_tokens_are_refused() {
         (without_signature(hs256(alice)), "not signed"),
         (sign(alice, &EncodingKey::from_secret(&[8; 64]).unwrap(), Algorithm::HS256), "not signed"),
         (with_header(r#"{"alg":"HS256","jku":"https://keys.example"}"#), "jku"),
+        (with_header(r#"{"alg":"HS256","crit":["x"],"x":1}"#), "crit"),
         (with_header(r#"{"alg":"HS256","x5u":"https://keys.example"}"#), "x5u"),
         (with_header(r#"{"alg":"HS256","jwk":{"kty":"oct","k":"AA"}}"#), "jwk"),
         (
