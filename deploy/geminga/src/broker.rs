@@ -197,6 +197,7 @@ pub(crate) fn main(args: BrokerArgs) -> anyhow::Result<()> {
     process::start_log(&config.log)?;
     process::raise_open_files();
     config.client_ports().validate()?;
+    client_ports::check_auth_table(&config.client_ports(), "standalone", args.config.as_deref())?;
     config.validate()?;
     process::runtime(config.threads)?.block_on(run(config))
 }

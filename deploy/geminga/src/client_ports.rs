@@ -6,6 +6,7 @@ use geminga_common::clock::Clock;
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::tls::{self, Acceptor, ClientAuth};
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 /// The default port of the Pulsar protocol over TLS.
@@ -117,4 +118,26 @@ pub(crate) fn ready_urls(addresses: &Addresses) -> String {
         Some(tls) if tls.pulsar != *pulsar => format!("{pulsar} {http} {} {}", tls.pulsar, tls.http),
         _ => format!("{pulsar} {http}"),
     }
+}
+
+/// Refuses a configuration file that turns authentication on only for the `other` role. Otherwise a misplaced
+/// table would leave this server open without notice.
+pub(crate) fn check_auth_table(
+    ports: &ClientPorts<'_>,
+    other: &str,
+    file: Option<&Path>,
+) -> anyhow::Result<()> {
+    let Some(file) = file.filter(|_| !ports.auth.is_enabled()) else { return Ok(()) };
+    let tables: toml::Table = process::read_config(file)?.parse()?;
+    let Some(auth) = tables.get(other).and_then(|role| role.get("auth")) else { return Ok(()) };
+    if auth.clone().try_into().is_ok_and(|auth: geminga_broker::auth::Config| !auth.is_enabled()) {
+        return Ok(());
+    }
+    let text = format_args!(
+        "{} has [{other}.auth], but this server reads [{}.auth], so clients would not be authenticated. Rename \
+         the table, or use a separate file",
+        file.display(),
+        ports.table
+    );
+    Err(failure::coded(Code::CONFIG_INVALID, text))
 }

@@ -151,6 +151,7 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
         tracing::warn!("this data directory was used with --secure, but authentication is off now");
     }
     config.client_ports().validate()?;
+    client_ports::check_auth_table(&config.client_ports(), "broker", args.config.as_deref())?;
     config
         .broker
         .validate()

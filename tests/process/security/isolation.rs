@@ -1,11 +1,12 @@
 //! What one tenant can learn about another, and what the log records.
 
-use super::{SECRET, Secure, failure, sign, token};
+use super::{SECRET, Secure, failure, sign, token, write_config};
 use crate::says;
 use anyhow::{Result, ensure};
 use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::command_subscribe::SubType;
 use geminga_proto::pulsar::{self as wire, BaseCommand, MessageIdData};
+use geminga_tests::process::refused;
 use serde_json::json;
 
 /// Publishes the tenant's name to `TENANT/ns/t`, and returns the message's id.
@@ -79,6 +80,14 @@ fn another_tenants_topics_can_be_neither_changed_nor_discovered() -> Result<()> 
         &["GM-7002"],
     )?;
     says(&secure.request("green-app", "GET", "persistent/green/ns/t/stats", "")?.1, &[r#""msgBacklog":1"#])
+}
+
+#[test]
+fn authentication_in_the_table_of_another_role_is_refused() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let config = write_config(dir.path(), "")?;
+    std::fs::write(&config, std::fs::read_to_string(&config)?.replace("[standalone.", "[broker."))?;
+    says(&refused(&dir.path().join("data"), &["--config", &config])?, &["GM-6004", "[standalone.auth]"])
 }
 
 #[test]

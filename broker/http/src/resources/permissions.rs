@@ -8,7 +8,7 @@ use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{NamespaceOperation, Permission, TopicOperation, check_role_name};
-use geminga_broker_core::namespace::{AuthAction, Policies};
+use geminga_broker_core::namespace::{AuthAction, AuthPolicies, Policies};
 use geminga_common::names::{NamespaceName, TopicName, percent_decode};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,17 +92,35 @@ async fn grant_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) ->
 
 async fn revoke_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let role = decoded_role(req)?;
+    let remove = |grants: &mut AuthPolicies| grants.namespace_auth.remove(&role).is_some();
+    let remains =
+        |grants: &AuthPolicies| grants.destination_auth.values().any(|roles| roles.contains_key(&role));
+    let advice =
+        "the role has no grant on the namespace, but has grants on its topics. Revoke them on each topic";
+    revoke(rest, name, remove, remains, advice).await
+}
+
+/// Removes grants. If `remove` finds none but the role `remains` granted on another level, fails with `advice`:
+/// success would suggest that the role has lost its access.
+async fn revoke(
+    rest: &Rest,
+    namespace: &NamespaceName,
+    remove: impl Fn(&mut AuthPolicies) -> bool + Sync,
+    remains: impl Fn(&AuthPolicies) -> bool + Sync,
+    advice: &str,
+) -> RestResult {
+    let mut is_wrong_level = false;
     let change = |policies: &mut Policies| {
-        policies.auth_policies.namespace_auth.remove(&role);
+        is_wrong_level = !remove(&mut policies.auth_policies) && remains(&policies.auth_policies);
         Ok(())
     };
-    rest.namespaces.update_policies(name, change).await?;
-    Ok(NoContent)
+    rest.namespaces.update_policies(namespace, change).await?;
+    if is_wrong_level { Err(RestError::precondition(advice)) } else { Ok(NoContent) }
 }
 
 async fn grant_on_subscription(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let (subscription, roles) = (req.subscription()?, typed::<BTreeSet<String>>(req.json_required()?)?);
-    // An empty list would open the subscription to every consumer, which is hardly what a grant means.
+    // An empty list would open the subscription to every consumer, which is the opposite of a grant.
     if roles.is_empty() {
         return Err(RestError::precondition("the list of roles must not be empty"));
     }
@@ -133,7 +151,7 @@ async fn revoke_on_subscription(rest: &Rest, req: &Request, name: &NamespaceName
 
 /// Removes the grants on a deleted topic, so that they do not apply to a new topic of the same name.
 pub(super) async fn remove_from_topic(rest: &Rest, topic: &TopicName) -> RestResult<()> {
-    let is_of_topic = |name: &String| TopicName::parse(name).is_ok_and(|granted| granted.base() == *topic);
+    let is_of_topic = |name: &String| is_part_of(name, topic);
     let policies = rest.namespaces.policies(topic.namespace());
     if policies.is_some_and(|policies| policies.auth_policies.destination_auth.keys().any(is_of_topic)) {
         let change = |policies: &mut Policies| {
@@ -145,44 +163,52 @@ pub(super) async fn remove_from_topic(rest: &Rest, topic: &TopicName) -> RestRes
     Ok(())
 }
 
-async fn of_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<Stored<Grants>>> {
-    let policies = rest.namespaces.live_policies(topic.namespace())?;
-    let mut grants = policies.auth_policies.namespace_auth.clone();
-    for (role, actions) in
-        policies.auth_policies.destination_auth.get(&topic.to_string()).into_iter().flatten()
-    {
-        grants.entry(role.clone()).or_default().extend(actions);
+/// Whether `name`, a key of the topic grants, is `topic` or one of its partitions.
+fn is_part_of(name: &str, topic: &TopicName) -> bool {
+    TopicName::parse(name).is_ok_and(|granted| granted == *topic || granted.base() == *topic)
+}
+
+/// The grants that apply to a topic: its own, its namespace's, and for a partition its partitioned topic's.
+fn effective_grants(grants: &AuthPolicies, topic: &TopicName) -> Grants {
+    let mut effective = grants.namespace_auth.clone();
+    for name in [topic, &topic.base()] {
+        for (role, actions) in grants.destination_auth.get(name.as_str()).into_iter().flatten() {
+            effective.entry(role.clone()).or_default().extend(actions);
+        }
     }
-    Ok(Json(Stored(grants)))
+    effective
+}
+
+async fn of_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<Stored<Grants>>> {
+    Ok(Json(Stored(effective_grants(
+        &rest.namespaces.live_policies(topic.namespace())?.auth_policies,
+        topic,
+    ))))
 }
 
 async fn grant_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
-    set_on_topic(rest, topic, &decoded_role(req)?, Some(actions(req)?)).await
-}
-
-async fn revoke_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
-    set_on_topic(rest, topic, &decoded_role(req)?, None).await
-}
-
-async fn set_on_topic(
-    rest: &Rest,
-    topic: &TopicName,
-    role: &str,
-    actions: Option<BTreeSet<AuthAction>>,
-) -> RestResult {
-    let name = topic.to_string();
+    let (role, actions) = (decoded_role(req)?, actions(req)?);
     let change = |policies: &mut Policies| {
-        let topics = &mut policies.auth_policies.destination_auth;
-        let roles = topics.entry(name.clone()).or_default();
-        match &actions {
-            Some(actions) => drop(roles.insert(role.to_owned(), actions.clone())),
-            None => drop(roles.remove(role)),
-        }
-        if roles.is_empty() {
-            topics.remove(&name);
-        }
+        let roles = policies.auth_policies.destination_auth.entry(topic.to_string()).or_default();
+        roles.insert(role.clone(), actions.clone());
         Ok(())
     };
     rest.namespaces.update_policies(topic.namespace(), change).await?;
     Ok(NoContent)
+}
+
+/// Revokes a role's grants on a topic and on its partitions.
+async fn revoke_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
+    let role = decoded_role(req)?;
+    let remove = |grants: &mut AuthPolicies| {
+        let mut removed = false;
+        grants.destination_auth.retain(|name, roles| {
+            removed |= is_part_of(name, topic) && roles.remove(&role).is_some();
+            !roles.is_empty()
+        });
+        removed
+    };
+    let remains = |grants: &AuthPolicies| effective_grants(grants, topic).contains_key(&role);
+    let advice = "the role has no grant on this topic itself. Revoke its grant on the namespace or the partitioned topic";
+    revoke(rest, topic.namespace(), remove, remains, advice).await
 }

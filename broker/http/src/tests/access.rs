@@ -1,7 +1,7 @@
 //! Tries every route as every kind of caller, on its own and on another tenant, and compares the result with
 //! `access_table.txt`.
 
-use super::fake::{Server, server_on};
+use super::fake::{Server, server, server_on};
 use super::routing::request_for;
 use crate::route::Route;
 use crate::routing::table::ROUTES;
@@ -118,6 +118,28 @@ async fn encoded_and_relative_paths_do_not_reach_another_tenant() {
         assert!([400, 403, 404, 412].contains(&status), "{path}: {status} {body}");
     }
     assert!(server.fake.calls.lock().is_empty() && server.fake.topics.lock().is_empty());
+    server.tasks.stop();
+}
+
+#[tokio::test]
+async fn a_revocation_on_the_wrong_level_is_refused_and_lists_include_inherited_grants() {
+    let server = server().await;
+    let (namespace, topic) = ("/namespaces/public/default/permissions", "/persistent/public/default/p");
+    let at = |suffix: &str| format!("{topic}{suffix}");
+    server
+        .table(&[
+            ("POST", &format!("{namespace}/app"), r#"["consume"]"#, 204, "="),
+            ("POST", &at("/permissions/w"), r#"["produce"]"#, 204, "="),
+            ("POST", &at("-partition-1/permissions/w"), r#"["consume"]"#, 204, "="),
+            ("GET", &at("-partition-0/permissions"), "", 200, r#"={"app":["consume"],"w":["produce"]}"#),
+            ("DELETE", &at("-partition-0/permissions/w"), "", 412, "partitioned topic"),
+            ("DELETE", &format!("{namespace}/w"), "", 412, "grants on its topics"),
+            ("DELETE", &at("/permissions/app"), "", 412, "namespace"),
+            ("DELETE", &at("/permissions/w"), "", 204, "="),
+            ("GET", &at("-partition-1/permissions"), "", 200, r#"={"app":["consume"]}"#),
+            ("DELETE", &at("/permissions/w"), "", 204, "="),
+        ])
+        .await;
     server.tasks.stop();
 }
 

@@ -49,6 +49,10 @@ impl Security {
                 .is_none()
                 .then(|| self.files.ca_file(&CLIENT_CA)),
             token_file: (!self.has_own_token_key()).then(|| self.files.token_file()),
+            super_users: match self.configured("broker.auth.super_users") {
+                Some(Value::String(list)) => list.split(',').map(|role| role.trim().to_owned()).collect(),
+                other => other.and_then(|roles| roles.try_into().ok()).unwrap_or_default(),
+            },
         }
     }
 

@@ -32,6 +32,7 @@ impl Defaults {
                 auth.super_users.push(ADMIN_ROLE.to_owned());
             }
         }
+        instructions.super_users.clone_from(&auth.super_users);
         Self { files, instructions }
     }
 

@@ -26,6 +26,8 @@ use std::time::SystemTime;
 
 /// The role of the generated token.
 pub(crate) const ADMIN_ROLE: &str = "admin";
+/// The name of the file with the secret key of tokens.
+pub(super) const TOKEN_KEY_FILE: &str = "token.key";
 /// The names that every generated certificate is valid for.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
@@ -79,7 +81,7 @@ impl SecurityDir {
     }
 
     pub(crate) fn token_key_file(&self) -> PathBuf {
-        self.0.join("token.key")
+        self.0.join(TOKEN_KEY_FILE)
     }
 
     pub(crate) fn token_file(&self) -> PathBuf {

@@ -1,6 +1,6 @@
 //! Tells the user how to connect to a server that was started with `--secure`.
 
-use super::ADMIN_ROLE;
+use super::directory::{ADMIN_ROLE, TOKEN_KEY_FILE};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -11,6 +11,8 @@ pub(crate) struct Instructions {
     pub(crate) ca_file: Option<PathBuf>,
     /// The token, unless a key for tokens was configured explicitly.
     pub(crate) token_file: Option<PathBuf>,
+    /// The configured super users.
+    pub(crate) super_users: Vec<String>,
 }
 
 impl Instructions {
@@ -21,13 +23,21 @@ impl Instructions {
             Some(file) => format!("  CA certificate: {}\n", file.display()),
             None => "  CA_FILE below is the CA certificate that issued tls.cert_file.\n".to_owned(),
         };
+        let is_admin = self.super_users.is_empty() || self.super_users.iter().any(|role| role == ADMIN_ROLE);
         text += &match &self.token_file {
+            Some(file) if !is_admin => format!(
+                "  Create a token for your super user first:\n    geminga token create --subject {} \
+                 --secret-key-file {} > TOKEN_FILE\n",
+                ShellWord(Path::new(&self.super_users[0])),
+                ShellWord(&file.with_file_name(TOKEN_KEY_FILE)),
+            ),
             Some(file) => format!("  Token of the role {ADMIN_ROLE}: {}\n", file.display()),
             None => "  TOKEN_FILE below holds a token for the configured key (`geminga token create`).\n"
                 .to_owned(),
         };
         let ca = ShellWord(self.ca_file.as_deref().unwrap_or(Path::new("CA_FILE")));
-        let token = ShellWord(self.token_file.as_deref().unwrap_or(Path::new("TOKEN_FILE")));
+        let token =
+            ShellWord(self.token_file.as_deref().filter(|_| is_admin).unwrap_or(Path::new("TOKEN_FILE")));
         // curl reads the header from standard input, which keeps the token out of the process list.
         text + &format!(
             "Try it:\n  geminga perf produce --url {pulsar} --tls-ca-file {ca} --token-file {token} --messages \
@@ -48,5 +58,24 @@ impl fmt::Display for ShellWord<'_> {
         } else {
             write!(f, "'{}'", text.replace('\'', r"'\''"))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_generated_token_is_offered_only_if_its_role_is_a_super_user() {
+        let text = |role: &str| {
+            let (token_file, super_users) = (Some("d/admin.token".into()), vec![role.to_owned()]);
+            Instructions { ca_file: None, token_file, super_users }.text("P", "H")
+        };
+        assert!(text("admin").contains("--token-file d/admin.token"));
+        let text = text("ops");
+        assert!(
+            text.contains("--subject ops --secret-key-file d/token.key") && !text.contains("admin.token"),
+            "{text}"
+        );
     }
 }
