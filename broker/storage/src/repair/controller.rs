@@ -102,7 +102,8 @@ impl Controller {
             let watch = d.metadata.watch(&d.keys.ledgers_prefix()).await;
             let now = d.clock.mono();
             let (statuses, given_up_at) = absences.look(d.bookies.registry.view(), now, d.bookies.grace);
-            let stores = statuses.stores();
+            // A bookie that lost data returns to service only after a full scan during which it is running.
+            let stores = (statuses.stores(), statuses.damaged().collect::<Vec<_>>());
             let all = now >= full_scan_at || seen.as_ref() != Some(&stores);
             let round = Round::new(d, &self.rng, statuses);
             let done = round.run(all, &again).await;

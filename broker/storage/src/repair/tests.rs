@@ -540,3 +540,28 @@ async fn a_ledger_that_closes_unobserved_is_found_in_its_owners_record() {
     scene.put(Op::Delete { key: scene.keys.ledger(LedgerId(9)) }).await;
     until(9).await;
 }
+
+/// A starting bookie writes its record before it takes its lease, and a scan may run between the two.
+#[tokio::test]
+async fn a_bookie_that_lost_data_is_released_even_if_its_lease_appears_after_the_scan() {
+    let scene = Scene::new(3);
+    scene.lost_data(2).await;
+    let mut deps = scene.deps(&Scan::default()).await;
+    deps.bookies.registry =
+        Registry::start(scene.store.clone(), Keys::clone(&scene.keys), &scene.tasks).await.unwrap();
+    let status = deps.status.clone();
+    Controller::start(deps, &scene.tasks);
+    let released = async {
+        while !status.stats().leader || status.stats().scanning {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        assert_eq!(scene.state_of(2).await, NodeState::DataLoss);
+        let live =
+            LiveRecord { incarnation: scene.refs[2].incarnation, address: "h:1".to_owned(), process: 1 };
+        scene.put(Op::put(scene.keys.live_bookie(&scene.refs[2].id), live.encode())).await;
+        while scene.state_of(2).await != NodeState::Lost {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(15), released).await.expect("the bookie is released");
+}
