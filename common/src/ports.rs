@@ -6,6 +6,8 @@
 
 use crate::rng::Rng;
 use std::net::TcpListener;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 /// The lowest port considered. System services use lower ones.
 const FIRST: u16 = 10_000;
@@ -22,12 +24,21 @@ fn ephemeral_start() -> u16 {
     range.split_whitespace().next().and_then(|first| first.parse().ok()).unwrap_or(DEFAULT)
 }
 
+/// Keeps other callers of [`free`], in any process, from picking `port` until this process exits. Without that,
+/// two clusters that start together could pick the same port before either has bound it.
+fn reserve(port: u16) -> bool {
+    let name = SocketAddr::from_abstract_name(format!("geminga-port-{port}"));
+    name.and_then(|name| UnixDatagram::bind_addr(&name)).map(std::mem::forget).is_ok()
+}
+
 fn listen(rng: &mut Rng, end: u16) -> std::io::Result<TcpListener> {
     if end >= FIRST + RANGE_MIN {
         for _ in 0..TRIES {
             let port = FIRST
                 + u16::try_from(rng.below(u64::from(end - FIRST))).expect("the offset is less than a u16");
-            if let Ok(listener) = TcpListener::bind(("127.0.0.1", port)) {
+            if reserve(port)
+                && let Ok(listener) = TcpListener::bind(("127.0.0.1", port))
+            {
                 return Ok(listener);
             }
         }
@@ -68,6 +79,12 @@ mod tests {
                 ephemeral_start()
             );
         }
+    }
+
+    #[test]
+    fn a_port_that_was_picked_but_is_not_bound_yet_is_not_picked_again() {
+        let pick = || listen(&mut Rng::seeded(1), 32_768).unwrap().local_addr().unwrap().port();
+        assert_ne!(pick(), pick());
     }
 
     #[test]
