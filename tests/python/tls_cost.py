@@ -1,7 +1,7 @@
 """Measures what TLS with tokens costs, as messages per CPU-second of the server relative to a plain server.
 
-A plain and a secure standalone server are loaded in turn by `geminga perf`. Use a release build on an idle machine. The script prints
-the figures and does not fail if a target is missed.
+A plain and a secure standalone server are loaded in turn by `geminga perf`. Use a release build on an idle machine.
+The script prints the figures and does not fail if a target is missed.
 """
 
 import argparse
@@ -66,7 +66,7 @@ def main() -> None:
     args = parser.parse_args()
     for name, options in WORKLOADS.items():
         rounds = [[measure(args.binary, secure, options) for secure in (False, True)] for _ in range(args.rounds)]
-        plain, secure = (statistics.median(column) for column in zip(*rounds))
+        plain, secure = (statistics.median(column) for column in zip(*rounds, strict=True))
         cost = 1 - statistics.median(with_tls / without for without, with_tls in rounds)
         print(f"{name}: {plain:.0f} plain, {secure:.0f} with TLS; cost {cost:.0%} (target at most 25%)", flush=True)
 
