@@ -5,6 +5,8 @@
 #![allow(clippy::disallowed_methods)] // needs real sockets and kernel settings
 
 use crate::rng::Rng;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::net::TcpListener;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -15,6 +17,8 @@ const FIRST: u16 = 10_000;
 const RANGE_MIN: u16 = 1_000;
 /// How many random ports to try before letting the kernel choose one by binding to port 0.
 const TRIES: usize = 200;
+/// How many ports a process keeps reserved. Each reservation is an open file.
+const RESERVED_MAX: usize = 128;
 
 /// The start of the ephemeral port range.
 fn ephemeral_start() -> u16 {
@@ -24,11 +28,17 @@ fn ephemeral_start() -> u16 {
     range.split_whitespace().next().and_then(|first| first.parse().ok()).unwrap_or(DEFAULT)
 }
 
-/// Keeps other callers of [`free`], in any process, from picking `port` until this process exits. Without that,
-/// two clusters that start together could pick the same port before either has bound it.
+/// Keeps other callers of [`free`], in any process, from picking `port` until this process exits or has picked
+/// [`RESERVED_MAX`] more. Otherwise two clusters that start together could pick the same port before either has
+/// bound it.
 fn reserve(port: u16) -> bool {
+    static RESERVED: Mutex<VecDeque<UnixDatagram>> = Mutex::new(VecDeque::new());
     let name = SocketAddr::from_abstract_name(format!("geminga-port-{port}"));
-    name.and_then(|name| UnixDatagram::bind_addr(&name)).map(std::mem::forget).is_ok()
+    let Ok(reservation) = name.and_then(|name| UnixDatagram::bind_addr(&name)) else { return false };
+    let mut reserved = RESERVED.lock();
+    reserved.push_front(reservation);
+    reserved.truncate(RESERVED_MAX);
+    true
 }
 
 fn listen(rng: &mut Rng, end: u16) -> std::io::Result<TcpListener> {
