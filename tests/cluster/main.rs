@@ -12,6 +12,7 @@ mod metadata_rollback;
 mod mutual_tls;
 mod repair;
 mod secure;
+mod secure_brokers;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use geminga_common::metadata::etcd::local;
@@ -155,9 +156,18 @@ impl Drop for Cluster {
 
 /// Sends a GET and returns the whole response, including its status line and headers.
 fn get(url: &str, path: &str) -> Result<String> {
+    request(url, "GET", path, "")
+}
+
+/// Sends a request with a JSON body, which may be empty, and returns the whole response.
+fn request(url: &str, method: &str, path: &str, body: &str) -> Result<String> {
     let host = url.trim_start_matches("http://");
     let mut stream = std::net::TcpStream::connect(host)?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    let request = format!(
+        "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Type: application/json\r\n\
+         Content-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
     std::io::Write::write_all(&mut stream, request.as_bytes())?;
     let mut answer = String::new();
     std::io::Read::read_to_string(&mut stream, &mut answer)?;
@@ -307,20 +317,27 @@ fn failed_cluster_up_gives_advice_that_works() -> Result<()> {
 
 /// A second broker in the cluster. Dropping it kills it.
 struct Second {
+    ready_line: String,
     child: Child,
     url: String,
 }
 
 impl Second {
     fn start(cluster: &Cluster, lease_ms: &str) -> Result<Self> {
+        let settings =
+            [("GEMINGA_BROKER_LEASE_MS", lease_ms), ("GEMINGA_BROKER_METADATA_CALL_TIMEOUT_MS", "1000")];
+        Self::start_with(cluster, &settings)
+    }
+
+    /// Starts a broker with `settings` as environment variables.
+    fn start_with(cluster: &Cluster, settings: &[(&str, &str)]) -> Result<Self> {
         let (_, said) = cluster.status()?;
         let etcd = said.lines().find(|line| line.starts_with("etcd")).context("no etcd")?;
         let port = etcd.rsplit(':').next().context("no port")?;
         let mut child = Command::new(binary()?)
             .args(["broker", "--cluster", "local", "--pulsar-port", "0", "--http-port", "0", "--log", "warn"])
             .args(["--metadata", &format!("etcd:http://127.0.0.1:{port}")])
-            .env("GEMINGA_BROKER_LEASE_MS", lease_ms)
-            .env("GEMINGA_BROKER_METADATA_CALL_TIMEOUT_MS", "1000")
+            .envs(settings.iter().copied())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()?;
@@ -328,7 +345,7 @@ impl Second {
         let mut line = String::new();
         std::io::BufRead::read_line(&mut std::io::BufReader::new(out), &mut line)?;
         let url = line.split_whitespace().nth(1).with_context(|| format!("no ready line: {line:?}"))?;
-        Ok(Self { url: url.to_owned(), child })
+        Ok(Self { url: url.to_owned(), ready_line: line, child })
     }
 
     fn signal(&self, signal: &str) -> Result<()> {
