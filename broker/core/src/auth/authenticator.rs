@@ -1,7 +1,7 @@
 //! The interface to the authentication methods.
 
 use futures::future::BoxFuture;
-use geminga_common::error::{Code, Coded};
+use geminga_common::error::Code;
 use geminga_common::tls::PeerCertificate;
 use std::sync::Arc;
 
@@ -38,15 +38,6 @@ pub enum AuthError {
     /// The credentials cannot be checked right now. Retryable.
     #[error("{code}: cannot check the credentials: {0}. Try again", code = Code::SERVICE_NOT_READY)]
     Unavailable(&'static str),
-}
-
-impl Coded for AuthError {
-    fn code(&self) -> Code {
-        match self {
-            Self::Refused(_) => Code::AUTHENTICATION,
-            Self::Unavailable(_) => Code::SERVICE_NOT_READY,
-        }
-    }
 }
 
 /// Verifies credentials.

@@ -62,7 +62,7 @@ pub const CALLERS: &[Caller] = {
         caller("admin", None, ADMIN),
         caller("admin", Some("root-proxy"), ADMIN),
         caller("nobody", Some("root-proxy"), &[]),
-        // `proxy` may only produce, whoever it claims to act for.
+        // The role `proxy` may only produce, even if it names a super user as its client.
         caller(SUPER_USER, Some("proxy"), &[NamespaceClient, Client, Producer]),
         caller(SUPER_USER, None, &[SuperUser]),
     ]

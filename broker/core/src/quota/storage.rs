@@ -90,7 +90,7 @@ impl Drop for Share {
     }
 }
 
-/// What is known about the size of one bundle.
+/// The stored size of one bundle: its topics' sizes, or the total that another broker reported.
 struct BundleSizes {
     epoch: OwnerEpoch,
     /// The total from another broker. If it is set, `topics` is empty.
