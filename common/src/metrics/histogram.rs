@@ -26,6 +26,12 @@ impl HistogramSnapshot {
     pub fn count(&self) -> u64 {
         self.buckets.iter().map(|(_, count)| count).sum()
     }
+
+    /// The upper bound and count of each bucket. The counts are not cumulative, and the last bound is infinite.
+    #[must_use]
+    pub fn buckets(&self) -> &[(f64, u64)] {
+        &self.buckets
+    }
 }
 
 #[derive(Debug)]

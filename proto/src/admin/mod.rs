@@ -1,8 +1,16 @@
 //! JSON bodies of the admin REST API that both the broker and the CLI use.
 
+mod browse;
+mod diagnosis;
 mod internal_stats;
+mod overview;
 
+pub use browse::{
+    BrowsedMessage, MessagePage, REDRIVE_SUBSCRIPTION, RedriveRequest, RedriveResult, ValueEncoding,
+};
+pub use diagnosis::{Diagnosis, Finding, Severity};
 pub use internal_stats::{CompactedLedger, CursorStats, InternalStats, LedgerStats};
+pub use overview::{Activity, BrokerOverview, ClusterOverview, TopicPage, TopicSummary};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,0 +1,99 @@
+//! The bodies of the routes that browse stored messages and redrive dead letters.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The subscription that records which dead letters were redriven, unless the request names another.
+pub const REDRIVE_SUBSCRIPTION: &str = "redrive";
+
+/// How a message's value is written in JSON.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ValueEncoding {
+    /// The value is valid UTF-8, and is written as it is.
+    Text,
+    /// The value is written in base64.
+    Base64,
+}
+
+/// One stored message. Batches are split, chunks are joined, and the value is decompressed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BrowsedMessage {
+    /// `ledger:entry:partition`, followed by `:index` in a batch. The partition is -1 if there is none.
+    pub id: String,
+    /// The producer's time of publication, in milliseconds since 1970.
+    pub publish_time: u64,
+    /// The time that the application has set, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event_time: Option<u64>,
+    /// The producer's name.
+    pub producer: String,
+    /// The message's key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// The message's properties.
+    pub properties: BTreeMap<String, String>,
+    /// The value; null for a tombstone and for an unreadable entry.
+    pub value: Option<String>,
+    /// How `value` is written.
+    pub encoding: ValueEncoding,
+    /// The size of the whole value in bytes.
+    pub size: u64,
+    /// Whether `value` was cut to the length that the request asked for.
+    pub truncated: bool,
+    /// Why the value cannot be shown, such as encryption.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreadable: Option<String>,
+}
+
+/// The messages that one request has found. A request scans a limited amount, so a page may be short or empty
+/// although more messages follow.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MessagePage {
+    /// The matching messages, oldest first.
+    pub messages: Vec<BrowsedMessage>,
+    /// The number of messages that were examined.
+    pub scanned: u64,
+    /// The value of `from` that continues after this page. On a single partition, it also finds messages that
+    /// are published later.
+    pub next: String,
+    /// Whether stored messages follow `next`.
+    pub has_more: bool,
+}
+
+/// Selects the dead letters to publish again. A message must meet all conditions.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct RedriveRequest {
+    /// A SQL condition on the properties and the key, as in a subscription filter.
+    pub filter: Option<String>,
+    /// The key of the messages.
+    pub key: Option<String>,
+    /// The id of the only message.
+    pub id: Option<String>,
+    /// The most messages to redrive in this request; 1000 by default and at most.
+    pub limit: Option<u32>,
+    /// The topic to publish to. By default, each message goes to the topic in its property `REAL_TOPIC`.
+    pub to: Option<String>,
+    /// Only counts the messages.
+    pub dry_run: bool,
+    /// `next` of the previous answer.
+    pub from: Option<String>,
+}
+
+/// What one request has redriven, or would redrive.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RedriveResult {
+    /// The number of messages that were examined.
+    pub scanned: u64,
+    /// The number of messages for each destination topic.
+    pub redriven: BTreeMap<String, u64>,
+    /// The number of matching messages that stay, for each reason.
+    pub skipped: BTreeMap<String, u64>,
+    /// The value of `from` that continues; null after the last message.
+    pub next: Option<String>,
+}

@@ -1,0 +1,113 @@
+//! Summaries of the cluster and of a namespace's topics. Making them loads no topic.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The sum of the stats of some loaded topics.
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Activity {
+    /// The number of loaded topics, counting each partition.
+    pub topics: u64,
+    /// Connected producers.
+    pub producers: u64,
+    /// Subscriptions.
+    pub subscriptions: u64,
+    /// Connected consumers.
+    pub consumers: u64,
+    /// Messages published since the topics were loaded.
+    pub messages_in: u64,
+    /// Messages delivered since the topics were loaded.
+    pub messages_out: u64,
+    /// Messages published per second, over the last 30 to 60 seconds.
+    pub rate_in: f64,
+    /// Messages delivered per second.
+    pub rate_out: f64,
+    /// Bytes published per second.
+    pub throughput_in: f64,
+    /// Bytes delivered per second.
+    pub throughput_out: f64,
+    /// Unacknowledged entries of all subscriptions. A batch is one entry.
+    pub backlog: u64,
+    /// Stored bytes, before replication.
+    pub storage_bytes: u64,
+}
+
+impl std::ops::AddAssign for Activity {
+    fn add_assign(&mut self, other: Self) {
+        self.topics += other.topics;
+        self.producers += other.producers;
+        self.subscriptions += other.subscriptions;
+        self.consumers += other.consumers;
+        self.messages_in += other.messages_in;
+        self.messages_out += other.messages_out;
+        self.rate_in += other.rate_in;
+        self.rate_out += other.rate_out;
+        self.throughput_in += other.throughput_in;
+        self.throughput_out += other.throughput_out;
+        self.backlog += other.backlog;
+        self.storage_bytes += other.storage_bytes;
+    }
+}
+
+/// One live broker.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BrokerOverview {
+    /// The broker's id, `host:port`.
+    pub id: String,
+    /// Whether the broker runs repair and balancing.
+    pub leader: bool,
+    /// Why the broker did not answer. The fields below are then empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// The broker's version.
+    pub version: String,
+    /// The number of bundles that the broker owns.
+    pub bundles: u64,
+    /// The broker's loaded topics.
+    pub activity: Activity,
+    /// The histogram of publish latency since the broker started: each bucket's upper bound in seconds, null
+    /// for the last, and its own count.
+    pub publish_latency: Vec<(Option<f64>, u64)>,
+}
+
+/// The cluster at one moment.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ClusterOverview {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The number of tenants.
+    pub tenants: u64,
+    /// The number of registered bookies.
+    pub bookies: u64,
+    /// The sum over the brokers that answered.
+    pub activity: Activity,
+    /// The live brokers, sorted by id.
+    pub brokers: Vec<BrokerOverview>,
+}
+
+/// One topic, or one partitioned topic with all its partitions.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TopicSummary {
+    /// The full name.
+    pub name: String,
+    /// The number of partitions; 0 for a non-partitioned topic.
+    pub partitions: u32,
+    /// The sum over the loaded partitions; null if none is loaded.
+    pub activity: Option<Activity>,
+}
+
+/// A page of the topics of a namespace.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TopicPage {
+    /// The number of topics that match, on all pages.
+    pub total: u64,
+    /// The topics of this page, sorted by name.
+    pub topics: Vec<TopicSummary>,
+    /// The brokers that did not answer, so that the activity of their topics is missing.
+    pub unreachable_brokers: Vec<String>,
+}
