@@ -8,10 +8,13 @@ use crate::namespace::NamespaceError;
 use crate::namespace::ownership::Member;
 use crate::storage::Storage;
 use geminga_bookie_client::placement::PlacementStats;
+use geminga_bookie_client::record::LedgerRecord;
 use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
 use geminga_broker_storage::repair;
-use geminga_common::error::Code;
+use geminga_common::error::{Code, Coded as _};
+use geminga_common::ids::LedgerId;
 use geminga_common::metadata::{MetaError, Record, list_all};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -138,6 +141,18 @@ impl Cluster {
         } else {
             ids.map(|id| id.to_string()).collect()
         })
+    }
+
+    /// The sorted names of the bookies that hold parts of a ledger; none once it is deleted from them.
+    pub async fn bookies_of(&self, ledger: LedgerId) -> Result<Vec<String>, TopicError> {
+        let stored = self.storage.metadata.get(&self.storage.keys.ledger(ledger)).await;
+        let stored = stored.map_err(|error| TopicError::Metadata(error.code(), error.to_string()))?;
+        let record = stored.map(|stored| LedgerRecord::decode(&stored.value)).transpose();
+        let record =
+            record.map_err(|error| TopicError::Metadata(Code::RECORD_UNREADABLE, error.to_string()))?;
+        let ensembles = record.iter().flat_map(|record| &record.fragments).flat_map(|it| &it.ensemble);
+        let names: BTreeSet<_> = ensembles.flatten().map(|bookie| bookie.id.to_string()).collect();
+        Ok(names.into_iter().collect())
     }
 
     /// Drains, racks and affinity groups; `None` on a standalone server.

@@ -4,16 +4,19 @@
 //! topic, which the owner authorizes like any other.
 
 use crate::api::{ApiError, ApiFuture, PartialPosition, StatsOptions, Target};
+use crate::browse::{self, PageRequest};
 use crate::forward::{self, Call};
 use crate::position::PositionBody;
 use crate::response::{RestResult, Retry, message_id};
 use crate::state::Rest;
 use crate::stats::{InternalStats, TopicStats};
+use crate::{explain, paths};
 use axum::http::{Method, Response, StatusCode};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
-use geminga_common::names::{SubscriptionName, TopicName, percent_encode};
-use geminga_proto::admin::MessageId;
+use geminga_broker_core::namespace::ownership::Member;
+use geminga_common::names::{SubscriptionName, TopicName};
+use geminga_proto::admin::{Diagnosis, MessageId, MessagePage, RedriveRequest, RedriveResult};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -44,6 +47,8 @@ pub(crate) async fn each<T, F: Future<Output = RestResult<T>>>(
 struct RestCall<'a> {
     method: Method,
     subscription: Option<&'a SubscriptionName>,
+    /// A subscription that the query names.
+    in_query: Option<&'a SubscriptionName>,
     /// The rest of the path after the topic or subscription, and the query.
     suffix: String,
     body: Option<Value>,
@@ -51,7 +56,7 @@ struct RestCall<'a> {
 
 impl<'a> RestCall<'a> {
     fn new(method: Method, suffix: impl Into<String>) -> Self {
-        Self { method, subscription: None, suffix: suffix.into(), body: None }
+        Self { method, subscription: None, in_query: None, suffix: suffix.into(), body: None }
     }
 
     fn on(self, subscription: &'a SubscriptionName) -> Self {
@@ -63,19 +68,9 @@ impl<'a> RestCall<'a> {
     }
 
     fn to_call(&self, topic: &TopicName) -> Call {
-        let (namespace, local) = (topic.namespace(), percent_encode(topic.local()));
-        let domain = if topic.is_persistent() { "persistent" } else { "non-persistent" };
-        // Subscription names are decoded twice.
-        let subscription = self.subscription.map(|name| percent_encode(&percent_encode(name.as_str())));
-        let subscription = subscription.map(|name| format!("/subscription/{name}")).unwrap_or_default();
-        let (tenant, namespace) =
-            (percent_encode(namespace.tenant().as_str()), percent_encode(namespace.local()));
-        Call {
-            method: self.method.clone(),
-            target: format!("/admin/v2/{domain}/{tenant}/{namespace}/{local}{subscription}{}", self.suffix),
-            content_type: "application/json".to_owned(),
-            body: self.body.as_ref().map(Value::to_string).unwrap_or_default().into(),
-        }
+        let subscription = self.subscription.map(paths::subscription).unwrap_or_default();
+        let target = format!("{}{subscription}{}", paths::topic(topic), self.suffix);
+        Call::new(self.method.clone(), target, self.body.as_ref())
     }
 
     /// Converts the owner's response to the result that the operation would have had on this broker.
@@ -86,7 +81,7 @@ impl<'a> RestCall<'a> {
             return serde_json::from_slice(body).map_err(unreadable);
         }
         let (topic, reason) = (topic.clone(), forward::reason(response));
-        Err(match (response.status(), self.subscription.cloned()) {
+        Err(match (response.status(), self.subscription.or(self.in_query).cloned()) {
             (StatusCode::NOT_FOUND, Some(subscription)) => {
                 ApiError::SubscriptionNotFound { topic, subscription }
             }
@@ -104,7 +99,8 @@ impl<'a> RestCall<'a> {
     }
 }
 
-/// The operations of [`crate::BrokerApi`] that one request applies to several topics. All are idempotent.
+/// The operations of [`crate::BrokerApi`] that one request applies to several topics. All but
+/// the redrive are idempotent.
 #[derive(Clone, Copy)]
 pub(crate) struct FanOut<'a> {
     rest: &'a Rest,
@@ -208,6 +204,43 @@ impl<'a> FanOut<'a> {
     pub(crate) async fn internal_stats(self, topic: &TopicName) -> ApiResult<InternalStats> {
         let remote = RestCall::new(Method::GET, "/internalStats");
         self.run(topic, remote, || self.rest.broker.internal_stats(topic)).await
+    }
+
+    pub(crate) async fn explain(
+        self,
+        topic: &TopicName,
+        only: Option<&SubscriptionName>,
+    ) -> ApiResult<Diagnosis> {
+        let query = paths::query([("subscription", only.map(SubscriptionName::as_str))]);
+        let remote = RestCall { in_query: only, ..RestCall::new(Method::GET, format!("/explain{query}")) };
+        self.run(topic, remote, || explain::topic(&self.rest.backend, topic, only).boxed()).await
+    }
+
+    /// Reads a page of messages. `query` is the REST form of `request`.
+    pub(crate) async fn browse(
+        self,
+        topic: &TopicName,
+        query: &str,
+        request: &PageRequest<'_>,
+    ) -> ApiResult<MessagePage> {
+        let remote = RestCall {
+            in_query: request.subscription,
+            ..RestCall::new(Method::GET, format!("/messages{query}"))
+        };
+        self.run(topic, remote, || browse::read_page(&self.rest.backend, topic, request).boxed()).await
+    }
+
+    /// Sends a redrive to a partition's owner once, because it is not idempotent.
+    pub(crate) async fn redrive_on(
+        self,
+        owner: &Member,
+        topic: &TopicName,
+        name: &SubscriptionName,
+        request: &RedriveRequest,
+    ) -> RestResult<RedriveResult> {
+        let remote = RestCall::new(Method::POST, "/redrive").on(name).body(json!(request));
+        let response = self.rest.forwarder.send(owner, &self.rest.session, &remote.to_call(topic)).await?;
+        Ok(remote.result(topic, &response)?)
     }
 
     pub(crate) async fn subscriptions(self, topic: &TopicName) -> ApiResult<Vec<String>> {

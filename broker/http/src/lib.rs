@@ -11,7 +11,9 @@
 //! | `response`, `record_schemas` | typed responses and errors; JSON schemas of stored records |
 //! | `state` | the broker access that a handler receives after authorization |
 //! | `api`, `backend` | the interface to the broker ([`BrokerApi`]) and its implementation |
-//! | `fan_out`, `forward` | operations on topics of several brokers; requests to a topic's owner |
+//! | `fan_out`, `every_broker`, `forward` | operations on topics of several brokers; on all brokers; on one |
+//! | `explain`, `browse` | explain and doctor; browsing and redrive |
+//! | `human`, `paths` | numbers, sizes and durations for people; the paths of outgoing requests |
 //! | `gateway` | producers and consumers of HTTP and WebSocket clients, on any broker's topics |
 //! | `websocket`, `producer_message` | the WebSocket API; a message to publish in JSON |
 //! | `stats`, `partitioned_stats` | stats in Pulsar's JSON format, and their sum over partitions |
@@ -24,8 +26,11 @@
 pub mod api;
 mod backend;
 pub mod bookie_status;
+mod browse;
 mod credentials;
 mod enforced_policies;
+mod every_broker;
+mod explain;
 mod extract;
 mod fan_out;
 mod forward;
@@ -33,11 +38,13 @@ mod forward;
 pub mod fuzz;
 mod gateway;
 mod header_case;
+mod human;
 mod message;
 mod message_headers;
 mod metrics;
 mod partitioned_stats;
 mod path_pattern;
+mod paths;
 mod position;
 mod producer_message;
 mod query;

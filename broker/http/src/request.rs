@@ -121,6 +121,16 @@ impl Request {
         self.query.get(parameter.name).map(String::as_str)
     }
 
+    /// A query parameter that is a whole number of at most `max`.
+    pub(super) fn number_up_to(&self, parameter: Query, max: usize) -> Result<Option<usize>, RestError> {
+        let invalid = || {
+            let (code, name) = (geminga_common::error::Code::BAD_REQUEST, parameter.name);
+            RestError::bad_request(format!("{code}: {name} must be a whole number from 0 to {max}"))
+        };
+        let parse = |text: &str| text.parse().ok().filter(|number| *number <= max).ok_or_else(invalid);
+        self.query(parameter).map(parse).transpose()
+    }
+
     pub(super) fn query_names(&self) -> impl Iterator<Item = &str> {
         self.query.keys().map(String::as_str)
     }

@@ -1,6 +1,7 @@
 //! The HTTP server of a broker.
 
 use crate::backend::Backend;
+use crate::browse::RunningRedrives;
 use crate::forward::Forwarder;
 use crate::routing::dispatch::{self, Dispatcher, MakeRest};
 use crate::state::Rest;
@@ -39,13 +40,15 @@ impl HttpServer {
         let (clock, limiter) = (core.clock().clone(), limiters.http.clone());
         let forwarder = Forwarder::new(core.clone(), link);
         let (version, metadata_url): (Arc<str>, Arc<str>) = (SERVER_VERSION.into(), metadata_url.into());
-        let metrics_level = core.config().metrics_level;
+        let (metrics_level, redrives) = (core.config().metrics_level, RunningRedrives::default());
         let make_rest = move |session: Session, admin: Admin| Rest {
             session,
             namespaces: admin.namespaces().clone(),
             balancing: admin.balancing().clone(),
             schemas: admin.schemas().clone(),
-            broker: Arc::new(Backend(admin)),
+            broker: Arc::new(Backend(admin.clone())),
+            backend: Backend(admin),
+            redrives: redrives.clone(),
             forwarder: forwarder.clone(),
             clock: clock.clone(),
             version: version.clone(),

@@ -1,6 +1,8 @@
 //! The broker access and settings that are passed to every handler.
 
 use crate::api::BrokerApi;
+use crate::backend::Backend;
+use crate::browse::RunningRedrives;
 use crate::forward::Forwarder;
 use geminga_broker_core::balancing::Balancing;
 use geminga_broker_core::namespace::Namespaces;
@@ -19,6 +21,9 @@ pub(crate) struct Rest {
     pub(crate) balancing: Arc<Balancing>,
     pub(crate) schemas: SchemaRegistry,
     pub(crate) broker: Arc<dyn BrokerApi>,
+    /// The topics themselves, for operations that Pulsar's admin API lacks.
+    pub(crate) backend: Backend,
+    pub(crate) redrives: RunningRedrives,
     pub(crate) forwarder: Forwarder,
     pub(crate) clock: Arc<dyn Clock>,
     /// The broker's version, shown by `/admin/v2/brokers/version` and the `pulsar_version_info` metric.

@@ -46,6 +46,21 @@ pub(crate) struct Rate {
     relative: bool,
 }
 
+impl std::fmt::Display for Rate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.per_period {
+            [messages, 0] => write!(f, "{messages} messages")?,
+            [0, bytes] => write!(f, "{bytes} bytes")?,
+            [messages, bytes] => write!(f, "{messages} messages or {bytes} bytes")?,
+        }
+        match self.period_seconds {
+            1 => f.write_str(" per second")?,
+            seconds => write!(f, " per {seconds} seconds")?,
+        }
+        f.write_str(if self.relative { " above the publish rate" } else { "" })
+    }
+}
+
 impl Rate {
     /// Returns `None` if both numbers are 0, which means unlimited.
     pub(crate) fn per_second(messages: u64, bytes: u64) -> Option<Self> {

@@ -169,8 +169,12 @@ impl Admin {
 
     /// Passes the stats snapshot of each loaded topic to `each`. A topic that does not answer in time is left
     /// out.
-    pub async fn snapshot_all(&self, mut each: impl FnMut(&TopicName, Snapshot)) {
-        let topics = self.loaded_topics();
+    pub async fn snapshot_all(&self, each: impl FnMut(&TopicName, Snapshot)) {
+        self.snapshot_each(self.loaded_topics(), each).await;
+    }
+
+    /// Like [`Self::snapshot_all`], for some of the loaded topics.
+    pub async fn snapshot_each(&self, topics: Vec<TopicHandle>, mut each: impl FnMut(&TopicName, Snapshot)) {
         let mut unanswered = topics.len();
         let requests =
             topics.into_iter().map(|topic| async move { (topic.admin(AdminRequest::Snapshot).await, topic) });

@@ -4,8 +4,8 @@
 use super::compaction;
 use super::message::Message;
 use super::request::AdminRequest;
-use super::snapshot::{OldestBacklog, QuotaSnapshot, Snapshot, SubscriptionSnapshot};
-use super::subscriptions::{self, admin, delayed_admin};
+use super::snapshot::{OldestBacklog, QuotaSnapshot, RulesSnapshot, Snapshot, SubscriptionSnapshot};
+use super::subscriptions::{self, admin, browse, delayed_admin};
 use super::task::{RecordChange, TopicTask};
 use crate::error::TopicError;
 use crate::reply::Reply;
@@ -22,6 +22,11 @@ impl TopicTask {
                 reply.send(Err(TopicError::NotReady))
             }
             AdminRequest::Snapshot(reply) => reply.send(Ok(self.snapshot())),
+            AdminRequest::Rules(reply) => reply.send(Ok(RulesSnapshot::of(topic))),
+            AdminRequest::Browse(range, reply) => browse::read(subs, topic, range, reply),
+            AdminRequest::Acknowledge(name, ids, reply) => {
+                browse::acknowledge(subs, topic, &name, &ids, reply)
+            }
             AdminRequest::CreateSubscription(name, at, properties, reply) => {
                 admin::create(subs, topic, name, &at, properties, reply);
             }

@@ -2,7 +2,7 @@
 
 use super::access_mode::AccessMode;
 use super::sink::{Client, ConsumerSink, ProducerSink, SequenceIds};
-use super::snapshot::{ConsumerStats, OffloadProgress, OffloadStatus, Snapshot};
+use super::snapshot::{ConsumerStats, OffloadProgress, OffloadStatus, RulesSnapshot, Snapshot};
 use crate::dispatch::{KeySharedMode, SubscriptionType};
 use crate::reply::Reply;
 use geminga_bookie_client::entry::Payload;
@@ -262,10 +262,38 @@ pub struct DelayedMessages {
     pub first: Vec<(u64, Position)>,
 }
 
+/// The entries that [`AdminRequest::Browse`] reads from.
+pub struct BrowseRange {
+    /// Leaves out the entries that this subscription has acknowledged.
+    pub subscription: Option<SubscriptionName>,
+    /// The first position. It need not be stored.
+    pub from: Position,
+    /// The position after the range; the end of the topic by default.
+    pub until: Option<Position>,
+    /// The most entries to read at once.
+    pub entries_max: usize,
+}
+
+/// The next entries of a [`BrowseRange`]. There may be none although the range continues.
+pub struct BrowsedEntries {
+    /// Each entry with a bit for each unacknowledged message; no bits if none is acknowledged.
+    pub entries: Vec<(ReadEntry, Vec<u64>)>,
+    /// The position at which the range continues.
+    pub next: Position,
+    /// Whether the range has no further entry.
+    pub is_at_end: bool,
+}
+
 /// An administrative operation on a topic.
 pub enum AdminRequest {
     /// Returns the state from which stats are rendered.
     Snapshot(Reply<Snapshot>),
+    /// Returns the limits and retention rules in effect.
+    Rules(Reply<RulesSnapshot>),
+    /// Reads some entries, without any effect on subscriptions.
+    Browse(BrowseRange, Reply<BrowsedEntries>),
+    /// Acknowledges messages on a subscription, and answers once that is durable.
+    Acknowledge(SubscriptionName, Vec<AckedId>, Reply<()>),
     /// Creates a durable subscription with the given properties.
     CreateSubscription(SubscriptionName, SeekTarget, BTreeMap<String, String>, Reply<()>),
     /// Deletes a subscription; with `true` even if consumers are connected.

@@ -4,8 +4,10 @@
 #![allow(missing_docs)] // most fields are named after the stats field that they fill
 
 use super::access_mode::AccessMode;
-use crate::dispatch::{ConsumerKey, DispatcherStats, SubscriptionType};
-use crate::policies::Exceeded;
+use super::state::TopicState;
+use crate::dispatch::{ConsumerKey, DispatcherStats, SubscriptionType, WaitReason};
+pub use crate::policies::Exceeded;
+use crate::policies::Rates;
 use crate::quota::RateScope;
 use geminga_broker_storage::managed_ledger as ml;
 use geminga_broker_storage::managed_ledger::offload::LedgerTotals;
@@ -38,6 +40,56 @@ impl Snapshot {
         let storage = self.publishing.storage_quota_reached.then_some("tenant_storage_quota");
         let throttled = self.publishing.throttled_by.map(RateScope::publish_limit);
         full.or(self.quota.exceeded.map(Exceeded::name)).or(storage).or(throttled)
+    }
+}
+
+/// The limits and retention rules in effect on a topic. A limit of `None` or 0 is no limit.
+#[derive(Clone, Debug)]
+pub struct RulesSnapshot {
+    pub unacked_per_consumer: u32,
+    pub unacked_per_subscription: u32,
+    pub producers_max: Option<u64>,
+    pub tenant_storage_max: Option<u64>,
+    /// The age at which entries expire, by TTL or by an evicting backlog quota.
+    pub expire_after_ms: Option<u64>,
+    pub evict_above_bytes: Option<u64>,
+    pub retention: ml::Retention,
+    /// Entries from this position on are kept for a compaction.
+    pub compaction_hold: Option<Position>,
+    rates: Rates,
+}
+
+impl RulesSnapshot {
+    pub(super) fn of(topic: &TopicState) -> Self {
+        let policies = &topic.policies;
+        Self {
+            unacked_per_consumer: policies.dispatch.unacked_messages_per_consumer_max,
+            unacked_per_subscription: policies.dispatch.unacked_messages_per_subscription_max,
+            producers_max: policies.limits.producers,
+            tenant_storage_max: topic.quotas.storage_max,
+            expire_after_ms: policies.backlog.expire_after_ms(),
+            evict_above_bytes: policies.backlog.evict_above_bytes(),
+            retention: policies.backlog.retention,
+            compaction_hold: topic.compaction_hold(),
+            rates: policies.rates.clone(),
+        }
+    }
+
+    /// The topic's publish rate limit, in words.
+    #[must_use]
+    pub fn publish_rate(&self) -> Option<String> {
+        self.rates.publish.map(|rate| rate.to_string())
+    }
+
+    /// The dispatch rate limit of a subscription or of the topic, in words.
+    #[must_use]
+    pub fn dispatch_rate(&self, scope: RateScope, subscription: &SubscriptionName) -> Option<String> {
+        let rate = match scope {
+            RateScope::Subscription => self.rates.of_subscription(subscription),
+            RateScope::Topic => self.rates.dispatch,
+            RateScope::ResourceGroup | RateScope::Tenant => None,
+        };
+        rate.map(|rate| rate.to_string())
     }
 }
 
@@ -174,6 +226,10 @@ pub struct SubscriptionSnapshot {
     pub active_consumer: Option<String>,
     /// Why nothing is being delivered.
     pub wait: Option<String>,
+    /// The dispatcher's part of `wait`.
+    pub wait_reason: Option<WaitReason>,
+    /// Why reads from storage fail.
+    pub read_error: Option<String>,
     /// The dispatch rate limit that is delaying messages now.
     pub throttled_by: Option<RateScope>,
     pub throttle_events: ThrottleEvents,

@@ -19,12 +19,12 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Backend(pub Admin);
 
 impl Backend {
-    pub(super) async fn topic(&self, name: &TopicName) -> Result<TopicHandle, ApiError> {
+    pub(crate) async fn topic(&self, name: &TopicName) -> Result<TopicHandle, ApiError> {
         self.0.topic(name).await.map_err(|error| api_error(name, None, error))
     }
 
     /// Loads the topic and sends it a request. `subscription` is used only in error messages.
-    pub(super) async fn request<T: Send + 'static>(
+    pub(crate) async fn request<T: Send + 'static>(
         &self,
         name: &TopicName,
         subscription: Option<&SubscriptionName>,
@@ -33,7 +33,7 @@ impl Backend {
         self.topic(name).await?.admin(request).await.map_err(|error| api_error(name, subscription, error))
     }
 
-    pub(super) async fn snapshot_of(&self, name: &TopicName) -> Result<Snapshot, ApiError> {
+    pub(crate) async fn snapshot_of(&self, name: &TopicName) -> Result<Snapshot, ApiError> {
         let snapshot = self.topic(name).await?.admin(Request::Snapshot);
         let Ok(result) = tokio::time::timeout(SNAPSHOT_TIMEOUT, snapshot).await else {
             let code = Code::TIMED_OUT;
@@ -44,7 +44,7 @@ impl Backend {
         result.map_err(|error| api_error(name, None, error))
     }
 
-    pub(super) async fn entry(&self, name: &TopicName, at: Position) -> Result<Option<ReadEntry>, ApiError> {
+    pub(crate) async fn entry(&self, name: &TopicName, at: Position) -> Result<Option<ReadEntry>, ApiError> {
         self.request(name, None, |reply| Request::Entry(at, reply)).await
     }
 

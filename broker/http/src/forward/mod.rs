@@ -18,6 +18,7 @@ use geminga_broker_core::{Core, Session};
 use geminga_broker_link::{CallError, Link, Service};
 use geminga_common::error::Code;
 use geminga_proto::admin::ErrorBody;
+use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -40,6 +41,11 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    pub(crate) fn new(method: Method, target: String, body: Option<&Value>) -> Self {
+        let body = body.map(Value::to_string).unwrap_or_default().into();
+        Self { method, target, content_type: "application/json".to_owned(), body }
+    }
+
     pub(crate) fn of(method: &Method, req: &Request) -> Self {
         Self {
             method: method.clone(),

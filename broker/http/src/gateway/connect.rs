@@ -64,6 +64,10 @@ pub(super) fn admit(
     limiter.admit(address, core.clock().mono()).inspect(ConnectionPermit::set_active).ok_or_else(full)
 }
 
+fn random_id() -> u64 {
+    Rng::from_system().next_u64() | 1 << 63
+}
+
 impl Gateway {
     pub(crate) fn new(rest: &Rest, req: &Request) -> Self {
         Self {
@@ -73,8 +77,13 @@ impl Gateway {
             link: rest.forwarder.link.clone(),
             limiter: rest.limiters.pulsar.clone(),
             address: req.connection().map(|connection| connection.address.clone()).unwrap_or_default(),
-            id: Rng::from_system().next_u64() | 1 << 63,
+            id: random_id(),
         }
+    }
+
+    /// The same client under another id.
+    pub(crate) fn with_new_id(&self) -> Self {
+        Self { id: random_id(), ..self.clone() }
     }
 
     /// Counts one more connection of this client against the limit of the Pulsar ports.

@@ -150,12 +150,12 @@ pub(super) enum Frame {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct EntryHead {
-    pub(super) id: EntryId,
-    pub(super) redelivery_count: u32,
+pub(crate) struct EntryHead {
+    pub(crate) id: EntryId,
+    pub(crate) redelivery_count: u32,
     /// For a partly acknowledged batch, one bit for each unacknowledged message.
-    pub(super) ack_set: Vec<u64>,
-    pub(super) epoch: u64,
+    pub(crate) ack_set: Vec<u64>,
+    pub(crate) epoch: u64,
 }
 
 impl Frame {

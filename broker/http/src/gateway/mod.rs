@@ -22,9 +22,9 @@ mod subscriber;
 mod unpack;
 
 pub(crate) use connect::Gateway;
-pub(crate) use frames::{ConsumerOptions, EntryId, Failure, Start, SubscriptionKind};
+pub(crate) use frames::{ConsumerOptions, EntryHead, EntryId, Failure, Start, SubscriptionKind};
 pub use owner::RemoteClients;
 pub(crate) use publisher::{Hashing, PENDING_MAX, Publisher, PublisherOptions};
 pub(crate) use sender::{Batching, NewMessage};
 pub(crate) use subscriber::{OnEncrypted, Subscriber};
-pub(crate) use unpack::{MessageId, Received};
+pub(crate) use unpack::{Chunks, Entry, MessageId, Received};

@@ -81,16 +81,16 @@ pub(crate) struct Received {
 }
 
 /// An entry with decoded metadata, or all entries of a chunked message.
-pub(super) struct Entry {
+pub(crate) struct Entry {
     pub(super) head: EntryHead,
     pub(super) partition: Option<u32>,
     pub(super) chunks: Vec<EntryId>,
-    pub(super) metadata: MessageMetadata,
+    pub(crate) metadata: MessageMetadata,
     payload: Bytes,
 }
 
 impl Entry {
-    pub(super) fn parse(partition: Option<u32>, head: EntryHead, bytes: Bytes) -> Result<Self, String> {
+    pub(crate) fn parse(partition: Option<u32>, head: EntryHead, bytes: Bytes) -> Result<Self, String> {
         let parts = parse_payload(bytes).map_err(|error| error.to_string())?;
         let metadata = MessageMetadata::decode(parts.metadata_bytes()).map_err(|error| error.to_string())?;
         Ok(Self { head, partition, chunks: Vec::new(), metadata, payload: parts.payload_bytes() })
@@ -104,12 +104,12 @@ impl Entry {
         }
     }
 
-    pub(super) fn is_encrypted(&self) -> bool {
+    pub(crate) fn is_encrypted(&self) -> bool {
         !self.metadata.encryption_keys.is_empty()
     }
 
     /// Checks the whole entry, and returns its unacknowledged messages. An encrypted entry stays one message.
-    pub(super) fn unpack(mut self) -> Result<Messages, String> {
+    pub(crate) fn unpack(mut self) -> Result<Messages, String> {
         if self.is_encrypted() {
             return Ok(Messages { entry: Some(self), batch: None });
         }
@@ -131,7 +131,7 @@ impl Entry {
 
 /// The messages of one entry. They are built one at a time, because a batch may hold many.
 #[derive(Default)]
-pub(super) struct Messages {
+pub(crate) struct Messages {
     entry: Option<Entry>,
     batch: Option<(std::iter::Zip<BatchIter, std::ops::RangeFrom<u32>>, u32)>,
 }
@@ -176,12 +176,12 @@ struct Incomplete {
 
 /// The chunked messages that have not fully arrived, oldest first.
 #[derive(Default)]
-pub(super) struct Chunks(VecDeque<Incomplete>);
+pub(crate) struct Chunks(VecDeque<Incomplete>);
 
 impl Chunks {
     /// Returns the entry if it is no chunk, and the whole message if it is the last one. A chunk that continues
     /// no message is skipped and stays unacknowledged.
-    pub(super) fn join(&mut self, mut entry: Entry) -> Result<Option<Entry>, String> {
+    pub(crate) fn join(&mut self, mut entry: Entry) -> Result<Option<Entry>, String> {
         let (total, index) = (entry.metadata.num_chunks_from_msg(), entry.metadata.chunk_id() as usize);
         if total <= 1 {
             return Ok(Some(entry));

@@ -165,12 +165,15 @@ async fn describe(admin: &BookieAdmin, view: &View, name: &str) -> Result<Bookie
 }
 
 async fn status_of_all(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Vec<BookieStatus>>> {
-    let (admin, mut all) = (admin(rest)?, Vec::new());
-    let view = admin.view().await?;
+    describe_all(admin(rest)?).await.map(Json)
+}
+
+pub(super) async fn describe_all(admin: &BookieAdmin) -> RestResult<Vec<BookieStatus>> {
+    let (view, mut all) = (admin.view().await?, Vec::new());
     for id in view.bookies.keys().filter(|id| view.record(id).is_some_and(|it| it.state != NodeState::Gone)) {
         all.push(describe(admin, &view, id.as_str()).await?);
     }
-    Ok(Json(all))
+    Ok(all)
 }
 
 async fn status(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<BookieStatus>> {

@@ -7,11 +7,11 @@
 use super::openapi;
 use crate::request::Request;
 use crate::resources::{
-    backlog_quotas, bookies, broker_settings, broker_stats, brokers, bundle_moves, bundles, clusters,
-    compaction, delayed_messages, isolation, ledger_placement, load_report, lookup, messages,
-    namespace_subscriptions, namespaces, offline_backlog, offload, partitions, permissions, policies,
-    properties, resource_groups, schemas, server, subscription_rates, subscriptions, tenant_quotas, tenants,
-    topic_stats, topics, unsupported_features,
+    backlog_quotas, bookies, broker_settings, broker_stats, brokers, browse, bundle_moves, bundles, clusters,
+    compaction, delayed_messages, explain, isolation, ledger_placement, load_report, lookup, messages,
+    namespace_subscriptions, namespaces, offline_backlog, offload, overview, partitions, permissions,
+    policies, properties, resource_groups, schemas, server, subscription_rates, subscriptions, tenant_quotas,
+    tenants, topic_stats, topics, unsupported_features,
 };
 use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
@@ -30,6 +30,9 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         crate::resources::produce::routes(),
         crate::websocket::routes(),
         lookup::routes(),
+        overview::routes(),
+        explain::routes(),
+        browse::routes(),
         isolation::routes(),
         clusters::routes(),
         broker_settings::routes(),

@@ -400,6 +400,8 @@ pub(super) async fn server_on(core: Arc<Core>) -> Server {
         balancing: geminga_broker_core::testing::TestCore::new(core.clone()).admin.balancing().clone(),
         schemas: SchemaRegistry::new(store, "c1"),
         broker: fake.clone(),
+        backend: crate::Backend(geminga_broker_core::testing::TestCore::new(core.clone()).admin),
+        redrives: Default::default(),
         forwarder: crate::forward::Forwarder::new(core.clone(), None),
         clock,
         metrics_level: core.config().metrics_level,

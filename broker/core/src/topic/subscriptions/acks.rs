@@ -45,7 +45,7 @@ pub(super) fn acknowledge(subs: &mut Subscriptions, topic: &TopicState, key: Con
 }
 
 /// Acknowledges one entry or a part of it.
-fn acknowledge_one(sub: &mut Subscription, topic: &TopicState, id: &AckedId) {
+pub(super) fn acknowledge_one(sub: &mut Subscription, topic: &TopicState, id: &AckedId) {
     let position = id.position;
     let outcome = if id.ack_set.is_empty() {
         sub.acks.ack(position, &sub.log(topic))

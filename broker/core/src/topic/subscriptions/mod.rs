@@ -16,12 +16,14 @@
 //! | `redelivery_counts` | the stored form of redelivery counts |
 //! | `expiry` | deleting subscriptions that have had no consumer for too long |
 //! | `seek` | moving a subscription |
+//! | `browse` | reading and acknowledging without a consumer |
 //! | `admin`, `delayed_admin`, `queries` | administrative changes; delayed messages; stats and the last message id |
 
 mod acks;
 pub(super) mod admin;
 mod attach;
 mod backpressure;
+pub(super) mod browse;
 mod compacted_reader;
 mod delay_reader;
 pub(super) mod delayed_admin;

@@ -170,6 +170,8 @@ pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> Subs
         last_floor_ms: sub.counters.last_floor_ms,
         active_consumer: active.map(|consumer| consumer.spec.name.clone()),
         wait: sub.read_backoff.wait_reason().or(throttled).or_else(dispatcher_wait),
+        wait_reason: sub.wait_reason(),
+        read_error: sub.read_backoff.wait_reason(),
         throttled_by,
         throttle_events: sub.throttle.events,
         dispatcher: sub.dispatcher.stats(),

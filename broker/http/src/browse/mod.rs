@@ -1,0 +1,21 @@
+//! Reads stored messages without a subscription, and publishes dead letters again.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `cursor` | a place in a topic, as requests and answers write it |
+//! | `scan` | walks through the messages of one partition within a budget |
+//! | `page` | one page of messages of one partition |
+//! | `redrive` | publishes the dead letters of one partition and acknowledges them |
+
+mod cursor;
+mod page;
+mod redrive;
+mod scan;
+
+pub(crate) use cursor::Cursor;
+pub(crate) use page::{PAGE_BYTES_MAX, PageRequest, Start, read_page};
+pub(crate) use redrive::{Redrive, RunningRedrives};
+pub(crate) use scan::{SCAN_TIME_MAX, Selection};
+
+/// The most messages of one request.
+pub(crate) const MESSAGES_MAX: usize = 1000;

@@ -1,0 +1,145 @@
+//! One page of the messages of one partition.
+
+use super::cursor::Cursor;
+use super::scan::{Found, Scan, Selection, step_back};
+use crate::api::ApiError;
+use crate::backend::Backend;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use geminga_broker_core::topic::AdminRequest;
+use geminga_common::ids::{EntryId, LedgerId, Position};
+use geminga_common::names::{SubscriptionName, TopicName};
+use geminga_proto::admin::{BrowsedMessage, MessagePage, ValueEncoding};
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+
+/// A page takes no further message once it has this size.
+pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
+/// The most entries of one step towards the start of a topic.
+const STEP_BACK_MAX: u64 = 256;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Start {
+    At(Cursor),
+    /// The page holds the newest messages.
+    Latest,
+}
+
+pub(crate) struct PageRequest<'a> {
+    pub(crate) start: Start,
+    pub(crate) since_ms: Option<u64>,
+    pub(crate) selection: &'a Selection,
+    pub(crate) subscription: Option<&'a SubscriptionName>,
+    pub(crate) limit: usize,
+    pub(crate) value_bytes_max: usize,
+}
+
+/// Messages with their sizes, and the sum of the sizes.
+#[derive(Default)]
+struct Collected(VecDeque<(BrowsedMessage, usize)>, usize);
+
+impl Collected {
+    fn push(&mut self, found: Found, value_bytes_max: usize) {
+        let Found { message, .. } = &found;
+        let size =
+            message.payload.len().min(value_bytes_max) + prost::Message::encoded_len(&message.metadata);
+        self.0.push_back((render(found, value_bytes_max), size));
+        self.1 += size;
+    }
+
+    fn is_full(&self, limit: usize) -> bool {
+        self.0.len() >= limit || self.1 >= PAGE_BYTES_MAX
+    }
+
+    fn keep_newest(&mut self, limit: usize) {
+        while let Some((_, size)) = self.0.front()
+            && (self.0.len() > limit || self.1 - size >= PAGE_BYTES_MAX)
+        {
+            self.1 -= size;
+            self.0.pop_front();
+        }
+    }
+}
+
+pub(crate) async fn read_page(
+    backend: &Backend,
+    topic: &TopicName,
+    request: &PageRequest<'_>,
+) -> Result<MessagePage, ApiError> {
+    let mut scan = Scan::new(backend, topic, request.subscription, request.selection);
+    let (mut page, mut first) = (Collected::default(), Cursor::start(topic.partition_index()));
+    if let Some(ms) = request.since_ms {
+        first.position = backend.request(topic, None, |reply| AdminRequest::FindTime(ms, reply)).await?;
+    }
+    let stop = match request.start {
+        Start::At(from) => {
+            let collect = |found| {
+                if page.is_full(request.limit) {
+                    return ControlFlow::Break(());
+                }
+                page.push(found, request.value_bytes_max);
+                ControlFlow::Continue(())
+            };
+            scan.forward(from.max(first), None, collect).await?
+        }
+        Start::Latest => {
+            let last = Position::new(LedgerId(i64::MAX as u64), EntryId(0));
+            let end =
+                scan.forward(Cursor { position: last, ..first }, None, |_| ControlFlow::Break(())).await?;
+            page = newest(&mut scan, first, end.next.position, request).await?;
+            end
+        }
+    };
+    let messages = page.0.into_iter().map(|(message, _)| message).collect();
+    Ok(MessagePage { messages, scanned: scan.scanned, next: stop.next.to_string(), has_more: stop.has_more })
+}
+
+/// Collects the newest messages between `first` and `until`, in growing steps towards the start.
+async fn newest(
+    scan: &mut Scan<'_>,
+    first: Cursor,
+    mut until: Position,
+    request: &PageRequest<'_>,
+) -> Result<Collected, ApiError> {
+    let (ledgers, mut page, mut step) = (scan.ledgers().await?, Collected::default(), 1);
+    while !page.is_full(request.limit)
+        && !scan.is_out_of_time()
+        && until > first.position
+        && let Some(position) = step_back(&ledgers, until, step)
+    {
+        let mut earlier = Collected::default();
+        let collect = |found| {
+            earlier.push(found, request.value_bytes_max);
+            earlier.keep_newest(request.limit);
+            ControlFlow::Continue(())
+        };
+        scan.forward(Cursor { position, ..first }.max(first), Some(until), collect).await?;
+        earlier.0.append(&mut page.0);
+        page = Collected(earlier.0, earlier.1 + page.1);
+        page.keep_newest(request.limit);
+        (until, step) = (position, STEP_BACK_MAX.min(step * 2));
+    }
+    Ok(page)
+}
+
+fn render(Found { message, unreadable }: Found, value_bytes_max: usize) -> BrowsedMessage {
+    let (metadata, payload) = (message.metadata, message.payload);
+    let length = payload.len().min(value_bytes_max);
+    let (value, encoding) = match str::from_utf8(&payload) {
+        Ok(text) => (text[..text.floor_char_boundary(length)].to_owned(), ValueEncoding::Text),
+        Err(_) => (STANDARD.encode(&payload[..length]), ValueEncoding::Base64),
+    };
+    BrowsedMessage {
+        id: message.id.to_string(),
+        publish_time: metadata.publish_time,
+        event_time: metadata.event_time.filter(|ms| *ms > 0),
+        value: (unreadable.is_none() && !metadata.null_value()).then_some(value),
+        producer: metadata.producer_name,
+        key: metadata.partition_key,
+        properties: metadata.properties.into_iter().map(|property| (property.key, property.value)).collect(),
+        encoding,
+        size: payload.len() as u64,
+        truncated: length < payload.len(),
+        unreadable,
+    }
+}

@@ -1,0 +1,245 @@
+//! Publishes dead letters again. A message is acknowledged on a subscription of the dead-letter topic only after
+//! its copy is durable, so a failure can repeat a message but never lose it.
+
+use super::cursor::Cursor;
+use super::page::PAGE_BYTES_MAX;
+use super::scan::{Found, Scan, Selection};
+use crate::api::{ApiError, Target};
+use crate::gateway::{EntryId as WireId, Gateway, MessageId, NewMessage, Publisher, PublisherOptions};
+use crate::response::{RestError, RestResult};
+use crate::state::Rest;
+use futures::future::join_all;
+use geminga_broker_core::auth::{Permission, Resource, TopicOperation};
+use geminga_broker_core::namespace::NamespaceError;
+use geminga_broker_core::schema::{SchemaData, SchemaVersion};
+use geminga_broker_core::topic::{AckedId, AdminRequest};
+use geminga_common::error::Code;
+use geminga_common::ids::{EntryId, LedgerId, Position};
+use geminga_common::names::{SubscriptionName, TopicName};
+use geminga_proto::admin::RedriveResult;
+use geminga_proto::pulsar::{KeyValue, MessageMetadata};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The property in which clients record the topic that a dead letter came from.
+const REAL_TOPIC: &str = "REAL_TOPIC";
+/// The property that names the dead letter of which a message is a copy.
+const REDRIVEN_FROM: &str = "REDRIVEN_FROM";
+/// The properties with which clients count retries. A copy lacks them, so that its retries start again.
+const RETRY_PROPERTIES: [&str; 7] = [
+    REAL_TOPIC,
+    REDRIVEN_FROM,
+    "REAL_SUBSCRIPTION",
+    "ORIGIN_MESSAGE_ID",
+    "ORIGIN_MESSAGE_IDY_TIME",
+    "RECONSUMETIMES",
+    "DELAY_TIME",
+];
+/// Below the time that a forwarding broker waits for the answer.
+const SEND_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The partitions and subscriptions that this broker is redriving. Two requests would send the same messages.
+#[derive(Clone, Default)]
+pub(crate) struct RunningRedrives(Arc<Mutex<BTreeSet<(TopicName, SubscriptionName)>>>);
+
+struct Running(RunningRedrives, (TopicName, SubscriptionName));
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.0.lock().remove(&self.1);
+    }
+}
+
+/// One request on one partition of a dead-letter topic.
+pub(crate) struct Redrive {
+    pub(crate) rest: Rest,
+    pub(crate) gateway: Gateway,
+    pub(crate) topic: TopicName,
+    pub(crate) subscription: SubscriptionName,
+    pub(crate) selection: Selection,
+    pub(crate) from: Cursor,
+    /// Only the message at `from` is selected.
+    pub(crate) is_single: bool,
+    pub(crate) limit: usize,
+    pub(crate) to: Option<TopicName>,
+    pub(crate) is_dry_run: bool,
+}
+
+impl Redrive {
+    pub(crate) async fn run(self) -> RestResult<RedriveResult> {
+        let _running = (!self.is_dry_run).then(|| self.start()).transpose()?;
+        let (letters, mut result) = self.select().await?;
+        // The messages for each destination, in their order.
+        let mut groups: BTreeMap<_, Vec<Found>> = BTreeMap::new();
+        let mut exists = BTreeMap::new();
+        for letter in letters {
+            match self.destination(&letter, &mut exists).await? {
+                Ok(to) => groups.entry(to).or_default().push(letter),
+                Err(reason) => *result.skipped.entry(reason).or_default() += 1,
+            }
+        }
+        for (to, letters) in groups {
+            let schema_of = |letter: &Found| letter.message.metadata.schema_version.clone();
+            for run in letters.chunk_by(|a, b| schema_of(a) == schema_of(b)).filter(|_| !self.is_dry_run) {
+                self.publish(&to, run).await.map_err(|error| {
+                    let reason =
+                        format!("cannot redrive to {to}: {}. Repeat the request to continue", error.reason);
+                    RestError::new(error.status, reason)
+                })?;
+            }
+            result.redriven.insert(to.to_string(), letters.len() as u64);
+        }
+        Ok(result)
+    }
+
+    fn start(&self) -> RestResult<Running> {
+        let key = (self.topic.clone(), self.subscription.clone());
+        if !self.rest.redrives.0.lock().insert(key.clone()) {
+            let code = Code::CONFLICT;
+            return Err(RestError::conflict(format!(
+                "{code}: a redrive of {} is running. Wait for it",
+                self.topic
+            )));
+        }
+        Ok(Running(self.rest.redrives.clone(), key))
+    }
+
+    async fn select(&self) -> RestResult<(Vec<Found>, RedriveResult)> {
+        let (Rest { broker, backend, .. }, topic, name) = (&self.rest, &self.topic, &self.subscription);
+        let exists = broker.subscriptions(topic).await?.iter().any(|known| known == name.as_str());
+        if !exists && !self.is_dry_run {
+            broker.create_subscription(topic, name, Target::Earliest, BTreeMap::new()).await?;
+        }
+        let subscription = (exists || !self.is_dry_run).then_some(name);
+        let mut scan = Scan::new(backend, topic, subscription, &self.selection);
+        let (mut letters, mut bytes, at) = (Vec::new(), 0, self.from.position);
+        let collect = |found: Found| {
+            let MessageId { entry, batch, .. } = found.message.id;
+            let is_other = (position(entry), batch.map_or(0, |(index, _)| index)) != (at, self.from.index);
+            if letters.len() >= self.limit || bytes >= PAGE_BYTES_MAX || (self.is_single && is_other) {
+                return ControlFlow::Break(());
+            }
+            bytes += found.message.payload.len();
+            letters.push(found);
+            ControlFlow::Continue(())
+        };
+        let until = self.is_single.then(|| Position::new(at.ledger, at.entry.next()));
+        let stop = scan.forward(self.from, until, collect).await?;
+        let next = (stop.has_more && !self.is_single).then(|| stop.next.to_string());
+        Ok((letters, RedriveResult { scanned: scan.scanned, next, ..Default::default() }))
+    }
+
+    /// The topic for a message. The inner error is the reason to skip it.
+    async fn destination(
+        &self,
+        letter: &Found,
+        exists: &mut BTreeMap<TopicName, bool>,
+    ) -> RestResult<Result<TopicName, String>> {
+        let named = letter.message.metadata.properties.iter().find(|property| property.key == REAL_TOPIC);
+        let to = self.to.clone().or_else(|| TopicName::parse(&named?.value).ok());
+        let Some(to) = to else { return Ok(Err(format!("the property {REAL_TOPIC} names no topic"))) };
+        let may_produce = self
+            .rest
+            .session
+            .allows(Permission::Topic(TopicOperation::Produce), &Resource::Topic(to.clone()));
+        let reason = if let Some(reason) = &letter.unreadable {
+            format!("the message cannot be read: {reason}")
+        } else if self.to.is_none() && to.tenant() != self.topic.tenant() {
+            // Any producer can set the property, and the caller may have more rights than that producer.
+            format!("{to} belongs to another tenant, so it must be named as the destination")
+        } else if to.base() == self.topic.base() {
+            "the destination is the dead-letter topic itself".to_owned()
+        } else if !may_produce {
+            format!("the caller may not publish to {to}")
+        } else if !self.exists(&to, exists).await? {
+            format!("{to} does not exist")
+        } else if Publisher::check_size(&self.gateway, &self.copy(letter)).is_err() {
+            "the message exceeds the maximum message size".to_owned()
+        } else {
+            return Ok(Ok(to));
+        };
+        Ok(Err(reason))
+    }
+
+    async fn exists(&self, topic: &TopicName, known: &mut BTreeMap<TopicName, bool>) -> RestResult<bool> {
+        if !known.contains_key(topic) {
+            let checked = self.rest.namespaces.check_exists(topic).await;
+            let exists = match checked {
+                Err(NamespaceError::Resolve(_) | NamespaceError::NamespaceNotFound(_)) => false,
+                other => other.map(|()| true)?,
+            };
+            known.insert(topic.clone(), exists);
+        }
+        Ok(known[topic])
+    }
+
+    fn copy(&self, Found { message, .. }: &Found) -> NewMessage {
+        let old = &message.metadata;
+        let kept =
+            old.properties.iter().filter(|property| !RETRY_PROPERTIES.contains(&property.key.as_str()));
+        let origin = KeyValue { key: REDRIVEN_FROM.to_owned(), value: message.id.to_string() };
+        let metadata = MessageMetadata {
+            properties: kept.cloned().chain([origin]).collect(),
+            partition_key: old.partition_key.clone(),
+            partition_key_b64_encoded: old.partition_key_b64_encoded,
+            ordering_key: old.ordering_key.clone(),
+            event_time: old.event_time,
+            null_value: old.null_value,
+            ..Default::default()
+        };
+        NewMessage { metadata, payload: message.payload.clone() }
+    }
+
+    async fn schema(&self, letter: &Found) -> RestResult<Option<SchemaData>> {
+        let bytes = letter.message.metadata.schema_version.as_deref();
+        let Some(version) = bytes.and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes) else {
+            return Ok(None);
+        };
+        let stored = self.rest.schemas.get(&self.topic.base(), SchemaVersion(version)).await?;
+        let missing =
+            || RestError::precondition(format!("{} has no schema of version {version}", self.topic));
+        Ok(Some(stored.ok_or_else(missing)?.schema))
+    }
+
+    /// Publishes messages of one schema version, and acknowledges those that are durable.
+    async fn publish(&self, to: &TopicName, letters: &[Found]) -> RestResult<()> {
+        let schema = self.schema(&letters[0]).await?;
+        let options = PublisherOptions {
+            schema,
+            send_timeout: Some(SEND_TIMEOUT),
+            round_robin: true,
+            ..Default::default()
+        };
+        // Each producer needs its own name.
+        let mut publisher = Publisher::open(self.gateway.with_new_id(), to.clone(), options).await?;
+        let results = join_all(letters.iter().map(|letter| publisher.send(self.copy(letter)))).await;
+        publisher.close().await;
+        let sent = letters.iter().zip(&results).filter(|(_, result)| result.is_ok());
+        let ids = sent.flat_map(|(letter, _)| acked_ids(letter)).collect();
+        let (name, backend) = (&self.subscription, &self.rest.backend);
+        let request = |reply| AdminRequest::Acknowledge(name.clone(), ids, reply);
+        let acknowledged: Result<(), ApiError> = backend.request(&self.topic, Some(name), request).await;
+        acknowledged
+            .map_err(|error| ApiError::Unavailable(format!("copies were sent but not recorded: {error}")))?;
+        Ok(results.into_iter().try_for_each(|result| result.map(drop))?)
+    }
+}
+
+fn position(WireId(ledger, entry): WireId) -> Position {
+    Position::new(LedgerId(ledger), EntryId(entry))
+}
+
+/// The acknowledgements for a message: of its chunks, of its entry, or of its place in a batch.
+fn acked_ids(Found { message, .. }: &Found) -> impl Iterator<Item = AckedId> {
+    let whole = |entry| AckedId { position: position(entry), batch_size: 0, ack_set: Vec::new() };
+    let mut own = whole(message.id.entry);
+    if let Some((index, size)) = message.id.batch {
+        own.batch_size = size;
+        own.ack_set = (0..size).step_by(64).map(|first| u64::MAX >> (64 - (size - first).min(64))).collect();
+        own.ack_set[index as usize / 64] &= !(1 << (index % 64));
+    }
+    message.chunks.iter().copied().map(whole).chain([own])
+}

@@ -1,0 +1,227 @@
+//! Walks through the messages of one partition. A scan keeps no state between requests: it reports a chunked
+//! message at its last chunk, and looks back for the others.
+
+use super::cursor::Cursor;
+use crate::api::ApiError;
+use crate::backend::Backend;
+use crate::gateway::{Chunks, Entry, EntryHead, EntryId as WireId, MessageId, Received};
+use crate::response::{RestError, RestResult};
+use geminga_broker_core::filter::Filter;
+use geminga_broker_core::format::Message;
+use geminga_broker_core::topic::{AdminRequest, BrowseRange};
+use geminga_broker_storage::managed_ledger::{LedgerStats, ReadEntry};
+use geminga_common::ids::{EntryId, Position};
+use geminga_common::names::{SubscriptionName, TopicName};
+use geminga_proto::pulsar::MessageMetadata;
+use std::ops::ControlFlow;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long one request may scan.
+pub(crate) const SCAN_TIME_MAX: Duration = Duration::from_secs(2);
+/// The entries of the first read, and of the largest. Each read doubles the number.
+const READ_ENTRIES: (usize, usize) = (8, 1024);
+/// The most entries of other messages between the chunks of one message.
+const CHUNK_GAP_MAX: u32 = 10_000;
+
+/// The conditions that a message must meet.
+#[derive(Default)]
+pub(crate) struct Selection {
+    key: Option<String>,
+    filter: Option<Filter>,
+}
+
+struct Metadata<'a>(&'a MessageMetadata);
+
+impl Message for Metadata<'_> {
+    fn key(&self) -> Option<&str> {
+        self.0.partition_key.as_deref()
+    }
+
+    fn is_tombstone(&self) -> bool {
+        self.0.null_value()
+    }
+
+    fn properties<'a>(&'a self, visit: &mut dyn FnMut(&'a str, &'a str)) {
+        self.0.properties.iter().for_each(|property| visit(&property.key, &property.value));
+    }
+}
+
+impl Selection {
+    pub(crate) fn parse(key: Option<&str>, filter: Option<&str>) -> RestResult<Self> {
+        let filter = filter.map(Filter::parse).transpose();
+        let filter = filter.map_err(|error| RestError::bad_request(error.to_string()))?;
+        Ok(Self { key: key.map(str::to_owned), filter })
+    }
+
+    fn matches(&self, metadata: &MessageMetadata) -> bool {
+        (self.key.is_none() || self.key == metadata.partition_key)
+            && self.filter.as_ref().is_none_or(|filter| filter.matches(&Metadata(metadata)))
+    }
+}
+
+/// A message that meets the selection.
+pub(super) struct Found {
+    pub(super) message: Received,
+    /// Why the payload is not the message's value.
+    pub(super) unreadable: Option<String>,
+}
+
+/// Where a scan has stopped.
+pub(super) struct Stop {
+    pub(super) next: Cursor,
+    pub(super) has_more: bool,
+}
+
+pub(super) struct Scan<'a> {
+    backend: &'a Backend,
+    topic: &'a TopicName,
+    /// Limits the scan to the unacknowledged messages of this subscription.
+    subscription: Option<&'a SubscriptionName>,
+    selection: &'a Selection,
+    deadline: Instant,
+    /// The number of messages examined so far.
+    pub(super) scanned: u64,
+}
+
+impl<'a> Scan<'a> {
+    pub(super) fn new(
+        backend: &'a Backend,
+        topic: &'a TopicName,
+        subscription: Option<&'a SubscriptionName>,
+        selection: &'a Selection,
+    ) -> Self {
+        Self { backend, topic, subscription, selection, deadline: Instant::now() + SCAN_TIME_MAX, scanned: 0 }
+    }
+
+    pub(super) fn is_out_of_time(&self) -> bool {
+        Instant::now() >= self.deadline
+    }
+
+    /// Passes the matching messages from `from` on to `visit`, until that breaks. The message at which it
+    /// breaks is the next one. Without `until`, the scan also stops when its time is used up.
+    pub(super) async fn forward(
+        &mut self,
+        from: Cursor,
+        until: Option<Position>,
+        mut visit: impl FnMut(Found) -> ControlFlow<()>,
+    ) -> Result<Stop, ApiError> {
+        let (mut next, mut entries_max) = (from, READ_ENTRIES.0);
+        let before = |position, index| Cursor { position, index, ..from };
+        loop {
+            let subscription = self.subscription.cloned();
+            let range = BrowseRange { subscription, from: next.position, until, entries_max };
+            let request = |reply| AdminRequest::Browse(range, reply);
+            let read = self.backend.request(self.topic, self.subscription, request).await?;
+            for (entry, ack_set) in read.entries {
+                let position = entry.position;
+                for found in self.unpack(entry, ack_set).await? {
+                    let here = before(position, found.message.id.batch.map_or(0, |(index, _)| index));
+                    if here < from {
+                        continue;
+                    }
+                    if self.selection.matches(&found.message.metadata) && visit(found).is_break() {
+                        return Ok(Stop { next: here, has_more: true });
+                    }
+                    self.scanned += 1;
+                }
+                // A small entry may take long to decompress.
+                tokio::task::consume_budget().await;
+                if until.is_none() && self.is_out_of_time() && position.entry.next() < read.next.entry {
+                    let next = before(Position::new(position.ledger, position.entry.next()), 0);
+                    return Ok(Stop { next, has_more: true });
+                }
+            }
+            (next, entries_max) = (before(read.next, 0), READ_ENTRIES.1.min(entries_max * 2));
+            if read.is_at_end || (until.is_none() && self.is_out_of_time()) {
+                return Ok(Stop { next, has_more: !read.is_at_end });
+            }
+        }
+    }
+
+    pub(super) async fn ledgers(&self) -> Result<Vec<LedgerStats>, ApiError> {
+        Ok(self.backend.snapshot_of(self.topic).await?.ledger.ledgers)
+    }
+
+    fn parse(&self, read: ReadEntry, ack_set: Vec<u64>) -> Result<Entry, String> {
+        let id = WireId(read.position.ledger.0, read.position.entry.0);
+        let head = EntryHead { id, redelivery_count: 0, ack_set, epoch: 0 };
+        Entry::parse(self.topic.partition_index(), head, read.entry.payload)
+    }
+
+    /// The messages that end in an entry. An entry that cannot be unpacked is one unreadable message.
+    async fn unpack(
+        &self,
+        read: ReadEntry,
+        ack_set: Vec<u64>,
+    ) -> Result<Box<dyn Iterator<Item = Found> + Send>, ApiError> {
+        let (position, partition) = (read.position, self.topic.partition_index());
+        let mut shared =
+            MessageMetadata { publish_time: read.entry.header.timestamp_ms, ..Default::default() };
+        let mut entry = self.parse(read, ack_set);
+        if let Ok(parsed) = &entry {
+            shared.producer_name.clone_from(&parsed.metadata.producer_name);
+            shared.schema_version.clone_from(&parsed.metadata.schema_version);
+        }
+        match entry {
+            Ok(chunk) if chunk.metadata.num_chunks_from_msg() > 1 => {
+                if chunk.metadata.chunk_id() != chunk.metadata.num_chunks_from_msg() - 1 {
+                    return Ok(Box::new(std::iter::empty()));
+                }
+                entry = self.join_chunks(chunk, position).await?;
+            }
+            other => entry = other,
+        }
+        let encrypted = entry.as_ref().is_ok_and(Entry::is_encrypted).then(|| "it is encrypted".to_owned());
+        Ok(match entry.and_then(Entry::unpack) {
+            Ok(messages) => Box::new(messages.map(move |mut message| {
+                message.metadata.producer_name.clone_from(&shared.producer_name);
+                message.metadata.schema_version.clone_from(&shared.schema_version);
+                Found { message, unreadable: encrypted.clone() }
+            })),
+            Err(reason) => {
+                let id =
+                    MessageId { partition, entry: WireId(position.ledger.0, position.entry.0), batch: None };
+                let (chunks, payload) = Default::default();
+                let message = Received { id, chunks, redelivery_count: 0, metadata: shared, payload };
+                Box::new(std::iter::once(Found { message, unreadable: Some(reason) }))
+            }
+        })
+    }
+
+    /// Finds the chunks before `last`, and joins them. The inner error says why that is impossible.
+    async fn join_chunks(&self, last: Entry, mut at: Position) -> Result<Result<Entry, String>, ApiError> {
+        let (ledgers, uuid) = (self.ledgers().await?, last.metadata.uuid.clone());
+        let (mut wanted, mut gap, mut bytes) = (last.metadata.chunk_id() - 1, 0, 0);
+        let mut found = vec![last];
+        while wanted >= 0
+            && gap < CHUNK_GAP_MAX
+            && bytes <= geminga_proto::compression::UNCOMPRESSED_BYTES_MAX
+            && let Some(previous) = step_back(&ledgers, at, 1)
+            && let Some(read) = self.backend.entry(self.topic, previous).await?
+        {
+            let size = read.entry.payload.len();
+            match self.parse(read, Vec::new()) {
+                Ok(chunk) if chunk.metadata.uuid == uuid && chunk.metadata.chunk_id() == wanted => {
+                    found.push(chunk);
+                    (wanted, bytes) = (wanted - 1, bytes + size);
+                }
+                _ => gap += 1,
+            }
+            at = previous;
+        }
+        let mut chunks = Chunks::default();
+        let joined = found.into_iter().rev().try_fold(None, |_, chunk| chunks.join(chunk));
+        Ok(joined.and_then(|whole| whole.ok_or_else(|| "its first chunks were not found".to_owned())))
+    }
+}
+
+/// The position at most `entries` before `at`, within the ledger of the entry just before `at`. `None` at the
+/// start of the topic.
+pub(super) fn step_back(ledgers: &[LedgerStats], at: Position, entries: u64) -> Option<Position> {
+    let earlier = &ledgers[..ledgers.partition_point(|ledger| ledger.id <= at.ledger)];
+    earlier.iter().rev().find_map(|ledger| {
+        let end = if ledger.id == at.ledger { at.entry.0.min(ledger.entries) } else { ledger.entries };
+        (end > 0).then(|| Position::new(ledger.id, EntryId(end.saturating_sub(entries))))
+    })
+}

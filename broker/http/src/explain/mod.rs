@@ -1,0 +1,75 @@
+//! Turns the state of a topic or of the cluster into sentences that name a cause and its remedy.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `facts` | collects the state of one topic |
+//! | `subscription`, `producers`, `storage` | pure rules from that state to findings |
+//! | `doctor` | the checks of the cluster |
+//!
+//! `docs/troubleshooting.md` lists the causes. Their names are part of the REST API.
+
+pub(crate) mod doctor;
+mod facts;
+mod producers;
+mod storage;
+mod subscription;
+
+use crate::api::ApiError;
+use crate::backend::Backend;
+use crate::human;
+use facts::{Facts, finding};
+use geminga_common::names::{SubscriptionName, TopicName};
+use geminga_proto::admin::{Diagnosis, Finding, Severity};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// Explains a topic or partition of this broker. With a subscription, it leaves out the others, and what is
+/// normal about the topic.
+pub(crate) async fn topic(
+    backend: &Backend,
+    name: &TopicName,
+    only: Option<&SubscriptionName>,
+) -> Result<Diagnosis, ApiError> {
+    let facts = Facts::collect(backend, name, only).await?;
+    let mut findings = producers::explain(&facts);
+    findings.extend(storage::explain(&facts));
+    findings.retain(|finding| only.is_none() || finding.severity >= Severity::Warning);
+    let subscriptions = facts.selected(only).flat_map(|sub| subscription::explain(&facts, sub));
+    let on_topic = |finding| Finding { topic: Some(name.to_string()), ..finding };
+    Ok(Diagnosis { findings: subscriptions.chain(findings).map(on_topic).collect() })
+}
+
+/// The finding about a topic that cannot be loaded or asked.
+pub(crate) fn unavailable(topic: &TopicName, reason: &str) -> Finding {
+    let text = format!("The topic is unavailable: {}.", reason.trim_end_matches('.'));
+    let finding = finding("topic_unavailable", Severity::Critical, text, Some("geminga admin doctor".into()));
+    Finding { topic: Some(topic.to_string()), ..finding }
+}
+
+/// Combines the findings of a topic's partitions. A cause that several have is reported once.
+pub(crate) fn merge(topic: &TopicName, partitions: Vec<Vec<Finding>>) -> Diagnosis {
+    let mut all: Vec<Finding> = partitions.into_iter().flatten().collect();
+    all.sort_by_key(|finding| Reverse(finding.severity));
+    let (mut distinct, mut places): (Vec<(Finding, u64)>, _) = (Vec::new(), BTreeMap::new());
+    for finding in all {
+        let place =
+            *places.entry((finding.cause.clone(), finding.subscription.clone())).or_insert(distinct.len());
+        match distinct.get_mut(place) {
+            Some((_, others)) => *others += 1,
+            None => distinct.push((finding, 0)),
+        }
+    }
+    let name_partition = |(mut finding, others): (Finding, u64)| {
+        let own = finding.topic.as_deref().filter(|own| *own != topic.as_str());
+        if let Some(index) = own.and_then(|own| TopicName::parse(own).ok()?.partition_index()) {
+            let others = (others > 0).then(|| format!(" (and {})", human::count(others, "other")));
+            finding.text = format!("Partition {index}{}: {}", others.unwrap_or_default(), finding.text);
+        }
+        finding
+    };
+    let mut findings: Vec<_> = distinct.into_iter().map(name_partition).collect();
+    if findings.is_empty() {
+        findings.push(finding("unused", Severity::Ok, "The topic has not been used yet.".to_owned(), None));
+    }
+    Diagnosis { findings }
+}

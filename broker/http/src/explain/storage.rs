@@ -1,0 +1,77 @@
+//! Why data is not deleted, or not as safe as it should be.
+
+use super::facts::{Facts, finding};
+use crate::human::{count, duration, shell_word, size};
+use geminga_broker_storage::managed_ledger::Retention;
+use geminga_common::ids::Position;
+use geminga_proto::admin::Finding;
+use geminga_proto::admin::Severity::{Info, Warning};
+
+pub(super) fn explain(facts: &Facts) -> Vec<Finding> {
+    let (topic, doctor) = (&facts.topic, || Some("geminga admin doctor".to_owned()));
+    let at_risk = topic.ledger.ledgers.iter().filter(|ledger| ledger.under_replicated).count() as u64;
+    let replication = (at_risk > 0).then(|| {
+        let text = format!(
+            "Copies are missing in {} of the topic, until repair restores them.",
+            count(at_risk, "ledger")
+        );
+        finding("under_replicated", Warning, text, doctor())
+    });
+    let offload = topic.offload.wait.as_ref().map(|reason| {
+        let text = format!("Data stays on the bookies because offloading is delayed: {reason}.");
+        finding("offload_delayed", Warning, text, doctor())
+    });
+    [kept(facts), replication, offload].into_iter().flatten().collect()
+}
+
+/// Why the topic's oldest ledger still exists.
+fn kept(facts: &Facts) -> Option<Finding> {
+    let (topic, rules) = (&facts.topic, &facts.rules);
+    let first =
+        topic.ledger.ledgers.iter().find(|ledger| ledger.entries > 0 && facts.name.is_persistent())?;
+    let needs_first = |position: Position| (position.ledger, position.entry.0) < (first.id, first.entries);
+    let holder = topic.oldest_backlog.as_ref().filter(|oldest| needs_first(oldest.position));
+    let stored = size(topic.ledger.bytes);
+    let (cause, reason, command) = if let Some(oldest) = holder {
+        let name = &oldest.subscription;
+        let reason = format!(
+            "subscription {name} has not acknowledged a message that is {} old. Consume its backlog, or delete the \
+             subscription if it is abandoned",
+            facts.since(oldest.time.ms)
+        );
+        let arguments = format!("{} --dry-run", shell_word(name.as_str()));
+        ("kept_for_subscription", reason, facts.command("admin subscriptions delete", &arguments))
+    } else if rules.retention != Retention::NONE {
+        let limits = [
+            rules.retention.time_ms.map(|ms| format!("for {}", duration(ms))),
+            rules.retention.size_bytes.map(|bytes| format!("up to {}", size(bytes))),
+        ];
+        let limits: Vec<_> = limits.into_iter().flatten().collect();
+        let limits = if limits.is_empty() { "forever".to_owned() } else { limits.join(" and ") };
+        let reason = format!("the retention policy keeps acknowledged messages {limits}");
+        ("kept_by_retention", reason, facts.command("admin topics policies get", "retention"))
+    } else if rules.compaction_hold.is_some_and(needs_first) {
+        let reason = "its messages have not been compacted yet".to_owned();
+        ("kept_for_compaction", reason, facts.command("admin topics compact", ""))
+    } else if !topic.subscriptions.iter().any(|sub| sub.durable) {
+        let text = format!(
+            "The topic has no subscription and no retention, so its {stored} will be deleted unread when their ledger is \
+             closed."
+        );
+        return Some(finding(
+            "no_subscription",
+            Warning,
+            text,
+            facts.command("admin subscriptions create", "NAME"),
+        ));
+    } else if first.closed_ms.is_none() {
+        let reason =
+            "storage is freed one whole ledger at a time, and its only ledger is still open".to_owned();
+        ("kept_in_open_ledger", reason, None)
+    } else {
+        let reason = "its oldest ledger is deleted only after acknowledgements and producer state are stored"
+            .to_owned();
+        ("deletion_pending", reason, facts.command("admin topics trim", ""))
+    };
+    Some(finding(cause, Info, format!("The topic keeps {stored} because {reason}."), command))
+}

@@ -1,0 +1,276 @@
+//! Routes that browse stored messages and redrive dead letters. Pulsar has none of them.
+
+use super::topic_path;
+use super::topics::{or_unused, partitions, partitions_of};
+use crate::api::ApiError;
+use crate::browse::{
+    Cursor, MESSAGES_MAX, PAGE_BYTES_MAX, PageRequest, Redrive, SCAN_TIME_MAX, Selection, Start,
+};
+use crate::extract::KnownTopic;
+use crate::fan_out::{FanOut, each};
+use crate::gateway::Gateway;
+use crate::query::{Query, QueryKind};
+use crate::request::Request;
+use crate::response::{Json, RestError, RestResult};
+use crate::route::{GET, POST, Route};
+use crate::state::Rest;
+use geminga_broker_core::auth::{Permission, Resource, TopicOperation};
+use geminga_common::error::Code;
+use geminga_common::names::{SubscriptionName, TopicName};
+use geminga_common::tasks::OnFailure;
+use geminga_proto::admin::{BrowsedMessage, MessagePage, RedriveRequest, RedriveResult};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+const FROM: Query = Query::new(
+    "from",
+    QueryKind::Text,
+    "`earliest` (the default), `latest` for the newest messages, a message id, or `next` of the previous page.",
+);
+const SINCE: Query =
+    Query::new("since", QueryKind::Integer, "Skip messages before this time, in milliseconds since 1970.");
+const KEY: Query = Query::new("key", QueryKind::Text, "Only messages with this key.");
+const FILTER: Query = Query::new("filter", QueryKind::Text, "A SQL condition, as in a subscription filter.");
+const LIMIT: Query =
+    Query::new("limit", QueryKind::Integer, "The most messages: 20 by default, at most 1000.");
+const VALUE_BYTES: Query = Query::new("maxValueBytes", QueryKind::Integer, "Cut longer values to this size.");
+const SUBSCRIPTION: Query =
+    Query::new("subscription", QueryKind::Text, "Only messages that this subscription has not acknowledged.");
+const PAGE: &[Query] = &[FROM, SINCE, KEY, FILTER, LIMIT, VALUE_BYTES];
+/// The partitions whose newest messages are in memory at a time.
+const MERGED_AT_ONCE: usize = 16;
+
+pub(crate) fn routes() -> Vec<Route> {
+    use TopicOperation::{Consume, PeekMessages};
+    let at = |suffix: &str| topic_path(&format!("/subscription/{{subscription}}{suffix}"));
+    vec![
+        Route::new(GET, topic_path("/messages"), Permission::Topic(PeekMessages), messages)
+            .query(PAGE)
+            .query(&[SUBSCRIPTION])
+            .doc("Browse stored messages without a subscription (Geminga extension)"),
+        Route::new(GET, at("/deadLetters"), Permission::Topic(PeekMessages), dead_letters).query(PAGE).doc(
+            "Browse the dead letters that were not redriven through this subscription (Geminga extension)",
+        ),
+        Route::new(POST, at("/redrive"), Permission::Topic(Consume), redrive)
+            .optional_body::<RedriveRequest>()
+            .not_idempotent()
+            .doc("Publish dead letters to their original topics and acknowledge them (Geminga extension)"),
+    ]
+}
+
+fn require_persistent(topic: &TopicName) -> RestResult<()> {
+    let refusal = || RestError::not_allowed(format!("{}: {topic} stores no messages", Code::NOT_ALLOWED));
+    topic.is_persistent().then_some(()).ok_or_else(refusal)
+}
+
+/// A request for a page, on a topic or on all its partitions.
+struct Browser<'a> {
+    rest: &'a Rest,
+    req: &'a Request,
+    selection: Selection,
+    subscription: Option<SubscriptionName>,
+    /// A missing subscription counts as one that has acknowledged nothing.
+    is_dead_letters: bool,
+    since_ms: Option<u64>,
+    limit: usize,
+    value_bytes_max: usize,
+}
+
+async fn messages(
+    rest: &Rest,
+    req: &Request,
+    KnownTopic(topic): &KnownTopic,
+) -> RestResult<Json<MessagePage>> {
+    let subscription = req.query(SUBSCRIPTION).map(SubscriptionName::parse).transpose()?;
+    if let Some(name) = &subscription {
+        let (peek, resource) =
+            (TopicOperation::PeekMessages, Resource::Subscription(topic.clone(), name.clone()));
+        let allowed = rest.session.admin(Permission::Topic(peek), &resource);
+        allowed.map_err(|refusal| ApiError::Forbidden(refusal.to_string()))?;
+    }
+    Browser::new(rest, req, subscription)?.page(topic).await.map(Json)
+}
+
+async fn dead_letters(
+    rest: &Rest,
+    req: &Request,
+    KnownTopic(topic): &KnownTopic,
+) -> RestResult<Json<MessagePage>> {
+    let browser = Browser::new(rest, req, Some(req.subscription()?))?;
+    Browser { is_dead_letters: true, ..browser }.page(topic).await.map(Json)
+}
+
+fn size_of(message: &BrowsedMessage) -> usize {
+    message.value.as_ref().map_or(0, String::len)
+}
+
+impl<'a> Browser<'a> {
+    fn new(rest: &'a Rest, req: &'a Request, subscription: Option<SubscriptionName>) -> RestResult<Self> {
+        Ok(Self {
+            rest,
+            req,
+            selection: Selection::parse(req.query(KEY), req.query(FILTER))?,
+            subscription,
+            is_dead_letters: false,
+            since_ms: req.number_up_to(SINCE, usize::MAX)?.map(|ms| ms as u64),
+            limit: req.number_up_to(LIMIT, MESSAGES_MAX)?.unwrap_or(20),
+            value_bytes_max: req.number_up_to(VALUE_BYTES, usize::MAX)?.unwrap_or(usize::MAX),
+        })
+    }
+
+    async fn page(&self, topic: &TopicName) -> RestResult<MessagePage> {
+        require_persistent(topic)?;
+        let count = partitions_of(self.rest, topic);
+        let start = match self.req.query(FROM) {
+            None | Some("earliest") => {
+                Start::At(Cursor::start(count.map_or(topic.partition_index(), |_| Some(0))))
+            }
+            Some("latest") => Start::Latest,
+            Some(id) => Start::At(Cursor::in_topic(id, topic, count)?),
+        };
+        match (count, start) {
+            (None, _) => self.partition(FanOut::single(self.rest), topic, start, self.limit).await,
+            (Some(count), Start::At(from)) => self.in_turn(topic, count, from).await,
+            (Some(count), Start::Latest) => self.newest(topic, count).await,
+        }
+    }
+
+    async fn partition(
+        &self,
+        owners: FanOut<'_>,
+        topic: &TopicName,
+        start: Start,
+        limit: usize,
+    ) -> RestResult<MessagePage> {
+        let from = match start {
+            Start::At(cursor) => cursor.to_string(),
+            Start::Latest => "latest".to_owned(),
+        };
+        let read = async |subscription: Option<&SubscriptionName>| {
+            let Self { since_ms, value_bytes_max, .. } = *self;
+            let request = PageRequest {
+                start,
+                since_ms,
+                selection: &self.selection,
+                subscription,
+                limit,
+                value_bytes_max,
+            };
+            let (limit, name) = (limit.to_string(), subscription.map(SubscriptionName::as_str));
+            let own = [(FROM, Some(from.as_str())), (LIMIT, Some(limit.as_str())), (SUBSCRIPTION, name)];
+            let passed =
+                [SINCE, KEY, FILTER, VALUE_BYTES].map(|parameter| (parameter, self.req.query(parameter)));
+            let query =
+                crate::paths::query(own.iter().chain(&passed).map(|(query, value)| (query.name, *value)));
+            owners.browse(topic, &query, &request).await
+        };
+        let mut page = read(self.subscription.as_ref()).await;
+        if self.is_dead_letters && matches!(page, Err(ApiError::SubscriptionNotFound { .. })) {
+            page = read(None).await;
+        }
+        let next = Cursor::start(topic.partition_index()).to_string();
+        or_unused(self.rest, topic, page, || MessagePage { next, ..Default::default() })
+    }
+
+    /// Reads one partition after the other.
+    async fn in_turn(&self, topic: &TopicName, count: u32, mut from: Cursor) -> RestResult<MessagePage> {
+        let (mut page, started) = (MessagePage::default(), Instant::now());
+        loop {
+            let (index, room) = (from.partition.unwrap_or(0), self.limit - page.messages.len());
+            let owners = FanOut::new(self.rest);
+            let part = self.partition(owners, &topic.partition(index), Start::At(from), room).await?;
+            page.messages.extend(part.messages);
+            page.scanned += part.scanned;
+            if part.has_more || index + 1 == count {
+                return Ok(MessagePage { next: part.next, has_more: part.has_more, ..page });
+            }
+            from = Cursor::start(Some(index + 1));
+            if started.elapsed() >= SCAN_TIME_MAX
+                || page.messages.iter().map(size_of).sum::<usize>() >= PAGE_BYTES_MAX
+            {
+                return Ok(MessagePage { next: from.to_string(), has_more: true, ..page });
+            }
+        }
+    }
+
+    /// Merges the newest messages of all partitions by their publish times.
+    async fn newest(&self, topic: &TopicName, count: u32) -> RestResult<MessagePage> {
+        let mut page = MessagePage { next: "latest".to_owned(), ..Default::default() };
+        for some in partitions(topic, 0..count).chunks(MERGED_AT_ONCE) {
+            let read = |partition| async move {
+                self.partition(FanOut::new(self.rest), &partition, Start::Latest, self.limit).await
+            };
+            for part in each(some.to_vec(), read).await? {
+                page.messages.extend(part.messages);
+                page.scanned += part.scanned;
+            }
+            page.messages.sort_by_key(|message| message.publish_time);
+            let mut bytes = 0;
+            let fits = |message: &&BrowsedMessage| {
+                let sum = bytes + size_of(message);
+                std::mem::replace(&mut bytes, sum) < PAGE_BYTES_MAX
+            };
+            let kept = page.messages.iter().rev().take(self.limit).take_while(fits).count();
+            page.messages.drain(..page.messages.len() - kept);
+        }
+        Ok(page)
+    }
+}
+
+/// Redrives from one partition: the one that `id` or `from` names, or else the first.
+async fn redrive(
+    rest: &Rest,
+    req: &Request,
+    KnownTopic(topic): &KnownTopic,
+) -> RestResult<Json<RedriveResult>> {
+    require_persistent(topic)?;
+    let (request, subscription): (RedriveRequest, _) =
+        (req.body_as()?.unwrap_or_default(), req.subscription()?);
+    let limit = request.limit.map_or(MESSAGES_MAX, |limit| limit as usize);
+    if !(1..=MESSAGES_MAX).contains(&limit) {
+        return Err(RestError::bad_request(format!(
+            "{}: limit must be 1 to {MESSAGES_MAX}",
+            Code::BAD_REQUEST
+        )));
+    }
+    let count = partitions_of(rest, topic);
+    let from = match request.id.as_ref().or(request.from.as_ref()) {
+        Some(text) => Cursor::in_topic(text, topic, count)?,
+        None => Cursor::start(count.map_or(topic.partition_index(), |_| Some(0))),
+    };
+    let index = from.partition.unwrap_or(0);
+    let partition = count.map_or_else(|| topic.clone(), |_| topic.partition(index));
+    let job = Redrive {
+        rest: rest.clone(),
+        gateway: Gateway::new(rest, req),
+        topic: partition.clone(),
+        subscription: subscription.clone(),
+        selection: Selection::parse(request.key.as_deref(), request.filter.as_deref())?,
+        from,
+        is_single: request.id.is_some(),
+        limit,
+        to: request.to.as_deref().map(TopicName::parse).transpose()?,
+        is_dry_run: request.dry_run,
+    };
+    let mut result = match (rest.backend.topic(&partition).await, count) {
+        (Ok(_), _) => run_to_end(rest, job).await?,
+        (Err(ApiError::NotOwner(owner)), Some(_)) => {
+            FanOut::new(rest).redrive_on(&owner, &partition, &subscription, &request).await?
+        }
+        (Err(error), _) => or_unused(rest, &partition, Err(error), RedriveResult::default)?,
+    };
+    if result.next.is_none() && request.id.is_none() && count.is_some_and(|count| index + 1 < count) {
+        result.next = Some(Cursor::start(Some(index + 1)).to_string());
+    }
+    Ok(Json(result))
+}
+
+/// Runs a redrive in its own task. If it were cancelled with the client's connection, the messages that it has
+/// sent would not be acknowledged.
+async fn run_to_end(rest: &Rest, job: Redrive) -> RestResult<RedriveResult> {
+    let (done, result) = oneshot::channel();
+    let name = format!("redrive of {}", job.topic);
+    rest.forwarder.core.tasks().spawn(name, OnFailure::Log, async move { drop(done.send(job.run().await)) });
+    let stopped = || ApiError::Unavailable(format!("{}: the broker is stopping", Code::SHUTTING_DOWN));
+    result.await.map_err(|_| stopped())?
+}

@@ -1,0 +1,73 @@
+//! The routes of `explain` and `doctor`. Pulsar has neither.
+
+use super::topic_path;
+use super::topics::{each_target, is_partition};
+use crate::api::ApiError;
+use crate::every_broker::{self, LOCAL};
+use crate::explain::{self, doctor};
+use crate::extract::KnownTopic;
+use crate::query::{Query, QueryKind};
+use crate::request::Request;
+use crate::response::{Json, RestError, RestResult};
+use crate::route::{GET, Route};
+use crate::state::Rest;
+use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_common::names::SubscriptionName;
+use geminga_proto::admin::Diagnosis;
+
+const SUBSCRIPTION: Query = Query::new("subscription", QueryKind::Text, "Explain only this subscription.");
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(GET, topic_path("/explain"), Permission::Topic(TopicOperation::GetStats), explain_topic)
+            .query(&[SUBSCRIPTION])
+            .doc("Say why consumers get nothing, producers are slow or data stays (Geminga extension)"),
+        Route::new(GET, "/admin/v2/doctor", Permission::SuperUser, check_cluster)
+            .query(&[LOCAL])
+            .doc("Check the brokers, bookies and loaded topics (Geminga extension)"),
+    ]
+}
+
+async fn explain_topic(
+    rest: &Rest,
+    req: &Request,
+    KnownTopic(topic): &KnownTopic,
+) -> RestResult<Json<Diagnosis>> {
+    let subscription = req.query(SUBSCRIPTION).map(SubscriptionName::parse).transpose()?;
+    let only = subscription.as_ref();
+    let parts = each_target(rest, topic, |owners, target| async move {
+        match owners.explain(&target, only).await {
+            Ok(part) => Ok(Some(part.findings)),
+            Err(ApiError::SubscriptionNotFound { .. }) => Ok(None),
+            Err(ApiError::TopicNotFound(_)) if is_partition(rest, &target) => {
+                Ok(only.is_none().then(Vec::new))
+            }
+            Err(ApiError::Unavailable(reason) | ApiError::Internal(reason)) => {
+                Ok(Some(vec![explain::unavailable(&target, &reason)]))
+            }
+            Err(error) => Err(error.into()),
+        }
+    });
+    let parts: Vec<_> = parts.await?.into_iter().flatten().collect();
+    match subscription {
+        Some(subscription) if parts.is_empty() => {
+            Err(RestError::from(ApiError::SubscriptionNotFound { topic: topic.clone(), subscription }))
+        }
+        _ => Ok(Json(explain::merge(topic, parts))),
+    }
+}
+
+async fn check_cluster(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<Diagnosis>> {
+    if req.flag(LOCAL) {
+        return Ok(Json(doctor::this_broker(rest).await));
+    }
+    let brokers = every_broker::ask(rest, "/admin/v2/doctor?local=true", doctor::this_broker(rest));
+    let bookies = async {
+        match rest.broker.bookie_admin() {
+            Some(admin) => super::bookies::describe_all(admin).await,
+            None => Ok(Vec::new()),
+        }
+    };
+    let (brokers, bookies) = tokio::join!(brokers, bookies);
+    Ok(Json(doctor::cluster(brokers, bookies)))
+}

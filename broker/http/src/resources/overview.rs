@@ -1,0 +1,242 @@
+//! Summaries of the cluster, of the topics of a namespace and of the ledgers of a topic. Pulsar has none of
+//! them.
+
+use super::topics::{or_unused, refuse_partitioned};
+use super::{namespace_path, topic_path};
+use crate::every_broker::{self, LOCAL};
+use crate::extract::{KnownNamespace, KnownTopic};
+use crate::paths;
+use crate::query::{Query, QueryKind};
+use crate::request::Request;
+use crate::response::{Json, RestResult};
+use crate::route::{GET, Route};
+use crate::state::Rest;
+use futures::{StreamExt as _, TryStreamExt as _};
+use geminga_broker_core::auth::{NamespaceOperation, Permission, Resource, TopicOperation};
+use geminga_broker_core::namespace::DomainMode;
+use geminga_broker_core::topic::snapshot::Snapshot;
+use geminga_common::names::{NamespaceName, TopicName};
+use geminga_proto::admin::{Activity, BrokerOverview, ClusterOverview, TopicPage, TopicSummary};
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+const SEARCH: Query =
+    Query::new("search", QueryKind::Text, "Only topics whose local name contains this text.");
+const OFFSET: Query = Query::new("offset", QueryKind::Integer, "The number of items to skip.");
+const LIMIT: Query =
+    Query::new("limit", QueryKind::Integer, "The most topics: 100 by default, at most 100000.");
+const FIRST: Query = Query::new("first", QueryKind::Text, "The lowest full name of a topic.");
+const LAST: Query = Query::new("last", QueryKind::Text, "The highest full name of a topic.");
+const TOPICS_MAX: usize = 100_000;
+const LEDGERS_PER_PAGE: usize = 50;
+
+pub(crate) fn routes() -> Vec<Route> {
+    let list = Permission::Namespace(NamespaceOperation::GetTopics);
+    vec![
+        Route::new(GET, "/admin/v2/overview", Permission::SuperUser, overview)
+            .query(&[LOCAL])
+            .doc("Get the traffic and backlog of all brokers (Geminga extension)"),
+        Route::new(GET, namespace_path("/topicList"), list, topic_list)
+            .query(&[SEARCH, OFFSET, LIMIT])
+            .doc("List a page of topics with their activity, without loading any (Geminga extension)"),
+        Route::new(GET, namespace_path("/topicActivity"), list, topic_activity)
+            .query(&[SEARCH, FIRST, LAST])
+            .doc("Get the activity of the topics that this broker has loaded (Geminga extension)"),
+        Route::new(GET, topic_path("/ledgers"), Permission::Topic(TopicOperation::GetStats), ledgers)
+            .query(&[OFFSET])
+            .doc("List 50 ledgers of a topic with their locations, newest first (Geminga extension)"),
+    ]
+}
+
+fn activity(topic: &Snapshot) -> Activity {
+    let (subscriptions, [rate_in, throughput_in]) = (&topic.subscriptions, topic.publishing.rates);
+    Activity {
+        topics: 1,
+        producers: topic.publishing.publishers.len() as u64,
+        subscriptions: subscriptions.len() as u64,
+        consumers: subscriptions.iter().map(|sub| sub.consumers.len() as u64).sum(),
+        messages_in: topic.publishing.messages_in,
+        messages_out: topic.messages_out,
+        rate_in,
+        rate_out: subscriptions.iter().fold(0.0, |sum, sub| sum + sub.rates[0]),
+        throughput_in,
+        throughput_out: subscriptions.iter().fold(0.0, |sum, sub| sum + sub.rates[1]),
+        backlog: subscriptions.iter().map(|sub| sub.backlog).sum(),
+        storage_bytes: topic.ledger.bytes,
+    }
+}
+
+async fn this_broker(rest: &Rest) -> ClusterOverview {
+    let (admin, mut total) = (&rest.backend.0, Activity::default());
+    admin.snapshot_all(|_, topic| total += activity(&topic)).await;
+    let bucket = |(bound, count): &(f64, u64)| (bound.is_finite().then_some(*bound), *count);
+    let broker = BrokerOverview {
+        id: admin.cluster().member().name().to_owned(),
+        leader: admin.cluster().repairs().is_none_or(|repair| repair.leader),
+        error: None,
+        version: rest.version.to_string(),
+        bundles: rest.balancing.load().bundles.len() as u64,
+        activity: total,
+        publish_latency: admin.publish_latency().buckets().iter().map(bucket).collect(),
+    };
+    ClusterOverview { activity: total, brokers: vec![broker], ..Default::default() }
+}
+
+async fn overview(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<ClusterOverview>> {
+    if req.flag(LOCAL) {
+        return Ok(Json(this_broker(rest).await));
+    }
+    let mut all = ClusterOverview {
+        cluster: rest.namespaces.defaults().cluster.clone(),
+        tenants: rest.namespaces.tenants().len() as u64,
+        bookies: rest.broker.bookies().await?.len() as u64,
+        ..Default::default()
+    };
+    for (member, answer) in
+        every_broker::ask(rest, "/admin/v2/overview?local=true", this_broker(rest)).await?
+    {
+        match answer {
+            Ok(part) => {
+                all.activity += part.activity;
+                all.brokers.extend(part.brokers);
+            }
+            Err(error) => {
+                let id = member.name().to_owned();
+                all.brokers.push(BrokerOverview { id, error: Some(error), ..Default::default() });
+            }
+        }
+    }
+    Ok(Json(all))
+}
+
+/// The topics of a namespace that a page may show. A partition counts under its partitioned topic's name.
+struct TopicRange<'a> {
+    namespace: &'a NamespaceName,
+    search: &'a str,
+    first: &'a str,
+    last: Option<&'a str>,
+}
+
+fn listed_name(rest: &Rest, topic: &TopicName) -> TopicName {
+    let is_partition = topic.partition_index().is_some() && rest.namespaces.partition_count(topic).is_some();
+    if is_partition { topic.base() } else { topic.clone() }
+}
+
+/// Adds a partition's activity to that of its topic. The partitions have the same subscriptions.
+fn add_partition(sum: &mut Activity, part: Activity) {
+    let subscriptions = sum.subscriptions.max(part.subscriptions);
+    *sum += part;
+    sum.subscriptions = subscriptions;
+}
+
+async fn loaded_here(rest: &Rest, range: &TopicRange<'_>) -> BTreeMap<String, Activity> {
+    let mut topics = rest.backend.0.loaded_topics();
+    topics.retain(|topic| {
+        let name = (topic.name().namespace() == range.namespace).then(|| listed_name(rest, topic.name()));
+        name.is_some_and(|name| {
+            name.local().contains(range.search)
+                && range.first <= name.as_str()
+                && range.last.is_none_or(|last| name.as_str() <= last)
+                && rest.session.allows(Permission::Topic(TopicOperation::GetStats), &Resource::Topic(name))
+        })
+    });
+    let mut sums = BTreeMap::new();
+    let add = |name: &TopicName, topic| {
+        add_partition(sums.entry(listed_name(rest, name).to_string()).or_default(), activity(&topic));
+    };
+    rest.backend.0.snapshot_each(topics, add).await;
+    sums
+}
+
+async fn topic_activity(
+    rest: &Rest,
+    req: &Request,
+    KnownNamespace { name, .. }: &KnownNamespace,
+) -> RestResult<Json<BTreeMap<String, Activity>>> {
+    let [search, first] = [SEARCH, FIRST].map(|parameter| req.query(parameter).unwrap_or(""));
+    Ok(Json(loaded_here(rest, &TopicRange { namespace: name, search, first, last: req.query(LAST) }).await))
+}
+
+async fn topic_list(
+    rest: &Rest,
+    req: &Request,
+    KnownNamespace { name: namespace, .. }: &KnownNamespace,
+) -> RestResult<Json<TopicPage>> {
+    let (search, offset) =
+        (req.query(SEARCH).unwrap_or(""), req.number_up_to(OFFSET, usize::MAX)?.unwrap_or(0));
+    let limit = req.number_up_to(LIMIT, TOPICS_MAX)?.unwrap_or(100);
+    let stored = rest.namespaces.topics(namespace, DomainMode::All).await?;
+    let plain = stored.iter().map(|topic| (listed_name(rest, topic), 0));
+    // The partitioned topics come last, so that their counts replace those of their partitions.
+    let all = plain.chain(rest.namespaces.partitioned_topics(namespace));
+    let matching: BTreeMap<String, u32> = all
+        .filter(|(name, _)| name.local().contains(search))
+        .map(|(name, count)| (name.to_string(), count))
+        .collect();
+    let mut page = TopicPage { total: matching.len() as u64, ..Default::default() };
+    let summary = |(name, partitions)| TopicSummary { name, partitions, activity: None };
+    page.topics = matching.into_iter().skip(offset).take(limit).map(summary).collect();
+    let Some((first, last)) = page.topics.first().zip(page.topics.last()) else { return Ok(Json(page)) };
+    let range = TopicRange { namespace, search, first: &first.name, last: Some(&last.name) };
+    let query =
+        paths::query([(SEARCH.name, Some(search)), (FIRST.name, Some(range.first)), (LAST.name, range.last)]);
+    let target = format!("{}/topicActivity{query}", paths::namespace(namespace));
+    for (member, answer) in every_broker::ask(rest, &target, loaded_here(rest, &range)).await? {
+        let Ok(parts) = answer else {
+            page.unreachable_brokers.push(member.name().to_owned());
+            continue;
+        };
+        for (name, part) in parts {
+            if let Ok(index) = page.topics.binary_search_by(|topic| topic.name.cmp(&name)) {
+                add_partition(page.topics[index].activity.get_or_insert_default(), part);
+            }
+        }
+    }
+    Ok(Json(page))
+}
+
+/// Some ledgers of a topic.
+#[derive(Serialize, JsonSchema)]
+struct LedgerPage {
+    /// The number of the topic's ledgers.
+    total: usize,
+    ledgers: Vec<LedgerLocation>,
+}
+
+/// A ledger, and where it is stored.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct LedgerLocation {
+    ledger_id: u64,
+    entries: u64,
+    size: u64,
+    /// When the ledger was closed, in milliseconds since 1970; null while it is open.
+    closed_at: Option<u64>,
+    /// The bookies that hold parts of it. Empty once only the object store has it.
+    bookies: Vec<String>,
+    offloaded: bool,
+    under_replicated: bool,
+}
+
+async fn ledgers(rest: &Rest, req: &Request, KnownTopic(topic): &KnownTopic) -> RestResult<Json<LedgerPage>> {
+    refuse_partitioned(rest, topic, "a partitioned topic has no ledgers of its own. Name a partition")?;
+    let offset = req.number_up_to(OFFSET, usize::MAX)?.unwrap_or(0);
+    let snapshot = rest.backend.snapshot_of(topic).await;
+    let all = or_unused(rest, topic, snapshot.map(|topic| topic.ledger.ledgers), Vec::new)?;
+    let total = all.len();
+    let locate = all.into_iter().rev().skip(offset).take(LEDGERS_PER_PAGE).map(async |ledger| {
+        let bookies = rest.backend.0.cluster().bookies_of(ledger.id).await;
+        RestResult::Ok(LedgerLocation {
+            ledger_id: ledger.id.0,
+            entries: ledger.entries,
+            size: ledger.bytes,
+            closed_at: ledger.closed_ms,
+            bookies: bookies.map_err(|error| crate::backend::api_error(topic, None, error))?,
+            offloaded: ledger.offloaded,
+            under_replicated: ledger.under_replicated,
+        })
+    });
+    let locate: Vec<_> = locate.collect();
+    Ok(Json(LedgerPage { total, ledgers: futures::stream::iter(locate).buffered(10).try_collect().await? }))
+}
