@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `server` | the HTTP server |
 //! | `routing` | the ordered route table, dispatch with authorization, OpenAPI, gzip |
-//! | `credentials` | the credentials in a request |
+//! | `console` | the web console |
+//! | `credentials`, `origin` | the credentials in a request; the page that a browser's request comes from |
 //! | `resources` | routes and handlers, one file per resource |
 //! | `route`, `path_pattern`, `query` | the route type and its builder, path patterns, query parameters |
 //! | `request`, `extract`, `position` | the parsed request, handler arguments, message ids in bodies |
@@ -27,6 +28,7 @@ pub mod api;
 mod backend;
 pub mod bookie_status;
 mod browse;
+mod console;
 mod credentials;
 mod enforced_policies;
 mod every_broker;
@@ -42,6 +44,7 @@ mod human;
 mod message;
 mod message_headers;
 mod metrics;
+mod origin;
 mod partitioned_stats;
 mod path_pattern;
 mod paths;

@@ -42,6 +42,16 @@ fn form_decode(text: &str) -> Option<String> {
     percent_decode(&text.replace('+', " "))
 }
 
+/// Parses a query, or the body of an HTML form.
+fn parse_fields(text: &str) -> Result<BTreeMap<String, String>, RestError> {
+    let field = |pair: &str| {
+        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+        form_decode(key).zip(form_decode(value))
+    };
+    let fields: Option<_> = text.split('&').filter(|pair| !pair.is_empty()).map(field).collect();
+    fields.ok_or_else(|| RestError::bad_request("invalid percent-encoding in the query string"))
+}
+
 /// Splits a path. Empty segments are dropped, as in Pulsar; the Go client's tests send doubled slashes.
 pub(super) fn path_segments(path: &str) -> Vec<String> {
     path.split('/').filter(|segment| !segment.is_empty()).map(str::to_owned).collect()
@@ -55,14 +65,7 @@ impl Request {
             return Err(RestError::bad_request("the path must not contain %00"));
         }
         let trailing_slash = parts.uri.path().ends_with('/');
-        let mut query = BTreeMap::new();
-        for pair in parts.uri.query().unwrap_or("").split('&').filter(|pair| !pair.is_empty()) {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let decoded = form_decode(key).zip(form_decode(value));
-            let (key, value) = decoded
-                .ok_or_else(|| RestError::bad_request("invalid percent-encoding in the query string"))?;
-            query.insert(key, value);
-        }
+        let query = parse_fields(parts.uri.query().unwrap_or(""))?;
         Ok(Self {
             pattern: None,
             uri: parts.uri,
@@ -77,6 +80,12 @@ impl Request {
 
     pub(super) async fn read_body(&mut self, body: Body) -> Result<(), RestError> {
         self.body = read_body(&self.headers, body).await?;
+        Ok(())
+    }
+
+    /// Reads the body of an HTML form. Its fields replace the query.
+    pub(super) async fn read_form(&mut self, body: Body) -> Result<(), RestError> {
+        self.query = parse_fields(&String::from_utf8_lossy(&read_body(&self.headers, body).await?))?;
         Ok(())
     }
 
@@ -118,7 +127,11 @@ impl Request {
     }
 
     pub(super) fn query(&self, parameter: Query) -> Option<&str> {
-        self.query.get(parameter.name).map(String::as_str)
+        self.query_text(parameter.name)
+    }
+
+    pub(super) fn query_text(&self, name: &str) -> Option<&str> {
+        self.query.get(name).map(String::as_str)
     }
 
     /// A query parameter that is a whole number of at most `max`.

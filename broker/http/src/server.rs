@@ -15,7 +15,7 @@ use geminga_common::listener::Listener;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// Serves the admin API, lookup and metrics.
+/// Serves the admin API, lookup, metrics and the console.
 pub struct HttpServer {
     dispatcher: Arc<Dispatcher>,
     limiter: Arc<ConnectionLimiter>,
@@ -71,7 +71,8 @@ impl HttpServer {
 
     /// Serves on bound listeners until `stop` is cancelled, then finishes the requests in progress.
     pub async fn serve(self, listeners: Vec<Listener>, stop: CancellationToken) {
-        let (clock, router) = (self.dispatcher.core.clock().clone(), dispatch::router(self.dispatcher));
+        let clock = self.dispatcher.core.clock().clone();
+        let router = dispatch::router(self.dispatcher.clone()).merge(crate::console::router(self.dispatcher));
         let ports = listeners.into_iter().map(|listener| {
             serve(listener, self.limiter.clone(), clock.clone(), router.clone(), HEAD_TIMEOUT, stop.clone())
         });

@@ -23,10 +23,7 @@ const NAMES_MAX: usize = 32;
 
 /// Why an expression is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error(
-    "{}: invalid filter at byte {offset}: {reason}. Correct the property {FILTER_PROPERTY}",
-    Code::INVALID_FILTER
-)]
+#[error("{}: invalid filter at byte {offset}: {reason}. Correct the expression", Code::INVALID_FILTER)]
 pub struct FilterError {
     offset: usize,
     reason: &'static str,

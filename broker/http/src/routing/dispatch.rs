@@ -7,12 +7,13 @@ use crate::request::{Request, path_segments};
 use crate::response::{HttpResponse, RestError, RestResult, Retry, empty_response};
 use crate::route::Route;
 use crate::state::Rest;
-use crate::{header_case, websocket};
+use crate::{header_case, origin, websocket};
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::{Extension, State};
-use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 use geminga_broker_core::auth::{Permission, Resource, TopicOperation};
+use geminga_broker_core::namespace::ownership::Member;
 use geminga_broker_core::session::{Admin, Caller};
 use geminga_broker_core::{Core, Session};
 use geminga_common::error::Code;
@@ -72,6 +73,10 @@ async fn dispatch(
 ) -> RestResult<HttpResponse> {
     let (parts, body) = request.into_parts();
     let mut req = Request::parse(parts)?;
+    if method != Method::GET && origin::is_forged(&req.headers) {
+        let reason = format!("{}: a request from a page of another site needs a token", Code::AUTHORIZATION);
+        return Err(RestError::new(StatusCode::FORBIDDEN, reason));
+    }
     let route = table::find(method, &req.segments);
     let session = if route.is_some_and(|route| route.permission == Permission::Public) {
         Session::unauthenticated(dispatcher.core.clone(), connection.address.clone())
@@ -87,24 +92,54 @@ async fn dispatch(
     let Some(route) = route else { return req.read_body(body).await.and(Err(RestError::unknown_path())) };
     let rest = dispatcher.authorize(session, route, &mut req)?;
     req.read_body(body).await?;
-    match audited(route, &rest, method, &req, run_on_owner(route, &rest, method, &req)).await {
+    let work = run_on_owner(route, &rest, method, &req, rest.forwarder.replaces_redirects());
+    match audited(route, &rest, method, &req, work).await {
         Err(error) if connection.is_tls => Err(keep_redirect_on_tls(&rest, error).await),
         result => result,
     }
 }
 
-/// Runs the handler, and again while the topic is moving. If another broker owns the topic and the client may
-/// be unable to reach it, forwards the request instead of redirecting the client.
+/// Serves a request of the console, with the authorization and audit of any other. It runs on `broker`, or else
+/// here or on the topic's owner.
+pub(crate) async fn call(
+    dispatcher: &Dispatcher,
+    session: &Session,
+    connection: &Arc<ConnectionInfo>,
+    broker: Option<&Member>,
+    call: &Call,
+) -> RestResult<Response<Bytes>> {
+    let failed = |error: &dyn std::fmt::Display| RestError::bad_request(error.to_string());
+    let head =
+        axum::http::Request::builder().uri(&call.target).header(header::CONTENT_TYPE, &call.content_type);
+    let head = head.extension(connection.clone()).body(()).map_err(|error| failed(&error))?;
+    let (mut req, method) = (Request::parse(head.into_parts().0)?, &call.method);
+    let route = table::find(method, &req.segments).ok_or_else(RestError::unknown_path)?;
+    let rest = dispatcher.authorize(session.clone(), route, &mut req)?;
+    if let Some(broker) = broker {
+        return rest.forwarder.send(broker, session, call).await;
+    }
+    req.read_body(call.body.clone().into()).await?;
+    let work = run_on_owner(route, &rest, method, &req, true);
+    let (parts, body) = audited(route, &rest, method, &req, work).await?.into_parts();
+    Ok(Response::from_parts(
+        parts,
+        axum::body::to_bytes(body, usize::MAX).await.map_err(|error| failed(&error))?,
+    ))
+}
+
+/// Runs the handler, and again while the topic is moving. If another broker owns the topic, `forwards` decides
+/// between forwarding the request and redirecting the client.
 async fn run_on_owner(
     route: &Route,
     rest: &Rest,
     method: &Method,
     req: &Request,
+    forwards: bool,
 ) -> RestResult<HttpResponse> {
     let backoff = rest.forwarder.backoff();
     loop {
         let result = match (route.handler)(rest, req).await {
-            Err(RestError { redirect_to: Some(owner), .. }) if rest.forwarder.replaces_redirects() => {
+            Err(RestError { redirect_to: Some(owner), .. }) if forwards => {
                 let answer = rest.forwarder.send(&owner, &rest.session, &Call::of(method, req)).await;
                 answer.map(|answer| answer.map(Body::from))
             }

@@ -7,11 +7,11 @@ use super::options::{self, ConsumerSettings};
 use super::producer::ProducerConnection;
 use super::socket::{Close, Socket};
 use crate::gateway::Gateway;
+use crate::origin::is_own_origin;
 use crate::request::Request;
 use crate::response::{HttpResponse, Reply, ResponseSpec, RestError, RestResult, empty_response};
 use crate::route::{ANY, GET, Route};
 use crate::state::Rest;
-use axum::http::uri::Authority;
 use axum::http::{HeaderValue, StatusCode, header};
 use futures::future::OptionFuture;
 use geminga_broker_core::auth::{Credentials, Permission, Resource, TopicOperation};
@@ -19,7 +19,6 @@ use geminga_common::connections::ConnectionPermit;
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_common::tasks::OnFailure;
 use hyper::upgrade::OnUpgrade;
-use std::net::IpAddr;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
@@ -139,18 +138,6 @@ impl Handshake {
     }
 }
 
-/// Whether a page of `origin` comes from this server, which the client knows as `host`. With `must_be_local`,
-/// the host must also be one that no outside DNS server controls, or a page could rebind its own name to the
-/// loopback address.
-fn is_own_origin(origin: &str, host: &str, must_be_local: bool) -> bool {
-    let is_local = |host: Authority| {
-        let name = host.host().trim_matches(['[', ']']);
-        name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
-    };
-    origin.split_once("://").is_some_and(|(_, authority)| authority.eq_ignore_ascii_case(host))
-        && (!must_be_local || host.parse().is_ok_and(is_local))
-}
-
 async fn producer(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Upgraded> {
     let settings = options::producer(req)?;
     let handshake = Handshake::check(rest, req, vec![(PRODUCE, Resource::Topic(topic.clone()))]).await?;
@@ -179,25 +166,4 @@ async fn subscribe(
     let handshake = Handshake::check(rest, req, needs).await?;
     let connection = ConsumerConnection::open(handshake.gateway.clone(), topic.clone(), settings).await?;
     Ok(handshake.accept(connection))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_own_origin_under_a_local_name_may_use_a_loopback_server() {
-        for (origin, host, on_loopback, elsewhere) in [
-            ("http://localhost:8080", "localhost:8080", true, true),
-            ("https://[::1]:8443", "[::1]:8443", true, true),
-            ("http://127.0.0.1:8080", "127.0.0.1:8080", true, true),
-            ("http://rebound.example:8080", "rebound.example:8080", false, true),
-            ("http://localhost:3000", "localhost:8080", false, false),
-            ("https://other.example", "localhost:8080", false, false),
-            ("null", "localhost:8080", false, false),
-        ] {
-            let allowed = [true, false].map(|must_be_local| is_own_origin(origin, host, must_be_local));
-            assert_eq!(allowed, [on_loopback, elsewhere], "{origin} {host}");
-        }
-    }
 }

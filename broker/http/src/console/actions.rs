@@ -1,0 +1,129 @@
+//! What the console's forms do.
+
+use super::render::Outcome;
+use super::topic_pages;
+use super::visit::Visit;
+use crate::browse::Cursor;
+use crate::paths;
+use crate::response::{RestError, RestResult};
+use axum::http::{Method, StatusCode};
+use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName, percent_encode};
+use geminga_proto::admin::{RedriveRequest, RedriveResult};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// After this time, a redrive shows its result and offers to continue.
+const REDRIVE_TIME: Duration = Duration::from_secs(15);
+
+/// Shows a page of a topic with one of the notices in `parts.html`.
+fn done(page: &str, topic: &TopicName, notice: &str) -> Outcome {
+    let query = paths::query([("topic", Some(topic.as_str())), ("done", Some(notice))]);
+    Outcome::redirect(format!("/console/{page}{query}"))
+}
+
+pub(super) async fn create_topic(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let namespace = NamespaceName::parse(visit.required("namespace")?)?;
+    let topic = TopicName::new(Domain::Persistent, namespace, visit.required("name")?.trim())?;
+    let invalid = |_| RestError::bad_request("The number of partitions must be a whole number.");
+    match visit.field("partitions").map_or(Ok(0), str::parse::<u32>).map_err(invalid)? {
+        0 => visit.call(Method::PUT, &paths::topic(&topic), None).await?,
+        count => {
+            visit
+                .call(Method::PUT, &format!("{}/partitions", paths::topic(&topic)), Some(json!(count)))
+                .await?
+        }
+    };
+    Ok(done("topic", &topic, "created"))
+}
+
+pub(super) async fn publish(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let topic = visit.topic()?;
+    let lines = visit.field("properties").unwrap_or_default().lines().filter(|line| !line.trim().is_empty());
+    let pairs: Option<BTreeMap<_, _>> = lines.map(|line| line.split_once('=')).collect();
+    let properties =
+        pairs.ok_or_else(|| RestError::bad_request("Write each property on its own line, as name=value."))?;
+    // Browsers send the line breaks of a text area as CRLF.
+    let payload = visit.field("value").unwrap_or_default().replace("\r\n", "\n");
+    let mut request =
+        json!({ "messages": [{ "payload": payload, "key": visit.field("key"), "properties": properties }] });
+    let name = paths::topic_name(&topic.base());
+    match visit.get(&format!("/admin/v2/schemas/{}/schema", name.split_once('/').unwrap_or_default().1)).await
+    {
+        Ok(schema) => request["schemaVersion"] = schema["version"].clone(),
+        Err(error) if error.status == StatusCode::NOT_FOUND => {
+            request["valueSchema"] = json!(r#"{"type":"BYTES"}"#)
+        }
+        Err(error) => return Err(error),
+    }
+    let answer =
+        visit.call(Method::POST, &format!("/topics/{}", paths::topic_name(&topic)), Some(request)).await?;
+    match answer["messagePublishResults"][0]["errorMsg"].as_str() {
+        Some(reason) => Err(RestError::new(StatusCode::SERVICE_UNAVAILABLE, reason)),
+        None => Ok(done("publish", &topic, "published")),
+    }
+}
+
+pub(super) async fn seek(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let (topic, name) = (visit.topic()?, SubscriptionName::parse(visit.required("subscription")?)?);
+    let (mut target, mut body) = (topic.clone(), None);
+    let suffix = match visit.required("to")? {
+        "earliest" => "resetcursor/0".to_owned(),
+        "latest" => "skip_all".to_owned(),
+        "time" => format!(
+            "resetcursor/{}",
+            visit.time("time")?.ok_or_else(|| RestError::bad_request("Choose a time."))?
+        ),
+        _ => {
+            let count = visit.metadata()?.namespaces().partitioned(&topic).map(|record| record.partitions);
+            let Cursor { partition, position, index } =
+                Cursor::in_topic(visit.required("id")?.trim(), &topic, count)?;
+            target = partition.map_or(target, |index| topic.base().partition(index));
+            let batch_index = (index > 0).then_some(index);
+            body = Some(
+                json!({ "ledgerId": position.ledger.0, "entryId": position.entry.0, "batchIndex": batch_index }),
+            );
+            "resetcursor".to_owned()
+        }
+    };
+    let path = format!("{}{}/{suffix}", paths::topic(&target), paths::subscription(&name));
+    visit.call(Method::POST, &path, body).await?;
+    Ok(done("topic", &topic, "moved"))
+}
+
+pub(super) async fn redrive(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let (path, started) = (topic_pages::redrive_path(&visit.topic()?)? + "/redrive", Instant::now());
+    let field = |name| visit.field(name).map(str::to_owned);
+    let mut request = RedriveRequest {
+        filter: field("filter"),
+        key: field("key"),
+        id: field("only"),
+        to: field("to"),
+        dry_run: visit.field("run").or(visit.field("only")).is_none(),
+        ..Default::default()
+    };
+    let mut total = RedriveResult::default();
+    loop {
+        let answer = visit.call(Method::POST, &path, Some(json!(request))).await?;
+        let part: RedriveResult = crate::request::typed(answer)?;
+        for (sums, counts) in [(&mut total.redriven, part.redriven), (&mut total.skipped, part.skipped)] {
+            counts.into_iter().for_each(|(name, count)| *sums.entry(name).or_default() += count);
+        }
+        request.from = part.next;
+        if request.from.is_none() || started.elapsed() >= REDRIVE_TIME {
+            let mut result = json!(total);
+            (result["dryRun"], result["more"]) =
+                (Value::from(request.dry_run), Value::from(request.from.is_some()));
+            return topic_pages::dead_letters(visit, Some(result)).await;
+        }
+    }
+}
+
+pub(super) async fn drain(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let method = if visit.field("stop").is_some() { Method::DELETE } else { Method::PUT };
+    visit
+        .call(method, &format!("/admin/v2/bookies/drain/{}", percent_encode(visit.required("bookie")?)), None)
+        .await?;
+    Ok(Outcome::redirect("/console/bookies".to_owned()))
+}

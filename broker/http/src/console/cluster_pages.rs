@@ -1,0 +1,64 @@
+//! The data of the pages about the cluster: overview, tenants, brokers and bookies.
+
+use super::render::Outcome;
+use super::visit::{PAGE_ROWS, Visit, section};
+use crate::forward::Call;
+use crate::response::RestResult;
+use axum::http::Method;
+use futures::future::join_all;
+use geminga_broker_core::auth::{Permission, Resource};
+use geminga_common::names::percent_encode;
+use serde_json::json;
+
+pub(super) async fn overview(visit: &Visit<'_>) -> RestResult<Outcome> {
+    if !visit.is_operator() {
+        return Ok(Outcome::redirect("/console/topics".to_owned()));
+    }
+    let (overview, doctor) = tokio::join!(visit.get("/admin/v2/overview"), visit.get("/admin/v2/doctor"));
+    Ok(Outcome::Page("overview", json!({ "overview": section(overview), "doctor": section(doctor) })))
+}
+
+pub(super) async fn tenants(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let admin = visit.metadata()?;
+    let mut names = admin.namespaces().tenants();
+    names.retain(|name| visit.session.allows(Permission::TenantAdmin, &Resource::Tenant(name.clone())));
+    let row = async |name: &geminga_common::names::TenantName| {
+        let encoded = percent_encode(name.as_str());
+        let get = async |target: String| section(visit.get(&target).await);
+        json!({
+            "name": name.as_str(),
+            "usage": get(format!("/admin/v2/tenants/{encoded}/usage")).await,
+            "quota": get(format!("/admin/v2/tenants/{encoded}/quota")).await,
+            "namespaces": admin.namespaces().namespaces_of(name).iter().map(ToString::to_string).collect::<Vec<_>>(),
+        })
+    };
+    let rows: Vec<_> = names.iter().skip(visit.offset()).take(PAGE_ROWS).map(row).collect();
+    Ok(Outcome::Page("tenants", json!({ "total": names.len(), "tenants": join_all(rows).await })))
+}
+
+pub(super) async fn brokers(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let mut overview = visit.get("/admin/v2/overview").await?;
+    let cluster = percent_encode(overview["cluster"].as_str().unwrap_or_default());
+    for broker in overview["brokers"].as_array_mut().into_iter().flatten() {
+        let id = percent_encode(broker["id"].as_str().unwrap_or_default());
+        broker["owned"] =
+            section(visit.get(&format!("/admin/v2/brokers/{cluster}/{id}/ownedNamespaces")).await);
+    }
+    Ok(Outcome::Page("brokers", overview))
+}
+
+pub(super) async fn bookies(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let admin = visit.metadata()?;
+    if admin.cluster().bookie_admin().is_none() {
+        return Ok(Outcome::Page(
+            "bookies",
+            json!({ "standalone": visit.get("/admin/v2/bookies/all").await? }),
+        ));
+    }
+    let bookies = visit.get("/admin/v2/bookies/status").await?;
+    // Only the leader knows the progress of repair.
+    let leader = admin.cluster().leader().await?.filter(|leader| leader != admin.cluster().member());
+    let call = Call::new(Method::GET, "/admin/v2/bookies/repair".to_owned(), None);
+    let repair = section(visit.call_on(leader.as_ref(), &call).await);
+    Ok(Outcome::Page("bookies", json!({ "bookies": bookies, "repair": repair })))
+}

@@ -1,0 +1,112 @@
+//! The data of the pages about topics: the list, one topic, its messages and its dead letters.
+
+use super::render::Outcome;
+use super::visit::{PAGE_ROWS, Visit, section};
+use crate::paths;
+use crate::response::RestResult;
+use geminga_broker_core::auth::{NamespaceOperation, Permission, Resource};
+use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
+use geminga_proto::admin::REDRIVE_SUBSCRIPTION;
+use serde_json::{Value, json};
+
+/// The most namespaces that the list offers. Others can be typed.
+const SUGGESTIONS_MAX: usize = 1000;
+/// The part of a value that a list of messages shows, and that the page of a single message shows.
+const VALUE_BYTES: [&str; 2] = ["2048", "1048576"];
+
+pub(super) async fn list(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let may_list = |name: &NamespaceName| {
+        let permission = Permission::Namespace(NamespaceOperation::GetTopics);
+        visit.session.allows(permission, &Resource::Namespace(name.clone()))
+    };
+    let all = visit.metadata()?.namespaces().all_namespaces();
+    let known: Vec<_> = all.into_iter().filter(may_list).take(SUGGESTIONS_MAX).collect();
+    let namespace = match visit.field("namespace") {
+        Some(name) => Some(NamespaceName::parse(name)?),
+        None => {
+            known.iter().find(|name| **name == NamespaceName::public_default()).or(known.first()).cloned()
+        }
+    };
+    let mut page = json!({ "error": "You may not list any namespace. Open a topic by its name." });
+    if let Some(namespace) = &namespace {
+        let (offset, limit) = (visit.offset().to_string(), PAGE_ROWS.to_string());
+        let query = paths::query([
+            ("search", visit.field("search")),
+            ("offset", Some(&*offset)),
+            ("limit", Some(&*limit)),
+        ]);
+        page = section(visit.get(&format!("{}/topicList{query}", paths::namespace(namespace))).await);
+    }
+    let namespaces: Vec<_> = known.iter().map(NamespaceName::as_str).collect();
+    let namespace = namespace.as_ref().map_or("", NamespaceName::as_str);
+    Ok(Outcome::Page("topics", json!({ "namespaces": namespaces, "namespace": namespace, "list": page })))
+}
+
+/// The topic that the request names, with the data of its pages' common heading. Fails if it does not exist.
+async fn heading(visit: &Visit<'_>) -> RestResult<(TopicName, Value)> {
+    let topic = visit.topic()?;
+    let properties = visit.get(&format!("{}/properties", paths::topic(&topic))).await?;
+    let partitions = visit.metadata()?.namespaces().partition_count(&topic).unwrap_or(0);
+    let heading = json!({
+        "name": topic.as_str(),
+        "local": topic.local(),
+        "namespace": topic.namespace().as_str(),
+        "base": topic.base().as_str(),
+        "partitions": partitions,
+        "partition": topic.partition_index(),
+        "properties": properties,
+    });
+    Ok((topic, heading))
+}
+
+pub(super) async fn detail(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let (topic, heading) = heading(visit).await?;
+    let is_partitioned = heading["partitions"] != 0 && topic.partition_index().is_none();
+    let get = async |suffix: &str| section(visit.get(&format!("{}/{suffix}", paths::topic(&topic))).await);
+    let ledgers = async {
+        if is_partitioned { Value::Null } else { get(&format!("ledgers?offset={}", visit.offset())).await }
+    };
+    let stats = get(if is_partitioned { "partitioned-stats" } else { "stats" });
+    let (stats, explain, ledgers) = tokio::join!(stats, get("explain"), ledgers);
+    Ok(Outcome::Page(
+        "topic",
+        json!({ "topic": heading, "stats": stats, "explain": explain, "ledgers": ledgers }),
+    ))
+}
+
+/// The query of a page of messages, from the fields of the search form.
+fn page_query(visit: &Visit<'_>, default_start: &str) -> RestResult<String> {
+    let (id, since) = (visit.field("id").map(str::trim), visit.time("since")?.map(|ms| ms.to_string()));
+    let start = if since.is_some() { "earliest" } else { visit.field("start").unwrap_or(default_start) };
+    Ok(paths::query([
+        ("from", id.or(visit.field("from")).or(Some(start))),
+        ("since", since.as_deref()),
+        ("key", visit.field("key")),
+        ("filter", visit.field("filter")),
+        ("limit", Some(if id.is_some() { "1" } else { "25" })),
+        ("maxValueBytes", Some(VALUE_BYTES[usize::from(id.is_some())])),
+    ]))
+}
+
+pub(super) async fn messages(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let (topic, heading) = heading(visit).await?;
+    let page = visit.get(&format!("{}/messages{}", paths::topic(&topic), page_query(visit, "latest")?)).await;
+    Ok(Outcome::Page("messages", json!({ "topic": heading, "page": section(page) })))
+}
+
+pub(super) async fn publish_form(visit: &Visit<'_>) -> RestResult<Outcome> {
+    Ok(Outcome::Page("publish", json!({ "topic": heading(visit).await?.1 })))
+}
+
+/// The path of the subscription that records redrives.
+pub(super) fn redrive_path(topic: &TopicName) -> RestResult<String> {
+    Ok(paths::topic(topic) + &paths::subscription(&SubscriptionName::parse(REDRIVE_SUBSCRIPTION)?))
+}
+
+/// `result` is that of the redrive that the request has run.
+pub(super) async fn dead_letters(visit: &Visit<'_>, result: Option<Value>) -> RestResult<Outcome> {
+    let (topic, heading) = heading(visit).await?;
+    let page =
+        visit.get(&format!("{}/deadLetters{}", redrive_path(&topic)?, page_query(visit, "earliest")?)).await;
+    Ok(Outcome::Page("dead-letters", json!({ "topic": heading, "page": section(page), "result": result })))
+}

@@ -1,0 +1,105 @@
+//! One request to the console: its fields, its user, and REST calls on that user's behalf.
+
+use crate::forward::{self, Call};
+use crate::producer_message::parse_iso;
+use crate::request::Request;
+use crate::response::{RestError, RestResult};
+use crate::routing::dispatch::{self, Dispatcher};
+use axum::http::{Method, StatusCode};
+use geminga_broker_core::Session;
+use geminga_broker_core::auth::{Permission, Principal, Resource};
+use geminga_broker_core::namespace::ownership::Member;
+use geminga_broker_core::session::Admin;
+use geminga_common::http::ConnectionInfo;
+use geminga_common::names::TopicName;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The rows of a paged table.
+pub(super) const PAGE_ROWS: usize = 50;
+
+pub(super) struct Visit<'a> {
+    pub(super) dispatcher: &'a Dispatcher,
+    pub(super) connection: Arc<ConnectionInfo>,
+    pub(super) session: Session,
+    pub(super) req: Request,
+}
+
+impl Visit<'_> {
+    /// A field of the form or the query. An empty field counts as missing.
+    pub(super) fn field(&self, name: &str) -> Option<&str> {
+        self.req.query_text(name).filter(|text| !text.is_empty())
+    }
+
+    pub(super) fn required(&self, name: &str) -> RestResult<&str> {
+        self.field(name).ok_or_else(|| RestError::bad_request(format!("The field \"{name}\" is empty.")))
+    }
+
+    pub(super) fn topic(&self) -> RestResult<TopicName> {
+        Ok(TopicName::parse(self.required("topic")?)?)
+    }
+
+    /// The number of rows before this page of a table.
+    pub(super) fn offset(&self) -> usize {
+        self.field("offset").and_then(|text| text.parse::<u32>().ok()).unwrap_or(0) as usize
+    }
+
+    /// A `datetime-local` field, read as UTC, in milliseconds since 1970.
+    pub(super) fn time(&self, name: &str) -> RestResult<Option<u64>> {
+        let parse = |text: &str| parse_iso(&format!("{text}Z")).or_else(|| parse_iso(&format!("{text}:00Z")));
+        let invalid = || RestError::bad_request("Write the time like 2024-05-01T12:00:00, in UTC.");
+        self.field(name).map(|text| parse(text).ok_or_else(invalid)).transpose()
+    }
+
+    pub(super) fn is_operator(&self) -> bool {
+        self.session.allows(Permission::SuperUser, &Resource::Cluster)
+    }
+
+    /// The cached metadata. Show only what [`Session::allows`] the user to see.
+    pub(super) fn metadata(&self) -> RestResult<Admin> {
+        let admin = self.session.admin(Permission::Authenticated, &Resource::Cluster);
+        admin.map_err(|refusal| RestError::new(StatusCode::FORBIDDEN, refusal.to_string()))
+    }
+
+    /// The values that every template gets.
+    pub(super) fn frame(&self) -> Value {
+        let role = match self.session.principal() {
+            Principal::Unauthenticated => None,
+            Principal::Role(role) | Principal::Proxied { original: role, .. } => Some(&**role),
+        };
+        let form: serde_json::Map<_, _> =
+            self.req.query_names().map(|name| (name.to_owned(), json!(self.req.query_text(name)))).collect();
+        json!({
+            "role": role,
+            "operator": self.is_operator(),
+            "cluster": self.metadata().ok().map(|admin| admin.namespaces().defaults().cluster.clone()),
+            "form": form,
+            "offset": self.offset(),
+            "page_rows": PAGE_ROWS,
+        })
+    }
+
+    pub(super) async fn get(&self, target: &str) -> RestResult<Value> {
+        self.call(Method::GET, target, None).await
+    }
+
+    pub(super) async fn call(&self, method: Method, target: &str, body: Option<Value>) -> RestResult<Value> {
+        self.call_on(None, &Call::new(method, target.to_owned(), body.as_ref())).await
+    }
+
+    /// Makes a REST call on `broker`, or else on whichever broker serves it. An empty answer is null.
+    pub(super) async fn call_on(&self, broker: Option<&Member>, call: &Call) -> RestResult<Value> {
+        let response = dispatch::call(self.dispatcher, &self.session, &self.connection, broker, call).await?;
+        if !response.status().is_success() {
+            return Err(RestError::new(response.status(), forward::reason(&response)));
+        }
+        let body = if response.body().is_empty() { b"null" } else { &response.body()[..] };
+        serde_json::from_slice(body)
+            .map_err(|error| RestError::new(StatusCode::BAD_GATEWAY, error.to_string()))
+    }
+}
+
+/// The data of one section of a page, or its error, so that the other sections are still shown.
+pub(super) fn section(result: RestResult<Value>) -> Value {
+    result.unwrap_or_else(|error| json!({ "error": error.reason }))
+}
