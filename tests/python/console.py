@@ -156,7 +156,7 @@ def main(binary):
     with tempfile.TemporaryDirectory() as directory, sync_playwright() as playwright:
         root = Path(directory)
         (root / "secret.key").write_bytes(SECRET)
-        (root / "geminga.toml").write_text(CONFIG)
+        (root / "geminga.toml").write_text(CONFIG.replace("secret.key", f"{root}/secret.key"))
         server = Server(binary, f"{root}/data", f"{root}/geminga.toml").start()
         logger = pulsar.FileLogger(pulsar.LoggerLevel.Warn, f"{root}/client.log")
         client = pulsar.Client(server.url, pulsar.AuthenticationToken(token("admin")), logger=logger)

@@ -40,8 +40,10 @@ def cluster_state(c, cluster):
     overview = c.call("GET", "overview")
     expect(sorted((it["leader"], "error" in it) for it in overview["brokers"]), [(False, False), (True, False)], "brokers")
     assert not causes(c) & {"broker_unhealthy", "bookie_down", "broker_unreachable"}
-    [ledger] = c.call("GET", f"{topic}/ledgers")["ledgers"]
-    expect(len(ledger["bookies"]), 3, "the bookies of a ledger")
+    c.unload(topic)
+    producer.send(b"in a second ledger")
+    ledger, closed = c.call("GET", f"{topic}/ledgers")["ledgers"]
+    expect([(len(it["bookies"]), it["closedAt"] is None) for it in (ledger, closed)], [(3, True), (3, False)], "ledgers")
     for page in ["bookies", f"topic?topic={topic}"]:
         assert all(bookie in console(c, page) for bookie in ledger["bookies"]), page
     assert all(broker["id"] in console(c, "brokers") for broker in overview["brokers"])

@@ -8,13 +8,12 @@ use crate::namespace::NamespaceError;
 use crate::namespace::ownership::Member;
 use crate::storage::Storage;
 use geminga_bookie_client::placement::PlacementStats;
-use geminga_bookie_client::record::LedgerRecord;
+use geminga_bookie_client::record::{Fragment, LedgerRecord};
 use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
 use geminga_broker_storage::repair;
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::ids::LedgerId;
 use geminga_common::metadata::{MetaError, Record, list_all};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -143,16 +142,15 @@ impl Cluster {
         })
     }
 
-    /// The sorted names of the bookies that hold parts of a ledger; none once it is deleted from them.
-    pub async fn bookies_of(&self, ledger: LedgerId) -> Result<Vec<String>, TopicError> {
+    /// The fragments of a ledger that is open, or that its topic has not yet recorded as closed.
+    pub(crate) async fn fragments_of(&self, ledger: LedgerId) -> Result<Vec<Fragment>, TopicError> {
         let stored = self.storage.metadata.get(&self.storage.keys.ledger(ledger)).await;
         let stored = stored.map_err(|error| TopicError::Metadata(error.code(), error.to_string()))?;
-        let record = stored.map(|stored| LedgerRecord::decode(&stored.value)).transpose();
-        let record =
-            record.map_err(|error| TopicError::Metadata(Code::RECORD_UNREADABLE, error.to_string()))?;
-        let ensembles = record.iter().flat_map(|record| &record.fragments).flat_map(|it| &it.ensemble);
-        let names: BTreeSet<_> = ensembles.flatten().map(|bookie| bookie.id.to_string()).collect();
-        Ok(names.into_iter().collect())
+        // The topic has closed the ledger since it was asked.
+        let record = LedgerRecord::decode(&stored.ok_or(TopicError::NotReady)?.value);
+        Ok(record
+            .map_err(|error| TopicError::Metadata(Code::RECORD_UNREADABLE, error.to_string()))?
+            .fragments)
     }
 
     /// Drains, racks and affinity groups; `None` on a standalone server.

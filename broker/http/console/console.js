@@ -2,7 +2,7 @@
 "use strict";
 
 const POLL_MS = 2000;
-const WINDOW_MS = 120000;
+const WINDOW_MS = 60000;
 const REFRESH_MS = 5000;
 
 /**
@@ -87,7 +87,7 @@ function draw(id, labels, points) {
     shape("line", { x1: 40, x2: 358, y1: y(value), y2: y(value) }),
     shape("text", { x: 34, y: y(value) + 4, "text-anchor": "end" }, compact.format(value)),
   ]);
-  shapes.push(shape("text", { x: 40, y: 165 }, "2 min ago"), shape("text", { x: 358, y: 165, "text-anchor": "end" }, "now"));
+  shapes.push(shape("text", { x: 40, y: 165 }, "1 min ago"), shape("text", { x: 358, y: 165, "text-anchor": "end" }, "now"));
   const legend = labels.map((label, index) => {
     const line = points.flatMap(({ time, values }) => {
       const value = values[index];

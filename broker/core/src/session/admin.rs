@@ -16,11 +16,12 @@ use crate::topic::snapshot::Snapshot;
 use crate::topic::{AdminRequest, TopicHandle};
 use futures::StreamExt as _;
 use geminga_common::clock::Clock;
+use geminga_common::ids::LedgerId;
 use geminga_common::metadata::MetaError;
 use geminga_common::metrics::HistogramSnapshot;
 use geminga_common::names::{TenantName, TopicName};
 use geminga_offload::Tier;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -146,6 +147,17 @@ impl Admin {
     /// Loads an existing topic.
     pub async fn topic(&self, name: &TopicName) -> Result<TopicHandle, TopicError> {
         self.core.topics.open(name, false).await
+    }
+
+    /// The sorted names of the bookies that hold parts of a topic's ledger.
+    pub async fn bookies_of(&self, name: &TopicName, ledger: LedgerId) -> Result<Vec<String>, TopicError> {
+        let fragments =
+            match self.topic(name).await?.admin(|reply| AdminRequest::Fragments(ledger, reply)).await? {
+                Some(fragments) => fragments,
+                None => self.cluster().fragments_of(ledger).await?,
+            };
+        let bookies = fragments.iter().flat_map(|fragment| &fragment.ensemble).flatten();
+        Ok(bookies.map(|bookie| bookie.id.to_string()).collect::<BTreeSet<_>>().into_iter().collect())
     }
 
     /// Loads a topic, and creates it if its namespace allows auto-creation.

@@ -23,6 +23,13 @@ impl TopicTask {
             }
             AdminRequest::Snapshot(reply) => reply.send(Ok(self.snapshot())),
             AdminRequest::Rules(reply) => reply.send(Ok(RulesSnapshot::of(topic))),
+            AdminRequest::Fragments(ledger, reply) => {
+                reply.send(Ok(topic
+                    .log
+                    .ledgers()
+                    .and_then(|log| log.fragments_of(ledger))
+                    .map(<[_]>::to_vec)));
+            }
             AdminRequest::Browse(range, reply) => browse::read(subs, topic, range, reply),
             AdminRequest::Acknowledge(name, ids, reply) => {
                 browse::acknowledge(subs, topic, &name, &ids, reply)

@@ -6,8 +6,9 @@ use super::snapshot::{ConsumerStats, OffloadProgress, OffloadStatus, RulesSnapsh
 use crate::dispatch::{KeySharedMode, SubscriptionType};
 use crate::reply::Reply;
 use geminga_bookie_client::entry::Payload;
+use geminga_bookie_client::record::Fragment;
 use geminga_broker_storage::managed_ledger::ReadEntry;
-use geminga_common::ids::Position;
+use geminga_common::ids::{LedgerId, Position};
 use geminga_common::names::SubscriptionName;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -290,6 +291,8 @@ pub enum AdminRequest {
     Snapshot(Reply<Snapshot>),
     /// Returns the limits and retention rules in effect.
     Rules(Reply<RulesSnapshot>),
+    /// Returns where a ledger is stored; `None` if it is not one of the closed ledgers.
+    Fragments(LedgerId, Reply<Option<Vec<Fragment>>>),
     /// Reads some entries, without any effect on subscriptions.
     Browse(BrowseRange, Reply<BrowsedEntries>),
     /// Acknowledges messages on a subscription, and answers once that is durable.

@@ -69,7 +69,7 @@ fn storage_fails(facts: &Facts) -> Option<Finding> {
         format!("creating a ledger failed {} ago", facts.since(failed_ms))
     } else if facts.is_storage_stalled {
         let writes = count(ledger.pending_appends as u64, "waiting write");
-        format!("none of {writes} was confirmed within {} s", STALL_TIME.as_secs())
+        format!("it has confirmed nothing for {} s, with {writes}", STALL_TIME.as_secs())
     } else {
         return None;
     };

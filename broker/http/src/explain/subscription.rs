@@ -221,7 +221,7 @@ impl Rules<'_> {
         } else if stored > 0 && sub.messages_out == 0 && sub.filtered[1] == 0 && sub.expired == 0 {
             let text = format!(
                 "is at the end of the topic and gets only new messages. The {} stored before its position were \
-                 acknowledged earlier, or published before it was created.",
+                 acknowledged earlier, or published before it was created. A seek delivers them, possibly again.",
                 count(stored, "entry")
             );
             self.say("at_end", Info, &text, self.command("seek", "--to earliest"))

@@ -75,7 +75,7 @@ async fn this_broker(rest: &Rest) -> ClusterOverview {
         id: admin.cluster().member().name().to_owned(),
         leader: admin.cluster().repairs().is_none_or(|repair| repair.leader),
         error: None,
-        version: rest.version.to_string(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         bundles: rest.balancing.load().bundles.len() as u64,
         activity: total,
         publish_latency: admin.publish_latency().buckets().iter().map(bucket).collect(),
@@ -224,9 +224,10 @@ async fn ledgers(rest: &Rest, req: &Request, KnownTopic(topic): &KnownTopic) -> 
     let offset = req.number_up_to(OFFSET, usize::MAX)?.unwrap_or(0);
     let snapshot = rest.backend.snapshot_of(topic).await;
     let all = or_unused(rest, topic, snapshot.map(|topic| topic.ledger.ledgers), Vec::new)?;
+    let all = if topic.is_persistent() { all } else { Vec::new() };
     let total = all.len();
     let locate = all.into_iter().rev().skip(offset).take(LEDGERS_PER_PAGE).map(async |ledger| {
-        let bookies = rest.backend.0.cluster().bookies_of(ledger.id).await;
+        let bookies = rest.backend.0.bookies_of(topic, ledger.id).await;
         RestResult::Ok(LedgerLocation {
             ledger_id: ledger.id.0,
             entries: ledger.entries,

@@ -8,6 +8,7 @@ use super::offload::{Due, LedgerReader, LedgerTotals, Rules, due};
 use super::state::Segment;
 use super::stats::{self, EntryTime, Stats};
 use super::write_path::Life;
+use geminga_bookie_client::record::Fragment;
 use geminga_common::ids::{LedgerId, Position, TopicId};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::names::TopicName;
@@ -25,6 +26,14 @@ impl ManagedLedger {
     #[must_use]
     pub fn topic(&self) -> &TopicName {
         &self.cx.topic
+    }
+
+    /// The fragments of a closed ledger on the bookies; none once only the object store has it. `None` for
+    /// any other ledger.
+    #[must_use]
+    pub fn fragments_of(&self, ledger: LedgerId) -> Option<&[Fragment]> {
+        let segment = self.state().segment(ledger)?;
+        Some(if segment.offload.on_bookies() { &segment.ledger().fragments } else { &[] })
     }
 
     /// The topic's id. A topic that is deleted and created again gets a new one.
