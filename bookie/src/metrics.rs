@@ -1,15 +1,22 @@
 //! The store's Prometheus metrics.
 
+mod bookkeeper;
+
+pub(crate) use bookkeeper::EngineGauges;
+
 use crate::{Bookie, Health, StoreStats};
 use geminga_common::metrics::{Labels, LatencyHistogram, Metric, Page, SizeHistogram};
+use geminga_common::trace::SpanLimiter;
 
-/// The histograms of a store, shared by all shards. Each gets one sample per journal write or read request,
+/// The histograms of a store, shared by all shards. Each gets one sample per journal write or request,
 /// never one per entry.
 #[derive(Debug, Default)]
 pub(crate) struct Histograms {
     pub(crate) journal_write: LatencyHistogram,
     pub(crate) journal_batch: SizeHistogram,
     pub(crate) read: LatencyHistogram,
+    pub(crate) traffic: bookkeeper::Traffic,
+    pub(crate) journal_spans: SpanLimiter,
 }
 
 const STORE: &[Metric<StoreStats>] = &[
@@ -68,7 +75,9 @@ const STORE: &[Metric<StoreStats>] = &[
 /// ledgers.
 pub fn add_metrics(page: &mut Page, cluster: &Labels, bookie: &Bookie) {
     let labels = cluster.with("bookie", bookie.id());
-    page.add_all(STORE, &labels, &bookie.stats());
+    let stats = bookie.stats();
+    page.add_all(STORE, &labels, &stats);
+    bookkeeper::add(page, &labels, bookie, &stats);
     let data_loss = *bookie.health().borrow() == Health::DataLoss;
     page.gauge(
         "geminga_bookie_data_loss",
@@ -76,7 +85,7 @@ pub fn add_metrics(page: &mut Page, cluster: &Labels, bookie: &Bookie) {
         &labels,
         data_loss.into(),
     );
-    let Histograms { journal_write, journal_batch, read } = bookie.histograms();
+    let Histograms { journal_write, journal_batch, read, .. } = bookie.histograms();
     let help = "Time to write and sync one journal batch.";
     page.histogram("geminga_bookie_journal_write_latency_seconds", help, &labels, journal_write.snapshot());
     let help = "Size of one journal batch, without padding.";

@@ -2,7 +2,7 @@
 
 use crate::format::accepted_losses::has_accepted_loss;
 use crate::injected_bugs::{InjectedBug, active};
-use crate::shard::{Admitted, Batch, Op, answer};
+use crate::shard::{AddCallback, Admitted, Batch, Op, answer};
 use crate::store::{Flushed, OpenError, Store, open_all};
 use crate::{Config, DiskSpace, Health};
 use geminga_bookie_client::entry::Entry;
@@ -47,7 +47,10 @@ impl Steps {
     pub fn add(&mut self, add: Add, done: AddDone) -> bool {
         let ledger = add.ledger;
         let checked = self.of(ledger).check(&add);
-        self.admit(ledger, Op::Add { add, copies: false, checked, stored: None, done })
+        self.admit(
+            ledger,
+            Op::Add { add, copies: false, checked, stored: None, done: AddCallback::unmeasured(done) },
+        )
     }
 
     /// Submits repair copies of a closed ledger's entries. Returns false, without calling `done`, if the
@@ -55,7 +58,10 @@ impl Steps {
     pub fn copies(&mut self, ledger: LedgerId, entries: Vec<Entry>, done: AddDone) -> bool {
         let add = Add { ledger, term: Term(0), lac: None, lafr: None, attributes: None, entries };
         let checked = self.of(ledger).check(&add);
-        self.admit(ledger, Op::Add { add, copies: true, checked, stored: None, done })
+        self.admit(
+            ledger,
+            Op::Add { add, copies: true, checked, stored: None, done: AddCallback::unmeasured(done) },
+        )
     }
 
     /// Whether an accepted loss may affect a ledger written to `incarnation`. `None` if that is not a former

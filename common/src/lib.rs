@@ -19,6 +19,7 @@
 //! | [`tls`] | TLS for listeners and outgoing connections; certificate generation |
 //! | [`watched_files`] | values that are reloaded when their files change |
 //! | [`metrics`] | Prometheus encoding, histograms, process metrics |
+//! | [`trace`] | spans for distributed tracing |
 //! | [`log_limit`] | rate limiting for log lines |
 //! | [`ports`] | free ports for processes that must restart on the same port |
 //! | [`copies`] | a counter of copied payload bytes, for tests |
@@ -45,5 +46,6 @@ pub mod retry;
 pub mod rng;
 pub mod tasks;
 pub mod tls;
+pub mod trace;
 pub mod watched_files;
 pub mod watermark;

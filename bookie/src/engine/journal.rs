@@ -3,7 +3,7 @@
 
 use super::{Core, Inbox};
 use crate::format::journal::Record;
-use crate::shard::{Admitted, Answer, Op, Shard, Status, answer};
+use crate::shard::{Admitted, Answer, Done, Op, Shard, Status, answer};
 use geminga_bookie_client::rpc::AddError;
 use geminga_common::clock::Mono;
 use geminga_common::disk::AlignedBuf;
@@ -52,7 +52,7 @@ impl Core {
 
     pub(super) fn respond_async(&self, told: Answer) {
         let mut jobs = self.jobs.lock();
-        jobs.waiting.push_back(Box::new(move |_| answer(told)));
+        jobs.waiting.push_back(Box::new(move |core| core.deliver(vec![told])));
         self.readers.notify_one();
         if jobs.stop {
             let late = std::mem::take(&mut jobs.waiting);
@@ -139,14 +139,21 @@ impl Core {
         self.deliver(early);
         if let Some(batch) = batch {
             let before = self.store.clock.mono();
+            let is_marker = matches!(batch.records[..], [Record::Idle]);
+            let span = geminga_common::span!(
+                if !is_marker && self.node.histograms.journal_spans.admit(before);
+                "journal.write", bookie = %self.store.config.id, bytes = batch.records_len as i64
+            );
             let result = self.store.write(&batch, buf);
+            drop(span);
             let (took, bytes) = (self.store.clock.mono().saturating_sub(before), batch.records_len as u64);
             self.latency.sample(took, bytes);
             // Leave idle markers (writes that only confirm earlier ones as durable) out of the metrics.
             // Nobody waits for them, and under light load they are half of all writes.
-            if !matches!(batch.records[..], [Record::Idle]) {
+            if !is_marker {
                 self.node.histograms.journal_write.observe(took);
                 self.node.histograms.journal_batch.observe(bytes);
+                self.node.histograms.traffic.journal_synced(result.is_ok(), took);
             }
             if let Err(error) = &result {
                 tracing::error!(code = %Code::DISK_FAILED, %error, "journal write failed: the store stops");
@@ -174,8 +181,11 @@ impl Core {
             inbox.since = now;
         }
         while let Some(op) = ops.pop_front() {
+            let sample = op.sample();
             match shard.admit(op, now) {
-                Admitted::Queued => {}
+                Admitted::Queued => {
+                    sample.into_iter().for_each(|add| self.node.histograms.traffic.add_admitted(add, now));
+                }
                 Admitted::Answered(done) => early.push(done),
                 Admitted::Lookup(op) => self.lookup(op),
                 Admitted::Blocked(op) => {
@@ -202,7 +212,16 @@ impl Core {
     }
 
     pub(super) fn deliver(&self, answers: Vec<Answer>) {
-        answers.into_iter().for_each(answer);
+        let mut now = None;
+        for (done, result) in answers {
+            if let Done::Add(callback) = &done
+                && let Some(add) = callback.sample
+            {
+                let now = *now.get_or_insert_with(|| self.store.clock.mono());
+                self.node.histograms.traffic.add_answered(add, result.is_ok(), now);
+            }
+            answer((done, result));
+        }
     }
 
     fn after_turn(&self) {

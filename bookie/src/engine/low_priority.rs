@@ -12,7 +12,7 @@
 use super::Core;
 use super::read_throttle::{Latency, ReadThrottle};
 use crate::segments::{BlockCache, SegmentSet};
-use crate::shard::Op;
+use crate::shard::{AddCallback, Op};
 use futures::FutureExt as _;
 use futures::executor::block_on;
 use geminga_bookie_client::entry::Entry;
@@ -131,7 +131,7 @@ fn run(core: &Core, mut queue: Receiver<(ReadClass, BackgroundJob)>, sender: &Se
 
 fn serve(core: &Core, queue: &mut Receiver<(ReadClass, BackgroundJob)>, sender: &Sender<Completion>) {
     let (mut waiting, mut pacer) = (Waiting::default(), ReadThrottle::default());
-    let cache = BlockCache::new(core.store.config.block_cache / 4);
+    let cache = core.store.blocks.sibling(core.store.config.block_cache / 4);
     while !core.low_priority.stop.load(Ordering::Relaxed) {
         if waiting.len() == 0 {
             match block_on(queue.recv()) {
@@ -189,8 +189,15 @@ impl Core {
         let job: BackgroundJob = Box::new(move |core, _| {
             let checked = core.store.check(&add);
             let bytes = add.entries.iter().map(|entry| entry.size() as u64).sum();
-            let told: Completion =
-                Box::new(move |core| core.push(Op::Add { add, copies: true, checked, stored: None, done }));
+            let told: Completion = Box::new(move |core| {
+                core.push(Op::Add {
+                    add,
+                    copies: true,
+                    checked,
+                    stored: None,
+                    done: AddCallback::unmeasured(done),
+                })
+            });
             (told, bytes)
         });
         // If the job cannot be queued, its callback `done` is dropped, so the caller sees a closed channel.

@@ -16,9 +16,9 @@ mod reads;
 
 use crate::config::Config;
 use crate::format::accepted_losses::{AcceptedLoss, has_accepted_loss};
-use crate::metrics::Histograms;
+use crate::metrics::{EngineGauges, Histograms};
 use crate::query::ReadStart;
-use crate::shard::{ControlDone, Op, Status};
+use crate::shard::{AddCallback, AddSample, ControlDone, Op, Status};
 use crate::store::{Accepted, LossFindings, LossView, OpenError, Progress, Store, open_all};
 use crate::{DiskSpace, StoreStats};
 use background::Background;
@@ -30,6 +30,7 @@ use geminga_common::clock::{Clock, Mono};
 use geminga_common::disk::Disk;
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term};
 use geminga_common::tasks::{OnFailure, TaskGroup};
+use geminga_common::{span, trace::traced};
 use low_priority::LowPriorityReaders;
 use parking_lot::{Condvar, Mutex};
 use read_throttle::Latency;
@@ -243,6 +244,11 @@ impl Bookie {
     pub fn add(&self, add: Add, done: AddDone) {
         let core = self.of(add.ledger);
         let checked = core.store.check(&add);
+        let bytes = add.entries.iter().map(|entry| entry.size() as u64).sum();
+        let sample =
+            AddSample { received: core.store.clock.mono(), entries: add.entries.len() as u64, bytes };
+        self.node.histograms.traffic.add_received(sample);
+        let done = AddCallback { done, sample: Some(sample) };
         core.push(Op::Add { add, copies: false, checked, stored: None, done });
     }
 
@@ -274,9 +280,11 @@ impl Bookie {
     /// immediately.
     pub async fn read(&self, read: Read) -> ReadAnswer {
         let clock = &self.of(read.ledger).store.clock;
-        let start = clock.mono();
+        let (start, in_progress) = (clock.mono(), self.node.histograms.traffic.start_read());
         let answer = self.read_untimed(read).await;
-        self.node.histograms.read.observe(clock.mono().saturating_sub(start));
+        let took = clock.mono().saturating_sub(start);
+        self.node.histograms.read.observe(took);
+        in_progress.finish(&answer, took);
         answer
     }
 
@@ -321,7 +329,8 @@ impl Bookie {
         term: Term,
         from: EntryId,
     ) -> Result<Tail, ControlError> {
-        self.control(ledger, |done| Op::Fence { ledger, term, done }).await?;
+        let fence = self.control(ledger, |done| Op::Fence { ledger, term, done });
+        traced(span!("bookie.fence", ledger = %ledger, bookie = %self.id()), fence).await?;
         let tail = self.of(ledger).on_reader_thread(move |core| core.store.tail(ledger, from)).await;
         tail.unwrap_or(Err(ControlError::Unknown("shut down")))
     }
@@ -394,6 +403,24 @@ impl Bookie {
         &self.node.histograms
     }
 
+    pub(crate) fn now(&self) -> Mono {
+        self.shards[0].store.clock.mono()
+    }
+
+    pub(crate) fn gauges(&self) -> EngineGauges {
+        let (mut gauges, is_serving) =
+            (EngineGauges::default(), *self.node.health.borrow() == Health::Serving);
+        for core in self.shards.iter() {
+            gauges.writable_shards += usize::from(is_serving && !core.store.shard.lock().refuses_messages());
+            core.store.blocks.add_to(&mut gauges);
+            let inbox = core.inbox.lock();
+            gauges.queued += inbox.ops.len();
+            gauges.blocked += if inbox.blocked { inbox.ops.len() } else { 0 };
+            gauges.writing += inbox.claimed;
+        }
+        gauges
+    }
+
     /// The number of synced journal writes since the store started.
     pub(crate) fn journal_writes(&self) -> u64 {
         self.shards.iter().map(|core| core.store.journal_writes()).sum()
@@ -416,7 +443,7 @@ impl Bookie {
 
     /// Rejects an add. Its callback runs on a reader thread, not on the caller's.
     pub(crate) fn refuse(&self, done: AddDone, error: AddError) {
-        self.shards[0].respond_async((crate::shard::Done::Add(done), Err(error)));
+        self.shards[0].respond_async((crate::shard::Done::Add(AddCallback::unmeasured(done)), Err(error)));
     }
 
     async fn control(

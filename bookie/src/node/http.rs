@@ -140,6 +140,7 @@ async fn scrape(State(server): State<HttpServer>) -> impl IntoResponse {
     }
     metrics::add_connections(&mut page, labels, &server.0.limiter);
     metrics::add_process(&mut page, labels);
+    metrics::add_registered(&mut page);
     ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page.encode())
 }
 

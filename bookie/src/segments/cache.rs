@@ -1,9 +1,12 @@
 //! The block cache: a segmented LRU, bounded in bytes. A new block enters the probation list and moves to the
 //! protected list on its second use, so a scan evicts only blocks on probation.
 
+use crate::metrics::EngineGauges;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The key of a cached block: its segment id and its byte offset in that file.
 pub(crate) type Key = (u64, u64);
@@ -14,6 +17,14 @@ const PROTECTED: usize = 80;
 pub(crate) struct BlockCache {
     state: Mutex<State>,
     limit: usize,
+    counters: Arc<Counters>,
+}
+
+#[derive(Default)]
+struct Counters {
+    hits: AtomicU64,
+    misses: AtomicU64,
+    bytes: AtomicU64,
 }
 
 #[derive(Default)]
@@ -39,13 +50,28 @@ struct Slot {
 
 impl BlockCache {
     pub(crate) fn new(limit: usize) -> Self {
-        Self { state: Mutex::default(), limit }
+        Self { state: Mutex::default(), limit, counters: Arc::default() }
+    }
+
+    /// Creates an empty cache whose size, hits and misses count towards this one's.
+    pub(crate) fn sibling(&self, limit: usize) -> Self {
+        Self { state: Mutex::default(), limit, counters: self.counters.clone() }
+    }
+
+    pub(crate) fn add_to(&self, gauges: &mut EngineGauges) {
+        gauges.cache_bytes += self.counters.bytes.load(Relaxed);
+        gauges.cache_hits += self.counters.hits.load(Relaxed);
+        gauges.cache_misses += self.counters.misses.load(Relaxed);
     }
 
     pub(crate) fn get(&self, key: Key) -> Option<Bytes> {
         let mut state = self.state.lock();
         let state = &mut *state;
-        let slot = state.blocks.get_mut(&key)?;
+        let Some(slot) = state.blocks.get_mut(&key) else {
+            self.counters.misses.fetch_add(1, Relaxed);
+            return None;
+        };
+        self.counters.hits.fetch_add(1, Relaxed);
         state.clock += 1;
         let len = slot.block.len();
         let part = if slot.protected { &mut state.protected } else { &mut state.probation };
@@ -81,6 +107,7 @@ impl BlockCache {
         state.clock += 1;
         state.probation.order.insert(state.clock, key);
         state.probation.bytes += block.len();
+        self.counters.bytes.fetch_add(block.len() as u64, Relaxed);
         state.blocks.insert(key, Slot { block, used: state.clock, protected: false });
         while state.probation.bytes + state.protected.bytes > self.limit {
             let part = if state.probation.order.len() > 1 || state.protected.order.is_empty() {
@@ -89,7 +116,9 @@ impl BlockCache {
                 &mut state.protected
             };
             let Some((_, oldest)) = part.order.pop_first() else { break };
-            part.bytes -= state.blocks.remove(&oldest).map_or(0, |slot| slot.block.len());
+            let freed = state.blocks.remove(&oldest).map_or(0, |slot| slot.block.len());
+            part.bytes -= freed;
+            self.counters.bytes.fetch_sub(freed as u64, Relaxed);
         }
     }
 }
@@ -97,6 +126,17 @@ impl BlockCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sibling_caches_share_their_metrics() {
+        let (cache, block) = (BlockCache::new(10), Bytes::from_static(b"123456"));
+        let sibling = cache.sibling(10);
+        [(&cache, 0), (&cache, 1), (&sibling, 0)].iter().for_each(|(cache, at)| cache.put((1, *at), &block));
+        assert_eq!([&cache, &sibling].map(|cache| cache.get((1, 0)).is_some()), [false, true]);
+        let mut gauges = EngineGauges::default();
+        cache.add_to(&mut gauges);
+        assert_eq!((gauges.cache_bytes, gauges.cache_hits, gauges.cache_misses), (12, 1, 1));
+    }
 
     #[test]
     fn a_scan_does_not_evict_hot_blocks() {

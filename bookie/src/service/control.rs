@@ -12,6 +12,7 @@ use geminga_bookie_client::repair::pull::pull;
 use geminga_bookie_client::rpc::{ControlError, LedgerStat, ReplicateError, Tail};
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId, Term};
+use geminga_common::{span, trace::traced};
 use geminga_proto::bookie as wire;
 use geminga_proto::bookie::{fence_tail_answer, stat_answer};
 use std::sync::Arc;
@@ -115,7 +116,8 @@ pub(super) async fn replicate<S: Backend>(
             let wanted = replicate_in(call.ledger, &request).ok_or_else(|| {
                 refused(Code::BAD_REQUEST, "invalid ensemble slot in the replication request")
             })?;
-            match pull(&*shared.peers, &shared.bookie, &wanted).await {
+            let span = span!("bookie.replicate", ledger = %wanted.ledger);
+            match traced(span, pull(&*shared.peers, &shared.bookie, &wanted)).await {
                 Ok(done) => Kind::Done(wire::Replicated {
                     next_plus_one: plus_one(done.next),
                     entries: done.entries,

@@ -49,9 +49,29 @@ impl Hasher for IdHasher {
 
 pub(crate) type IdMap<V> = HashMap<LedgerId, V, BuildHasherDefault<IdHasher>>;
 
+/// The size and arrival time of an add, for metrics.
+#[derive(Clone, Copy)]
+pub(crate) struct AddSample {
+    pub(crate) received: Mono,
+    pub(crate) entries: u64,
+    pub(crate) bytes: u64,
+}
+
+/// The callback of an add. Only a broker's adds have a sample; repair copies have none.
+pub(crate) struct AddCallback {
+    pub(crate) done: AddDone,
+    pub(crate) sample: Option<AddSample>,
+}
+
+impl AddCallback {
+    pub(crate) fn unmeasured(done: AddDone) -> Self {
+        Self { done, sample: None }
+    }
+}
+
 /// The callback that receives the result of an add or of a control operation, such as a fence.
 pub(crate) enum Done {
-    Add(AddDone),
+    Add(AddCallback),
     Control(ControlDone),
 }
 
@@ -60,7 +80,7 @@ pub(crate) type Answer = (Done, Result<(), AddError>);
 
 pub(crate) fn answer((done, result): Answer) {
     match done {
-        Done::Add(done) => done(result),
+        Done::Add(AddCallback { done, .. }) => done(result),
         Done::Control(done) => done(result.map_err(|error| match error {
             AddError::StaleTerm(term) => ControlError::StaleTerm(term),
             AddError::Tombstoned => ControlError::Tombstoned,
@@ -78,7 +98,7 @@ pub(crate) enum Op {
         copies: bool,
         checked: Result<(), AddError>,
         stored: Option<Stored>,
-        done: AddDone,
+        done: AddCallback,
     },
     /// A request that changes nothing and is answered once all earlier requests to the shard are durable.
     Barrier {
@@ -109,6 +129,13 @@ impl Op {
         match self {
             Op::Add { add, .. } => 64 + add.entries.iter().map(cost).sum::<usize>(),
             _ => 64,
+        }
+    }
+
+    pub(crate) fn sample(&self) -> Option<AddSample> {
+        match self {
+            Op::Add { done, .. } => done.sample,
+            _ => None,
         }
     }
 

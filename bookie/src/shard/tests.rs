@@ -43,10 +43,16 @@ impl Story {
         let done: AddDone = Box::new(move |result| told.lock().unwrap().push((tag, result)));
         let term = Term(term);
         let add = Add { ledger: LedgerId(1), term, lac: None, lafr: None, attributes: None, entries };
-        match self
-            .shard
-            .admit(Op::Add { add, copies: false, checked: Ok(()), stored: None, done }, Mono::ZERO)
-        {
+        match self.shard.admit(
+            Op::Add {
+                add,
+                copies: false,
+                checked: Ok(()),
+                stored: None,
+                done: AddCallback::unmeasured(done),
+            },
+            Mono::ZERO,
+        ) {
             Admitted::Queued => "queued",
             Admitted::Answered(told) => {
                 answer(told);
@@ -229,7 +235,16 @@ fn reserves_let_recoveries_and_cursors_write_on_a_full_disk_and_end() {
         let add =
             Add { ledger: LedgerId(ledger), term: Term(term), lac: None, lafr: None, attributes, entries };
         let done: AddDone = Box::new(move |result| *tell.lock().unwrap() = Some(result));
-        match shard.admit(Op::Add { add, copies: false, checked: Ok(()), stored: None, done }, Mono::ZERO) {
+        match shard.admit(
+            Op::Add {
+                add,
+                copies: false,
+                checked: Ok(()),
+                stored: None,
+                done: AddCallback::unmeasured(done),
+            },
+            Mono::ZERO,
+        ) {
             Admitted::Answered(told) => answer(told),
             other => assert!(matches!(other, Admitted::Queued)),
         }

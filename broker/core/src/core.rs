@@ -104,6 +104,7 @@ impl Core {
             tier: deps.tier.clone(),
             disk_full: Default::default(),
             publish_latency: Default::default(),
+            metrics: Default::default(),
             boot: deps.boot,
             ids: AtomicU64::new(1),
             config: config.clone(),

@@ -45,6 +45,7 @@ mod level;
 mod mailbox;
 mod maintenance;
 mod meter;
+mod metrics;
 pub mod namespace;
 pub mod peers;
 pub mod placement;

@@ -31,7 +31,7 @@ pub(crate) struct Storage {
     side_writers: Arc<SideWriters>,
     ledgers: Arc<dyn Ledgers>,
     tier: Option<Arc<Tier>>,
-    cache: Arc<CacheBudget>,
+    pub(crate) cache: Arc<CacheBudget>,
     topic_ids: Arc<ml::TopicIds>,
     ledger_config: Arc<ml::Config>,
     cursor_ledger_bytes: u64,

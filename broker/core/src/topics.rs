@@ -17,6 +17,7 @@ use geminga_broker_storage::managed_ledger::{self as ml, ManagedLedger};
 use geminga_common::error::Code;
 use geminga_common::names::{Bundle, TopicName};
 use geminga_common::tasks::OnFailure;
+use geminga_common::{span, trace::traced};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -110,7 +111,7 @@ impl Topics {
                     None if self.context.draining.is_cancelled() => return Err(TopicError::NotReady),
                     None => {
                         let id = self.context.next_id();
-                        let loading = self.clone().load(name.clone(), create, id).boxed().shared();
+                        let loading = self.clone().measured_load(name.clone(), create, id).boxed().shared();
                         slots.insert(name.clone(), Slot::Loading(id, loading.clone()));
                         // Load the topic in its own task, so that the load finishes even if the caller is
                         // cancelled.
@@ -137,6 +138,18 @@ impl Topics {
                 result => return result,
             }
         }
+    }
+
+    fn measured_load(
+        self: Arc<Self>,
+        name: TopicName,
+        create: bool,
+        id: u64,
+    ) -> impl Future<Output = Result<TopicHandle, TopicError>> {
+        let (context, started) = (self.context.clone(), self.context.clock.mono());
+        traced(span!("topic.load", topic = %name), self.load(name, create, id)).inspect(move |result| {
+            context.metrics.topic_loads.record(result, context.clock.mono().saturating_sub(started));
+        })
     }
 
     async fn load(

@@ -271,6 +271,8 @@ pub trait BrokerApi: Send + Sync + 'static {
     fn publish_latency(&self) -> Option<geminga_common::metrics::HistogramSnapshot> {
         None
     }
+    /// Adds the metrics that the core records itself.
+    fn add_metrics(&self, _: &mut geminga_common::metrics::Page, _: &geminga_common::metrics::Labels) {}
     /// Ledger placement stats; `None` on a standalone server.
     fn placement(&self) -> Option<PlacementStats> {
         None

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod offload;
+mod storage;
 mod tenants;
 mod topics;
 
@@ -35,13 +36,15 @@ pub(super) async fn scrape(rest: &Rest) -> String {
 pub(super) fn render(rest: &Rest, stats: &[(TopicName, TopicStats)]) -> String {
     let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
     topics::add(&mut page, &labels, stats, rest.metrics_level);
+    topics::add_broker(&mut page, &labels, stats);
     tenants::add(&mut page, &labels, &rest.broker.tenant_usage_on_broker());
+    rest.broker.add_metrics(&mut page, &labels);
     offload::add_broker(&mut page, &labels, rest);
     if let Some(stats) = rest.broker.repair_stats() {
-        page.add_all(cluster::REPAIR, &labels, &stats);
+        cluster::add_repair(&mut page, &labels, &stats);
     }
     if rest.balancing.in_cluster() {
-        page.add_all(cluster::BALANCING, &labels, &rest.balancing.stats());
+        cluster::add_balancing(&mut page, &labels, &rest.balancing.stats());
     }
     if let Some(stats) = rest.broker.placement() {
         page.add_all(cluster::PLACEMENT, &labels, &stats);
@@ -58,6 +61,8 @@ pub(super) fn render(rest: &Rest, stats: &[(TopicName, TopicStats)]) -> String {
     }
     let version = labels.with("version", &rest.version);
     page.gauge("pulsar_version_info", "Always 1; the label has the version.", &version, 1.0);
+    let open = rest.limiters.pulsar.stats().open as f64;
+    page.gauge("pulsar_active_connections", "Open connections of the binary protocol.", &labels, open);
     for limiter in [&rest.limiters.pulsar, &rest.limiters.http] {
         metrics::add_connections(&mut page, &labels, limiter);
     }

@@ -2,6 +2,7 @@
 //! task. A topic's metrics exist while a reference to its [`Meter`] does; the managed ledger holds one while
 //! the topic is loaded.
 
+use crate::blob::StoreCalls;
 use crate::cost::{Account, Accounts, Usage};
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::ids::TopicId;
@@ -100,6 +101,7 @@ struct Shared {
     topics: Mutex<TopicMeters>,
     unknown: Arc<Meter>,
     accounts: Accounts,
+    calls: Arc<StoreCalls>,
 }
 
 struct TopicMeters {
@@ -146,7 +148,13 @@ impl Meters {
         let topics = Mutex::new(TopicMeters { meters: HashMap::new(), prune_at: TOPICS_MIN });
         let accounts = Accounts::default();
         let unknown = Arc::new(Meter { account: accounts.unknown.clone(), ..Meter::default() });
-        Self(Arc::new(Shared { clock, topics, unknown, accounts }))
+        Self(Arc::new(Shared { clock, topics, unknown, accounts, calls: Arc::default() }))
+    }
+
+    /// The latency and the failures of all calls to the object store.
+    #[must_use]
+    pub fn calls(&self) -> &Arc<StoreCalls> {
+        &self.0.calls
     }
 
     /// Returns a topic's offload counters, creating them if no reference to them exists.

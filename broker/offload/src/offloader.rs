@@ -23,11 +23,13 @@ use geminga_common::clock::{Clock, Mono};
 use geminga_common::ids::{EntryId, TopicId};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::rng::Rng;
+use geminga_common::trace;
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tracing::Instrument as _;
 
 /// Maximum parts per upload. S3 allows 10 000; the margin covers format overhead.
 const PARTS_MAX: u64 = 9_000;
@@ -84,7 +86,12 @@ impl Offloader {
     ) -> Result<Vec<ObjectRef>, OffloadError> {
         let (topic, count) = (ledgers[0].0.attributes.topic_id, ledgers.len() as u64);
         let measured = |(job, source)| (job, TimedSource { source, meters: &self.meters, topic });
-        let offloaded = self.attempt(ledgers.into_iter().map(measured).collect(), record).await;
+        let first = &ledgers[0].0.attributes;
+        let span = geminga_common::span!(
+            "offload", topic = first.topic.as_deref(), ledger = %first.ledger, ledgers = count as i64
+        );
+        let attempt = self.attempt(ledgers.into_iter().map(measured).collect(), record);
+        let offloaded = attempt.instrument(span.clone()).await;
         match &offloaded {
             Ok(objects) => self.meters.uploaded(topic, objects[0].whole(), count),
             // Not a failure: the ledger has left the topic, or another attempt has taken over.
@@ -92,6 +99,7 @@ impl Offloader {
             Err(error) => {
                 let is_store_failure = matches!(error, OffloadError::Object(_) | OffloadError::TooLate);
                 self.meters.not_offloaded(topic, is_store_failure, count);
+                trace::fail(&span, if is_store_failure { "the upload failed" } else { "the offload failed" });
             }
         }
         offloaded

@@ -1,7 +1,7 @@
 //! [`Tier`], the broker's entry point to tiered storage.
 
 use crate::blob::store::{self, SetUpError};
-use crate::blob::{BlobError, BlobStore, ThrottleStats};
+use crate::blob::{BlobError, BlobStore, MeasuredStore, ThrottleStats};
 use crate::config::Config;
 use crate::disk_cache::{DiskCache, Settings};
 use crate::identity::StoreMismatch;
@@ -128,7 +128,8 @@ impl Tier {
         let meters = Meters::new(clock.clone());
         let pool =
             LowPriorityPool::new(tasks, "object store", config.threads()).map_err(OpenError::Threads)?;
-        let store = store::open(config, clock.clone(), &meters, pool.clone())?;
+        let inner = store::open(config, clock.clone(), &meters, pool.clone())?;
+        let store = Arc::new(MeasuredStore { inner, calls: meters.calls().clone(), clock: clock.clone() });
         let place = StoreLocation { cluster: cluster.to_owned(), here: config.location() };
         let guarded = GuardedStore::new(store, meta, clock.clone(), Rng::from_system(), place);
         let late = BlobError::Failed { key: config.location(), reason: "timed out".to_owned() };

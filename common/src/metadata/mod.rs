@@ -18,12 +18,14 @@ mod delegate_store;
 pub mod etcd;
 pub mod keys;
 mod lease;
+mod measured;
 pub mod memory;
 mod pagination;
 pub mod redb;
 pub mod session;
 mod watches;
 
+pub use measured::MeasuredStore;
 pub use pagination::{Pages, list_all};
 
 /// A store-wide revision. A committed transaction that writes increments it, but concurrent transactions on

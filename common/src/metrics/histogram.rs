@@ -49,10 +49,10 @@ impl<const N: usize> Default for Buckets<N> {
 }
 
 impl<const N: usize> Buckets<N> {
-    fn observe(&self, bounds: &[u64; N], value: u64) {
+    fn observe(&self, bounds: &[u64; N], value: u64, count: u64) {
         let index = bounds.partition_point(|bound| *bound < value);
-        self.counts.get(index).unwrap_or(&self.overflow).fetch_add(1, Ordering::Relaxed);
-        self.sum.fetch_add(value, Ordering::Relaxed);
+        self.counts.get(index).unwrap_or(&self.overflow).fetch_add(count, Ordering::Relaxed);
+        self.sum.fetch_add(value.saturating_mul(count), Ordering::Relaxed);
     }
 
     /// Reads the bucket counts and the sum, dividing `bounds` and the sum by `scale` to get the exported
@@ -72,7 +72,11 @@ pub struct LatencyHistogram(Buckets<{ LATENCY_BOUNDS.len() }>);
 impl LatencyHistogram {
     /// Records a duration, truncated to microseconds.
     pub fn observe(&self, duration: Duration) {
-        self.0.observe(&LATENCY_BOUNDS, u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
+        self.observe_many(duration, 1);
+    }
+
+    pub(super) fn observe_many(&self, duration: Duration, count: u64) {
+        self.0.observe(&LATENCY_BOUNDS, u64::try_from(duration.as_micros()).unwrap_or(u64::MAX), count);
     }
 
     /// Reads the histogram's bucket counts and sum, in seconds.
@@ -89,7 +93,7 @@ pub struct SizeHistogram(Buckets<{ SIZE_BOUNDS.len() }>);
 impl SizeHistogram {
     /// Records a size.
     pub fn observe(&self, bytes: u64) {
-        self.0.observe(&SIZE_BOUNDS, bytes);
+        self.0.observe(&SIZE_BOUNDS, bytes, 1);
     }
 
     /// Reads the histogram's bucket counts and sum, in bytes.

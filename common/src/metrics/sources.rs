@@ -1,7 +1,7 @@
 //! The process-wide list of extra metric sources, like the default registry of other Prometheus clients.
 //!
 //! It lets a standalone server export its bookie's metrics on the broker's page, although the broker does not
-//! depend on the bookie crate.
+//! depend on the bookie crate. The metrics of the metadata store take the same route.
 
 use super::Page;
 use parking_lot::Mutex;

@@ -7,7 +7,7 @@
 use crate::cli::{BookieArgs, BookieCommand};
 use crate::log_format::LogFormat;
 use crate::memory::{MIB, MemoryLimit};
-use crate::{failure, metadata, process};
+use crate::{failure, metadata, process, telemetry};
 use anyhow::Context as _;
 use geminga_bookie::node::{self, HttpServer, Node, NodeError};
 use geminga_bookie_client::grpc::link::MutualTls;
@@ -17,6 +17,7 @@ use geminga_common::config::ByteSize;
 use geminga_common::disk::RealDisk;
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::listener::Listener;
+use geminga_common::metadata::MeasuredStore;
 use geminga_common::tasks::TaskGroup;
 use geminga_common::tls::Acceptor;
 use serde::{Deserialize, Serialize};
@@ -53,6 +54,9 @@ pub(crate) struct Config {
     log: String,
     /// Format of the log: `text`, or `json` for one JSON object per line.
     log_format: LogFormat,
+    /// URL of an OpenTelemetry collector that takes traces over OTLP/HTTP, such as `http://collector:4318`. If
+    /// empty, `OTEL_EXPORTER_OTLP_ENDPOINT` is used. Without either, tracing is off.
+    otlp_endpoint: String,
     /// Allow a non-loopback `bind` address without mutual TLS.
     insecure: bool,
     /// Threads that serve connections, at most 256. 0 uses half of the cores. The storage engine has its own
@@ -92,6 +96,7 @@ impl Default for Config {
             advertised: String::new(),
             log: "info".to_owned(),
             log_format: LogFormat::Text,
+            otlp_endpoint: String::new(),
             insecure: false,
             threads: 0,
             zone: String::new(),
@@ -115,7 +120,13 @@ pub(crate) fn main(mut args: BookieArgs) -> anyhow::Result<()> {
         return crate::bookie_inspect::main(args);
     }
     let mut config = load(&args)?;
-    process::start_log(&config.log, config.log_format)?;
+    let _telemetry = telemetry::start(&telemetry::Settings {
+        role: "bookie",
+        cluster: &config.cluster,
+        log: &config.log,
+        log_format: config.log_format,
+        otlp_endpoint: &config.otlp_endpoint,
+    })?;
     let limit = MemoryLimit::detect(args.config.as_deref())?;
     if let Some(limit) = &limit {
         config.store.fit("bookie.store", limit);
@@ -236,6 +247,7 @@ async fn run(config: Config, limit: Option<MemoryLimit>) -> anyhow::Result<()> {
         opened = open => opened?,
         () = signals.received() => return Ok(()),
     };
+    let metadata = MeasuredStore::wrap(metadata, &config.cluster, SystemClock::shared());
     let parts = node::NodeDeps { metadata, disk: RealDisk::shared(), clock: SystemClock::shared() };
     let shutdown = CancellationToken::new();
     let running = node::run(node, parts, |node| ready(node, &http, &dir), shutdown.clone());

@@ -10,7 +10,7 @@ use crate::cli::BrokerArgs;
 use crate::client_ports::{self, ClientPorts};
 use crate::log_format::LogFormat;
 use crate::memory::MemoryLimit;
-use crate::{cluster_level, compaction, failure, metadata, process};
+use crate::{cluster_level, compaction, failure, metadata, process, telemetry};
 use anyhow::Context as _;
 use geminga_bookie_client::grpc::link::MutualTls;
 use geminga_bookie_client::grpc::{self, GrpcBookies};
@@ -27,6 +27,7 @@ use geminga_broker::peers::Peer;
 use geminga_broker::{Addresses, AdvertisedListeners, Broker, GatedStore};
 use geminga_common::clock::{Clock, SystemClock};
 use geminga_common::error::{Code, Coded as _};
+use geminga_common::metadata::MeasuredStore;
 use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::cluster_level::{self as level, Level};
 use geminga_common::metadata::keys::Keys;
@@ -75,6 +76,9 @@ pub(crate) struct Config {
     log: String,
     /// Format of the log: `text`, or `json` for one JSON object per line.
     log_format: LogFormat,
+    /// URL of an OpenTelemetry collector that takes traces over OTLP/HTTP, such as `http://collector:4318`. If
+    /// empty, `OTEL_EXPORTER_OTLP_ENDPOINT` is used. Without either, tracing is off.
+    otlp_endpoint: String,
     /// Allow a non-loopback `bind` address, without TLS and authentication, or with plain ports.
     insecure: bool,
     /// Threads that serve connections and topics, at most 256. 0 uses half of the cores.
@@ -125,6 +129,7 @@ impl Default for Config {
             advertised_listeners: Vec::new(),
             log: "info".to_owned(),
             log_format: LogFormat::Text,
+            otlp_endpoint: String::new(),
             insecure: false,
             threads: 0,
             metadata: metadata::Settings::default(),
@@ -224,7 +229,13 @@ impl Config {
 pub(crate) fn main(args: BrokerArgs) -> anyhow::Result<()> {
     let mut config = load(&args)?;
     config.service.cluster.clone_from(&config.cluster);
-    process::start_log(&config.log, config.log_format)?;
+    let _telemetry = telemetry::start(&telemetry::Settings {
+        role: "broker",
+        cluster: &config.cluster,
+        log: &config.log,
+        log_format: config.log_format,
+        otlp_endpoint: &config.otlp_endpoint,
+    })?;
     if let Some(limit) = MemoryLimit::detect(args.config.as_deref())? {
         limit.fit_broker("broker.service", &mut config.service);
         limit.fit_offload("broker.offload", &mut config.offload);
@@ -274,8 +285,8 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let start = async {
         let metadata = metadata::open(&config.metadata, &config.cluster, &base_tasks).await?;
         metadata::check_cluster_name(&metadata, &config.cluster, metadata::Expect::Bookies).await;
-        let (broker, addresses, session) =
-            start_broker(&config, metadata.clone(), &tasks, &base_tasks).await?;
+        let measured = MeasuredStore::wrap(metadata.clone(), &config.cluster, SystemClock::shared());
+        let (broker, addresses, session) = start_broker(&config, measured, &tasks, &base_tasks).await?;
         let identity = (Keys::new(&config.cluster), addresses.member().id);
         compaction::start(&config.etcd_compaction, metadata.clone(), identity, SystemClock::shared(), &tasks);
         let urls = client_ports::ready_urls(&addresses);

@@ -26,6 +26,7 @@ mod reference;
 mod rest_client;
 mod secure;
 mod standalone;
+mod telemetry;
 mod token;
 
 use clap::{CommandFactory as _, Parser as _};

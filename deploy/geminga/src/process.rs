@@ -10,6 +10,7 @@ use geminga_common::connections::ConnectionLimits;
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::TaskGroup;
+use geminga_common::trace;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Serialize, de::DeserializeOwned};
 use std::io::{Read as _, Write as _};
@@ -19,6 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tracing_subscriber::filter::{FilterExt as _, filter_fn};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{Layer, Registry};
 
 /// How long topics may take to unload at shutdown.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(3);
@@ -92,6 +97,15 @@ const CONFIG_MAX: u64 = 1 << 20;
 
 /// Logs to standard error.
 pub(crate) fn start_log(directives: &str, format: LogFormat) -> anyhow::Result<()> {
+    start_log_with_spans(directives, format, None)
+}
+
+/// Logs to standard error, and passes the tracing spans to `spans`. Neither sees what is meant for the other.
+pub(crate) fn start_log_with_spans(
+    directives: &str,
+    format: LogFormat,
+    spans: Option<Box<dyn Layer<Registry> + Send + Sync>>,
+) -> anyhow::Result<()> {
     log_format::IN_USE.get_or_init(|| format);
     let filter = tracing_subscriber::EnvFilter::try_new(directives).map_err(|error| {
         let help = "pass `info`, or directives such as `warn,geminga_broker=debug`";
@@ -106,11 +120,20 @@ pub(crate) fn start_log(directives: &str, format: LogFormat) -> anyhow::Result<(
         false => filter.add_directive(format!("{AUDIT_TARGET}=info").parse()?),
     };
     // Keep serving if standard error is closed.
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false);
+    let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
     let log = log.log_internal_errors(false);
-    match format {
-        LogFormat::Text => log.fmt_fields(EscapedFields::default()).init(),
-        LogFormat::Json => log.json().init(),
+    let log = match format {
+        LogFormat::Text => log.fmt_fields(EscapedFields::default()).boxed(),
+        LogFormat::Json => log.json().boxed(),
+    };
+    match spans {
+        None => Registry::default().with(log).with(filter).init(),
+        Some(spans) => {
+            let is_span = filter_fn(|site| site.target() == trace::TARGET);
+            let log = log.with_filter(filter.and(filter_fn(|site| site.target() != trace::TARGET)));
+            let spans = spans.with_filter(is_span.with_max_level_hint(tracing::Level::INFO));
+            Registry::default().with(spans.and_then(log)).init();
+        }
     }
     for target in unknown_targets(directives) {
         let own = LOG_CRATES.join(", ");

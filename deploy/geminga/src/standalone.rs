@@ -11,7 +11,7 @@ use crate::data_dir_check::{CheckResult, DataDirCheck};
 use crate::log_format::LogFormat;
 use crate::memory::MemoryLimit;
 use crate::secure::{self, SecurityDir};
-use crate::{cluster_level, failure, process};
+use crate::{cluster_level, failure, process, telemetry};
 use anyhow::Context as _;
 use geminga_bookie::{Bookie, Health, InProcess, OpenError};
 use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
@@ -22,6 +22,7 @@ use geminga_broker::{Addresses, Broker, GatedStore};
 use geminga_common::clock::{Clock, SystemClock};
 use geminga_common::disk::{Disk, OpenMode, RealDisk};
 use geminga_common::error::{Code, Coded as _};
+use geminga_common::metadata::MeasuredStore;
 use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::cluster_level as level;
 use geminga_common::metadata::keys::Keys;
@@ -66,6 +67,9 @@ pub(crate) struct Config {
     log: String,
     /// Format of the log: `text`, or `json` for one JSON object per line.
     log_format: LogFormat,
+    /// URL of an OpenTelemetry collector that takes traces over OTLP/HTTP, such as `http://collector:4318`. If
+    /// empty, `OTEL_EXPORTER_OTLP_ENDPOINT` is used. Without either, tracing is off.
+    otlp_endpoint: String,
     /// Allow a non-loopback `bind` address, without TLS and authentication, or with plain ports.
     insecure: bool,
     /// Start even if the store has lost files, in order to read the remaining data. To continue in normal
@@ -104,6 +108,7 @@ impl Default for Config {
             secure: false,
             log: "info".to_owned(),
             log_format: LogFormat::Text,
+            otlp_endpoint: String::new(),
             insecure: false,
             serve_damaged: false,
             threads: 0,
@@ -148,7 +153,13 @@ const LEASE: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Runs the server until SIGTERM or SIGINT.
 pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
     let mut config = load(&args)?;
-    process::start_log(&config.log, config.log_format)?;
+    let _telemetry = telemetry::start(&telemetry::Settings {
+        role: "standalone",
+        cluster: &config.broker.cluster,
+        log: &config.log,
+        log_format: config.log_format,
+        otlp_endpoint: &config.otlp_endpoint,
+    })?;
     if let Some(limit) = MemoryLimit::detect(args.config.as_deref())?.map(MemoryLimit::halved) {
         limit.fit_broker("standalone.broker", &mut config.broker);
         limit.fit_offload("standalone.offload", &mut config.offload);
@@ -286,6 +297,7 @@ async fn run(config: Config, dir: &Path, generated: Option<secure::Defaults>) ->
     }
     let (labels, store) = (Labels::cluster(&config.broker.cluster), bookie.clone());
     let _metrics = metrics::register(move |page| geminga_bookie::add_metrics(page, &labels, &store));
+    let metadata = MeasuredStore::wrap(metadata, &config.broker.cluster, clock.clone());
     let (broker, addresses) =
         start_broker(&config, &bookie, metadata, clock, (&tasks, &storage_tasks)).await?;
     process::print_ready(format_args!("{} data {}", client_ports::ready_urls(&addresses), dir.display()));

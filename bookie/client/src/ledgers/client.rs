@@ -22,6 +22,7 @@ use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Revision, 
 use geminga_common::retry::Backoff;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
+use geminga_common::{span, trace::traced};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -261,7 +262,8 @@ impl Ledgers for LedgerClient {
     }
 
     fn recover(&self, id: LedgerId) -> BoxFuture<'static, Result<Recovered, RecoverError>> {
-        crate::recovery::recover(self.inner.clone(), id).boxed()
+        traced(span!("ledger.recover", ledger = %id), crate::recovery::recover(self.inner.clone(), id))
+            .boxed()
     }
 
     fn read(

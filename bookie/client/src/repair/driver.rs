@@ -163,6 +163,11 @@ pub async fn held_elsewhere(deps: &RepairDeps<'_>, ledger: &ClosedLedger, lost: 
 }
 
 async fn run(deps: &RepairDeps<'_>, ledger: &ClosedLedger, job: &Job) -> Result<BookieRef, Stuck> {
+    let span = geminga_common::span!("ledger.repair", ledger = %ledger.id, owner = deps.owner);
+    geminga_common::trace::traced(span, restore_copy(deps, ledger, job)).await
+}
+
+async fn restore_copy(deps: &RepairDeps<'_>, ledger: &ClosedLedger, job: &Job) -> Result<BookieRef, Stuck> {
     let to = match &job.keep {
         Some(member) => member.clone(),
         None => {

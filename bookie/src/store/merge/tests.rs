@@ -1,6 +1,6 @@
 //! Merges on a simulated disk.
 
-use crate::shard::{Admitted, Op, answer};
+use crate::shard::{AddCallback, Admitted, Op, answer};
 use crate::single_threaded::Steps;
 use crate::store::{Flushed, Store};
 use crate::test_values;
@@ -141,7 +141,13 @@ fn add_one(store: &Store, id: u64) {
     let add = Add { ledger: LedgerId(1), term: Term(1), lac: None, lafr: None, attributes: None, entries };
     let checked = store.check(&add);
     let done = Box::new(|result| assert_eq!(result, Ok(())));
-    let admitted = store.admit(Op::Add { add, copies: false, checked, stored: None, done });
+    let admitted = store.admit(Op::Add {
+        add,
+        copies: false,
+        checked,
+        stored: None,
+        done: AddCallback::unmeasured(done),
+    });
     assert!(matches!(admitted, Admitted::Queued));
     let mut buf = AlignedBuf::zeroed(4096);
     while let Some(batch) = { store.shard.lock().next_batch() } {

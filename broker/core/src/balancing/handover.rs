@@ -15,6 +15,7 @@ use crate::placement::{Assigner, BundleError};
 use crate::topic::NewOwner;
 use crate::topics::Topics;
 use geminga_common::names::Bundle;
+use geminga_common::{span, trace::traced};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -67,6 +68,11 @@ impl Handover<'_> {
 
     /// Hands the bundle over. With `cooldown`, the balancer leaves it on the successor for a while.
     pub(super) async fn run(&self, successor: &Peer, cooldown: bool) -> Result<(), BundleError> {
+        let span = span!("bundle.move", bundle = %self.bundle, to = successor.member.id);
+        traced(span, self.hand_over(successor, cooldown)).await
+    }
+
+    async fn hand_over(&self, successor: &Peer, cooldown: bool) -> Result<(), BundleError> {
         let (bundle, clock) = (self.bundle, &self.topics.context.clock);
         let started = clock.mono();
         let suspension = Suspension::begin(self.topics, bundle).await?;

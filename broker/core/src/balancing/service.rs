@@ -15,6 +15,7 @@ use futures::future::join_all;
 use geminga_common::metadata::list_all;
 use geminga_common::names::Bundle;
 use geminga_common::tasks::OnFailure;
+use geminga_common::{span, trace::traced};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -25,12 +26,16 @@ use tokio::sync::oneshot;
 const SHUTDOWN_STEPS: usize = 16;
 
 /// Counts of this broker's moves, splits and evictions since it started.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct BalancingStats {
+    /// The broker's name.
+    pub broker: String,
     /// The bundles that it owns now.
     pub bundles: u64,
     /// The score of their load.
     pub score: f64,
+    /// The CPU use of the process, in percent of the cores that it may use.
+    pub cpu_percent: f64,
     /// The bundles that it has handed over.
     pub handovers: u64,
     /// The bundles that it has split.
@@ -75,6 +80,8 @@ impl Balancing {
         BalancingStats {
             score: load.total().score(),
             bundles: load.bundles.len() as u64,
+            cpu_percent: load.cpu_percent,
+            broker: load.name,
             handovers,
             splits,
             evictions,
@@ -271,7 +278,8 @@ impl Balancing {
     async fn split_own(&self, bundle: &Bundle, at: SplitAt) -> Result<Vec<u32>, BundleError> {
         let local =
             NewOwner { member: self.cluster.member().clone(), tls: self.cluster.addresses().tls.clone() };
-        let children = split::run(&self.topics, bundle, at, &local).await?;
+        let span = span!("bundle.split", bundle = %bundle);
+        let children = traced(span, split::run(&self.topics, bundle, at, &local)).await?;
         self.splits.fetch_add(1, Relaxed);
         self.topics.unloaded_with_timer.notify_one();
         Ok(children.iter().skip(1).map(|child| child.range.lower()).collect())

@@ -18,7 +18,7 @@ use futures::StreamExt as _;
 use geminga_common::clock::Clock;
 use geminga_common::ids::LedgerId;
 use geminga_common::metadata::MetaError;
-use geminga_common::metrics::HistogramSnapshot;
+use geminga_common::metrics::{HistogramSnapshot, Labels, Page};
 use geminga_common::names::{TenantName, TopicName};
 use geminga_offload::Tier;
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,6 +83,14 @@ impl Admin {
     #[must_use]
     pub fn publish_latency(&self) -> HistogramSnapshot {
         self.core.topics.context.publish_latency.snapshot()
+    }
+
+    /// Adds the latencies of publishes, lookups, topic loads and the object store, and the size of the cache.
+    pub fn add_metrics(&self, page: &mut Page, labels: &Labels) {
+        self.core.topics.context.metrics.add_to(page, labels, self.clock().mono());
+        let cached = self.core.topics.storage.cache.used() as f64;
+        page.gauge("pulsar_ml_cache_used_size", "Bytes in the entry cache.", labels, cached);
+        self.tier().into_iter().for_each(|tier| tier.meters.calls().add_to(page, labels));
     }
 
     /// How many requests were refused; `None` if authentication is off.

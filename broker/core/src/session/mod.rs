@@ -22,6 +22,7 @@ use crate::namespace::{DomainMode, NamespaceError, Pattern, TopicListWatcher};
 use crate::schema::{SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema};
 use crate::topic::{Attach, Client, ConsumerSpec, ProducerSpec, SeekTarget};
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
+use geminga_common::{span, trace::traced};
 use std::sync::Arc;
 
 /// The broker that serves a topic.
@@ -122,7 +123,11 @@ impl Session {
     /// Finds the owner of a topic without loading it. Its bundle is assigned to a broker if it has no owner.
     pub async fn lookup(&self, name: &TopicName) -> Result<Owner, TopicError> {
         self.check_topic(TopicOperation::Lookup, name)?;
-        let (member, is_local) = match self.core.topics.bundles.owner(name).await? {
+        let (topics, started) = (&self.core.topics, self.core.clock().mono());
+        let owner =
+            traced(span!("lookup", otel.kind = "server", topic = %name), topics.bundles.owner(name)).await;
+        topics.context.metrics.lookups.record(&owner, self.core.clock().mono().saturating_sub(started));
+        let (member, is_local) = match owner? {
             BundleOwner::Local(_) => (self.core.cluster.member().clone(), true),
             BundleOwner::Remote(member) => (member, false),
         };

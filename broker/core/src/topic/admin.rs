@@ -171,6 +171,7 @@ impl TopicTask {
             offload,
             compaction: self.compactor.snapshot(topic),
             ledger,
+            storage_rates: topic.storage_meter.rates(topic.mono()),
         }
     }
 

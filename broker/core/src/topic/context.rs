@@ -4,6 +4,7 @@ use super::disk_full::DiskFullBackoff;
 use crate::config::Config;
 use crate::format::EntryFormats;
 use crate::level::LevelWatch;
+use crate::metrics::BrokerMetrics;
 use crate::namespace::Namespaces;
 use crate::policies::PolicyResolver;
 use crate::quota::Quotas;
@@ -51,6 +52,7 @@ pub(crate) struct TopicContext {
     pub(crate) disk_full: Mutex<DiskFullBackoff>,
     /// The time from the arrival of consecutive sends at a topic to their last receipt.
     pub(crate) publish_latency: LatencyHistogram,
+    pub(crate) metrics: BrokerMetrics,
     /// An id of this broker process, unique for each start of any broker in the cluster.
     pub(crate) boot: u64,
     pub(crate) ids: AtomicU64,

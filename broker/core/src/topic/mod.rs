@@ -42,6 +42,7 @@ mod scan;
 mod sink;
 pub mod snapshot;
 mod state;
+mod storage_rates;
 mod subscriptions;
 mod suspended;
 pub(crate) mod task;

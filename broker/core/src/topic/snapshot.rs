@@ -5,6 +5,7 @@
 
 use super::access_mode::AccessMode;
 use super::state::TopicState;
+pub use super::storage_rates::StorageRates;
 use crate::dispatch::{ConsumerKey, DispatcherStats, SubscriptionType, WaitReason};
 pub use crate::policies::Exceeded;
 use crate::policies::Rates;
@@ -30,6 +31,8 @@ pub struct Snapshot {
     pub offload: OffloadSnapshot,
     pub compaction: CompactionSnapshot,
     pub ledger: ml::Stats,
+    /// `None` until the topic writes to or reads from its storage.
+    pub storage_rates: Option<Box<StorageRates>>,
 }
 
 impl Snapshot {

@@ -5,6 +5,7 @@ use super::context::{Now, TopicContext};
 use super::continuation::Resume;
 use super::delay_index::DelayIndex;
 use super::log::TopicLog;
+use super::storage_rates::StorageMeter;
 use crate::error::TopicError;
 use crate::policies::{Exceeded, TopicPolicies};
 use crate::quota::{SharedQuotas, TenantLimit, TopicSize};
@@ -45,6 +46,7 @@ pub(super) struct TopicState {
     /// The position of the durable deduplication snapshot. Later entries must not be trimmed.
     pub(super) deduplication_hold: Option<Position>,
     pub(super) delay_index: DelayIndex,
+    pub(super) storage_meter: StorageMeter,
     pub(super) resume: Resume<()>,
     side_changes: HashMap<Token, AfterChange>,
     reads: HashMap<Token, AfterRead>,
@@ -69,6 +71,7 @@ impl TopicState {
             is_compacting: false,
             deduplication_hold: None,
             delay_index: DelayIndex::default(),
+            storage_meter: StorageMeter::default(),
             resume,
             side_changes: HashMap::new(),
             size,

@@ -374,6 +374,9 @@ impl TopicTask {
         subscriptions::finish_turn(&mut self.subscriptions, &self.topic);
         let (producers, consumers) = (self.publisher.producer_count(), self.subscriptions.consumer_count());
         self.load.update(self.publisher.totals(), self.delivery.totals(), producers, consumers);
+        if let Some(ledgers) = self.topic.log.ledgers() {
+            self.topic.storage_meter.set_read_total(ledgers.entries_fetched(), now);
+        }
     }
 
     /// The earliest time at which the task must wake, even if its mailbox stays empty.

@@ -155,6 +155,14 @@ impl BrokerApi for Backend {
         Some(self.0.publish_latency())
     }
 
+    fn add_metrics(
+        &self,
+        page: &mut geminga_common::metrics::Page,
+        labels: &geminga_common::metrics::Labels,
+    ) {
+        self.0.add_metrics(page, labels);
+    }
+
     fn placement(&self) -> Option<PlacementStats> {
         self.0.cluster().placement()
     }

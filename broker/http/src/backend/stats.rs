@@ -53,6 +53,7 @@ pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
         publish_wait_reason: topic.publish_wait().map(str::to_owned),
         offload_wait_reason: topic.offload.wait.clone(),
         offload_releases_waiting: topic.offload.releases_waiting,
+        storage_rates: topic.storage_rates.clone(),
         publish_rate_limited_times: topic.publishing.throttled_times,
         publishers: topic.publishing.publishers.iter().map(publisher).collect(),
         waiting_publishers: topic.publishing.waiting_producers as u32,

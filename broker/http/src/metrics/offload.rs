@@ -66,6 +66,20 @@ const TOPIC: &[Metric<OffloadStats>] = &[
         "Microseconds spent in ledger reads for uploads.",
         |s| s.ledger.micros as f64,
     ),
+    // The names that Pulsar's offloader dashboard reads.
+    Metric::counter("pulsar_ledgeroffloader_offloadError", "Failed ledger offloads.", |s| {
+        s.offload_errors as f64
+    }),
+    Metric::counter("pulsar_ledgeroffloader_writeError", "Offloads that failed in the object store.", |s| {
+        s.write_errors as f64
+    }),
+    Metric::counter("pulsar_ledgeroffloader_readOffloadError", "Failed reads of offloaded entries.", |s| {
+        s.read_errors as f64
+    }),
+    Metric::gauge("pulsar_ledgeroffloader_writeRate", "Bytes offloaded per second.", |s| s.offload_rate),
+    Metric::gauge("pulsar_ledgeroffloader_readOffloadRate", "Offloaded bytes read per second.", |s| {
+        s.read_rate
+    }),
 ];
 
 const THROTTLING: &[Metric<ThrottleStats>] = &[

@@ -1,7 +1,7 @@
 //! Metrics of namespaces, topics and subscriptions.
 
 use super::super::stats::{SubscriptionStats, TopicStats};
-use super::offload;
+use super::{offload, storage};
 use geminga_broker_core::MetricsLevel;
 use geminga_common::metrics::{Labels, Metric, Page};
 use geminga_common::names::{NamespaceName, TopicName};
@@ -10,9 +10,7 @@ use std::collections::BTreeMap;
 const TOPIC: &[Metric<TopicStats>] = &[
     Metric::gauge("pulsar_subscriptions_count", "Subscriptions.", |s| s.subscriptions.len() as f64),
     Metric::gauge("pulsar_producers_count", "Connected producers.", |s| s.publishers.len() as f64),
-    Metric::gauge("pulsar_consumers_count", "Connected consumers.", |s| {
-        s.subscriptions.values().map(|s| s.consumers.len()).sum::<usize>() as f64
-    }),
+    Metric::gauge("pulsar_consumers_count", "Connected consumers.", consumers),
     Metric::gauge("pulsar_rate_in", "Messages published per second.", |s| s.msg_rate_in),
     Metric::gauge("pulsar_rate_out", "Messages delivered per second.", |s| s.msg_rate_out),
     Metric::gauge("pulsar_throughput_in", "Bytes published per second.", |s| s.msg_throughput_in),
@@ -25,15 +23,38 @@ const TOPIC: &[Metric<TopicStats>] = &[
     Metric::gauge("pulsar_storage_offloaded_size", "Bytes in the object store.", |s| {
         s.offloaded_storage_size as f64
     }),
-    Metric::gauge("pulsar_msg_backlog", "Backlog, summed over all subscriptions.", |s| {
-        s.subscriptions.values().map(|s| s.msg_backlog).sum::<u64>() as f64
-    }),
+    Metric::gauge("pulsar_msg_backlog", "Backlog, summed over all subscriptions.", backlog),
     Metric::counter("pulsar_in_bytes_total", "Bytes published.", |s| s.bytes_in_counter as f64),
     Metric::counter("pulsar_in_messages_total", "Messages published.", |s| s.msg_in_counter as f64),
     Metric::counter("pulsar_out_bytes_total", "Bytes delivered.", |s| s.bytes_out_counter as f64),
     Metric::counter("pulsar_out_messages_total", "Messages delivered.", |s| s.msg_out_counter as f64),
     Metric::counter("pulsar_publish_rate_limit_times", "Times that publishing was rate limited.", |s| {
         s.publish_rate_limited_times as f64
+    }),
+];
+
+const BROKER: &[Metric<TopicStats>] = &[
+    Metric::gauge("pulsar_broker_topics_count", "Loaded topics.", |_| 1.0),
+    Metric::gauge("pulsar_broker_subscriptions_count", "Subscriptions.", |s| s.subscriptions.len() as f64),
+    Metric::gauge("pulsar_broker_producers_count", "Connected producers.", |s| s.publishers.len() as f64),
+    Metric::gauge("pulsar_broker_consumers_count", "Connected consumers.", consumers),
+    Metric::gauge("pulsar_broker_rate_in", "Messages published per second.", |s| s.msg_rate_in),
+    Metric::gauge("pulsar_broker_rate_out", "Messages delivered per second.", |s| s.msg_rate_out),
+    Metric::gauge("pulsar_broker_throughput_in", "Bytes published per second.", |s| s.msg_throughput_in),
+    Metric::gauge("pulsar_broker_throughput_out", "Bytes delivered per second.", |s| s.msg_throughput_out),
+    Metric::gauge("pulsar_broker_storage_size", "Stored bytes, without replicas.", |s| s.storage_size as f64),
+    Metric::gauge("pulsar_broker_msg_backlog", "Backlog, summed over all subscriptions.", backlog),
+];
+
+const NAMESPACE: &[Metric<TopicStats>] = &[
+    Metric::gauge("pulsar_topics_count", "Topics loaded on this broker.", |_| 1.0),
+    Metric::gauge(
+        "geminga_topics_refusing_producers",
+        "Topics that refuse producers because of a full disk or a quota.",
+        |s| f64::from(s.publish_wait_reason.as_ref().is_some_and(|reason| !reason.ends_with("publish_rate"))),
+    ),
+    Metric::gauge("geminga_topics_offload_waiting", "Topics whose offload is waiting.", |s| {
+        f64::from(s.offload_wait_reason.is_some())
     }),
 ];
 
@@ -133,7 +154,7 @@ pub(super) fn add(
     }
     for (namespace, topics) in namespaces {
         let labels = cluster.with("namespace", namespace);
-        page.gauge("pulsar_topics_count", "Topics loaded on this broker.", &labels, topics.len() as f64);
+        page.add_sums(NAMESPACE, &labels, &topics);
         if level == MetricsLevel::Namespace {
             add_topics(page, &labels, &topics);
             let subscriptions: Vec<_> =
@@ -143,6 +164,21 @@ pub(super) fn add(
     }
     let reasons = topics.iter().filter_map(|(_, stats)| stats.offload_wait_reason.as_deref());
     offload::add_waiting(page, cluster, reasons);
+}
+
+/// Adds the sums over all topics of the broker. They span tenants, so a tenant's page must not have them.
+pub(super) fn add_broker(page: &mut Page, cluster: &Labels, topics: &[(TopicName, TopicStats)]) {
+    let topics: Vec<_> = topics.iter().map(|(_, stats)| stats).collect();
+    page.add_sums(BROKER, cluster, &topics);
+    storage::add_broker(page, cluster, &topics);
+}
+
+fn consumers(topic: &TopicStats) -> f64 {
+    topic.subscriptions.values().map(|s| s.consumers.len()).sum::<usize>() as f64
+}
+
+fn backlog(topic: &TopicStats) -> f64 {
+    topic.subscriptions.values().map(|s| s.msg_backlog).sum::<u64>() as f64
 }
 
 fn add_topic(page: &mut Page, labels: &Labels, stats: &TopicStats) {
@@ -161,6 +197,7 @@ fn add_topics(page: &mut Page, labels: &Labels, topics: &[&TopicStats]) {
     if let Some(oldest) = topics.iter().max_by_key(|topic| topic.oldest_backlog_message_age_seconds) {
         page.add_all(BACKLOG_AGE, labels, *oldest);
     }
+    storage::add_topics(page, labels, topics);
     offload::add_topics(page, labels, topics);
 }
 

@@ -202,7 +202,7 @@ async fn audited(
     let is_change = method != Method::GET && route.is_served() && !is_publish;
     let mut change =
         is_change.then(|| rest.session.audit(format!("{method} /{}", req.segments.join("/")))).flatten();
-    let result = work.await;
+    let result = super::spans::traced(route, method, req, work).await;
     if let Some(change) = &mut change {
         change.status =
             Some(result.as_ref().map_or_else(|error| error.status, HttpResponse::status).as_u16());

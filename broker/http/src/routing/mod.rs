@@ -3,4 +3,5 @@
 pub(super) mod dispatch;
 mod gzip;
 pub(super) mod openapi;
+mod spans;
 pub(super) mod table;

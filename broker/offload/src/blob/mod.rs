@@ -19,6 +19,7 @@
 //! | `directory` | the backend for a local directory |
 //! | `environment` | validation of `AWS_*` variables |
 //! | `aws_profile`, `profile_refresh` | credentials from the shared AWS files, and reloading them |
+//! | `measured` | latency and error metrics, and spans |
 //! | `metered` | request and byte counting |
 //! | `throttle` | rate limiting after 429 and 503 responses |
 //! | `sim` | an in-memory store with fault injection, for tests |
@@ -33,6 +34,7 @@ mod conformance;
 mod directory;
 mod environment;
 mod gcs;
+mod measured;
 mod metered;
 mod presigned;
 mod profile_refresh;
@@ -51,6 +53,8 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_common::error::{Code, Coded};
+pub(crate) use measured::MeasuredStore;
+pub use measured::StoreCalls;
 use std::ops::Range;
 pub use throttle::ThrottleStats;
 

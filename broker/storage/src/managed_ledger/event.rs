@@ -24,7 +24,12 @@ pub(super) enum EventKind {
     Allocated(Result<LedgerId, MetaError>),
     Committed(Outcome),
     Fetched(Fetched),
-    Points(Token, Result<Vec<ReadEntry>, ReadError>),
+    Points {
+        token: Token,
+        result: Result<Vec<ReadEntry>, ReadError>,
+        /// The number of entries that were not cached.
+        fetched: u64,
+    },
     Found(Token, Result<Option<Position>, ReadError>),
     Refreshed(Arc<RefreshedRecord>),
     /// Makes the topic's task call `on_event`, to collect outputs that a request has produced.

@@ -32,7 +32,7 @@ use std::sync::Arc;
 pub struct ManagedLedger {
     pub(super) cx: Context,
     pub(super) writes: WritePath,
-    reads: ReadAhead,
+    pub(super) reads: ReadAhead,
     last_refresh: Arc<LastRefresh>,
     tokens: Tokens,
     /// Keeps the topic's offload metrics alive while the topic is loaded.
@@ -92,7 +92,8 @@ impl ManagedLedger {
             EventKind::Fetched(fetched) => {
                 self.reads.on_fetched(sources(&self.cx, &self.writes, &self.last_refresh), fetched, out);
             }
-            EventKind::Points(token, result) => {
+            EventKind::Points { token, result, fetched } => {
+                self.reads.entries_fetched += fetched;
                 let result = result.map_err(|error| read::reclassify(self.sources(), error));
                 out.push(Output::Read { token, result });
             }

@@ -103,6 +103,12 @@ impl ManagedLedger {
         self.state().offloaded_bytes()
     }
 
+    /// The number of entries that were read from bookies or the object store since the topic was opened.
+    #[must_use]
+    pub fn entries_fetched(&self) -> u64 {
+        self.reads.entries_fetched
+    }
+
     /// The managed ledger's current stats.
     #[must_use]
     pub fn stats(&self) -> Stats {

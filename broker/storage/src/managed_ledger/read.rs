@@ -31,6 +31,8 @@ struct Fetch {
 pub(super) struct ReadAhead {
     in_flight: HashMap<Position, Fetch>,
     windows: HashMap<Position, usize>,
+    /// Entries read from bookies or the object store, by point reads too.
+    pub(super) entries_fetched: u64,
 }
 
 impl ReadAhead {
@@ -137,6 +139,7 @@ impl ReadAhead {
                 return;
             }
         };
+        self.entries_fetched += entries.len() as u64;
         let last = entries.last().map_or(fetched.from, |e| e.position);
         if self.windows.len() >= WINDOWS_MAX {
             self.windows.clear();
@@ -183,8 +186,9 @@ pub(super) fn read_at(
     let token = tokens.issue();
     let events = sources.cx.events.clone();
     sources.cx.deps.tasks.spawn("replay read", OnFailure::StopProcess, async move {
-        let result = read_points(&by_ledger, parts, bytes_max).await;
-        events(Event(EventKind::Points(token, result)));
+        let mut fetched = 0;
+        let result = read_points(&by_ledger, parts, bytes_max, &mut fetched).await;
+        events(Event(EventKind::Points { token, result, fetched }));
     });
     ReadOutcome::Pending(token)
 }
@@ -214,6 +218,7 @@ async fn read_points(
     sources: &HashMap<LedgerId, LedgerSource>,
     parts: Vec<Result<ReadEntry, Position>>,
     bytes_max: usize,
+    fetched: &mut u64,
 ) -> Result<Vec<ReadEntry>, ReadError> {
     let mut all = Vec::with_capacity(parts.len());
     let mut parts = parts.into_iter().peekable();
@@ -243,6 +248,7 @@ async fn read_points(
             let run = source.read(next, last, left, ReadClass::CatchUp).await?;
             next = EntryId(next.0 + run.len() as u64);
             left = left.saturating_sub(run.iter().map(|found| found.entry.size()).sum());
+            *fetched += run.len() as u64;
             all.extend(run);
         }
     }

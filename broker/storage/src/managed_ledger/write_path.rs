@@ -23,6 +23,7 @@ use geminga_common::rng::Rng;
 use geminga_common::tasks::OnFailure;
 use std::collections::VecDeque;
 use std::task::Poll;
+use tracing::Instrument as _;
 
 /// Maximum number of entries that are passed to the ledger writer in one call.
 const BATCH_MAX: usize = 1024;
@@ -401,11 +402,18 @@ impl WritePath {
     }
 
     fn commit(&mut self, cx: &Context, update: Update, obsolete: Obsolete, job: Option<Job>) {
+        let span = geminga_common::span!(
+            if update.create.is_some();
+            "ledger.create", topic = %cx.topic, ledger = update.create.as_ref().map(|plan| display(plan.id))
+        );
         let (transaction, pending) = self.record.prepare(cx, update, obsolete, self.rng.next_u64());
         self.committing = Some((pending, job));
         let (deps, events) = (cx.deps.clone(), cx.events.clone());
         cx.deps.tasks.spawn("topic transaction", OnFailure::StopProcess, async move {
-            let outcome = commit::run(&deps, transaction).await;
+            let outcome = commit::run(&deps, transaction).instrument(span.clone()).await;
+            if !matches!(outcome, Outcome::Committed(_)) {
+                geminga_common::trace::fail(&span, "the transaction was not committed");
+            }
             events(Event(EventKind::Committed(outcome)));
         });
     }

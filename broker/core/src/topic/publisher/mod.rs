@@ -364,7 +364,12 @@ impl Publisher {
             deduplication.count_bytes(bytes);
             producer.name.clone()
         });
-        let mut last = self.queue(topic, Run::new(key, sink, entries.len(), now), name, entries);
+        let mut run = Run::new(key, sink, entries.len(), now);
+        run.span = geminga_common::span!(
+            if topic.context.metrics.publish_spans.admit(now);
+            "publish", topic = %topic.name, messages = messages as i64, bytes = bytes as i64
+        );
+        let mut last = self.queue(topic, run, name, entries);
         (last.rejection, last.permit) = (rejection, Some(permit));
         self.pending.push(last);
         self.finish_answered_runs(topic);
@@ -424,6 +429,10 @@ impl Publisher {
         }
         self.counters.entries += self.appends.len() as u64;
         self.counters.last_publish_ms = topic.wall_ms();
+        if topic.name.is_persistent() {
+            let (sizes, now) = (self.appends.iter().map(|append| append.payload.len()), topic.mono());
+            topic.storage_meter.appended(sizes, now);
+        }
         let appended = topic.log.append(std::mem::take(&mut self.appends));
         appended.map_err(|refused| TopicError::Persistence(Code::PERSISTENCE, refused.to_string()))
     }
@@ -437,7 +446,7 @@ impl Publisher {
         }
         let mut left = count as usize;
         while left > 0 {
-            let Some((run, sends)) = self.pending.acknowledge(first, left, &topic.context) else {
+            let Some((run, sends)) = self.pending.acknowledge(first, left, topic) else {
                 debug_assert!(false, "the ledger acknowledged more than was appended");
                 return;
             };

@@ -6,14 +6,15 @@
 
 use super::sequences::Progress;
 use crate::quota::PublishPermit;
-use crate::topic::context::TopicContext;
 use crate::topic::request::{ProducerKey, Rejection};
 use crate::topic::sink::{ProducerSink, SequenceIds};
+use crate::topic::state::TopicState;
 use geminga_common::clock::Mono;
 use geminga_common::ids::Position;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+use tracing::Span;
 
 /// A send whose delivery is delayed.
 pub(super) struct DelayedSend {
@@ -35,6 +36,8 @@ pub(super) struct Run {
     pub(super) rejection: Option<Rejection>,
     /// The share of the broker's publish budget that is released when this run is answered.
     pub(super) permit: Option<PublishPermit>,
+    /// Ends when the run is answered and dropped. Disabled for all but a sample of runs.
+    pub(super) span: Span,
     /// When the topic received the sends.
     received: Mono,
     /// The number of leading sends that have a receipt.
@@ -57,6 +60,7 @@ impl Run {
             duplicates: Vec::new(),
             rejection: None,
             permit: None,
+            span: Span::none(),
             received,
             answered: 0,
         }
@@ -66,6 +70,16 @@ impl Run {
     pub(super) fn progress_after(&self, sends: usize) -> Option<(&Arc<str>, Progress)> {
         let (name, progress) = self.progress.as_ref()?;
         Some((name, *progress.get(sends.checked_sub(1)?)?))
+    }
+
+    fn record_latency(&self, topic: &mut TopicState) {
+        let (now, entries) = (topic.mono(), self.sends.len() as u64);
+        let latency = now.saturating_sub(self.received);
+        topic.context.publish_latency.observe(latency);
+        topic.context.metrics.publishes.observe(latency, entries);
+        if topic.name.is_persistent() {
+            topic.storage_meter.written(entries, latency, now);
+        }
     }
 
     fn unanswered(&self) -> &[SequenceIds] {
@@ -98,14 +112,14 @@ impl PendingSends {
         &mut self,
         first: Position,
         count: usize,
-        context: &TopicContext,
+        topic: &mut TopicState,
     ) -> Option<(&Run, Range<usize>)> {
         let run = self.runs.front_mut()?;
         let indexes = run.answered..run.answered + count.min(run.unanswered().len());
         run.sink.receipts(first, &run.sends[indexes.clone()]);
         run.answered = indexes.end;
         if run.unanswered().is_empty() {
-            context.publish_latency.observe(context.clock.mono().saturating_sub(run.received));
+            run.record_latency(topic);
         }
         Some((run, indexes))
     }
@@ -121,6 +135,7 @@ impl PendingSends {
             older -= kept;
             if kept < run.unanswered().len() || (!producers.is_empty() && !run.duplicates.is_empty()) {
                 producers.push(run.producer);
+                geminga_common::trace::fail(&run.span, reason);
                 run.sink.failed(&run.unanswered()[kept..], reason);
                 run.sink.failed(&std::mem::take(&mut run.duplicates), reason);
                 run.sends.truncate(run.answered + kept);
