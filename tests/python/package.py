@@ -26,6 +26,8 @@ def check(prefix, data):
     for role in ("broker", "bookie", "standalone"):
         assert f"geminga {role}" in (prefix / f"lib/systemd/system/geminga-{role}.service").read_text(), role
     assert (prefix / "lib/sysusers.d/geminga.conf").read_text().startswith("u geminga ")
+    for name in ("alerts.yml", "dashboards/overview.json"):
+        assert "geminga_publish_latency_seconds" in (prefix / "share/geminga/grafana" / name).read_text(), name
     server = Server(prefix / "bin/geminga", data, config=prefix / "share/geminga/geminga.example.toml").start()
     try:
         client = pulsar.Client(server.url, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error))
