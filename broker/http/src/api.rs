@@ -10,6 +10,7 @@ use geminga_bookie_client::placement::PlacementStats;
 use geminga_broker_core::auth::RefusalCounts;
 use geminga_broker_core::namespace::ownership::Member;
 use geminga_broker_core::quota::TenantUsage;
+use geminga_broker_core::topic::BacklogRange;
 use geminga_broker_core::topic::DelayedMessages;
 use geminga_broker_core::topic::snapshot::CompactionStatus;
 use geminga_common::ids::{EntryId, LedgerId, Position};
@@ -184,6 +185,18 @@ pub struct BacklogAnalysis {
     pub aborted: bool,
     /// First and last entry of the backlog.
     pub span: Option<(Position, Position)>,
+}
+
+/// A number of messages. Each chunk of a chunked message counts as one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, schemars::JsonSchema)]
+pub struct MessageCount {
+    /// The number of messages.
+    pub messages: u64,
+    /// The number of entries that hold them.
+    pub entries: u64,
+    /// If false, both numbers are lower bounds: the backlog has more than 1000 gaps or partly acknowledged
+    /// batches.
+    pub exact: bool,
 }
 
 /// The id and service URLs of a broker.
@@ -410,6 +423,12 @@ pub trait BrokerApi: Send + Sync + 'static {
         subscription: &'a SubscriptionName,
         from: Option<Position>,
     ) -> ApiFuture<'a, BacklogAnalysis>;
+    /// Counts the stored messages, or those in a part of a subscription's backlog.
+    fn count_messages<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        backlog: Option<(&'a SubscriptionName, BacklogRange)>,
+    ) -> ApiFuture<'a, MessageCount>;
     /// Counts a subscription's delayed entries, and returns the first `limit` of them.
     fn delayed_messages<'a>(
         &'a self,

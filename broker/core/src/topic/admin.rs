@@ -46,6 +46,9 @@ impl TopicTask {
                 admin::delete(subs, topic, name, force, reply)
             }
             AdminRequest::Seek(name, to, reply) => subscriptions::seek(subs, topic, name, None, to, reply),
+            AdminRequest::UnackedRuns(name, range, reply) => {
+                reply.send(subscriptions::unacked_runs::list(subs, topic, &name, range))
+            }
             AdminRequest::Skip(name, count, reply) => admin::skip(subs, topic, &name, count, reply),
             AdminRequest::Expire(name, secs, reply) => admin::expire_by_age(subs, topic, name, secs, reply),
             AdminRequest::ExpireTo(name, limit, reply) => admin::expire_to(subs, topic, &name, limit, reply),

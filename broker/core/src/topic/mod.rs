@@ -52,4 +52,5 @@ pub use handle::TopicHandle;
 pub use request::*;
 pub use sink::*;
 pub(crate) use subscriptions::is_expiry_due;
+pub use subscriptions::unacked_runs::{BacklogRange, UnackedRuns};
 pub(crate) use suspended::SuspendedClients;

@@ -114,6 +114,7 @@ fn check_consumer(task: &TopicTask, spec: &ConsumerSpec) -> Result<(), TopicErro
 fn admin(task: &mut TopicTask, request: AdminRequest) -> Option<AdminRequest> {
     match request {
         AdminRequest::CreateSubscription(.., reply) => reply.send(not_allowed("creating a subscription")),
+        AdminRequest::UnackedRuns(.., reply) => reply.send(not_allowed("counting the backlog")),
         AdminRequest::Seek(.., reply) => reply.send(not_allowed("resetting a cursor")),
         AdminRequest::Expire(.., reply) | AdminRequest::ExpireTo(.., reply) => {
             reply.send(not_allowed("expiring messages"));

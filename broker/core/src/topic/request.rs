@@ -303,6 +303,8 @@ pub enum AdminRequest {
     DeleteSubscription(SubscriptionName, bool, Reply<()>),
     /// Moves a subscription and closes its consumers.
     Seek(SubscriptionName, SeekTarget, Reply<()>),
+    /// Lists the runs of unacknowledged entries in a part of a subscription's backlog.
+    UnackedRuns(SubscriptionName, super::BacklogRange, Reply<super::UnackedRuns>),
     /// Acknowledges this many entries; `None` acknowledges all.
     Skip(SubscriptionName, Option<u64>, Reply<()>),
     /// Acknowledges entries older than this many seconds, and returns their number.

@@ -1,6 +1,7 @@
 //! Implements [`crate::api::BrokerApi`] with the admin interface of the broker core.
 
 mod backlog_analysis;
+mod message_count;
 mod operations;
 mod positions;
 mod stats;

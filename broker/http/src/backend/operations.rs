@@ -510,6 +510,14 @@ impl BrokerApi for Backend {
         .boxed()
     }
 
+    fn count_messages<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        backlog: Option<(&'a SubscriptionName, geminga_broker_core::topic::BacklogRange)>,
+    ) -> ApiFuture<'a, crate::api::MessageCount> {
+        super::message_count::count(self, topic, backlog).boxed()
+    }
+
     fn analyze_backlog<'a>(
         &'a self,
         topic: &'a TopicName,

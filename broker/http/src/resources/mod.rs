@@ -17,6 +17,7 @@ pub(super) mod isolation;
 pub(super) mod ledger_placement;
 pub(super) mod load_report;
 pub(super) mod lookup;
+pub(super) mod message_counts;
 pub(super) mod messages;
 pub(super) mod namespace_subscriptions;
 pub(super) mod namespaces;

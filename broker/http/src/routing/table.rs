@@ -62,6 +62,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         messages::routes(),
         offline_backlog::routes(),
         offload::routes(),
+        crate::resources::message_counts::routes(),
         compaction::routes(),
         delayed_messages::routes(),
         subscriptions::routes(),

@@ -315,6 +315,14 @@ impl BrokerApi for Fake {
             _ => Err(ApiError::MessageNotFound("Message not found".into())),
         }))
     }
+    fn count_messages<'a>(
+        &'a self,
+        _: &'a TopicName,
+        _: Option<(&'a SubscriptionName, geminga_broker_core::topic::BacklogRange)>,
+    ) -> ApiFuture<'a, MessageCount> {
+        ready(Ok(MessageCount { messages: 3, entries: 2, exact: true }))
+    }
+
     fn analyze_backlog<'a>(
         &'a self,
         topic: &'a TopicName,

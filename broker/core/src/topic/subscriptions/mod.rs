@@ -40,6 +40,7 @@ mod subscribe_rate;
 mod subscription;
 mod table;
 mod throttle;
+pub(super) mod unacked_runs;
 
 pub(super) use acks::expire_all;
 pub(super) use attach::{create_initial, subscribe};
