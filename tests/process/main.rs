@@ -5,6 +5,7 @@ mod accept_loss;
 mod admin_support;
 mod backlog;
 mod bit_rot;
+mod cli;
 mod cluster_level;
 mod corruption;
 mod credentials;

@@ -24,7 +24,7 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-recovery", "common bookie-client offload broker-storage broker-core"),
     ("geminga-allocator", ""),
     ("geminga-admin", "common proto"),
-    ("geminga-perf", "common proto"),
+    ("geminga-perf", "common proto admin"),
 ];
 /// These packages may import all others.
 const ANYTHING: &[&str] = &["geminga", "geminga-tests", "geminga-fuzz"];

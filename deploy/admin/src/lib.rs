@@ -1,1 +1,39 @@
-//! The command-line client.
+//! The command-line client: `geminga admin` over REST, `produce`, `consume` and `context`.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `commands` | the entry points |
+//! | `admin` | one file per noun of `geminga admin` |
+//! | `policy` | the table of policies, and the syntax of their values |
+//! | `produce`, `input` | publishing, and the lines that it reads |
+//! | `consume`, `sink` | consuming, and the lines that it writes |
+//! | `context`, `credentials`, `session` | where to connect, and as whom |
+//! | `client`, `resource`, `socket`, `error` | HTTP, REST paths, WebSockets and their errors |
+//! | `confirm` | dry runs and confirmations, with the number of messages at stake |
+//! | `output`, `progress`, `units`, `position` | tables, progress bars, and values as people write them |
+
+mod admin;
+mod client;
+mod commands;
+mod confirm;
+mod consume;
+mod context;
+mod credentials;
+mod error;
+mod input;
+mod output;
+mod policy;
+mod position;
+mod produce;
+mod progress;
+mod resource;
+mod session;
+mod sink;
+mod socket;
+mod units;
+
+pub use admin::bookies::drain_if_registered;
+pub use client::Client;
+pub use commands::{AdminCommand, ClientCommand};
+pub use credentials::{Credentials, Login};
+pub use output::needs_escape;

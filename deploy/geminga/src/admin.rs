@@ -27,14 +27,9 @@ pub(crate) fn main(command: AdminCommand) -> anyhow::Result<ExitCode> {
     process::start_log("warn", Default::default())?;
     let runtime = process::runtime(1)?;
     match command {
+        AdminCommand::Rest(command) => runtime.block_on(command.run()),
         AdminCommand::Storage(StorageCommand::Fsck(args)) => runtime.block_on(run_fsck(args)),
         AdminCommand::Storage(StorageCommand::Rebuild(args)) => runtime.block_on(run_rebuild(args)),
-        AdminCommand::Offload(args) => {
-            runtime.block_on(crate::offload::main(args)).map(|()| ExitCode::SUCCESS)
-        }
-        AdminCommand::Bookies(command) => {
-            runtime.block_on(crate::admin_bookies::main(command)).map(|()| ExitCode::SUCCESS)
-        }
         AdminCommand::ClusterLevel(args) => runtime.block_on(crate::cluster_level::main(args)),
         AdminCommand::RemoveBookie(args) => runtime.block_on(remove_bookie(args)).map(|()| ExitCode::SUCCESS),
         AdminCommand::AcceptMetadata(args) => {

@@ -2,7 +2,6 @@
 
 use crate::log_format::LogFormat;
 use clap::{Args, Parser, Subcommand};
-use geminga_common::config::ByteSize;
 use geminga_common::ids::TopicId;
 use geminga_common::names::TopicName;
 use geminga_offload::identity::StoreId;
@@ -31,6 +30,8 @@ pub(crate) enum Command {
     /// Administer a cluster or a standalone server.
     #[command(subcommand)]
     Admin(AdminCommand),
+    #[command(flatten)]
+    Client(Box<geminga_admin::ClientCommand>),
     /// Generate publish or consume load, and report throughput and latency.
     Perf(geminga_perf::Args),
     /// Create keys and tokens for authentication.
@@ -270,15 +271,11 @@ pub(crate) enum InspectDetail {
 /// Subcommands of `admin`.
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum AdminCommand {
+    #[command(flatten)]
+    Rest(Box<geminga_admin::AdminCommand>),
     /// Check the object store, or rebuild topics from it.
     #[command(subcommand)]
     Storage(StorageCommand),
-    /// Offload a topic's closed ledgers to the object store now, regardless of policies. The topic's broker
-    /// must be running.
-    Offload(OffloadArgs),
-    /// List the bookies of a cluster, or empty one while it runs. A broker must be running.
-    #[command(subcommand)]
-    Bookies(crate::admin_bookies::Command),
     /// Decommission a bookie that is drained, or whose machine or disk is permanently lost.
     ///
     /// Any ledgers on it are re-replicated from the other bookies, and deletions stop waiting for it. The
@@ -295,29 +292,6 @@ pub(crate) enum AdminCommand {
     AcceptMetadata(AcceptMetadataArgs),
     /// Show the cluster level and the level that each node supports, or raise the level after an upgrade.
     ClusterLevel(crate::cluster_level::Args),
-}
-
-/// Flags of `admin offload`.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct OffloadArgs {
-    /// The topic. For a partitioned topic, all partitions are offloaded.
-    #[arg(value_parser = TopicName::parse)]
-    pub(crate) topic: TopicName,
-    /// URL of the REST API of any broker in the cluster, `http://` or `https://`.
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
-    pub(crate) http: String,
-    /// Keep the newest ledgers on bookies, up to this size per partition, such as `10GiB`. The open ledger is
-    /// always kept.
-    #[arg(long, value_name = "SIZE", default_value = "0B")]
-    pub(crate) keep: ByteSize,
-    /// Wait until the offload ends, and print its progress. The exit status is not 0 if it fails.
-    #[arg(long)]
-    pub(crate) wait: bool,
-    /// Show the status of the latest offload instead of starting one.
-    #[arg(long, conflicts_with = "keep")]
-    pub(crate) status: bool,
-    #[command(flatten)]
-    pub(crate) credentials: geminga_perf::Credentials,
 }
 
 /// Flags of `admin remove-bookie`.

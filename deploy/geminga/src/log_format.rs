@@ -3,6 +3,7 @@
 //! Names, client versions and error texts come from users. Escaping at the formatter covers every call site,
 //! so that no such text can forge a log line or send control sequences to a terminal.
 
+use geminga_admin::needs_escape;
 use serde::{Deserialize, Serialize};
 use std::fmt::{self, Write};
 use std::sync::OnceLock;
@@ -63,11 +64,6 @@ impl<W: Write> Write for Escaping<W> {
             if needs_escape(c) { write!(self.0, "{}", c.escape_default()) } else { self.0.write_char(c) }
         })
     }
-}
-
-/// Control characters, Unicode line and paragraph separators, and the marks that reorder text on screen.
-fn needs_escape(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 mod accept_loss;
 mod accept_metadata;
 mod admin;
-mod admin_bookies;
 mod bookie;
 mod bookie_inspect;
 mod bookie_settings;
@@ -20,10 +19,8 @@ mod failure;
 mod log_format;
 mod memory;
 mod metadata;
-mod offload;
 mod process;
 mod reference;
-mod rest_client;
 mod secure;
 mod standalone;
 mod telemetry;
@@ -41,6 +38,7 @@ fn main() -> std::process::ExitCode {
         cli::Command::Cluster(command) => cluster::main(command),
         cli::Command::Bookie(args) => bookie::main(*args),
         cli::Command::Admin(command) => return exit_code(admin::main(command)),
+        cli::Command::Client(command) => return exit_code(client(*command)),
         cli::Command::Perf(args) => perf(args),
         cli::Command::Token(command) => token::main(command),
         cli::Command::Config(cli::ConfigCommand::Print { role }) => reference::print_config(role),
@@ -67,6 +65,10 @@ fn completions(shell: clap_complete::Shell) -> anyhow::Result<()> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut cli::Cli::command(), "geminga", &mut script);
     Ok(std::io::stdout().write_all(&script)?)
+}
+
+fn client(command: geminga_admin::ClientCommand) -> anyhow::Result<std::process::ExitCode> {
+    process::runtime(1)?.block_on(command.run())
 }
 
 fn perf(args: geminga_perf::Args) -> anyhow::Result<()> {

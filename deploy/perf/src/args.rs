@@ -1,7 +1,7 @@
 //! The command line of `geminga perf` and its validation.
 
-use crate::credentials::Credentials;
 use anyhow::{Result, ensure};
+use geminga_admin::Credentials;
 use geminga_common::config::ByteSize;
 use std::time::Duration;
 

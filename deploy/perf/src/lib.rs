@@ -3,7 +3,6 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `args` | the command line |
-//! | `credentials` | TLS and token flags, which `geminga admin` shares |
 //! | `schedule` | the send times of each producer |
 //! | `produce`, `consume` | the two workloads |
 //! | `payload` | the send timestamp in each payload |
@@ -16,7 +15,6 @@
 mod args;
 mod client;
 mod consume;
-mod credentials;
 mod payload;
 mod produce;
 mod report;
@@ -24,5 +22,4 @@ mod run;
 mod schedule;
 
 pub use args::{Args, Command, ConsumeArgs, ProduceArgs};
-pub use credentials::Credentials;
 pub use run::run;

@@ -109,7 +109,7 @@ pub(crate) struct ScaleArgs {
     bookies: Option<u16>,
     // For the drain of a bookie. The files that `--secure` generated are the default.
     #[command(flatten)]
-    credentials: geminga_perf::Credentials,
+    credentials: geminga_admin::Credentials,
 }
 
 /// Flags of `down`.

@@ -6,16 +6,14 @@ use super::process::{self, Poller, Status};
 use super::security::Security;
 use super::state::{self, Cluster, Kind};
 use super::{STOP_TIMEOUT, ScaleArgs, existing, print_line, up};
-use crate::admin_bookies::{Bookies, describe};
 use crate::failure;
-use crate::rest_client::RestClient;
 use anyhow::{Context as _, Result};
+use geminga_admin::{Client, Credentials, drain_if_registered};
 use geminga_bookie_client::repair::decommission::{self, Removed};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::ids::BookieId;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::tasks::TaskGroup;
-use geminga_perf::Credentials;
 use std::path::Path;
 use std::time::Duration;
 
@@ -91,14 +89,11 @@ fn retire_bookie(
         credentials.tls_ca_file = credentials.tls_ca_file.or(generated.ca_file);
         credentials.token_file = credentials.token_file.or(generated.token_file);
     }
-    let bookies = Bookies(RestClient::new(&cluster.http_url(broker.second_port), &credentials)?);
-    poller.run(async {
-        // The bookie may never have registered, or an earlier command may have removed it.
-        if bookies.list().await?.iter().any(|bookie| bookie.bookie_id == *name) {
-            print_line(format_args!("{}", describe(&bookies.drain(name, true).await?)))?;
-        }
-        Ok(())
-    })?;
+    let client = Client::new(&cluster.http_url(broker.second_port), &credentials)?;
+    // The bookie may never have registered, or an earlier command may have removed it.
+    if let Some(state) = poller.run(drain_if_registered(&client, name))? {
+        print_line(format_args!("{state}"))?;
+    }
     stop(cluster, n)?;
     // A bookie that was removed without a drain may have the last copy of an entry, so its data is kept.
     if poller.run(deregister(dir, name))? == Removed::Drained && dir.join(name).exists() {

@@ -1,7 +1,7 @@
 //! Opens sockets to brokers, with or without TLS, and supplies the credentials for them.
 
-use crate::credentials::Credentials;
 use anyhow::{Context as _, Result, anyhow, bail};
+use geminga_admin::{Credentials, Login};
 use geminga_common::error::Code;
 use geminga_common::tls::{self, Connector, Stream};
 use geminga_proto::pulsar::{AuthData, CommandLookupTopicResponse};
@@ -43,10 +43,11 @@ impl Dialer {
         })
     }
 
-    /// The current credentials, for CONNECT and AUTH_RESPONSE. A token is preferred to a certificate.
+    /// The current credentials, for CONNECT and AUTH_RESPONSE. A certificate is the last choice.
     pub(super) fn auth_data(&self) -> Result<AuthData> {
-        let (method, data) = match self.credentials.token()? {
-            Some(token) => ("token", token),
+        let (method, data) = match self.credentials.login()? {
+            Some(Login::Token(token)) => ("token", token),
+            Some(Login::Basic { user, password }) => ("basic", format!("{user}:{password}")),
             None if self.credentials.key_pair().is_some() => ("tls", String::new()),
             None => return Ok(AuthData::default()),
         };

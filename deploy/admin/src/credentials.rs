@@ -1,9 +1,10 @@
-//! The TLS and token flags of commands that connect to a broker.
+//! The TLS and login flags of commands that connect to a broker.
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::tls::{Connector, KeyPairFiles};
 use geminga_common::watched_files::File;
+use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
 /// The environment variable that holds a token.
@@ -12,27 +13,75 @@ const TOKEN_VARIABLE: &str = "GEMINGA_TOKEN";
 const SYSTEM_CA_FILES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// A client's certificates and token. No flag takes the token itself, because other users can see flags.
-#[derive(clap::Args, Clone, Debug)]
+/// The heading of the connection flags in `--help`.
+pub(crate) const CONNECTION: &str = "Connection";
+
+/// A client's certificates and login. No flag takes a secret itself, because other users can see flags.
+#[derive(clap::Args, Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Credentials {
     /// PEM file with the CA certificates against which the broker is verified. Default: those of the system.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", global = true, help_heading = CONNECTION)]
     pub tls_ca_file: Option<PathBuf>,
     /// PEM file with a client certificate. Without a token, its common name is the client's role.
-    #[arg(long, value_name = "FILE", requires = "tls_key_file")]
+    #[arg(long, value_name = "FILE", requires = "tls_key_file", global = true, help_heading = CONNECTION)]
     pub tls_cert_file: Option<PathBuf>,
     /// PEM file with the private key of --tls-cert-file.
-    #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
+    #[arg(long, value_name = "FILE", requires = "tls_cert_file", global = true, help_heading = CONNECTION)]
     pub tls_key_file: Option<PathBuf>,
     /// File with a token. It is read again whenever the token is needed. Default: the token in the
     /// environment variable `GEMINGA_TOKEN`, if any.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", global = true, help_heading = CONNECTION)]
     pub token_file: Option<PathBuf>,
+    /// User name for Basic authentication.
+    #[arg(long, value_name = "NAME", requires = "password_file", conflicts_with = "token_file")]
+    #[arg(global = true, help_heading = CONNECTION)]
+    pub user: Option<String>,
+    /// File whose first line is the password of --user.
+    #[arg(long, value_name = "FILE", requires = "user", global = true, help_heading = CONNECTION)]
+    pub password_file: Option<PathBuf>,
+}
+
+/// The secret that a client presents.
+pub enum Login {
+    /// A token.
+    Token(String),
+    /// Basic authentication.
+    Basic {
+        /// The user name, which is the role.
+        user: String,
+        /// The password.
+        password: String,
+    },
 }
 
 impl Credentials {
-    /// Reads the token, if one is configured.
-    pub fn token(&self) -> Result<Option<String>> {
+    /// Reads the password or the token, if one is configured.
+    pub fn login(&self) -> Result<Option<Login>> {
+        let (Some(user), Some(path)) = (&self.user, &self.password_file) else {
+            return Ok(self.token()?.map(Login::Token));
+        };
+        let file = File::read(path).map_err(|error| anyhow!("{}: --password-file: {error}", error.code()))?;
+        let password = str::from_utf8(&file.bytes).ok().and_then(|text| text.lines().next());
+        let password = password.filter(|line| !line.is_empty()).with_context(|| {
+            format!("{}: the first line of {} is not a password", Code::CONFIG_INVALID, path.display())
+        })?;
+        Ok(Some(Login::Basic { user: user.clone(), password: password.to_owned() }))
+    }
+
+    /// Completes these credentials with a context's. An identity replaces the context's as a whole.
+    pub(crate) fn or(self, context: Self) -> Self {
+        let tls_ca_file = self.tls_ca_file.clone().or(context.tls_ca_file.clone());
+        let has_identity = self.token_file.is_some() || self.user.is_some() || self.tls_cert_file.is_some();
+        Self { tls_ca_file, ..if has_identity { self } else { context } }
+    }
+
+    /// The paths of all files.
+    pub(crate) fn paths(&mut self) -> impl Iterator<Item = &mut PathBuf> {
+        let Self { tls_ca_file, tls_cert_file, tls_key_file, token_file, password_file, .. } = self;
+        [tls_ca_file, tls_cert_file, tls_key_file, token_file, password_file].into_iter().flatten()
+    }
+
+    fn token(&self) -> Result<Option<String>> {
         let code = Code::TOKEN_UNUSABLE;
         let (bytes, source) = match (&self.token_file, std::env::var_os(TOKEN_VARIABLE)) {
             (Some(path), _) => {

@@ -1,0 +1,113 @@
+//! Reads stored messages page by page, without a subscription: `topics browse`, `subscriptions peek` and
+//! `dead-letters inspect`.
+
+use crate::client::Client;
+use crate::output::{Column, Output, note};
+use crate::position::Position;
+use crate::progress::Progress;
+use crate::resource::Resource;
+use crate::session::Session;
+use crate::units::{size, text, time};
+use anyhow::Result;
+use geminga_proto::admin::MessagePage;
+use serde_json::{Value, json};
+
+/// The most messages that one request returns.
+pub(crate) const PAGE_MAX: u64 = 1000;
+/// A limit on the size of values that no message reaches.
+pub(crate) const WHOLE_VALUES: u64 = 64 << 20;
+/// The bytes of a value that a table shows.
+const PREVIEW_BYTES: u64 = 120;
+
+/// The flags that select messages by their contents.
+#[derive(clap::Args, Clone, Debug)]
+pub(crate) struct Selection {
+    /// Only the messages with this key.
+    #[arg(long)]
+    pub(crate) key: Option<String>,
+    /// Only the messages that meet this SQL condition on their properties, such as `region = 'eu'`.
+    #[arg(long, value_name = "SQL")]
+    pub(crate) filter: Option<String>,
+}
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct Query {
+    /// `earliest`, `latest` (the newest messages), a message id, a time such as `2026-05-01T12:00:00Z`, or an
+    /// age such as `2h`.
+    #[arg(long, value_name = "POSITION", default_value = "earliest", value_parser = Position::parse)]
+    from: Position,
+    #[command(flatten)]
+    selection: Selection,
+    /// The most messages to show. A table shortens long values; JSON does not.
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 20)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=PAGE_MAX))]
+    limit: u64,
+}
+
+/// A read position in one of the routes that return a [`MessagePage`].
+pub(crate) struct Pages {
+    resource: Resource,
+    from: String,
+}
+
+impl Pages {
+    pub(crate) fn new(resource: Resource, from: Position, selection: &Selection, value_bytes: u64) -> Self {
+        let resource = resource.with_optional("key", selection.key.as_ref());
+        let resource =
+            resource.with_optional("filter", selection.filter.as_ref()).with("maxValueBytes", value_bytes);
+        match from {
+            Position::Time(ms) => Self { resource: resource.with("since", ms), from: "earliest".to_owned() },
+            other => Self { resource, from: other.to_string() },
+        }
+    }
+
+    pub(crate) async fn next(&mut self, client: &Client, limit: u64) -> Result<MessagePage> {
+        let page: MessagePage =
+            client.get(&self.resource.clone().with("from", &self.from).with("limit", limit)).await?;
+        self.from.clone_from(&page.next);
+        Ok(page)
+    }
+}
+
+const COLUMNS: &[Column] = &[
+    ("ID", "id", text),
+    ("PUBLISHED", "publishTime", time),
+    ("KEY", "key", text),
+    ("SIZE", "size", size),
+    ("PROPERTIES", "properties", text),
+    ("VALUE", "", preview),
+];
+
+fn preview(message: &Value) -> String {
+    let prefix = if message["encoding"] == "base64" { "base64:" } else { "" };
+    match (message["unreadable"].as_str(), message["value"].as_str()) {
+        (Some(reason), _) => format!("(unreadable: {reason})"),
+        (None, None) => "(null)".to_owned(),
+        (None, Some(value)) => {
+            format!("{prefix}{value}{}", if message["truncated"] == true { "…" } else { "" })
+        }
+    }
+}
+
+impl Query {
+    pub(super) async fn show(self, Session { client, out }: &Session, resource: Resource) -> Result<()> {
+        let value_bytes = if *out == Output::Json { WHOLE_VALUES } else { PREVIEW_BYTES };
+        let mut pages = Pages::new(resource, self.from, &self.selection, value_bytes);
+        let (mut messages, mut scanned, mut progress) = (Vec::new(), 0, Progress::counting());
+        let has_more = loop {
+            let page = pages.next(client, self.limit - messages.len() as u64).await?;
+            messages.extend(page.messages);
+            if !page.has_more || messages.len() as u64 >= self.limit {
+                break page.has_more;
+            }
+            scanned += page.scanned;
+            progress.update(scanned, None, format!("{scanned} messages searched, {} found", messages.len()));
+        };
+        drop(progress);
+        out.list(&json!(messages), COLUMNS)?;
+        if has_more && *out == Output::Table {
+            note("More messages follow. Raise --limit, or pass --from.");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,83 @@
+//! `geminga admin topics compact`.
+
+use super::partitions::{each, partitions};
+use super::scope::{Scope as _, Topic};
+use crate::error::coded;
+use crate::output::Column;
+use crate::progress::{POLL_INTERVAL, Progress};
+use crate::resource::Resource;
+use crate::session::Session;
+use crate::units::text;
+use anyhow::Result;
+use geminga_common::error::Code;
+use geminga_common::names::TopicName;
+use geminga_proto::admin::OperationState;
+use reqwest::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct Args {
+    #[command(flatten)]
+    name: Topic,
+    /// Wait until the compaction ends, and show its progress. The exit status is not 0 if it fails.
+    #[arg(long)]
+    wait: bool,
+    /// Show the status of the latest compaction instead of starting one.
+    #[arg(long)]
+    status: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    topic: Option<TopicName>,
+    status: OperationState,
+    last_error: String,
+}
+
+const COLUMNS: &[Column] =
+    &[("TOPIC", "topic", text), ("STATUS", "status", text), ("ERROR", "lastError", text)];
+
+impl Args {
+    pub(super) async fn run(self, Session { client, out }: &Session) -> Result<()> {
+        let (topic, all) = (&self.name.topic, partitions(client, &self.name.topic).await?);
+        if !self.status {
+            client.call(Method::PUT, &self.name.resource().at("compaction")).await?;
+        }
+        let read = async |topic: &TopicName| {
+            let status = client.get(&Resource::topic(topic).at("compaction")).await?;
+            Ok(Status { topic: Some(topic.clone()), ..status })
+        };
+        let (mut states, mut progress) = (each(&all, &read).await?, Progress::polled());
+        let is = |state| move |it: &&Status| it.status == state;
+        while let running @ 1.. = states.iter().filter(is(OperationState::Running)).count()
+            && self.wait
+        {
+            let (done, total) = ((all.len() - running) as u64, all.len() as u64);
+            progress.update(
+                done,
+                (total > 1).then_some(total),
+                format!("{topic}: {done} of {total} compacted"),
+            );
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let next = each(&all, &read).await?;
+            let was_lost = |(old, new): (&Status, &Status)| {
+                old.status == OperationState::Running && new.status == OperationState::NotRun
+            };
+            if states.iter().zip(&next).any(was_lost) {
+                let text = format_args!("{topic} was reloaded during the compaction. Run the command again");
+                return Err(coded(Code::NOT_OWNER, text));
+            }
+            states = next;
+        }
+        drop(progress);
+        if let Some(failed) = states.iter().find(is(OperationState::Error)).filter(|_| self.wait) {
+            return Err(coded(
+                Code::PERSISTENCE,
+                format_args!("compacting {topic} failed: {}", failed.last_error),
+            ));
+        }
+        out.list(&json!(states), COLUMNS)
+    }
+}

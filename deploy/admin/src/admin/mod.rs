@@ -1,0 +1,21 @@
+//! The subcommands of `geminga admin`, one file per noun. Their doc comments are the `--help` text.
+
+pub(crate) mod bookies;
+pub(crate) mod brokers;
+pub(crate) mod browse;
+mod compaction;
+mod cursor;
+pub(crate) mod dead_letters;
+pub(crate) mod diagnosis;
+mod grants;
+pub(crate) mod namespaces;
+pub(crate) mod offload;
+pub(crate) mod partitions;
+mod policies;
+mod quotas;
+pub(crate) mod schemas;
+mod scope;
+pub(crate) mod stats;
+pub(crate) mod subscriptions;
+pub(crate) mod tenants;
+pub(crate) mod topics;

@@ -1,0 +1,51 @@
+//! Runs requests on all partitions of a topic, for the routes that take only one.
+
+use crate::client::Client;
+use crate::error::status_of;
+use crate::resource::Resource;
+use anyhow::Result;
+use futures::{StreamExt as _, TryStreamExt as _};
+use geminga_common::names::{SubscriptionName, TopicName};
+use geminga_proto::admin::PartitionedTopicMetadata;
+use reqwest::StatusCode;
+
+const PARALLEL_REQUESTS: usize = 8;
+
+/// The partitions of a partitioned topic, or else the topic itself. Fails if the topic does not exist.
+pub(crate) async fn partitions(client: &Client, topic: &TopicName) -> Result<Vec<TopicName>> {
+    let PartitionedTopicMetadata { partitions, .. } =
+        client.get(&Resource::topic(topic).at("partitions")).await?;
+    Ok(if partitions == 0 {
+        vec![topic.clone()]
+    } else {
+        (0..partitions).map(|index| topic.partition(index)).collect()
+    })
+}
+
+/// Whether `partitions` are those of a partitioned `topic`.
+pub(crate) fn is_partitioned(topic: &TopicName, partitions: &[TopicName]) -> bool {
+    partitions.first() != Some(topic)
+}
+
+/// Runs `request` for each item, a few at a time, and returns the results in order.
+pub(crate) async fn each<I, T>(
+    items: impl IntoIterator<Item = I>,
+    request: impl AsyncFn(I) -> Result<T>,
+) -> Result<Vec<T>> {
+    futures::stream::iter(items).map(|item| request(item)).buffered(PARALLEL_REQUESTS).try_collect().await
+}
+
+/// Runs `request` on the subscription of each partition that has it. Fails if none has it.
+pub(crate) async fn each_subscribed<T>(
+    partitions: &[TopicName],
+    name: &SubscriptionName,
+    request: impl AsyncFn(Resource) -> Result<T>,
+) -> Result<Vec<T>> {
+    let attempt = async |topic| match request(Resource::subscription(topic, name)).await {
+        Err(error) if status_of(&error) != Some(StatusCode::NOT_FOUND) => Err(error),
+        answer => Ok(answer),
+    };
+    let answers = each(partitions, attempt).await?;
+    let is_found = answers.iter().any(Result::is_ok);
+    answers.into_iter().filter(|answer| answer.is_ok() || !is_found).collect()
+}

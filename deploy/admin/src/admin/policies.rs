@@ -1,0 +1,137 @@
+//! `policies get`, `set` and `remove` of namespaces and topics.
+
+use super::partitions::each;
+use super::scope::Scope;
+use crate::client::Client;
+use crate::error::coded;
+use crate::output::Column;
+use crate::policy::{POLICIES, Policy, Removal};
+use crate::resource::Resource;
+use crate::session::Session;
+use crate::units::text;
+use anyhow::Result;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use geminga_common::error::Code;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum Verb<S: Scope> {
+    /// Show one policy or all, in the syntax that `set` takes.
+    Get {
+        #[command(flatten)]
+        scope: S,
+        /// The policy. Default: all.
+        #[arg(value_parser = names::<S>(), hide_possible_values = true)]
+        name: Option<&'static Policy>,
+    },
+    /// Set a policy, replacing all its fields.
+    #[command(after_help = syntax::<S>())]
+    Set {
+        #[command(flatten)]
+        scope: S,
+        /// The policy.
+        #[arg(value_parser = names::<S>(), hide_possible_values = true)]
+        name: &'static Policy,
+        /// The value, such as `7d`, `10GiB`, `1000`, `on` or `time=7d size=10GiB`.
+        #[arg(required = true, allow_negative_numbers = true)]
+        value: Vec<String>,
+    },
+    /// Remove a policy, so that the inherited value applies.
+    #[command(alias = "rm")]
+    Remove {
+        #[command(flatten)]
+        scope: S,
+        /// The policy.
+        #[arg(value_parser = names::<S>(), hide_possible_values = true)]
+        name: &'static Policy,
+    },
+}
+
+fn policies<S: Scope>() -> impl Iterator<Item = &'static Policy> {
+    POLICIES.iter().filter(|policy| S::path_of(policy).is_some())
+}
+
+/// Parses the name of a policy, and lists the names for shell completion.
+fn names<S: Scope>() -> impl TypedValueParser<Value = &'static Policy> {
+    PossibleValuesParser::new(policies::<S>().map(|policy| PossibleValue::new(policy.name)))
+        .try_map(|name| policies::<S>().find(|policy| policy.name == name).ok_or("unknown policy"))
+}
+
+fn syntax<S: Scope>() -> String {
+    let lines: Vec<_> =
+        policies::<S>().map(|policy| format!("  {:32}{}", policy.name, policy.syntax())).collect();
+    format!(
+        "Policies (a field's name can be left out; its value then goes to the first field that fits):\n{}",
+        lines.join("\n")
+    )
+}
+
+const COLUMNS: &[Column] =
+    &[("POLICY", "name", text), ("VALUE", "text", text), ("INHERITED", "inherited", text)];
+
+impl<S: Scope> Verb<S> {
+    pub(super) async fn run(self, Session { client, out }: &Session) -> Result<()> {
+        match self {
+            Self::Get { scope, name } => {
+                let selected =
+                    policies::<S>().filter(|policy| name.is_none_or(|name| name.name == policy.name));
+                let rows = each(selected, async |policy| read(client, &scope, policy).await).await?;
+                out.list(&rows.into(), &COLUMNS[..2 + usize::from(S::INHERITS)])
+            }
+            Self::Set { scope, name: policy, value } => {
+                let value = policy.parse(&value.join(" ")).map_err(|reason| {
+                    let (name, syntax) = (policy.name, policy.syntax());
+                    coded(Code::BAD_REQUEST, format_args!("invalid {name}: {reason}. Pass {syntax}"))
+                })?;
+                let resource = resource(&scope, policy);
+                client.write(method::<S>(policy), &resource, &value).await?;
+                out.done(format_args!(
+                    "Set {} of {} to {}.",
+                    policy.name,
+                    resource.label,
+                    policy.format(&value)
+                ))
+            }
+            Self::Remove { scope, name: policy } => {
+                let resource = resource(&scope, policy);
+                match if S::INHERITS { Removal::Delete } else { policy.namespace_removal } {
+                    Removal::Delete => client.call(Method::DELETE, &resource).await?,
+                    Removal::SetNull => client.write(method::<S>(policy), &resource, &Value::Null).await?,
+                    Removal::Never => {
+                        let text =
+                            format_args!("every namespace has the policy {}. Set another value", policy.name);
+                        return Err(coded(Code::NOT_ALLOWED, text));
+                    }
+                }
+                out.done(format_args!("Removed {} from {}.", policy.name, resource.label))
+            }
+        }
+    }
+}
+
+fn resource<S: Scope>(scope: &S, policy: &Policy) -> Resource {
+    let path = S::path_of(policy).unwrap_or_default();
+    scope.resource().at(path).with_optional("backlogQuotaType", policy.quota_type)
+}
+
+fn method<S: Scope>(policy: &Policy) -> Method {
+    if if S::INHERITS { policy.topic_put } else { policy.namespace_put } { Method::PUT } else { Method::POST }
+}
+
+/// Reads a policy as a row: the API's value, its text, and whether a topic inherits it.
+async fn read<S: Scope>(client: &Client, scope: &S, policy: &Policy) -> Result<Value> {
+    let get = async |applied: bool| {
+        let resource = policy
+            .quota_type
+            .map_or_else(|| resource(scope, policy), |_| scope.resource().at("backlogQuotaMap"));
+        let value: Value = client.get(&resource.with_optional("applied", applied.then_some(true))).await?;
+        let value = policy.quota_type.map_or(&value, |kind| &value[kind]);
+        anyhow::Ok((!value.is_null() && *value != json!([]) && *value != json!({})).then(|| value.clone()))
+    };
+    let own = get(false).await?;
+    let is_inherited = S::INHERITS && own.is_none();
+    let value = if is_inherited { get(true).await? } else { own };
+    let (text, inherited) = value.as_ref().map(|value| (policy.format(value), is_inherited)).unzip();
+    Ok(json!({ "name": policy.name, "value": value, "text": text, "inherited": inherited }))
+}

@@ -1,0 +1,127 @@
+//! `geminga admin schemas`.
+
+use super::scope::Topic;
+use crate::confirm::{Consent, Loss};
+use crate::error::coded;
+use crate::input::{open, strip_bom};
+use crate::output::{Column, escape};
+use crate::resource::Resource;
+use crate::session::Session;
+use crate::units::{text, time};
+use anyhow::{Context as _, Result};
+use geminga_common::error::Code;
+use reqwest::Method;
+use serde_json::{Value, json};
+use std::io::Read as _;
+use std::path::PathBuf;
+
+/// The size limit of a request body.
+const DEFINITION_BYTES_MAX: u64 = 4 << 20;
+
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum Verb {
+    /// List the versions of a topic's schema.
+    #[command(alias = "ls")]
+    List(Topic),
+    /// Print a schema's definition, or its type if it has none.
+    Get {
+        #[command(flatten)]
+        name: Topic,
+        /// The version. Default: the latest.
+        #[arg(long, value_name = "N")]
+        version: Option<u64>,
+    },
+    /// Add a version, if the topic's compatibility strategy allows it.
+    Upload(Definition),
+    /// Test whether `upload` would accept a schema. The exit status is not 0 if it is incompatible.
+    Check(Definition),
+    /// Delete all versions. Messages stay, but consumers may no longer be able to decode them.
+    #[command(alias = "rm")]
+    Delete {
+        #[command(flatten)]
+        name: Topic,
+        #[command(flatten)]
+        consent: Consent,
+    },
+}
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct Definition {
+    #[command(flatten)]
+    name: Topic,
+    /// The file with the definition, such as an Avro schema; `-` for standard input. Primitive types have none.
+    file: Option<PathBuf>,
+    /// The type, such as `avro`, `json`, `protobuf_native`, `string` or `int64`.
+    #[arg(long = "type", value_name = "TYPE")]
+    kind: String,
+}
+
+const COLUMNS: &[Column] = &[
+    ("VERSION", "version", text),
+    ("TYPE", "type", text),
+    ("CREATED", "timestamp", time),
+    ("PROPERTIES", "properties", text),
+];
+
+impl Verb {
+    pub(crate) async fn run(self, session: &Session) -> Result<()> {
+        let Session { client, out } = session;
+        match self {
+            Self::List(Topic { topic }) => {
+                let all: Value = client.get(&Resource::schemas(&topic).at("schemas")).await?;
+                if all["getSchemaResponses"][0].is_null() {
+                    // Tells an unknown topic from one without a schema.
+                    super::partitions::partitions(client, &topic).await?;
+                }
+                out.list(&all["getSchemaResponses"], COLUMNS)
+            }
+            Self::Get { name, version } => {
+                let latest = Resource::schemas(&name.topic).at("schema");
+                let schema: Value = client.get(&version.map_or(latest.clone(), |it| latest.at(it))).await?;
+                let shown =
+                    text(&schema[if schema["data"] == "" { "type" } else { "data" }]).replace('\t', "    ");
+                out.show(&schema, || shown.lines().map(escape).collect::<Vec<_>>().join("\n"))
+            }
+            Self::Upload(definition) => {
+                let stored = definition.post(session, "schema").await?;
+                let (version, topic) = (&stored["version"]["version"], &definition.name.topic);
+                out.show(&stored["version"], || {
+                    escape(&format!("The schema is version {version} of {topic}.")).into()
+                })
+            }
+            Self::Check(definition) => {
+                let result = definition.post(session, "compatibility").await?;
+                if result["compatibility"] != true {
+                    return Err(coded(Code::INCOMPATIBLE_SCHEMA, text(&result["reason"])));
+                }
+                out.show(&result, || "The schema is compatible.".to_owned())
+            }
+            Self::Delete { name, consent } => {
+                let resource = Resource::schemas(&name.topic).at("schema");
+                client.call(Method::GET, &resource).await?;
+                let action = format!("delete the {}", resource.label);
+                consent.run(session, &action, Loss::Exactly(0), client.call(Method::DELETE, &resource)).await
+            }
+        }
+    }
+}
+
+impl Definition {
+    async fn post(&self, session: &Session, operation: &str) -> Result<Value> {
+        let mut bytes = Vec::new();
+        if let Some(path) = &self.file {
+            let read = open(Some(path))?.0.take(DEFINITION_BYTES_MAX + 1).read_to_end(&mut bytes);
+            read.with_context(|| format!("{}: reading {}", Code::BAD_REQUEST, path.display()))?;
+        }
+        let is_small = bytes.len() as u64 <= DEFINITION_BYTES_MAX;
+        let definition = str::from_utf8(strip_bom(&bytes)).ok().filter(|_| is_small);
+        let definition = definition.ok_or_else(|| {
+            coded(Code::INVALID_SCHEMA, "the definition must be UTF-8 text of at most 4 MiB")
+        })?;
+        let schema = json!({ "type": self.kind.to_uppercase().replace('-', "_"), "schema": definition });
+        session
+            .client
+            .exchange(Method::POST, &Resource::schemas(&self.name.topic).at(operation), &schema)
+            .await
+    }
+}

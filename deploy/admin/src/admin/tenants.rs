@@ -1,0 +1,99 @@
+//! `geminga admin tenants`.
+
+use super::namespaces::{Contents, Recursion, namespaces_of};
+use super::quotas;
+use crate::confirm::Consent;
+use crate::output::{Column, details};
+use crate::resource::Resource;
+use crate::session::Session;
+use crate::units::text;
+use anyhow::Result;
+use geminga_common::names::TenantName;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct Tenant {
+    /// The tenant.
+    #[arg(value_parser = TenantName::parse)]
+    pub(super) tenant: TenantName,
+}
+
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum Verb {
+    /// List the tenants.
+    #[command(alias = "ls")]
+    List,
+    /// Show a tenant's administrators.
+    Get(Tenant),
+    /// Create a tenant.
+    Create {
+        #[command(flatten)]
+        name: Tenant,
+        /// A role that administers the tenant. May be repeated.
+        #[arg(long, value_name = "ROLE")]
+        admin_role: Vec<String>,
+    },
+    /// Replace a tenant's administrators.
+    Update {
+        #[command(flatten)]
+        name: Tenant,
+        /// A role that administers the tenant. May be repeated.
+        #[arg(long, value_name = "ROLE", required_unless_present = "no_admin_roles")]
+        admin_role: Vec<String>,
+        /// Remove all administrators.
+        #[arg(long, conflicts_with = "admin_role")]
+        no_admin_roles: bool,
+    },
+    /// Delete a tenant.
+    #[command(alias = "rm")]
+    Delete {
+        #[command(flatten)]
+        name: Tenant,
+        #[command(flatten)]
+        recursion: Recursion,
+        #[command(flatten)]
+        consent: Consent,
+    },
+    /// Show a tenant's usage beside its quota.
+    Usage(Tenant),
+    /// Show or change a tenant's quota.
+    #[command(subcommand)]
+    Quota(quotas::Verb),
+}
+
+const FIELDS: &[Column] = &[("Admin roles", "adminRoles", text), ("Clusters", "allowedClusters", text)];
+
+impl Verb {
+    pub(crate) async fn run(self, session: &Session) -> Result<()> {
+        let Session { client, out } = session;
+        let store = async |method, tenant, roles: Vec<String>| {
+            let clusters: Value = client.get(&Resource::cluster("clusters")).await?;
+            let record = json!({ "adminRoles": roles, "allowedClusters": clusters });
+            client.write(method, &Resource::tenant(tenant), &record).await
+        };
+        match &self {
+            Self::List => {
+                out.list(&client.get(&Resource::cluster("tenants")).await?, &[("TENANT", "", text)])
+            }
+            Self::Get(Tenant { tenant }) => {
+                let record: Value = client.get(&Resource::tenant(tenant)).await?;
+                out.show(&record, || details(&record, FIELDS))
+            }
+            Self::Create { name: Tenant { tenant }, admin_role } => {
+                store(Method::PUT, tenant, admin_role.clone()).await?;
+                out.done(format_args!("Created tenant {tenant}."))
+            }
+            Self::Update { name: Tenant { tenant }, admin_role, .. } => {
+                store(Method::POST, tenant, admin_role.clone()).await?;
+                out.done(format_args!("Updated tenant {tenant}."))
+            }
+            Self::Delete { name: Tenant { tenant }, recursion, consent } => {
+                let contents = Contents::of(client, namespaces_of(client, tenant).await?).await?;
+                contents.delete(session, Resource::tenant(tenant), true, *recursion, *consent).await
+            }
+            Self::Usage(Tenant { tenant }) => quotas::usage(session, tenant).await,
+            Self::Quota(verb) => verb.run(session).await,
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! The HTTP client for a broker's REST and WebSocket APIs.
+
+use crate::credentials::{Credentials, Login};
+use crate::error::{Refusal, coded};
+use crate::resource::Resource;
+use anyhow::{Result, ensure};
+use geminga_common::error::{Code, Coded as _};
+use geminga_common::tls;
+use geminga_common::watched_files::File;
+use reqwest::{
+    Certificate, ClientBuilder, Identity, Method, RequestBuilder, Response, StatusCode, Url, header, redirect,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::error::Error;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::handshake::client::generate_key;
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+
+/// Timeout of one request.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most redirects that one request follows.
+const REDIRECTS_MAX: usize = 10;
+/// The largest WebSocket message: a joined chunked message of 64 MiB, in base64, with its metadata.
+const FRAME_BYTES_MAX: usize = 96 << 20;
+
+/// An open WebSocket.
+pub(crate) type Socket = WebSocketStream<reqwest::Upgraded>;
+
+/// A client for the REST API of a cluster, starting at one broker.
+pub struct Client {
+    http: reqwest::Client,
+    credentials: Credentials,
+    /// The URL of the first broker, without a trailing slash.
+    pub(crate) url: String,
+}
+
+impl Client {
+    /// Checks the URL and loads the certificates. Does not connect yet.
+    pub fn new(url: &str, credentials: &Credentials) -> Result<Self> {
+        let is_usable =
+            |it: &Url| matches!(it.scheme(), "http" | "https") && it.query().or(it.fragment()).is_none();
+        let parsed = Url::parse(url).ok().filter(is_usable).ok_or_else(|| {
+            coded(
+                Code::CONFIG_INVALID,
+                format_args!("{url} is not a URL like http://HOST:8080 or https://HOST:8443"),
+            )
+        })?;
+        // Connect without a proxy, as Pulsar's tools do. A WebSocket needs HTTP/1.1.
+        let builder = reqwest::Client::builder().no_proxy().http1_only().redirect(redirect::Policy::none());
+        let builder = builder.timeout(TIMEOUT).connect_timeout(CONNECT_TIMEOUT);
+        let builder = if parsed.scheme() == "https" {
+            with_tls(builder, credentials)?
+        } else {
+            credentials.check_plain(url, "https://")?;
+            // Loading the system's CA certificates would take longer than the request.
+            builder.tls_certs_only([])
+        };
+        let url = url.trim_end_matches('/').to_owned();
+        Ok(Self { http: builder.build()?, credentials: credentials.clone(), url })
+    }
+
+    pub(crate) async fn get<T: DeserializeOwned>(&self, resource: &Resource) -> Result<T> {
+        self.parse(resource, self.send(Method::GET, resource, |request| request).await?).await
+    }
+
+    /// Sends a request without a body, and ignores the body of the answer.
+    pub(crate) async fn call(&self, method: Method, resource: &Resource) -> Result<()> {
+        self.send(method, resource, |request| request).await.map(drop)
+    }
+
+    /// Sends a JSON body, and ignores the body of the answer.
+    pub(crate) async fn write(
+        &self,
+        method: Method,
+        resource: &Resource,
+        body: &impl Serialize,
+    ) -> Result<()> {
+        self.exchange::<serde::de::IgnoredAny>(method, resource, body).await.map(drop)
+    }
+
+    /// Sends a JSON body, and parses the answer.
+    pub(crate) async fn exchange<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        resource: &Resource,
+        body: &impl Serialize,
+    ) -> Result<T> {
+        let body = serde_json::to_vec(body)?;
+        let json =
+            |it: RequestBuilder| it.header(header::CONTENT_TYPE, "application/json").body(body.clone());
+        self.parse(resource, self.send(method, resource, json).await?).await
+    }
+
+    pub(crate) async fn websocket(&self, resource: &Resource) -> Result<Socket> {
+        let handshake = |request: RequestBuilder| {
+            let request = request.header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "websocket");
+            request
+                .header(header::SEC_WEBSOCKET_VERSION, "13")
+                .header(header::SEC_WEBSOCKET_KEY, generate_key())
+        };
+        let response = self.send(Method::GET, resource, handshake).await?;
+        let stream = response.upgrade().await.map_err(|_| self.unexpected(resource))?;
+        let config = WebSocketConfig::default()
+            .max_message_size(Some(FRAME_BYTES_MAX))
+            .max_frame_size(Some(FRAME_BYTES_MAX));
+        Ok(WebSocketStream::from_raw_socket(stream, Role::Client, Some(config)).await)
+    }
+
+    /// Sends a request, and turns an error status into a [`Refusal`]. Follows redirects to a topic's owner
+    /// itself, because reqwest would drop the credentials when the host changes.
+    async fn send(
+        &self,
+        method: Method,
+        resource: &Resource,
+        complete: impl Fn(RequestBuilder) -> RequestBuilder,
+    ) -> Result<Response> {
+        let mut url = Url::parse(&format!("{}{}", self.url, resource.target()?))?;
+        for _ in 0..=REDIRECTS_MAX {
+            let request = complete(self.http.request(method.clone(), url.clone()));
+            let request = match self.credentials.login()? {
+                Some(Login::Token(token)) => request.bearer_auth(token),
+                Some(Login::Basic { user, password }) => request.basic_auth(user, Some(password)),
+                None => request,
+            };
+            let response = request.send().await.map_err(|error| not_answered(error, &url))?;
+            let location =
+                response.headers().get(header::LOCATION).and_then(|to| url.join(to.to_str().ok()?).ok());
+            match (response.status(), location) {
+                (StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT, Some(to)) => {
+                    ensure!(
+                        url.scheme() != "https" || to.scheme() == "https",
+                        "{}: the request was redirected to {to}, which does not use TLS. Open the HTTPS port \
+                         on all brokers",
+                        Code::TLS_HANDSHAKE
+                    );
+                    url = to;
+                }
+                (status, _) if status.is_success() || status.is_informational() => return Ok(response),
+                (status, _) => {
+                    let body = response.bytes().await.unwrap_or_default();
+                    return Err(Refusal::new(&self.url, resource, status, &body).into());
+                }
+            }
+        }
+        let text = format_args!("the request was redirected more than {REDIRECTS_MAX} times. Try again");
+        Err(coded(Code::NOT_OWNER, text))
+    }
+
+    /// Parses a JSON body. An empty one is null, which is how the API reports an unset policy.
+    async fn parse<T: DeserializeOwned>(&self, resource: &Resource, response: Response) -> Result<T> {
+        let url = response.url().clone();
+        let body = response.bytes().await.map_err(|error| not_answered(error, &url))?;
+        serde_json::from_slice(if body.is_empty() { b"null" } else { &body })
+            .map_err(|_| self.unexpected(resource))
+    }
+
+    fn unexpected(&self, resource: &Resource) -> anyhow::Error {
+        let (url, path) = (&self.url, &resource.path);
+        let text =
+            format_args!("unexpected response from {url}{path}. Check that it is a broker of this version");
+        coded(Code::UNSUPPORTED_VERSION, text)
+    }
+}
+
+fn not_answered(error: reqwest::Error, url: &Url) -> anyhow::Error {
+    let origin = url.origin().ascii_serialization();
+    if let Some(cause) = tls_error(&error) {
+        let (cause, advice) = (tls::explain(cause), "Check --http, --tls-ca-file and --tls-cert-file");
+        return coded(
+            Code::TLS_HANDSHAKE,
+            format_args!("the TLS handshake with {origin} failed: {cause}. {advice}"),
+        );
+    }
+    if error.is_timeout() && !error.is_connect() {
+        let text =
+            format_args!("{origin} did not answer within {TIMEOUT:?}. The request may still take effect");
+        return coded(Code::TIMED_OUT, text);
+    }
+    let (error, advice) = (anyhow::Error::new(error), "Pass the URL of its REST API with --http");
+    coded(
+        Code::SERVICE_NOT_READY,
+        format_args!("no broker answers at {origin}: {}. {advice}", error.root_cause()),
+    )
+}
+
+/// The TLS error among the causes of `error`. Only TLS reports `InvalidData`.
+fn tls_error<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e io::Error> {
+    match error.downcast_ref::<io::Error>() {
+        Some(error) if error.kind() == io::ErrorKind::InvalidData => Some(error),
+        // The `source` of an I/O error skips the error that it wraps.
+        Some(error) => tls_error(error.get_ref()?),
+        None => tls_error(error.source()?),
+    }
+}
+
+fn with_tls(mut builder: ClientBuilder, credentials: &Credentials) -> Result<ClientBuilder> {
+    // Check the files first: reqwest's errors do not name the file, and may quote a line of the key.
+    credentials.connector()?;
+    let read = |path: &Path| match File::read(path) {
+        Ok(file) => Ok(file.bytes),
+        Err(error) => Err(coded(error.code(), error)),
+    };
+    if let Some(ca) = &credentials.tls_ca_file {
+        builder = builder.tls_certs_only(Certificate::from_pem_bundle(&read(ca)?)?);
+    }
+    if let Some(own) = credentials.key_pair() {
+        let mut pem = read(&own.cert)?;
+        if own.key != own.cert {
+            pem.push(b'\n');
+            pem.extend(read(&own.key)?);
+        }
+        builder = builder.identity(Identity::from_pem(&pem)?);
+    }
+    Ok(builder)
+}

@@ -1,0 +1,124 @@
+//! The commands of this crate. The doc comments here are the `--help` text.
+
+use crate::admin::{
+    bookies, brokers, dead_letters, diagnosis, namespaces, offload, schemas, subscriptions, tenants, topics,
+};
+use crate::output::escape;
+use crate::session::{Connection, Options};
+use crate::{consume, context, produce};
+use anyhow::{Result, anyhow};
+use clap::{Args, Subcommand};
+use std::process::ExitCode;
+
+/// A subcommand of `geminga admin` that uses the REST API.
+#[derive(Subcommand, Clone, Debug)]
+pub enum AdminCommand {
+    /// Show the cluster's brokers, traffic and backlog.
+    Status(Options),
+    /// Say why a subscription gets nothing, a producer is slow or data is not deleted.
+    Explain(WithArgs<diagnosis::ExplainArgs>),
+    /// Check the whole cluster. The exit status is 3 if a finding is critical.
+    Doctor(Options),
+    /// Manage tenants and their quotas.
+    #[command(alias = "tenant")]
+    Tenants(WithVerb<tenants::Verb>),
+    /// Manage namespaces, their policies and their grants.
+    #[command(alias = "namespace")]
+    Namespaces(WithVerb<namespaces::Verb>),
+    /// Manage topics, and look at their messages.
+    #[command(alias = "topic")]
+    Topics(WithVerb<topics::Verb>),
+    /// Manage subscriptions and their backlogs.
+    #[command(alias = "subscription")]
+    Subscriptions(WithVerb<subscriptions::Verb>),
+    /// Inspect dead letters, and send them back to their topic.
+    DeadLetters(WithVerb<dead_letters::Verb>),
+    /// Manage the schemas of topics.
+    #[command(alias = "schema")]
+    Schemas(WithVerb<schemas::Verb>),
+    /// List the brokers and their bundles.
+    Brokers(WithVerb<brokers::Verb>),
+    /// List the bookies of a cluster, or empty one while it runs. A broker must be running.
+    Bookies(WithVerb<bookies::Verb>),
+    /// Offload a topic's closed ledgers to the object store now, regardless of policies. The topic's broker
+    /// must be running.
+    Offload(WithArgs<offload::Args>),
+}
+
+/// A noun's verb, with the flags that all verbs share.
+#[derive(Args, Clone, Debug)]
+pub struct WithVerb<V: Subcommand> {
+    #[command(subcommand)]
+    verb: V,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// A command's own arguments, with the shared flags.
+#[derive(Args, Clone, Debug)]
+pub struct WithArgs<A: Args, O: Args = Options> {
+    #[command(flatten)]
+    args: A,
+    #[command(flatten)]
+    options: O,
+}
+
+impl AdminCommand {
+    /// Runs the command.
+    pub async fn run(self) -> Result<ExitCode> {
+        self.dispatch().await.map_err(escaped)
+    }
+
+    async fn dispatch(self) -> Result<ExitCode> {
+        match self {
+            Self::Doctor(options) => return diagnosis::doctor(&options.open()?).await,
+            Self::Status(options) => brokers::status(&options.open()?).await,
+            Self::Explain(it) => it.args.run(&it.options.open()?).await,
+            Self::Tenants(it) => it.verb.run(&it.options.open()?).await,
+            Self::Namespaces(it) => it.verb.run(&it.options.open()?).await,
+            Self::Topics(it) => it.verb.run(&it.options.open()?).await,
+            Self::Subscriptions(it) => it.verb.run(&it.options.open()?).await,
+            Self::DeadLetters(it) => it.verb.run(&it.options.open()?).await,
+            Self::Schemas(it) => it.verb.run(&it.options.open()?).await,
+            Self::Brokers(it) => it.verb.run(&it.options.open()?).await,
+            Self::Bookies(it) => it.verb.run(&it.options.open()?).await,
+            Self::Offload(it) => it.args.run(&it.options.open()?).await,
+        }?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// A top-level subcommand of `geminga` that acts as a client.
+#[derive(Subcommand, Clone, Debug)]
+pub enum ClientCommand {
+    /// Publish each line of a file or of standard input as a message.
+    ///
+    /// The exit status is 0 only if all messages are durable.
+    Produce(WithArgs<produce::Args, Connection>),
+    /// Print a topic's messages, one per line.
+    ///
+    /// Without --subscription, this reads the stored messages and changes nothing.
+    Consume(WithArgs<consume::Args, Connection>),
+    /// Save the URL and credentials of a cluster under a name.
+    #[command(subcommand)]
+    Context(context::Verb),
+}
+
+impl ClientCommand {
+    /// Runs the command.
+    pub async fn run(self) -> Result<ExitCode> {
+        let outcome = async {
+            match self {
+                Self::Produce(it) => it.args.run(&it.options.client()?).await,
+                Self::Consume(it) => it.args.run(&it.options.client()?).await,
+                Self::Context(verb) => verb.run(),
+            }
+        };
+        outcome.await.map(|()| ExitCode::SUCCESS).map_err(escaped)
+    }
+}
+
+/// Errors quote names and texts that clients have chosen.
+fn escaped(error: anyhow::Error) -> anyhow::Error {
+    anyhow!("{}", escape(&format!("{error:#}")))
+}

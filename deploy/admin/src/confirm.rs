@@ -1,0 +1,144 @@
+//! Dry runs and confirmations of destructive commands, which say how many messages are at stake.
+
+use crate::admin::partitions::{each, each_subscribed};
+use crate::client::Client;
+use crate::error::{coded, status_of};
+use crate::output::escape;
+use crate::resource::Resource;
+use crate::session::Session;
+use crate::units::plural;
+use anyhow::Result;
+use geminga_common::error::Code;
+use geminga_common::names::{SubscriptionName, TopicName};
+use reqwest::StatusCode;
+use serde::Deserialize;
+use serde_json::json;
+use std::fmt;
+use std::io::{self, IsTerminal as _, Write as _};
+
+/// The flags of a destructive command.
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub struct Consent {
+    /// Say how many messages this would drop, and change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not ask for confirmation. Required without a terminal.
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+}
+
+/// The answer of the `messageCount` routes.
+#[derive(Clone, Copy, Deserialize)]
+pub(crate) struct Count {
+    messages: u64,
+    pub(crate) entries: u64,
+    pub(crate) exact: bool,
+}
+
+/// The messages that a command drops.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Loss {
+    Exactly(u64),
+    AtLeast(u64),
+    /// Holds the reason why the messages could not be counted.
+    Unknown(String),
+}
+
+impl Loss {
+    /// Sums counts. A failed count is an unknown loss, so that a damaged topic can still be deleted, unless the
+    /// command itself would fail for the same reason.
+    pub(crate) fn of(counts: Result<Vec<Count>>) -> Result<Self> {
+        match counts {
+            Ok(counts) => {
+                let messages = counts.iter().map(|count| count.messages).sum();
+                Ok(if counts.iter().all(|count| count.exact) {
+                    Self::Exactly(messages)
+                } else {
+                    Self::AtLeast(messages)
+                })
+            }
+            Err(error)
+                if matches!(status_of(&error), Some(StatusCode::NOT_FOUND | StatusCode::FORBIDDEN)) =>
+            {
+                Err(error)
+            }
+            Err(error) => Ok(Self::Unknown(error.to_string())),
+        }
+    }
+
+    /// The messages that these topics or partitions store.
+    pub(crate) async fn stored(client: &Client, partitions: &[TopicName]) -> Result<Self> {
+        let stored = partitions.iter().filter(|topic| topic.is_persistent());
+        Self::of(
+            each(stored, async |topic| client.get(&Resource::topic(topic).at("messageCount")).await).await,
+        )
+    }
+
+    /// The unacknowledged messages of a subscription. `limit` adds the parameters that end the count.
+    pub(crate) async fn unacked(
+        client: &Client,
+        partitions: &[TopicName],
+        name: &SubscriptionName,
+        limit: impl Fn(Resource) -> Resource,
+    ) -> Result<Self> {
+        if !partitions.iter().any(TopicName::is_persistent) {
+            return Ok(Self::Exactly(0));
+        }
+        let count = async |resource: Resource| client.get(&limit(resource.at("messageCount"))).await;
+        Self::of(each_subscribed(partitions, name, count).await)
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Exactly(0) => f.write_str("no messages"),
+            Self::Exactly(count) => f.write_str(&plural(*count, "message")),
+            Self::AtLeast(count) => write!(f, "at least {}", plural(*count, "message")),
+            Self::Unknown(reason) => write!(f, "an unknown number of messages ({reason})"),
+        }
+    }
+}
+
+impl Consent {
+    /// Carries out `change` if the user agrees. `action` completes "This would …", such as `delete topic T`.
+    pub(crate) async fn run(
+        self,
+        session: &Session,
+        action: &str,
+        loss: Loss,
+        change: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let plan = format!("{action} and drop {loss}");
+        if !self.dry_run {
+            if !self.yes {
+                ask(&plan, &session.client.url)?;
+            }
+            change.await?;
+        }
+        let messages =
+            if let Loss::Exactly(count) | Loss::AtLeast(count) = loss { Some(count) } else { None };
+        let exact = matches!(loss, Loss::Exactly(_));
+        let result =
+            json!({ "action": action, "messages": messages, "exact": exact, "dryRun": self.dry_run });
+        let sentence = match self.dry_run {
+            true => format!("Would {plan}. Nothing was changed."),
+            false => format!("Done: {action}. Dropped {loss}."),
+        };
+        session.out.show(&result, || escape(&sentence).into_owned())
+    }
+}
+
+fn ask(plan: &str, url: &str) -> Result<()> {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        let text = format_args!("this would {plan}. There is no terminal to confirm it on; pass --yes");
+        return Err(coded(Code::PRECONDITION_FAILED, text));
+    }
+    write!(io::stderr(), "{} [y/N] ", escape(&format!("On {url}, {plan}?")))?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    match &*answer.trim().to_ascii_lowercase() {
+        "y" | "yes" => Ok(()),
+        _ => Err(coded(Code::PRECONDITION_FAILED, "not confirmed; nothing was changed")),
+    }
+}

@@ -1,0 +1,121 @@
+//! The policies that the CLI can set, and the syntax of their values.
+//!
+//! A value is a list of fields, separated by spaces or commas. A field is `name=value`, or only the value, which
+//! then goes to the first free field that accepts it: `7d 10GiB` and `size=10GiB,time=7d` are the same retention.
+
+mod kind;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use kind::Kind;
+use serde_json::{Map, Value};
+pub(crate) use table::POLICIES;
+
+/// One policy of namespaces, topics or both.
+#[derive(Debug)]
+pub struct Policy {
+    pub(crate) name: &'static str,
+    pub(crate) namespace_path: Option<&'static str>,
+    pub(crate) topic_path: Option<&'static str>,
+    /// Whether a namespace's value is set with PUT instead of POST.
+    pub(crate) namespace_put: bool,
+    pub(crate) topic_put: bool,
+    pub(crate) namespace_removal: Removal,
+    /// The key of a backlog quota in the map of all backlog quotas.
+    pub(crate) quota_type: Option<&'static str>,
+    shape: Shape,
+}
+
+/// The request that removes a policy.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Removal {
+    Delete,
+    SetNull,
+    Never,
+}
+
+#[derive(Debug)]
+enum Shape {
+    Single(Kind),
+    /// An object, and a function that adds the fields that follow from the given ones.
+    Fields(&'static [Field], fn(&mut Map<String, Value>)),
+}
+
+/// A field's name on the command line, its name in JSON, its kind, and its value if it is not given.
+#[derive(Debug)]
+struct Field(&'static str, &'static str, Kind, Absent);
+
+#[derive(Clone, Copy, Debug)]
+enum Absent {
+    Required,
+    Omitted,
+    Default(&'static str),
+}
+
+impl Policy {
+    /// Converts a value from the command line to the JSON that the API takes.
+    pub(crate) fn parse(&self, text: &str) -> Result<Value, String> {
+        let (fields, complete) = match self.shape {
+            Shape::Single(kind) => return kind.parse(text.trim()),
+            Shape::Fields(fields, complete) => (fields, complete),
+        };
+        let mut object = Map::new();
+        let (named, bare): (Vec<_>, Vec<_>) = kind::words(text).partition(|word| word.contains('='));
+        for (name, value) in named.iter().filter_map(|word| word.split_once('=')) {
+            let Field(_, key, kind, _) =
+                fields.iter().find(|it| it.0 == name).ok_or(format!("there is no field '{name}'"))?;
+            if object.insert((*key).to_owned(), kind.parse(value)?).is_some() {
+                return Err(format!("'{name}' is given twice"));
+            }
+        }
+        for word in bare {
+            let mut attempts =
+                fields.iter().filter(|it| !object.contains_key(it.1)).map(|it| (it.1, it.2.parse(word)));
+            let first = attempts.next().ok_or(format!("'{word}' is one value too many"))?;
+            let (key, value) =
+                if first.1.is_ok() { first } else { attempts.find(|it| it.1.is_ok()).unwrap_or(first) };
+            object.insert(key.to_owned(), value?);
+        }
+        if object.is_empty() {
+            return Err("the value is empty".to_owned());
+        }
+        complete(&mut object);
+        for Field(name, key, kind, absent) in fields {
+            match absent {
+                _ if object.contains_key(*key) => {}
+                Absent::Required => return Err(format!("'{name}' is missing")),
+                Absent::Omitted => {}
+                Absent::Default(text) => drop(object.insert((*key).to_owned(), kind.parse(text)?)),
+            }
+        }
+        Ok(object.into())
+    }
+
+    /// Converts the API's JSON to the text that [`Self::parse`] takes.
+    pub(crate) fn format(&self, value: &Value) -> String {
+        match self.shape {
+            Shape::Single(kind) => kind.format(value),
+            Shape::Fields([Field(_, key, kind, _)], _) => kind.format(&value[key]),
+            Shape::Fields(fields, _) => {
+                let given = fields.iter().filter(|field| !value[field.1].is_null());
+                given
+                    .map(|it| format!("{}={}", it.0, it.2.format(&value[it.1])))
+                    .collect::<Vec<_>>()
+                    .join(" ")
+            }
+        }
+    }
+
+    /// The syntax of a value, for help and errors.
+    pub(crate) fn syntax(&self) -> String {
+        let field = |Field(name, _, kind, absent): &Field| match absent {
+            Absent::Required => format!("{name}={}", kind.syntax()),
+            Absent::Omitted | Absent::Default(_) => format!("[{name}={}]", kind.syntax()),
+        };
+        match self.shape {
+            Shape::Single(kind) | Shape::Fields(&[Field(_, _, kind, _)], _) => kind.syntax(),
+            Shape::Fields(fields, _) => fields.iter().map(field).collect::<Vec<_>>().join(" "),
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! `geminga produce`: publishes lines over a WebSocket or, if the topic has a schema, with HTTP produce.
+
+use crate::client::{Client, TIMEOUT};
+use crate::error::{coded, reason_of, status_of, unless};
+use crate::input::{self, Format, LineError, Record, Records};
+use crate::output::note;
+use crate::progress::Progress;
+use crate::resource::Resource;
+use crate::socket::receive;
+use crate::units::plural;
+use anyhow::{Result, anyhow};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures::{SinkExt as _, StreamExt as _};
+use geminga_common::error::Code;
+use geminga_common::names::TopicName;
+use reqwest::{Method, StatusCode};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, VecDeque};
+use std::io::IsTerminal as _;
+use std::path::PathBuf;
+use tokio::sync::mpsc;
+
+/// The most messages in a chunk, which is what the input thread hands over at once.
+const CHUNK_MAX: usize = 1000;
+/// The most messages that are sent but not confirmed, besides one chunk.
+const WINDOW: usize = 4000;
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct Args {
+    /// The topic: `NAME` in public/default, `TENANT/NAMESPACE/NAME`, or a full name.
+    #[arg(value_parser = TopicName::parse)]
+    topic: TopicName,
+    /// The file to read. Default: standard input. Blank lines are skipped.
+    file: Option<PathBuf>,
+    /// How each line is read.
+    #[arg(long, short, value_enum, default_value_t)]
+    format: Format,
+    /// The key of messages that have none. Messages with the same key stay in order on a partitioned topic.
+    #[arg(long, short)]
+    key: Option<String>,
+    /// A property to add to every message. May be repeated.
+    #[arg(long, short, value_name = "NAME=VALUE", value_parser = property)]
+    property: Vec<(String, String)>,
+    /// Publish the bytes as they are, even if the topic has a schema.
+    #[arg(long)]
+    raw: bool,
+    /// Store up to 1000 messages in one entry. This is faster, but a Shared or Key_Shared subscription gives a
+    /// whole batch to one consumer.
+    #[arg(long)]
+    batch: bool,
+}
+
+fn property(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or("expected NAME=VALUE")
+}
+
+/// Consecutive messages, and the number of bytes that have been read up to their end.
+type Chunk = (Vec<Record>, u64);
+
+/// The state of one run. After a failure nothing more is sent, but the outstanding answers are awaited.
+struct Run {
+    input: mpsc::Receiver<Result<Chunk, LineError>>,
+    /// `None` while a person types the input.
+    progress: Option<Progress>,
+    file_bytes: Option<u64>,
+    sent: u64,
+    durable: u64,
+    /// The failure with the lowest line number.
+    failure: Option<LineError>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Outgoing<'a> {
+    payload: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'a str>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    properties: &'a BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    event_time: Option<u64>,
+}
+
+impl<'a> Outgoing<'a> {
+    fn new(record: &'a Record, payload: &'a str) -> Self {
+        Self {
+            payload,
+            key: record.key.as_deref(),
+            properties: &record.properties,
+            event_time: record.event_time,
+        }
+    }
+}
+
+/// The result of one message, in both APIs.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Answer {
+    error_code: u8,
+    error_msg: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Answers {
+    message_publish_results: Vec<Answer>,
+}
+
+impl Args {
+    pub(crate) async fn run(self, client: &Client) -> Result<()> {
+        let (reader, file_bytes) = input::open(self.file.as_deref())?;
+        let schema: Option<Value> = match self.raw {
+            true => None,
+            false => {
+                unless(StatusCode::NOT_FOUND, client.get(&Resource::schemas(&self.topic).at("schema")).await)?
+            }
+        };
+        let schema = schema.filter(|schema| !matches!(schema["type"].as_str(), Some("NONE" | "BYTES")));
+        if schema.is_some() && self.batch {
+            return Err(coded(
+                Code::UNSUPPORTED,
+                "messages with a schema cannot be batched. Drop --batch, or add --raw",
+            ));
+        }
+        let is_typed = file_bytes.is_none() && std::io::stdin().is_terminal();
+        let (progress, input) = ((!is_typed).then(Progress::counting), self.read(reader)?);
+        let mut run = Run { input, progress, file_bytes, sent: 0, durable: 0, failure: None };
+        let outcome = match schema {
+            Some(schema) => run.over_http(client, &self.topic, &schema["version"]).await,
+            None => run.over_websocket(client, &self.topic, self.batch).await,
+        };
+        let Run { sent, durable, failure, progress, .. } = run;
+        drop(progress);
+        let mut summary = format!("Published {} to {}", plural(durable, "message"), self.topic);
+        if sent > durable {
+            summary += &format!("; {} more may have been stored", sent - durable);
+        }
+        match (outcome, failure) {
+            (Err(error), _) if sent == 0 => Err(error),
+            (Err(error), _) => Err(anyhow!("{}. {summary}", error.to_string().trim_end_matches('.'))),
+            (Ok(()), Some(LineError { line, code, reason })) => {
+                Err(coded(code, format_args!("line {line}: {}. {summary}", reason.trim_end_matches('.'))))
+            }
+            (Ok(()), None) => {
+                note(summary + ".");
+                Ok(())
+            }
+        }
+    }
+
+    /// Parses the input on its own thread, which nothing joins because it may wait for input forever. A chunk
+    /// ends when more input must be read, so that slow input is published at once.
+    fn read(
+        &self,
+        reader: Box<dyn std::io::Read + Send>,
+    ) -> Result<mpsc::Receiver<Result<Chunk, LineError>>> {
+        let (Self { format, key, property, .. }, (sender, receiver)) = (self.clone(), mpsc::channel(2));
+        std::thread::Builder::new().name("input".to_owned()).spawn(move || {
+            let (mut records, mut chunk) = (Records::new(reader, format), Vec::new());
+            let end = loop {
+                let mut record = match records.next() {
+                    Some(Ok(record)) => record,
+                    end => break end.and_then(Result::err),
+                };
+                record.key = record.key.or_else(|| key.clone());
+                for (name, value) in &property {
+                    record.properties.entry(name.clone()).or_insert_with(|| value.clone());
+                }
+                chunk.push(record);
+                if chunk.len() == CHUNK_MAX || !records.is_ready() {
+                    sender.blocking_send(Ok((std::mem::take(&mut chunk), records.bytes_read))).ok()?;
+                }
+            };
+            sender.blocking_send(Ok((chunk, records.bytes_read))).ok()?;
+            sender.blocking_send(Err(end?)).ok()
+        })?;
+        Ok(receiver)
+    }
+}
+
+impl Run {
+    /// Returns the messages of a chunk, or `None` at the end of the input and at a malformed line.
+    fn accept(&mut self, chunk: Option<Result<Chunk, LineError>>) -> Option<Vec<Record>> {
+        let (records, bytes_read) = chunk?.map_err(|error| self.fail(error)).ok()?;
+        if let Some(progress) = &mut self.progress {
+            progress.update(
+                bytes_read,
+                self.file_bytes,
+                format!("{} published", plural(self.durable, "message")),
+            );
+        }
+        Some(records)
+    }
+
+    fn fail(&mut self, error: LineError) {
+        self.failure = self.failure.take().filter(|first| first.line <= error.line).or(Some(error));
+    }
+
+    fn answered(&mut self, line: u64, answer: Answer) {
+        match answer.error_code {
+            0 => self.durable += 1,
+            _ => self.fail(LineError {
+                line,
+                code: Code::PERSISTENCE,
+                reason: answer.error_msg.unwrap_or_default(),
+            }),
+        }
+    }
+
+    async fn over_websocket(&mut self, client: &Client, topic: &TopicName, batch: bool) -> Result<()> {
+        let resource =
+            Resource::topic_in("/ws/v2/producer", topic).with("messageRoutingMode", "RoundRobinPartition");
+        let resource = resource.with("batchingEnabled", batch).with("maxPendingMessages", WINDOW);
+        let (mut writer, mut reader) = client.websocket(&resource).await?.split();
+        // Answers must be read while a write waits, because the broker stops reading when they pile up.
+        let (frames, mut queued) = mpsc::channel::<Vec<String>>(1);
+        let write = async move {
+            while let Some(chunk) = queued.recv().await {
+                writer.send_all(&mut futures::stream::iter(chunk).map(|frame| Ok(frame.into()))).await?;
+            }
+            Ok::<_, tokio_tungstenite::tungstenite::Error>(())
+        };
+        // After a failed write, the reader reports why the connection has ended.
+        let mut write = std::pin::pin!(futures::FutureExt::fuse(write));
+        let (mut lines, mut has_input, mut slot) = (VecDeque::new(), true, None);
+        loop {
+            let is_sending = has_input && self.failure.is_none();
+            if !is_sending && lines.is_empty() {
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                answer = tokio::time::timeout(TIMEOUT, receive(&mut reader)) => match (answer, lines.pop_front()) {
+                    (Ok(answer), Some(line)) => self.answered(line, answer?),
+                    (Ok(answer), None) => drop(answer?),
+                    (Err(_), Some(_)) => return Err(coded(Code::TIMED_OUT, "the broker has stopped answering")),
+                    (Err(_), None) => {}
+                },
+                _ = &mut write => {}
+                Ok(free) = frames.reserve(), if slot.is_none() => slot = Some(free),
+                chunk = self.input.recv(), if is_sending && slot.is_some() && lines.len() < WINDOW => {
+                    let records = self.accept(chunk);
+                    has_input = records.is_some();
+                    let records = records.unwrap_or_default();
+                    lines.extend(records.iter().map(|record| record.line));
+                    self.sent += records.len() as u64;
+                    let frame = |it: &Record| serde_json::to_string(&Outgoing::new(it, &STANDARD.encode(&it.value)));
+                    let chunk = records.iter().map(frame).collect::<Result<_, _>>()?;
+                    slot.take().into_iter().zip([chunk]).for_each(|(slot, chunk)| slot.send(chunk));
+                }
+            }
+        }
+    }
+
+    async fn over_http(&mut self, client: &Client, topic: &TopicName, version: &Value) -> Result<()> {
+        let resource = Resource::topic_in("/topics", topic);
+        while self.failure.is_none() {
+            let chunk = self.input.recv().await;
+            let Some(records) = self.accept(chunk) else { break };
+            // A refused request stores nothing, so halving it finds the first invalid line.
+            let mut parts = vec![&records[..]];
+            while let Some(part) = parts.pop().filter(|part| !part.is_empty() && self.failure.is_none()) {
+                match self.post(client, &resource, version, part).await? {
+                    Ok(()) => {}
+                    Err(reason) if part.len() == 1 => {
+                        self.fail(LineError { line: part[0].line, code: Code::BAD_REQUEST, reason })
+                    }
+                    Err(_) => parts.extend([&part[part.len() / 2..], &part[..part.len() / 2]]),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Publishes messages in one request. The inner error says why one of them is invalid.
+    async fn post(
+        &mut self,
+        client: &Client,
+        resource: &Resource,
+        version: &Value,
+        records: &[Record],
+    ) -> Result<Result<(), String>> {
+        let messages = records.iter().map(|it| Some(Outgoing::new(it, str::from_utf8(&it.value).ok()?)));
+        let Some(messages) = messages.collect::<Option<Vec<_>>>() else {
+            return Ok(Err(
+                "the topic has a schema, but the value is not text; --raw publishes any bytes".to_owned()
+            ));
+        };
+        let request = json!({ "schemaVersion": version, "messages": messages });
+        let Answers { message_publish_results } =
+            match client.exchange(Method::POST, resource, &request).await {
+                Ok(answers) => answers,
+                Err(error) => match status_of(&error) {
+                    Some(StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE) => {
+                        return Ok(Err(reason_of(&error)));
+                    }
+                    Some(StatusCode::NOT_IMPLEMENTED) => {
+                        return Err(anyhow!("{error}. Pass --raw to publish encoded values"));
+                    }
+                    Some(status) if status.is_client_error() => return Err(error),
+                    _ => {
+                        self.sent += records.len() as u64;
+                        return Err(error);
+                    }
+                },
+            };
+        self.sent += records.len() as u64;
+        records
+            .iter()
+            .zip(message_publish_results)
+            .for_each(|(record, answer)| self.answered(record.line, answer));
+        Ok(Ok(()))
+    }
+}
