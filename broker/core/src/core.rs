@@ -114,9 +114,8 @@ impl Core {
         let assigner = match deps.link.clone() {
             Some(link) => {
                 let id = ownership.member().id.clone();
-                Some(Arc::new(
-                    Assigner::start(link, peers.clone(), id, storage.clone(), namespaces.clone()).await?,
-                ))
+                let started = Assigner::start(link, peers.clone(), id, storage.clone(), namespaces.clone());
+                Some(Arc::new(started.await?))
             }
             None => None,
         };

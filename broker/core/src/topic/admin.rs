@@ -23,17 +23,9 @@ impl TopicTask {
             }
             AdminRequest::Snapshot(reply) => reply.send(Ok(self.snapshot())),
             AdminRequest::Rules(reply) => reply.send(Ok(RulesSnapshot::of(topic))),
-            AdminRequest::Fragments(ledger, reply) => {
-                reply.send(Ok(topic
-                    .log
-                    .ledgers()
-                    .and_then(|log| log.fragments_of(ledger))
-                    .map(<[_]>::to_vec)));
-            }
+            AdminRequest::Fragments(ledger, reply) => reply.send(Ok(topic.fragments_of(ledger))),
             AdminRequest::Browse(range, reply) => browse::read(subs, topic, range, reply),
-            AdminRequest::Acknowledge(name, ids, reply) => {
-                browse::acknowledge(subs, topic, &name, &ids, reply)
-            }
+            AdminRequest::Ack(name, ids, reply) => browse::acknowledge(subs, topic, &name, &ids, reply),
             AdminRequest::CreateSubscription(name, at, properties, reply) => {
                 admin::create(subs, topic, name, &at, properties, reply);
             }

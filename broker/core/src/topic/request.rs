@@ -296,7 +296,7 @@ pub enum AdminRequest {
     /// Reads some entries, without any effect on subscriptions.
     Browse(BrowseRange, Reply<BrowsedEntries>),
     /// Acknowledges messages on a subscription, and answers once that is durable.
-    Acknowledge(SubscriptionName, Vec<AckedId>, Reply<()>),
+    Ack(SubscriptionName, Vec<AckedId>, Reply<()>),
     /// Creates a durable subscription with the given properties.
     CreateSubscription(SubscriptionName, SeekTarget, BTreeMap<String, String>, Reply<()>),
     /// Deletes a subscription; with `true` even if consumers are connected.

@@ -10,6 +10,7 @@ use crate::error::TopicError;
 use crate::policies::{Exceeded, TopicPolicies};
 use crate::quota::{SharedQuotas, TenantLimit, TopicSize};
 use crate::reply::Reply;
+use geminga_bookie_client::record::Fragment;
 use geminga_broker_storage::managed_ledger::side::{SideChange, SideFactory, SideReader};
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadOutcome, Token};
 use geminga_common::clock::Mono;
@@ -113,6 +114,11 @@ impl TopicState {
     pub(super) fn positions(&self, with_compacted: bool) -> Positions<'_> {
         let view = self.compacted.as_ref().filter(|_| with_compacted);
         Positions { log: &*self.log, compacted: view.map_or(&[], |view| &view.summary.spans) }
+    }
+
+    /// Where a closed ledger is stored on the bookies.
+    pub(super) fn fragments_of(&mut self, ledger: LedgerId) -> Option<Vec<Fragment>> {
+        self.log.ledgers()?.fragments_of(ledger).map(<[_]>::to_vec)
     }
 
     pub(super) fn view_reader(&mut self) -> Option<ViewReader> {

@@ -220,7 +220,7 @@ impl Redrive {
         let sent = letters.iter().zip(&results).filter(|(_, result)| result.is_ok());
         let ids = sent.flat_map(|(letter, _)| acked_ids(letter)).collect();
         let (name, backend) = (&self.subscription, &self.rest.backend);
-        let request = |reply| AdminRequest::Acknowledge(name.clone(), ids, reply);
+        let request = |reply| AdminRequest::Ack(name.clone(), ids, reply);
         let acknowledged: Result<(), ApiError> = backend.request(&self.topic, Some(name), request).await;
         acknowledged
             .map_err(|error| ApiError::Unavailable(format!("copies were sent but not recorded: {error}")))?;
