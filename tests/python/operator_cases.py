@@ -1,5 +1,7 @@
 """The cases of operator_tools.py: explain, browsing and redrive, in situations that the official client builds."""
 
+import subprocess
+import sys
 import urllib.parse
 from datetime import timedelta
 
@@ -26,6 +28,7 @@ def explained(c: Context, topic, cause, *phrases, **query):
     except AssertionError as error:
         raise AssertionError(f"{error}: {seen}") from None
     assert all(phrase in finding["text"] for phrase in phrases), finding
+    assert "geminga consume" not in finding.get("command", ""), "a remedy must not acknowledge messages"
     print(f"{finding['text']}\n    {finding.get('command', '')}")
 
 
@@ -88,6 +91,9 @@ def explain_delayed(c):
     c.producer(topic).send(b"later", deliver_after=timedelta(hours=5, minutes=30))
     explained(c, topic, "delayed", "1 delayed entry", "5 hours", subscription="sub")
     consumer.close()
+    c.unload(topic)
+    command = [sys.argv[1], "consume", topic, "--subscription", "sub", "--idle-timeout", "500ms", "--http", c.http]
+    expect(subprocess.check_output(command), b"", "what the CLI consumes before the delivery time")
 
 
 @case()
@@ -208,7 +214,7 @@ def browse_list_and_explain_partitions(c):
     c.publish(topic, [Record(f"key-{number}", value) for number, (_, value) in enumerate(RECORDS)])
     expect(sorted(values(pages(c, f"{topic}/messages")), key=int), [value for _, value in RECORDS], "all partitions")
     expect(len(get(c, f"{topic}/messages", limit=9, **{"from": "latest"})["messages"]), 9, "the newest")
-    explained(c, topic, "no_consumer", "Partition ", "others")
+    explained(c, topic, "no_consumer", "partition", "5 others")
     listed = get(c, f"namespaces/{c.namespace}/topicList")
     expect([(it["name"], it["partitions"]) for it in listed["topics"]], [(topic, 6), (plain, 0)], "the list")
     expect([listed["topics"][0]["activity"][name] for name in ["backlog", "subscriptions"]], [30, 1], "activity")
@@ -268,3 +274,22 @@ def redrive_parts_of_batches_in_partitions(c):
     expect((redriven, len(skipped), values(pages(c, path))), (39, 3, [b"stays"] * 3), "the rest")
     expect(sorted(int(value) for _, value in c.read(topic)), list(range(60)), "the copies")
     expect(redrive(c, dead_letters, to=topic), (3, {}), "with a destination")
+
+
+@case()
+def redrive_ends_and_leaves_other_topics_alone(c):
+    topic, dead_letters = c.topic(), partitioned(c, "failed")
+    c.call("PUT", f"{dead_letters}/subscription/inspect")
+    c.publish(dead_letters, RECORDS)
+    path = f"{dead_letters}/subscription/redrive/redrive"
+    volatile = topic.replace("persistent", "non-persistent")
+    c.call("PUT", volatile)
+    for request in [{}, {"to": volatile}]:
+        redriven, skipped = redrive(c, dead_letters, **request)
+        expect((redriven, len(skipped)), (0, 1), "a redrive without a usable destination")
+    expect(c.call("GET", f"{dead_letters}/subscriptions"), ["inspect"], "subscriptions")
+    answer = c.call("POST", path, {"to": topic, "limit": 4})
+    c.publish(dead_letters, RECORDS)
+    while answer["next"]:
+        answer = c.call("POST", path, {"to": topic, "limit": 4, "from": answer["next"]})
+    expect(len(c.read(topic)), len(RECORDS), "copies, without those that arrived during the redrive")

@@ -42,7 +42,7 @@ pub struct Args {
     #[arg(long, short, value_name = "NAME", value_parser = SubscriptionName::parse)]
     #[arg(conflicts_with_all = ["key", "filter", "no_follow"])]
     subscription: Option<SubscriptionName>,
-    /// The type of the subscription. Default: its current type, or else Exclusive.
+    /// The type of the subscription. Default: its current type; Shared if that is unknown; Exclusive for a new one.
     #[arg(long = "type", value_name = "TYPE", requires = "subscription")]
     #[arg(value_parser = ["exclusive", "failover", "shared", "key-shared"])]
     kind: Option<String>,
@@ -171,6 +171,8 @@ impl Args {
             Some("failover" | "Failover") => "Failover",
             Some("shared" | "Shared") => "Shared",
             Some("key-shared" | "Key_Shared") => "Key_Shared",
+            // The broker forgets the type when it unloads the topic. Only Shared keeps delayed messages waiting.
+            Some("None") => "Shared",
             _ => "Exclusive",
         };
         let resource = Resource::topic_in("/ws/v2/consumer", &self.topic).with_subscription(name);

@@ -50,7 +50,7 @@ fn topics_subscriptions_and_schemas() -> Result<()> {
     cli.shows("admin topics stats orders", &["Partitions: 3", "orders-partition-2", "a b+%41/.."])?;
     cli.shows("admin subscriptions list orders", &["a b+%41/.. - 0 30 "])?;
     cli.shows("admin subscriptions stats orders 'a b+%41/..'", &["Backlog entries: 30"])?;
-    cli.shows("admin explain orders --subscription 'a b+%41/..'", &["$ geminga consume "])?;
+    cli.shows("admin explain orders --subscription 'a b+%41/..'", &["no consumer is connected"])?;
     assert_eq!(cli.ok("consume orders -s 'a b+%41/..' -n 2")?, "0\n1\n");
     assert_eq!(cli.json("admin subscriptions peek orders 'a b+%41/..' -n 1")?[0]["value"], "2");
     assert_eq!(cli.json("admin topics browse orders --from latest -n 1")?[0]["value"], "29");

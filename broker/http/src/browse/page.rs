@@ -102,6 +102,8 @@ async fn newest(
     request: &PageRequest<'_>,
 ) -> Result<Collected, ApiError> {
     let (ledgers, mut page, mut step) = (scan.ledgers().await?, Collected::default(), 1);
+    // A step that stopped early would leave a gap.
+    scan.stops_in_time = false;
     while !page.is_full(request.limit)
         && !scan.is_out_of_time()
         && until > first.position

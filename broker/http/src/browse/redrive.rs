@@ -61,6 +61,8 @@ pub(crate) struct Redrive {
     pub(crate) subscription: SubscriptionName,
     pub(crate) selection: Selection,
     pub(crate) from: Cursor,
+    /// The partition's end when the redrive began. Copies that fail again arrive after it.
+    pub(crate) until: Position,
     /// Only the message at `from` is selected.
     pub(crate) is_single: bool,
     pub(crate) limit: usize,
@@ -79,6 +81,14 @@ impl Redrive {
             match self.destination(&letter, &mut exists).await? {
                 Ok(to) => groups.entry(to).or_default().push(letter),
                 Err(reason) => *result.skipped.entry(reason).or_default() += 1,
+            }
+        }
+        // A redrive that sends nothing, such as one on the wrong topic, must not leave a subscription behind.
+        if !self.is_dry_run && !groups.is_empty() {
+            let (topic, name) = (&self.topic, &self.subscription);
+            match self.rest.broker.create_subscription(topic, name, Target::Earliest, BTreeMap::new()).await {
+                Err(ApiError::Conflict(_)) => {}
+                other => other?,
             }
         }
         for (to, letters) in groups {
@@ -110,11 +120,7 @@ impl Redrive {
     async fn select(&self) -> RestResult<(Vec<Found>, RedriveResult)> {
         let (Rest { broker, backend, .. }, topic, name) = (&self.rest, &self.topic, &self.subscription);
         let exists = broker.subscriptions(topic).await?.iter().any(|known| known == name.as_str());
-        if !exists && !self.is_dry_run {
-            broker.create_subscription(topic, name, Target::Earliest, BTreeMap::new()).await?;
-        }
-        let subscription = (exists || !self.is_dry_run).then_some(name);
-        let mut scan = Scan::new(backend, topic, subscription, &self.selection);
+        let mut scan = Scan::new(backend, topic, exists.then_some(name), &self.selection);
         let (mut letters, mut bytes, at) = (Vec::new(), 0, self.from.position);
         let collect = |found: Found| {
             let MessageId { entry, batch, .. } = found.message.id;
@@ -126,8 +132,7 @@ impl Redrive {
             letters.push(found);
             ControlFlow::Continue(())
         };
-        let until = self.is_single.then(|| Position::new(at.ledger, at.entry.next()));
-        let stop = scan.forward(self.from, until, collect).await?;
+        let stop = scan.forward(self.from, Some(self.until), collect).await?;
         let next = (stop.has_more && !self.is_single).then(|| stop.next.to_string());
         Ok((letters, RedriveResult { scanned: scan.scanned, next, ..Default::default() }))
     }
@@ -152,6 +157,8 @@ impl Redrive {
             format!("{to} belongs to another tenant, so it must be named as the destination")
         } else if to.base() == self.topic.base() {
             "the destination is the dead-letter topic itself".to_owned()
+        } else if !to.is_persistent() {
+            format!("{to} stores no messages")
         } else if !may_produce {
             format!("the caller may not publish to {to}")
         } else if !self.exists(&to, exists).await? {

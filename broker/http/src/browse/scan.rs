@@ -80,6 +80,8 @@ pub(super) struct Scan<'a> {
     subscription: Option<&'a SubscriptionName>,
     selection: &'a Selection,
     deadline: Instant,
+    /// Whether [`Self::forward`] stops early when the time is used up.
+    pub(super) stops_in_time: bool,
     /// The number of messages examined so far.
     pub(super) scanned: u64,
 }
@@ -91,7 +93,15 @@ impl<'a> Scan<'a> {
         subscription: Option<&'a SubscriptionName>,
         selection: &'a Selection,
     ) -> Self {
-        Self { backend, topic, subscription, selection, deadline: Instant::now() + SCAN_TIME_MAX, scanned: 0 }
+        Self {
+            backend,
+            topic,
+            subscription,
+            selection,
+            deadline: Instant::now() + SCAN_TIME_MAX,
+            stops_in_time: true,
+            scanned: 0,
+        }
     }
 
     pub(super) fn is_out_of_time(&self) -> bool {
@@ -99,7 +109,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Passes the matching messages from `from` on to `visit`, until that breaks. The message at which it
-    /// breaks is the next one. Without `until`, the scan also stops when its time is used up.
+    /// breaks is the next one.
     pub(super) async fn forward(
         &mut self,
         from: Cursor,
@@ -127,13 +137,13 @@ impl<'a> Scan<'a> {
                 }
                 // A small entry may take long to decompress.
                 tokio::task::consume_budget().await;
-                if until.is_none() && self.is_out_of_time() && position.entry.next() < read.next.entry {
+                if self.stops_in_time && self.is_out_of_time() && position.entry.next() < read.next.entry {
                     let next = before(Position::new(position.ledger, position.entry.next()), 0);
                     return Ok(Stop { next, has_more: true });
                 }
             }
             (next, entries_max) = (before(read.next, 0), READ_ENTRIES.1.min(entries_max * 2));
-            if read.is_at_end || (until.is_none() && self.is_out_of_time()) {
+            if read.is_at_end || (self.stops_in_time && self.is_out_of_time()) {
                 return Ok(Stop { next, has_more: !read.is_at_end });
             }
         }

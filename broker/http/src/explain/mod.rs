@@ -62,8 +62,10 @@ pub(crate) fn merge(topic: &TopicName, partitions: Vec<Vec<Finding>>) -> Diagnos
     let name_partition = |(mut finding, others): (Finding, u64)| {
         let own = finding.topic.as_deref().filter(|own| *own != topic.as_str());
         if let Some(index) = own.and_then(|own| TopicName::parse(own).ok()?.partition_index()) {
-            let others = (others > 0).then(|| format!(" (and {})", human::count(others, "other")));
-            finding.text = format!("Partition {index}{}: {}", others.unwrap_or_default(), finding.text);
+            finding.text += &format!(" This is about partition {index} alone.");
+            if others > 0 {
+                finding.text += &format!(" The same cause applies to {}.", human::count(others, "other"));
+            }
         }
         finding
     };

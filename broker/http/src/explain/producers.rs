@@ -1,7 +1,7 @@
 //! Why producers are refused or slow.
 
 use super::facts::{Facts, STALL_TIME, finding};
-use crate::human::{count, duration, shell_word, size};
+use crate::human::{count, duration, size};
 use geminga_broker_core::quota::RateScope;
 use geminga_broker_core::topic::snapshot::Exceeded;
 use geminga_proto::admin::Finding;
@@ -47,8 +47,7 @@ fn refused(facts: &Facts) -> Option<Finding> {
              it or raise the quota",
             sub.name
         );
-        let only = format!("--subscription {}", shell_word(sub.name.as_str()));
-        ("backlog_quota", reason, facts.command("admin explain", &only))
+        ("backlog_quota", reason, facts.command("admin topics policies get", "backlog-quota"))
     } else if topic.publishing.storage_quota_reached {
         let quota = size(facts.rules.tenant_storage_max?);
         let reason = format!("tenant {} has reached its storage quota of {quota}", facts.name.tenant());

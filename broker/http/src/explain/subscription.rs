@@ -66,13 +66,12 @@ impl Rules<'_> {
         let (sub, rules, oldest) = (self.sub, &self.facts.rules, self.oldest());
         let at_limit: Vec<_> = sub.dispatcher.consumers.iter().filter(|it| it.blocked_on_unacked).collect();
         Some(if sub.consumers.is_empty() {
-            let arguments = format!("--subscription {}", shell_word(sub.name.as_str()));
             let (severity, backlog) = match sub.backlog {
                 0 => (Info, "It has no backlog.".to_owned()),
                 _ => (Warning, format!("Its backlog is {}.{oldest}", self.backlog())),
             };
             let text = format!("gets nothing because no consumer is connected. {backlog}");
-            self.say("no_consumer", severity, &text, self.facts.command("consume", &arguments))
+            self.say("no_consumer", severity, &text, self.command("peek", "").filter(|_| sub.backlog > 0))
         } else if let Some(error) = &sub.read_error {
             let text = format!("is blocked because storage cannot be read: {error}.");
             self.say("read_failing", Critical, &text, Some("geminga admin doctor".to_owned()))

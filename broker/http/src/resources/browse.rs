@@ -1,25 +1,20 @@
-//! Routes that browse stored messages and redrive dead letters. Pulsar has none of them.
+//! Routes that browse stored messages and dead letters. Pulsar has neither.
 
 use super::topic_path;
 use super::topics::{or_unused, partitions, partitions_of};
 use crate::api::ApiError;
-use crate::browse::{
-    Cursor, MESSAGES_MAX, PAGE_BYTES_MAX, PageRequest, Redrive, SCAN_TIME_MAX, Selection, Start,
-};
+use crate::browse::{Cursor, MESSAGES_MAX, PAGE_BYTES_MAX, PageRequest, SCAN_TIME_MAX, Selection, Start};
 use crate::extract::KnownTopic;
 use crate::fan_out::{FanOut, each};
-use crate::gateway::Gateway;
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
-use crate::route::{GET, POST, Route};
+use crate::route::{GET, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{Permission, Resource, TopicOperation};
 use geminga_common::error::Code;
 use geminga_common::names::{SubscriptionName, TopicName};
-use geminga_common::tasks::OnFailure;
-use geminga_proto::admin::{BrowsedMessage, MessagePage, RedriveRequest, RedriveResult};
-use tokio::sync::oneshot;
+use geminga_proto::admin::{BrowsedMessage, MessagePage};
 use tokio::time::Instant;
 
 const FROM: Query = Query::new(
@@ -41,7 +36,7 @@ const PAGE: &[Query] = &[FROM, SINCE, KEY, FILTER, LIMIT, VALUE_BYTES];
 const MERGED_AT_ONCE: usize = 16;
 
 pub(crate) fn routes() -> Vec<Route> {
-    use TopicOperation::{Consume, PeekMessages};
+    use TopicOperation::PeekMessages;
     let at = |suffix: &str| topic_path(&format!("/subscription/{{subscription}}{suffix}"));
     vec![
         Route::new(GET, topic_path("/messages"), Permission::Topic(PeekMessages), messages)
@@ -51,14 +46,10 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(GET, at("/deadLetters"), Permission::Topic(PeekMessages), dead_letters).query(PAGE).doc(
             "Browse the dead letters that were not redriven through this subscription (Geminga extension)",
         ),
-        Route::new(POST, at("/redrive"), Permission::Topic(Consume), redrive)
-            .optional_body::<RedriveRequest>()
-            .not_idempotent()
-            .doc("Publish dead letters to their original topics and acknowledge them (Geminga extension)"),
     ]
 }
 
-fn require_persistent(topic: &TopicName) -> RestResult<()> {
+pub(super) fn require_persistent(topic: &TopicName) -> RestResult<()> {
     let refusal = || RestError::not_allowed(format!("{}: {topic} stores no messages", Code::NOT_ALLOWED));
     topic.is_persistent().then_some(()).ok_or_else(refusal)
 }
@@ -215,62 +206,4 @@ impl<'a> Browser<'a> {
         }
         Ok(page)
     }
-}
-
-/// Redrives from one partition: the one that `id` or `from` names, or else the first.
-async fn redrive(
-    rest: &Rest,
-    req: &Request,
-    KnownTopic(topic): &KnownTopic,
-) -> RestResult<Json<RedriveResult>> {
-    require_persistent(topic)?;
-    let (request, subscription): (RedriveRequest, _) =
-        (req.body_as()?.unwrap_or_default(), req.subscription()?);
-    let limit = request.limit.map_or(MESSAGES_MAX, |limit| limit as usize);
-    if !(1..=MESSAGES_MAX).contains(&limit) {
-        return Err(RestError::bad_request(format!(
-            "{}: limit must be 1 to {MESSAGES_MAX}",
-            Code::BAD_REQUEST
-        )));
-    }
-    let count = partitions_of(rest, topic);
-    let from = match request.id.as_ref().or(request.from.as_ref()) {
-        Some(text) => Cursor::in_topic(text, topic, count)?,
-        None => Cursor::start(count.map_or(topic.partition_index(), |_| Some(0))),
-    };
-    let index = from.partition.unwrap_or(0);
-    let partition = count.map_or_else(|| topic.clone(), |_| topic.partition(index));
-    let job = Redrive {
-        rest: rest.clone(),
-        gateway: Gateway::new(rest, req),
-        topic: partition.clone(),
-        subscription: subscription.clone(),
-        selection: Selection::parse(request.key.as_deref(), request.filter.as_deref())?,
-        from,
-        is_single: request.id.is_some(),
-        limit,
-        to: request.to.as_deref().map(TopicName::parse).transpose()?,
-        is_dry_run: request.dry_run,
-    };
-    let mut result = match (rest.backend.topic(&partition).await, count) {
-        (Ok(_), _) => run_to_end(rest, job).await?,
-        (Err(ApiError::NotOwner(owner)), Some(_)) => {
-            FanOut::new(rest).redrive_on(&owner, &partition, &subscription, &request).await?
-        }
-        (Err(error), _) => or_unused(rest, &partition, Err(error), RedriveResult::default)?,
-    };
-    if result.next.is_none() && request.id.is_none() && count.is_some_and(|count| index + 1 < count) {
-        result.next = Some(Cursor::start(Some(index + 1)).to_string());
-    }
-    Ok(Json(result))
-}
-
-/// Runs a redrive in its own task. If it were cancelled with the client's connection, the messages that it has
-/// sent would not be acknowledged.
-async fn run_to_end(rest: &Rest, job: Redrive) -> RestResult<RedriveResult> {
-    let (done, result) = oneshot::channel();
-    let name = format!("redrive of {}", job.topic);
-    rest.forwarder.core.tasks().spawn(name, OnFailure::Log, async move { drop(done.send(job.run().await)) });
-    let stopped = || ApiError::Unavailable(format!("{}: the broker is stopping", Code::SHUTTING_DOWN));
-    result.await.map_err(|_| stopped())?
 }

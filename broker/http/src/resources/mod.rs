@@ -33,6 +33,7 @@ mod policy_table;
 pub(super) mod produce;
 mod produce_encoding;
 pub(super) mod properties;
+pub(super) mod redrive;
 pub(super) mod resource_groups;
 pub(super) mod schemas;
 pub(super) mod server;

@@ -33,6 +33,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         overview::routes(),
         explain::routes(),
         browse::routes(),
+        crate::resources::redrive::routes(),
         isolation::routes(),
         clusters::routes(),
         broker_settings::routes(),

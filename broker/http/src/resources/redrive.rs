@@ -1,0 +1,131 @@
+//! The route that redrives dead letters. One request works on one partition.
+//!
+//! `next` lists, separated by commas, the place to continue at and the ends that the remaining partitions had
+//! when the redrive began. Without those ends, a consumer that still fails would keep a redrive going forever.
+
+use super::browse::require_persistent;
+use super::topic_path;
+use super::topics::{each_target, or_unused, partitions_of};
+use crate::api::ApiError;
+use crate::browse::{Cursor, MESSAGES_MAX, PageRequest, Redrive, Selection, Start};
+use crate::extract::KnownTopic;
+use crate::fan_out::FanOut;
+use crate::gateway::Gateway;
+use crate::request::Request;
+use crate::response::{Json, RestError, RestResult};
+use crate::route::{POST, Route};
+use crate::state::Rest;
+use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_common::error::Code;
+use geminga_common::ids::Position;
+use geminga_common::names::TopicName;
+use geminga_common::tasks::OnFailure;
+use geminga_proto::admin::{RedriveRequest, RedriveResult};
+use tokio::sync::oneshot;
+
+pub(crate) fn routes() -> Vec<Route> {
+    let path = topic_path("/subscription/{subscription}/redrive");
+    vec![
+        Route::new(POST, path, Permission::Topic(TopicOperation::Consume), redrive)
+            .optional_body::<RedriveRequest>()
+            .not_idempotent()
+            .doc("Publish dead letters to their original topics and acknowledge them (Geminga extension)"),
+    ]
+}
+
+/// The end of each partition.
+async fn ends(rest: &Rest, topic: &TopicName) -> RestResult<Vec<Cursor>> {
+    let (selection, start) = (&Selection::default(), Start::Latest);
+    let nothing =
+        &PageRequest { start, since_ms: None, selection, subscription: None, limit: 0, value_bytes_max: 0 };
+    each_target(rest, topic, |owners, target| async move {
+        let end = owners.browse(&target, "?from=latest&limit=0", nothing).await.map(|page| page.next);
+        let end = or_unused(rest, &target, end, || Cursor::start(target.partition_index()).to_string())?;
+        Cursor::in_topic(&end, &target, None)
+    })
+    .await
+}
+
+/// The place to start at, the end in its partition, and the ends of the partitions after it.
+async fn plan(
+    rest: &Rest,
+    topic: &TopicName,
+    request: &RedriveRequest,
+) -> RestResult<(Cursor, Cursor, Vec<Cursor>)> {
+    let parse = |text| Cursor::in_topic(text, topic, partitions_of(rest, topic));
+    let places = match (&request.id, &request.from) {
+        (Some(id), _) => {
+            let from = parse(id)?;
+            let position = Position::new(from.position.ledger, from.position.entry.next());
+            vec![from, Cursor { position, index: 0, ..from }]
+        }
+        (None, Some(next)) => next.split(',').map(parse).collect::<RestResult<_>>()?,
+        (None, None) => {
+            let ends = ends(rest, topic).await?;
+            ends.first().map(|end| Cursor::start(end.partition)).into_iter().chain(ends).collect()
+        }
+    };
+    match &places[..] {
+        [from, end, later @ ..] if from.partition == end.partition => Ok((*from, *end, later.to_vec())),
+        _ => Err(RestError::bad_request(format!(
+            "{}: from must be `next` of an earlier answer",
+            Code::BAD_REQUEST
+        ))),
+    }
+}
+
+async fn redrive(
+    rest: &Rest,
+    req: &Request,
+    KnownTopic(topic): &KnownTopic,
+) -> RestResult<Json<RedriveResult>> {
+    require_persistent(topic)?;
+    let (request, subscription): (RedriveRequest, _) =
+        (req.body_as()?.unwrap_or_default(), req.subscription()?);
+    let limit = request.limit.map_or(MESSAGES_MAX, |limit| limit as usize);
+    if !(1..=MESSAGES_MAX).contains(&limit) {
+        return Err(RestError::bad_request(format!(
+            "{}: limit must be 1 to {MESSAGES_MAX}",
+            Code::BAD_REQUEST
+        )));
+    }
+    let (from, end, later) = plan(rest, topic, &request).await?;
+    let partition = from.partition.map_or_else(|| topic.clone(), |index| topic.base().partition(index));
+    let job = Redrive {
+        rest: rest.clone(),
+        gateway: Gateway::new(rest, req),
+        topic: partition.clone(),
+        subscription: subscription.clone(),
+        selection: Selection::parse(request.key.as_deref(), request.filter.as_deref())?,
+        from,
+        until: end.position,
+        is_single: request.id.is_some(),
+        limit,
+        to: request.to.as_deref().map(TopicName::parse).transpose()?,
+        is_dry_run: request.dry_run,
+    };
+    let mut result = match rest.backend.topic(&partition).await {
+        Ok(_) => run_to_end(rest, job).await?,
+        Err(ApiError::NotOwner(owner)) if partition != *topic => {
+            let request = RedriveRequest { from: Some(format!("{from},{end}")), ..request };
+            FanOut::new(rest).redrive_on(&owner, &partition, &subscription, &request).await?
+        }
+        Err(error) => or_unused(rest, &partition, Err(error), RedriveResult::default)?,
+    };
+    let start = match result.next.as_deref().and_then(|next| next.split(',').next()) {
+        Some(place) => Some(format!("{place},{end}")),
+        None => later.first().map(|end| Cursor::start(end.partition).to_string()),
+    };
+    result.next = start.map(|start| later.iter().fold(start, |text, end| text + "," + &end.to_string()));
+    Ok(Json(result))
+}
+
+/// Runs a redrive in its own task. If it were cancelled with the client's connection, the messages that it has
+/// sent would not be acknowledged.
+async fn run_to_end(rest: &Rest, job: Redrive) -> RestResult<RedriveResult> {
+    let (done, result) = oneshot::channel();
+    let name = format!("redrive of {}", job.topic);
+    rest.forwarder.core.tasks().spawn(name, OnFailure::Log, async move { drop(done.send(job.run().await)) });
+    let stopped = || ApiError::Unavailable(format!("{}: the broker is stopping", Code::SHUTTING_DOWN));
+    result.await.map_err(|_| stopped())?
+}
