@@ -1,15 +1,15 @@
 # Unit tests of alerts.yml: promtool test rules alerts.test.yml
-# In each test the series are healthy for 70 minutes, and then unhealthy.
+# In each test the series are healthy for 5 minutes, and then unhealthy.
 rule_files: [alerts.yml]
 tests:
   - name: GemingaProcessDown
     interval: 1m
     input_series:
-      - {series: 'up{job="geminga", instance="i"}', values: 1+0x70 0+0x7}
+      - {series: 'up{job="geminga", instance="i"}', values: 1+0x5 0+0x7}
     alert_rule_test:
-      - {alertname: GemingaProcessDown, eval_time: 72m}
+      - {alertname: GemingaProcessDown, eval_time: 7m}
       - alertname: GemingaProcessDown
-        eval_time: 74m
+        eval_time: 9m
         exp_alerts:
           - exp_labels: {severity: critical, job: geminga, instance: i}
             exp_annotations:
@@ -18,12 +18,12 @@ tests:
   - name: GemingaConnectionsNearLimit
     interval: 1m
     input_series:
-      - {series: 'geminga_connections{instance="i", port="http"}', values: 90+0x70 91+0x10}
-      - {series: 'geminga_connections_max{instance="i", port="http"}', values: 100+0x70 100+0x10}
+      - {series: 'geminga_connections{instance="i", port="http"}', values: 90+0x5 91+0x10}
+      - {series: 'geminga_connections_max{instance="i", port="http"}', values: 100+0x5 100+0x10}
     alert_rule_test:
-      - {alertname: GemingaConnectionsNearLimit, eval_time: 75m}
+      - {alertname: GemingaConnectionsNearLimit, eval_time: 10m}
       - alertname: GemingaConnectionsNearLimit
-        eval_time: 77m
+        eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: warning, instance: i, port: http}
             exp_annotations:
@@ -32,11 +32,11 @@ tests:
   - name: GemingaMetadataErrors
     interval: 1m
     input_series:
-      - {series: 'geminga_metadata_errors_total{cluster="c", instance="i", operation="txn"}', values: 0+0x70 60+60x10}
+      - {series: 'geminga_metadata_errors_total{cluster="c", instance="i", operation="txn"}', values: 0+0x5 60+60x10}
     alert_rule_test:
-      - {alertname: GemingaMetadataErrors, eval_time: 75m}
+      - {alertname: GemingaMetadataErrors, eval_time: 10m}
       - alertname: GemingaMetadataErrors
-        eval_time: 77m
+        eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: critical, cluster: c, instance: i}
             exp_annotations:
@@ -45,13 +45,13 @@ tests:
   - name: GemingaMetadataSlow
     interval: 1m
     input_series:
-      - {series: 'geminga_metadata_latency_seconds_bucket{cluster="c", le="0.5"}', values: 0+600x70 42000+0x15}
-      - {series: 'geminga_metadata_latency_seconds_bucket{cluster="c", le="1"}', values: 0+600x86}
-      - {series: 'geminga_metadata_latency_seconds_bucket{cluster="c", le="+Inf"}', values: 0+600x86}
+      - {series: 'geminga_metadata_latency_seconds_bucket{cluster="c", le="0.5"}', values: 0+600x5 3000+0x15}
+      - {series: 'geminga_metadata_latency_seconds_bucket{cluster="c", le="1"}', values: 0+600x21}
+      - {series: 'geminga_metadata_latency_seconds_bucket{cluster="c", le="+Inf"}', values: 0+600x21}
     alert_rule_test:
-      - {alertname: GemingaMetadataSlow, eval_time: 80m}
+      - {alertname: GemingaMetadataSlow, eval_time: 15m}
       - alertname: GemingaMetadataSlow
-        eval_time: 82m
+        eval_time: 17m
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
@@ -60,13 +60,13 @@ tests:
   - name: GemingaPublishSlow
     interval: 1m
     input_series:
-      - {series: 'geminga_publish_latency_seconds_bucket{cluster="c", instance="i", le="0.5"}', values: 0+600x70 42000+0x15}
-      - {series: 'geminga_publish_latency_seconds_bucket{cluster="c", instance="i", le="1"}', values: 0+600x86}
-      - {series: 'geminga_publish_latency_seconds_bucket{cluster="c", instance="i", le="+Inf"}', values: 0+600x86}
+      - {series: 'geminga_publish_latency_seconds_bucket{cluster="c", instance="i", le="0.5"}', values: 0+600x5 3000+0x15}
+      - {series: 'geminga_publish_latency_seconds_bucket{cluster="c", instance="i", le="1"}', values: 0+600x21}
+      - {series: 'geminga_publish_latency_seconds_bucket{cluster="c", instance="i", le="+Inf"}', values: 0+600x21}
     alert_rule_test:
-      - {alertname: GemingaPublishSlow, eval_time: 80m}
+      - {alertname: GemingaPublishSlow, eval_time: 15m}
       - alertname: GemingaPublishSlow
-        eval_time: 82m
+        eval_time: 17m
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c, instance: i}
             exp_annotations:
@@ -75,11 +75,11 @@ tests:
   - name: GemingaProducersRefused
     interval: 1m
     input_series:
-      - {series: 'geminga_topics_refusing_producers{cluster="c", namespace="n"}', values: 0+0x70 1+0x10}
+      - {series: 'geminga_topics_refusing_producers{cluster="c", namespace="n"}', values: 0+0x5 1+0x10}
     alert_rule_test:
-      - {alertname: GemingaProducersRefused, eval_time: 75m}
+      - {alertname: GemingaProducersRefused, eval_time: 10m}
       - alertname: GemingaProducersRefused
-        eval_time: 77m
+        eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: critical, cluster: c, namespace: "n"}
             exp_annotations:
@@ -88,11 +88,11 @@ tests:
   - name: GemingaTopicLoadsFailing
     interval: 1m
     input_series:
-      - {series: 'pulsar_topic_load_failed_count{cluster="c", instance="i"}', values: 0+0x70 60+60x15}
+      - {series: 'pulsar_topic_load_failed_count{cluster="c", instance="i"}', values: 0+0x5 60+60x15}
     alert_rule_test:
-      - {alertname: GemingaTopicLoadsFailing, eval_time: 80m}
+      - {alertname: GemingaTopicLoadsFailing, eval_time: 15m}
       - alertname: GemingaTopicLoadsFailing
-        eval_time: 82m
+        eval_time: 17m
         exp_alerts:
           - exp_labels: {severity: critical, cluster: c, instance: i}
             exp_annotations:
@@ -101,14 +101,14 @@ tests:
   - name: GemingaBacklogNearQuota
     interval: 1m
     input_series:
-      - {series: 'pulsar_storage_backlog_size{cluster="c", topic="t"}', values: 80+0x70 81+0x10}
-      - {series: 'pulsar_storage_backlog_quota_limit{cluster="c", topic="t"}', values: 100+0x70 100+0x10}
-      - {series: 'pulsar_storage_backlog_size{topic="unlimited"}', values: 99+0x70 99+0x10}
-      - {series: 'pulsar_storage_backlog_quota_limit{topic="unlimited"}', values: -1+0x70 -1+0x10}
+      - {series: 'pulsar_storage_backlog_size{cluster="c", topic="t"}', values: 80+0x5 81+0x10}
+      - {series: 'pulsar_storage_backlog_quota_limit{cluster="c", topic="t"}', values: 100+0x5 100+0x10}
+      - {series: 'pulsar_storage_backlog_size{topic="unlimited"}', values: 99+0x5 99+0x10}
+      - {series: 'pulsar_storage_backlog_quota_limit{topic="unlimited"}', values: -1+0x5 -1+0x10}
     alert_rule_test:
-      - {alertname: GemingaBacklogNearQuota, eval_time: 75m}
+      - {alertname: GemingaBacklogNearQuota, eval_time: 10m}
       - alertname: GemingaBacklogNearQuota
-        eval_time: 77m
+        eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c, topic: t}
             exp_annotations:
@@ -117,11 +117,11 @@ tests:
   - name: GemingaSubscriptionBlocked
     interval: 1m
     input_series:
-      - {series: 'pulsar_subscription_blocked_on_unacked_messages{topic="t", subscription="s"}', values: 0+0x70 1+0x15}
+      - {series: 'pulsar_subscription_blocked_on_unacked_messages{topic="t", subscription="s"}', values: 0+0x5 1+0x15}
     alert_rule_test:
-      - {alertname: GemingaSubscriptionBlocked, eval_time: 80m}
+      - {alertname: GemingaSubscriptionBlocked, eval_time: 15m}
       - alertname: GemingaSubscriptionBlocked
-        eval_time: 82m
+        eval_time: 17m
         exp_alerts:
           - exp_labels: {severity: warning, topic: t, subscription: s}
             exp_annotations:
@@ -130,13 +130,13 @@ tests:
   - name: GemingaSubscriptionStalled
     interval: 1m
     input_series:
-      - {series: 'pulsar_subscription_back_log_no_delayed{topic="t", subscription="s"}', values: 5+0x70 5+0x20}
-      - {series: 'pulsar_subscription_consumers_count{topic="t", subscription="s"}', values: 1+0x70 1+0x20}
-      - {series: 'pulsar_subscription_msg_ack_rate{topic="t", subscription="s"}', values: 9+0x70 0+0x20}
+      - {series: 'pulsar_subscription_back_log_no_delayed{topic="t", subscription="s"}', values: 5+0x5 5+0x20}
+      - {series: 'pulsar_subscription_consumers_count{topic="t", subscription="s"}', values: 1+0x5 1+0x20}
+      - {series: 'pulsar_subscription_msg_ack_rate{topic="t", subscription="s"}', values: 9+0x5 0+0x20}
     alert_rule_test:
-      - {alertname: GemingaSubscriptionStalled, eval_time: 85m}
+      - {alertname: GemingaSubscriptionStalled, eval_time: 20m}
       - alertname: GemingaSubscriptionStalled
-        eval_time: 87m
+        eval_time: 22m
         exp_alerts:
           - exp_labels: {severity: warning, topic: t, subscription: s}
             exp_annotations:
@@ -145,11 +145,11 @@ tests:
   - name: GemingaBookieDataLoss
     interval: 1m
     input_series:
-      - {series: 'geminga_bookie_data_loss{cluster="c", bookie="b"}', values: 0+0x70 1+0x5}
+      - {series: 'geminga_bookie_data_loss{cluster="c", bookie="b"}', values: 0+0x5 1+0x5}
     alert_rule_test:
-      - {alertname: GemingaBookieDataLoss, eval_time: 70m}
+      - {alertname: GemingaBookieDataLoss, eval_time: 5m}
       - alertname: GemingaBookieDataLoss
-        eval_time: 72m
+        eval_time: 7m
         exp_alerts:
           - exp_labels: {severity: critical, cluster: c, bookie: b}
             exp_annotations:
@@ -158,12 +158,12 @@ tests:
   - name: GemingaBookieCorruption
     interval: 1m
     input_series:
-      - {series: 'geminga_bookie_corrupt_blocks{cluster="c", bookie="b"}', values: 0+0x70 1+0x5}
-      - {series: 'geminga_bookie_corrupt_footers{cluster="c", bookie="b"}', values: 0+0x70 0+0x5}
+      - {series: 'geminga_bookie_corrupt_blocks{cluster="c", bookie="b"}', values: 0+0x5 1+0x5}
+      - {series: 'geminga_bookie_corrupt_footers{cluster="c", bookie="b"}', values: 0+0x5 0+0x5}
     alert_rule_test:
-      - {alertname: GemingaBookieCorruption, eval_time: 70m}
+      - {alertname: GemingaBookieCorruption, eval_time: 5m}
       - alertname: GemingaBookieCorruption
-        eval_time: 72m
+        eval_time: 7m
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c, bookie: b}
             exp_annotations:
@@ -172,11 +172,11 @@ tests:
   - name: GemingaBookieDiskNearlyFull
     interval: 1m
     input_series:
-      - {series: 'geminga_bookie_disk_pressure{cluster="c", bookie="b"}', values: 0+0x70 1+0x10}
+      - {series: 'geminga_bookie_disk_pressure{cluster="c", bookie="b"}', values: 0+0x5 1+0x10}
     alert_rule_test:
-      - {alertname: GemingaBookieDiskNearlyFull, eval_time: 75m}
+      - {alertname: GemingaBookieDiskNearlyFull, eval_time: 10m}
       - alertname: GemingaBookieDiskNearlyFull
-        eval_time: 77m
+        eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c, bookie: b}
             exp_annotations:
@@ -185,11 +185,11 @@ tests:
   - name: GemingaBookieReadOnly
     interval: 1m
     input_series:
-      - {series: 'bookie_SERVER_STATUS{cluster="c", bookie="b"}', values: 1+0x70 0+0x6}
+      - {series: 'bookie_SERVER_STATUS{cluster="c", bookie="b"}', values: 1+0x5 0+0x6}
     alert_rule_test:
-      - {alertname: GemingaBookieReadOnly, eval_time: 71m}
+      - {alertname: GemingaBookieReadOnly, eval_time: 6m}
       - alertname: GemingaBookieReadOnly
-        eval_time: 73m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: {severity: critical, cluster: c, bookie: b}
             exp_annotations:
@@ -198,13 +198,13 @@ tests:
   - name: GemingaJournalSlow
     interval: 1m
     input_series:
-      - {series: 'geminga_bookie_journal_write_latency_seconds_bucket{cluster="c", bookie="b", le="0.1"}', values: 0+600x70 42000+0x15}
-      - {series: 'geminga_bookie_journal_write_latency_seconds_bucket{cluster="c", bookie="b", le="0.25"}', values: 0+600x86}
-      - {series: 'geminga_bookie_journal_write_latency_seconds_bucket{cluster="c", bookie="b", le="+Inf"}', values: 0+600x86}
+      - {series: 'geminga_bookie_journal_write_latency_seconds_bucket{cluster="c", bookie="b", le="0.1"}', values: 0+600x5 3000+0x15}
+      - {series: 'geminga_bookie_journal_write_latency_seconds_bucket{cluster="c", bookie="b", le="0.25"}', values: 0+600x21}
+      - {series: 'geminga_bookie_journal_write_latency_seconds_bucket{cluster="c", bookie="b", le="+Inf"}', values: 0+600x21}
     alert_rule_test:
-      - {alertname: GemingaJournalSlow, eval_time: 80m}
+      - {alertname: GemingaJournalSlow, eval_time: 15m}
       - alertname: GemingaJournalSlow
-        eval_time: 82m
+        eval_time: 17m
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c, bookie: b}
             exp_annotations:
@@ -213,12 +213,12 @@ tests:
   - name: GemingaLedgersUnderReplicated
     interval: 1m
     input_series:
-      - {series: 'geminga_repair_ledgers_due{cluster="c", instance="i"}', values: 0+0x70 3+0x35}
-      - {series: 'geminga_repair_open_ledgers_due{cluster="c", instance="i"}', values: 0+0x70 0+0x35}
+      - {series: 'geminga_repair_ledgers_due{cluster="c", instance="i"}', values: 0+0x5 3+0x35}
+      - {series: 'geminga_repair_open_ledgers_due{cluster="c", instance="i"}', values: 0+0x5 0+0x35}
     alert_rule_test:
-      - {alertname: GemingaLedgersUnderReplicated, eval_time: 100m}
+      - {alertname: GemingaLedgersUnderReplicated, eval_time: 35m}
       - alertname: GemingaLedgersUnderReplicated
-        eval_time: 102m
+        eval_time: 37m
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
@@ -227,11 +227,11 @@ tests:
   - name: GemingaRepairStuck
     interval: 1m
     input_series:
-      - {series: 'geminga_repair_ledgers_stuck{cluster="c", instance="i"}', values: 0+0x70 1+0x35}
+      - {series: 'geminga_repair_ledgers_stuck{cluster="c", instance="i"}', values: 0+0x5 1+0x35}
     alert_rule_test:
-      - {alertname: GemingaRepairStuck, eval_time: 100m}
+      - {alertname: GemingaRepairStuck, eval_time: 35m}
       - alertname: GemingaRepairStuck
-        eval_time: 102m
+        eval_time: 37m
         exp_alerts:
           - exp_labels: {severity: critical, cluster: c}
             exp_annotations:
@@ -240,12 +240,12 @@ tests:
   - name: GemingaNoRepairLeader
     interval: 1m
     input_series:
-      - {series: 'geminga_repair_leader{cluster="c", instance="i"}', values: 1+0x70 0+0x10}
-      - {series: 'geminga_repair_leader{cluster="c", instance="j"}', values: 0+0x70 0+0x10}
+      - {series: 'geminga_repair_leader{cluster="c", instance="i"}', values: 1+0x5 0+0x10}
+      - {series: 'geminga_repair_leader{cluster="c", instance="j"}', values: 0+0x5 0+0x10}
     alert_rule_test:
-      - {alertname: GemingaNoRepairLeader, eval_time: 75m}
+      - {alertname: GemingaNoRepairLeader, eval_time: 10m}
       - alertname: GemingaNoRepairLeader
-        eval_time: 77m
+        eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
@@ -254,11 +254,11 @@ tests:
   - name: GemingaObjectStoreErrors
     interval: 1m
     input_series:
-      - {series: 'geminga_object_store_errors_total{cluster="c", instance="i", operation="put"}', values: 0+0x70 60+60x20}
+      - {series: 'geminga_object_store_errors_total{cluster="c", instance="i", operation="put"}', values: 0+0x5 60+60x20}
     alert_rule_test:
-      - {alertname: GemingaObjectStoreErrors, eval_time: 85m}
+      - {alertname: GemingaObjectStoreErrors, eval_time: 20m}
       - alertname: GemingaObjectStoreErrors
-        eval_time: 87m
+        eval_time: 22m
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
@@ -267,11 +267,11 @@ tests:
   - name: GemingaOffloadWaiting
     interval: 1m
     input_series:
-      - {series: 'geminga_topics_offload_waiting{cluster="c", namespace="n"}', values: 0+0x70 2+0x65}
+      - {series: 'geminga_topics_offload_waiting{cluster="c", namespace="n"}', values: 0+0x5 2+0x65}
     alert_rule_test:
-      - {alertname: GemingaOffloadWaiting, eval_time: 130m}
+      - {alertname: GemingaOffloadWaiting, eval_time: 65m}
       - alertname: GemingaOffloadWaiting
-        eval_time: 132m
+        eval_time: 67m
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c, namespace: "n"}
             exp_annotations:

@@ -26,7 +26,8 @@ def values(attributes: Any) -> dict[str, Any]:
     return {pair.key: getattr(pair.value, pair.value.WhichOneof("value")) for pair in attributes}
 
 
-def wait_for(what: str, probe: Callable[[], T | None], limit: float = 120) -> T:
+def wait_for(what: str, probe: Callable[[], T | None], limit: float = 300) -> T:
+    """The limit is long because offloads and repairs run at low priority, and a busy machine starves them."""
     until = time.monotonic() + limit
     while not (found := probe()):
         assert time.monotonic() < until, f"timed out waiting for {what}"

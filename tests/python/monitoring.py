@@ -34,7 +34,7 @@ def fetch(url: str) -> str:
 
 @contextlib.contextmanager
 def running(*command: str) -> Iterator[None]:
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+    with subprocess.Popen(command) as process:
         try:
             yield
         finally:
@@ -70,7 +70,7 @@ class Prometheus:
             return not queries
 
         try:
-            wait_for("data", all_have_data, 60)
+            wait_for("data", all_have_data)
         except AssertionError:
             sys.exit(f"no data for {queries}")
 
@@ -158,18 +158,28 @@ def check_spans(collector: Collector, cluster: Cluster) -> None:
             span = wait_for(f"a span {name}", lambda name=name: collector.named(name))[0]
             assert span.attributes["service.name"] == service, span
 
+    def produce(messages: int) -> None:
+        flags = ["--url", cluster.url, "--topic", "kept", "--messages", str(messages), "--no-batch", "--rate", "0"]
+        subprocess.run([cluster.binary, "perf", "produce", *flags], check=True, capture_output=True)
+
     require("geminga-broker", "lookup", "topic.load", "ledger.create", "publish", "offload", "object_store.put", "metadata.txn")
     require("geminga-bookie", "journal.write")
     boundaries = cluster.get(f"{NAMESPACE}/bundles")["boundaries"]
     cluster.send("PUT", f"{NAMESPACE}/{boundaries[0]}_{boundaries[1]}/split")
     cluster.send("PUT", f"{NAMESPACE}/unload")
+    # Keep so many ledgers on the bookies that each bookie has one to repair.
+    cluster.send("PUT", f"{NAMESPACE}/offloadThreshold", b"-1")
+    cluster.send("PUT", "/admin/v2/persistent/public/default/kept/subscription/s")
+    produce(2500)
     cluster.kill("bookie-0")
     require("geminga-broker", "bundle.split", "bundle.move", "ledger.repair")
     require("geminga-bookie", "bookie.replicate")
+    produce(1)
     for broker in "broker", "broker-1":
         cluster.kill(broker)
-    started, output = cluster.run("up", "broker")
+    started, output = cluster.run("up", "broker", "broker-1")
     assert started, output
+    produce(1)
     require("geminga-broker", "ledger.recover")
     require("geminga-bookie", "bookie.fence")
     print(f"figure: the collector received spans of {len({span.name for span in collector.spans})} names")
@@ -198,10 +208,9 @@ def main(binary: str, etcd: str, work: pathlib.Path) -> None:
         check_counts(prometheus, cluster)
         cluster.send("PUT", f"{NAMESPACE}/offloadThreshold", b"0")
         perf = ["--url", cluster.url, "--topics", "4"]
-        stack.enter_context(running(binary, "perf", "consume", *perf))
-        stack.enter_context(running(binary, "perf", "produce", *perf, "--no-batch", "--rate", "400"))
-        prometheus.require_data(["sum(geminga_offload_ledgers_written_total) > 0", "count(pulsar_rate_out > 0) >= 4"])
-        check_dashboards(prometheus)
+        with running(binary, "perf", "consume", *perf), running(binary, "perf", "produce", *perf, "--no-batch", "--rate", "400"):
+            prometheus.require_data(["sum(geminga_offload_ledgers_written_total) > 0", "count(pulsar_rate_out > 0) >= 4"])
+            check_dashboards(prometheus)
         check_alerts(prometheus)
         check_pages(targets)
         check_spans(collector, cluster)
