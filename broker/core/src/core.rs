@@ -25,6 +25,7 @@ use bytes::Bytes;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_common::clock::Clock;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use std::sync::Arc;
@@ -87,7 +88,7 @@ impl Core {
         };
         let (ownership, lost) = Ownership::start(ownership_deps, &deps.tasks);
         let level = LevelWatch::new(deps.metadata.clone(), storage.keys.clone());
-        let _read_again_later = level.refresh().await;
+        let _read_again_later = level.refresh(Level::TOPIC_STATE).await;
         let schemas = SchemaRegistry::new(deps.metadata.clone(), &config.cluster);
         let context = Arc::new(TopicContext {
             level,

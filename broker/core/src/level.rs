@@ -1,4 +1,4 @@
-//! Tracks whether the cluster level allows topics to store side ledgers and cursor log attachments.
+//! Tracks the cluster level, which says which features may store their state.
 
 use crate::error::TopicError;
 use geminga_common::error::Coded as _;
@@ -6,42 +6,42 @@ use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::cluster_level::{self, Level};
 use geminga_common::metadata::keys::Keys;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 pub(crate) struct LevelWatch {
     metadata: Arc<dyn MetadataStore>,
     keys: Arc<Keys>,
-    is_reached: AtomicBool,
+    /// The level when it was last read. It never falls.
+    known: AtomicU32,
 }
 
 impl LevelWatch {
     pub(crate) fn new(metadata: Arc<dyn MetadataStore>, keys: Arc<Keys>) -> Self {
-        Self { metadata, keys, is_reached: AtomicBool::new(false) }
+        Self { metadata, keys, known: AtomicU32::new(0) }
     }
 
     /// Whether the level was [`Level::TOPIC_STATE`] or above when it was last read.
     pub(crate) fn allows_topic_state(&self) -> bool {
-        self.is_reached.load(Relaxed)
+        self.known.load(Relaxed) >= Level::TOPIC_STATE.0
     }
 
-    /// Reads the level unless it is known to be high enough, and returns whether it is.
-    pub(crate) async fn refresh(&self) -> Result<bool, TopicError> {
-        if !self.allows_topic_state() {
+    /// Reads the level unless it is known to be at least `needed`, and returns whether it is.
+    pub(crate) async fn refresh(&self, needed: Level) -> Result<bool, TopicError> {
+        if self.known.load(Relaxed) < needed.0 {
             let level = cluster_level::read(&*self.metadata, &self.keys).await;
             let level = level.map_err(|error| TopicError::Metadata(error.code(), error.to_string()))?;
-            self.is_reached.fetch_or(level >= Level::TOPIC_STATE, Relaxed);
+            self.known.fetch_max(level.0, Relaxed);
         }
-        Ok(self.allows_topic_state())
+        Ok(self.known.load(Relaxed) >= needed.0)
     }
 
     /// Fails unless the level is high enough for `feature`.
-    pub(crate) async fn require(&self, feature: &str) -> Result<(), TopicError> {
-        if self.refresh().await? {
+    pub(crate) async fn require(&self, needed: Level, feature: &str) -> Result<(), TopicError> {
+        if self.refresh(needed).await? {
             return Ok(());
         }
         Err(TopicError::Precondition(format!(
-            "{feature} needs cluster level {}. Upgrade all nodes, then run `geminga admin cluster-level --raise`",
-            Level::TOPIC_STATE
+            "{feature} needs cluster level {needed}. Upgrade all nodes, then run `geminga admin cluster-level --raise`"
         )))
     }
 }

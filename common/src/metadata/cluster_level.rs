@@ -10,6 +10,7 @@
 //! | 1 | Nodes announce their level and refuse to start below the cluster's. No new data format. |
 //! | 2 | Bundles may be split. Older brokers do not compare the boundaries when they acquire a bundle. |
 //! | 3 | Topic records may list side ledgers, and cursor logs may hold attachments. |
+//! | 4 | Cursor logs may hold the state of transactions. Topics may be replicated to other clusters. |
 //!
 //! Levels are stored as decimal text. Two rules make raising safe:
 //!
@@ -38,12 +39,16 @@ pub struct Level(pub u32);
 
 impl Level {
     /// The highest level that this build can read.
-    pub const SUPPORTED: Self = Self(3);
+    pub const SUPPORTED: Self = Self(4);
     /// The level from which bundles may be split.
     pub const BUNDLE_SPLIT: Self = Self(2);
     /// The level from which topics may store compacted ledgers, delay indexes, deduplication state and
     /// redelivery counts.
     pub const TOPIC_STATE: Self = Self(3);
+    /// The level from which cursor logs may hold the state of transactions.
+    pub const TRANSACTIONS: Self = Self(4);
+    /// The level from which geo-replication may be configured.
+    pub const REPLICATION: Self = Self(4);
 
     /// Encodes the level as the metadata store holds it: decimal text.
     #[must_use]

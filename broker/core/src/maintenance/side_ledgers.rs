@@ -3,6 +3,7 @@
 use crate::storage::Storage;
 use crate::topics::Topics;
 use geminga_broker_storage::managed_ledger::side::delete_abandoned;
+use geminga_common::metadata::cluster_level::Level;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ pub(super) async fn delete_abandoned_ledgers(storage: Arc<Storage>, in_cluster: 
 
 /// Wakes the loaded topics once the cluster level lets them store their state.
 pub(super) async fn await_level(topics: Arc<Topics>) {
-    while topics.context.level.refresh().await != Ok(true) {
+    while topics.context.level.refresh(Level::TOPIC_STATE).await != Ok(true) {
         tokio::time::sleep(PAUSE).await;
     }
     topics.loaded().iter().for_each(|topic| topic.policies_changed());

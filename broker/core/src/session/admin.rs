@@ -18,6 +18,7 @@ use futures::StreamExt as _;
 use geminga_common::clock::Clock;
 use geminga_common::ids::LedgerId;
 use geminga_common::metadata::MetaError;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metrics::{HistogramSnapshot, Labels, Page};
 use geminga_common::names::{TenantName, TopicName};
 use geminga_offload::Tier;
@@ -124,7 +125,12 @@ impl Admin {
 
     /// Fails unless the cluster level allows topics to store the state that `feature` needs.
     pub async fn require_topic_state(&self, feature: &str) -> Result<(), TopicError> {
-        self.core.topics.context.level.require(feature).await
+        self.require_level(Level::TOPIC_STATE, feature).await
+    }
+
+    /// Fails unless the cluster is at the level that `feature` needs.
+    pub async fn require_level(&self, needed: Level, feature: &str) -> Result<(), TopicError> {
+        self.core.topics.context.level.require(needed, feature).await
     }
 
     /// The owner of a topic. Its bundle is assigned to a broker if it has no owner.
