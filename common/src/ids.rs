@@ -1,12 +1,13 @@
 //! Newtypes for ids. They can be ordered and printed but have no arithmetic beyond stepping by one, so that a
 //! ledger id cannot be confused with an entry id or added to one.
 
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 macro_rules! id {
     ($(#[$doc:meta])* $name:ident, $what:literal) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
         pub struct $name(pub u64);
 
         impl $name {
@@ -102,6 +103,21 @@ impl EntryId {
     }
 }
 
+/// The id of a transaction. Pulsar calls its parts the most and the least significant bits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+pub struct TransactionId {
+    /// The coordinator that decides it.
+    pub coordinator: u64,
+    /// Unique within the coordinator, and never 0.
+    pub number: u64,
+}
+
+impl fmt::Display for TransactionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.coordinator, self.number)
+    }
+}
+
 /// The stable name of a bookie.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct BookieId(std::sync::Arc<str>);
@@ -130,7 +146,7 @@ impl fmt::Display for BookieId {
 }
 
 /// The position of an entry. Positions sort in topic order because a topic's ledger ids increase.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Position {
     /// The ledger that holds the entry.
     pub ledger: LedgerId,

@@ -71,6 +71,9 @@ pub struct Config {
     /// Whether Key_Shared subscriptions assign keys by consistent hashing. If not, a new consumer takes half
     /// of the largest hash range, as with Pulsar's `subscriptionKeySharedUseConsistentHashing=false`.
     pub key_shared_consistent_hashing: bool,
+    /// Maximum timeout of a transaction in milliseconds, 1000 to 2592000000 (30 days). An open transaction
+    /// holds back the consumers of the topics that it has written to.
+    pub transaction_timeout_max_ms: u64,
     /// Detail of `/metrics`: `topic` has series for each topic and subscription, `namespace` only their sums.
     pub metrics_level: MetricsLevel,
     /// Load balancing between the brokers of a cluster. The settings of the leader apply.
@@ -107,6 +110,7 @@ impl Default for Config {
             delay_buffer_entries: 32_768,
             count_disconnect_as_redelivery: false,
             key_shared_consistent_hashing: true,
+            transaction_timeout_max_ms: 86_400_000,
             metrics_level: MetricsLevel::Topic,
             balancer: BalancerConfig::default(),
         }
@@ -152,6 +156,13 @@ impl Config {
         check("handshake_timeout_ms", self.handshake_timeout_ms, 100, 300_000, "100 to 300000")?;
         check("failover_delay_ms", self.failover_delay_ms, 0, 60_000, "0 to 60000")?;
         check("delay_buffer_entries", self.delay_buffer_entries as u64, 16, 1_000_000, "16 to 1000000")?;
+        check(
+            "transaction_timeout_max_ms",
+            self.transaction_timeout_max_ms,
+            1000,
+            2_592_000_000,
+            "1000 to 2592000000",
+        )?;
         let it = &self.balancer;
         check("balancer.interval_ms", it.interval_ms, 100, 600_000, "100 to 600000")?;
         check("balancer.tolerance_percent", it.tolerance_percent, 5, 90, "5 to 90")?;

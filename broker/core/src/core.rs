@@ -21,7 +21,9 @@ use crate::size_limits::SizeLimits;
 use crate::storage::Storage;
 use crate::topic::context::TopicContext;
 use crate::topics::Topics;
+use crate::transaction_router::{self, TransactionRouter};
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_common::clock::Clock;
@@ -104,6 +106,7 @@ impl Core {
             formats: plugins.formats,
             tier: deps.tier.clone(),
             disk_full: Default::default(),
+            transaction_transport: Default::default(),
             publish_latency: Default::default(),
             metrics: Default::default(),
             boot: deps.boot,
@@ -112,17 +115,13 @@ impl Core {
         });
         let security = deps.security.clone();
         let gate = security.map(|it| Gate::start(it, namespaces.clone(), deps.clock.clone(), &deps.tasks));
-        let assigner = match deps.link.clone() {
-            Some(link) => {
-                let id = ownership.member().id.clone();
-                let started = Assigner::start(link, peers.clone(), id, storage.clone(), namespaces.clone());
-                Some(Arc::new(started.await?))
-            }
-            None => None,
-        };
+        let id = ownership.member().id.clone();
+        let start = |link| Assigner::start(link, peers.clone(), id, storage.clone(), namespaces.clone());
+        let assigner = OptionFuture::from(deps.link.clone().map(start)).await.transpose()?.map(Arc::new);
         let bundles = Bundles::new(namespaces, ownership, assigner, deps.tasks.clone());
         let topics = Topics::new(context, storage.clone(), bundles);
         let cluster = Arc::new(Cluster::new(storage.clone(), &deps));
+        TransactionRouter::install(&topics);
         maintenance::follow_changes(&topics, lost);
         Ok(Arc::new(Self {
             topic_lists: TopicLists::new(topics.bundles.namespaces.clone(), deps.tasks.clone()),
@@ -228,7 +227,10 @@ impl Core {
 
     /// Answers a control request that another broker sent through its [`crate::peers::PeerLink`].
     pub async fn handle_peer_request(&self, request: Bytes) -> Bytes {
-        self.balancing.handle(&request).await
+        match request.strip_prefix(transaction_router::LINK_PREFIX) {
+            Some(request) => transaction_router::handle_forwarded(&self.topics, request).await,
+            None => self.balancing.handle(&request).await,
+        }
     }
 
     /// The broker's clock.

@@ -6,6 +6,7 @@ use crate::namespace::{NamespaceError, ResolveError};
 use crate::policies::Exceeded;
 use crate::quota::TenantLimit;
 use crate::schema::SchemaError;
+use crate::transaction::TransactionError;
 use geminga_broker_storage::managed_ledger::ReadError;
 use geminga_common::error::{Code, Coded};
 use geminga_common::metadata::MetaError;
@@ -93,6 +94,9 @@ pub enum TopicError {
     /// The topic has reached its producer limit.
     #[error("{0}")]
     Limit(String),
+    /// An operation on a transaction failed.
+    #[error(transparent)]
+    Transaction(#[from] TransactionError),
 }
 
 impl TopicError {

@@ -4,6 +4,7 @@ use crate::dispatch::ChunkRef;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Kind, Payload};
 use geminga_broker_storage::managed_ledger::ReadEntry;
+use geminga_common::ids::TransactionId;
 use std::sync::Arc;
 
 /// The properties of an entry that are not in its header.
@@ -66,6 +67,11 @@ pub trait EntryFormat: Send + Sync {
     /// The name of the producer, and the highest sequence id in the entry; `None` if it is malformed.
     fn origin(&self, payload: &Bytes) -> Option<(String, i64)>;
 
+    /// The transaction in which the entry was written. An entry that is published in one must name it.
+    fn transaction(&self, _payload: &Bytes) -> Option<TransactionId> {
+        None
+    }
+
     /// The sequence id of the last of a batch's `count` messages, if the entry does not declare it. Like
     /// [`Self::unpack`], it may decompress.
     fn undeclared_last_id(&self, _payload: &Bytes, _count: u32) -> Option<i64> {
@@ -114,6 +120,10 @@ impl EntryFormats {
 
     pub(crate) fn undeclared_last_id(&self, kind: Kind, payload: &Bytes, count: u32) -> Option<i64> {
         self.of(kind).ok()?.undeclared_last_id(payload, count)
+    }
+
+    pub(crate) fn transaction(&self, read: &ReadEntry) -> Option<TransactionId> {
+        self.of(read.entry.header.kind).ok()?.transaction(&read.entry.payload)
     }
 
     pub(crate) fn origin(&self, read: &ReadEntry) -> Option<(String, i64)> {

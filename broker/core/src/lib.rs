@@ -12,6 +12,7 @@
 //! | [`dispatch`] | pure state machines that assign entries to consumers |
 //! | [`namespace`] | tenants, namespaces, stored policies, partition counts, bundle ownership |
 //! | [`schema`] | the schema registry |
+//! | [`transaction`], `transaction_router` | the state machines of transactions; the delivery of their requests |
 //! | [`topic_metadata`] | what is removed together with a topic |
 //! | `core` | assembles the parts; start and drain |
 //! | `topics`, `bundles`, `cursor_logs`, `storage` | loading a topic, and the things that a load needs |
@@ -62,6 +63,8 @@ pub mod testing;
 pub mod topic;
 pub mod topic_metadata;
 mod topics;
+pub mod transaction;
+mod transaction_router;
 
 pub use self::core::{Core, SERVER_VERSION};
 pub use addresses::{Addresses, TlsUrls, authority};

@@ -11,6 +11,7 @@ use crate::topic::TopicHandle;
 use crate::topic::context::TopicContext;
 use crate::topic::non_persistent;
 use crate::topic::task::{Exit, TopicMailbox, TopicTask};
+use crate::topic::transactions::StoredState;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use geminga_broker_storage::managed_ledger::{self as ml, ManagedLedger};
@@ -212,8 +213,10 @@ impl Topics {
         let stored = cursors.topic(ledger.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
         let size = self.context.quotas.storage.track(&grant.bundle, grant.epoch, name);
         let usage = (size, self.load_meter.track(&grant.bundle));
-        let task =
+        let transactions = StoredState::decode(&stored.1)?;
+        let mut task =
             TopicTask::new(self.context.clone(), name.clone(), mailbox, ledger, usage, cursors, stored);
+        task.recover_transactions(transactions);
         Ok(task)
     }
 

@@ -2,10 +2,11 @@
 //!
 //! Extraction runs after authorization, so it may read metadata and reveal whether a resource exists.
 
-use super::request::Request;
+use super::request::{Request, number};
 use super::response::{RestError, RestResult};
 use crate::state::Rest;
 use geminga_broker_core::namespace::Policies;
+use geminga_common::ids::TransactionId;
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
 use std::sync::Arc;
 
@@ -35,6 +36,12 @@ impl Extract for NamespaceName {
 impl Extract for TopicName {
     async fn extract(_: &Rest, req: &Request) -> RestResult<Self> {
         req.topic()
+    }
+}
+
+impl Extract for TransactionId {
+    async fn extract(_: &Rest, req: &Request) -> RestResult<Self> {
+        Ok(Self { coordinator: number(req.param("most"))?, number: number(req.param("least"))? })
     }
 }
 

@@ -85,7 +85,7 @@ pub(super) fn describe(
     h.text("X-Pulsar-total-chunk-msg-size", m.total_chunk_msg_size);
     h.text("X-Pulsar-chunk-id", m.chunk_id);
     h.text("X-Pulsar-null-partition-key", m.null_partition_key);
-    // The broker has no transactions, so no stored message is aborted or uncommitted.
+    // Aborted and uncommitted messages are never shown.
     h.text("X-Pulsar-txn-aborted", m.txnid_most_bits.and(m.txnid_least_bits).map(|_| false));
     h.text("X-Pulsar-txn-uncommitted", [false]);
     h.0

@@ -6,6 +6,7 @@ mod offload;
 mod storage;
 mod tenants;
 mod topics;
+mod transactions;
 
 use super::stats::TopicStats;
 use crate::state::Rest;
@@ -38,6 +39,7 @@ pub(super) fn render(rest: &Rest, stats: &[(TopicName, TopicStats)]) -> String {
     topics::add(&mut page, &labels, stats, rest.metrics_level);
     topics::add_broker(&mut page, &labels, stats);
     tenants::add(&mut page, &labels, &rest.broker.tenant_usage_on_broker());
+    transactions::add(&mut page, &labels, stats);
     rest.broker.add_metrics(&mut page, &labels);
     offload::add_broker(&mut page, &labels, rest);
     if let Some(stats) = rest.broker.repair_stats() {

@@ -8,6 +8,7 @@ use geminga_broker_core::namespace::ownership::Member;
 use geminga_broker_core::namespace::{NamespaceError, ResolveError};
 use geminga_broker_core::schema::SchemaError;
 use geminga_broker_core::topic_metadata::CleanupError;
+use geminga_broker_core::transaction::TransactionError;
 use geminga_common::error::Coded as _;
 use geminga_common::metadata::MetaError;
 use geminga_common::names::NameError;
@@ -341,6 +342,19 @@ impl From<ApiError> for RestError {
             _ => None,
         };
         Self { redirect_to, ..Self::new(status, reason) }
+    }
+}
+
+impl From<TransactionError> for RestError {
+    fn from(error: TransactionError) -> Self {
+        use TransactionError::*;
+        let status = match error {
+            NoCoordinator(_) | NotFound(_) | Missing(_) => StatusCode::NOT_FOUND,
+            Decided(..) | Conflict(_) => StatusCode::CONFLICT,
+            NotAllowed(_) => StatusCode::PRECONDITION_FAILED,
+            Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error.to_string())
     }
 }
 

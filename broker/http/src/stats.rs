@@ -75,6 +75,9 @@ pub struct TopicStats {
     /// Offloaded ledgers whose bookie copies await deletion, for `/metrics`.
     #[serde(skip)]
     pub offload_releases_waiting: u64,
+    /// The transaction coordinator that the topic hosts, for `/metrics`.
+    #[serde(skip)]
+    pub coordinator: Option<geminga_broker_core::transaction::CoordinatorStats>,
     /// Rates of storage writes and reads, for `/metrics`.
     #[serde(skip)]
     pub storage_rates: Option<Box<geminga_broker_core::topic::snapshot::StorageRates>>,

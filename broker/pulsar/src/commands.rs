@@ -1,7 +1,7 @@
 //! Routes a command that arrives after the handshake to its handler.
 
 use crate::context::{Context, End};
-use crate::{consume, lookup, produce, respond, schemas, topic_watchers};
+use crate::{consume, lookup, produce, respond, schemas, topic_watchers, transactions};
 use geminga_common::ids::RequestId;
 use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::{BaseCommand, ServerError};
@@ -28,6 +28,13 @@ pub(crate) fn handle(cx: &Context, kind: Type, c: BaseCommand) -> Result<(), End
         Type::WatchTopicListClose => topic_watchers::close(cx, &*required(c.watch_topic_list_close)?),
         Type::GetSchema => schemas::get(cx, *required(c.get_schema)?),
         Type::GetOrCreateSchema => schemas::get_or_create(cx, *required(c.get_or_create_schema)?),
+        Type::TcClientConnectRequest => transactions::connect(cx, *required(c.tc_client_connect_request)?),
+        Type::NewTxn => transactions::begin(cx, *required(c.new_txn)?),
+        Type::AddPartitionToTxn => transactions::add_partitions(cx, *required(c.add_partition_to_txn)?),
+        Type::AddSubscriptionToTxn => {
+            transactions::add_subscriptions(cx, *required(c.add_subscription_to_txn)?)
+        }
+        Type::EndTxn => transactions::end(cx, *required(c.end_txn)?),
         other => unsupported(cx, other, &c),
     }
     Ok(())
@@ -36,11 +43,6 @@ pub(crate) fn handle(cx: &Context, kind: Type, c: BaseCommand) -> Result<(), End
 /// Handles a command that the broker does not support. Every command with a request id gets an answer.
 fn unsupported(cx: &Context, kind: Type, c: &BaseCommand) {
     let transaction = [
-        c.new_txn.as_ref().map(|m| m.request_id),
-        c.add_partition_to_txn.as_ref().map(|m| m.request_id),
-        c.add_subscription_to_txn.as_ref().map(|m| m.request_id),
-        c.end_txn.as_ref().map(|m| m.request_id),
-        c.tc_client_connect_request.as_ref().map(|m| m.request_id),
         c.end_txn_on_partition.as_ref().map(|m| m.request_id),
         c.end_txn_on_subscription.as_ref().map(|m| m.request_id),
     ];
@@ -49,7 +51,7 @@ fn unsupported(cx: &Context, kind: Type, c: &BaseCommand) {
             &cx.peer,
             RequestId(request),
             ServerError::NotAllowedError,
-            "transactions are not enabled on this broker",
+            "only its coordinator can end a transaction on a topic; send END_TXN",
         ),
         // Only brokers send the remaining commands, and they have no request id.
         None => tracing::debug!(?kind, "ignoring a command that only brokers send"),

@@ -236,7 +236,7 @@ impl Connection<'_> {
         self.cx.peer.set_held_back(true); // until the next read
         let result = self.handle_frames().await;
         // Pass the parsed sends to their topics even if a later frame was invalid.
-        self.sends.flush().await;
+        self.sends.flush(&self.cx).await;
         result?;
         if self.cx.peer.handshake().is_none() && self.cx.peer.outbox.queued() > HANDSHAKE_OUTBOX_MAX {
             return Err(End::Violation("too many PINGs before CONNECT"));
@@ -266,7 +266,7 @@ impl Connection<'_> {
                 continue;
             }
             // Other commands, such as CLOSE_PRODUCER, must not overtake the sends before them.
-            self.sends.flush().await;
+            self.sends.flush(&self.cx).await;
             self.frame(frame)?;
             let peer = &self.cx.peer;
             if peer.has_too_many_requests() {

@@ -234,9 +234,6 @@ pub(crate) fn ack(cx: &Context, command: wire::CommandAck) {
             receipt.send(Err(TopicError::NotAllowed(text.to_owned())));
         }
     };
-    if command.txnid_least_bits() != 0 || command.txnid_most_bits() != 0 {
-        return refuse(receipt, "transactions are not enabled on this broker");
-    }
     let Some(consumer) = find(cx, id) else {
         return refuse(receipt, "no such consumer on this connection");
     };
@@ -246,12 +243,16 @@ pub(crate) fn ack(cx: &Context, command: wire::CommandAck) {
         ack_set: words(&id.ack_set),
     };
     let cumulative = command.ack_type() == wire::command_ack::AckType::Cumulative;
-    consumer.ack(Ack {
+    let ack = Ack {
         cumulative,
         ids: command.message_id.into_iter().map(acked).collect(),
         properties: command.properties.into_iter().map(|kv| (kv.key, kv.value)).collect(),
         receipt,
-    });
+    };
+    match crate::transactions::id_of(command.txnid_most_bits, command.txnid_least_bits) {
+        Some(id) => consumer.ack_in(cx.session.in_transaction(id), ack),
+        None => consumer.ack(ack),
+    }
 }
 
 fn ack_receipt(peer: OpenRequest, id: ConsumerId, request: RequestId) -> Reply<()> {

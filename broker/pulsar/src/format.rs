@@ -8,6 +8,7 @@ use geminga_broker_core::dispatch::ChunkRef;
 use geminga_broker_core::dispatch::hashing::sticky_hash;
 use geminga_broker_core::format::{EntryFormat, EntryInfo, Message, Opaque, Removal};
 use geminga_broker_core::topic::SequenceIds;
+use geminga_common::ids::TransactionId;
 use geminga_proto::compression::UNCOMPRESSED_BYTES_MAX;
 use geminga_proto::metadata_view::MetadataView;
 use geminga_proto::payload::parse_payload;
@@ -39,6 +40,12 @@ impl EntryFormat for PulsarFormat {
         let view = MetadataView::parse(parts.metadata()).ok()?;
         let ids = SequenceIds { first: view.sequence_id, highest: view.highest_sequence_id };
         Some((view.producer_name.to_owned(), ids.last()))
+    }
+
+    fn transaction(&self, payload: &Bytes) -> Option<TransactionId> {
+        let parts = parse_payload(payload.clone()).ok()?;
+        let view = MetadataView::parse(parts.metadata()).ok()?;
+        crate::transactions::id_of(view.txnid_most_bits, view.txnid_least_bits)
     }
 
     fn undeclared_last_id(&self, payload: &Bytes, count: u32) -> Option<i64> {

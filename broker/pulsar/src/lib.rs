@@ -9,7 +9,7 @@
 //! | `keepalive`, `partial_frames`, `read_ahead` | pure decisions of that loop |
 //! | `commands`, `context` | routes a command to its handler |
 //! | `send`, `rejection` | SEND, and the answer to a rejected one |
-//! | `produce`, `consume`, `lookup`, `schemas`, `topic_watchers` | the other handlers |
+//! | `produce`, `consume`, `lookup`, `schemas`, `topic_watchers`, `transactions` | the other handlers |
 //! | `producer_sink`, `consumer_sink` | the events of a topic as commands |
 //! | `respond`, `wire_error` | response frames and error codes |
 //! | `peer`, `client_detection` | the state of a connection that topics and handlers share |
@@ -43,6 +43,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 mod topic_watchers;
+mod transactions;
 mod wire_error;
 mod write_scheduler;
 mod writer;

@@ -4,16 +4,19 @@
 use crate::context::{Context, End};
 use crate::peer::ProducerSlot;
 use crate::rejection::{Reason, reject};
-use bytes::Bytes;
+use crate::transactions::id_of;
+use bytes::{Bytes, BytesMut};
 use geminga_bookie_client::entry::Payload;
 use geminga_broker_core::session::Producer;
 use geminga_broker_core::topic::{NewEntry, Rejection, SequenceIds};
 use geminga_common::checksum::Crc32c;
-use geminga_common::ids::ProducerId;
+use geminga_common::ids::{ProducerId, TransactionId};
 use geminga_proto::decode::{self, decode_send};
 use geminga_proto::frame::Frame;
 use geminga_proto::metadata_view::MetadataView;
-use geminga_proto::payload::{MessageParts, parse_payload};
+use geminga_proto::payload::{MessageParts, encode_payload, parse_payload};
+use geminga_proto::pulsar::MessageMetadata;
+use prost::Message as _;
 use std::time::Duration;
 
 /// The bytes that a send counts against `publish_budget` in addition to its payload.
@@ -22,6 +25,8 @@ const SEND_OVERHEAD: usize = 256;
 const CHECKSUM_BLOCK: usize = 6;
 /// How long sends of a producer that the broker has closed are dropped, before they count as a protocol violation.
 const CLOSED_GRACE: Duration = Duration::from_secs(30);
+const UNREADABLE_METADATA: (Reason, &str) =
+    (Reason::Malformed, "the message's metadata cannot be read; it was not stored");
 
 /// The sends from one read of the socket, grouped by producer so that each group goes to its topic in one
 /// call.
@@ -35,6 +40,7 @@ pub(crate) struct SendBuffer {
 struct Group {
     id: ProducerId,
     producer: Producer,
+    transaction: Option<TransactionId>,
     entries: Vec<NewEntry>,
     /// The rejection of the send that follows `entries`, if any. No further sends are added after it.
     rejection: Option<Rejection>,
@@ -45,13 +51,14 @@ impl SendBuffer {
     pub(crate) fn add(&mut self, cx: &Context, frame: &Frame) -> Result<(), End> {
         let send = decode_send(&frame.command).map_err(|_| End::Violation("malformed SEND"))?;
         let id = ProducerId(send.producer_id);
+        let transaction = id_of(send.txnid_most_bits, send.txnid_least_bits);
         let checked = match cx.core.size_limits().refusal(frame.rest.len()) {
             Some(text) => {
                 Err((Reason::TooLarge { stale_limit: cx.size_limit() < self.announced_size_limit }, text))
             }
             None => check(&send, &frame.rest).map_err(|(reason, text)| (reason, text.to_owned())),
         };
-        let Some(group) = self.group_of(cx, id)? else { return Ok(()) };
+        let Some(group) = self.group_of(cx, id, transaction)? else { return Ok(()) };
         group.bytes += SEND_OVERHEAD;
         match checked {
             Ok(entry) => {
@@ -68,9 +75,15 @@ impl SendBuffer {
 
     /// Returns the list that collects a producer's sends from the current socket read. `None` means that the
     /// send is dropped, because the broker has just closed the producer.
-    fn group_of(&mut self, cx: &Context, id: ProducerId) -> Result<Option<&mut Group>, End> {
+    fn group_of(
+        &mut self,
+        cx: &Context,
+        id: ProducerId,
+        transaction: Option<TransactionId>,
+    ) -> Result<Option<&mut Group>, End> {
         if let Some(at) = self.groups.iter().rposition(|group| group.id == id)
             && self.groups[at].rejection.is_none()
+            && self.groups[at].transaction == transaction
         {
             return Ok(Some(&mut self.groups[at]));
         }
@@ -81,16 +94,24 @@ impl SendBuffer {
             }
             _ => return Err(End::Violation("SEND on a producer that is not ready")),
         };
-        self.groups.push(Group { id, producer, entries: Vec::with_capacity(1), rejection: None, bytes: 0 });
+        self.groups.push(Group {
+            id,
+            producer,
+            transaction,
+            entries: Vec::with_capacity(1),
+            rejection: None,
+            bytes: 0,
+        });
         Ok(self.groups.last_mut())
     }
 
     /// Passes the sends to their topics. Waits while unstored messages fill their tenant's share of
     /// `publish_budget`, which is the back-pressure on producers.
-    pub(crate) async fn flush(&mut self) {
+    pub(crate) async fn flush(&mut self, cx: &Context) {
         for group in self.groups.drain(..) {
             let permit = group.producer.reserve(group.bytes as u64).await;
-            group.producer.publish(group.entries, group.rejection, permit);
+            let transaction = group.transaction.map(|id| cx.session.in_transaction(id));
+            group.producer.publish_in(transaction, group.entries, group.rejection, permit);
         }
     }
 }
@@ -105,11 +126,13 @@ fn check(send: &decode::Send, rest: &Bytes) -> Result<NewEntry, (Reason, &'stati
     if parts.broker_entry().is_some() {
         return Err((Reason::NotAllowed, "a client may not set broker entry metadata"));
     }
-    let view = MetadataView::parse(parts.metadata())
-        .map_err(|_| (Reason::Malformed, "the message's metadata cannot be read; it was not stored"))?;
-    if send.txnid_least_bits.unwrap_or(0) != 0 || send.txnid_most_bits.unwrap_or(0) != 0 {
-        return Err((Reason::NotAllowed, "transactions are not enabled on this broker"));
-    }
+    let view = MetadataView::parse(parts.metadata()).map_err(|_| UNREADABLE_METADATA)?;
+    let transaction = id_of(send.txnid_most_bits, send.txnid_least_bits);
+    let payload = if transaction == id_of(view.txnid_most_bits, view.txnid_least_bits) {
+        with_checksum(&parts)
+    } else {
+        with_transaction(&parts, transaction).ok_or(UNREADABLE_METADATA)?
+    };
     if send.has_message_id {
         return Err((Reason::NotAllowed, "a send may not set a message id: shadow topics are not supported"));
     }
@@ -120,11 +143,20 @@ fn check(send: &decode::Send, rest: &Bytes) -> Result<NewEntry, (Reason, &'stati
         ids: SequenceIds { first: send.sequence_id, highest: send.highest_sequence_id },
         messages: messages.clamp(1, view.members_max(parts.payload().len())),
         publish_ms: view.publish_time,
-        payload: with_checksum(&parts),
+        payload,
         chunk: send.is_chunk || view.is_chunk(),
         is_delayed: view.deliver_at_time.is_some_and(|at| at > 0),
         encrypted: view.encryption_keys > 0,
     })
+}
+
+/// Copies a message so that its metadata names the transaction of its command, by which an abort finds it after
+/// a crash. The Go client names the transaction only in the command.
+fn with_transaction(parts: &MessageParts, id: Option<TransactionId>) -> Option<Payload> {
+    let (mut metadata, mut entry) = (MessageMetadata::decode(parts.metadata()).ok()?, BytesMut::new());
+    (metadata.txnid_most_bits, metadata.txnid_least_bits) = id.map(|id| (id.coordinator, id.number)).unzip();
+    encode_payload(&metadata, parts.payload(), &mut entry);
+    Some(entry.freeze().into())
 }
 
 /// Derives the entry's checksum from the producer's verified one, so that the payload is not read a second time.

@@ -3,6 +3,7 @@
 use geminga_broker_core::TopicError;
 use geminga_broker_core::namespace::QuotaPolicy;
 use geminga_broker_core::quota::TenantLimit;
+use geminga_broker_core::transaction::TransactionError;
 use geminga_common::error::Code;
 use geminga_proto::pulsar::ServerError;
 
@@ -34,6 +35,15 @@ pub(crate) fn server_error(error: &TopicError) -> ServerError {
         }
         TopicError::IncompatibleSchema(_) => ServerError::IncompatibleSchema,
         TopicError::InvalidName(_) => ServerError::InvalidTopicName,
+        TopicError::Transaction(error) => match error {
+            TransactionError::NoCoordinator(_) => ServerError::TransactionCoordinatorNotFound,
+            TransactionError::NotFound(_) => ServerError::TransactionNotFound,
+            TransactionError::Decided(..) => ServerError::InvalidTxnStatus,
+            TransactionError::Conflict(_) => ServerError::TransactionConflict,
+            TransactionError::NotAllowed(_) => ServerError::NotAllowedError,
+            TransactionError::Missing(_) => ServerError::TopicNotFound,
+            TransactionError::Unavailable(_) => ServerError::ServiceNotReady,
+        },
         TopicError::Limit(_) => ServerError::ProducerBusy,
         TopicError::TenantLimit(TenantLimit::Storage(..)) => {
             ServerError::ProducerBlockedQuotaExceededException
@@ -47,6 +57,14 @@ pub(crate) fn server_error(error: &TopicError) -> ServerError {
                 ServerError::ProducerBlockedQuotaExceededError
             }
         },
+    }
+}
+
+/// The code for commands to a coordinator, where the Java client retries only after one code.
+pub(crate) fn coordinator_error(error: &TopicError) -> ServerError {
+    match server_error(error) {
+        ServerError::ServiceNotReady => ServerError::TransactionCoordinatorNotFound,
+        other => other,
     }
 }
 

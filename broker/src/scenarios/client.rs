@@ -1,6 +1,7 @@
 //! A minimal Pulsar protocol client with one producer and one consumer. It never retries.
 
 use bytes::{Bytes, BytesMut};
+use geminga_common::ids::TransactionId;
 use geminga_proto::broker_entry::BrokerEntry;
 use geminga_proto::encode::{encode_command, encode_with_payload};
 use geminga_proto::frame::{FrameLimits, next_frame};
@@ -51,8 +52,25 @@ fn command(kind: Type, set: impl FnOnce(&mut BaseCommand)) -> BaseCommand {
 
 /// Encodes a SEND frame. The command never states the batch size: only the entry's metadata does.
 pub(super) fn send_frame(sequence_id: u64, batch: Option<i32>, bytes: usize) -> BytesMut {
+    frame_in(None, sequence_id, batch, bytes)
+}
+
+/// Like [`send_frame`]. Only the command names the transaction, as with the Go client.
+pub(super) fn frame_in(
+    id: Option<TransactionId>,
+    sequence_id: u64,
+    batch: Option<i32>,
+    bytes: usize,
+) -> BytesMut {
+    let (txnid_most_bits, txnid_least_bits) = id.map(|id| (id.coordinator, id.number)).unzip();
     let highest_sequence_id = batch.map(|size| sequence_id + size as u64 - 1);
-    let send = wire::CommandSend { sequence_id, highest_sequence_id, ..Default::default() };
+    let send = wire::CommandSend {
+        sequence_id,
+        txnid_most_bits,
+        txnid_least_bits,
+        highest_sequence_id,
+        ..Default::default()
+    };
     let metadata = wire::MessageMetadata {
         producer_name: "p".into(),
         sequence_id,

@@ -11,7 +11,7 @@ use geminga_common::names::SubscriptionName;
 use geminga_proto::pulsar::{EncryptionKeys, MessageMetadata};
 
 impl Workbench {
-    async fn compact(&self) {
+    pub(super) async fn compact(&self) {
         self.topic().await.admin(AdminRequest::Compact).await.unwrap();
         eventually("compaction ends", async || {
             self.snapshot().await.compaction.status != CompactionStatus::Running
@@ -27,7 +27,7 @@ impl Workbench {
     }
 
     /// Reads up to the last message id, as a table view does.
-    async fn read_view(&self) -> Vec<Pair> {
+    pub(super) async fn read_view(&self) -> Vec<Pair> {
         let (reader, mut messages) = (self.view_consumer("reader", false).await, Vec::new());
         let last = last_message(&reader).await.position;
         let mut position = None;

@@ -13,6 +13,7 @@ mod health;
 mod publish_order;
 mod rates;
 mod stats;
+mod transactions;
 mod unloaded_topics;
 mod workbench;
 
@@ -22,6 +23,7 @@ use geminga_bookie_client::in_memory_bookies::{Faults, MemoryBookies};
 use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::rpc::BookieRef;
+use geminga_broker_core::Session;
 use geminga_broker_core::namespace::Policies;
 use geminga_broker_core::testing::TestCore;
 use geminga_broker_http::stats::TopicStats;
@@ -87,6 +89,7 @@ impl MetadataStore for FailingStore {
 
 struct Server {
     admin: Backend,
+    session: Session,
     metadata: Arc<dyn MetadataStore>,
     address: SocketAddr,
     bookies: MemoryBookies,
@@ -130,13 +133,8 @@ impl Server {
             crate::Listeners::plain(pulsar, listen().await),
             geminga_common::connections::ConnectionLimits::NONE,
         );
-        Self {
-            admin: Backend(TestCore::new(broker.core.clone()).admin),
-            metadata,
-            address,
-            bookies,
-            switches,
-        }
+        let TestCore { admin, session, .. } = TestCore::new(broker.core.clone());
+        Self { admin: Backend(admin), session, metadata, address, bookies, switches }
     }
 
     /// A connection that announces this client version.

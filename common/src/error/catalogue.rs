@@ -99,13 +99,14 @@ codes! {
     2018 INVALID_POSITION: "the position does not exist in the topic", pulsar 22, http 404, grpc 11,
         retry false, advice "Use a message id of this topic and partition that is still retained.";
     2019 TRANSACTION_COORDINATOR_NOT_FOUND: "transaction coordinator not found", pulsar 20, http 404, grpc 5,
-        retry true, advice "Reserved: transactions are not supported.";
+        retry true, advice "Check the first number of the transaction id.";
     2020 INVALID_TRANSACTION_STATUS: "invalid transaction state", pulsar 21, http 409, grpc 9,
-        retry false, advice "Reserved: transactions are not supported.";
+        retry false, advice "The transaction is being committed or aborted. Open a new one.";
     2021 TRANSACTION_CONFLICT: "conflict with another transaction", pulsar 23, http 409, grpc 10,
-        retry false, advice "Reserved: transactions are not supported.";
+        retry false, advice "Abort the transaction. Its other messages are then delivered again.";
     2022 TRANSACTION_NOT_FOUND: "transaction not found", pulsar 24, http 404, grpc 5,
-        retry false, advice "Reserved: transactions are not supported.";
+        retry false, advice "Open a new transaction, with a longer timeout if this one expired. See \
+        [Transactions](transactions.md#errors).";
     2023 SCHEMA_NOT_FOUND: "schema not found", pulsar 11, http 404, grpc 5,
         retry false, advice "Check the topic name and the schema version.";
     2024 INVALID_FILTER: "invalid subscription filter", pulsar 22, http 400, grpc 3,

@@ -4,6 +4,7 @@ use super::permission::{NamespaceOperation, Permission, Resource, TopicOperation
 use super::principal::Principal;
 use crate::namespace::{AuthAction, Namespaces, Policies, SubscriptionAuthMode};
 use crate::topic::compaction;
+use crate::transaction::COORDINATOR_TOPIC;
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,6 +65,12 @@ impl Authorizer {
                 is_tenant_admin()
             }
             Permission::Namespace(operation) => has(grant_for_namespace(operation)) || is_tenant_admin(),
+            // Every role may open transactions, and must find their coordinators.
+            Permission::Topic(TopicOperation::Lookup)
+                if resource.topic().is_some_and(|it| it.base() == *COORDINATOR_TOPIC) =>
+            {
+                true
+            }
             Permission::Topic(operation) => has(grant_for_topic(operation)) || is_tenant_admin(),
         }
     }

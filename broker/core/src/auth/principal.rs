@@ -22,6 +22,16 @@ pub enum Principal {
     },
 }
 
+impl Principal {
+    /// The client's own role; empty if it has not authenticated.
+    pub(crate) fn role(&self) -> Arc<str> {
+        match self {
+            Self::Unauthenticated => Arc::default(),
+            Self::Role(role) | Self::Proxied { original: role, .. } => role.clone(),
+        }
+    }
+}
+
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use geminga_common::ids::Position;
+use geminga_common::ids::{Position, TransactionId};
 
 /// Identifies a consumer within the broker. The caller assigns it and never reuses it in one process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -128,6 +128,8 @@ pub enum WaitReason {
     /// The dispatcher never returns this reason. The caller passes an earlier `LogView::end` and reports this
     /// reason in place of `CaughtUp`.
     AckStateFull,
+    /// The next entry belongs to this open transaction. It is reported like `AckStateFull`.
+    OpenTransaction(TransactionId),
 }
 
 impl WaitReason {
@@ -148,6 +150,7 @@ impl WaitReason {
             Self::KeysBlocked => "keys_blocked",
             Self::PausedForFailover(_) => "paused_for_failover",
             Self::AckStateFull => "ack_state_full",
+            Self::OpenTransaction(_) => "open_transaction",
         }
     }
 }
@@ -180,6 +183,7 @@ impl fmt::Display for WaitReason {
             Self::KeysBlocked => {
                 f.write_str("the next messages wait for the consumer responsible for their key or chunks")
             }
+            Self::OpenTransaction(id) => write!(f, "waiting for the end of transaction {id}"),
             Self::AckStateFull => f.write_str(
                 "too many gaps between acknowledged messages; acknowledge or redeliver the oldest messages",
             ),

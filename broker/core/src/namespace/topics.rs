@@ -16,6 +16,7 @@ use super::registry::Namespaces;
 use super::topic_policies::TopicRecord;
 use crate::quota::TenantLimit;
 use crate::record_cache::WriteResult;
+use crate::transaction::{COORDINATOR_TOPIC, COORDINATORS_DEFAULT};
 use geminga_common::metadata::{Compare, Op, Revision, Txn, list_all};
 use geminga_common::names::{NamespaceName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,16 +72,20 @@ impl Namespaces {
     }
 
     /// Returns the partition count for a partition metadata request, or 0 for a non-partitioned topic. If
-    /// `may_create` is set and the namespace auto-creates partitioned topics, this call creates the topic.
+    /// `may_create` is set and the namespace auto-creates partitioned topics, this call creates the topic. The
+    /// topic of the transaction coordinators is always created.
     ///
     /// # Errors
     /// The namespace does not exist, the topic does not exist and may not be created, or a metadata error.
     pub async fn partition_metadata(
         &self,
         topic: &TopicName,
-        may_create: bool,
+        mut may_create: bool,
     ) -> Result<u32, NamespaceError> {
-        let rule = self.auto_creation(topic.namespace())?;
+        let mut rule = self.auto_creation(topic.namespace())?;
+        if *topic == *COORDINATOR_TOPIC {
+            (rule.allowed, rule.partitions, may_create) = (true, Some(COORDINATORS_DEFAULT), true);
+        }
         let count = self.partition_count(topic);
         // Ask the metadata store whether the topic exists only if the answer matters. It does not if the
         // partition count is cached, or if a missing topic would be auto-created as non-partitioned.

@@ -1,5 +1,6 @@
 //! The administrative interface of the core.
 
+use super::transaction_admin::TransactionAdmin;
 use crate::advertised_listeners::{ListenerUrls, UnknownListener};
 use crate::auth::{Gate, RefusalCounts};
 use crate::balancing::Balancing;
@@ -48,6 +49,12 @@ impl Admin {
     #[must_use]
     pub fn namespaces(&self) -> &Namespaces {
         &self.core.topics.bundles.namespaces
+    }
+
+    /// Coordinators and their transactions.
+    #[must_use]
+    pub fn transactions(&self) -> TransactionAdmin<'_> {
+        TransactionAdmin(&self.core.topics)
     }
 
     /// The schema registry.
@@ -199,8 +206,12 @@ impl Admin {
         self.snapshot_each(self.loaded_topics(), each).await;
     }
 
-    /// Like [`Self::snapshot_all`], for some of the loaded topics.
-    pub async fn snapshot_each(&self, topics: Vec<TopicHandle>, mut each: impl FnMut(&TopicName, Snapshot)) {
+    /// Like [`Self::snapshot_all`], for some of the loaded topics. Returns how many did not answer.
+    pub async fn snapshot_each(
+        &self,
+        topics: Vec<TopicHandle>,
+        mut each: impl FnMut(&TopicName, Snapshot),
+    ) -> usize {
         let mut unanswered = topics.len();
         let requests =
             topics.into_iter().map(|topic| async move { (topic.admin(AdminRequest::Snapshot).await, topic) });
@@ -217,6 +228,7 @@ impl Admin {
         if unanswered > 0 {
             tracing::warn!(unanswered, "topics did not report their stats in time and are left out");
         }
+        unanswered
     }
 
     /// This broker's `max_message_size`, in bytes.

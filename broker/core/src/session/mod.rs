@@ -7,11 +7,15 @@ mod producer_consumer;
 mod schemas;
 #[cfg(test)]
 mod tests;
+mod transaction_admin;
+mod transactions;
 
 pub use admin::Admin;
 pub use caller::Caller;
 pub use login::{Login, LoginRequest};
 pub use producer_consumer::{Consumer, Producer};
+pub use transaction_admin::TransactionAdmin;
+pub use transactions::Transactions;
 
 use crate::addresses::TlsUrls;
 use crate::auth::{AuditedChange, NamespaceOperation, Permission, Principal, Resource, TopicOperation};
@@ -20,7 +24,8 @@ use crate::error::TopicError;
 use crate::namespace::ownership::{BundleOwner, Member};
 use crate::namespace::{DomainMode, NamespaceError, Pattern, TopicListWatcher};
 use crate::schema::{SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema};
-use crate::topic::{Attach, Client, ConsumerSpec, ProducerSpec, SeekTarget};
+use crate::topic::{Attach, Client, ConsumerSpec, InTransaction, ProducerSpec, SeekTarget};
+use geminga_common::ids::TransactionId;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
 use geminga_common::{span, trace::traced};
 use std::sync::Arc;
@@ -72,6 +77,12 @@ impl Session {
     #[must_use]
     pub fn principal(&self) -> &Principal {
         &self.principal
+    }
+
+    /// Marks sends or acknowledgements as part of a transaction. The topic checks that this role owns it.
+    #[must_use]
+    pub fn in_transaction(&self, id: TransactionId) -> InTransaction {
+        InTransaction { id, owner: self.principal.role() }
     }
 
     /// Whether the principal has a permission, for filtering lists. A refusal is not logged.
@@ -222,7 +233,8 @@ impl Session {
         let schema_version = schemas::for_producer(&self.core, name, schema).await?;
         let admitted = self.attach(&*spec.client, || topic.add_producer(spec.clone())).await?;
         let budget = context.quotas.budget_of(name.namespace().tenant());
-        Ok(Producer::new(topic, admitted.ok_or(TopicError::ProducerBusy(spec.name))?, schema_version, budget))
+        let admitted = admitted.ok_or(TopicError::ProducerBusy(spec.name))?;
+        Ok(Producer::new(topic, admitted, schema_version, budget))
     }
 
     /// Adds a consumer to a subscription, which is created if the topic's policies allow that.

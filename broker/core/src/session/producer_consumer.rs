@@ -10,8 +10,8 @@ use crate::reply::Reply;
 use crate::schema::SchemaVersion;
 use crate::topic::snapshot::ConsumerStats;
 use crate::topic::{
-    Ack, Activation, Admitted, ConsumerRequest, LastMessage, NewEntry, ProducerKey, Rejection, SeekTarget,
-    TopicHandle,
+    Ack, Activation, Admitted, ConsumerRequest, InTransaction, LastMessage, NewEntry, ProducerKey, Rejection,
+    SeekTarget, TopicHandle,
 };
 use geminga_common::ids::Position;
 use geminga_common::names::{SubscriptionName, TopicName};
@@ -76,7 +76,19 @@ impl Producer {
     /// are answered. `rejection` is a later send that the protocol refused; its error is sent after the
     /// receipts of these entries.
     pub fn publish(&self, entries: Vec<NewEntry>, rejection: Option<Rejection>, permit: PublishPermit) {
-        self.topic.publish(self.key, entries, rejection, permit);
+        self.publish_in(None, entries, rejection, permit);
+    }
+
+    /// Like [`Self::publish`]. If a transaction is given, the entries are rejected unless it is open and has
+    /// added the topic.
+    pub fn publish_in(
+        &self,
+        transaction: Option<InTransaction>,
+        entries: Vec<NewEntry>,
+        rejection: Option<Rejection>,
+        permit: PublishPermit,
+    ) {
+        self.topic.publish(self.key, transaction, entries, rejection, permit);
     }
 
     /// Removes the producer. `reply`, if given, is called after the producer's last receipt.
@@ -120,6 +132,11 @@ impl Consumer {
     /// Acknowledges messages.
     pub fn ack(&self, ack: Ack) {
         self.send(ConsumerRequest::Ack(ack));
+    }
+
+    /// Acknowledges messages when a transaction commits. It must have added the subscription.
+    pub fn ack_in(&self, transaction: InTransaction, ack: Ack) {
+        self.send(ConsumerRequest::AckIn(Box::new((transaction, ack))));
     }
 
     /// Redelivers these entries, or all unacknowledged ones. Later deliveries carry `epoch`, if it is given.

@@ -54,6 +54,7 @@ impl TopicTask {
             AdminRequest::FindIndex(index, reply) => topic.find_by_index(index, reply),
             AdminRequest::LastMessage(reply) => subscriptions::last_message(subs, topic, None, reply),
             AdminRequest::Entry(position, reply) => topic.read_entry(position, reply),
+            AdminRequest::IsCommitted(at, reply) => reply.send(Ok(topic.is_committed(at))),
             AdminRequest::FindTime(time_ms, reply) => topic.find_by_time(time_ms, reply),
             AdminRequest::Terminate(reply) => self.terminate(reply),
             AdminRequest::Truncate(reply) => {
@@ -96,6 +97,9 @@ impl TopicTask {
 
     /// Deletes the topic if it has been inactive for as long as its policy allows.
     pub(super) fn delete_if_inactive(&mut self) {
+        if self.transactions.is_coordinating() {
+            return self.inactivity = Default::default();
+        }
         if !self.inactivity.is_due(&self.topic, &self.publisher, &self.subscriptions) {
             return;
         }
@@ -110,6 +114,10 @@ impl TopicTask {
     /// Deletes the topic. Its cursors go first, so that an interrupted deletion leaves no cursor without a
     /// topic.
     fn delete(&mut self, force: bool, reply: Reply<()>) {
+        if self.transactions.is_coordinating() {
+            let text = "the topic hosts a transaction coordinator that still has transactions";
+            return reply.send(Err(TopicError::Precondition(text.to_owned())));
+        }
         if self.has_clients() && !force {
             let text = "Topic has active producers/subscriptions";
             return reply.send(Err(TopicError::Precondition(text.to_owned())));
@@ -165,6 +173,9 @@ impl TopicTask {
             },
             offload,
             compaction: self.compactor.snapshot(topic),
+            transactions: topic.transactions.as_ref().map(|it| it.counts()).unwrap_or_default(),
+            first_open_transaction: topic.transactions.as_ref().and_then(|it| it.blocking()).cloned(),
+            coordinator: self.transactions.coordinator_stats(),
             ledger,
             storage_rates: topic.storage_meter.rates(topic.mono()),
         }

@@ -9,14 +9,15 @@ use crate::namespace::Namespaces;
 use crate::policies::PolicyResolver;
 use crate::quota::Quotas;
 use crate::schema::SchemaRegistry;
+use crate::transaction::Transport;
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metrics::LatencyHistogram;
 use geminga_common::tasks::TaskGroup;
 use geminga_offload::Tier;
 use parking_lot::Mutex;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -41,6 +42,8 @@ pub(crate) struct TopicContext {
     pub(crate) quotas: Quotas,
     pub(crate) formats: EntryFormats,
     pub(crate) level: LevelWatch,
+    /// Set when the core starts, because it needs the table of topics.
+    pub(crate) transaction_transport: OnceLock<Box<dyn Transport>>,
     /// Runs the work of compactions, so that it does not delay publishers.
     pub(crate) background: LowPriorityPool,
     /// Limits the number of compactions that run at once, and with it their memory.
@@ -61,6 +64,10 @@ pub(crate) struct TopicContext {
 impl TopicContext {
     pub(crate) fn now(&self) -> Now {
         Now { mono: self.clock.mono(), wall_ms: self.clock.wall_ms() }
+    }
+
+    pub(crate) fn transactions(&self) -> &dyn Transport {
+        &**self.transaction_transport.get().expect("set before any topic is loaded")
     }
 
     /// Returns a number that is unique within this process.

@@ -3,8 +3,8 @@
 use super::message::Message;
 use super::publisher::Publish;
 use super::request::{
-    AdminRequest, Admitted, Attach, ConsumerRequest, ConsumerSpec, NewEntry, ProducerKey, ProducerSpec,
-    Rejection,
+    AdminRequest, Admitted, Attach, ConsumerRequest, ConsumerSpec, InTransaction, NewEntry, ProducerKey,
+    ProducerSpec, Rejection,
 };
 use super::suspended::SuspendedClients;
 use crate::dispatch::ConsumerKey;
@@ -12,6 +12,7 @@ use crate::error::TopicError;
 use crate::mailbox::Mailbox;
 use crate::quota::PublishPermit;
 use crate::reply::Reply;
+use crate::transaction::{Request, Response};
 use geminga_bookie_client::registry::suspects::Suspect;
 use geminga_common::names::TopicName;
 use std::sync::Arc;
@@ -71,11 +72,12 @@ impl TopicHandle {
     pub(crate) fn publish(
         &self,
         producer: ProducerKey,
+        transaction: Option<InTransaction>,
         entries: Vec<NewEntry>,
         rejection: Option<Rejection>,
         permit: PublishPermit,
     ) {
-        self.mailbox.put(Message::Publish(Publish { producer, entries, rejection, permit }));
+        self.mailbox.put(Message::Publish(Publish { producer, transaction, entries, rejection, permit }));
     }
 
     pub(crate) fn remove_producer(&self, producer: ProducerKey, reply: Option<Reply<()>>) {
@@ -93,6 +95,10 @@ impl TopicHandle {
     /// Whether the topic has no producer, no consumer and no entry.
     pub(crate) async fn is_unused(&self) -> Result<bool, TopicError> {
         self.ask(Message::IsUnused).await
+    }
+
+    pub(crate) async fn transaction(&self, request: Request) -> Result<Response, TopicError> {
+        self.ask(|reply| Message::Transaction(request, reply)).await
     }
 
     pub(crate) fn policies_changed(&self) {

@@ -47,5 +47,5 @@ fn is_inactive(
     });
     // Trimming removes the entries once retention ends, and the timer starts then.
     let is_retained = topic.policies.keeps_entries() && has_entries_from(log.first_position());
-    !is_needed && !is_retained && topic.compacted.is_none()
+    !is_needed && !is_retained && topic.compacted.is_none() && !topic.has_open_transactions()
 }

@@ -10,9 +10,11 @@ use super::request::{
 use super::retention::Retention;
 use super::subscriptions::Subscriptions;
 use super::suspended::SuspendedClients;
+use super::transactions::Transactions;
 use crate::dispatch::ConsumerKey;
 use crate::error::TopicError;
 use crate::reply::Reply;
+use crate::transaction;
 use geminga_bookie_client::registry::suspects::Suspect;
 use geminga_broker_storage::cursor::WriteError;
 use geminga_broker_storage::managed_ledger::{Event, Output};
@@ -26,6 +28,7 @@ pub(super) enum Message {
     Subscribe(Box<ConsumerSpec>, Reply<Attach<ConsumerKey>>),
     Consumer(ConsumerKey, ConsumerRequest),
     Admin(Box<AdminRequest>),
+    Transaction(transaction::Request, Reply<transaction::Response>),
     /// Asks whether the topic has no producer, no consumer and no entry.
     IsUnused(Reply<bool>),
     /// Asks whether no dispatch or read for a subscription is in progress.
@@ -50,6 +53,7 @@ pub(super) enum Message {
     Retention(Continuation<Retention>),
     Publisher(Continuation<Publisher>),
     Compactor(Continuation<Compactor>),
+    Transactions(Continuation<Transactions>),
     /// A callback that needs only the state that all parts share.
     State(Continuation<()>),
     Offloader(Continuation<Offloader>),

@@ -10,6 +10,7 @@
 //! | `retention` | TTL, backlog quotas, trimming |
 //! | `offloader` | uploads to the object store, release of bookie copies |
 //! | `compaction` | the compacted view |
+//! | `transactions` | the transactions that use the topic, and the coordinator that it may host |
 //! | `delay_index` | the stored index of delayed entries |
 //! | `quota_rollover` | early rollover near the tenant's storage quota |
 //! | `inactivity` | when an inactive topic is deleted |
@@ -17,8 +18,8 @@
 //! | `suspended` | clients that wait for the end of a hand-over |
 //! | `state`, `context`, `log`, `scan`, `continuation` | what the parts share |
 //!
-//! The parts never call each other, except that retention acknowledges on behalf of subscriptions. A part that
-//! cannot continue returns an error, and the task then closes the topic.
+//! The parts never call each other, except that retention and transactions acknowledge on behalf of
+//! subscriptions. A part that cannot continue returns an error, and the task then closes the topic.
 
 mod access_mode;
 mod admin;
@@ -46,6 +47,7 @@ mod storage_rates;
 mod subscriptions;
 mod suspended;
 pub(crate) mod task;
+pub(crate) mod transactions;
 
 pub use access_mode::AccessMode;
 pub use handle::TopicHandle;

@@ -8,7 +8,7 @@ use crate::reply::Reply;
 use geminga_bookie_client::entry::Payload;
 use geminga_bookie_client::record::Fragment;
 use geminga_broker_storage::managed_ledger::ReadEntry;
-use geminga_common::ids::{LedgerId, Position};
+use geminga_common::ids::{LedgerId, Position, TransactionId};
 use geminga_common::names::SubscriptionName;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -99,6 +99,13 @@ pub struct NewEntry {
     pub is_delayed: bool,
     /// The producer has encrypted the payload.
     pub encrypted: bool,
+}
+
+/// A transaction, and the role that acts in it.
+#[derive(Clone)]
+pub struct InTransaction {
+    pub(crate) id: TransactionId,
+    pub(crate) owner: Arc<str>,
 }
 
 /// A send that the protocol rejected. Clients expect answers in send order, so the topic sends this error
@@ -331,6 +338,8 @@ pub enum AdminRequest {
     CancelDelayed(SubscriptionName, Position, Reply<bool>),
     /// Reads the entry at a position.
     Entry(Position, Reply<Option<ReadEntry>>),
+    /// Whether an entry is neither aborted nor held back by an open transaction.
+    IsCommitted(Position, Reply<bool>),
     /// Reads the n-th unacknowledged entry of a subscription, counted from 1.
     Peek(SubscriptionName, u64, Reply<Option<ReadEntry>>),
     /// Reads some consecutive unacknowledged entries of a subscription, starting at or after a position. The
@@ -353,6 +362,7 @@ pub(crate) enum ConsumerRequest {
     /// Adds permits.
     Flow(u32),
     Ack(Ack),
+    AckIn(Box<(InTransaction, Ack)>),
     /// Redelivers these entries, or all unacknowledged ones, and sets the consumer's epoch.
     Redeliver {
         positions: Option<Vec<Position>>,

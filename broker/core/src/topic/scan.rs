@@ -21,6 +21,21 @@ impl LogScan {
         Self { topic, next: from, end }
     }
 
+    /// Like [`Self::next`], without the entries of aborted transactions.
+    pub(super) async fn next_committed(&mut self) -> Result<Vec<ReadEntry>, TopicError> {
+        loop {
+            let mut entries = self.next().await?;
+            let committed = self.topic.ask(|topic, reply| {
+                entries.retain(|entry| !topic.is_aborted(entry.position));
+                reply.send(Ok(entries));
+            });
+            let committed = committed.await?;
+            if !committed.is_empty() || self.next >= self.end {
+                return Ok(committed);
+            }
+        }
+    }
+
     /// The next entries; none at the end of the range.
     pub(super) async fn next(&mut self) -> Result<Vec<ReadEntry>, TopicError> {
         while self.next < self.end {

@@ -10,6 +10,7 @@ use crate::dispatch::{ConsumerKey, DispatcherStats, SubscriptionType, WaitReason
 pub use crate::policies::Exceeded;
 use crate::policies::Rates;
 use crate::quota::RateScope;
+use crate::transaction::{BufferCounts, CoordinatorStats, OpenTransaction};
 use geminga_broker_storage::managed_ledger as ml;
 use geminga_broker_storage::managed_ledger::offload::LedgerTotals;
 use geminga_common::ids::{LedgerId, Position};
@@ -30,6 +31,11 @@ pub struct Snapshot {
     pub quota: QuotaSnapshot,
     pub offload: OffloadSnapshot,
     pub compaction: CompactionSnapshot,
+    pub transactions: BufferCounts,
+    /// The transaction at which readers stop.
+    pub first_open_transaction: Option<OpenTransaction>,
+    /// Set if the topic hosts a transaction coordinator.
+    pub coordinator: Option<CoordinatorStats>,
     pub ledger: ml::Stats,
     /// `None` until the topic writes to or reads from its storage.
     pub storage_rates: Option<Box<StorageRates>>,
@@ -231,6 +237,8 @@ pub struct SubscriptionSnapshot {
     pub wait: Option<String>,
     /// The dispatcher's part of `wait`.
     pub wait_reason: Option<WaitReason>,
+    /// The open transaction that has acknowledged the oldest entry of the backlog.
+    pub pending_ack: Option<OpenTransaction>,
     /// Why reads from storage fail.
     pub read_error: Option<String>,
     /// The dispatch rate limit that is delaying messages now.

@@ -10,6 +10,8 @@ use crate::error::TopicError;
 use crate::policies::{Exceeded, TopicPolicies};
 use crate::quota::{SharedQuotas, TenantLimit, TopicSize};
 use crate::reply::Reply;
+use crate::transaction::Response;
+use crate::transaction::buffer::Buffer;
 use geminga_bookie_client::record::Fragment;
 use geminga_broker_storage::managed_ledger::side::{SideChange, SideFactory, SideReader};
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadOutcome, Token};
@@ -47,6 +49,8 @@ pub(super) struct TopicState {
     /// The position of the durable deduplication snapshot. Later entries must not be trimmed.
     pub(super) deduplication_hold: Option<Position>,
     pub(super) delay_index: DelayIndex,
+    /// `None` until a transaction uses the topic.
+    pub(super) transactions: Option<Box<Buffer<Reply<Response>>>>,
     pub(super) storage_meter: StorageMeter,
     pub(super) resume: Resume<()>,
     side_changes: HashMap<Token, AfterChange>,
@@ -72,6 +76,7 @@ impl TopicState {
             is_compacting: false,
             deduplication_hold: None,
             delay_index: DelayIndex::default(),
+            transactions: None,
             storage_meter: StorageMeter::default(),
             resume,
             side_changes: HashMap::new(),
@@ -114,6 +119,34 @@ impl TopicState {
     pub(super) fn positions(&self, with_compacted: bool) -> Positions<'_> {
         let view = self.compacted.as_ref().filter(|_| with_compacted);
         Positions { log: &*self.log, compacted: view.map_or(&[], |view| &view.summary.spans) }
+    }
+
+    /// The position at which readers stop: the first entry of an open transaction, or the end of the log.
+    pub(super) fn stable_end(&self) -> Position {
+        let first_open = self.transactions.as_ref().and_then(|buffer| buffer.first_open());
+        first_open.map_or_else(|| self.log.end(), |first| self.log.clamp(first))
+    }
+
+    pub(super) fn is_aborted(&self, position: Position) -> bool {
+        self.transactions.as_ref().is_some_and(|buffer| buffer.hides(position))
+    }
+
+    pub(super) fn is_committed(&self, position: Position) -> bool {
+        position < self.stable_end() && !self.is_aborted(position)
+    }
+
+    /// The last entry that a reader can receive now.
+    pub(super) fn last_committed(&self) -> Option<Position> {
+        let Some(buffer) = &self.transactions else { return self.log.last_confirmed() };
+        let mut last = self.log.previous_position(self.stable_end())?;
+        while let Some(first) = buffer.aborted().run_start(last) {
+            last = self.log.previous_position(first)?;
+        }
+        Some(last)
+    }
+
+    pub(super) fn has_open_transactions(&self) -> bool {
+        self.transactions.as_ref().is_some_and(|buffer| buffer.open().len() > 0)
     }
 
     /// Where a closed ledger is stored on the bookies.

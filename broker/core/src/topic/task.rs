@@ -22,6 +22,7 @@ use super::retention::Retention;
 use super::state::{TopicState, configure_log};
 use super::subscriptions::{self, Delivery, Expiry, Subscriptions};
 use super::suspended::SuspendedClients;
+use super::transactions::{StoredState, Transactions};
 use crate::error::TopicError;
 use crate::mailbox::{Inbox, Mailbox, mailbox};
 use crate::placement::TopicLoad;
@@ -108,6 +109,7 @@ pub(crate) struct TopicTask {
     pub(super) retention: Retention,
     pub(super) offloader: Offloader,
     pub(super) compactor: Compactor,
+    pub(super) transactions: Transactions,
     pub(super) inactivity: Inactivity,
     expiry: Expiry,
     is_deleted: bool,
@@ -167,6 +169,7 @@ impl TopicTask {
             retention: Retention::new(resume(&mailbox, Message::Retention)),
             offloader: Offloader::new(resume(&mailbox, Message::Offloader)),
             compactor: Compactor::new(resume(&mailbox, Message::Compactor)),
+            transactions: Transactions::new(resume(&mailbox, Message::Transactions)),
             inactivity: Inactivity::default(),
             expiry: Expiry::new(&topic),
             is_deleted: false,
@@ -186,6 +189,11 @@ impl TopicTask {
             ticked: Mono::ZERO,
             topic,
         })
+    }
+
+    /// Must be called before [`Self::run`] on a persistent topic.
+    pub(crate) fn recover_transactions(&mut self, stored: StoredState) {
+        self.transactions.recover(&mut self.topic, stored);
     }
 
     pub(crate) fn handle(&self) -> TopicHandle {
@@ -286,6 +294,7 @@ impl TopicTask {
             Message::RemoveProducer(key, reply) => self.publisher.remove(topic, key, reply),
             Message::Subscribe(spec, reply) => subscriptions::subscribe(subs, topic, spec, reply),
             Message::Admin(request) => self.admin(*request),
+            Message::Transaction(request, reply) => self.transactions.handle(subs, topic, request, reply),
             Message::IsUnused(reply) => {
                 let is_empty = topic.log.last_confirmed().is_none();
                 reply.send(Ok(is_empty && !self.has_clients()));
@@ -317,6 +326,7 @@ impl TopicTask {
             Message::Retention(then) => return then(&mut self.retention, topic),
             Message::Publisher(then) => return then(&mut self.publisher, topic),
             Message::Compactor(then) => return then(&mut self.compactor, topic),
+            Message::Transactions(then) => return then(&mut self.transactions, topic),
             Message::State(then) => return then(&mut (), topic),
             Message::Offloader(then) => return then(&mut self.offloader, topic),
         }
@@ -329,6 +339,7 @@ impl TopicTask {
         if let Err(reason) = result {
             return self.fail(&reason);
         }
+        self.transactions.apply(&mut self.subscriptions, &mut self.topic);
         if std::mem::take(&mut self.topic.trim_due) {
             self.retention.trim(&mut self.topic, &self.subscriptions);
         }
@@ -365,6 +376,9 @@ impl TopicTask {
         if self.held.is_none() {
             self.delete_if_inactive();
         }
+        if let Err(reason) = self.transactions.finish_turn(&mut self.subscriptions, &mut self.topic) {
+            return self.fail(&reason);
+        }
         self.offloader.run(&mut self.topic);
         self.publisher.maintain(&mut self.topic);
         self.compactor.run(&mut self.topic);
@@ -385,6 +399,7 @@ impl TopicTask {
         let timers = [
             self.retention.wake_ms(),
             self.offloader.wake_ms(),
+            self.transactions.wake_ms(),
             self.publisher.wake_ms(&self.topic),
             self.compactor.wake_ms(&self.topic),
             self.topic.delay_index.wake_ms(),

@@ -334,7 +334,7 @@ impl BrokerApi for Backend {
 
     fn read_entry<'a>(&'a self, topic: &'a TopicName, at: Position) -> ApiFuture<'a, StoredEntry> {
         async move {
-            let entry = self.entry(topic, at).await?;
+            let entry = self.committed_entry(topic, at).await?;
             entry.map(stored).ok_or_else(|| ApiError::MessageNotFound(format!("Message {at} not found")))
         }
         .boxed()
@@ -348,7 +348,7 @@ impl BrokerApi for Backend {
     ) -> ApiFuture<'a, Option<StoredEntry>> {
         async move {
             match self.nth(topic, from_start, nth).await? {
-                Some(at) => Ok(self.entry(topic, at).await?.map(stored)),
+                Some(at) => Ok(self.committed_entry(topic, at).await?.map(stored)),
                 None => Ok(None),
             }
         }

@@ -71,6 +71,10 @@ pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
             last_compaction_duration_time_in_mills: topic.compaction.duration_ms,
         },
         topic_epoch: topic.publishing.topic_epoch,
+        ongoing_txn_count: topic.transactions.open,
+        committed_txn_count: topic.transactions.committed,
+        aborted_txn_count: topic.transactions.aborted,
+        coordinator: topic.coordinator,
         non_contiguous_deleted_messages_ranges: topic.subscriptions.iter().map(|sub| sub.hole_ranges).sum(),
         non_contiguous_deleted_messages_ranges_serialized_size: topic
             .subscriptions

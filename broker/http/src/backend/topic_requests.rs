@@ -48,6 +48,21 @@ impl Backend {
         self.request(name, None, |reply| Request::Entry(at, reply)).await
     }
 
+    /// Reads an entry in order to show it. Fails if consumers cannot receive it.
+    pub(super) async fn committed_entry(
+        &self,
+        name: &TopicName,
+        at: Position,
+    ) -> Result<Option<ReadEntry>, ApiError> {
+        let entry = self.entry(name, at).await?;
+        if entry.is_some() && !self.request(name, None, |reply| Request::IsCommitted(at, reply)).await? {
+            return Err(ApiError::MessageNotFound(format!(
+                "Message {at} is aborted, or waits for the end of a transaction"
+            )));
+        }
+        Ok(entry)
+    }
+
     /// The position of the n-th entry (from 1) from the start or the end, clamped to the stored range.
     pub(super) async fn nth(
         &self,
@@ -101,6 +116,7 @@ pub(crate) fn api_error(
         (
             TopicError::Terminated
             | TopicError::Limit(_)
+            | TopicError::Transaction(_)
             | TopicError::QuotaExceeded(_)
             | TopicError::InvalidName(_)
             | TopicError::ConsumerBusy(_)

@@ -1,6 +1,7 @@
 //! The checks of the cluster. Each broker checks itself and its topics; the one that was asked adds the bookies.
 
 use super::facts::finding;
+use super::subscription::STUCK_MS;
 use crate::bookie_status::BookieStatus;
 use crate::human::{count, shell_word, size};
 use crate::response::RestResult;
@@ -58,6 +59,7 @@ fn repair(stats: &RepairStats) -> Option<Finding> {
 fn suspicion(topic: &Snapshot, now_ms: u64) -> Option<(bool, u64)> {
     let is_blocked = topic.publish_wait().is_some()
         || topic.offload.wait.is_some()
+        || topic.first_open_transaction.as_ref().is_some_and(|open| open.enrolled_ms + STUCK_MS < now_ms)
         || topic.subscriptions.iter().any(|sub| {
             let consumers = &sub.dispatcher.consumers;
             sub.read_error.is_some()
@@ -75,7 +77,7 @@ async fn topics(rest: &Rest) -> Vec<Finding> {
     let rank = |name: &_, topic| {
         suspects.extend(suspicion(&topic, now_ms).map(|rank| (Reverse(rank), Clone::clone(name))))
     };
-    rest.backend.0.snapshot_all(rank).await;
+    let unanswered = rest.backend.0.snapshot_each(rest.backend.0.loaded_topics(), rank).await;
     suspects.sort();
     let explained: Vec<_> = suspects
         .iter()
@@ -89,6 +91,12 @@ async fn topics(rest: &Rest) -> Vec<Finding> {
         })
         .collect();
     let mut findings: Vec<_> = join_all(explained).await.into_iter().flatten().collect();
+    if unanswered > 0 {
+        let (topics, broker) = (count(unanswered as u64, "topic"), rest.broker.this_broker().broker_id);
+        let text =
+            format!("Broker {broker} has {topics} that did not answer in time and could not be checked.");
+        findings.push(finding("topics_unresponsive", Warning, text, None));
+    }
     if let Some(more) = suspects.len().checked_sub(TOPICS_MAX).filter(|more| *more > 0) {
         let (more, broker) = (count(more as u64, "more topic"), rest.broker.this_broker().broker_id);
         let text = format!("Broker {broker} has {more} with a limit reached or an old backlog.");

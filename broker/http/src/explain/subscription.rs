@@ -12,7 +12,7 @@ use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
 /// A subscription that has acknowledged within this time is making progress.
 const PROGRESS_MS: u64 = 10_000;
 /// A delivered message that is unacknowledged for this long is probably stuck.
-const STUCK_MS: u64 = 60_000;
+pub(super) const STUCK_MS: u64 = 60_000;
 
 struct Rules<'a> {
     facts: &'a Facts,
@@ -21,7 +21,11 @@ struct Rules<'a> {
 
 pub(super) fn explain(facts: &Facts, sub: &SubscriptionSnapshot) -> Vec<Finding> {
     let rules = Rules { facts, sub };
-    let state = rules.blocked().or_else(|| rules.limited()).unwrap_or_else(|| rules.flowing());
+    let state = rules
+        .blocked()
+        .or_else(|| rules.in_transaction())
+        .or_else(|| rules.limited())
+        .unwrap_or_else(|| rules.flowing());
     let remarks = [rules.filtered(), rules.standby(), rules.expired(), rules.lost()];
     let on_subscription = |finding| Finding { subscription: Some(sub.name.to_string()), ..finding };
     std::iter::once(state).chain(remarks.into_iter().flatten()).map(on_subscription).collect()
@@ -108,6 +112,31 @@ impl Rules<'_> {
         } else {
             return self.keys_blocked();
         })
+    }
+
+    fn in_transaction(&self) -> Option<Finding> {
+        let (cause, open, effect) = match self.sub.wait_reason? {
+            WaitReason::OpenTransaction(_) => (
+                "open_transaction",
+                self.facts.topic.first_open_transaction.as_ref()?,
+                "No later message is delivered",
+            ),
+            WaitReason::CaughtUp => (
+                "pending_acknowledgement",
+                self.sub.pending_ack.as_ref()?,
+                "The messages that it has acknowledged stay in the backlog",
+            ),
+            _ => return None,
+        };
+        let age_ms = self.facts.now_ms.saturating_sub(open.enrolled_ms);
+        let role = if open.owner.is_empty() { String::new() } else { format!(" of role {}", open.owner) };
+        let text = format!(
+            "waits for transaction {}{role}, which first used the topic {} ago. {effect} until it ends or times out.",
+            open.id,
+            duration(age_ms)
+        );
+        let command = format!("geminga admin transactions show {}", open.id);
+        Some(self.say(cause, if age_ms >= STUCK_MS { Warning } else { Info }, &text, Some(command)))
     }
 
     fn keys_blocked(&self) -> Option<Finding> {

@@ -43,6 +43,7 @@ pub(super) mod tenant_quotas;
 pub(super) mod tenants;
 pub(super) mod topic_stats;
 pub(super) mod topics;
+pub(super) mod transactions;
 pub(super) mod unsupported_features;
 
 use schemars::JsonSchema;

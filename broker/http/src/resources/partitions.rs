@@ -16,6 +16,7 @@ use axum::http::StatusCode;
 use geminga_broker_core::auth::{NamespaceOperation, Permission, PolicyOperation, TopicOperation};
 use geminga_broker_core::namespace::{self, NamespaceError, lenient_json};
 use geminga_broker_core::topic_metadata::delete_topic_metadata;
+use geminga_broker_core::transaction::COORDINATOR_TOPIC;
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::admin::{MessageId, PartitionedTopicMetadata};
 use std::collections::BTreeMap;
@@ -136,7 +137,7 @@ async fn metadata(
     if let Some(metadata) = stored_metadata(rest, topic) {
         return Ok(Json(metadata));
     }
-    let partitions = if req.flag(AUTO_CREATE) {
+    let partitions = if req.flag(AUTO_CREATE) || *topic == *COORDINATOR_TOPIC {
         rest.namespaces.partition_metadata(topic, true).await?
     } else {
         rest.namespaces.check_exists(topic).await?;

@@ -15,13 +15,10 @@ pub(crate) fn routes() -> Vec<Route> {
         "Pulsar Function Worker is not enabled, probably functionsWorkerEnabled is set to false",
     );
     let no_packages = unavailable("Package Management Service is not enabled in the broker.");
-    let no_transactions =
-        unavailable("This Broker is not configured with transactionCoordinatorEnabled=true.");
     vec![
         refuse("/admin/v2/worker|worker-stats|functions/*", no_worker.clone()),
         refuse("/admin/v3/functions|function|sinks|sink|sources|source/*", no_worker),
         refuse("/admin/v3/packages/*", no_packages),
-        refuse("/admin/v3/transactions/*", no_transactions),
         unsupported("/admin/v2/resource-quotas/*", "resource quotas"),
     ]
 }

@@ -27,6 +27,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         server::routes(),
         openapi_routes(),
         unsupported_features::routes(),
+        crate::resources::transactions::routes(),
         crate::resources::produce::routes(),
         crate::websocket::routes(),
         lookup::routes(),

@@ -93,3 +93,10 @@ async fn topic_policies_and_calls_answer_as_pulsar_does() {
     .await;
     s.tasks.stop();
 }
+
+#[tokio::test]
+async fn doctor_reports_a_topic_that_does_not_answer() {
+    let s = server().await;
+    let _never_answers = s.rest.backend.0.add_stuck_topic(geminga_broker_core::testing::topic("stuck"));
+    s.table(&[("GET", "/doctor?local=true", "", 200, "topics_unresponsive")]).await;
+}

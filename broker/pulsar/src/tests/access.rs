@@ -12,8 +12,8 @@ fn level(kind: Type) -> Option<Level> {
     match kind {
         Lookup | PartitionedMetadata | GetSchema => Some(Level::Client),
         GetTopicsOfNamespace | WatchTopicList => Some(Level::NamespaceClient),
-        Producer | GetOrCreateSchema => Some(Level::Producer),
-        Subscribe => Some(Level::Subscriber),
+        Producer | GetOrCreateSchema | AddPartitionToTxn => Some(Level::Producer),
+        Subscribe | AddSubscriptionToTxn => Some(Level::Subscriber),
         // These use a producer or consumer that was authorized on the same connection.
         Send
         | CloseProducer
@@ -27,14 +27,10 @@ fn level(kind: Type) -> Option<Level> {
         | ConsumerStats => None,
         WatchTopicListClose => None,
         Connect | AuthResponse | Ping | Pong => None,
-        // Not supported.
-        NewTxn
-        | AddPartitionToTxn
-        | AddSubscriptionToTxn
-        | EndTxn
-        | EndTxnOnPartition
-        | EndTxnOnSubscription
-        | TcClientConnectRequest => None,
+        // Open to every role; the coordinator checks the owner.
+        NewTxn | EndTxn | TcClientConnectRequest => None,
+        // Always refused.
+        EndTxnOnPartition | EndTxnOnSubscription => None,
         // Only brokers send these.
         Connected
         | SendReceipt
@@ -85,6 +81,11 @@ fn command(kind: Type, tenant: &str) -> BaseCommand {
             (subscribe.topic, subscribe.subscription) = (topic, "s".to_owned());
             subscribe.sub_type = wire::command_subscribe::SubType::Shared as i32;
         }
+        Type::AddPartitionToTxn => c.add_partition_to_txn.get_or_insert_default().partitions.push(topic),
+        Type::AddSubscriptionToTxn => {
+            let subscription = wire::Subscription { topic, subscription: "s".to_owned() };
+            c.add_subscription_to_txn.get_or_insert_default().subscription.push(subscription);
+        }
         other => panic!("no example of {other:?}"),
     }
     c
@@ -92,6 +93,8 @@ fn command(kind: Type, tenant: &str) -> BaseCommand {
 
 fn error_of(c: &BaseCommand) -> Option<ServerError> {
     let codes = [
+        c.add_partition_to_txn_response.as_ref().and_then(|it| it.error),
+        c.add_subscription_to_txn_response.as_ref().and_then(|it| it.error),
         c.error.as_ref().map(|it| it.error),
         c.lookup_topic_response.as_ref().and_then(|it| it.error),
         c.partition_metadata_response.as_ref().and_then(|it| it.error),

@@ -14,7 +14,8 @@ use std::ops::Range;
 /// ledger rolls over at 1 GiB by default.
 pub const ENTRY_LIMIT: u64 = u32::MAX as u64;
 
-/// A set of positions: the entries that were acked individually, out of order. The delay index uses it too.
+/// A set of positions: the entries that were acked individually, out of order. The delay index and
+/// transactions use it too.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub struct Holes {
     ledgers: BTreeMap<LedgerId, RoaringBitmap>,
@@ -147,6 +148,24 @@ impl Holes {
             end = piece.end() + 1; // cannot overflow: u32::MAX is never in the set
         }
         EntryId(u64::from(end))
+    }
+
+    /// The first of the consecutive entries that end at `p`, if `p` is in the set.
+    #[must_use]
+    pub fn run_start(&self, p: Position) -> Option<Position> {
+        let last = narrow(p.entry)?;
+        let run =
+            self.ledgers.get(&p.ledger)?.range(..=last).next_range_back().filter(|run| *run.end() == last)?;
+        Some(Position::new(p.ledger, EntryId(u64::from(*run.start()))))
+    }
+
+    /// A copy with only those entries of one ledger that have these ids.
+    #[must_use]
+    pub fn slice(&self, ledger: LedgerId, ids: Range<u64>) -> Self {
+        let ids = ids.start.min(ENTRY_LIMIT) as u32..ids.end.min(ENTRY_LIMIT) as u32;
+        let mut slice = Self::default();
+        slice.add(ledger, self.ledgers.get(&ledger).map(|all| all.range(ids).collect()).unwrap_or_default());
+        slice
     }
 
     /// The first entry of the set in `p`'s ledger, at or after `p`.

@@ -125,7 +125,12 @@ impl Cursors {
             }
             Record::Delete(id) => {
                 let cursor = self.cursors.remove(id).ok_or(ReplayError::UnknownCursor(*id))?;
-                self.attach(cursor.topic, AttachmentKey::RedeliveryCounts(*id), Bytes::new());
+                if let Some(attachments) = self.attachments.get_mut(&cursor.topic) {
+                    attachments.retain(|key, _| key.cursor() != Some(*id));
+                    if attachments.is_empty() {
+                        self.attachments.remove(&cursor.topic);
+                    }
+                }
                 if let Some(names) = self.names.get_mut(&cursor.topic) {
                     names.remove(&cursor.subscription);
                     if names.is_empty() {
@@ -134,8 +139,8 @@ impl Cursors {
                 }
             }
             Record::Attach(topic, key, value) => {
-                if let AttachmentKey::RedeliveryCounts(id) = key {
-                    self.image(*id)?;
+                if let Some(id) = key.cursor() {
+                    self.image(id)?;
                 }
                 self.attach(*topic, *key, value.clone());
             }

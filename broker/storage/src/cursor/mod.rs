@@ -7,6 +7,7 @@
 //! | [`log_view`] | [`Log`], the cursors' view of a topic's ledgers |
 //! | [`trim_limit`] | [`DurableFloor`], how far a topic may be trimmed |
 //! | [`record`] | The records in a cursor log's entries, and their encoding |
+//! | [`transactions`] | The state of transactions in a cursor log, and its encoding |
 //! | [`ledger_list`] | The metadata record that lists a cursor log's ledgers |
 //! | [`log_state`] | All cursors of a bundle, with replay and snapshots |
 //! | [`log`] | [`CursorLog`] and its task |
@@ -21,6 +22,7 @@ pub mod log_view;
 mod open_ledgers;
 pub mod record;
 pub mod state;
+pub mod transactions;
 pub mod trim_limit;
 
 pub use crate::codec::{DecodeError, Properties};

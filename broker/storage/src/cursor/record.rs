@@ -22,8 +22,10 @@
 //! | 7 | SnapshotBegin | – |
 //! | 8 | State | as Create; only inside a snapshot, where deltas may continue it |
 //! | 9 | SnapshotEnd | v number of State records since SnapshotBegin |
-//! | 10 | Attach | v topic, byte 1 (deduplication) or (byte 2 (redelivery counts), v cursor), v length, bytes |
+//! | 10 | Attach | v topic, key, v length, bytes |
 //!
+//! - key: byte 1 (deduplication), or byte 2 (redelivery counts) and v cursor, or byte 3 and a key of
+//!   [`super::transactions`]
 //! - flags: 1 = replicated
 //! - properties: v count, then (s, s) pairs
 //! - numbers: v count, then (s, v) pairs
@@ -37,6 +39,7 @@
 
 use super::individual_acks::Holes;
 use super::state::{Acked, Batch, Delta};
+use super::transactions;
 use crate::codec::{self, DecodeError, Properties, Reader};
 use bytes::Bytes;
 use geminga_common::ids::{Position, TopicId};
@@ -101,6 +104,18 @@ pub enum AttachmentKey {
     Deduplication,
     /// A subscription's redelivery counts. A seek deletes them too.
     RedeliveryCounts(CursorId),
+    /// A part of the state of transactions.
+    Transaction(transactions::Key),
+}
+
+impl AttachmentKey {
+    /// The cursor that owns the attachment, if the topic itself does not.
+    pub(super) fn cursor(self) -> Option<CursorId> {
+        match self {
+            Self::RedeliveryCounts(id) | Self::Transaction(transactions::Key::PendingAck(.., id)) => Some(id),
+            Self::Deduplication | Self::Transaction(_) => None,
+        }
+    }
 }
 
 /// One record of a cursor log.
@@ -168,6 +183,10 @@ impl Record {
                         out.push(2);
                         codec::put_varint(out, id.0);
                     }
+                    AttachmentKey::Transaction(key) => {
+                        out.push(3);
+                        key.put(out);
+                    }
                 }
                 codec::put_bytes(out, value);
             }
@@ -194,6 +213,7 @@ impl Record {
                 let key = match r.byte()? {
                     1 => AttachmentKey::Deduplication,
                     2 => AttachmentKey::RedeliveryCounts(CursorId(r.varint()?)),
+                    3 => AttachmentKey::Transaction(transactions::Key::read(&mut r)?),
                     _ => return Err(DecodeError::Damaged("unknown attachment")),
                 };
                 Record::Attach(topic, key, Bytes::copy_from_slice(r.bytes()?))

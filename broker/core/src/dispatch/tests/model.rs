@@ -343,7 +343,9 @@ impl World {
             WaitReason::KeysBlocked => {
                 assert!(self.clients.len() > 1 || !self.holder.is_empty(), "one free consumer blocks nobody");
             }
-            WaitReason::AckStateFull => panic!("only the caller reports this reason"),
+            WaitReason::AckStateFull | WaitReason::OpenTransaction(_) => {
+                panic!("only the caller reports this reason")
+            }
             WaitReason::PausedForFailover(at_ms) => assert!(at_ms > self.now_ms),
             WaitReason::DelayedTrackerFull(at_ms) => assert!(at_ms > self.now_ms),
             WaitReason::ConsumersNotWritable | WaitReason::ReadPending | WaitReason::Fenced => {}

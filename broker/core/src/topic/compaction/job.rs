@@ -116,7 +116,7 @@ impl Source {
             self.previous = last.map(|last| (view, Position::new(last.ledger, last.entry.next())));
         }
         if self.entries.is_empty() {
-            self.entries = self.log.next().await?.into();
+            self.entries = self.log.next_committed().await?.into();
         }
         Ok(!self.entries.is_empty())
     }

@@ -77,7 +77,7 @@ impl Compactor {
         let threshold = topic.policies.compaction_threshold?;
         let is_due = matches!(self.phase, Phase::Idle)
             && topic.stores_state()
-            && topic.log.size_between(self.uncompacted(topic), topic.log.end()) > threshold;
+            && topic.log.size_between(self.uncompacted(topic), topic.stable_end()) > threshold;
         is_due.then_some(self.next_ms)
     }
 
@@ -88,7 +88,7 @@ impl Compactor {
         }
     }
 
-    /// Starts to compact all entries that are durable now.
+    /// Starts to compact all entries before the first open transaction.
     pub(super) fn start(&mut self, topic: &mut TopicState) -> Result<(), TopicError> {
         if !matches!(self.phase, Phase::Idle) {
             return Err(TopicError::Conflict("Compaction already in progress".to_owned()));
@@ -99,8 +99,8 @@ impl Compactor {
         let Some(ledgers) = topic.side_factory() else {
             return Err(TopicError::NotAllowed("only persistent topics can be compacted".to_owned()));
         };
-        let (from, horizon) = (self.uncompacted(topic), topic.log.end());
-        if topic.log.clamp(from) == horizon {
+        let (from, horizon) = (self.uncompacted(topic), topic.stable_end());
+        if topic.log.clamp(from) >= horizon {
             self.stats.status = CompactionStatus::Success;
             return Ok(());
         }

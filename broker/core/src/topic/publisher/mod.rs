@@ -14,7 +14,7 @@ pub(super) use send_policies::publish_allowed;
 
 use super::access_mode::AccessMode;
 use super::delay_index;
-use super::request::{Admitted, Attach, NewEntry, ProducerKey, ProducerSpec, Rejection};
+use super::request::{Admitted, Attach, InTransaction, NewEntry, ProducerKey, ProducerSpec, Rejection};
 use super::sink::{Activation, ProducerSink};
 use super::snapshot::{PublisherSnapshot, PublishingSnapshot};
 use super::state::TopicState;
@@ -42,6 +42,7 @@ const NAME_MAX: usize = 1024;
 /// Consecutive sends of one producer.
 pub(super) struct Publish {
     pub(super) producer: ProducerKey,
+    pub(super) transaction: Option<InTransaction>,
     pub(super) entries: Vec<NewEntry>,
     /// The producer's next send after these entries, if the protocol layer rejected it.
     pub(super) rejection: Option<Rejection>,
@@ -331,7 +332,7 @@ impl Publisher {
 
     /// Queues entries, which the task appends together after it has handled its current mailbox messages.
     pub(super) fn publish(&mut self, topic: &mut TopicState, publish: Publish) {
-        let Publish { producer: key, entries, rejection, permit } = publish;
+        let Publish { producer: key, transaction, entries, rejection, permit } = publish;
         // The broker has closed this producer. Its client repeats the sends after it reconnects.
         let Some(producer) = self.producers.get_mut(key).filter(|producer| producer.may_send()) else {
             return;
@@ -365,13 +366,14 @@ impl Publisher {
             producer.name.clone()
         });
         let mut run = Run::new(key, sink, entries.len(), now);
+        run.transaction = transaction.filter(|_| !entries.is_empty()).map(|it| it.id);
         run.span = geminga_common::span!(
             if topic.context.metrics.publish_spans.admit(now);
             "publish", topic = %topic.name, messages = messages as i64, bytes = bytes as i64
         );
         let mut last = self.queue(topic, run, name, entries);
         (last.rejection, last.permit) = (rejection, Some(permit));
-        self.pending.push(last);
+        self.pending.push(last, topic);
         self.finish_answered_runs(topic);
     }
 
@@ -379,7 +381,7 @@ impl Publisher {
     /// duplicate starts another run. Returns the last run, which is not yet pending.
     fn queue(
         &mut self,
-        topic: &TopicState,
+        topic: &mut TopicState,
         mut run: Run,
         name: Option<Arc<str>>,
         entries: Vec<NewEntry>,
@@ -406,8 +408,9 @@ impl Publisher {
                     continue;
                 }
                 if !run.duplicates.is_empty() {
-                    let next = Run::new(run.producer, run.sink.clone(), 1, topic.mono());
-                    self.pending.push(std::mem::replace(&mut run, next));
+                    let mut next = Run::new(run.producer, run.sink.clone(), 1, topic.mono());
+                    next.transaction = run.transaction;
+                    self.pending.push(std::mem::replace(&mut run, next), topic);
                 }
                 let new = || (Arc::clone(name), Vec::with_capacity(run.sends.capacity()));
                 run.progress.get_or_insert_with(new).1.push(known.accepted);
@@ -503,10 +506,12 @@ impl Publisher {
                 deduplication.sequences.producer(name).accepted = progress;
             }
         }
-        self.finish_answered_runs(topic);
         // The topic survives these two failures, so a waiting producer can take over. After any other failure
         // the topic ends, and closes its waiting producers too.
-        if matches!(error, AppendFailure::NoBookies | AppendFailure::MetadataUnavailable) {
+        let survives = matches!(error, AppendFailure::NoBookies | AppendFailure::MetadataUnavailable);
+        self.pending.is_in_doubt |= !survives;
+        self.finish_answered_runs(topic);
+        if survives {
             self.activate_next(topic);
         }
     }
@@ -514,7 +519,7 @@ impl Publisher {
     /// Removes the runs whose stored sends are all answered, and answers the duplicates and rejected sends
     /// that followed them.
     fn finish_answered_runs(&mut self, topic: &mut TopicState) {
-        while let Some(run) = self.pending.pop_answered() {
+        while let Some(run) = self.pending.pop_answered(topic) {
             // If the producer is already closed, its client repeats the sends after reconnecting and gets the
             // answers then.
             if (run.duplicates.is_empty() && run.rejection.is_none())

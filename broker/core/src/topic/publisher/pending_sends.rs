@@ -10,7 +10,7 @@ use crate::topic::request::{ProducerKey, Rejection};
 use crate::topic::sink::{ProducerSink, SequenceIds};
 use crate::topic::state::TopicState;
 use geminga_common::clock::Mono;
-use geminga_common::ids::Position;
+use geminga_common::ids::{Position, TransactionId};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,6 +27,7 @@ pub(super) struct DelayedSend {
 /// Consecutive sends of one producer: those that are stored, then duplicates, then at most one rejected send.
 pub(super) struct Run {
     pub(super) producer: ProducerKey,
+    pub(super) transaction: Option<TransactionId>,
     pub(super) sink: Arc<dyn ProducerSink>,
     pub(super) sends: Vec<SequenceIds>,
     /// With deduplication, the producer's name and its progress after each of `sends`.
@@ -55,6 +56,7 @@ impl Run {
             producer,
             sink,
             sends: Vec::with_capacity(capacity),
+            transaction: None,
             progress: None,
             delayed: Vec::new(),
             duplicates: Vec::new(),
@@ -91,6 +93,8 @@ impl Run {
 #[derive(Default)]
 pub(super) struct PendingSends {
     runs: VecDeque<Run>,
+    /// Failed sends may be stored all the same, so their transactions can end only after the topic is loaded again.
+    pub(super) is_in_doubt: bool,
 }
 
 impl PendingSends {
@@ -98,7 +102,10 @@ impl PendingSends {
         self.runs.is_empty()
     }
 
-    pub(super) fn push(&mut self, run: Run) {
+    pub(super) fn push(&mut self, run: Run, topic: &mut TopicState) {
+        if let (Some(id), Some(buffer)) = (run.transaction, &mut topic.transactions) {
+            buffer.write_started(id, topic.log.end());
+        }
         self.runs.push_back(run);
     }
 
@@ -118,6 +125,9 @@ impl PendingSends {
         let indexes = run.answered..run.answered + count.min(run.unanswered().len());
         run.sink.receipts(first, &run.sends[indexes.clone()]);
         run.answered = indexes.end;
+        if let (Some(id), Some(buffer)) = (run.transaction, &mut topic.transactions) {
+            buffer.written(id, first, indexes.len() as u64);
+        }
         if run.unanswered().is_empty() {
             run.record_latency(topic);
         }
@@ -145,7 +155,12 @@ impl PendingSends {
     }
 
     /// Removes the oldest run if all its stored sends are answered.
-    pub(super) fn pop_answered(&mut self) -> Option<Run> {
-        self.runs.pop_front_if(|run| run.unanswered().is_empty())
+    pub(super) fn pop_answered(&mut self, topic: &mut TopicState) -> Option<Run> {
+        let run = self.runs.pop_front_if(|run| run.unanswered().is_empty())?;
+        if let (Some(id), Some(buffer), false) = (run.transaction, &mut topic.transactions, self.is_in_doubt)
+        {
+            buffer.write_finished(id);
+        }
+        Some(run)
     }
 }

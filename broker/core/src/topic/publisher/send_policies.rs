@@ -1,8 +1,9 @@
-//! The policies that apply to each send: the maximum size and delay, and required encryption.
+//! The rules that apply to each send: the maximum size and delay, required encryption, and an open transaction.
 
 use super::{Publish, Publisher};
-use crate::topic::request::{NewEntry, Rejection};
+use crate::topic::request::{InTransaction, NewEntry, Rejection};
 use crate::topic::state::TopicState;
+use crate::transaction::TransactionError;
 use geminga_common::error::Code;
 
 /// Passes sends to the publisher, and rejects those that a policy forbids.
@@ -11,14 +12,17 @@ pub(in crate::topic) fn publish_allowed(publisher: &mut Publisher, topic: &mut T
     let is_restricted = policies.encryption_required
         || policies.message_size_max.is_some()
         || policies.delay_max_ms.is_some();
-    if !is_restricted || publish.entries.iter().all(|entry| refusal(topic, entry).is_none()) {
+    let not_open = publish.transaction.as_ref().and_then(|it| transaction_refusal(topic, it));
+    if not_open.is_none()
+        && (!is_restricted || publish.entries.iter().all(|entry| refusal(topic, entry).is_none()))
+    {
         return publisher.publish(topic, publish);
     }
-    let Publish { producer, entries, mut rejection, permit } = publish;
+    let Publish { producer, transaction, entries, mut rejection, permit } = publish;
     let Some(sink) = publisher.producers.get_mut(producer).map(|it| it.spec.sink.clone()) else { return };
     let mut allowed = Vec::new();
     for entry in entries {
-        let Some(reason) = refusal(topic, &entry) else {
+        let Some(reason) = not_open.clone().or_else(|| refusal(topic, &entry)) else {
             allowed.push(entry);
             continue;
         };
@@ -31,11 +35,21 @@ pub(in crate::topic) fn publish_allowed(publisher: &mut Publisher, topic: &mut T
             break;
         }
         // The last group holds the permit for all of them, because it is answered last.
-        let entries = std::mem::take(&mut allowed);
-        publisher
-            .publish(topic, Publish { producer, entries, rejection: Some(refused), permit: permit.empty() });
+        let (transaction, entries) = (transaction.clone(), std::mem::take(&mut allowed));
+        publisher.publish(
+            topic,
+            Publish { producer, transaction, entries, rejection: Some(refused), permit: permit.empty() },
+        );
     }
-    publisher.publish(topic, Publish { producer, entries: allowed, rejection, permit });
+    publisher.publish(topic, Publish { producer, transaction, entries: allowed, rejection, permit });
+}
+
+fn transaction_refusal(topic: &TopicState, InTransaction { id, owner }: &InTransaction) -> Option<String> {
+    let checked = topic
+        .transactions
+        .as_ref()
+        .map_or(Err(TransactionError::NotFound(*id)), |it| it.check_write(*id, owner));
+    checked.err().map(|error| format!("{error}; the message was not stored"))
 }
 
 fn refusal(topic: &TopicState, entry: &NewEntry) -> Option<String> {

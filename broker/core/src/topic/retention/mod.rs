@@ -150,7 +150,8 @@ impl Retention {
     }
 
     fn trim_limits(&self, topic: &TopicState, subs: &Subscriptions) -> (Option<Position>, ml::Retention) {
-        let floor = subs.trim_floor().into_iter().chain(topic.deduplication_hold).min();
+        let first_open = topic.transactions.as_ref().and_then(|buffer| buffer.first_open());
+        let floor = subs.trim_floor().into_iter().chain(topic.deduplication_hold).chain(first_open).min();
         // A ledger that received entries after the truncation follows retention, as do all later ledgers.
         match self.truncated.filter(|to| topic.log.first_ledger_ends_before(*to)) {
             Some(to) => (Some(floor.map_or(to, |floor| floor.min(to))), ml::Retention::NONE),

@@ -1,6 +1,7 @@
 //! Administrative operations on subscriptions.
 
 use super::filtering::{self, Filtering};
+use super::subscription::Subscription;
 use super::table::Subscriptions;
 use super::{acks, attach, persist};
 use crate::error::TopicError;
@@ -9,7 +10,7 @@ use crate::reply::Reply;
 use crate::topic::request::{ExpireLimit, SeekTarget};
 use crate::topic::state::TopicState;
 use geminga_bookie_client::rpc::ReadClass;
-use geminga_broker_storage::cursor::CursorImage;
+use geminga_broker_storage::cursor::{self, CursorImage};
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadLimit};
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, Position};
@@ -191,6 +192,18 @@ pub(in crate::topic) fn set_properties(
     });
 }
 
+/// The next consecutive entries that the subscription can receive now.
+fn committed_run(
+    sub: &Subscription,
+    topic: &TopicState,
+    from: Position,
+    entries_max: u64,
+) -> Option<cursor::Run> {
+    let none = cursor::Holes::default();
+    let aborted = topic.transactions.as_ref().map_or(&none, |buffer| buffer.aborted());
+    super::delay_reader::next_run(&sub.acks, aborted, from..topic.stable_end(), entries_max, &topic.log)
+}
+
 /// Reads the n-th unacknowledged entry, counted from 1.
 pub(in crate::topic) fn peek(
     subs: &Subscriptions,
@@ -201,7 +214,7 @@ pub(in crate::topic) fn peek(
 ) {
     let Some(sub) = subs.get(name) else { return reply.send(Err(not_found(name))) };
     let (mut from, mut left) = (sub.acks.floor(), nth.max(1));
-    while let Some(run) = sub.acks.next_unacked_run(from, topic.log.end(), left, &topic.log) {
+    while let Some(run) = committed_run(sub, topic, from, left) {
         if run.entries >= left {
             let position = Position::new(run.first.ledger, EntryId(run.first.entry.0 + left - 1));
             return topic.read_entry(position, reply);
@@ -222,7 +235,7 @@ pub(in crate::topic) fn read_backlog(
 ) {
     let Some(sub) = subs.get(name) else { return reply.send(Err(not_found(name))) };
     let from = from.map_or(sub.acks.floor(), |from| from.max(sub.acks.floor()));
-    let run = sub.acks.next_unacked_run(from, topic.log.end(), BACKLOG_READ.entries as u64, &topic.log);
+    let run = committed_run(sub, topic, from, BACKLOG_READ.entries as u64);
     let Some(run) = run else { return reply.send(Ok(Vec::new())) };
     let limit = ReadLimit { entries: run.entries as usize, ..BACKLOG_READ };
     let outcome = topic.log.read(run.first, limit, ReadClass::CatchUp);

@@ -15,14 +15,14 @@ const READ_BYTES_MAX: usize = 1 << 20;
 
 type Read = Result<Vec<ReadEntry>, ReadError>;
 
-/// Reads the next entries of a range. It skips those that are trimmed, permanently lost or acknowledged.
+/// Reads the next entries of a range. It skips those that are trimmed, permanently lost, aborted or acknowledged.
 pub(in crate::topic) fn read(
     subs: &Subscriptions,
     topic: &mut TopicState,
     range: BrowseRange,
     reply: Reply<BrowsedEntries>,
 ) {
-    let end = range.until.map_or(topic.log.end(), |until| until.min(topic.log.end()));
+    let end = range.until.map_or(topic.stable_end(), |until| until.min(topic.stable_end()));
     let mut from = topic.log.clamp(range.from);
     if let Some(name) = &range.subscription {
         let Some(sub) = subs.get(name) else { return reply.send(Err(admin::not_found(name))) };
@@ -58,6 +58,7 @@ fn unacknowledged(
     let entries = entries
         .into_iter()
         .filter(|entry| entry.position < end && !sub.is_some_and(|sub| sub.acks.is_acked(entry.position)))
+        .filter(|entry| !topic.is_aborted(entry.position))
         .map(|entry| {
             let remaining = sub.and_then(|sub| sub.acks.remaining(entry.position));
             (entry, remaining.map(<[u64]>::to_vec).unwrap_or_default())

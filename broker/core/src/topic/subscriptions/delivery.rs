@@ -4,7 +4,7 @@
 use super::subscription::{Reading, Subscription};
 use super::table::Subscriptions;
 use super::throttle::OuterLimits;
-use super::{acks, backpressure, compacted_reader, delay_reader, filtering};
+use super::{acks, backpressure, compacted_reader, delay_reader, filtering, transactional};
 use crate::dispatch::{self, Decision, Effect, EntryMeta, LogView, Offered, ReadId, SubscriptionType};
 use crate::meter::Meter;
 use crate::quota::{Amount, Direction, RateLimiter};
@@ -19,7 +19,8 @@ use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit, Re
 use geminga_common::error::Coded as _;
 use geminga_common::ids::{EntryId, Position};
 use geminga_common::names::SubscriptionName;
-use std::collections::HashMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashMap};
 
 /// The maximum number of reads for one subscription before the topic's task goes on to other work.
 const ROUNDS_MAX: usize = 64;
@@ -42,6 +43,8 @@ pub(in crate::topic) struct Delivery {
     metas: Vec<EntryMeta>,
     /// For each of `metas`, the index of its entry in the result of the read.
     origins: Vec<u32>,
+    /// The messages to deliver from batches that open transactions have partly acknowledged.
+    ack_sets: BTreeMap<Position, Vec<u64>>,
     assignments: Vec<dispatch::Delivery>,
     effects: Vec<Effect>,
 }
@@ -213,11 +216,11 @@ impl Dispatch<'_> {
         }
     }
 
-    /// The position at which reads for this subscription stop: the end of the topic, or just after the last
+    /// The position at which reads for this subscription stop: the topic's stable end, or just after the last
     /// acknowledged entry if the acknowledgement state has reached its size limit. Earlier entries must still
     /// be delivered, because only their acknowledgements shrink that state.
     fn readable_end(&mut self) -> Position {
-        let (end, limit) = (self.topic.log.end(), self.topic.context.config.ack_state_max.0 as usize);
+        let (end, limit) = (self.topic.stable_end(), self.topic.context.config.ack_state_max.0 as usize);
         // The gaps of a compacted view count as acknowledged, however little the consumer acknowledges.
         if self.sub.reads_compacted || !self.sub.ack_size.is_reached(&self.sub.acks, limit, self.topic.mono())
         {
@@ -328,8 +331,11 @@ impl Dispatch<'_> {
     /// Filters the entries of a read and delivers the rest. `next` is where the read stopped.
     fn offer(&mut self, read: ReadId, entries: &[ReadEntry], next: Position) {
         let old_floor = self.sub.acks.floor();
-        let Some((selected, next)) = filtering::apply(self.sub, self.topic, entries, next) else {
-            return self.assign(read, entries, next);
+        let committed = transactional::without_aborted(self.sub, self.topic, entries);
+        let (selected, next) = match (filtering::apply(self.sub, self.topic, &committed, next), committed) {
+            (Some(filtered), _) => filtered,
+            (None, Cow::Owned(committed)) => (committed, next),
+            (None, Cow::Borrowed(_)) => return self.assign(read, entries, next),
         };
         self.assign(read, &selected, next);
         // Only now, because a floor that moves during a read cancels it.
@@ -344,6 +350,7 @@ impl Dispatch<'_> {
         let now_ms = topic.wall_ms();
         shared.metas.clear();
         shared.origins.clear();
+        shared.ack_sets.clear();
         shared.assignments.clear();
         let inspects = matches!(sub.kind, SubscriptionType::Shared | SubscriptionType::KeyShared)
             || sub.consumers.values().any(|consumer| consumer.spec.has_ranges());
@@ -351,11 +358,22 @@ impl Dispatch<'_> {
             if sub.acks.is_acked(entry.position) {
                 continue;
             }
-            let unacked = sub.acks.fit_batch(entry.position, entry.entry.header.messages);
+            let mut unacked = sub.acks.fit_batch(entry.position, entry.entry.header.messages);
             if unacked == 0 {
                 // The entry has fewer messages than its acknowledgements assumed.
                 acks::acknowledge_entry(sub, self.durable, topic, entry.position);
                 continue;
+            }
+            if let Some(pending) = transactional::pending_acks(sub, topic)
+                && let Some(left) =
+                    pending.deliverable(entry.position, entry.entry.header.messages, &sub.acks)
+            {
+                unacked = left.iter().map(|bits| bits.count_ones()).sum();
+                if unacked == 0 {
+                    sub.withheld.insert(entry.position);
+                    continue;
+                }
+                shared.ack_sets.insert(entry.position, left);
             }
             // A malformed entry is dispatched like one without a key; the client decides what to do with it.
             let hash_key = sub.kind != SubscriptionType::Shared;
@@ -407,12 +425,13 @@ impl Dispatch<'_> {
             let Some(consumer) = sub.consumers.get_mut(&key) else { continue };
             let mut delivered = run.iter().map(|assigned| {
                 let entry = entry_of(assigned);
+                let unclaimed = shared.ack_sets.get(&entry.position).map(Vec::as_slice);
                 DeliveredEntry {
                     position: entry.position,
                     payload: &entry.entry.payload,
                     header: &entry.entry.header,
                     redelivery_count: assigned.redelivery_count,
-                    ack_set: sub.acks.remaining(entry.position).unwrap_or_default(),
+                    ack_set: unclaimed.or_else(|| sub.acks.remaining(entry.position)).unwrap_or_default(),
                 }
             });
             let info = DeliveryInfo { consumer_epoch: consumer.spec.epoch, catching_up };

@@ -8,6 +8,7 @@
 //! | `delivery` | reading entries and passing them to consumers |
 //! | `compacted_reader`, `delay_reader` | reading the topic's compacted view and its delay index |
 //! | `filtering` | applying a subscription's filter |
+//! | `transactional` | pending acknowledgements and aborted entries |
 //! | `drops` | messages of a non-persistent topic that no consumer could take |
 //! | `backpressure` | consumers whose connection is full |
 //! | `throttle`, `subscribe_rate` | dispatch rate limits; the limit on subscribe requests |
@@ -40,6 +41,7 @@ mod subscribe_rate;
 mod subscription;
 mod table;
 mod throttle;
+pub(super) mod transactional;
 pub(super) mod unacked_runs;
 
 pub(super) use acks::expire_all;
@@ -71,6 +73,9 @@ pub(super) fn handle(
             }
         }
         ConsumerRequest::Ack(ack) => acks::acknowledge(subs, topic, key, ack),
+        ConsumerRequest::AckIn(request) => {
+            transactional::acknowledge(subs, topic, key, &request.0, request.1)
+        }
         ConsumerRequest::Redeliver { positions, epoch } => {
             if let Some(sub) = subs.of_consumer(key) {
                 sub.redeliver(key, positions.as_deref(), epoch, topic);

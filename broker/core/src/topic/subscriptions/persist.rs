@@ -32,7 +32,12 @@ pub(in crate::topic) fn persist_all(subs: &mut Subscriptions, topic: &TopicState
     }
 }
 
-fn persist(sub: &mut Subscription, cursors: &CursorLog, resume: &Resume<Subscriptions>, topic: &TopicState) {
+pub(super) fn persist(
+    sub: &mut Subscription,
+    cursors: &CursorLog,
+    resume: &Resume<Subscriptions>,
+    topic: &TopicState,
+) {
     let Some(cursor) = sub.cursor else { return };
     sub.writes.dirty_since = None;
     if std::mem::take(&mut sub.writes.counts_changed) {

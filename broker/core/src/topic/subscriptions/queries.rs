@@ -28,17 +28,18 @@ pub(in crate::topic) fn last_message(
     let mark_delete = sub.map(|sub| mark_delete(sub, topic));
     let empty = LastMessage { position: None, batch_index: None, mark_delete };
     let view = topic.compacted.as_ref().filter(|_| sub.is_some_and(|sub| sub.reads_compacted));
-    if let Some(view) = view.filter(|view| topic.log.last_confirmed() < Some(view.summary.horizon)) {
+    if let Some(view) = view.filter(|view| topic.last_committed() < Some(view.summary.horizon)) {
         let batch_index = view.summary.last_batch_index.map(|index| index as i32);
         return reply.send(Ok(LastMessage { position: view.summary.last(), batch_index, mark_delete }));
     }
-    let Some(position) = topic.log.last_confirmed() else { return reply.send(Ok(empty)) };
+    let Some(position) = topic.last_committed() else { return reply.send(Ok(empty)) };
     let last = move |batch_size: u32| LastMessage {
         position: Some(position),
         batch_index: batch_size.checked_sub(1).map(|index| index as i32),
         mark_delete,
     };
-    if let Some(batch_size) = topic.log.last_batch().filter(|_| topic.log.clamp(position) == position) {
+    let is_last = topic.log.last_confirmed() == Some(position) && topic.log.clamp(position) == position;
+    if let Some(batch_size) = topic.log.last_batch().filter(|_| is_last) {
         return reply.send(Ok(last(batch_size)));
     }
     let read = subs.resume.reply(move |_, topic, read: Result<Vec<ReadEntry>, TopicError>| match read {
@@ -116,8 +117,8 @@ fn consumer_snapshot(
     }
 }
 
-fn read_state(sub: &Subscription) -> ReadState {
-    let at_end = matches!(sub.wait_reason(), Some(WaitReason::CaughtUp | WaitReason::DelayedUntil(_)));
+fn read_state(sub: &Subscription, topic: &TopicState) -> ReadState {
+    let at_end = matches!(sub.wait_reason(topic), Some(WaitReason::CaughtUp | WaitReason::DelayedUntil(_)));
     match &sub.reading {
         Some(reading) if reading.replay => ReadState::Replay,
         Some(_) => ReadState::Forward,
@@ -136,7 +137,7 @@ pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> Subs
     let throttled_by = delay.map(|(scope, _)| scope);
     let throttled =
         throttled_by.map(|scope| format!("delivery is slowed by the limit {}", scope.dispatch_limit()));
-    let dispatcher_wait = || sub.wait_reason().map(|reason| reason.to_string());
+    let dispatcher_wait = || sub.wait_reason(topic).map(|reason| reason.to_string());
     SubscriptionSnapshot {
         name: sub.name.clone(),
         mode: sub.mode,
@@ -155,7 +156,7 @@ pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> Subs
         delay_index_bytes: delay_index_bytes + reader_bytes,
         filtered: sub.filtering.as_ref().map_or([0; 2], |it| [it.accepted, it.rejected]),
         read_ahead: TopicLog::entries_between(&**log, floor, sub.dispatcher.read_position()),
-        read: read_state(sub),
+        read: read_state(sub, topic),
         chunk_rate: sub.chunks.rates(now)[0],
         expired_recently,
         expired: sub.counters.expired,
@@ -170,7 +171,8 @@ pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> Subs
         last_floor_ms: sub.counters.last_floor_ms,
         active_consumer: active.map(|consumer| consumer.spec.name.clone()),
         wait: sub.read_backoff.wait_reason().or(throttled).or_else(dispatcher_wait),
-        wait_reason: sub.wait_reason(),
+        wait_reason: sub.wait_reason(topic),
+        pending_ack: super::transactional::oldest_claim(sub, topic),
         read_error: sub.read_backoff.wait_reason(),
         throttled_by,
         throttle_events: sub.throttle.events,

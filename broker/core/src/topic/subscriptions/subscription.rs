@@ -20,7 +20,7 @@ use crate::topic::request::{Attach, ConsumerSpec};
 use crate::topic::sink::WriteGrant;
 use crate::topic::snapshot::Mode;
 use crate::topic::state::TopicState;
-use geminga_broker_storage::cursor::{AckState, Acked, CursorId, Log as _};
+use geminga_broker_storage::cursor::{AckState, Acked, CursorId, Holes, Log as _};
 use geminga_broker_storage::managed_ledger::Token;
 use geminga_common::clock::Mono;
 use geminga_common::error::Code;
@@ -142,6 +142,8 @@ pub(super) struct CursorWrites {
     pub(super) next_ticket: u64,
     /// A redelivery count has risen since the counts were last written.
     pub(super) counts_changed: bool,
+    /// A transaction has committed acknowledgements in this turn.
+    pub(super) has_commit: bool,
 }
 
 pub(super) struct CursorWrite {
@@ -172,6 +174,8 @@ pub(in crate::topic) struct Subscription {
     pub(super) reads_compacted: bool,
     pub(super) compacted: Option<Block>,
     pub(super) delays: DelayReader,
+    /// Entries that were not delivered because open transactions had acknowledged them.
+    pub(super) withheld: Holes,
     pub(super) filtering: Option<Box<Filtering>>,
     /// Redelivery counts that wait for a Shared or Key_Shared dispatcher.
     pub(super) saved_counts: Vec<(Position, u32)>,
@@ -217,6 +221,7 @@ impl Subscription {
             reads_compacted: false,
             compacted: None,
             delays: DelayReader::default(),
+            withheld: Holes::default(),
             filtering: None,
             saved_counts: Vec::new(),
             throttle,
@@ -400,11 +405,15 @@ impl Subscription {
     }
 
     /// Why nothing is being delivered.
-    pub(super) fn wait_reason(&self) -> Option<WaitReason> {
+    pub(super) fn wait_reason(&self, topic: &TopicState) -> Option<WaitReason> {
         self.dispatcher.wait_reason().map(|reason| match reason {
             // When the acknowledgement state is at its size limit, the dispatcher is given an earlier end
             // than the topic's, so it only appears to have caught up.
             WaitReason::CaughtUp if self.ack_size.reached => WaitReason::AckStateFull,
+            WaitReason::CaughtUp => {
+                let blocking = topic.transactions.as_ref().and_then(|buffer| buffer.blocking());
+                blocking.map_or(reason, |it| WaitReason::OpenTransaction(it.id))
+            }
             other => other,
         })
     }

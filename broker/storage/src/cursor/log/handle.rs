@@ -9,9 +9,10 @@ use crate::codec::Properties;
 use crate::cursor::log_state::Attachments;
 use crate::cursor::record::{ATTACHMENT_MAX, AttachmentKey, CursorId, CursorImage, PROPERTIES_MAX, Record};
 use crate::cursor::state::{Acked, Delta};
+use crate::cursor::transactions::Change;
 use bytes::Bytes;
 use geminga_bookie_client::registry::suspects::Suspect;
-use geminga_common::ids::TopicId;
+use geminga_common::ids::{LedgerId, TopicId};
 use geminga_common::names::{Bundle, SubscriptionName};
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
@@ -147,6 +148,31 @@ impl CursorLog {
         }
     }
 
+    /// Queues changes to a topic's transaction state, each of at most [`ATTACHMENT_MAX`] bytes. `done` is called
+    /// once they and all earlier writes are durable. A full queue does not refuse them, because the caller cannot
+    /// undo them; their clients wait for the results instead.
+    pub fn change_transactions(&self, topic: TopicId, changes: Vec<Change>, done: Done) {
+        let record = |(key, value): Change| {
+            Record::Attach(
+                topic,
+                AttachmentKey::Transaction(key),
+                value.map(|it| it.encode()).unwrap_or_default(),
+            )
+        };
+        let _reported_to_done =
+            self.push(Command::AttachAll(changes.into_iter().map(record).collect(), Reply::new(done)), 0);
+    }
+
+    /// The id, entry count and size in bytes of each ledger of the log.
+    ///
+    /// # Errors
+    /// The log has failed permanently.
+    pub async fn ledgers(&self) -> Result<Vec<(LedgerId, u64, u64)>, WriteError> {
+        let (reply, answer) = oneshot::channel();
+        self.push(Command::Ledgers(reply), 64)?;
+        answer.await.map_err(|_| self.failure().into())
+    }
+
     /// Queues a cursor's new acks for writing. `done` is called once they are durable, or with an error.
     ///
     /// # Errors
@@ -212,7 +238,7 @@ impl CursorLog {
             drop(queue); // unlock before the command is dropped: its callback may use this log
             return Err(failed.into());
         }
-        if queue.bytes > 0 && queue.bytes + size > shared.bytes_max {
+        if size > 0 && queue.bytes > 0 && queue.bytes + size > shared.bytes_max {
             drop(queue);
             return Err(WriteError::Busy);
         }

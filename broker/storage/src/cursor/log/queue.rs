@@ -6,7 +6,7 @@ use crate::cursor::record::{CursorId, CursorImage, Record};
 use crate::cursor::state::Delta;
 use geminga_bookie_client::ledgers::WriterEvent;
 use geminga_bookie_client::registry::suspects::Suspect;
-use geminga_common::ids::TopicId;
+use geminga_common::ids::{LedgerId, TopicId};
 use geminga_common::names::SubscriptionName;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -64,6 +64,9 @@ pub(super) enum Command {
         reply: oneshot::Sender<Result<CursorId, WriteError>>,
     },
     Write(Record, Reply),
+    /// Attachment records. Those of a deleted cursor are skipped.
+    AttachAll(Vec<Record>, Reply),
+    Ledgers(oneshot::Sender<Vec<(LedgerId, u64, u64)>>),
     Query(TopicId, oneshot::Sender<Result<(Subscriptions, Attachments), WriteError>>),
     Close(Reply),
 }

@@ -137,7 +137,10 @@ impl Worker {
             match command {
                 Command::Create { reply, .. } => drop(reply.send(Err(failed.clone().into()))),
                 Command::Query(_, reply) => drop(reply.send(Err(failed.clone().into()))),
-                Command::Write(_, reply) | Command::Close(reply) => reply.send(Err(failed.clone().into())),
+                Command::Ledgers(_) => {}
+                Command::AttachAll(_, reply) | Command::Write(_, reply) | Command::Close(reply) => {
+                    reply.send(Err(failed.clone().into()))
+                }
             }
         }
     }
@@ -191,6 +194,17 @@ impl Worker {
                 batch.answers.push(Box::new(move |result| drop(reply.send(result.map(|()| found)))));
             }
             Command::Close(reply) => batch.close = Some(reply),
+            Command::AttachAll(records, reply) => {
+                batch.records.extend(records.into_iter().filter(|record| self.cursors.apply(record).is_ok()));
+                batch.answers.push(Box::new(move |result| reply.send(result)));
+            }
+            Command::Ledgers(reply) => {
+                let count = |last: Option<EntryId>| last.map_or(0, |last| last.0 + 1);
+                let closed = self.store.chain().closed.iter().map(|it| (it.id, count(it.last), it.length));
+                let bytes = self.snapshot_bytes + self.bytes_since;
+                let open = self.writer.as_mut().map(|it| (it.ledger(), count(it.progress().lac), bytes));
+                drop(reply.send(closed.chain(open).collect()));
+            }
             Command::Write(Record::DeleteTopic(topic), reply) if !self.cursors.has_topic(topic) => {
                 batch.answers.push(Box::new(move |result| reply.send(result)));
             }

@@ -1,0 +1,237 @@
+//! How transactions affect subscriptions: pending acknowledgements, and aborted entries.
+
+use super::subscription::Subscription;
+use super::table::Subscriptions;
+use super::{acks, admin, persist};
+use crate::dispatch::{ConsumerKey, SubscriptionType};
+use crate::error::TopicError;
+use crate::reply::Reply;
+use crate::topic::request::{Ack, AckedId, InTransaction};
+use crate::topic::state::TopicState;
+use crate::transaction::buffer::Effect;
+use crate::transaction::pending_acks::{Claims, PendingAcks};
+use crate::transaction::{AckStatus, BufferStats, OpenTransaction, Response, TransactionError};
+use geminga_broker_storage::cursor::record::ATTACHMENT_MAX;
+use geminga_broker_storage::cursor::state::BATCH_WORDS_MAX;
+use geminga_broker_storage::cursor::{Batch, CursorId, Holes, Log as _, WriteError};
+use geminga_broker_storage::managed_ledger::ReadEntry;
+use geminga_common::ids::{EntryId, Position, TransactionId};
+use geminga_common::names::SubscriptionName;
+use std::borrow::Cow;
+
+/// The most bytes that an acknowledged entry takes in storage, without its bit set.
+const ENTRY_BYTES_MAX: usize = 24;
+
+fn is_shared(sub: &Subscription) -> bool {
+    matches!(sub.kind, SubscriptionType::Shared | SubscriptionType::KeyShared)
+}
+
+pub(super) fn pending_acks<'a>(sub: &Subscription, topic: &'a TopicState) -> Option<&'a PendingAcks> {
+    topic.transactions.as_ref()?.pending_acks(sub.cursor?)
+}
+
+/// Records acknowledgements that take effect when their transaction commits, and answers once they are durable.
+pub(super) fn acknowledge(
+    subs: &mut Subscriptions,
+    topic: &mut TopicState,
+    key: ConsumerKey,
+    within: &InTransaction,
+    ack: Ack,
+) {
+    let Some(sub) = subs.of_consumer(key) else { return };
+    let count = ack.ids.len() as u64;
+    let result = claim(sub, topic, within, ack.cumulative, ack.ids);
+    if result.is_ok() {
+        sub.count_acks(key, count, topic.now());
+    }
+    let Some(receipt) = ack.receipt else { return };
+    match (result, &mut topic.transactions) {
+        (Ok(()), Some(buffer)) => {
+            let reply = Reply::new(|stored| receipt.send(stored.map(drop)));
+            buffer.output.when_durable.push(Effect::Reply(reply, Ok(Response::Done)));
+        }
+        (result, _) => receipt.send(result.map_err(Into::into)),
+    }
+}
+
+fn claim(
+    sub: &Subscription,
+    topic: &mut TopicState,
+    within: &InTransaction,
+    is_cumulative: bool,
+    ids: Vec<AckedId>,
+) -> Result<(), TransactionError> {
+    let refusal = |text: &str| TransactionError::NotAllowed(text.to_owned());
+    let cursor =
+        sub.cursor.ok_or_else(|| refusal("only a durable subscription can take part in a transaction"))?;
+    if is_cumulative && (is_shared(sub) || ids.len() != 1) {
+        return Err(refusal(
+            "a cumulative acknowledgement needs one message id and an Exclusive or Failover subscription",
+        ));
+    }
+    let (mut entries, mut bytes) = (Vec::with_capacity(ids.len()), ENTRY_BYTES_MAX);
+    for AckedId { position, batch_size, ack_set } in ids {
+        let words = ack_set.len().max(batch_size.div_ceil(64) as usize);
+        bytes += ENTRY_BYTES_MAX + 8 * words;
+        if bytes > ATTACHMENT_MAX || words > BATCH_WORDS_MAX {
+            return Err(refusal(
+                "one acknowledgement in a transaction may take at most 768 KiB; send fewer ids at once",
+            ));
+        }
+        if !sub.log(topic).holds(position) {
+            return Err(TransactionError::Conflict(position));
+        }
+        entries.push((position, Batch { size: batch_size, remaining: ack_set.into() }));
+    }
+    let buffer = topic.transactions.as_mut().ok_or(TransactionError::NotFound(within.id))?;
+    buffer.acknowledge((within.id, &within.owner), (cursor, &sub.acks), is_cumulative, entries)
+}
+
+/// Applies the acknowledgements of a committed transaction, unless their subscription was deleted.
+pub(in crate::topic) fn commit(
+    subs: &mut Subscriptions,
+    topic: &TopicState,
+    cursor: CursorId,
+    claims: Claims,
+) {
+    let Some(sub) = subs.by_name.values_mut().find(|sub| sub.cursor == Some(cursor)) else { return };
+    let old_floor = sub.acks.floor();
+    if let Some((last, _)) = &claims.cumulative {
+        sub.acks.advance_floor(*last, &sub.log(topic));
+    }
+    for (position, batch) in claims.individual.into_iter().chain(claims.cumulative) {
+        acks::acknowledge_one(
+            sub,
+            topic,
+            &AckedId { position, batch_size: batch.size, ack_set: batch.remaining.into() },
+        );
+    }
+    sub.writes.has_commit = true;
+    sub.withheld.remove_below(sub.acks.floor());
+    acks::after_change(sub, &mut subs.durable, topic, old_floor, topic.now());
+}
+
+/// Queues the write of committed acknowledgements, which must precede the deletion of their pending records.
+pub(in crate::topic) fn persist_commits(
+    subs: &mut Subscriptions,
+    topic: &TopicState,
+) -> Result<(), TopicError> {
+    for sub in subs.by_name.values_mut().filter(|sub| sub.writes.has_commit) {
+        sub.writes.has_commit = false;
+        persist::persist(sub, &subs.cursors, &subs.resume, topic);
+        if sub.acks.is_dirty() {
+            return Err(TopicError::storage(&WriteError::Busy));
+        }
+    }
+    Ok(())
+}
+
+/// Redelivers the messages that an aborted transaction had acknowledged individually. After a cumulative
+/// acknowledgement the client must ask for that, as with Pulsar, because only then does it clear its queue.
+pub(in crate::topic) fn abort(
+    subs: &mut Subscriptions,
+    topic: &TopicState,
+    cursor: CursorId,
+    claims: &Claims,
+) {
+    let Some(sub) = subs.by_name.values_mut().find(|sub| sub.cursor == Some(cursor)) else { return };
+    let positions: Vec<_> = claims.individual.keys().copied().filter(|at| !sub.acks.is_acked(*at)).collect();
+    if is_shared(sub) {
+        for key in sub.consumers.keys().copied().collect::<Vec<_>>() {
+            sub.redeliver(key, Some(&positions), None, topic);
+        }
+    }
+    let unheld = positions.iter().find(|at| !is_shared(sub) || sub.withheld.contains(**at));
+    if let Some(first) = unheld.filter(|first| **first < sub.dispatcher.read_position()) {
+        sub.dispatcher.rewind(*first);
+    }
+    positions.iter().for_each(|at| sub.withheld.remove(*at));
+}
+
+/// Acknowledges aborted entries on all subscriptions, so that they count in no backlog.
+pub(in crate::topic) fn discard(subs: &mut Subscriptions, topic: &TopicState, entries: &Holes) {
+    for sub in subs.by_name.values_mut().filter(|sub| !sub.fenced) {
+        let old_floor = sub.acks.floor();
+        for (ledger, ids) in entries.runs() {
+            let at = |entry| Position::new(ledger, EntryId(entry));
+            sub.acks.ack_range(at(ids.start), at(ids.end), &topic.positions(true));
+        }
+        acks::after_change(sub, &mut subs.durable, topic, old_floor, topic.now());
+    }
+}
+
+/// Removes and acknowledges the aborted entries of a read. If there were any, the result is owned, and the caller
+/// must follow up on the acknowledgements.
+pub(super) fn without_aborted<'a>(
+    sub: &mut Subscription,
+    topic: &TopicState,
+    entries: &'a [ReadEntry],
+) -> Cow<'a, [ReadEntry]> {
+    if topic.transactions.is_none() || !entries.iter().any(|entry| topic.is_aborted(entry.position)) {
+        return entries.into();
+    }
+    let (aborted, committed): (Vec<_>, Vec<_>) =
+        entries.iter().cloned().partition(|entry| topic.is_aborted(entry.position));
+    for entry in aborted {
+        acks::acknowledge_one(
+            sub,
+            topic,
+            &AckedId { position: entry.position, batch_size: 0, ack_set: Vec::new() },
+        );
+    }
+    committed.into()
+}
+
+/// The open transaction that has acknowledged the subscription's oldest entry.
+pub(super) fn oldest_claim(sub: &Subscription, topic: &TopicState) -> Option<OpenTransaction> {
+    topic.transactions.as_ref()?.get(pending_acks(sub, topic)?.holder(sub.floor(topic), None)?).cloned()
+}
+
+pub(in crate::topic) fn stats(
+    subs: &Subscriptions,
+    topic: &TopicState,
+    only: Option<TransactionId>,
+) -> BufferStats {
+    let buffer = topic.transactions.as_ref();
+    let open: Vec<_> = match only {
+        Some(id) => buffer.and_then(|it| it.get(id)).into_iter().cloned().collect(),
+        None => buffer.into_iter().flat_map(|it| it.open()).cloned().collect(),
+    };
+    let acks_of = |sub| {
+        let claims =
+            open.iter().filter_map(|it| pending_acks(sub, topic)?.by_transaction.get_key_value(&it.id));
+        claims.map(|(id, claims)| (*id, claims.cumulative.as_ref().map(|(last, _)| *last))).collect()
+    };
+    BufferStats {
+        last_stable: topic.log.previous_position(topic.stable_end()),
+        is_aborted: buffer.zip(only).is_some_and(|(buffer, id)| buffer.was_recently_aborted(id)),
+        counts: buffer.map(|it| it.counts()).unwrap_or_default(),
+        acks: subs
+            .iter()
+            .filter(|sub| sub.is_durable())
+            .map(|sub| (sub.name.clone(), acks_of(sub)))
+            .collect(),
+        open,
+    }
+}
+
+pub(in crate::topic) fn ack_status(
+    subs: &Subscriptions,
+    topic: &TopicState,
+    name: &SubscriptionName,
+    at: Position,
+    index: Option<u32>,
+) -> Result<AckStatus, TopicError> {
+    let sub = subs.get(name).ok_or_else(|| admin::not_found(name))?;
+    Ok(if at < sub.floor(topic) {
+        AckStatus::MarkDelete
+    } else if !topic.log.holds(at)
+        || index.zip(topic.log.cached_batch_size(at)).is_some_and(|(index, size)| index >= size)
+    {
+        AckStatus::InvalidPosition
+    } else if pending_acks(sub, topic).is_some_and(|pending| pending.holder(at, index).is_some()) {
+        AckStatus::PendingAck
+    } else {
+        AckStatus::NotInPendingAck
+    })
+}

@@ -1,0 +1,91 @@
+//! The work of transactions that waits for storage or for other topics.
+
+use crate::error::TopicError;
+use crate::topic::context::TopicContext;
+use crate::topic::continuation::Resume;
+use crate::topic::scan::LogScan;
+use crate::transaction::{
+    BufferRequest, CoordinatorRequest, Outcome, Request, Response, TransactionError, coordinator_topic,
+};
+use futures::future::join_all;
+use geminga_broker_storage::cursor::Holes;
+use geminga_common::ids::{Position, TransactionId};
+use geminga_common::names::TopicName;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+const RETRY_AFTER: Duration = Duration::from_secs(2);
+
+/// Sends a decision to a topic until the topic has stored it or no longer exists.
+pub(super) async fn send_decision(
+    context: &TopicContext,
+    topic: TopicName,
+    id: TransactionId,
+    outcome: Outcome,
+) {
+    let mut has_warned = false;
+    loop {
+        match context
+            .transactions()
+            .send(topic.clone(), Request::Buffer(BufferRequest::End(id, outcome)))
+            .await
+        {
+            Ok(_) | Err(TransactionError::Missing(_)) => return,
+            Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                tracing::warn!(%topic, transaction = %id, %error, "cannot end a transaction on a topic yet; retrying");
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+}
+
+/// Those of the sorted `ids` that their coordinators report as finished.
+pub(super) async fn finished(context: &TopicContext, ids: Vec<TransactionId>) -> Vec<TransactionId> {
+    let mut questions = Vec::new();
+    for group in ids.chunk_by(|a, b| a.coordinator == b.coordinator) {
+        let (coordinator, numbers) = (group[0].coordinator, group.iter().map(|id| id.number).collect());
+        questions.push(async move {
+            let request = Request::Coordinator(CoordinatorRequest::Finished(numbers));
+            let answer = context.transactions().send(coordinator_topic(coordinator).ok()?, request).await;
+            let Ok(Response::Finished(numbers)) = answer else { return None };
+            Some(numbers.into_iter().map(|number| TransactionId { coordinator, number }).collect::<Vec<_>>())
+        });
+    }
+    join_all(questions).await.into_iter().flatten().flatten().collect()
+}
+
+/// Finds the entries of the sorted transactions `wanted` in a range of the log, and passes them to the buffer.
+pub(super) async fn scan(
+    context: Arc<TopicContext>,
+    topic: Resume<()>,
+    range: Range<Position>,
+    wanted: Vec<TransactionId>,
+) {
+    let (mut log, mut found) =
+        (LogScan::new(topic.clone(), range.start, range.end), BTreeMap::<_, Holes>::new());
+    loop {
+        match log.next().await {
+            Ok(entries) if entries.is_empty() => break,
+            Ok(entries) => {
+                for entry in entries {
+                    let id = context.formats.transaction(&entry);
+                    if let Some(id) = id.filter(|id| wanted.binary_search(id).is_ok()) {
+                        found.entry(id).or_default().insert(entry.position);
+                    }
+                }
+            }
+            Err(error) => {
+                topic.run(move |(), topic| warn_unreadable(&topic.name, &error));
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        }
+    }
+    topic.run(move |(), topic| topic.transactions.iter_mut().for_each(|buffer| buffer.scanned(&found)));
+}
+
+fn warn_unreadable(topic: &TopicName, error: &TopicError) {
+    tracing::warn!(%topic, %error, "cannot read the entries of an aborted transaction; consumers wait while this is retried");
+}

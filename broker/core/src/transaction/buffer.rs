@@ -1,0 +1,326 @@
+//! The transactions that use one topic, as a state machine. `R` is the driver's token for answering a request.
+//!
+//! - A transaction may write only after its enrolment is durable. The enrolment has a position at or before its
+//!   first entry, so after a crash readers stop there without any read of the log.
+//! - Deleting the enrolment ends the transaction. Its aborted entries, or its committed acknowledgements, are
+//!   stored first.
+
+use super::aborted::Aborted;
+use super::messages::{
+    Answer, BufferCounts, BufferRequest, OpenTransaction, Outcome, Output, Response, TransactionError,
+};
+use super::pending_acks::{Claims, PendingAcks};
+use geminga_broker_storage::cursor::transactions::{Key, Value};
+use geminga_broker_storage::cursor::{AckState, Batch, CursorId, Holes};
+use geminga_common::ids::{LedgerId, Position, TransactionId};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+/// How many ids of aborted transactions a topic keeps for its stats.
+const ABORTED_IDS_MAX: usize = 1000;
+
+pub(crate) enum Effect<R> {
+    Reply(R, Answer),
+    /// Call [`Buffer::enrolment_stored`].
+    EnrolmentStored(TransactionId, u64),
+    /// Find the entries of transactions in this range of the log, then call [`Buffer::scanned`].
+    Scan(Range<Position>),
+    /// On commit, apply these acknowledgements and queue their write. On abort, redeliver their messages.
+    Acks(CursorId, Claims, Outcome),
+    /// These entries will never be delivered.
+    Aborted(Holes),
+}
+
+struct Open<R> {
+    info: OpenTransaction,
+    /// Distinguishes this enrolment from an earlier one of the same transaction.
+    incarnation: u64,
+    writes_from: Option<Position>,
+    may_write: bool,
+    entries: Holes,
+    /// It may have written before the topic was loaded, and `entries` lacks those entries.
+    needs_scan: bool,
+    /// Groups of sends whose results are not known yet.
+    writing: usize,
+    /// The index and cursor of each stored acknowledgement request.
+    acks: Vec<(u64, CursorId)>,
+    decision: Option<Outcome>,
+    waiting: Vec<R>,
+}
+
+pub(crate) struct Buffer<R> {
+    open: BTreeMap<TransactionId, Open<R>>,
+    /// The position at which each transaction stops readers.
+    holds: BTreeSet<(Position, TransactionId)>,
+    aborted: Aborted,
+    aborted_ids: VecDeque<TransactionId>,
+    pending_acks: BTreeMap<CursorId, PendingAcks>,
+    /// The end of the log when the topic was loaded, until a scan has started.
+    unscanned_end: Option<Position>,
+    incarnations: u64,
+    counts: BufferCounts,
+    pub(crate) output: Output<Effect<R>>,
+}
+
+impl<R> Buffer<R> {
+    /// Continues from the stored values, which must be in key order. `end` is the end of the log.
+    pub(crate) fn recover(stored: Vec<(Key, Value)>, end: Position) -> Self {
+        let mut this = Self {
+            open: BTreeMap::new(),
+            holds: BTreeSet::new(),
+            aborted: Aborted::default(),
+            pending_acks: BTreeMap::new(),
+            unscanned_end: Some(end),
+            incarnations: 0,
+            aborted_ids: VecDeque::new(),
+            counts: BufferCounts::default(),
+            output: Output::default(),
+        };
+        for record in stored {
+            match record {
+                (Key::Enrolment(id), Value::Enrolment { owner, enrolled_ms, writes_from }) => {
+                    let (open, first) =
+                        (this.insert(id, owner, enrolled_ms), writes_from.filter(|from| *from < end));
+                    (open.writes_from, open.may_write, open.needs_scan) =
+                        (writes_from, writes_from.is_some(), first.is_some());
+                    open.info.first = first;
+                    this.holds.extend(first.map(|first| (first, id)));
+                }
+                (Key::PendingAck(id, index, cursor), Value::PendingAck { is_cumulative, entries }) => {
+                    this.insert_acks(id, (index, cursor), is_cumulative, entries);
+                }
+                (_, Value::Aborted(entries)) => this.aborted.entries.merge(&entries),
+                _ => {}
+            }
+        }
+        this
+    }
+
+    fn insert(&mut self, id: TransactionId, owner: String, enrolled_ms: u64) -> &mut Open<R> {
+        self.incarnations += 1;
+        self.open.entry(id).or_insert(Open {
+            info: OpenTransaction { id, owner, enrolled_ms, first: None },
+            incarnation: self.incarnations,
+            writes_from: None,
+            may_write: false,
+            entries: Holes::default(),
+            needs_scan: false,
+            writing: 0,
+            acks: Vec::new(),
+            decision: None,
+            waiting: Vec::new(),
+        })
+    }
+
+    /// `end` is the end of the log.
+    pub(crate) fn handle(&mut self, request: BufferRequest, reply: R, end: Position, now_ms: u64) {
+        match request {
+            BufferRequest::Enrol { id, owner, writes } => {
+                let open = self.insert(id, owner.clone(), now_ms);
+                open.writes_from = open.writes_from.or(writes.then_some(end));
+                let value = Value::Enrolment {
+                    owner,
+                    enrolled_ms: open.info.enrolled_ms,
+                    writes_from: open.writes_from,
+                };
+                let stored = writes.then_some(Effect::EnrolmentStored(id, open.incarnation));
+                self.output.changes.push((Key::Enrolment(id), Some(value)));
+                self.output.when_durable.extend(stored);
+            }
+            BufferRequest::End(id, outcome) => {
+                if let Some(open) = self.open.get_mut(&id) {
+                    open.waiting.push(reply);
+                    return self.end(id, outcome);
+                }
+                // A replaced owner of the topic does not know newer transactions. Its log is fenced, so a write
+                // stops it from confirming them.
+                self.output.changes.push((Key::Enrolment(id), None));
+            }
+        }
+        self.output.when_durable.push(Effect::Reply(reply, Ok(Response::Done)));
+    }
+
+    pub(crate) fn enrolment_stored(&mut self, id: TransactionId, incarnation: u64) {
+        if let Some(open) = self.open.get_mut(&id).filter(|open| open.incarnation == incarnation) {
+            open.may_write = true;
+        }
+    }
+
+    fn find(&self, id: TransactionId, owner: &str) -> Result<&Open<R>, TransactionError> {
+        let open = self
+            .open
+            .get(&id)
+            .filter(|open| open.info.owner == owner)
+            .ok_or(TransactionError::NotFound(id))?;
+        open.decision.map_or(Ok(open), |decision| Err(TransactionError::Decided(id, decision)))
+    }
+
+    pub(crate) fn check_write(&self, id: TransactionId, owner: &str) -> Result<(), TransactionError> {
+        self.find(id, owner)?.may_write.then_some(()).ok_or(TransactionError::NotFound(id))
+    }
+
+    /// Records that entries which have passed [`Self::check_write`] are going to be appended at or after `end`.
+    pub(crate) fn write_started(&mut self, id: TransactionId, end: Position) {
+        let Some(open) = self.open.get_mut(&id) else { return };
+        open.writing += 1;
+        self.holds.insert((*open.info.first.get_or_insert(end), id));
+    }
+
+    /// Records that `count` entries of a transaction are durable from `first` on.
+    pub(crate) fn written(&mut self, id: TransactionId, first: Position, count: u64) {
+        let Some(open) = self.open.get_mut(&id) else { return };
+        if open.entries.is_empty()
+            && !open.needs_scan
+            && let Some(estimate) = open.info.first.replace(first)
+        {
+            self.holds.remove(&(estimate, id));
+            self.holds.insert((first, id));
+        }
+        open.entries.insert_range(first.ledger, first.entry.0..first.entry.0 + count);
+    }
+
+    /// Records that each entry of a started write was passed to [`Self::written`], or is certainly not stored.
+    pub(crate) fn write_finished(&mut self, id: TransactionId) {
+        if let Some(open) = self.open.get_mut(&id) {
+            open.writing -= 1;
+            self.finish(id);
+        }
+    }
+
+    /// Records acknowledgements of a transaction, all or none. `acks` is the state of their subscription.
+    pub(crate) fn acknowledge(
+        &mut self,
+        (id, owner): (TransactionId, &str),
+        (cursor, acks): (CursorId, &AckState),
+        is_cumulative: bool,
+        entries: Vec<(Position, Batch)>,
+    ) -> Result<(), TransactionError> {
+        let index = self.find(id, owner)?.acks.last().map_or(0, |(index, _)| index + 1);
+        let none = PendingAcks::default();
+        let pending = self.pending_acks.get(&cursor).unwrap_or(&none);
+        if let Some((position, _)) =
+            entries.iter().find(|entry| !pending.allows(id, is_cumulative, entry, acks))
+        {
+            return Err(TransactionError::Conflict(*position));
+        }
+        if !entries.is_empty() {
+            let value = Value::PendingAck { is_cumulative, entries: entries.clone() };
+            self.output.changes.push((Key::PendingAck(id, index, cursor), Some(value)));
+            self.insert_acks(id, (index, cursor), is_cumulative, entries);
+        }
+        Ok(())
+    }
+
+    fn insert_acks(
+        &mut self,
+        id: TransactionId,
+        key: (u64, CursorId),
+        is_cumulative: bool,
+        entries: Vec<(Position, Batch)>,
+    ) {
+        let Some(open) = self.open.get_mut(&id) else { return };
+        open.acks.push(key);
+        let pending = self.pending_acks.entry(key.1).or_default();
+        entries.into_iter().for_each(|entry| pending.insert(id, is_cumulative, entry));
+    }
+
+    /// Applies a decision, as soon as all entries of the transaction are known.
+    pub(crate) fn end(&mut self, id: TransactionId, outcome: Outcome) {
+        let Some(open) = self.open.get_mut(&id) else { return };
+        if *open.decision.get_or_insert(outcome) == Outcome::Abort
+            && open.needs_scan
+            && let Some((from, end)) = self.first_open().zip(self.unscanned_end.take())
+        {
+            self.output.now.push(Effect::Scan(from..end));
+        }
+        self.finish(id);
+    }
+
+    pub(crate) fn scanned(&mut self, found: &BTreeMap<TransactionId, Holes>) {
+        let recovered: Vec<_> =
+            self.open.iter().filter(|(_, open)| open.needs_scan).map(|(id, _)| *id).collect();
+        for id in recovered {
+            let Some(open) = self.open.get_mut(&id) else { continue };
+            found.get(&id).into_iter().for_each(|entries| open.entries.merge(entries));
+            // A late enrolment of a committed transaction is aborted, which must not hide its earlier entries.
+            open.writes_from.into_iter().for_each(|from| open.entries.remove_below(from));
+            open.needs_scan = false;
+            self.finish(id);
+        }
+    }
+
+    fn finish(&mut self, id: TransactionId) {
+        let ready = |open: &Open<R>| {
+            open.decision.filter(|it| open.writing == 0 && (*it == Outcome::Commit || !open.needs_scan))
+        };
+        let Some(outcome) = self.open.get(&id).and_then(ready) else { return };
+        let Some(open) = self.open.remove(&id) else { return };
+        if let Some(first) = open.info.first {
+            self.holds.remove(&(first, id));
+            if outcome == Outcome::Commit {
+                self.counts.committed += 1;
+            } else {
+                self.counts.aborted += 1;
+                self.aborted_ids.truncate(ABORTED_IDS_MAX - 1);
+                self.aborted_ids.push_front(id);
+                self.aborted.add(&open.entries, &mut self.output.changes);
+                self.output.now.push(Effect::Aborted(open.entries));
+            }
+        }
+        for (index, cursor) in open.acks {
+            self.output.changes.push((Key::PendingAck(id, index, cursor), None));
+            let Some(pending) = self.pending_acks.get_mut(&cursor) else { continue };
+            self.output.now.extend(pending.remove(id).map(|claims| Effect::Acks(cursor, claims, outcome)));
+            if pending.by_transaction.is_empty() {
+                self.pending_acks.remove(&cursor);
+            }
+        }
+        self.output.changes.push((Key::Enrolment(id), None));
+        self.output
+            .when_durable
+            .extend(open.waiting.into_iter().map(|reply| Effect::Reply(reply, Ok(Response::Done))));
+    }
+
+    /// Forgets the aborted entries in ledgers before `first`.
+    pub(crate) fn trim(&mut self, first: LedgerId) {
+        self.aborted.trim(first, &mut self.output.changes);
+    }
+
+    /// The position at which readers must stop, if a transaction is open.
+    pub(crate) fn first_open(&self) -> Option<Position> {
+        self.holds.first().map(|(position, _)| *position)
+    }
+
+    /// The transaction at [`Self::first_open`].
+    pub(crate) fn blocking(&self) -> Option<&OpenTransaction> {
+        self.get(self.holds.first()?.1)
+    }
+
+    pub(crate) fn hides(&self, position: Position) -> bool {
+        self.aborted.hides(position)
+    }
+
+    pub(crate) fn aborted(&self) -> &Holes {
+        &self.aborted.entries
+    }
+
+    pub(crate) fn was_recently_aborted(&self, id: TransactionId) -> bool {
+        self.aborted_ids.contains(&id)
+    }
+
+    pub(crate) fn pending_acks(&self, cursor: CursorId) -> Option<&PendingAcks> {
+        self.pending_acks.get(&cursor)
+    }
+
+    pub(crate) fn get(&self, id: TransactionId) -> Option<&OpenTransaction> {
+        self.open.get(&id).map(|open| &open.info)
+    }
+
+    pub(crate) fn open(&self) -> impl ExactSizeIterator<Item = &OpenTransaction> {
+        self.open.values().map(|open| &open.info)
+    }
+
+    pub(crate) fn counts(&self) -> BufferCounts {
+        BufferCounts { open: self.holds.len() as u64, ..self.counts }
+    }
+}

@@ -1,0 +1,20 @@
+//! The protocol of transactions, as state machines without I/O. `docs/transactions.md` describes it.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `messages` | the requests to coordinators and topics, and their answers |
+//! | `coordinator` | gives out ids, records participants and decides |
+//! | `buffer` | the transactions that use one topic |
+//! | `aborted`, `pending_acks` | parts of the buffer: hidden entries, and acknowledgements before their commit |
+//!
+//! `topic::transactions` runs the state machines, and `transaction_router` carries their requests.
+
+mod aborted;
+pub(crate) mod buffer;
+pub(crate) mod coordinator;
+mod messages;
+pub(crate) mod pending_acks;
+#[cfg(test)]
+mod simulation;
+
+pub use messages::*;
