@@ -13,7 +13,7 @@ use geminga_broker_core::quota::QuotaExchange;
 use geminga_broker_core::{Config, Core, Deps, Plugins};
 use geminga_broker_http::{HttpServer, RemoteClients};
 use geminga_broker_link::Service;
-use geminga_broker_pulsar::{PulsarFormat, PulsarServer};
+use geminga_broker_pulsar::{PulsarFormat, PulsarServer, PulsarTransport};
 use geminga_common::connections::{ConnectionLimits, PortLimiters};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::OnFailure;
@@ -34,7 +34,9 @@ impl Broker {
     /// The metadata store cannot be read or written.
     pub async fn start(config: Config, deps: Deps) -> Result<Arc<Self>, NamespaceError> {
         let (catch_up, metadata_url) = (deps.catch_up.clone(), deps.metadata_url.clone());
-        let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]) };
+        let transport = Arc::new(PulsarTransport::new(deps.clock.clone(), deps.tasks.clone()));
+        let plugins =
+            Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]), replication: Some(transport) };
         Ok(Arc::new(Self { core: Core::start(config, deps, plugins).await?, catch_up, metadata_url }))
     }
 

@@ -32,7 +32,7 @@ pub fn encode_command(command: &BaseCommand, out: &mut BytesMut) {
 }
 
 /// Appends the start of a frame: its size fields and `command`. The caller must append `rest_len` more bytes.
-fn encode_head(command: &BaseCommand, rest_len: usize, out: &mut BytesMut) {
+pub(crate) fn encode_head(command: &BaseCommand, rest_len: usize, out: &mut BytesMut) {
     let size = command.encoded_len();
     out.reserve(8 + size);
     out.put_u32(size_field(4 + size + rest_len));

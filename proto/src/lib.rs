@@ -12,6 +12,7 @@
 //!   payload
 //! - [`encode`], [`decode`]: command codecs, hand-written for the hot path
 //! - [`metadata_view`]: allocation-free access to the message metadata that a broker needs
+//! - [`replication`]: the metadata of messages that are copied between clusters
 //! - [`broker_entry`]: Pulsar's broker entry metadata
 //! - [`batch`]: the messages of an uncompressed batch
 //! - [`member_view`]: allocation-free access to their keys and properties
@@ -38,6 +39,7 @@ pub mod metadata_view;
 pub mod murmur;
 pub mod packed;
 pub mod payload;
+pub mod replication;
 pub mod test_support;
 mod wire;
 

@@ -40,6 +40,11 @@ impl<'a> Reader<'a> {
         Self { rest: bytes }
     }
 
+    /// The bytes that are not read yet.
+    pub(crate) fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+
     /// Reads the next field's number and wire type. Returns `None` at the end of the message.
     #[inline]
     pub(crate) fn next_key(&mut self) -> Result<Option<Key>, DecodeError> {

@@ -21,6 +21,10 @@ pub struct Config {
     /// `broker.cluster` overrides this key.
     #[serde(deserialize_with = "geminga_common::names::deserialize_cluster")]
     pub cluster: String,
+    /// The name by which other clusters and the REST API know this cluster. Empty means the name of the cluster.
+    /// Clusters that replicate to each other need different names. Set the same value on all brokers.
+    #[serde(deserialize_with = "deserialize_optional_name")]
+    pub replication_name: String,
     /// Maximum message size, 1 KiB to 64 MiB. Clients use it to limit batches and chunks. Bookies must accept
     /// messages of this size.
     pub max_message_size: ByteSize,
@@ -80,6 +84,13 @@ pub struct Config {
     pub balancer: BalancerConfig,
 }
 
+fn deserialize_optional_name<'de, D: serde::Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    match String::deserialize(from)? {
+        name if name.is_empty() => Ok(name),
+        name => geminga_common::names::deserialize_cluster(serde::de::value::StringDeserializer::new(name)),
+    }
+}
+
 /// The finest label of topic metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -94,6 +105,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             cluster: "standalone".to_owned(),
+            replication_name: String::new(),
             max_message_size: ByteSize(5 << 20),
             publish_budget: ByteSize(64 << 20),
             publish_window: ByteSize(512 << 10),
@@ -127,6 +139,12 @@ pub struct OutOfRange {
 }
 
 impl Config {
+    /// The name by which other clusters know this one.
+    #[must_use]
+    pub fn replication_name(&self) -> &str {
+        if self.replication_name.is_empty() { &self.cluster } else { &self.replication_name }
+    }
+
     /// Checks every range.
     ///
     /// # Errors

@@ -74,9 +74,7 @@ impl Core {
     /// # Errors
     /// The metadata store cannot be read or written.
     pub async fn start(config: Config, deps: Deps, plugins: Plugins) -> Result<Arc<Self>, NamespaceError> {
-        let namespaces =
-            Namespaces::start(deps.metadata.clone(), Defaults::of_cluster(&config.cluster), &deps.tasks)
-                .await?;
+        let namespaces = Namespaces::start(deps.metadata.clone(), Defaults::of(&config), &deps.tasks).await?;
         namespaces.bootstrap().await?;
         let storage = Arc::new(Storage::new(&config, &deps));
         let peers = Directory::start(&deps.metadata, storage.keys.clone(), &deps.tasks).await?;
@@ -104,6 +102,7 @@ impl Core {
             schemas: schemas.clone(),
             quotas: Quotas::new(namespaces.clone(), &config, deps.clock.clone()),
             formats: plugins.formats,
+            replication: plugins.replication,
             tier: deps.tier.clone(),
             disk_full: Default::default(),
             transaction_transport: Default::default(),

@@ -4,6 +4,7 @@ use crate::addresses::Addresses;
 use crate::auth::Security;
 use crate::format::EntryFormats;
 use crate::peers::PeerLink;
+use crate::replication::Transport;
 use geminga_bookie_client::ledgers::Ledgers;
 use geminga_common::clock::Clock;
 use geminga_common::ids::BookieId;
@@ -64,6 +65,8 @@ pub type LowestEntryLimit = Arc<dyn Fn() -> Option<(BookieId, u64)> + Send + Syn
 pub struct Plugins {
     /// The entry format of each protocol.
     pub formats: EntryFormats,
+    /// Carries messages to other clusters. Without it, replicators only build a backlog.
+    pub replication: Option<Arc<dyn Transport>>,
 }
 
 #[cfg(any(test, feature = "test-util"))]

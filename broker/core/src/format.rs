@@ -1,10 +1,11 @@
 //! Entry formats. An entry holds the bytes that the producer sent, so only the producer's protocol can parse it.
 
 use crate::dispatch::ChunkRef;
+use crate::replication::PREFIX;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Kind, Payload};
 use geminga_broker_storage::managed_ledger::ReadEntry;
-use geminga_common::ids::TransactionId;
+use geminga_common::ids::{Position, TransactionId};
 use std::sync::Arc;
 
 /// The properties of an entry that are not in its header.
@@ -72,6 +73,11 @@ pub trait EntryFormat: Send + Sync {
         None
     }
 
+    /// For a copy from another cluster: that cluster and the position of the original, if the entry has both.
+    fn source(&self, _payload: &Bytes) -> Option<(String, Position)> {
+        None
+    }
+
     /// The sequence id of the last of a batch's `count` messages, if the entry does not declare it. Like
     /// [`Self::unpack`], it may decompress.
     fn undeclared_last_id(&self, _payload: &Bytes, _count: u32) -> Option<i64> {
@@ -124,6 +130,16 @@ impl EntryFormats {
 
     pub(crate) fn transaction(&self, read: &ReadEntry) -> Option<TransactionId> {
         self.of(read.entry.header.kind).ok()?.transaction(&read.entry.payload)
+    }
+
+    /// For a copy from another cluster: its key in the deduplication state, and the position of the original.
+    pub(crate) fn source(&self, kind: Kind, payload: &Bytes) -> Option<(String, Position)> {
+        let (cluster, position) = self.of(kind).ok()?.source(payload)?;
+        Some((format!("{PREFIX}{cluster}"), position))
+    }
+
+    pub(crate) fn producer_of_new(&self, payload: &Bytes) -> Option<String> {
+        Some(self.of(Kind::Messages).ok()?.origin(payload)?.0)
     }
 
     pub(crate) fn origin(&self, read: &ReadEntry) -> Option<(String, i64)> {

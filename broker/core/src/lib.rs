@@ -13,6 +13,7 @@
 //! | [`namespace`] | tenants, namespaces, stored policies, partition counts, bundle ownership |
 //! | [`schema`] | the schema registry |
 //! | [`transaction`], `transaction_router` | the state machines of transactions; the delivery of their requests |
+//! | [`replication`] | other clusters, and the interface of the protocol that copies messages to them |
 //! | [`topic_metadata`] | what is removed together with a topic |
 //! | `core` | assembles the parts; start and drain |
 //! | `topics`, `bundles`, `cursor_logs`, `storage` | loading a topic, and the things that a load needs |
@@ -53,6 +54,7 @@ pub mod placement;
 mod policies;
 pub mod quota;
 mod record_cache;
+pub mod replication;
 mod reply;
 pub mod schema;
 pub mod session;

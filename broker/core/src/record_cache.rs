@@ -107,6 +107,18 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
         }
     }
 
+    /// Reads one record from the store. Returns whether the cache was behind.
+    pub(crate) async fn refresh(&self, store: &dyn MetadataStore, key: &str) -> Result<bool, MetaError> {
+        let cached = self.records.read().live.get(key).map(|(revision, _)| *revision);
+        let found = store.get(key).await?;
+        match (&found, cached) {
+            (Some(record), _) => self.put(key, record.mod_revision, &record.value),
+            (None, Some(revision)) => self.remove(key, revision),
+            (None, None) => {}
+        }
+        Ok(found.map(|record| record.mod_revision) != cached)
+    }
+
     fn put(&self, key: &str, revision: Revision, value: &[u8]) {
         let value = match (self.decode)(value) {
             Ok(value) => Arc::new(value),

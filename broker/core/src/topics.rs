@@ -49,6 +49,8 @@ pub(crate) struct Topics {
     pub(crate) cursor_logs: CursorLogs,
     /// Notified when a topic is unloaded while it waits for a TTL, quota or retention deadline.
     pub(crate) unloaded_with_timer: Notify,
+    /// Notified when a replicated topic is unloaded.
+    pub(crate) unloaded_replicated: Notify,
     pub(crate) load_meter: LoadMeter,
     load_slots: Semaphore,
     slots: Mutex<HashMap<TopicName, Slot>>,
@@ -65,6 +67,7 @@ impl Topics {
             bundles,
             cursor_logs,
             unloaded_with_timer,
+            unloaded_replicated: Notify::new(),
             load_meter,
             load_slots,
             slots,
@@ -299,6 +302,9 @@ impl Topics {
         }
         if exit.ownership_in_doubt {
             self.verify_ownership(handle.name());
+        }
+        if !self.bundles.namespaces.clusters().targets(handle.name()).is_empty() {
+            self.unloaded_replicated.notify_one();
         }
         if exit.had_timer {
             self.unloaded_with_timer.notify_one();

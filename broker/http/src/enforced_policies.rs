@@ -3,7 +3,6 @@
 
 /// The enforced namespace policies, each named by the last segment of its REST path.
 pub(super) const NAMESPACE: &[&str] = &[
-    "allowedClusters",
     "autoSubscriptionCreation",
     "autoTopicCreation",
     "backlogQuota",
@@ -31,7 +30,7 @@ pub(super) const NAMESPACE: &[&str] = &[
     "persistence",
     "properties",
     "publishRate",
-    "replication",
+    "replicatorDispatchRate",
     "retention",
     "schemaAutoUpdateCompatibilityStrategy",
     "schemaCompatibilityStrategy",
@@ -65,7 +64,7 @@ pub(super) const TOPIC: &[&str] = &[
     "offloadPolicies",
     "persistence",
     "publishRate",
-    "replication",
+    "replicatorDispatchRate",
     "retention",
     "schemaCompatibilityStrategy",
     "schemaValidationEnforced",

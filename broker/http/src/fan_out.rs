@@ -15,6 +15,7 @@ use axum::http::{Method, Response, StatusCode};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_broker_core::namespace::ownership::Member;
+use geminga_broker_core::topic::AdminRequest;
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::admin::{Diagnosis, MessageId, MessagePage, RedriveRequest, RedriveResult};
 use serde::de::DeserializeOwned;
@@ -296,6 +297,17 @@ impl<'a> FanOut<'a> {
     ) -> ApiResult {
         let remote = RestCall::new(Method::POST, format!("/resetcursor/{ms}")).on(name);
         self.run(topic, remote, || self.rest.broker.reset_cursor(topic, name, Target::Time(ms))).await
+    }
+
+    pub(crate) async fn set_replicated(
+        self,
+        topic: &TopicName,
+        name: &SubscriptionName,
+        on: bool,
+    ) -> ApiResult {
+        let remote = RestCall::new(Method::POST, "/replicatedSubscriptionStatus").on(name).body(json!(on));
+        let request = move |reply| AdminRequest::SetReplicated(name.clone(), on, reply);
+        self.run(topic, remote, || self.rest.backend.request(topic, Some(name), request).boxed()).await
     }
 
     pub(crate) async fn subscription_properties(

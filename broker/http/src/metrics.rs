@@ -3,6 +3,7 @@
 
 mod cluster;
 mod offload;
+mod replication;
 mod storage;
 mod tenants;
 mod topics;

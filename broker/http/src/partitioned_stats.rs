@@ -1,6 +1,6 @@
 //! Sums the stats of partitions into the stats of their partitioned topic.
 
-use super::stats::{ConsumerStats, PublisherStats, SubscriptionStats, TopicStats};
+use super::stats::{ConsumerStats, PublisherStats, ReplicatorStats, SubscriptionStats, TopicStats};
 
 impl TopicStats {
     /// Adds a partition's stats to those of the whole topic.
@@ -57,6 +57,9 @@ impl TopicStats {
             earliest(self.topic_creation_time_stamp, part.topic_creation_time_stamp);
         self.last_publish_time_stamp = self.last_publish_time_stamp.max(part.last_publish_time_stamp);
         add_publishers(&mut self.publishers, &part.publishers);
+        for (cluster, one) in &part.replication {
+            self.replication.entry(cluster.clone()).and_modify(|all| all.add(one)).or_insert(one.clone());
+        }
         for (name, subscription) in &part.subscriptions {
             match self.subscriptions.get_mut(name) {
                 Some(total) => total.add(subscription),
@@ -101,6 +104,26 @@ fn add_consumers(whole: &mut Vec<ConsumerStats>, part: &[ConsumerStats]) {
                 whole[index].add(consumer);
             }
             None => whole.push(consumer.clone()),
+        }
+    }
+}
+
+impl ReplicatorStats {
+    fn add(&mut self, part: &ReplicatorStats) {
+        self.msg_rate_in += part.msg_rate_in;
+        self.msg_throughput_in += part.msg_throughput_in;
+        self.msg_rate_out += part.msg_rate_out;
+        self.msg_throughput_out += part.msg_throughput_out;
+        self.msg_out_count += part.msg_out_count;
+        self.bytes_out_count += part.bytes_out_count;
+        self.msg_rate_expired += part.msg_rate_expired;
+        self.msg_expired_count += part.msg_expired_count;
+        self.replication_backlog += part.replication_backlog;
+        self.connected &= part.connected;
+        self.replication_delay_in_seconds =
+            self.replication_delay_in_seconds.max(part.replication_delay_in_seconds);
+        if self.wait_reason.is_none() {
+            self.wait_reason.clone_from(&part.wait_reason);
         }
     }
 }

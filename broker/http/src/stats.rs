@@ -256,16 +256,34 @@ pub struct DrainingHash {
     pub blocked_attempts: u32,
 }
 
-/// A replicator; there is none in this release, the type keeps `replication` an object.
+/// The replication between a topic and its copy in one other cluster.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 #[schemars(!default)]
 #[allow(missing_docs)]
 pub struct ReplicatorStats {
     pub msg_rate_in: f64,
+    pub msg_throughput_in: f64,
     pub msg_rate_out: f64,
+    pub msg_throughput_out: f64,
+    pub msg_out_count: u64,
+    pub bytes_out_count: u64,
+    pub msg_rate_expired: f64,
+    pub msg_expired_count: u64,
     pub replication_backlog: u64,
     pub connected: bool,
+    pub replication_delay_in_seconds: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inbound_connection: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inbound_connected_since: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outbound_connection: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outbound_connected_since: Option<String>,
+    /// Why the replicator is not connected (Geminga extension).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait_reason: Option<String>,
 }
 
 impl TopicStats {

@@ -5,6 +5,7 @@ mod access;
 mod fake;
 mod gateway;
 mod quotas;
+mod replication;
 mod routing;
 mod schemas;
 mod settings;
@@ -95,8 +96,8 @@ async fn tenants_and_namespaces_answer_as_pulsar_does() {
         (
             "PUT",
             "/namespaces/public/c",
-            r#"{"replicatorDispatchRate":{"c1":{}}}"#,
-            501,
+            r#"{"replicatorDispatchRate":{"c2":{}}}"#,
+            412,
             "replicatorDispatchRate",
         ),
         (
@@ -126,7 +127,7 @@ async fn an_unenforced_policy_can_only_be_turned_off() {
     let at = |p: &str| format!("/namespaces/public/default/{p}");
     let new = "/namespaces/public/c";
     s.table(&[
-        ("POST", &at("replicatorDispatchRate"), "{}", 501, "replicatorDispatchRate"),
+        ("POST", &at("replicatorDispatchRate"), "{}", 204, "="),
         ("POST", &at("replicatorDispatchRate"), "null", 204, "="),
         ("PUT", new, r#"{"clusterDispatchRate":{"standalone":{}}}"#, 501, "clusterDispatchRate"),
         ("PUT", new, r#"{"migrated":true}"#, 501, "migrated"),
@@ -198,8 +199,8 @@ async fn policies_are_set_read_and_refused_as_pulsar_does() {
             "Unknown topic type [x]",
         ),
         ("POST", &at("deduplication"), r#""x""#, 400, "boolean"),
-        ("POST", &at("replicatorDispatchRate"), "{}", 501, "replicatorDispatchRate"),
-        ("GET", &at("replicatorDispatchRate"), "", 200, "="),
+        ("POST", &at("replicatorDispatchRate"), "{}", 204, "="),
+        ("GET", &at("replicatorDispatchRate"), "", 200, "dispatchThrottlingRateInMsg"),
         ("POST", &at("replication"), r#"["nope"]"#, 403, "Invalid cluster id: nope"),
         ("POST", &at("replication"), "[]", 412, "ClusterIds"),
         ("PUT", &at("property/a/b%20c"), "", 204, "="),

@@ -8,10 +8,11 @@ use geminga_broker_core::dispatch::ChunkRef;
 use geminga_broker_core::dispatch::hashing::sticky_hash;
 use geminga_broker_core::format::{EntryFormat, EntryInfo, Message, Opaque, Removal};
 use geminga_broker_core::topic::SequenceIds;
-use geminga_common::ids::TransactionId;
+use geminga_common::ids::{EntryId, LedgerId, Position, TransactionId};
 use geminga_proto::compression::UNCOMPRESSED_BYTES_MAX;
 use geminga_proto::metadata_view::MetadataView;
 use geminga_proto::payload::parse_payload;
+use geminga_proto::replication::source_positions;
 
 /// Parses entries that Pulsar clients have published.
 pub struct PulsarFormat;
@@ -46,6 +47,13 @@ impl EntryFormat for PulsarFormat {
         let parts = parse_payload(payload.clone()).ok()?;
         let view = MetadataView::parse(parts.metadata()).ok()?;
         crate::transactions::id_of(view.txnid_most_bits, view.txnid_least_bits)
+    }
+
+    fn source(&self, payload: &Bytes) -> Option<(String, Position)> {
+        let parts = parse_payload(payload.clone()).ok()?;
+        let cluster = MetadataView::parse(parts.metadata()).ok()?.replicated_from?;
+        let (ledger, entry) = source_positions(parts.metadata()).last()?;
+        Some((cluster.to_owned(), Position::new(LedgerId(ledger), EntryId(entry))))
     }
 
     fn undeclared_last_id(&self, payload: &Bytes, count: u32) -> Option<i64> {

@@ -14,7 +14,7 @@ use geminga_proto::pulsar::base_command::Type;
 use tokio::sync::mpsc;
 
 /// The newest protocol version that the broker speaks.
-const PROTOCOL_VERSION: i32 = 21;
+pub(crate) const PROTOCOL_VERSION: i32 = 21;
 
 pub(crate) fn login_request(
     cx: &Context,
@@ -68,6 +68,9 @@ pub(crate) fn accept(cx: &Context, connect: wire::CommandConnect, max_message_si
         supports_partial_producer: connect
             .feature_flags
             .is_some_and(|flags| flags.supports_partial_producer()),
+        supports_source_positions: connect
+            .feature_flags
+            .is_some_and(|flags| flags.supports_repl_dedup_by_lid_and_eid()),
         supports_entry_metadata: connect
             .feature_flags
             .is_some_and(|flags| flags.supports_broker_entry_metadata()),
@@ -80,6 +83,7 @@ pub(crate) fn accept(cx: &Context, connect: wire::CommandConnect, max_message_si
             feature_flags: Some(wire::FeatureFlags {
                 supports_topic_watchers: Some(true),
                 supports_get_partitioned_metadata_without_auto_creation: Some(true),
+                supports_repl_dedup_by_lid_and_eid: Some(true),
                 ..Default::default()
             }),
         }));

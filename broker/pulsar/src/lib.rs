@@ -14,6 +14,7 @@
 //! | `respond`, `wire_error` | response frames and error codes |
 //! | `peer`, `client_detection` | the state of a connection that topics and handlers share |
 //! | `outbox`, `write_scheduler`, `writer` | the outgoing queue, its fair use by consumers, and the writer task |
+//! | `replication` | geo-replication: the client that sends to other clusters, and their sends to this one |
 //! | `format` | the metadata of stored entries |
 
 mod access;
@@ -36,6 +37,7 @@ mod producer_sink;
 mod read_ahead;
 mod rejection;
 mod relay;
+mod replication;
 mod respond;
 mod schemas;
 mod send;
@@ -49,4 +51,5 @@ mod write_scheduler;
 mod writer;
 
 pub use format::PulsarFormat;
+pub use replication::PulsarTransport;
 pub use server::PulsarServer;

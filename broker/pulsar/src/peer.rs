@@ -89,6 +89,8 @@ pub(crate) struct Handshake {
     pub(crate) protocol_version: i32,
     pub(crate) supports_partial_producer: bool,
     pub(crate) supports_entry_metadata: bool,
+    /// As a replicator, the client expects receipts that name its messages' source positions.
+    pub(crate) supports_source_positions: bool,
     pub(crate) route: ClientRoute,
 }
 

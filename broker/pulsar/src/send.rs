@@ -4,9 +4,11 @@
 use crate::context::{Context, End};
 use crate::peer::ProducerSlot;
 use crate::rejection::{Reason, reject};
+use crate::replication::inbound;
 use crate::transactions::id_of;
 use bytes::{Bytes, BytesMut};
 use geminga_bookie_client::entry::Payload;
+use geminga_broker_core::replication::is_replicator;
 use geminga_broker_core::session::Producer;
 use geminga_broker_core::topic::{NewEntry, Rejection, SequenceIds};
 use geminga_common::checksum::Crc32c;
@@ -41,8 +43,9 @@ struct Group {
     id: ProducerId,
     producer: Producer,
     transaction: Option<TransactionId>,
+    is_replicator: bool,
     entries: Vec<NewEntry>,
-    /// The rejection of the send that follows `entries`, if any. No further sends are added after it.
+    /// The answer to a rejected send or a marker that follows `entries`. No further sends are added after it.
     rejection: Option<Rejection>,
     bytes: usize,
 }
@@ -52,22 +55,33 @@ impl SendBuffer {
         let send = decode_send(&frame.command).map_err(|_| End::Violation("malformed SEND"))?;
         let id = ProducerId(send.producer_id);
         let transaction = id_of(send.txnid_most_bits, send.txnid_least_bits);
+        let announced_size_limit = self.announced_size_limit;
+        let Some(group) = self.group_of(cx, id, transaction)? else { return Ok(()) };
         let checked = match cx.core.size_limits().refusal(frame.rest.len()) {
             Some(text) => {
-                Err((Reason::TooLarge { stale_limit: cx.size_limit() < self.announced_size_limit }, text))
+                Err((Reason::TooLarge { stale_limit: cx.size_limit() < announced_size_limit }, text))
             }
-            None => check(&send, &frame.rest).map_err(|(reason, text)| (reason, text.to_owned())),
+            None => check(&send, &frame.rest, group.is_replicator)
+                .map_err(|(reason, text)| (reason, text.to_owned())),
         };
-        let Some(group) = self.group_of(cx, id, transaction)? else { return Ok(()) };
         group.bytes += SEND_OVERHEAD;
         match checked {
-            Ok(entry) => {
+            Ok(mut entry) => {
                 group.bytes += frame.rest.len();
+                if group.is_replicator
+                    && let Some(answer) = inbound::intercept(cx, id, &group.producer, &mut entry)
+                {
+                    group.rejection = Some(answer);
+                    return Ok(());
+                }
                 group.entries.push(entry);
             }
             Err((reason, text)) => {
                 let sequence_id = send.sequence_id.max(send.highest_sequence_id.unwrap_or(0));
-                group.rejection = Some(reject(cx.peer.clone(), id, sequence_id, reason, text));
+                let rejection =
+                    group.rejection.insert(reject(cx.peer.clone(), id, sequence_id, reason, text));
+                // A replicator repeats a refused copy, so no later one may overtake it.
+                rejection.closes_producer |= group.is_replicator;
             }
         }
         Ok(())
@@ -96,6 +110,7 @@ impl SendBuffer {
         };
         self.groups.push(Group {
             id,
+            is_replicator: is_replicator(&producer.name),
             producer,
             transaction,
             entries: Vec::with_capacity(1),
@@ -117,7 +132,7 @@ impl SendBuffer {
 }
 
 /// Validates a SEND and returns the entry to store.
-fn check(send: &decode::Send, rest: &Bytes) -> Result<NewEntry, (Reason, &'static str)> {
+fn check(send: &decode::Send, rest: &Bytes, is_replicator: bool) -> Result<NewEntry, (Reason, &'static str)> {
     let parts = parse_payload(rest.clone())
         .map_err(|_| (Reason::Malformed, "the message's frame cannot be read; it was not stored"))?;
     if parts.verify_checksum().is_err() {
@@ -135,6 +150,9 @@ fn check(send: &decode::Send, rest: &Bytes) -> Result<NewEntry, (Reason, &'stati
     };
     if send.has_message_id {
         return Err((Reason::NotAllowed, "a send may not set a message id: shadow topics are not supported"));
+    }
+    if !is_replicator && inbound::needs_replicator(&view, parts.metadata()) {
+        return Err((Reason::NotAllowed, "only a replicator may send a marker or a replicated message"));
     }
     // Take the message count from the entry's metadata, as consumers do; the count in the command may differ.
     // Cap it at what the payload can hold, or a false count would use up the consumers' permits.

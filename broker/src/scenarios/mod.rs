@@ -12,6 +12,7 @@ mod filters;
 mod health;
 mod publish_order;
 mod rates;
+mod replication;
 mod stats;
 mod transactions;
 mod unloaded_topics;

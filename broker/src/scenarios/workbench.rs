@@ -120,7 +120,7 @@ impl Subscriber {
 impl Workbench {
     pub(super) async fn start(config: Config) -> Self {
         let cluster = TestCluster::new(1);
-        let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]) };
+        let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]), ..Plugins::default() };
         let core =
             Core::start(Config { ledger_entries: 7, ..config }, cluster.deps().await, plugins).await.unwrap();
         Self { cluster, server: TestCore::new(core) }

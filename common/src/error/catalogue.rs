@@ -115,6 +115,9 @@ codes! {
     2025 MESSAGE_UNREADABLE: "the broker cannot unpack a stored message", pulsar 22, http 422, grpc 3,
         retry false, advice "Correct the producer: its batch or compressed payload is malformed, or exceeds \
         64 MiB uncompressed. Compaction keeps such a message, and filters deliver it.";
+    2031 REPLICATION_STALLED: "messages cannot be replicated to another cluster", pulsar 6, http 503, grpc 14,
+        retry true, advice "The broker keeps retrying, and the messages wait in a backlog. Look up the cause in \
+        [Geo-replication](geo-replication.md#when-replication-stalls).";
     3001 TOO_MANY_REQUESTS: "too many pending requests", pulsar 14, http 429, grpc 8,
         retry true, advice "Retry with backoff, or send fewer requests at a time.";
     3002 QUOTA_EXCEEDED_HOLD: "backlog quota exceeded; producer held", pulsar 7, http 507, grpc 8,

@@ -453,6 +453,12 @@ impl Keys {
         ))
     }
 
+    /// The key prefix of the policies and properties of a namespace's topics.
+    #[must_use]
+    pub fn topic_settings_prefix(&self, namespace: &NamespaceName) -> String {
+        self.at(format_args!("tp/{namespace}/"))
+    }
+
     /// The key prefix of the policies and properties of all topics.
     #[must_use]
     pub fn all_topic_settings_prefix(&self) -> String {

@@ -9,6 +9,14 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpStream;
 
+/// The file in which this Linux distribution keeps its trusted CA certificates.
+#[must_use]
+pub fn system_ca_file() -> Option<&'static Path> {
+    let known =
+        ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+    known.into_iter().map(Path::new).find(|path| path.exists())
+}
+
 /// Performs a client's TLS handshake. The server's certificate and name are always verified. Cheap to clone.
 #[derive(Clone)]
 pub struct Connector(Arc<Watched<ClientConfig>>);

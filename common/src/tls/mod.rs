@@ -11,7 +11,7 @@ mod stream;
 mod tests;
 
 pub use acceptor::{Acceptor, ClientAuth};
-pub use connector::Connector;
+pub use connector::{Connector, system_ca_file};
 pub use diagnosis::{explain, starts_like_tls};
 pub use settings::Settings;
 pub use stream::{PeerCertificate, ReadHalf, Stream, WriteHalf};

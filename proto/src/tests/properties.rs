@@ -16,6 +16,7 @@ use crate::{
         CommandSend, CommandSendReceipt, EncryptionKeys, KeyLongValue, KeyValue, MessageIdData,
         MessageMetadata, base_command::Type,
     },
+    replication::{Replica, SOURCE_POSITION, is_addressed_to, source_positions},
     test_support::{assert_view, fuzz_frames},
 };
 
@@ -291,6 +292,42 @@ proptest! {
         for mut bytes in [frame.to_vec(), frame[8..].to_vec(), ack.encode_to_vec(), metadata.encode_to_vec()] {
             damage(&mut bytes, &edits);
             fuzz_frames(&bytes);
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::with_cases(512)
+    })]
+
+    #[test]
+    fn a_replica_differs_only_in_its_origin_schema_and_transaction(mut full in metadata(), at in (number(), number())) {
+        let stale = Replica { source: "old", position: (1, 2), schema_version: None };
+        let replica = Replica { source: "east", position: at, schema_version: Some(b"v") };
+        let copy = replica.metadata(&stale.metadata(&full.encode_to_vec()).unwrap()).unwrap();
+        prop_assert!(full.replicate_to.iter().all(|cluster| is_addressed_to(&copy, cluster)));
+        prop_assert_eq!(is_addressed_to(&copy, "a cluster that is not listed"), full.replicate_to.is_empty());
+        full.properties.push(KeyValue { key: SOURCE_POSITION.into(), value: format!("{}:{}", at.0, at.1) });
+        (full.replicated_from, full.schema_version) = (Some("east".into()), Some("v".into()));
+        (full.marker_type, full.txnid_least_bits, full.txnid_most_bits) = (None, None, None);
+        prop_assert_eq!(MessageMetadata::decode(&copy[..]), Ok(full));
+    }
+
+    #[test]
+    fn all_metadata_that_a_broker_accepts_can_be_replicated(
+        full in metadata(),
+        edits in vec((0..4u8, any::<u16>(), any::<u8>()), 1..4),
+    ) {
+        let mut bytes = full.encode_to_vec();
+        damage(&mut bytes, &edits);
+        let copy = Replica { source: "east", position: (3, 4), schema_version: None }.metadata(&bytes);
+        if MetadataView::parse(&bytes).is_ok() {
+            let copy = copy.unwrap();
+            prop_assert_eq!(MetadataView::parse(&copy).unwrap().replicated_from, Some("east"));
+            prop_assert_eq!(source_positions(&copy).collect::<Vec<_>>(), [(3, 4)]);
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::permission::{NamespaceOperation, Permission, Resource, TopicOperation};
 use super::principal::Principal;
 use crate::namespace::{AuthAction, Namespaces, Policies, SubscriptionAuthMode};
+use crate::replication::is_replicator;
 use crate::topic::compaction;
 use crate::transaction::COORDINATOR_TOPIC;
 use geminga_common::names::{SubscriptionName, TopicName};
@@ -134,6 +135,7 @@ fn may_use_subscription(policies: &Policies, role: &str, subscription: &Subscrip
     let listed = policies.auth_policies.subscription_auth_roles.get(subscription.as_str());
     // The compacted view may be the only copy of its messages, so only administrators may delete it.
     subscription.as_str() != compaction::SUBSCRIPTION
+        && !is_replicator(subscription.as_str())
         && listed.is_none_or(|roles| admits(roles, role))
         && match policies.subscription_auth_mode {
             SubscriptionAuthMode::None => true,

@@ -9,6 +9,7 @@
 //! | `object_store` | deletes objects that no topic refers to |
 //! | `side_ledgers` | deletes side ledgers that were never completed |
 //! | `non_persistent` | frees non-persistent topics whose clients did not return after an unload |
+//! | `replicated_topics` | keeps replicated topics loaded |
 //! | `unloaded_topics` | applies policies to topics that are not loaded |
 
 mod bookies;
@@ -17,6 +18,7 @@ mod metadata_changes;
 pub(crate) mod non_persistent;
 mod object_store;
 pub(crate) mod orphans;
+mod replicated_topics;
 mod side_ledgers;
 pub(crate) mod unloaded_topics;
 
@@ -87,6 +89,7 @@ pub(crate) fn start(
         None => spawn(topics, "find offloaded ledgers", log, stop, object_store::warn_if_needed(storage())),
     }
     spawn(topics, "unloaded topics", log, draining, unloaded_topics::scan_periodically(topics.clone()));
+    spawn(topics, "replicated topics", log, draining, replicated_topics::keep_loaded(topics.clone()));
     spawn(topics, "non-persistent topics", log, draining, non_persistent::sweep_periodically(topics.clone()));
     spawn(topics, "tenant usage", log, draining, usage.clone().run());
     spawn(

@@ -1,6 +1,7 @@
 //! A broker's in-memory copies of the tenant, namespace, partitioned-topic and topic-policy records, and the
 //! tasks that keep them up to date.
 
+use super::cluster_records::{ClusterRecords, RemoteClusters};
 use super::partitioned::PartitionedTopicMetadata;
 use super::placement_records::{PlacementPolicies, PlacementRecords};
 use super::policies::{Policies, Tenant};
@@ -23,6 +24,7 @@ pub(super) struct Caches {
     pub(super) groups: Arc<RecordCache<ResourceGroup>>,
     pub(super) placement: Arc<RecordCache<PlacementPolicies>>,
     pub(super) settings: Arc<RecordCache<BrokerSettings>>,
+    pub(super) clusters: Arc<RecordCache<RemoteClusters>>,
     changes: watch::Sender<u64>,
 }
 
@@ -42,6 +44,7 @@ impl Caches {
             groups: RecordCache::new(keys.resource_groups_prefix()),
             placement: RecordCache::new(PlacementRecords::key(keys)),
             settings: RecordCache::new(SettingRecords::key(keys)),
+            clusters: RecordCache::new(ClusterRecords::key(keys)),
             changes: watch::Sender::new(0),
         });
         let notify = || {
@@ -56,6 +59,7 @@ impl Caches {
         caches.groups.start(store, tasks, notify()).await?;
         caches.placement.start(store, tasks, || ()).await?;
         caches.settings.start(store, tasks, notify()).await?;
+        caches.clusters.start(store, tasks, notify()).await?;
         Ok(caches)
     }
 

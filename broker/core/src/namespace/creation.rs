@@ -6,6 +6,7 @@
 
 use super::policies::Policies;
 use super::policy_values::TopicType;
+use crate::config::Config;
 use geminga_common::names::TopicName;
 
 /// Why a topic may not be loaded or created under its name.
@@ -57,6 +58,8 @@ impl AutoCreation {
 pub struct Defaults {
     /// The cluster's name.
     pub cluster: String,
+    /// The name by which other clusters and the REST API know this cluster.
+    pub replication_name: String,
     /// Number of bundles of a new namespace.
     pub bundles: u32,
 }
@@ -65,7 +68,11 @@ impl Defaults {
     /// Pulsar's defaults for a cluster.
     #[must_use]
     pub fn of_cluster(cluster: &str) -> Self {
-        Self { cluster: cluster.to_owned(), bundles: 4 }
+        Self { cluster: cluster.to_owned(), replication_name: cluster.to_owned(), bundles: 4 }
+    }
+
+    pub(crate) fn of(config: &Config) -> Self {
+        Self { replication_name: config.replication_name().to_owned(), ..Self::of_cluster(&config.cluster) }
     }
 }
 

@@ -9,6 +9,7 @@
 //! | `bootstrap` | creation of `public/default` and `pulsar/system` |
 //! | `policies`, `topic_policies`, `policy_values`, `partitioned` | the record types |
 //! | `quota_records` | tenant quotas and resource groups |
+//! | `cluster_records` | the other clusters, and which topics are replicated to them |
 //! | `settings` | dynamic broker settings, which are the defaults of policies |
 //! | `creation` | rules for loading and auto-creating topics |
 //! | `listing` | topic list hash and pattern filter |
@@ -28,6 +29,7 @@ mod bootstrap;
 mod boundaries;
 mod caches;
 mod cas;
+mod cluster_records;
 mod codec;
 mod creation;
 mod error;
@@ -51,6 +53,7 @@ mod topics;
 mod tests;
 
 pub use boundaries::Boundaries;
+pub use cluster_records::{ClusterRecords, RemoteClusters};
 pub use codec::{DecodeError, decode, encode};
 pub use creation::{AutoCreation, Defaults, Metadata, ResolveError, check_load, resolve_metadata};
 pub use error::NamespaceError;

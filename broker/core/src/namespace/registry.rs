@@ -13,6 +13,7 @@ use super::bootstrap::create_builtin;
 use super::boundaries::Boundaries;
 use super::caches::Caches;
 use super::cas::{self, ATTEMPTS, Step};
+use super::cluster_records::ClusterRecords;
 use super::codec::{decode, encode};
 use super::creation::Defaults;
 use super::error::NamespaceError;
@@ -89,6 +90,12 @@ impl Namespaces {
     #[must_use]
     pub fn quotas(&self) -> QuotaRecords<'_> {
         QuotaRecords(self)
+    }
+
+    /// The other clusters.
+    #[must_use]
+    pub fn clusters(&self) -> ClusterRecords<'_> {
+        ClusterRecords(self)
     }
 
     /// The dynamic broker settings.

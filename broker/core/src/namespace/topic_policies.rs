@@ -97,9 +97,12 @@ pub struct TopicPolicies {
     /// Minutes after which a subscription without consumers is deleted; 0 disables deletion.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient_json::opt_int")]
     pub subscription_expiration_minutes: Option<i32>,
-    /// The clusters that hold the topic. Only this cluster can be named.
+    /// The clusters that hold the topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replication_clusters: Option<BTreeSet<String>>,
+    /// Dispatch rate limit of each replicator.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replicator_dispatch_rate: Option<DispatchRate>,
     /// Whether dispatch waits when acknowledgement state cannot be stored. It always does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dispatcher_pause: Option<bool>,

@@ -13,6 +13,7 @@ use crate::namespace::{
     DispatchRate, InactiveDeleteMode, QuotaPolicy, SchemaCompatibility, SubscribeRate, SubscriptionTypeName,
 };
 use crate::quota::Rate;
+use crate::replication::is_replicator;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_broker_storage::managed_ledger::Retention;
 use geminga_broker_storage::managed_ledger::offload::Rules as OffloadRules;
@@ -106,13 +107,15 @@ pub(crate) struct Rates {
     pub(crate) dispatch: Option<Rate>,
     pub(crate) subscribe: Option<SubscribeRate>,
     each_subscription: Option<DispatchRate>,
+    each_replicator: Option<DispatchRate>,
     by_subscription: BTreeMap<String, DispatchRate>,
 }
 
 impl Rates {
     /// The dispatch rate limit of one subscription.
     pub(crate) fn of_subscription(&self, name: &SubscriptionName) -> Option<Rate> {
-        Rate::of_dispatch(self.by_subscription.get(name.as_str()).copied().or(self.each_subscription)?)
+        let each = if is_replicator(name.as_str()) { self.each_replicator } else { self.each_subscription };
+        Rate::of_dispatch(self.by_subscription.get(name.as_str()).copied().or(each)?)
     }
 }
 
@@ -176,6 +179,8 @@ pub(crate) struct TopicPolicies {
     /// Offloaded ledgers are read from the object store even while bookies hold them.
     pub(crate) reads_object_store_first: bool,
     pub(crate) rates: Rates,
+    /// The other clusters that the topic is replicated to.
+    pub(crate) replication_targets: Vec<String>,
     pub(crate) dispatch: DispatchConfig,
     pub(crate) backlog: BacklogRules,
     pub(crate) offload: OffloadRules,

@@ -60,6 +60,7 @@ impl PolicyResolver {
             |t| t.auto_subscription_creation,
             |n| n.auto_subscription_creation.as_ref().map(|own| own.allow_auto_subscription_creation),
         );
+        let replication_targets = self.namespaces.clusters().targets(name);
         TopicPolicies {
             limits: levels.limits(),
             encryption_required: levels.namespace.is_some_and(|n| n.encryption_required),
@@ -70,7 +71,8 @@ impl PolicyResolver {
             auto_create_subscriptions: auto_create.unwrap_or(true),
             subscription_types: levels.subscription_types(),
             subscription_expiry_ms: levels.subscription_expiry_ms(),
-            inactive: levels.inactive().filter(|_| name.is_persistent()),
+            inactive: levels.inactive().filter(|_| name.is_persistent() && replication_targets.is_empty()),
+            replication_targets,
             cursor_write_interval: levels.mark_delete_interval().max(self.cursor_write_interval),
             reads_object_store_first: levels.read_priority() == Some(ReadPriority::TieredStorageFirst),
             rates: levels.rates(&self.cluster),
@@ -197,6 +199,8 @@ impl Levels<'_> {
                 |t| t.subscription_dispatch_rate,
                 |n| n.subscription_dispatch_rate.get(cluster).copied(),
             ),
+            each_replicator: self
+                .first(|t| t.replicator_dispatch_rate, |n| n.replicator_dispatch_rate.get(cluster).copied()),
             by_subscription: self.topic.map(|t| t.dispatch_rate_by_subscription.clone()).unwrap_or_default(),
         }
     }

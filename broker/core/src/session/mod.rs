@@ -23,9 +23,11 @@ use crate::core::Core;
 use crate::error::TopicError;
 use crate::namespace::ownership::{BundleOwner, Member};
 use crate::namespace::{DomainMode, NamespaceError, Pattern, TopicListWatcher};
+use crate::replication::is_replicator;
 use crate::schema::{SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema};
 use crate::topic::{Attach, Client, ConsumerSpec, InTransaction, ProducerSpec, SeekTarget};
 use geminga_common::ids::TransactionId;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
 use geminga_common::{span, trace::traced};
 use std::sync::Arc;
@@ -100,7 +102,16 @@ impl Session {
 
     /// Checks that a producer is still allowed. Call this when [`Core::access_changes`] is notified.
     pub fn recheck_producer(&self, producer: &Producer) -> Result<(), TopicError> {
-        self.check_topic(TopicOperation::Produce, producer.topic())
+        self.check_producer(producer.topic(), &producer.name)
+    }
+
+    /// A replicator moves subscriptions and speaks for other producers, so it must administer the tenant.
+    fn check_producer(&self, topic: &TopicName, producer: &str) -> Result<(), TopicError> {
+        if !is_replicator(producer) {
+            return self.check_topic(TopicOperation::Produce, topic);
+        }
+        self.check(Permission::TenantAdmin, &Resource::Topic(topic.clone()))?;
+        self.core.topics.context.namespaces.clusters().names().check_producer(producer)
     }
 
     /// Checks that a consumer is still allowed. Call this when [`Core::access_changes`] is notified.
@@ -217,7 +228,13 @@ impl Session {
         mut spec: ProducerSpec,
         schema: Option<&SchemaData>,
     ) -> Result<Producer, TopicError> {
-        self.check_topic(TopicOperation::Produce, name)?;
+        self.check_producer(name, &spec.name)?;
+        let is_replicator = is_replicator(&spec.name);
+        if is_replicator {
+            self.core.topics.context.level.require(Level::REPLICATION, "geo-replication").await?;
+            // Each copy is still checked if the namespace requires encryption.
+            spec.encrypted = true;
+        }
         if let Some(subscription) = &spec.initial_subscription {
             self.check_subscription(TopicOperation::Subscribe, name, subscription)?;
         }
@@ -230,7 +247,11 @@ impl Session {
         }
         spec.client = context.quotas.admit(name.namespace().tenant(), &spec.client).await?;
         let topic = self.core.topics.open_or_auto_create(name).await?;
-        let schema_version = schemas::for_producer(&self.core, name, schema).await?;
+        let schema_version = match schema {
+            // A replicator registers the schemas of its messages one by one.
+            None if is_replicator => None,
+            schema => schemas::for_producer(&self.core, name, schema).await?,
+        };
         let admitted = self.attach(&*spec.client, || topic.add_producer(spec.clone())).await?;
         let budget = context.quotas.budget_of(name.namespace().tenant());
         let admitted = admitted.ok_or(TopicError::ProducerBusy(spec.name))?;

@@ -6,6 +6,7 @@
 
 use crate::dispatch::ConsumerKey;
 use crate::quota::{BudgetShare, PublishPermit};
+use crate::replication::{Marker, source_cluster};
 use crate::reply::Reply;
 use crate::schema::SchemaVersion;
 use crate::topic::snapshot::ConsumerStats;
@@ -62,7 +63,9 @@ impl Producer {
         self.is_waiting = false;
     }
 
-    pub(super) fn topic(&self) -> &TopicName {
+    /// The name of the producer's topic.
+    #[must_use]
+    pub fn topic(&self) -> &TopicName {
         self.topic.name()
     }
 
@@ -89,6 +92,13 @@ impl Producer {
         permit: PublishPermit,
     ) {
         self.topic.publish(self.key, transaction, entries, rejection, permit);
+    }
+
+    /// Passes a marker to the topic if this producer is a replicator. Call it once all earlier sends are stored.
+    pub fn marker(&self, marker: Marker) {
+        if let Some(cluster) = source_cluster(&self.name) {
+            self.topic.marker(cluster.to_owned(), marker);
+        }
     }
 
     /// Removes the producer. `reply`, if given, is called after the producer's last receipt.

@@ -5,7 +5,8 @@ use super::compaction;
 use super::message::Message;
 use super::request::AdminRequest;
 use super::snapshot::{OldestBacklog, QuotaSnapshot, RulesSnapshot, Snapshot, SubscriptionSnapshot};
-use super::subscriptions::{self, admin, browse, delayed_admin};
+use super::subscriptions::replication::flag;
+use super::subscriptions::{self, admin, browse, delayed_admin, replication};
 use super::task::{RecordChange, TopicTask};
 use crate::error::TopicError;
 use crate::reply::Reply;
@@ -47,10 +48,9 @@ impl TopicTask {
             AdminRequest::SetSubscriptionProperties(name, properties, reply) => {
                 admin::set_properties(subs, topic, name, properties, reply);
             }
+            AdminRequest::SetReplicated(name, on, reply) => flag::set(subs, topic, &name, on, reply),
             AdminRequest::Peek(name, nth, reply) => admin::peek(subs, topic, &name, nth, reply),
-            AdminRequest::ReadBacklog(name, from, reply) => {
-                admin::read_backlog(subs, topic, &name, from, reply)
-            }
+            AdminRequest::ReadBacklog(name, at, reply) => admin::read_backlog(subs, topic, &name, at, reply),
             AdminRequest::FindIndex(index, reply) => topic.find_by_index(index, reply),
             AdminRequest::LastMessage(reply) => subscriptions::last_message(subs, topic, None, reply),
             AdminRequest::Entry(position, reply) => topic.read_entry(position, reply),
@@ -122,6 +122,10 @@ impl TopicTask {
             let text = "Topic has active producers/subscriptions";
             return reply.send(Err(TopicError::Precondition(text.to_owned())));
         }
+        if !self.topic.policies.replication_targets.is_empty() && !force {
+            let text = "the topic is replicated. Limit its replication policy to this cluster first";
+            return reply.send(Err(TopicError::Precondition(text.to_owned())));
+        }
         // Refuse new clients from now on, so that no message is confirmed and then deleted.
         self.topic.closing = true;
         self.close_clients(&TopicError::NotReady);
@@ -166,6 +170,7 @@ impl TopicTask {
             created_ms: topic.log.created_ms(),
             properties: topic.log.properties().clone(),
             subscriptions,
+            replicators: replication::snapshot(&self.subscriptions, topic),
             quota: QuotaSnapshot {
                 size_limit: rules.size.map(|quota| quota.limit),
                 age_limit_ms: rules.age.map(|quota| quota.limit),

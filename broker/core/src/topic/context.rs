@@ -8,6 +8,7 @@ use crate::metrics::BrokerMetrics;
 use crate::namespace::Namespaces;
 use crate::policies::PolicyResolver;
 use crate::quota::Quotas;
+use crate::replication;
 use crate::schema::SchemaRegistry;
 use crate::transaction::Transport;
 use geminga_common::clock::{Clock, Mono};
@@ -36,11 +37,12 @@ pub(crate) struct TopicContext {
     /// Cancelled when the broker starts to shut down.
     pub(crate) draining: CancellationToken,
     pub(crate) policies: PolicyResolver,
-    /// Used only to remove the metadata of a deleted topic.
+    /// Used only by replicators, and to remove the metadata of a deleted topic.
     pub(crate) namespaces: Namespaces,
     pub(crate) schemas: SchemaRegistry,
     pub(crate) quotas: Quotas,
     pub(crate) formats: EntryFormats,
+    pub(crate) replication: Option<Arc<dyn replication::Transport>>,
     pub(crate) level: LevelWatch,
     /// Set when the core starts, because it needs the table of topics.
     pub(crate) transaction_transport: OnceLock<Box<dyn Transport>>,

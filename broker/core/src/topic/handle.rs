@@ -6,11 +6,13 @@ use super::request::{
     AdminRequest, Admitted, Attach, ConsumerRequest, ConsumerSpec, InTransaction, NewEntry, ProducerKey,
     ProducerSpec, Rejection,
 };
+use super::subscriptions::replication::markers;
 use super::suspended::SuspendedClients;
 use crate::dispatch::ConsumerKey;
 use crate::error::TopicError;
 use crate::mailbox::Mailbox;
 use crate::quota::PublishPermit;
+use crate::replication::Marker;
 use crate::reply::Reply;
 use crate::transaction::{Request, Response};
 use geminga_bookie_client::registry::suspects::Suspect;
@@ -78,6 +80,13 @@ impl TopicHandle {
         permit: PublishPermit,
     ) {
         self.mailbox.put(Message::Publish(Publish { producer, transaction, entries, rejection, permit }));
+    }
+
+    pub(crate) fn marker(&self, from: String, marker: Marker) {
+        self.mailbox.put(Message::Subscriptions(Box::new(move |subs, topic| {
+            markers::received(subs, topic, &from, marker);
+            Ok(())
+        })));
     }
 
     pub(crate) fn remove_producer(&self, producer: ProducerKey, reply: Option<Reply<()>>) {

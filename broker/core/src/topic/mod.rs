@@ -6,7 +6,7 @@
 //! | `handle`, `message` | the handle, and the messages that it sends |
 //! | `task`, `admin` | the task, which routes messages to the parts below |
 //! | `publisher` | producers, appends, receipts, deduplication, publish rates |
-//! | `subscriptions` | consumers, delivery, acknowledgements, seeks, filters |
+//! | `subscriptions` | consumers, delivery, acknowledgements, seeks, filters, replicators |
 //! | `retention` | TTL, backlog quotas, trimming |
 //! | `offloader` | uploads to the object store, release of bookie copies |
 //! | `compaction` | the compacted view |
@@ -54,5 +54,6 @@ pub use handle::TopicHandle;
 pub use request::*;
 pub use sink::*;
 pub(crate) use subscriptions::is_expiry_due;
+pub use subscriptions::replication::{Attachment, Replicator};
 pub use subscriptions::unacked_runs::{BacklogRange, UnackedRuns};
 pub(crate) use suspended::SuspendedClients;

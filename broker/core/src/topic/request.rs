@@ -109,7 +109,8 @@ pub struct InTransaction {
 }
 
 /// A send that the protocol rejected. Clients expect answers in send order, so the topic sends this error
-/// only after it has answered the earlier sends.
+/// only after it has answered the earlier sends. A replicator's marker, which is not stored either, is answered
+/// in the same way.
 pub struct Rejection {
     /// Drop the producer's later sends, and close it after the answer.
     pub closes_producer: bool,
@@ -174,7 +175,7 @@ pub struct ConsumerSpec {
     pub allow_out_of_order: bool,
     /// The consumer's epoch, repeated in deliveries.
     pub epoch: Option<u64>,
-    /// Marks a new subscription as replicated.
+    /// Marks the subscription as replicated.
     pub replicated: bool,
     /// Read the compacted view of the topic.
     pub reads_compacted: bool,
@@ -320,6 +321,8 @@ pub enum AdminRequest {
     ExpireTo(SubscriptionName, ExpireLimit, Reply<u64>),
     /// Replaces a subscription's properties.
     SetSubscriptionProperties(SubscriptionName, BTreeMap<String, String>, Reply<()>),
+    /// Turns the replication of a subscription on or off.
+    SetReplicated(SubscriptionName, bool, Reply<()>),
     /// Stops accepting messages permanently, and returns the last position.
     Terminate(Reply<Option<Position>>),
     /// Acknowledges all entries on all subscriptions and deletes them, regardless of retention.

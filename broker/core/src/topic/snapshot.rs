@@ -10,6 +10,7 @@ use crate::dispatch::{ConsumerKey, DispatcherStats, SubscriptionType, WaitReason
 pub use crate::policies::Exceeded;
 use crate::policies::Rates;
 use crate::quota::RateScope;
+use crate::replication::{ReplicatorSnapshot, is_replicator};
 use crate::transaction::{BufferCounts, CoordinatorStats, OpenTransaction};
 use geminga_broker_storage::managed_ledger as ml;
 use geminga_broker_storage::managed_ledger::offload::LedgerTotals;
@@ -27,7 +28,9 @@ pub struct Snapshot {
     pub oldest_backlog: Option<OldestBacklog>,
     pub created_ms: u64,
     pub properties: BTreeMap<String, String>,
+    /// Includes the subscriptions of replicators.
     pub subscriptions: Vec<SubscriptionSnapshot>,
+    pub replicators: Vec<ReplicatorSnapshot>,
     pub quota: QuotaSnapshot,
     pub offload: OffloadSnapshot,
     pub compaction: CompactionSnapshot,
@@ -42,6 +45,11 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// The subscriptions that do not belong to replicators.
+    pub fn user_subscriptions(&self) -> impl Iterator<Item = &SubscriptionSnapshot> {
+        self.subscriptions.iter().filter(|sub| !is_replicator(sub.name.as_str()))
+    }
+
     /// The stable name of the reason why publishing is blocked or slowed, if it is.
     #[must_use]
     pub fn publish_wait(&self) -> Option<&'static str> {

@@ -20,7 +20,7 @@ use super::quota_rollover::QuotaRollover;
 use super::request::{Admitted, Attach, ProducerSpec};
 use super::retention::Retention;
 use super::state::{TopicState, configure_log};
-use super::subscriptions::{self, Delivery, Expiry, Subscriptions};
+use super::subscriptions::{self, Delivery, Expiry, Subscriptions, replication};
 use super::suspended::SuspendedClients;
 use super::transactions::{StoredState, Transactions};
 use crate::error::TopicError;
@@ -206,6 +206,7 @@ impl TopicTask {
         let draining = self.topic.context.draining.clone();
         // Wake the task once, so that it applies retention and offload policies even if no client ever comes.
         self.mailbox.put(Message::PoliciesChanged);
+        replication::reconcile(&mut self.subscriptions, &mut self.topic);
         while self.phase != Phase::Ended {
             let wait = self.deadline().map(|at| at.saturating_sub(self.topic.mono()));
             let more_to_dispatch = self.delivery.has_more();
@@ -266,6 +267,7 @@ impl TopicTask {
         self.retention.trim(&mut self.topic, &self.subscriptions);
         self.delivery.policies_changed(&self.topic);
         self.subscriptions.policies_changed(&self.topic);
+        replication::reconcile(&mut self.subscriptions, &mut self.topic);
     }
 
     fn handle_message(&mut self, message: Message) {
@@ -360,7 +362,9 @@ impl TopicTask {
             self.settle(Ok(()));
         }
         self.subscriptions.drop_absent_readers(now);
-        self.append();
+        if !replication::holds_appends(&self.subscriptions) {
+            self.append();
+        }
         if let Some(exceeded) = self.retention.enforce(&mut self.topic, &mut self.subscriptions) {
             self.drain_producers(&TopicError::QuotaExceeded(exceeded));
         }
@@ -420,8 +424,11 @@ impl TopicTask {
 
     /// Adds a producer, after creating its initial subscription and recovering the deduplication state.
     fn add_producer(&mut self, mut spec: Box<ProducerSpec>, reply: Reply<Attach<Admitted>>) {
-        if let Err(error) = self.publisher.check_new(&self.topic, &spec) {
-            return reply.send(Err(error));
+        match self.publisher.check_new(&self.topic, &spec) {
+            Ok(()) => {}
+            Err(TopicError::QuotaExceeded(_))
+                if replication::overrides_quota(&self.subscriptions, &spec.name) => {}
+            Err(error) => return reply.send(Err(error)),
         }
         let missing = spec.initial_subscription.take().filter(|name| self.subscriptions.get(name).is_none());
         if missing.is_none() && self.publisher.is_ready() {
@@ -440,8 +447,9 @@ impl TopicTask {
         }
     }
 
+    /// Whether a producer or consumer other than a replicator is connected.
     pub(super) fn has_clients(&self) -> bool {
-        self.publisher.producer_count() > 0 || self.subscriptions.consumer_count() > 0
+        self.publisher.has_local_producers() || self.subscriptions.consumer_count() > 0
     }
 
     fn append(&mut self) {

@@ -4,6 +4,7 @@ mod backlog_analysis;
 mod message_count;
 mod operations;
 mod positions;
+mod replication_stats;
 mod stats;
 mod topic_requests;
 mod topic_stats;

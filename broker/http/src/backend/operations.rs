@@ -377,7 +377,7 @@ impl BrokerApi for Backend {
     fn subscriptions<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, Vec<String>> {
         async move {
             let snapshot = self.snapshot_of(topic).await?;
-            let listed = snapshot.subscriptions.iter().filter(|sub| sub.durable || !topic.is_persistent());
+            let listed = snapshot.user_subscriptions().filter(|sub| sub.durable || !topic.is_persistent());
             Ok(listed.map(|sub| sub.name.to_string()).collect())
         }
         .boxed()

@@ -6,6 +6,7 @@ use crate::stats::{
 };
 use geminga_broker_core::dispatch::SubscriptionType;
 use geminga_broker_core::iso_time::{iso_java, iso_utc};
+use geminga_broker_core::replication::is_replicator;
 use geminga_broker_core::session::Admin;
 use geminga_broker_core::topic::AccessMode;
 use geminga_broker_core::topic::snapshot::{
@@ -19,10 +20,11 @@ fn ratio(part: f64, whole: f64) -> f64 {
 /// Converts a topic's snapshot to Pulsar's topic stats.
 pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
     let now = broker.clock().wall_ms();
-    let subscriptions: Vec<_> = topic.subscriptions.iter().collect();
+    let subscriptions: Vec<_> = topic.user_subscriptions().collect();
+    let publishers = topic.publishing.publishers.iter().filter(|it| !is_replicator(&it.name));
     let [msg_rate_in, msg_throughput_in] = topic.publishing.rates;
     let backlog_size =
-        subscriptions.iter().filter(|sub| sub.durable).map(|sub| sub.backlog_bytes).max().unwrap_or(0);
+        topic.subscriptions.iter().filter(|sub| sub.durable).map(|sub| sub.backlog_bytes).max().unwrap_or(0);
     let oldest = topic.oldest_backlog.as_ref();
     let age = |ms: u64| now.saturating_sub(ms) / 1000;
     let limit = |limit: Option<u64>| limit.map_or(-1, |limit| i64::try_from(limit).unwrap_or(i64::MAX));
@@ -55,12 +57,10 @@ pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
         offload_releases_waiting: topic.offload.releases_waiting,
         storage_rates: topic.storage_rates.clone(),
         publish_rate_limited_times: topic.publishing.throttled_times,
-        publishers: topic.publishing.publishers.iter().map(publisher).collect(),
+        publishers: publishers.map(publisher).collect(),
+        replication: super::replication_stats::by_cluster(topic),
         waiting_publishers: topic.publishing.waiting_producers as u32,
-        subscriptions: subscriptions
-            .into_iter()
-            .map(|sub| (sub.name.to_string(), subscription(sub)))
-            .collect(),
+        subscriptions: subscriptions.iter().map(|sub| (sub.name.to_string(), subscription(sub))).collect(),
         deduplication_status: Some(
             if topic.publishing.deduplicates { "Enabled" } else { "Disabled" }.to_owned(),
         ),

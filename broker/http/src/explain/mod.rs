@@ -3,7 +3,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `facts` | collects the state of one topic |
-//! | `subscription`, `producers`, `storage` | pure rules from that state to findings |
+//! | `subscription`, `replication`, `producers`, `storage` | pure rules from that state to findings |
 //! | `doctor` | the checks of the cluster |
 //!
 //! `docs/troubleshooting.md` lists the causes. Their names are part of the REST API.
@@ -11,6 +11,7 @@
 pub(crate) mod doctor;
 mod facts;
 mod producers;
+mod replication;
 mod storage;
 mod subscription;
 
@@ -34,7 +35,9 @@ pub(crate) async fn topic(
     let mut findings = producers::explain(&facts);
     findings.extend(storage::explain(&facts));
     findings.retain(|finding| only.is_none() || finding.severity >= Severity::Warning);
-    let subscriptions = facts.selected(only).flat_map(|sub| subscription::explain(&facts, sub));
+    let subscriptions = facts.selected(only).flat_map(|sub| {
+        replication::explain(&facts, sub).unwrap_or_else(|| subscription::explain(&facts, sub))
+    });
     let on_topic = |finding| Finding { topic: Some(name.to_string()), ..finding };
     Ok(Diagnosis { findings: subscriptions.chain(findings).map(on_topic).collect() })
 }

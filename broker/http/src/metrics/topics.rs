@@ -1,7 +1,7 @@
 //! Metrics of namespaces, topics and subscriptions.
 
 use super::super::stats::{SubscriptionStats, TopicStats};
-use super::{offload, storage};
+use super::{offload, replication, storage};
 use geminga_broker_core::MetricsLevel;
 use geminga_common::metrics::{Labels, Metric, Page};
 use geminga_common::names::{NamespaceName, TopicName};
@@ -198,6 +198,7 @@ fn add_topics(page: &mut Page, labels: &Labels, topics: &[&TopicStats]) {
         page.add_all(BACKLOG_AGE, labels, *oldest);
     }
     storage::add_topics(page, labels, topics);
+    replication::add_topics(page, labels, topics);
     offload::add_topics(page, labels, topics);
 }
 

@@ -28,7 +28,6 @@ fn of_namespace(rest: &Rest, policies: &Policies, topic_path: &str) -> Option<Va
         "maxProducers" => "maxProducersPerTopic",
         "maxUnackedMessagesOnConsumer" => "maxUnackedMessagesPerConsumer",
         "maxUnackedMessagesOnSubscription" => "maxUnackedMessagesPerSubscription",
-        "replication" => return Some(json!(policies.replication_clusters)),
         // A namespace cannot tell these two values from unset ones.
         "schemaValidationEnforced" if !policies.schema_validation_enforced => return None,
         "subscriptionTypesEnabled" if policies.subscription_types_enabled.is_empty() => return None,

@@ -43,7 +43,7 @@ async fn overrides(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Properti
 async fn runtime(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Properties>> {
     let (settings, defaults) = (rest.namespaces.settings().get(), rest.namespaces.defaults());
     let fixed = [
-        ("clusterName", defaults.cluster.clone()),
+        ("clusterName", defaults.replication_name.clone()),
         ("defaultNumberOfNamespaceBundles", defaults.bundles.to_string()),
         ("maxMessageSize", rest.broker.max_message_size().to_string()),
     ];

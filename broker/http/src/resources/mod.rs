@@ -34,6 +34,7 @@ pub(super) mod produce;
 mod produce_encoding;
 pub(super) mod properties;
 pub(super) mod redrive;
+pub(super) mod replication;
 pub(super) mod resource_groups;
 pub(super) mod schemas;
 pub(super) mod server;

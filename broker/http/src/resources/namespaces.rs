@@ -1,15 +1,14 @@
-//! Namespaces: creation, deletion, topic lists and replication clusters.
+//! Namespaces: creation, deletion and topic lists.
 
 use super::namespace_path;
-use super::policies;
-use crate::extract::{KnownNamespace, policies_of};
+use super::{policies, replication};
+use crate::extract::policies_of;
 use crate::query::{Query, QueryKind};
 use crate::record_schemas::Stored;
 use crate::request::{Request, typed};
-use crate::response::{EmptyOk, Json, NoContent, RestError, RestResult, names};
+use crate::response::{Json, NoContent, RestError, RestResult, names};
 use crate::route::{ANY, DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
-use axum::http::StatusCode;
 use geminga_broker_core::auth::{ALL_POLICIES, NamespaceOperation, Permission, PolicyOperation};
 use geminga_broker_core::namespace::{BundlesData, DomainMode, NamespaceError, Policies};
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
@@ -28,7 +27,7 @@ const MODE: Query = Query::new(
 
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::{Namespace, NamespacePolicy, SuperUser, TenantAdmin};
-    use PolicyOperation::{Read, Write};
+    use PolicyOperation::Read;
     let (at, of_tenant) = (namespace_path, "/admin/v2/namespaces/{tenant}");
     vec![
         Route::new(GET, of_tenant, TenantAdmin, list).doc("List the namespaces of a tenant"),
@@ -43,12 +42,6 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(GET, at("/topics"), Namespace(NamespaceOperation::GetTopics), list_topics)
             .query(&[MODE])
             .doc("List the topics of a namespace"),
-        Route::new(GET, at("/replication"), NamespacePolicy(Read("replication")), replication)
-            .doc("Get the replication clusters"),
-        Route::new(POST, at("/replication"), NamespacePolicy(Write("replication")), set_replication)
-            .body::<BTreeSet<String>>()
-            .doc("Set the replication clusters; only this cluster is accepted"),
-        Route::other_methods::<NamespaceName>(at("/replication"), TenantAdmin),
         Route::unsupported::<NamespaceName>(POST, at("/migration"), SuperUser, "cluster migration"),
     ]
 }
@@ -76,6 +69,7 @@ async fn get(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult<Json<
     check_tenant(rest, name.tenant())?;
     let mut policies = Policies::clone(&*policies_of(rest, name)?);
     policies.is_allow_auto_update_schema.get_or_insert(rest.namespaces.settings().get().schema_auto_update);
+    replication::rename_clusters(&mut policies, |name| rest.namespaces.clusters().names().to_public(name));
     Ok(Json(Stored(policies)))
 }
 
@@ -93,13 +87,15 @@ async fn delete(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult 
 
 async fn create(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let given: Option<Value> = req.json()?;
-    let cluster = &rest.namespaces.defaults().cluster;
     let fresh = rest.namespaces.initial_policies();
     let policies = match given {
         None => fresh,
         Some(value) => {
             let bundles = value.get("bundles").filter(|bundles| !bundles.is_null()).cloned();
             let mut policies: Policies = typed(value)?;
+            replication::rename_clusters(&mut policies, |name| {
+                rest.namespaces.clusters().names().to_stored(name)
+            });
             policies.bundles = match bundles {
                 None => fresh.bundles,
                 Some(_) => checked_bundles(&policies.bundles, fresh.bundles)?,
@@ -111,14 +107,8 @@ async fn create(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult 
             policies
         }
     };
-    let foreign: Vec<&String> = policies.replication_clusters.iter().filter(|c| *c != cluster).collect();
-    if !foreign.is_empty() {
-        let text = format!(
-            "Cluster [{}] is not in the list of allowed clusters list for tenant [{}]",
-            foreign[0],
-            name.tenant()
-        );
-        return Err(RestError::new(StatusCode::FORBIDDEN, text));
+    for clusters in [&policies.replication_clusters, &policies.allowed_clusters] {
+        replication::check_allowed(rest, name.tenant(), &policies.allowed_clusters, clusters)?;
     }
     policies::check_all(rest, &policies).await?;
     super::compaction::check_level(rest, policies.deduplication_enabled, policies.compaction_threshold)
@@ -175,20 +165,4 @@ pub(super) async fn all_topics(
 ) -> Result<BTreeSet<TopicName>, RestError> {
     policies_of(rest, name)?;
     Ok(rest.namespaces.topics(name, mode).await?.into_iter().collect())
-}
-
-async fn replication(_: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult<Json<Vec<String>>> {
-    Ok(names(&namespace.policies.replication_clusters))
-}
-
-async fn set_replication(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult<EmptyOk> {
-    let clusters: BTreeSet<String> = req.body_as()?.unwrap_or_default();
-    if clusters.is_empty() {
-        return Err(RestError::precondition("ClusterIds should not be null or empty"));
-    }
-    if let Some(other) = clusters.iter().find(|c| **c != rest.namespaces.defaults().cluster) {
-        return Err(RestError::new(StatusCode::FORBIDDEN, format!("Invalid cluster id: {other}")));
-    }
-    rest.namespaces.live_policies(name)?;
-    Ok(EmptyOk)
 }

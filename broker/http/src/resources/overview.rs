@@ -50,7 +50,8 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 fn activity(topic: &Snapshot) -> Activity {
-    let (subscriptions, [rate_in, throughput_in]) = (&topic.subscriptions, topic.publishing.rates);
+    let subscriptions: Vec<_> = topic.user_subscriptions().collect();
+    let [rate_in, throughput_in] = topic.publishing.rates;
     Activity {
         topics: 1,
         producers: topic.publishing.publishers.len() as u64,

@@ -13,7 +13,7 @@ use crate::enforced_policies;
 use crate::extract::{KnownNamespace, PolicyTopic};
 use crate::query::{Query, QueryKind};
 use crate::request::{Request, typed};
-use crate::response::{Either, EmptyOk, Json, NoContent, RestError, RestResult};
+use crate::response::{Either, Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{ALL_POLICIES, Permission, PolicyOperation};
@@ -192,6 +192,9 @@ fn refuse_unenforced(list: &[&str], row: &Row, value: &Value) -> Result<(), Rest
 }
 
 async fn check_level(rest: &Rest, row: &Row, value: &Value) -> RestResult<()> {
+    if row.path == "replicatorDispatchRate" {
+        super::replication::require_level(rest).await?;
+    }
     let deduplication = lenient_json::boolean(value).filter(|_| row.path.starts_with("deduplication"));
     let threshold = lenient_json::integer(value).filter(|_| row.path == "compactionThreshold");
     super::compaction::check_level(rest, deduplication, threshold).await
@@ -238,16 +241,12 @@ async fn of_namespace(
     Ok(Either::Left(field.or(default).map(Json)))
 }
 
-async fn set_on_namespace(
-    rest: &Rest,
-    req: &Request,
-    namespace: &KnownNamespace,
-) -> RestResult<Either<NoContent, EmptyOk>> {
+async fn set_on_namespace(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult {
     let row = find(NAMESPACE, req.param("policy"))?;
     let value = submitted(req, row)?;
     // Setting null removes the policy, as in Pulsar.
     if value.is_null() {
-        return set_field(rest, &namespace.name, row, None).await.map(Either::Left);
+        return set_field(rest, &namespace.name, row, None).await;
     }
     if !enforced_policies::NAMESPACE.contains(&row.path) {
         check_type(&namespace.policies, row, &value)?;
@@ -255,8 +254,7 @@ async fn set_on_namespace(
     check_value(rest, enforced_policies::NAMESPACE, row, &value).await?;
     let cluster = &rest.namespaces.defaults().cluster;
     let value = if row.per_cluster { json!({ cluster: value }) } else { value };
-    let done = set_field(rest, &namespace.name, row, Some(value)).await?;
-    Ok(if row.path == "allowedClusters" { Either::Right(EmptyOk) } else { Either::Left(done) })
+    set_field(rest, &namespace.name, row, Some(value)).await
 }
 
 async fn remove_from_namespace(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult {
@@ -345,7 +343,7 @@ async fn remove_from_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &Poli
 
 pub(super) fn refuse_global(req: &Request) -> RestResult<()> {
     if req.flag(GLOBAL) {
-        return Err(RestError::not_implemented("global topic policies (there is no geo-replication)"));
+        return Err(RestError::not_implemented("global topic policies (set the policy in each cluster)"));
     }
     Ok(())
 }
@@ -386,12 +384,14 @@ async fn clear_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult 
         Ok(())
     };
     rest.namespaces.update_topic_record(topic, clear).await?;
+    super::replication::announce(rest, topic.namespace(), Some(topic)).await?;
     Ok(NoContent)
 }
 
 /// Fields of a namespace's policies record that `policy_table` does not list, but that may be set when the
 /// namespace is created.
 const OTHERS: &[&str] = &[
+    "allowed_clusters",     // checked by the caller
     "auth_policies",        // stored, as in Pulsar with authorization off
     "backlog_quota_map",    // enforced
     "bundles",              // checked by the caller
@@ -413,8 +413,9 @@ pub(super) async fn check_all(rest: &Rest, policies: &Policies) -> Result<(), Re
             Some(row) => {
                 check_value(rest, enforced_policies::NAMESPACE, row, value).await?;
                 if let Some(other) = other_cluster(rest, value).filter(|_| row.per_cluster) {
+                    let other = rest.namespaces.clusters().names().to_public(other);
                     return Err(RestError::precondition(format!(
-                        "{field} names the unknown cluster {other}"
+                        "{field} names the cluster {other}; only this cluster's rates can be set here"
                     )));
                 }
             }

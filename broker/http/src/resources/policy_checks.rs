@@ -2,7 +2,6 @@
 
 use crate::response::RestError;
 use crate::state::Rest;
-use axum::http::StatusCode;
 use geminga_broker_core::namespace::{TopicType, lenient_json};
 use serde_json::Value;
 
@@ -22,8 +21,6 @@ pub(super) enum Check {
     SubscriptionExpiration,
     /// From 0 to the broker's limit.
     MessageSize,
-    /// A list of clusters that names only this one.
-    ThisCluster,
     Retention,
     Persistence,
     AutoTopicCreation,
@@ -56,7 +53,6 @@ pub(super) fn check(rest: &Rest, rule: Check, value: &Value) -> Result<(), RestE
         Check::NotNegative(_) | Check::OffOrMore(_) | Check::OffloadSeconds => Ok(()),
         Check::Ttl | Check::SubscriptionExpiration => Ok(()),
         Check::MessageSize => check_message_size(number(value)?, rest.broker.max_message_size()),
-        Check::ThisCluster => check_clusters(value, &rest.namespaces.defaults().cluster),
         Check::Offload => check_offload(rest, value),
         Check::Retention => check_retention(field("retentionTimeInMinutes")?, field("retentionSizeInMB")?),
         Check::Persistence => {
@@ -99,15 +95,6 @@ fn check_message_size(size: i64, broker_max: usize) -> Result<(), RestError> {
         "topic-level maxMessageSize must be greater than or equal to 0 and must be smaller than that in the \
          broker-level ({broker_max})"
     )))
-}
-
-fn check_clusters(value: &Value, own: &str) -> Result<(), RestError> {
-    let clusters = value.as_array().ok_or_else(|| RestError::bad_request("expected a list of clusters"))?;
-    match clusters.iter().find(|cluster| *cluster != own) {
-        Some(other) => Err(RestError::new(StatusCode::FORBIDDEN, format!("Invalid cluster id: {other}"))),
-        None if clusters.is_empty() => Err(RestError::precondition("ClusterIds should not be null or empty")),
-        None => Ok(()),
-    }
 }
 
 fn check_auto_topic_creation(value: &Value) -> Result<(), RestError> {

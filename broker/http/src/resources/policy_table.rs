@@ -130,7 +130,6 @@ pub(super) const NAMESPACE: &[Row] = &[
         "dispatcherPauseOnAckStatePersistentEnabled",
         Check::Any,
     ),
-    Row { check: Check::ThisCluster, ..fixed::<Vec<String>>("allowedClusters", "allowed_clusters", false) },
     row::<Stored<OffloadPolicies>>("offloadPolicies", "offload_policies", Check::Offload),
     row::<EmptyObject>("entryFilters", "entryFilters", Check::Any),
     Row {
@@ -208,10 +207,9 @@ pub(super) const TOPIC: &[Row] = &[
         "subscription_expiration_minutes",
         Check::SubscriptionExpiration,
     ),
-    row::<Vec<String>>("replication", "replication_clusters", Check::ThisCluster),
+    row::<Stored<DispatchRate>>("replicatorDispatchRate", "replicator_dispatch_rate", Check::Any),
     row::<bool>("dispatcherPauseOnAckStatePersistent", "dispatcher_pause", Check::Any),
     // A policy whose field name is empty is not stored: it reads as unset, and setting it is refused.
-    row::<Stored<DispatchRate>>("replicatorDispatchRate", "", Check::Any),
     row::<Stored<OffloadPolicies>>("offloadPolicies", "offload", Check::Offload),
     row::<EmptyObject>("entryFilters", "", Check::Any),
     row::<Vec<String>>("shadowTopics", "", Check::Any),

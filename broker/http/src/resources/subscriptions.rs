@@ -1,8 +1,9 @@
 //! Subscriptions of a topic, or of all partitions of a partitioned topic.
 
+use super::replication::require_level;
 use super::topics::{FORCE, each_target, is_partition, or_unused, partitions_of, refuse_partitioned};
 use super::{Properties, topic_path};
-use crate::api::{ApiError, Target};
+use crate::api::{ApiError, StatsOptions, Target};
 use crate::extract::{Extract, LiveTopic};
 use crate::fan_out::FanOut;
 use crate::message;
@@ -13,13 +14,13 @@ use crate::response::{Json, NoContent, Payload, RestError, RestResult};
 use crate::route::{ANY, DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{Permission, TopicOperation};
-use geminga_broker_core::namespace::NamespaceError;
+use geminga_broker_core::namespace::{NamespaceError, lenient_json};
 use geminga_common::names::{SubscriptionName, TopicName};
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-const REPLICATED: Query = Query::flag("replicated", "Replicated subscriptions are refused with 501.");
+const REPLICATED: Query = Query::flag("replicated", "Let the subscription follow in other clusters.");
 
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::Topic;
@@ -64,7 +65,11 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(PUT, at("/properties"), Topic(Subscribe), set_properties)
             .body::<Properties>()
             .doc("Replace the properties"),
-        Route::unsupported::<Subscription>(ANY, replicated, Topic(Consume), "replicated subscriptions"),
+        Route::new(GET, &replicated, Topic(Consume), is_replicated)
+            .doc("Get whether the subscription is replicated, for each partition"),
+        Route::new(POST, &replicated, Topic(Subscribe), set_replicated)
+            .body::<bool>()
+            .doc("Turn the replication of the subscription on or off"),
         Route::refuse::<Subscription>(ANY, at("/*"), Topic(Lookup), RestError::unknown_path()),
         Route::refuse::<LiveTopic>(ANY, unknown, Topic(Lookup), RestError::unknown_path()),
     ]
@@ -155,7 +160,7 @@ async fn list(rest: &Rest, _: &Request, LiveTopic(topic): &LiveTopic) -> RestRes
 async fn create(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> RestResult {
     let body = &PositionBody::of(req)?.unwrap_or_else(PositionBody::latest);
     if req.flag(REPLICATED) {
-        return Err(RestError::not_implemented("replicated subscriptions"));
+        require_level(rest).await?;
     }
     let partitioned = partitions_of(rest, topic).is_some();
     if !partitioned {
@@ -173,6 +178,9 @@ async fn create(rest: &Rest, req: &Request, Subscription { topic, name }: &Subsc
     let created = each_target(rest, topic, |owners, target| async move {
         match owners.create_subscription(&target, name, body).await {
             Err(ApiError::Conflict(_)) => Ok(false),
+            Ok(()) if req.flag(REPLICATED) => {
+                Ok(owners.set_replicated(&target, name, true).await.map(|()| true)?)
+            }
             other => Ok(other.map(|()| true)?),
         }
     });
@@ -185,6 +193,36 @@ async fn create(rest: &Rest, req: &Request, Subscription { topic, name }: &Subsc
 async fn delete(rest: &Rest, req: &Request, subscription: &Subscription) -> RestResult {
     where_subscribed(rest, subscription, |owners, target| async move {
         owners.delete_subscription(&target, &subscription.name, req.flag(FORCE)).await
+    })
+    .await?;
+    Ok(NoContent)
+}
+
+async fn is_replicated(
+    rest: &Rest,
+    _: &Request,
+    subscription: &Subscription,
+) -> RestResult<Json<BTreeMap<String, bool>>> {
+    let found = where_subscribed(rest, subscription, |owners, topic| async move {
+        match owners
+            .topic_stats(&topic, StatsOptions::default())
+            .await?
+            .subscriptions
+            .get(subscription.name.as_str())
+        {
+            Some(stats) => Ok((topic.to_string(), stats.replicated)),
+            None => Err(ApiError::SubscriptionNotFound { topic, subscription: subscription.name.clone() }),
+        }
+    });
+    Ok(Json(found.await?.into_iter().collect()))
+}
+
+async fn set_replicated(rest: &Rest, req: &Request, subscription: &Subscription) -> RestResult {
+    let on = lenient_json::boolean(&req.json_required()?);
+    let on = on.ok_or_else(|| RestError::bad_request("the body must be true or false"))?;
+    require_level(rest).await?;
+    where_subscribed(rest, subscription, |owners, target| async move {
+        owners.set_replicated(&target, &subscription.name, on).await
     })
     .await?;
     Ok(NoContent)

@@ -1,5 +1,6 @@
 //! REST routes that list, read, create, update and delete tenants.
 
+use super::replication;
 use crate::query::Query;
 use crate::record_schemas::Stored;
 use crate::request::Request;
@@ -33,7 +34,8 @@ async fn list(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Vec<String>>>
 async fn get(rest: &Rest, _: &Request, tenant: &TenantName) -> RestResult<Json<Stored<Tenant>>> {
     let record =
         rest.namespaces.tenant(tenant).ok_or_else(|| RestError::not_found("Tenant does not exist"))?;
-    Ok(Json(Stored(Tenant::clone(&record))))
+    let allowed_clusters = replication::to_public(rest, &record.allowed_clusters);
+    Ok(Json(Stored(Tenant { allowed_clusters, ..Tenant::clone(&record) })))
 }
 
 async fn create(rest: &Rest, req: &Request, tenant: &TenantName) -> RestResult {
@@ -42,7 +44,11 @@ async fn create(rest: &Rest, req: &Request, tenant: &TenantName) -> RestResult {
 }
 
 async fn update(rest: &Rest, req: &Request, tenant: &TenantName) -> RestResult {
-    rest.namespaces.update_tenant(tenant, &checked(rest, req)?).await?;
+    let record = checked(rest, req)?;
+    for namespace in rest.namespaces.namespaces_of(tenant) {
+        replication::check_still_allowed(rest, &namespace, &record.allowed_clusters)?;
+    }
+    rest.namespaces.update_tenant(tenant, &record).await?;
     Ok(NoContent)
 }
 
@@ -62,11 +68,11 @@ fn checked(rest: &Rest, req: &Request) -> Result<Tenant, RestError> {
     if record.allowed_clusters.is_empty() {
         return Err(RestError::precondition("Clusters cannot be null"));
     }
-    if record.allowed_clusters.iter().any(|cluster| *cluster != rest.namespaces.defaults().cluster) {
+    if record.allowed_clusters.iter().any(|cluster| !rest.namespaces.clusters().exists(cluster)) {
         return Err(RestError::precondition("Clusters do not exist"));
     }
     if record.admin_roles.iter().any(|role| role.trim().is_empty() || role.trim() != role) {
         return Err(RestError::precondition("AdminRoles contains whitespace in the beginning or end."));
     }
-    Ok(record)
+    Ok(Tenant { allowed_clusters: replication::to_stored(rest, &record.allowed_clusters), ..record })
 }

@@ -47,6 +47,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         tenant_quotas::routes(),
         resource_groups::routes(),
         namespaces::routes(),
+        crate::resources::replication::routes(),
         permissions::routes(),
         properties::routes(),
         backlog_quotas::routes(),

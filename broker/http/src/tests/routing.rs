@@ -142,7 +142,7 @@ fn openapi_describes_bodies_and_permissions_and_omits_missing_features() {
     assert_eq!(schemas["TopicStats"]["properties"]["msgRateIn"]["type"], "number");
     assert!(topic("compaction")["get"].is_object() && topic("compaction")["put"].is_object());
     assert!(topic("shadowTopics")["get"].is_object() && topic("shadowTopics")["post"].is_null());
-    assert!(topic("subscription/{subscription}/replicatedSubscriptionStatus").is_null());
+    assert!(topic("subscription/{subscription}/replicatedSubscriptionStatus")["get"].is_object());
 }
 
 /// This test also runs every handler, so it catches one that reads a path parameter that its route lacks.

@@ -105,7 +105,7 @@ fn error_of(c: &BaseCommand) -> Option<ServerError> {
 }
 
 async fn secure_server() -> SocketAddr {
-    let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]) };
+    let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]), ..Plugins::default() };
     listen(&TestCore::new(secure_core(&TestCluster::new(1), plugins).await))
 }
 

@@ -30,7 +30,7 @@ use tokio::task::JoinHandle;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn start(cluster: &TestCluster, config: Config) -> TestCore {
-    let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]) };
+    let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]), ..Plugins::default() };
     TestCore::new(Core::start(config, cluster.deps().await, plugins).await.unwrap())
 }
 

@@ -65,7 +65,8 @@ impl Fixture {
         let store = Arc::new(blobs.clone());
         deps.tier =
             Some(Tier::over(store, offload, "test", deps.clock.clone(), Rng::seeded(2), &cluster.tasks));
-        let plugins = Plugins { formats: EntryFormats(vec![Arc::new(FirstByteFormat)]) };
+        let plugins =
+            Plugins { formats: EntryFormats(vec![Arc::new(FirstByteFormat)]), ..Plugins::default() };
         let core =
             Core::start(Config { ledger_entries: 2, ..Config::default() }, deps, plugins).await.unwrap();
         let fixture = Self { cluster, blobs, server: TestCore::new(core), name: topic("story") };

@@ -6,6 +6,7 @@ use super::producers::Producers;
 use super::sequences::{Progress, Sequences};
 use crate::error::TopicError;
 use crate::format::EntryFormats;
+use crate::replication::is_replicator;
 use crate::reply::Reply;
 use crate::topic::continuation::Resume;
 use crate::topic::scan::LogScan;
@@ -222,8 +223,15 @@ async fn replay(
         }
         count += entries.len() as u64;
         for entry in &entries {
-            let Some(((name, sequence), info)) = formats.origin(entry).zip(formats.inspect(entry, false))
-            else {
+            if let Some((key, position)) = formats.source(entry.entry.header.kind, &entry.entry.payload) {
+                let cluster = sequences.producer(&key.into());
+                cluster.stored.accept_copy(position);
+                cluster.used_ms = entry.entry.header.timestamp_ms;
+                continue;
+            }
+            // Any producer can write a replicator's name into its metadata.
+            let origin = formats.origin(entry).filter(|(name, _)| !is_replicator(name));
+            let Some(((name, sequence), info)) = origin.zip(formats.inspect(entry, false)) else {
                 continue;
             };
             let producer = sequences.producer(&name.into());

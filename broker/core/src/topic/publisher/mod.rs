@@ -2,6 +2,7 @@
 //!
 //! A receipt is sent only after the log has reported the entry as durable.
 
+mod copies;
 mod deduplication;
 mod pending_sends;
 mod producers;
@@ -21,6 +22,7 @@ use super::state::TopicState;
 use crate::error::TopicError;
 use crate::meter::Meter;
 use crate::quota::{Amount, Direction, PublishPermit};
+use crate::replication::is_replicator;
 use crate::reply::Reply;
 use bytes::Bytes;
 use deduplication::Deduplication;
@@ -166,6 +168,10 @@ impl Publisher {
         self.producers.len()
     }
 
+    pub(super) fn has_local_producers(&self) -> bool {
+        self.producers.local().next().is_some()
+    }
+
     /// Whether no producer is connected or on its way, and no send is unanswered.
     pub(super) fn is_idle(&self) -> bool {
         let producers = self.producers.len() + self.producers.waiting() + self.storing_epochs.len();
@@ -182,7 +188,8 @@ impl Publisher {
             let text = format!("with deduplication, a producer name may have at most {NAME_MAX} bytes");
             return Err(TopicError::NotAllowed(text));
         }
-        if topic.policies.limits.producers.is_some_and(|max| self.producers.len() as u64 >= max) {
+        let limit = topic.policies.limits.producers.filter(|_| !is_replicator(&spec.name));
+        if limit.is_some_and(|max| self.producers.local().count() as u64 >= max) {
             return Err(TopicError::Limit("Topic reached max producers limit".to_owned()));
         }
         Ok(())
@@ -371,7 +378,10 @@ impl Publisher {
             if topic.context.metrics.publish_spans.admit(now);
             "publish", topic = %topic.name, messages = messages as i64, bytes = bytes as i64
         );
-        let mut last = self.queue(topic, run, name, entries);
+        let mut last = match name {
+            Some(name) if is_replicator(&name) => copies::queue(self, topic, run, entries),
+            name => self.queue(topic, run, name, entries),
+        };
         (last.rejection, last.permit) = (rejection, Some(permit));
         self.pending.push(last, topic);
         self.finish_answered_runs(topic);
@@ -386,6 +396,7 @@ impl Publisher {
         name: Option<Arc<str>>,
         entries: Vec<NewEntry>,
     ) -> Run {
+        let are_copies = name.as_deref().is_some_and(is_replicator);
         let mut known = name
             .as_ref()
             .zip(self.deduplication.as_mut())
@@ -402,8 +413,14 @@ impl Publisher {
                         messages,
                     )
                 };
-                let in_batch = (messages > 1 && ids.highest.is_none()).then(look_up).flatten();
-                if !known.accepted.accept(ids.last(), in_batch, publish_ms, info.chunk) {
+                let is_new = if are_copies {
+                    let source = topic.context.formats.source(Kind::Messages, &payload.clone().into_bytes());
+                    source.is_none_or(|(_, position)| known.accepted.accept_copy(position))
+                } else {
+                    let in_batch = (messages > 1 && ids.highest.is_none()).then(look_up).flatten();
+                    known.accepted.accept(ids.last(), in_batch, publish_ms, info.chunk)
+                };
+                if !is_new {
                     run.duplicates.push(ids);
                     continue;
                 }

@@ -11,6 +11,7 @@
 
 use crate::error::TopicError;
 use crate::meter::Meter;
+use crate::replication::is_replicator;
 use crate::reply::Reply;
 use crate::topic::access_mode::AccessMode;
 use crate::topic::context::Now;
@@ -86,6 +87,11 @@ impl Producers {
     /// The producers that may publish.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Producer> {
         self.members.values()
+    }
+
+    /// Those that are not replicators of other clusters.
+    pub(super) fn local(&self) -> impl Iterator<Item = &Producer> {
+        self.iter().filter(|producer| !is_replicator(&producer.name))
     }
 
     /// The number of producers that may publish.

@@ -1,6 +1,7 @@
 //! The rules that apply to each send: the maximum size and delay, required encryption, and an open transaction.
 
 use super::{Publish, Publisher};
+use crate::replication::is_replicator;
 use crate::topic::request::{InTransaction, NewEntry, Rejection};
 use crate::topic::state::TopicState;
 use crate::transaction::TransactionError;
@@ -19,17 +20,20 @@ pub(in crate::topic) fn publish_allowed(publisher: &mut Publisher, topic: &mut T
         return publisher.publish(topic, publish);
     }
     let Publish { producer, transaction, entries, mut rejection, permit } = publish;
-    let Some(sink) = publisher.producers.get_mut(producer).map(|it| it.spec.sink.clone()) else { return };
+    let Some(sender) = publisher.producers.get_mut(producer) else { return };
+    let (sink, is_replicator) = (sender.spec.sink.clone(), is_replicator(&sender.name));
     let mut allowed = Vec::new();
     for entry in entries {
         let Some(reason) = not_open.clone().or_else(|| refusal(topic, &entry)) else {
             allowed.push(entry);
             continue;
         };
-        let refused = sink.rejection(entry.ids, &reason).unwrap_or_else(|| {
+        let mut refused = sink.rejection(entry.ids, &reason).unwrap_or_else(|| {
             let (sink, ids) = (sink.clone(), entry.ids);
             Rejection { closes_producer: true, respond: Box::new(move || sink.failed(&[ids], &reason)) }
         });
+        // A replicator repeats a refused copy, so no later one may overtake it.
+        refused.closes_producer |= is_replicator;
         if refused.closes_producer {
             rejection = Some(refused);
             break;

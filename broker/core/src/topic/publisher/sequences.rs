@@ -8,6 +8,8 @@
 //! | 3 | repeated message | producers: 1 name, 2 last use (ms since 1970), 3 highest sequence id (optional), 4 unfinished chunked message (optional), 5 highest id found inside a batch (optional) |
 //!
 //! An unfinished chunked message has 1 its sequence id, 2 its publish time and 3 the id of its last stored chunk.
+//! Under the name `pulsar.repl.<cluster>`, fields 3 and 5 are the ledger and entry id that the last copy has in
+//! that cluster.
 
 use crate::dispatch::ChunkRef;
 use bytes::Bytes;
@@ -48,6 +50,16 @@ impl Progress {
     /// The highest sequence id of a complete message.
     pub(super) fn last(&self) -> Option<i64> {
         self.highest.max(self.in_batch)
+    }
+
+    /// Records a copy of another cluster's entry at `source`. Returns `false` if it is a duplicate.
+    pub(super) fn accept_copy(&mut self, source: Position) -> bool {
+        let position = (Some(source.ledger.0 as i64), Some(source.entry.0 as i64));
+        let is_new = position > (self.highest, self.in_batch);
+        if is_new {
+            (self.highest, self.in_batch) = position;
+        }
+        is_new
     }
 
     /// Records an entry that declares the id `sequence`, and whose last message has the id `in_batch` if that

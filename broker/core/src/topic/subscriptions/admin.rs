@@ -3,7 +3,7 @@
 use super::filtering::{self, Filtering};
 use super::subscription::Subscription;
 use super::table::Subscriptions;
-use super::{acks, attach, persist};
+use super::{acks, attach, persist, replication};
 use crate::error::TopicError;
 use crate::filter::FILTER_PROPERTY;
 use crate::reply::Reply;
@@ -49,7 +49,7 @@ pub(in crate::topic) fn create(
     if subs.get(&name).is_some() {
         return reply.send(Err(TopicError::Conflict("Subscription already exists for topic".to_owned())));
     }
-    if let Err(error) = Filtering::of(&properties) {
+    if let Err(error) = replication::check_name(&name).and(Filtering::of(&properties)) {
         return reply.send(Err(error));
     }
     let start = match at {
@@ -68,6 +68,9 @@ pub(in crate::topic) fn delete(
     force: bool,
     reply: Reply<()>,
 ) {
+    if let Err(error) = replication::check_name(&name) {
+        return reply.send(Err(error));
+    }
     if !force && subs.get(&name).is_some_and(|sub| !sub.consumers.is_empty()) {
         let text = "Subscription has active connected consumers";
         return reply.send(Err(TopicError::Precondition(text.to_owned())));
@@ -162,6 +165,9 @@ pub(in crate::topic) fn set_properties(
     properties: BTreeMap<String, String>,
     reply: Reply<()>,
 ) {
+    if let Err(error) = replication::check_name(&name) {
+        return reply.send(Err(error));
+    }
     let Some(sub) = subs.by_name.get_mut(&name) else { return reply.send(Err(not_found(&name))) };
     let changes_filter = properties.get(FILTER_PROPERTY) != sub.properties.get(FILTER_PROPERTY);
     if changes_filter
@@ -175,10 +181,10 @@ pub(in crate::topic) fn set_properties(
     };
     // No consumer may join before the new filter is in effect.
     sub.fenced |= changes_filter;
-    let incarnation = sub.incarnation;
+    let (incarnation, stored) = (sub.incarnation, replication::flag::added_to(properties.clone(), sub));
     let (cursors, resume) = (subs.cursor_log(), subs.resume.clone());
     topic.spawn(format!("properties of {name}"), async move {
-        let result = cursors.update_properties(cursor, properties.clone()).await;
+        let result = cursors.update_properties(cursor, stored).await;
         resume.run(move |subs, _| {
             if let Some(sub) = subs.get_same(&name, incarnation) {
                 sub.fenced &= !changes_filter;

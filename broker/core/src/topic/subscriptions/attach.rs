@@ -2,10 +2,12 @@
 //! answered only after it is in the cursor log.
 
 use super::filtering::{self, Filtering};
+use super::replication;
 use super::subscription::{ConsumerIdentity, Subscription};
 use super::table::{Creating, Subscriptions};
 use crate::dispatch::{ConsumerKey, SubscriptionType};
 use crate::error::TopicError;
+use crate::replication::is_replicator;
 use crate::reply::Reply;
 use crate::topic::request::{Attach, ConsumerSpec, InitialPosition, SeekTarget};
 use crate::topic::sink::ConsumerClosed;
@@ -41,7 +43,7 @@ pub(in crate::topic) fn subscribe(
         let text = "the compacted view can only be read by Exclusive and Failover subscriptions";
         return reply.send(Err(TopicError::NotAllowed(text.to_owned())));
     }
-    if let Err(error) = Filtering::of(&spec.properties) {
+    if let Err(error) = replication::check_name(&spec.subscription).and(Filtering::of(&spec.properties)) {
         return reply.send(Err(error));
     }
     let name = &spec.subscription;
@@ -135,6 +137,7 @@ fn join(
     spec: Box<ConsumerSpec>,
 ) -> Result<Attach<ConsumerKey>, TopicError> {
     let (name, limits) = (spec.subscription.clone(), topic.policies.limits);
+    let consumers = subs.consumer_count();
     let sub = subs.by_name.get_mut(&name).ok_or(TopicError::NotReady)?;
     if sub.is_durable() != spec.durable {
         return Err(TopicError::NotAllowed(
@@ -145,14 +148,18 @@ fn join(
         return Err(TopicError::NotReady);
     }
     filtering::check_consumer(sub, &spec)?;
-    if limits.consumers.is_some_and(|max| subs.by_consumer.len() as u64 >= max) {
+    if limits.consumers.is_some_and(|max| consumers as u64 >= max) {
         return Err(TopicError::ConsumerBusy("Topic reached max consumers limit"));
     }
     if limits.consumers_per_subscription.is_some_and(|max| sub.consumers.len() as u64 >= max) {
         return Err(TopicError::ConsumerBusy("Subscription reached max consumers limit"));
     }
+    let starts_replication = spec.replicated && !sub.replicated && topic.stores_state();
     let attached = sub.add_consumer(topic, spec)?;
     if let Attach::Done(key) = attached {
+        if starts_replication {
+            replication::flag::set(subs, topic, &name, true, Reply::new(drop));
+        }
         subs.awaiting_readers.remove(&name);
         subs.by_consumer.insert(key, name);
     }
@@ -192,6 +199,9 @@ pub(in crate::topic) fn create_initial(
     name: SubscriptionName,
     reply: Reply<()>,
 ) {
+    if let Err(error) = replication::check_name(&name) {
+        return reply.send(Err(error));
+    }
     if !topic.policies.auto_create_subscriptions {
         let text = "cannot create the producer's initial subscription: subscription auto-creation is off";
         return reply.send(Err(TopicError::NotAllowed(text.to_owned())));
@@ -211,8 +221,11 @@ pub(super) fn create(
     if let Some(creating) = subs.creating.get_mut(&name) {
         return creating.replies.push(reply);
     }
-    let count = subs.iter().filter(|sub| sub.is_durable()).count() + subs.creating.len();
-    if topic.policies.limits.subscriptions.is_some_and(|max| count as u64 >= max) {
+    let names = subs.iter().filter(|sub| sub.is_durable()).map(|sub| &sub.name).chain(subs.creating.keys());
+    let count = names.filter(|name| !is_replicator(name.as_str())).count();
+    if !is_replicator(name.as_str())
+        && topic.policies.limits.subscriptions.is_some_and(|max| count as u64 >= max)
+    {
         let text = "Exceed the maximum number of subscriptions of the topic";
         return reply.send(Err(TopicError::NotAllowed(text.to_owned())));
     }
@@ -274,7 +287,7 @@ pub(super) fn delete(
     let Some(sub) = subs.by_name.get_mut(&name) else {
         return reply.send(Err(TopicError::SubscriptionNotFound(name.to_string())));
     };
-    sub.fenced = true;
+    (sub.fenced, sub.is_being_deleted) = (true, true);
     sub.dispatcher.set_fenced(true);
     for (key, consumer) in std::mem::take(&mut sub.consumers) {
         sub.dispatcher.remove_consumer(key, topic.wall_ms());

@@ -5,9 +5,10 @@
 //! without the property counts as idle from the moment at which the topic notices that, so a lost write can only
 //! delay the expiry.
 
-use super::attach;
 use super::subscription::Subscription;
 use super::table::Subscriptions;
+use super::{attach, replication};
+use crate::replication::is_replicator;
 use crate::reply::Reply;
 use crate::topic::context::Now;
 use crate::topic::continuation::Resume;
@@ -67,9 +68,9 @@ pub(crate) fn is_expiry_due(
         && since_ms.is_none_or(|since| since.saturating_add(expiry_ms) <= by_ms)
 }
 
-/// Replicated subscriptions never expire, as in Pulsar. Neither does the marker of lost cursors.
+/// Replicators and replicated subscriptions never expire, as in Pulsar. Neither does the marker of lost cursors.
 fn can_expire(name: &SubscriptionName, is_replicated: bool) -> bool {
-    !is_replicated && name.as_str() != LOST_CURSORS
+    !is_replicated && !is_replicator(name.as_str()) && name.as_str() != LOST_CURSORS
 }
 
 /// Tracks the idle times of a topic's subscriptions.
@@ -130,7 +131,7 @@ impl Expiry {
 /// Writes the subscription's properties together with its idle time.
 fn store(sub: &mut Subscription, cursors: &CursorLog, resume: &Resume<Subscriptions>, topic: &TopicState) {
     let Some(cursor) = sub.cursor else { return };
-    let mut properties = sub.properties.clone();
+    let mut properties = replication::flag::added_to(sub.properties.clone(), sub);
     properties.remove(IDLE_SINCE);
     properties.extend(sub.idle.since_ms.map(|since| (IDLE_SINCE.to_owned(), since.to_string())));
     sub.idle = IdleTime { stored_ms: sub.idle.since_ms, is_stale: false, is_writing: true, ..sub.idle };

@@ -16,6 +16,7 @@
 //! | `acks`, `persist` | applying acknowledgements, and writing them to the cursor log |
 //! | `redelivery_counts` | the stored form of redelivery counts |
 //! | `expiry` | deleting subscriptions that have had no consumer for too long |
+//! | `replication` | replicators and replicated subscriptions |
 //! | `seek` | moving a subscription |
 //! | `browse` | reading and acknowledging without a consumer |
 //! | `admin`, `delayed_admin`, `queries` | administrative changes; delayed messages; stats and the last message id |
@@ -36,6 +37,7 @@ mod persist;
 mod queries;
 mod read_backoff;
 mod redelivery_counts;
+pub(super) mod replication;
 mod seek;
 mod subscribe_rate;
 mod subscription;
@@ -96,5 +98,6 @@ pub(super) fn handle(
 /// The topic's task calls this after dispatch.
 pub(super) fn finish_turn(subs: &mut Subscriptions, topic: &TopicState) {
     backpressure::release_grants(subs, topic);
+    replication::markers::finish_turn(subs, topic);
     persist::persist_due(subs, topic);
 }

@@ -182,11 +182,13 @@ pub(in crate::topic) struct Subscription {
     pub(super) throttle: Throttle,
     /// A seek or a deletion is in progress: nothing is delivered, and consumers and other seeks are refused.
     pub(super) fenced: bool,
+    pub(super) is_being_deleted: bool,
     /// The consumers that the last seek of a non-durable subscription closed. They resume here when they return.
     pub(super) closed_by_seek: Vec<ConsumerIdentity>,
-    /// Pulsar's replicated-subscription flag. It is only stored and shown in stats: there is no
-    /// geo-replication.
+    /// Whether other clusters follow this subscription.
     pub(super) replicated: bool,
+    /// The value of `replicated` with which the cursor was created.
+    pub(super) created_replicated: bool,
     pub(super) properties: BTreeMap<String, String>,
     pub(super) idle: IdleTime,
     pub(super) drops: Option<Box<super::drops::Drops>>,
@@ -226,8 +228,10 @@ impl Subscription {
             saved_counts: Vec::new(),
             throttle,
             fenced: false,
+            is_being_deleted: false,
             closed_by_seek: Vec::new(),
             replicated: false,
+            created_replicated: false,
             properties: BTreeMap::new(),
             idle: IdleTime::default(),
             drops: None,

@@ -2,6 +2,7 @@
 
 use super::expiry::IdleTime;
 use super::redelivery_counts;
+use super::replication::{self, Replication};
 use super::subscribe_rate::SubscribeCounts;
 use super::subscription::Subscription;
 use crate::dispatch::ConsumerKey;
@@ -39,6 +40,8 @@ pub(in crate::topic) struct Subscriptions {
     /// Space that connections have reserved for consumers since the task last woke.
     pub(super) grants: Vec<(ConsumerKey, Box<dyn WriteGrant>)>,
     pub(super) subscribe_counts: SubscribeCounts,
+    /// `None` unless the topic is replicated.
+    pub(super) replication: Option<Box<Replication>>,
     pub(super) cursors: CursorLog,
     pub(super) resume: Resume<Self>,
 }
@@ -58,6 +61,7 @@ impl Subscriptions {
             durable: DurableFloor::default(),
             grants: Vec::new(),
             subscribe_counts: SubscribeCounts::default(),
+            replication: None,
             cursors,
             resume,
         };
@@ -79,8 +83,9 @@ impl Subscriptions {
         self.durable.add(cursor, image.acked.floor);
         let mut sub = Subscription::new(topic, name.clone(), Some(cursor), image.acked);
         sub.idle = IdleTime::take_from(&mut image.properties);
+        sub.replicated = replication::flag::take_from(&mut image.properties).unwrap_or(image.replicated);
+        sub.created_replicated = image.replicated;
         sub.set_properties(image.properties);
-        sub.replicated = image.replicated;
         self.by_name.entry(name).insert_entry(sub).into_mut()
     }
 
@@ -105,8 +110,9 @@ impl Subscriptions {
         self.by_name.get_mut(self.by_consumer.get(&key)?)
     }
 
+    /// The number of consumers, without replicators.
     pub(in crate::topic) fn consumer_count(&self) -> usize {
-        self.by_consumer.len()
+        self.by_consumer.len().saturating_sub(replication::consumer_count(self))
     }
 
     pub(in crate::topic) fn cursor_log(&self) -> CursorLog {
@@ -187,6 +193,7 @@ impl Subscriptions {
                 sub.reading.as_ref().and_then(|reading| reading.grants_until),
             ]
         });
-        deadlines.flatten().chain(self.awaiting_readers.values().copied()).min()
+        let snapshot = self.replication.as_ref().and_then(|replication| replication.wake);
+        deadlines.flatten().chain(snapshot).chain(self.awaiting_readers.values().copied()).min()
     }
 }

@@ -1,0 +1,108 @@
+//! Geo-replication: the types that the core shares with the protocol that carries messages to other clusters.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `names` | the names of clusters, and of replicators' subscriptions and producers |
+//! | `remote_cluster` | the addresses and credentials of another cluster |
+//! | `feed` | the queue from a topic to one of its replicators |
+//! | `snapshots` | the state machine that relates positions in different clusters |
+//!
+//! A topic's own part is in `topic/subscriptions/replication`.
+
+pub(crate) mod feed;
+mod names;
+mod remote_cluster;
+pub(crate) mod snapshots;
+
+pub use crate::topic::{Attachment, Replicator};
+pub use feed::{FeedBudget, Outgoing, Progress};
+pub use names::{ClusterNames, is_replicator, producer_name, source_cluster, target_cluster};
+pub(crate) use names::{PREFIX, subscription_name};
+pub use remote_cluster::{Endpoint, Login, RemoteCluster, TlsFiles, addresses};
+
+use futures::future::BoxFuture;
+use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
+
+/// Carries messages to other clusters.
+pub trait Transport: Send + Sync {
+    /// Copies one topic to one cluster, and retries after every failure. The topic drops the future to stop it.
+    fn replicate(&self, replicator: Replicator) -> BoxFuture<'static, ()>;
+}
+
+/// A control message of replicated subscriptions. It travels between the copies, and is not stored.
+///
+/// Its position is an *end*: it stands for all entries before it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Marker {
+    /// Asks for the end of the receiver's topic, under a unique id.
+    Request(String),
+    /// Answers the request with this id. It follows the sender's messages before that end.
+    Response(String, Position),
+    /// The subscription has consumed everything before this position of the receiver's topic.
+    Update(SubscriptionName, Position),
+}
+
+/// Why a replicator does not send.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Stall {
+    /// The kind of reason.
+    pub cause: StallCause,
+    /// What failed, with its values. The topic's clients can read it, so it must not contain credentials.
+    pub detail: String,
+}
+
+/// The kinds of [`Stall`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StallCause {
+    /// The replicator is starting, or the topic is moving between brokers.
+    Connecting,
+    /// The cluster's record is missing or unusable, or the tenant may not use the cluster.
+    Misconfigured,
+    /// No connection can be made or kept.
+    Unreachable,
+    /// The other cluster refuses the credentials or the role.
+    Unauthorized,
+    /// The topic has other partitions there, and they cannot be adjusted.
+    Partitions,
+    /// The other cluster refuses the schema of the next message.
+    Schema,
+    /// The other cluster refuses the producer or the next message.
+    Refused,
+}
+
+impl StallCause {
+    /// The stable name that stats and explain show.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Connecting => "replication_connecting",
+            Self::Misconfigured => "replication_misconfigured",
+            Self::Unreachable => "replication_unreachable",
+            Self::Unauthorized => "replication_unauthorized",
+            Self::Partitions => "replication_partitions",
+            Self::Schema => "replication_schema",
+            Self::Refused => "replication_refused",
+        }
+    }
+
+    /// A stall of this kind.
+    pub fn with(self, detail: impl ToString) -> Stall {
+        Stall { cause: self, detail: detail.to_string() }
+    }
+}
+
+/// The stats of one replicator. Its backlog is in the stats of its subscription.
+#[derive(Clone, Debug)]
+pub struct ReplicatorSnapshot {
+    /// The cluster that it sends to.
+    pub cluster: String,
+    /// `None` while it is connected.
+    pub stall: Option<Stall>,
+    /// Messages and bytes per second that the other cluster has confirmed.
+    pub rates: [f64; 2],
+    /// The same since the topic was loaded.
+    pub totals: [u64; 2],
+    /// About how old the oldest entry in its backlog is.
+    pub delay_ms: u64,
+}

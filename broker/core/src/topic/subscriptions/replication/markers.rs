@@ -1,0 +1,123 @@
+//! Replicated subscriptions: sends and answers markers, and moves subscriptions as other clusters report.
+
+use super::{Link, Replication, check_name, link_mut};
+use crate::replication::Marker;
+use crate::reply::Reply;
+use crate::topic::compaction::{self, START};
+use crate::topic::state::TopicState;
+use crate::topic::subscriptions::subscription::Subscription;
+use crate::topic::subscriptions::{Subscriptions, acks, attach};
+use geminga_broker_storage::cursor::{CursorImage, LOST_CURSORS};
+use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
+
+/// The most markers that wait for one replicator. The oldest are dropped, and their snapshots time out.
+const WAITING_MAX: usize = 64;
+
+fn send_after(link: &mut Link, end: Position, marker: Marker) {
+    if link.markers.len() == WAITING_MAX {
+        link.markers.pop_front();
+    }
+    link.markers.push_back((end, marker));
+}
+
+fn request_all(replication: &mut Replication, id: &str, end: Position) {
+    replication.links.values_mut().for_each(|link| send_after(link, end, Marker::Request(id.to_owned())));
+}
+
+/// Handles a marker from the cluster `from`. The messages that were sent before it must be stored.
+pub(in crate::topic) fn received(
+    subs: &mut Subscriptions,
+    topic: &mut TopicState,
+    from: &str,
+    marker: Marker,
+) {
+    let end = topic.log.end();
+    // A subscription can only follow between clusters that replicate to each other.
+    let Some(link) = link_mut(subs, from).filter(|_| !topic.closing) else { return };
+    match marker {
+        Marker::Request(id) => send_after(link, end, Marker::Response(id, end)),
+        Marker::Response(id, remote) => {
+            if let Some(replication) = &mut subs.replication
+                && let Some(next) = replication.snapshots.responded(from, &id, remote, end)
+            {
+                request_all(replication, &next, end);
+            }
+        }
+        // A position past the end belongs to an earlier topic of this name.
+        Marker::Update(_, below) if below > end => {}
+        Marker::Update(name, below) => advance(subs, topic, name, below),
+    }
+}
+
+/// Acknowledges all entries before `below`, and creates the subscription if necessary.
+fn advance(subs: &mut Subscriptions, topic: &mut TopicState, name: SubscriptionName, below: Position) {
+    if check_name(&name).is_err() || [LOST_CURSORS, compaction::SUBSCRIPTION].contains(&name.as_str()) {
+        return;
+    }
+    if let Some(sub) = subs.by_name.get_mut(&name) {
+        let old_floor = sub.acks.floor();
+        if sub.is_durable() && !sub.fenced && sub.acks.advance_floor(below, &sub.log(topic)) {
+            acks::after_change(sub, &mut subs.durable, topic, old_floor, topic.now());
+        }
+        return;
+    }
+    let image =
+        CursorImage { replicated: true, ..attach::new_cursor(topic, topic.positions(true).clamp(below)) };
+    let subscription = name.clone();
+    // This may share a creation that is in progress at an earlier position.
+    let created: Reply<()> = subs.resume.reply(move |subs, topic, created| match created {
+        Ok(()) if topic.closing => {}
+        Ok(()) => advance(subs, topic, subscription, below),
+        Err(error) => {
+            tracing::debug!(topic = %topic.name, %subscription, %error, "cannot create a replicated subscription");
+        }
+    });
+    attach::create(subs, topic, name, image, created);
+}
+
+/// Whether a subscription is consumed in this cluster. One that only follows reports nothing back, so that it
+/// does not undo a seek or a deletion in the other cluster.
+fn is_consumed(sub: &Subscription) -> bool {
+    !sub.fenced && (!sub.consumers.is_empty() || sub.counters.last_acked_ms > 0)
+}
+
+/// Starts a snapshot if one is due, and passes the markers that are ready to the replicators.
+pub(in crate::topic) fn finish_turn(subs: &mut Subscriptions, topic: &TopicState) {
+    let Some(replication) = &mut subs.replication else { return };
+    let replicated = || subs.by_name.values().filter(|sub| sub.replicated);
+    let (end, links) = (topic.log.end(), &replication.links);
+    let is_connected = !links.is_empty() && links.values().all(|link| link.connection.is_ok());
+    replication.wake = None;
+    if let Some(lowest) = replicated().map(|sub| sub.floor(topic)).min().filter(|_| is_connected) {
+        replication.snapshots.forget_before(lowest);
+        if replication.snapshots.due(end).is_some_and(|due| due <= topic.mono()) {
+            let id = replication.snapshots.start(links.keys().cloned().collect(), end, topic.mono());
+            request_all(replication, &id, end);
+        }
+        replication.wake = replication.snapshots.due(end);
+    }
+    for (cluster, link) in &mut replication.links {
+        let (Ok(feed), Some(own)) = (&link.connection, subs.by_name.get(&link.subscription)) else {
+            continue;
+        };
+        while let Some((_, marker)) =
+            link.markers.pop_front_if(|(after, _)| end.min(*after) <= own.floor(topic))
+        {
+            feed.push_marker(marker);
+        }
+        if link.updated.len() > 2 * subs.by_name.len() {
+            // Most of these subscriptions were deleted. The others repeat their last update.
+            link.updated.clear();
+        }
+        for sub in replicated().filter(|sub| is_consumed(sub)) {
+            let passed = replication.snapshots.passed(sub.floor(topic));
+            let known = passed.and_then(|snapshot| Some((snapshot.number, *snapshot.remote.get(cluster)?)));
+            // Without a snapshot the update only creates the subscription, so that its messages are kept there.
+            let (number, below) = known.unwrap_or((0, START));
+            if link.updated.insert(sub.incarnation, number) < Some(number) {
+                feed.push_marker(Marker::Update(sub.name.clone(), below));
+            }
+        }
+    }
+}

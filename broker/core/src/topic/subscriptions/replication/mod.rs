@@ -1,0 +1,198 @@
+//! A topic's replicators. Each consumes the durable subscription `pulsar.repl.<cluster>`.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | this one | starts and stops replicators as the policy says |
+//! | `handle` | a replicator's access to its topic |
+//! | `markers` | replicated subscriptions |
+//! | `flag` | turning the replication of a subscription on and off |
+
+pub(in crate::topic) mod flag;
+mod handle;
+pub(in crate::topic) mod markers;
+
+pub use handle::{Attachment, Replicator};
+
+use super::attach;
+use super::table::Subscriptions;
+use crate::error::TopicError;
+use crate::meter::Meter;
+use crate::replication::feed::Feed;
+use crate::replication::snapshots::Snapshots;
+use crate::replication::{
+    Marker, PREFIX, ReplicatorSnapshot, Stall, StallCause, is_replicator, subscription_name, target_cluster,
+};
+use crate::reply::Reply;
+use crate::topic::state::TopicState;
+use geminga_broker_storage::cursor::LOST_CURSORS;
+use geminga_common::clock::Mono;
+use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::DropGuard;
+
+/// The time before a failed read of the policies is repeated.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// The state that only a replicated topic has.
+pub(super) struct Replication {
+    /// By the name of the other cluster.
+    links: BTreeMap<String, Link>,
+    snapshots: Snapshots,
+    /// When the next snapshot is due.
+    pub(super) wake: Option<Mono>,
+    /// The check that precedes the deletion of cursors.
+    removal: Option<DropGuard>,
+}
+
+/// The topic's view of one replicator.
+struct Link {
+    subscription: SubscriptionName,
+    /// `None` until the cursor exists.
+    task: Option<DropGuard>,
+    connection: Result<Arc<Feed>, Stall>,
+    /// Markers that wait until the other cluster has confirmed all entries before their position.
+    markers: VecDeque<(Position, Marker)>,
+    /// For each subscription's incarnation, the number of the last snapshot that it sent on this connection.
+    updated: HashMap<u64, u64>,
+    traffic: Meter<2>,
+    totals: [u64; 2],
+}
+
+impl Link {
+    fn new(subscription: SubscriptionName, now: Mono) -> Self {
+        Self {
+            subscription,
+            task: None,
+            connection: Err(StallCause::Connecting.with("the replicator is starting")),
+            markers: VecDeque::new(),
+            updated: HashMap::new(),
+            traffic: Meter::new(now),
+            totals: [0; 2],
+        }
+    }
+}
+
+fn link_mut<'a>(subs: &'a mut Subscriptions, cluster: &str) -> Option<&'a mut Link> {
+    subs.replication.as_mut()?.links.get_mut(cluster)
+}
+
+fn links(subs: &Subscriptions) -> impl Iterator<Item = (&String, &Link)> {
+    subs.replication.iter().flat_map(|replication| &replication.links)
+}
+
+/// Refuses a name that is reserved for replicators.
+pub(super) fn check_name(name: &SubscriptionName) -> Result<(), TopicError> {
+    if !is_replicator(name.as_str()) {
+        return Ok(());
+    }
+    Err(TopicError::NotAllowed(format!(
+        "subscriptions that start with {PREFIX} belong to replicators; the replication policy manages them"
+    )))
+}
+
+/// Makes the replicators match the policy. Call this at load and after each change of the policies.
+pub(in crate::topic) fn reconcile(subs: &mut Subscriptions, topic: &mut TopicState) {
+    let targets = topic.policies.replication_targets.clone();
+    let has_surplus = !surplus_cursors(subs, &targets).is_empty();
+    if topic.closing || (targets.is_empty() && !has_surplus) {
+        subs.replication = None;
+        return;
+    }
+    let mut replication = subs.replication.take().unwrap_or_else(|| {
+        let snapshots = Snapshots::new(topic.context.new_producer_name());
+        Box::new(Replication { links: BTreeMap::new(), snapshots, wake: None, removal: None })
+    });
+    if replication.links.extract_if(.., |cluster, _| !targets.contains(cluster)).count() > 0 {
+        replication.snapshots.restart();
+    }
+    for cluster in targets {
+        let Some(name) = subscription_name(&cluster) else { continue };
+        let link = replication.links.entry(cluster.clone()).or_insert_with(|| Link::new(name, topic.mono()));
+        match subs.get(&link.subscription) {
+            Some(sub) if link.task.is_none() && !sub.is_being_deleted => {
+                link.task = Some(Replicator::start(topic, subs.resume.clone(), cluster));
+            }
+            None if !subs.creating.contains_key(&link.subscription) => {
+                create_cursor(subs, topic, link.subscription.clone());
+            }
+            _ => {}
+        }
+    }
+    replication.removal = has_surplus.then(|| remove_surplus(subs, topic));
+    subs.replication = Some(replication);
+}
+
+/// A reply that reconciles again after a cursor was created or deleted, and closes the topic if that failed.
+fn then_reconcile(subs: &Subscriptions) -> Reply<()> {
+    let resume = subs.resume.clone();
+    Reply::new(move |result| resume.try_run(|subs, topic| result.map(|()| reconcile(subs, topic))))
+}
+
+fn create_cursor(subs: &mut Subscriptions, topic: &mut TopicState, name: SubscriptionName) {
+    let start = subs.by_name.get(LOST_CURSORS).map_or(topic.log.end(), |marker| marker.floor(topic));
+    let (image, created) = (attach::new_cursor(topic, start), then_reconcile(subs));
+    attach::create(subs, topic, name, image, created);
+}
+
+fn surplus_cursors(subs: &Subscriptions, targets: &[String]) -> Vec<SubscriptionName> {
+    let is_surplus =
+        |name| target_cluster(name).is_some_and(|cluster| targets.iter().all(|it| it != cluster));
+    subs.iter()
+        .filter(|sub| !sub.is_being_deleted && is_surplus(&sub.name))
+        .map(|sub| sub.name.clone())
+        .collect()
+}
+
+/// Deletes the cursors of clusters that the policy no longer names. It reads the policy again first, because
+/// this broker's copy may be older than the one under which the topic's previous owner created them.
+fn remove_surplus(subs: &Subscriptions, topic: &TopicState) -> DropGuard {
+    let (context, name, resume) = (topic.context.clone(), topic.name.clone(), subs.resume.clone());
+    topic.spawn_guarded(format!("remove replicators of {name}"), async move {
+        while context.namespaces.clusters().reload(name.namespace(), Some(&name)).await.is_err() {
+            tokio::time::sleep(RETRY).await;
+        }
+        resume.run(move |subs, topic| {
+            let mut targets = context.namespaces.clusters().targets(&name);
+            targets.extend_from_slice(&topic.policies.replication_targets);
+            for cursor in surplus_cursors(subs, &targets).into_iter().filter(|_| !topic.closing) {
+                tracing::info!(topic = %name, subscription = %cursor, "removing a replicator and its backlog");
+                attach::delete(subs, topic, cursor, None, then_reconcile(subs));
+            }
+        });
+    })
+}
+
+/// Whether appends must wait for a replicator's cursor. After a crash, a new cursor would start behind them.
+pub(in crate::topic) fn holds_appends(subs: &Subscriptions) -> bool {
+    links(subs).any(|(_, link)| link.task.is_none())
+}
+
+/// The number of replicators that are attached as consumers.
+pub(super) fn consumer_count(subs: &Subscriptions) -> usize {
+    links(subs).filter_map(|(_, link)| subs.get(&link.subscription)).map(|sub| sub.consumers.len()).sum()
+}
+
+/// Whether a producer is admitted although the backlog quota is exceeded. Two clusters that have both filled
+/// their quotas during an outage would otherwise refuse each other's replicators forever.
+pub(in crate::topic) fn overrides_quota(subs: &Subscriptions, producer: &str) -> bool {
+    let floor = |link: &Link| subs.get(&link.subscription).map(|sub| sub.acks.floor());
+    is_replicator(producer) && links(subs).any(|(_, link)| floor(link) == subs.lowest_floor())
+}
+
+pub(in crate::topic) fn snapshot(subs: &Subscriptions, topic: &TopicState) -> Vec<ReplicatorSnapshot> {
+    let describe = |(cluster, link): (&String, &Link)| {
+        let floor = subs.get(&link.subscription).map(|sub| sub.floor(topic));
+        let oldest = floor.filter(|floor| *floor < topic.log.end()).and_then(|at| topic.log.entry_time(at));
+        ReplicatorSnapshot {
+            cluster: cluster.clone(),
+            stall: link.connection.as_ref().err().cloned(),
+            rates: link.traffic.rates(topic.mono()),
+            totals: link.totals,
+            delay_ms: oldest.map_or(0, |oldest| topic.wall_ms().saturating_sub(oldest.ms)),
+        }
+    };
+    links(subs).map(describe).collect()
+}
