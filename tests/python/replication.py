@@ -16,6 +16,7 @@ import tempfile
 import threading
 import time
 import traceback
+import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
@@ -58,15 +59,19 @@ def await_progress(publishers: list[Publisher]) -> None:
 
 
 def start_cluster(world: World, etcd: str, name: str) -> Site:
-    """Three bookies and two brokers behind one address. A crash kills the second broker for good."""
+    """Three bookies and two brokers behind one address. A crash kills the second broker, as an owner of `t`."""
     brokers = world.stack.enter_context(cluster(world.binary, etcd))
     settings = {"relay": "true", "lease_ms": "10000", "service_replication_name": name, "service_ledger_entries": "1000"}
     first, second = (brokers.start(**settings) for _ in range(2))
     admin = Admin(first.http)
 
     def crash() -> None:
-        owners = admin("GET", f"persistent/{world.namespace}/t/partitioned-stats")["partitions"].values()
-        assert any(second.http.endswith(it["ownerBroker"]) for it in owners), "the broker owns no partition"
+        partition, broker = f"persistent/{world.namespace}/t-partition-0", second.http.removeprefix("http://")
+        if admin("GET", f"{partition}/stats")["ownerBroker"] != broker:
+            with urllib.request.urlopen(f"{first.http}/lookup/v2/topic/{partition}/bundle") as response:
+                bundle = response.read().decode().strip('"')
+            admin("PUT", f"namespaces/{world.namespace}/{bundle}/unload?destinationBroker={broker}")
+        expect(admin("GET", f"{partition}/stats")["ownerBroker"], broker, "the owner")
         second.kill()
 
     return world.site([first.url, second.url], admin, crash)
@@ -110,6 +115,22 @@ def outage(world: World, etcd: str | None, cut_seconds: int) -> None:
     print(f"      both clusters have the same {sum(it.sent for it in publishers)} messages", flush=True)
 
 
+def takeover(world: World, etcd: str) -> None:
+    """Another broker sends the backlog of a killed one, although no client asks for the topic."""
+    east, west = start_cluster(world, etcd, "east"), world.standalone("west")
+    world.join(east, west)
+    world.set_policy(west, "replication", ["west"])
+    west.link.cut()
+    topic = f"{world.namespace}/t"
+    east.admin("PUT", f"persistent/{topic}/partitions", 16)
+    for index in range(16):
+        east.publish(f"{topic}-partition-{index}", [b"x"])
+    assert east.crash
+    east.crash()
+    west.link.restore()
+    wait_until(lambda: west.admin("GET", f"persistent/{topic}/partitioned-stats")["msgInCounter"] == 16, "all have arrived")
+
+
 def benchmark(world: World, megabytes: int, seconds: int) -> None:
     """Fails unless the rate is reached, and the backlog is gone within 2 s of the last send."""
     servers = [world.server(name, "") for name in ("east", "west")]
@@ -151,7 +172,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=os.path.abspath)
     parser.add_argument("--long", action="store_true", help="cut the link for 60 s")
-    parser.add_argument("--etcd", help="an etcd binary; `outage` then uses clusters instead of standalone servers")
+    parser.add_argument("--etcd", help="an etcd binary; adds `takeover`, and makes `outage` use clusters")
     parser.add_argument("--pulsar", nargs=2, metavar=("URL", "HTTP"), help="a standalone Apache Pulsar on this machine")
     parser.add_argument("--benchmark", type=int, metavar="MB_PER_S", help="only check that replication keeps up with this rate")
     parser.add_argument("--seconds", type=int, default=30, help="the duration of the benchmark")
@@ -159,6 +180,8 @@ def main() -> None:
     args = parser.parse_args()
     cases: dict[str, Callable[[World], None]] = {"outage": lambda world: outage(world, args.etcd, 60 if args.long else 0)}
     cases |= {case.__name__: case for case in WITH_PULSAR + ([] if args.pulsar else ONLY_GEMINGA)}
+    if args.etcd and not args.pulsar:
+        cases["takeover"] = lambda world: takeover(world, args.etcd)
     if args.benchmark:
         cases = {"benchmark": lambda world: benchmark(world, args.benchmark, args.seconds)}
     root = Path(tempfile.mkdtemp(prefix="geminga-replication."))
