@@ -1,7 +1,7 @@
 //! A replicator's cursor, and copies and markers from another cluster. Nothing is sent here;
 //! `tests/python/replication.py` connects real servers.
 
-use super::workbench::{Workbench, entry, pair};
+use super::workbench::{Workbench, entry, pair, raw_entry};
 use geminga_broker_core::dispatch::SubscriptionType::Exclusive;
 use geminga_broker_core::namespace::{InactiveDeleteMode, InactiveTopicPolicies};
 use geminga_broker_core::replication::Marker;
@@ -81,7 +81,7 @@ async fn copy(bench: &Workbench, copies: &[(&str, u64, Option<&str>)]) -> Vec<bo
             properties: property.into_iter().collect(),
             ..Default::default()
         };
-        entry(&[pair("", "v")], metadata)
+        raw_entry(&metadata, b"v")
     });
     producer.publish(entries.collect(), None, producer.reserve(0).await);
     for _ in copies {

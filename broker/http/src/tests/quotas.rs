@@ -29,7 +29,7 @@ async fn a_dispatch_rate_is_inherited_from_the_nearest_level() {
         ("POST", &format!("{T}/t/dispatchRate"), &rate(5), 204, "="),
         ("POST", &format!("{T}/t/subscribeRate"), r#"{"subscribeThrottlingRatePerConsumer":2}"#, 204, "="),
         ("GET", &format!("{T}/t/subscribeRate"), "", 200, r#""ratePeriodInSecond":30"#),
-        ("PUT", "/namespaces/public/n", r#"{"topicDispatchRate":{"c2":{}}}"#, 412, "unknown cluster c2"),
+        ("PUT", "/namespaces/public/n", r#"{"topicDispatchRate":{"c2":{}}}"#, 412, "names the cluster c2"),
         ("PUT", "/namespaces/public/n", r#"{"topicDispatchRate":{"c1":{}}}"#, 204, "="),
     ])
     .await;
