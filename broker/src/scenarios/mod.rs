@@ -134,7 +134,9 @@ impl Server {
             crate::Listeners::plain(pulsar, listen().await),
             geminga_common::connections::ConnectionLimits::NONE,
         );
-        let TestCore { admin, session, .. } = TestCore::new(broker.core.clone());
+        let TestCore { admin, .. } = TestCore::new(broker.core.clone());
+        // The same principal as that of the connections, so that they may use its transactions.
+        let session = Session::unauthenticated(broker.core.clone(), "test".into());
         Self { admin: Backend(admin), session, metadata, address, bookies, switches }
     }
 
