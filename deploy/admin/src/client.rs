@@ -1,6 +1,6 @@
 //! The HTTP client for a broker's REST and WebSocket APIs.
 
-use crate::credentials::{Credentials, Login};
+use crate::credentials::{Credentials, Login, read_token};
 use crate::error::{Refusal, coded};
 use crate::resource::Resource;
 use anyhow::{Result, ensure};
@@ -12,6 +12,7 @@ use reqwest::{
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::error::Error;
 use std::io;
 use std::path::Path;
@@ -35,6 +36,8 @@ pub(crate) type Socket = WebSocketStream<reqwest::Upgraded>;
 pub struct Client {
     http: reqwest::Client,
     credentials: Credentials,
+    /// Whether this is the source of an import, which has its own flags.
+    is_source: bool,
     /// The URL of the first broker, without a trailing slash.
     pub(crate) url: String,
 }
@@ -61,7 +64,26 @@ impl Client {
             builder.tls_certs_only([])
         };
         let url = url.trim_end_matches('/').to_owned();
-        Ok(Self { http: builder.build()?, credentials: credentials.clone(), url })
+        Ok(Self { http: builder.build()?, credentials: credentials.clone(), is_source: false, url })
+    }
+
+    /// A client for the source of an import. It never sends the token in the environment, which is the target's.
+    pub(crate) fn of_source(url: &str, credentials: &Credentials) -> Result<Self> {
+        Ok(Self { is_source: true, ..Self::new(url, credentials)? })
+    }
+
+    fn login(&self) -> Result<Option<Login>> {
+        match &self.credentials.token_file {
+            _ if !self.is_source => self.credentials.login(),
+            Some(path) => Ok(Some(Login::Token(read_token(path, "--from-token-file")?))),
+            None => Ok(None),
+        }
+    }
+
+    /// Pulsar sends some strings without quotes, so a body that is not JSON is returned as a string.
+    pub(crate) async fn get_json_or_text(&self, resource: &Resource) -> Result<Value> {
+        let body = self.body(self.send(Method::GET, resource, |request| request).await?).await?;
+        Ok(serde_json::from_slice(&body).unwrap_or_else(|_| String::from_utf8_lossy(&body).into()))
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, resource: &Resource) -> Result<T> {
@@ -122,12 +144,12 @@ impl Client {
         let mut url = Url::parse(&format!("{}{}", self.url, resource.target()?))?;
         for _ in 0..=REDIRECTS_MAX {
             let request = complete(self.http.request(method.clone(), url.clone()));
-            let request = match self.credentials.login()? {
+            let request = match self.login()? {
                 Some(Login::Token(token)) => request.bearer_auth(token),
                 Some(Login::Basic { user, password }) => request.basic_auth(user, Some(password)),
                 None => request,
             };
-            let response = request.send().await.map_err(|error| not_answered(error, &url))?;
+            let response = request.send().await.map_err(|error| not_answered(error, &url, self.is_source))?;
             let location =
                 response.headers().get(header::LOCATION).and_then(|to| url.join(to.to_str().ok()?).ok());
             match (response.status(), location) {
@@ -143,7 +165,8 @@ impl Client {
                 (status, _) if status.is_success() || status.is_informational() => return Ok(response),
                 (status, _) => {
                     let body = response.bytes().await.unwrap_or_default();
-                    return Err(Refusal::new(&self.url, resource, status, &body).into());
+                    let refusal = Refusal::new(&self.url, resource, status, &body);
+                    return Err(if self.is_source { refusal.by_source() } else { refusal }.into());
                 }
             }
         }
@@ -151,12 +174,15 @@ impl Client {
         Err(coded(Code::NOT_OWNER, text))
     }
 
-    /// Parses a JSON body. An empty one is null, which is how the API reports an unset policy.
-    async fn parse<T: DeserializeOwned>(&self, resource: &Resource, response: Response) -> Result<T> {
+    /// Reads a body. An empty one becomes `null`, because that is how the API reports an unset policy.
+    async fn body(&self, response: Response) -> Result<Vec<u8>> {
         let url = response.url().clone();
-        let body = response.bytes().await.map_err(|error| not_answered(error, &url))?;
-        serde_json::from_slice(if body.is_empty() { b"null" } else { &body })
-            .map_err(|_| self.unexpected(resource))
+        let body = response.bytes().await.map_err(|error| not_answered(error, &url, self.is_source))?;
+        Ok(if body.is_empty() { b"null".into() } else { body.into() })
+    }
+
+    async fn parse<T: DeserializeOwned>(&self, resource: &Resource, response: Response) -> Result<T> {
+        serde_json::from_slice(&self.body(response).await?).map_err(|_| self.unexpected(resource))
     }
 
     fn unexpected(&self, resource: &Resource) -> anyhow::Error {
@@ -167,13 +193,17 @@ impl Client {
     }
 }
 
-fn not_answered(error: reqwest::Error, url: &Url) -> anyhow::Error {
+fn not_answered(error: reqwest::Error, url: &Url, is_source: bool) -> anyhow::Error {
+    let (url_flag, tls_flags) = match is_source {
+        true => ("--from", "--from and --from-tls-ca-file"),
+        false => ("--http", "--http, --tls-ca-file and --tls-cert-file"),
+    };
     let origin = url.origin().ascii_serialization();
     if let Some(cause) = tls_error(&error) {
-        let (cause, advice) = (tls::explain(cause), "Check --http, --tls-ca-file and --tls-cert-file");
+        let cause = tls::explain(cause);
         return coded(
             Code::TLS_HANDSHAKE,
-            format_args!("the TLS handshake with {origin} failed: {cause}. {advice}"),
+            format_args!("the TLS handshake with {origin} failed: {cause}. Check {tls_flags}"),
         );
     }
     if error.is_timeout() && !error.is_connect() {
@@ -181,10 +211,10 @@ fn not_answered(error: reqwest::Error, url: &Url) -> anyhow::Error {
             format_args!("{origin} did not answer within {TIMEOUT:?}. The request may still take effect");
         return coded(Code::TIMED_OUT, text);
     }
-    let (error, advice) = (anyhow::Error::new(error), "Pass the URL of its REST API with --http");
+    let (error, advice) = (anyhow::Error::new(error), "Pass the URL of its REST API with");
     coded(
         Code::SERVICE_NOT_READY,
-        format_args!("no broker answers at {origin}: {}. {advice}", error.root_cause()),
+        format_args!("no broker answers at {origin}: {}. {advice} {url_flag}", error.root_cause()),
     )
 }
 

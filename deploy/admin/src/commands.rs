@@ -1,11 +1,12 @@
 //! The commands of this crate. The doc comments here are the `--help` text.
 
 use crate::admin::{
-    bookies, brokers, dead_letters, diagnosis, namespaces, offload, schemas, subscriptions, tenants, topics,
+    bookies, brokers, clusters, dead_letters, diagnosis, namespaces, offload, schemas, subscriptions,
+    tenants, topics, transactions,
 };
 use crate::output::escape;
 use crate::session::{Connection, Options};
-use crate::{consume, context, produce};
+use crate::{consume, context, import, produce};
 use anyhow::{Result, anyhow};
 use clap::{Args, Subcommand};
 use std::process::ExitCode;
@@ -36,6 +37,16 @@ pub enum AdminCommand {
     /// Manage the schemas of topics.
     #[command(alias = "schema")]
     Schemas(WithVerb<schemas::Verb>),
+    /// List open transactions, or abort one.
+    #[command(alias = "transaction")]
+    Transactions(WithVerb<transactions::Verb>),
+    /// Manage the clusters to which this one can replicate.
+    Clusters(WithVerb<clusters::Verb>),
+    /// Copy tenants, namespaces, policies, grants, topics and schemas from Apache Pulsar.
+    ///
+    /// Messages and subscriptions are not copied. The source's values replace the target's, and nothing is
+    /// removed, so an import can be repeated. The exit status is 3 if an item failed.
+    Import(WithArgs<import::Args>),
     /// List the brokers and their bundles.
     Brokers(WithVerb<brokers::Verb>),
     /// List the bookies of a cluster, or empty one while it runs. A broker must be running.
@@ -72,6 +83,7 @@ impl AdminCommand {
     async fn dispatch(self) -> Result<ExitCode> {
         match self {
             Self::Doctor(options) => return diagnosis::doctor(&options.open()?).await,
+            Self::Import(it) => return it.args.run(&it.options.open()?).await,
             Self::Status(options) => brokers::status(&options.open()?).await,
             Self::Explain(it) => it.args.run(&it.options.open()?).await,
             Self::Tenants(it) => it.verb.run(&it.options.open()?).await,
@@ -80,6 +92,8 @@ impl AdminCommand {
             Self::Subscriptions(it) => it.verb.run(&it.options.open()?).await,
             Self::DeadLetters(it) => it.verb.run(&it.options.open()?).await,
             Self::Schemas(it) => it.verb.run(&it.options.open()?).await,
+            Self::Transactions(it) => it.verb.run(&it.options.open()?).await,
+            Self::Clusters(it) => it.verb.run(&it.options.open()?).await,
             Self::Brokers(it) => it.verb.run(&it.options.open()?).await,
             Self::Bookies(it) => it.verb.run(&it.options.open()?).await,
             Self::Offload(it) => it.args.run(&it.options.open()?).await,

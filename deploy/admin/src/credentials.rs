@@ -5,6 +5,7 @@ use geminga_common::error::{Code, Coded as _};
 use geminga_common::tls::{Connector, KeyPairFiles};
 use geminga_common::watched_files::File;
 use serde::{Deserialize, Serialize};
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 /// The environment variable that holds a token.
@@ -82,23 +83,13 @@ impl Credentials {
     }
 
     fn token(&self) -> Result<Option<String>> {
-        let code = Code::TOKEN_UNUSABLE;
-        let (bytes, source) = match (&self.token_file, std::env::var_os(TOKEN_VARIABLE)) {
-            (Some(path), _) => {
-                let file = File::read(path).map_err(|error| anyhow!("{code}: --token-file: {error}"))?;
-                (file.bytes, path.display().to_string())
-            }
+        match (&self.token_file, std::env::var_os(TOKEN_VARIABLE)) {
+            (Some(path), _) => read_token(path, "--token-file").map(Some),
             (None, Some(token)) if !token.is_empty() => {
-                (token.into_encoded_bytes(), TOKEN_VARIABLE.to_owned())
+                parse_token(token.as_encoded_bytes(), TOKEN_VARIABLE).map(Some)
             }
-            (None, _) => return Ok(None),
-        };
-        let token = bytes.trim_ascii();
-        ensure!(
-            !token.is_empty() && token.iter().all(u8::is_ascii_graphic),
-            "{code}: {source} does not hold a token. Create one with `geminga token create`"
-        );
-        Ok(Some(String::from_utf8_lossy(token).into_owned()))
+            (None, _) => Ok(None),
+        }
     }
 
     /// Rejects the TLS flags, for a `url` without TLS. `tls_scheme` is the scheme that they need.
@@ -126,4 +117,20 @@ impl Credentials {
         Connector::load(ca, self.key_pair().as_ref(), &[])
             .map_err(|error| anyhow!("{}: {error}", error.code()))
     }
+}
+
+/// Reads the token file that `flag` names.
+pub(crate) fn read_token(path: &Path, flag: &str) -> Result<String> {
+    let file = File::read(path).map_err(|error| anyhow!("{}: {flag}: {error}", Code::TOKEN_UNUSABLE))?;
+    parse_token(&file.bytes, path.display())
+}
+
+fn parse_token(bytes: &[u8], source: impl Display) -> Result<String> {
+    let token = bytes.trim_ascii();
+    ensure!(
+        !token.is_empty() && token.iter().all(u8::is_ascii_graphic),
+        "{}: {source} does not hold a token. Create one with `geminga token create`",
+        Code::TOKEN_UNUSABLE
+    );
+    Ok(String::from_utf8_lossy(token).into_owned())
 }

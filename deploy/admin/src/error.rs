@@ -51,6 +51,17 @@ impl Refusal {
         };
         Self { status: Some(status), text, reason }
     }
+
+    /// Says that the source of an import refused, because the target has resources of the same names.
+    pub(crate) fn by_source(mut self) -> Self {
+        self.text += match self.status {
+            Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+                " (on the source). Pass a super user's token with --from-token-file"
+            }
+            _ => " (on the source)",
+        };
+        self
+    }
 }
 
 impl Display for Refusal {

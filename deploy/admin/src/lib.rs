@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `commands` | the entry points |
 //! | `admin` | one file per noun of `geminga admin` |
+//! | `import` | copying the metadata of another cluster |
 //! | `policy` | the table of policies, and the syntax of their values |
 //! | `produce`, `input` | publishing, and the lines that it reads |
 //! | `consume`, `sink` | consuming, and the lines that it writes |
@@ -20,6 +21,7 @@ mod consume;
 mod context;
 mod credentials;
 mod error;
+mod import;
 mod input;
 mod output;
 mod policy;

@@ -27,6 +27,15 @@ impl Resource {
         Self::new(format!("/admin/v2/{path}"), path.to_owned(), Code::NOT_FOUND)
     }
 
+    /// The record of this cluster or of a peer.
+    pub(crate) fn peer(name: &str) -> Self {
+        Self { label: format!("cluster {name}"), ..Self::cluster("clusters").named(name) }
+    }
+
+    pub(crate) fn transactions(operation: &str, label: String) -> Self {
+        Self::new(format!("/admin/v3/transactions/{operation}"), label, Code::NOT_FOUND)
+    }
+
     pub(crate) fn tenant(name: &TenantName) -> Self {
         Self::of_tenant("tenants", name)
     }

@@ -3,7 +3,9 @@
 mod access;
 mod admin;
 mod destructive;
+mod import;
 mod pipes;
+mod replication;
 
 use super::says;
 use anyhow::{Context as _, Result, ensure};

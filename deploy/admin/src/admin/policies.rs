@@ -48,7 +48,7 @@ pub enum Verb<S: Scope> {
     },
 }
 
-fn policies<S: Scope>() -> impl Iterator<Item = &'static Policy> {
+pub(crate) fn policies<S: Scope>() -> impl Iterator<Item = &'static Policy> {
     POLICIES.iter().filter(|policy| S::path_of(policy).is_some())
 }
 
@@ -110,21 +110,24 @@ impl<S: Scope> Verb<S> {
     }
 }
 
-fn resource<S: Scope>(scope: &S, policy: &Policy) -> Resource {
+pub(crate) fn resource<S: Scope>(scope: &S, policy: &Policy) -> Resource {
     let path = S::path_of(policy).unwrap_or_default();
     scope.resource().at(path).with_optional("backlogQuotaType", policy.quota_type)
 }
 
-fn method<S: Scope>(policy: &Policy) -> Method {
+/// The resource from which a policy is read. The backlog quotas share one.
+pub(crate) fn readable<S: Scope>(scope: &S, policy: &Policy) -> Resource {
+    policy.quota_type.map_or_else(|| resource(scope, policy), |_| scope.resource().at("backlogQuotaMap"))
+}
+
+pub(crate) fn method<S: Scope>(policy: &Policy) -> Method {
     if if S::INHERITS { policy.topic_put } else { policy.namespace_put } { Method::PUT } else { Method::POST }
 }
 
 /// Reads a policy as a row: the API's value, its text, and whether a topic inherits it.
 async fn read<S: Scope>(client: &Client, scope: &S, policy: &Policy) -> Result<Value> {
     let get = async |applied: bool| {
-        let resource = policy
-            .quota_type
-            .map_or_else(|| resource(scope, policy), |_| scope.resource().at("backlogQuotaMap"));
+        let resource = readable(scope, policy);
         let value: Value = client.get(&resource.with_optional("applied", applied.then_some(true))).await?;
         let value = policy.quota_type.map_or(&value, |kind| &value[kind]);
         anyhow::Ok((!value.is_null() && *value != json!([]) && *value != json!({})).then(|| value.clone()))

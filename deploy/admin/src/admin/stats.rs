@@ -75,6 +75,15 @@ const CONSUMERS: &[Column] = &[
     ("BLOCKED", "blockedConsumerOnUnackedMsgs", text),
     ("CLIENT", "clientVersion", text),
 ];
+const REPLICATORS: &[Column] = &[
+    ("REPLICATES TO", "name", text),
+    ("CONNECTED", "connected", text),
+    ("BACKLOG ENTRIES", "replicationBacklog", text),
+    ("LAG", "replicationDelayInSeconds", |seconds| format!("{seconds} s")),
+    ("IN", "msgRateIn", rate),
+    ("OUT", "msgRateOut", rate),
+    ("WAITS FOR", "waitReason", text),
+];
 const LEDGERS: &[Column] = &[
     ("TOPIC", "topic", text),
     ("LEDGER", "ledgerId", text),
@@ -100,6 +109,7 @@ pub(super) async fn topic(Session { client, out }: &Session, topic: &TopicName) 
             + &section(&named_items(&stats["partitions"]), PARTITIONS)
             + &section(items(&stats["publishers"]), PRODUCERS)
             + &section(&named_items(&stats["subscriptions"]), SUBSCRIPTIONS)
+            + &section(&named_items(&stats["replication"]), REPLICATORS)
     })
 }
 

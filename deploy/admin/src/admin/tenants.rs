@@ -10,7 +10,7 @@ use crate::units::text;
 use anyhow::Result;
 use geminga_common::names::TenantName;
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct Tenant {
@@ -24,7 +24,7 @@ pub enum Verb {
     /// List the tenants.
     #[command(alias = "ls")]
     List,
-    /// Show a tenant's administrators.
+    /// Show a tenant's administrators and clusters.
     Get(Tenant),
     /// Create a tenant.
     Create {
@@ -33,17 +33,23 @@ pub enum Verb {
         /// A role that administers the tenant. May be repeated.
         #[arg(long, value_name = "ROLE")]
         admin_role: Vec<String>,
+        /// The clusters that its namespaces may use, separated by commas. Default: all that exist now.
+        #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+        allowed_clusters: Vec<String>,
     },
-    /// Replace a tenant's administrators.
+    /// Replace a tenant's administrators, its clusters or both.
     Update {
         #[command(flatten)]
         name: Tenant,
         /// A role that administers the tenant. May be repeated.
-        #[arg(long, value_name = "ROLE", required_unless_present = "no_admin_roles")]
+        #[arg(long, value_name = "ROLE", required_unless_present_any = ["no_admin_roles", "allowed_clusters"])]
         admin_role: Vec<String>,
         /// Remove all administrators.
         #[arg(long, conflicts_with = "admin_role")]
         no_admin_roles: bool,
+        /// The clusters that its namespaces may use, separated by commas.
+        #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+        allowed_clusters: Vec<String>,
     },
     /// Delete a tenant.
     #[command(alias = "rm")]
@@ -67,11 +73,6 @@ const FIELDS: &[Column] = &[("Admin roles", "adminRoles", text), ("Clusters", "a
 impl Verb {
     pub(crate) async fn run(self, session: &Session) -> Result<()> {
         let Session { client, out } = session;
-        let store = async |method, tenant, roles: Vec<String>| {
-            let clusters: Value = client.get(&Resource::cluster("clusters")).await?;
-            let record = json!({ "adminRoles": roles, "allowedClusters": clusters });
-            client.write(method, &Resource::tenant(tenant), &record).await
-        };
         match &self {
             Self::List => {
                 out.list(&client.get(&Resource::cluster("tenants")).await?, &[("TENANT", "", text)])
@@ -80,12 +81,23 @@ impl Verb {
                 let record: Value = client.get(&Resource::tenant(tenant)).await?;
                 out.show(&record, || details(&record, FIELDS))
             }
-            Self::Create { name: Tenant { tenant }, admin_role } => {
-                store(Method::PUT, tenant, admin_role.clone()).await?;
+            Self::Create { name: Tenant { tenant }, admin_role, allowed_clusters } => {
+                let mut record = json!({ "adminRoles": admin_role, "allowedClusters": allowed_clusters });
+                if allowed_clusters.is_empty() {
+                    record["allowedClusters"] = client.get(&Resource::cluster("clusters")).await?;
+                }
+                client.write(Method::PUT, &Resource::tenant(tenant), &record).await?;
                 out.done(format_args!("Created tenant {tenant}."))
             }
-            Self::Update { name: Tenant { tenant }, admin_role, .. } => {
-                store(Method::POST, tenant, admin_role.clone()).await?;
+            Self::Update { name: Tenant { tenant }, admin_role, no_admin_roles, allowed_clusters } => {
+                let mut record: Map<String, Value> = client.get(&Resource::tenant(tenant)).await?;
+                if *no_admin_roles || !admin_role.is_empty() {
+                    record.insert("adminRoles".to_owned(), json!(admin_role));
+                }
+                if !allowed_clusters.is_empty() {
+                    record.insert("allowedClusters".to_owned(), json!(allowed_clusters));
+                }
+                client.write(Method::POST, &Resource::tenant(tenant), &record).await?;
                 out.done(format_args!("Updated tenant {tenant}."))
             }
             Self::Delete { name: Tenant { tenant }, recursion, consent } => {

@@ -107,6 +107,13 @@ impl Policy {
         }
     }
 
+    /// Removes the members of an object that are not fields of this policy.
+    pub(crate) fn retain_known_fields(&self, value: &mut Value) {
+        if let (Shape::Fields(fields, _), Value::Object(members)) = (&self.shape, value) {
+            members.retain(|name, _| fields.iter().any(|field| field.1 == name));
+        }
+    }
+
     /// The syntax of a value, for help and errors.
     pub(crate) fn syntax(&self) -> String {
         let field = |Field(name, _, kind, absent): &Field| match absent {

@@ -29,6 +29,7 @@ pub(crate) static POLICIES: &[Policy] = &[
     both("publish-rate", "publishRate", fields(PUBLISH_RATE)),
     both("dispatch-rate", "dispatchRate", fields(DISPATCH_RATE)),
     both("subscription-dispatch-rate", "subscriptionDispatchRate", fields(DISPATCH_RATE)),
+    both("replicator-dispatch-rate", "replicatorDispatchRate", fields(DISPATCH_RATE)),
     both("subscribe-rate", "subscribeRate", fields(SUBSCRIBE_RATE)),
     both("max-producers", "maxProducersPerTopic", LIMIT).on_topics("maxProducers"),
     both("max-consumers", "maxConsumersPerTopic", LIMIT).on_topics("maxConsumers"),
