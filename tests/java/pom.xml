@@ -11,7 +11,7 @@
   <dependencies>
     <dependency>
       <groupId>org.apache.pulsar</groupId>
-      <artifactId>pulsar-client</artifactId>
+      <artifactId>pulsar-client-all</artifactId>
       <version>4.0.8</version>
     </dependency>
   </dependencies>

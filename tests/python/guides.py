@@ -17,6 +17,8 @@ from server import Server
 
 GUIDES = Path(__file__).resolve().parents[2] / "docs" / "guides"
 TIMEOUT_S = 300
+# transactions.py and flink.py run these.
+JAVA_PROGRAMS = {"pipeline": "Pipeline.java", "flink": "flink/src/main/java/RunningCount.java"}
 
 
 def commands(binary: str, url: str, http: str, scratch: str) -> dict[str, list[str]]:
@@ -25,11 +27,13 @@ def commands(binary: str, url: str, http: str, scratch: str) -> dict[str, list[s
         "no_loss.py": [binary],
         "ordering.py": [url, http],
         "duplicates.py": [url, http],
+        "outbox.py": [url, http],
         "backlog.py": [url, http],
         "scaling_out.py": [url, http],
         "flash_sale.py": [url, http],
         "delayed_tasks.py": [url],
         "logs.py": [url, http],
+        "migration.py": [binary, url, http],
         "batching.py": [url],
         "batching_curve.py": [binary, "--delays", "1", "--rates", "100", "--seconds", "1", "--svg", f"{scratch}/curve.svg"],
     }
@@ -47,9 +51,9 @@ def page_problems() -> list[str]:
     for page in sorted(GUIDES.glob("*.md")):
         if page.name != "README.md" and f"]({page.name})" not in index:
             problems.append(f"README.md does not link to {page.name}")
-        program = GUIDES / f"{page.stem.replace('-', '_')}.py"
+        program = GUIDES / JAVA_PROGRAMS.get(page.stem, f"{page.stem.replace('-', '_')}.py")
         source = program.read_text() if program.exists() else ""
-        snippets = re.findall(r"^```python\n(.*?)^```$", page.read_text(), re.DOTALL | re.MULTILINE)
+        snippets = re.findall(r"^```(?:python|java)\n(.*?)^```$", page.read_text(), re.DOTALL | re.MULTILINE)
         if source and not snippets:
             problems.append(f"{page.name} shows no code of {program.name}")
         problems += [f"{page.name} shows code that is not in {program.name}:\n{s}" for s in snippets if not contains(source, s)]
