@@ -1,0 +1,97 @@
+"""Runs the Flink job of docs/guides/flink.md on a cluster, kills a broker, and checks that each result appears once.
+
+Needs a JDK and Maven, which fetches Flink.
+"""
+
+import argparse
+import os
+import shutil
+import subprocess
+import time
+from collections import Counter
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pulsar
+from guides import GUIDES
+from java_program import JAVA, TIMEOUT_S
+from nodes import Nodes, scratch, wait_for
+from transactions import coordinator_owner, service_url, two_brokers
+
+WORDS = 7
+# The job always has about this many messages in progress.
+WINDOW = 500
+OPTIONS = [f"--add-opens=java.base/java.{package}=ALL-UNNAMED" for package in ("util", "lang")]
+
+
+def build(directory: Path) -> str:
+    """Returns the job's class path."""
+    project = shutil.copytree(GUIDES / "flink", directory / "job")
+    subprocess.run("mvn -q -B compile dependency:build-classpath -Dmdep.outputFile=classpath".split(), cwd=project, check=True)
+    return f"{project}/target/classes:{(project / 'classpath').read_text()}"
+
+
+class Traffic:
+    def __init__(self, client: pulsar.Client, nodes: Nodes) -> None:
+        self.nodes = nodes
+        self.consumer = client.subscribe("counts", "check")
+        self.producer = client.create_producer("words", send_timeout_millis=0)
+        self.sent: Counter[str] = Counter()
+        # The id of each result. A redelivery has the same id; a duplicate has another.
+        self.results: dict[str, str] = {}
+
+    def receive(self) -> None:
+        with suppress(pulsar.Timeout):
+            while True:
+                message = self.consumer.receive(1)
+                result, message_id = message.data().decode(), str(message.message_id())
+                assert self.results.setdefault(result, message_id) == message_id, f"the result {result} is stored twice"
+                word, count = result.split()
+                assert int(count) <= self.sent[word], f"{result}, but the word was sent {self.sent[word]} times"
+
+    def run_until(self, results: int, window: int = WINDOW) -> None:
+        deadline = time.monotonic() + TIMEOUT_S
+        while len(self.results) < results:
+            assert time.monotonic() < deadline, f"only {len(self.results)} of {results} results have arrived"
+            self.nodes.assert_running("flink")
+            if self.sent.total() < len(self.results) + window:
+                word = f"word-{self.sent.total() % WORDS}"
+                self.producer.send(word.encode())
+                self.sent[word] += 1
+            self.receive()
+
+
+def open_transactions(nodes: Nodes) -> int:
+    return len(nodes.rest(nodes.names("broker")[0], "GET", "/admin/v3/transactions/slowTransactions/0"))
+
+
+def check(traffic: Traffic, nodes: Nodes) -> None:
+    traffic.run_until(2 * WINDOW)
+    victim = coordinator_owner(nodes)
+    interrupted = open_transactions(nodes)
+    nodes.kill(victim)
+    traffic.run_until(traffic.sent.total() + 2 * WINDOW)
+    traffic.run_until(traffic.sent.total(), window=0)
+    # A word that was counted twice would leave one more result, so wait for the last checkpoint and read everything.
+    wait_for("the end of all transactions", lambda: open_transactions(nodes) == 0)
+    stored = nodes.geminga("consume", "counts", "--no-follow", "--http", nodes.http_url(nodes.names("broker")[0]))
+    assert sorted(stored.splitlines()) == sorted(traffic.results), "the topic holds other results than the expected ones"
+    print(f"figure: Flink: {len(traffic.results)} results, each once; a broker was killed with {interrupted} transactions open")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", type=os.path.abspath, help="the geminga binary")
+    parser.add_argument("--etcd", required=True, help="the etcd binary")
+    args = parser.parse_args()
+    with scratch("geminga-flink.") as directory:
+        classpath = build(directory)
+        with two_brokers(args.binary, args.etcd, directory, ["words", "counts"]) as nodes:
+            nodes.spawn("flink", *JAVA, *OPTIONS, "-cp", classpath, "RunningCount", service_url(nodes))
+            logger = pulsar.FileLogger(pulsar.LoggerLevel.Warn, str(directory / "client.log"))
+            with closing(pulsar.Client(service_url(nodes), logger=logger)) as client:
+                check(Traffic(client, nodes), nodes)
+
+
+if __name__ == "__main__":
+    main()
