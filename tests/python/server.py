@@ -35,7 +35,7 @@ def free_port():
 class Server:
     """`geminga standalone` on loopback; the first start takes free ports, later ones the same."""
 
-    READY = re.compile(r"^ready: (pulsar://\S+) (http://\S+) data (.+)$")
+    READY = re.compile(r"^ready: (pulsar://\S+) (http://\S+)(?: \S+://\S+)* data (.+)$")
 
     def __init__(self, binary, data_dir, config=None, log=None):
         self.binary, self.data_dir, self.config = binary, data_dir, config

@@ -1,7 +1,7 @@
 """Runs the official Go client's own tests against a standalone server. Needs Go.
 
 By default it runs the tests in go_client.tests.txt, which must all pass. With --admin it runs all tests of the
-`pulsaradmin` package instead, of which 70 must pass.
+`pulsaradmin` package instead, of which 70 must pass. With --transactions it runs the 11 transaction tests.
 """
 
 import functools
@@ -18,6 +18,7 @@ MODULE, VERSION = "github.com/apache/pulsar-client-go", "v0.19.0"
 SOURCE = CACHE / f"pulsar-client-go-{VERSION}"
 TOKENS = SOURCE / "integration-tests/tokens"
 ADMIN_TESTS_REQUIRED = 70
+TRANSACTION_TESTS = 11
 # The equivalent of the client's integration-tests/conf/standalone.conf, without TLS. Geminga accepts offload policies only if it
 # has an object store.
 CONFIG = f"""
@@ -32,6 +33,16 @@ url = "file://{{root}}"
 token_secret_key_file = "{TOKENS}/secret.key"
 anonymous_role = "anonymous"
 super_users = ["localhost", "superUser", "admin"]
+"""
+# The transaction tests log in with a certificate, and read the transactions' metadata without credentials.
+CERTS = SOURCE / "integration-tests/certs"
+TRANSACTIONS_CONFIG = f"""
+[standalone]
+pulsar_tls_port = 6651
+https_port = 8443
+advertised_host = "localhost"
+tls = {{ cert_file = "{CERTS}/broker-cert.pem", key_file = "{CERTS}/broker-key.pem", ca_file = "{CERTS}/cacert.pem" }}
+{CONFIG.replace('"superUser"', '"anonymous"')}
 """
 # The equivalent of the client's scripts/pulsar-test-service-start.sh.
 SETUP = [
@@ -80,7 +91,9 @@ def passed(test: str, output: str) -> bool:
 
 def main() -> None:
     parser = argument_parser(__doc__, shards=4)
-    parser.add_argument("--admin", action="store_true", help="run the pulsaradmin tests, in order and on one server")
+    group = parser.add_mutually_exclusive_group()
+    group.add_argument("--transactions", action="store_true", help="run the transaction tests, over TLS")
+    group.add_argument("--admin", action="store_true", help="run the pulsaradmin tests, in order and on one server")
     args = parser.parse_args()
     binary = build("pulsaradmin/pkg/admin" if args.admin else "pulsar")
     suite = Suite(binary.parent, CONFIG, functools.partial(command, binary, args.timeout), passed, prepare)
@@ -89,6 +102,10 @@ def main() -> None:
         args.shards = 1
         tests = subprocess.check_output([binary, "-test.list=^Test"], cwd=binary.parent, text=True).split()
         run_suite("go-pulsaradmin", suite, tests, args, ADMIN_TESTS_REQUIRED)
+    elif args.transactions:
+        suite.config = TRANSACTIONS_CONFIG
+        tests = subprocess.check_output([binary, "-test.list=^TestTxn_"], cwd=binary.parent, text=True).split()
+        run_suite("go-transactions", suite, tests, args, TRANSACTION_TESTS)
     else:
         run_suite("go-client", suite, read_list(HERE / "go_client.tests.txt"), args)
 
