@@ -13,12 +13,23 @@ fn policy(name: &str) -> &'static Policy {
 #[test]
 fn the_table_has_exactly_the_enforced_policies() {
     let source = include_str!("../../../../broker/http/src/enforced_policies.rs");
-    let enforced = |list: &str| -> BTreeSet<&str> {
+    // Lists of clusters have their own routes, so that file does not name them.
+    let enforced = |list: &str, clusters: &[&'static str]| -> BTreeSet<&str> {
         let (_, rest) = source.split_once(&format!("const {list}:")).unwrap();
-        rest.split_once("];").unwrap().0.split('"').skip(1).step_by(2).collect()
+        rest.split_once("];")
+            .unwrap()
+            .0
+            .split('"')
+            .skip(1)
+            .step_by(2)
+            .chain(clusters.iter().copied())
+            .collect()
     };
-    assert_eq!(enforced("NAMESPACE"), POLICIES.iter().filter_map(|it| it.namespace_path).collect());
-    assert_eq!(enforced("TOPIC"), POLICIES.iter().filter_map(|it| it.topic_path).collect());
+    assert_eq!(
+        enforced("NAMESPACE", &["allowedClusters", "replication"]),
+        POLICIES.iter().filter_map(|it| it.namespace_path).collect()
+    );
+    assert_eq!(enforced("TOPIC", &["replication"]), POLICIES.iter().filter_map(|it| it.topic_path).collect());
 }
 
 #[test]
