@@ -92,6 +92,7 @@ const POLICIES: &str = "
     dispatch-rate | 1MiB | messages=unlimited bytes=1MiB period=1s relative=off
     subscription-dispatch-rate | messages=9 bytes=9B period=2s relative=on
     subscribe-rate | requests=5 period=1m
+    replicator-dispatch-rate | messages=100 bytes=20MB period=1s relative=off
     max-producers | 1
     max-consumers | 2
     max-consumers-per-subscription | 3
