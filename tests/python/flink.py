@@ -40,6 +40,11 @@ class Traffic:
         # The id of each result. A redelivery has the same id; a duplicate has another.
         self.results: dict[str, str] = {}
 
+    def send(self) -> None:
+        word = f"word-{self.sent.total() % WORDS}"
+        self.producer.send(word.encode())
+        self.sent[word] += 1
+
     def receive(self) -> None:
         with suppress(pulsar.Timeout):
             while True:
@@ -55,9 +60,7 @@ class Traffic:
             assert time.monotonic() < deadline, f"only {len(self.results)} of {results} results have arrived"
             self.nodes.assert_running("flink")
             if self.sent.total() < len(self.results) + window:
-                word = f"word-{self.sent.total() % WORDS}"
-                self.producer.send(word.encode())
-                self.sent[word] += 1
+                self.send()
             self.receive()
 
 
@@ -68,7 +71,12 @@ def open_transactions(nodes: Nodes) -> int:
 def check(traffic: Traffic, nodes: Nodes) -> None:
     traffic.run_until(2 * WINDOW)
     victim = coordinator_owner(nodes)
-    interrupted = open_transactions(nodes)
+
+    def keep_busy() -> int:
+        traffic.send()
+        return open_transactions(nodes)
+
+    interrupted = wait_for("an open transaction", keep_busy)
     nodes.kill(victim)
     # The connector fails the job whenever it tries an address of its service URL that is down.
     nodes.start_broker(victim)
