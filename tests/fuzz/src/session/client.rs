@@ -270,6 +270,7 @@ fn request_of(c: &BaseCommand) -> Option<u64> {
         c.get_topics_of_namespace_response.as_ref().map(|m| m.request_id),
         c.get_schema_response.as_ref().map(|m| m.request_id),
         c.get_or_create_schema_response.as_ref().map(|m| m.request_id),
+        c.new_txn_response.as_ref().map(|m| m.request_id),
         c.ack_response.as_ref().and_then(|m| m.request_id),
     ];
     ids.into_iter().flatten().next()
