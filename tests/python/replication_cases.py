@@ -124,6 +124,41 @@ def subscriptions(world: World) -> None:
     fail_over(world.topic(west, "western"), west, east)
 
 
+def subscription_of(site: Site, topic: str) -> dict[str, int]:
+    exists = site.status("GET", f"persistent/{topic}/stats") == 200
+    return site.stats(topic)["subscriptions"].get("s", {}) if exists else {}
+
+
+def idle_subscriptions(world: World) -> None:
+    """Without any consumer, a replicated subscription reaches the other cluster and new partitions."""
+    east, west = world.pair()
+    topic = f"{world.namespace}/t"
+    for site in east, west:
+        site.status("PUT", f"persistent/{topic}/partitions", 2)
+    west.admin("PUT", f"persistent/{topic}-partition-0/subscription/s")
+    east.admin("PUT", f"persistent/{topic}/subscription/s?replicated=true")
+    east.admin("POST", f"persistent/{topic}/partitions", 3)
+    partitions = [f"{topic}-partition-{index}" for index in range(3)]
+    wait_until(lambda: all(subscription_of(west, it).get("replicated") for it in partitions), "all partitions follow")
+
+
+def seek_after_failback(world: World) -> None:
+    east, west = world.pair()
+    topic = world.topic(west)
+    consumer = west.subscribe(topic, replicate_subscription_state_enabled=True)
+    east.publish(topic, numbers(0, 10))
+    for _ in range(10):
+        consumer.acknowledge(receive(consumer))
+    consumer.close()
+    wait_until(lambda: subscription_of(east, topic).get("msgBacklog") == 0, "the subscription follows")
+    east.admin("POST", f"persistent/{topic}/subscription/s/resetcursor/1")
+    east.admin("PUT", f"persistent/{topic}/unload")
+    # This copy travels on a new connection, after any repeated position.
+    west.publish(topic, [b"later"])
+    west.await_replicated(topic, east)
+    assert subscription_of(east, topic)["msgBacklog"] == 11
+
+
 def repeated_copies(world: World) -> None:
     """A replicator that starts over creates no duplicates, even if the receiver has crashed in between."""
     east, west = world.pair()
@@ -306,4 +341,4 @@ def security(world: World) -> None:
 
 
 WITH_PULSAR = [formats, partitions, schemas, subscriptions, repeated_copies, transactions]
-ONLY_GEMINGA = [three_clusters, backlog, quotas, stalls, forged_copies, security]
+ONLY_GEMINGA = [three_clusters, idle_subscriptions, seek_after_failback, backlog, quotas, stalls, forged_copies, security]

@@ -68,8 +68,18 @@ async fn ack(
     id: TransactionId,
     position: Position,
 ) -> Result<(), TopicError> {
+    ack_part(bench, subscriber, id, position, &[]).await
+}
+
+async fn ack_part(
+    bench: &Workbench,
+    subscriber: &Subscriber,
+    id: TransactionId,
+    position: Position,
+    set: &[u64],
+) -> Result<(), TopicError> {
     let ((receipt, durable), ids) =
-        (Reply::channel(), vec![AckedId { position, batch_size: 0, ack_set: Vec::new() }]);
+        (Reply::channel(), vec![AckedId { position, batch_size: 0, ack_set: set.to_vec() }]);
     let ack = Ack { cumulative: false, ids, properties: Vec::new(), receipt: Some(receipt) };
     subscriber.consumer.ack_in(bench.server.session.in_transaction(id), ack);
     durable.await
@@ -198,4 +208,27 @@ async fn a_send_that_names_its_transaction_only_in_the_command_is_aborted_after_
     assert_eq!(java.event().await, client::Event::SendError(2, ServerError::NotAllowedError));
     java.subscribe("s", Default::default(), 10).await;
     assert_eq!(java.message().await.sequence_id, 1);
+}
+
+#[tokio::test]
+async fn an_accumulated_bit_set_does_not_acknowledge_the_message_of_an_aborted_transaction() {
+    let bench = start().await;
+    let at = bench
+        .publish(vec![entry(&[0, 1, 2].map(|value| pair("", value)), MessageMetadata::default())])
+        .await[0];
+    let subscriber = bench.subscribe("s", Shared, |_| {}).await.unwrap();
+    let (aborted, id) = (begin(&bench.server.session).await, begin(&bench.server.session).await);
+    ack_part(&bench, &subscriber, aborted, at, &[0b110]).await.unwrap();
+    end(&bench, aborted, Abort).await;
+    for stale in [&[0b100][..], &[]] {
+        assert_eq!(
+            ack_part(&bench, &subscriber, id, at, stale).await,
+            Err(TransactionError::Conflict(at).into())
+        );
+    }
+    for redelivered in [&[0b110][..], &[0b100], &[]] {
+        ack_part(&bench, &subscriber, id, at, redelivered).await.unwrap();
+    }
+    end(&bench, id, Commit).await;
+    assert_eq!(bench.snapshot().await.subscriptions[0].backlog, 0);
 }

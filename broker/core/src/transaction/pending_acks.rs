@@ -116,6 +116,12 @@ impl PendingAcks {
         Some(left)
     }
 
+    /// How many deliverable messages a bit set acknowledges.
+    pub(crate) fn count_new(&self, position: Position, size: u32, set: &[u64], acks: &AckState) -> u32 {
+        let left = self.deliverable(position, size, acks).unwrap_or_else(|| unacked(acks, position, size));
+        left.iter().enumerate().map(|(index, bits)| (bits & !word(set, index)).count_ones()).sum()
+    }
+
     /// A transaction that has acknowledged this message of an entry, or any of its messages.
     pub(crate) fn holder(&self, position: Position, index: Option<u32>) -> Option<TransactionId> {
         let covers =

@@ -74,10 +74,13 @@ async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
         let subscriptions = &subscriptions(rest, topic, current).await?;
         let lacking = if wanted > current { current..wanted } else { 0..wanted };
         each(partitions(topic, lacking), |partition| async move {
-            for (name, start) in subscriptions {
+            for (name, (start, is_replicated)) in subscriptions {
                 match FanOut::new(rest).create_subscription(&partition, name, start).await {
                     Ok(()) | Err(ApiError::Conflict(_)) => {}
                     Err(error) => return Err(error.into()),
+                }
+                if *is_replicated {
+                    FanOut::new(rest).set_replicated(&partition, name, true).await?;
                 }
             }
             Ok(())
@@ -87,19 +90,20 @@ async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     Ok(NoContent)
 }
 
-/// The durable subscriptions of the first `count` partitions, each with its properties. They start at the earliest
-/// message, because a producer may already use a new partition.
+/// The durable subscriptions of the first `count` partitions, each with its properties and whether it is replicated.
+/// They start at the earliest message, because a producer may already use a new partition.
 async fn subscriptions(
     rest: &Rest,
     topic: &TopicName,
     count: u32,
-) -> Result<BTreeMap<SubscriptionName, PositionBody>, RestError> {
+) -> Result<BTreeMap<SubscriptionName, (PositionBody, bool)>, RestError> {
     let owners = FanOut::new(rest);
     let listings = each(partitions(topic, 0..count), |partition| async move {
         Ok((or_unused(rest, &partition, owners.subscriptions(&partition).await, Vec::new)?, partition))
     });
     let mut all = BTreeMap::new();
     for (names, partition) in listings.await? {
+        let mut stats = None;
         for name in names {
             let wrong = |error: geminga_common::names::NameError| {
                 RestError::from(ApiError::Internal(error.to_string()))
@@ -107,8 +111,13 @@ async fn subscriptions(
             let Entry::Vacant(new) = all.entry(SubscriptionName::parse(&name).map_err(wrong)?) else {
                 continue;
             };
+            if stats.is_none() {
+                stats = Some(owners.topic_stats(&partition, Default::default()).await?);
+            }
+            let is_replicated =
+                stats.as_ref().and_then(|it| it.subscriptions.get(&name)).is_some_and(|it| it.replicated);
             match owners.subscription_properties(&partition, new.key()).await {
-                Ok(properties) => drop(new.insert(PositionBody::earliest(properties))),
+                Ok(properties) => drop(new.insert((PositionBody::earliest(properties), is_replicated))),
                 // The subscription was deleted after it was listed.
                 Err(ApiError::SubscriptionNotFound { .. }) => {}
                 Err(error) => return Err(error.into()),

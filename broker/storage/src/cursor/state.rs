@@ -556,7 +556,8 @@ fn narrow(base: &[u64], with: &[u64]) -> Box<[u64]> {
 }
 
 /// The number of bits up to and including the highest set bit.
-fn bits_in_use(ack_set: &[u64]) -> u32 {
+#[must_use]
+pub fn bits_in_use(ack_set: &[u64]) -> u32 {
     let highest = ack_set.iter().rposition(|word| *word != 0);
     highest.map_or(0, |nth| nth as u32 * 64 + (64 - ack_set[nth].leading_zeros()))
 }

@@ -176,6 +176,11 @@ pub(in crate::topic) struct Subscription {
     pub(super) delays: DelayReader,
     /// Entries that were not delivered because open transactions had acknowledged them.
     pub(super) withheld: Holes,
+    /// Batches of which an aborted transaction had acknowledged a part, with their sizes.
+    pub(super) aborted_batches: BTreeMap<Position, u32>,
+    /// A consumer has acknowledged since another cluster last moved the subscription. Only then is its position
+    /// replicated, so that a follower does not undo a seek in the other cluster.
+    pub(super) is_consumed_here: bool,
     pub(super) filtering: Option<Box<Filtering>>,
     /// Redelivery counts that wait for a Shared or Key_Shared dispatcher.
     pub(super) saved_counts: Vec<(Position, u32)>,
@@ -224,6 +229,8 @@ impl Subscription {
             compacted: None,
             delays: DelayReader::default(),
             withheld: Holes::default(),
+            aborted_batches: BTreeMap::new(),
+            is_consumed_here: false,
             filtering: None,
             saved_counts: Vec::new(),
             throttle,
@@ -388,6 +395,7 @@ impl Subscription {
     /// Counts messages that a consumer has acknowledged.
     pub(super) fn count_acks(&mut self, key: ConsumerKey, messages: u64, now: Now) {
         self.counters.last_acked_ms = now.wall_ms;
+        self.is_consumed_here = true;
         self.traffic.add([0, 0, 0, messages, 0], now.mono);
         if let Some(consumer) = self.consumers.get_mut(&key) {
             consumer.last_acked_ms = now.wall_ms;

@@ -12,7 +12,7 @@ use crate::transaction::buffer::Effect;
 use crate::transaction::pending_acks::{Claims, PendingAcks};
 use crate::transaction::{AckStatus, BufferStats, OpenTransaction, Response, TransactionError};
 use geminga_broker_storage::cursor::record::ATTACHMENT_MAX;
-use geminga_broker_storage::cursor::state::BATCH_WORDS_MAX;
+use geminga_broker_storage::cursor::state::{BATCH_WORDS_MAX, bits_in_use};
 use geminga_broker_storage::cursor::{Batch, CursorId, Holes, Log as _, WriteError};
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::{EntryId, Position, TransactionId};
@@ -78,13 +78,23 @@ fn claim(
                 "one acknowledgement in a transaction may take at most 768 KiB; send fewer ids at once",
             ));
         }
-        if !sub.log(topic).holds(position) {
+        if !sub.log(topic).holds(position)
+            || (batch_size == 0 && !is_cumulative && is_stale(sub, topic, position, &ack_set))
+        {
             return Err(TransactionError::Conflict(position));
         }
         entries.push((position, Batch { size: batch_size, remaining: ack_set.into() }));
     }
     let buffer = topic.transactions.as_mut().ok_or(TransactionError::NotFound(within.id))?;
     buffer.acknowledge((within.id, &within.owner), (cursor, &sub.acks), is_cumulative, entries)
+}
+
+/// The Go client, which states no batch size, acknowledges one message at a time and repeats the earlier ones of
+/// its batch, even those whose transaction was aborted. Accepting such a set would lose these messages.
+fn is_stale(sub: &Subscription, topic: &TopicState, position: Position, ack_set: &[u64]) -> bool {
+    let Some(size) = sub.aborted_batches.get(&position) else { return false };
+    pending_acks(sub, topic).unwrap_or(&PendingAcks::default()).count_new(position, *size, ack_set, &sub.acks)
+        > 1
 }
 
 /// Applies the acknowledgements of a committed transaction, unless their subscription was deleted.
@@ -136,6 +146,11 @@ pub(in crate::topic) fn abort(
 ) {
     let Some(sub) = subs.by_name.values_mut().find(|sub| sub.cursor == Some(cursor)) else { return };
     let positions: Vec<_> = claims.individual.keys().copied().filter(|at| !sub.acks.is_acked(*at)).collect();
+    sub.aborted_batches.retain(|at, _| !sub.acks.is_acked(*at));
+    for (at, batch) in claims.individual.iter().filter(|(_, it)| it.size == 0 && !it.remaining.is_empty()) {
+        let cached = topic.log.cached_batch_size(*at).filter(|_| sub.filtering.is_none());
+        sub.aborted_batches.insert(*at, cached.unwrap_or_else(|| bits_in_use(&batch.remaining)));
+    }
     if is_shared(sub) {
         for key in sub.consumers.keys().copied().collect::<Vec<_>>() {
             sub.redeliver(key, Some(&positions), None, topic);

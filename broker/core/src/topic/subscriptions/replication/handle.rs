@@ -7,6 +7,7 @@ use crate::replication::feed::Feed;
 use crate::replication::{Endpoint, FeedBudget, Outgoing, Progress, Stall, StallCause};
 use crate::reply::Reply;
 use crate::schema::{SchemaData, SchemaError, SchemaVersion};
+use crate::topic::compaction::START;
 use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::request::{Attach, ConsumerSpec};
@@ -122,7 +123,8 @@ fn join(subs: &mut Subscriptions, topic: &TopicState, target: &str, feed: &Arc<F
     sub.add_permits(key, u32::MAX, topic.wall_ms());
     subs.by_consumer.insert(key, sub.name.clone());
     link.connection = Ok(feed.clone());
-    link.updated.clear();
+    // Repeat the updates that create subscriptions. Repeating a position could undo a seek in the other cluster.
+    link.updated.retain(|_, below| *below > START);
     replication.snapshots.restart();
     Some(key)
 }

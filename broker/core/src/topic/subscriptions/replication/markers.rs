@@ -1,11 +1,10 @@
 //! Replicated subscriptions: sends and answers markers, and moves subscriptions as other clusters report.
 
-use super::{Link, Replication, check_name, link_mut};
+use super::{Link, Replication, check_name, flag, link_mut};
 use crate::replication::Marker;
 use crate::reply::Reply;
 use crate::topic::compaction::{self, START};
 use crate::topic::state::TopicState;
-use crate::topic::subscriptions::subscription::Subscription;
 use crate::topic::subscriptions::{Subscriptions, acks, attach};
 use geminga_broker_storage::cursor::{CursorImage, LOST_CURSORS};
 use geminga_common::ids::Position;
@@ -46,12 +45,18 @@ pub(in crate::topic) fn received(
         }
         // A position past the end belongs to an earlier topic of this name.
         Marker::Update(_, below) if below > end => {}
-        Marker::Update(name, below) => advance(subs, topic, name, below),
+        Marker::Update(name, below) => advance(subs, topic, from, name, below),
     }
 }
 
 /// Acknowledges all entries before `below`, and creates the subscription if necessary.
-fn advance(subs: &mut Subscriptions, topic: &mut TopicState, name: SubscriptionName, below: Position) {
+fn advance(
+    subs: &mut Subscriptions,
+    topic: &mut TopicState,
+    from: &str,
+    name: SubscriptionName,
+    below: Position,
+) {
     if check_name(&name).is_err() || [LOST_CURSORS, compaction::SUBSCRIPTION].contains(&name.as_str()) {
         return;
     }
@@ -59,27 +64,29 @@ fn advance(subs: &mut Subscriptions, topic: &mut TopicState, name: SubscriptionN
         let old_floor = sub.acks.floor();
         if sub.is_durable() && !sub.fenced && sub.acks.advance_floor(below, &sub.log(topic)) {
             acks::after_change(sub, &mut subs.durable, topic, old_floor, topic.now());
+            sub.is_consumed_here = false;
+        }
+        let incarnation = sub.incarnation;
+        if !sub.replicated && !sub.fenced {
+            flag::set(subs, topic, &name, true, Reply::new(drop));
+        }
+        if let Some(link) = link_mut(subs, from) {
+            link.updated.entry(incarnation).or_insert(START);
         }
         return;
     }
     let image =
         CursorImage { replicated: true, ..attach::new_cursor(topic, topic.positions(true).clamp(below)) };
-    let subscription = name.clone();
+    let (subscription, from) = (name.clone(), from.to_owned());
     // This may share a creation that is in progress at an earlier position.
     let created: Reply<()> = subs.resume.reply(move |subs, topic, created| match created {
         Ok(()) if topic.closing => {}
-        Ok(()) => advance(subs, topic, subscription, below),
+        Ok(()) => advance(subs, topic, &from, subscription, below),
         Err(error) => {
             tracing::debug!(topic = %topic.name, %subscription, %error, "cannot create a replicated subscription");
         }
     });
     attach::create(subs, topic, name, image, created);
-}
-
-/// Whether a subscription is consumed in this cluster. One that only follows reports nothing back, so that it
-/// does not undo a seek or a deletion in the other cluster.
-fn is_consumed(sub: &Subscription) -> bool {
-    !sub.fenced && (!sub.consumers.is_empty() || sub.counters.last_acked_ms > 0)
 }
 
 /// Starts a snapshot if one is due, and passes the markers that are ready to the replicators.
@@ -107,15 +114,14 @@ pub(in crate::topic) fn finish_turn(subs: &mut Subscriptions, topic: &TopicState
             feed.push_marker(marker);
         }
         if link.updated.len() > 2 * subs.by_name.len() {
-            // Most of these subscriptions were deleted. The others repeat their last update.
-            link.updated.clear();
+            link.updated.retain(|incarnation, _| replicated().any(|sub| sub.incarnation == *incarnation));
         }
-        for sub in replicated().filter(|sub| is_consumed(sub)) {
-            let passed = replication.snapshots.passed(sub.floor(topic));
-            let known = passed.and_then(|snapshot| Some((snapshot.number, *snapshot.remote.get(cluster)?)));
-            // Without a snapshot the update only creates the subscription, so that its messages are kept there.
-            let (number, below) = known.unwrap_or((0, START));
-            if link.updated.insert(sub.incarnation, number) < Some(number) {
+        for sub in replicated().filter(|sub| !sub.fenced) {
+            let passed = replication.snapshots.passed(sub.floor(topic)).filter(|_| sub.is_consumed_here);
+            let known = passed.and_then(|snapshot| snapshot.remote.get(cluster).copied());
+            // Without a position the update only creates the subscription, so that its messages are kept there.
+            let below = known.unwrap_or(START);
+            if link.updated.insert(sub.incarnation, below) < Some(below) {
                 feed.push_marker(Marker::Update(sub.name.clone(), below));
             }
         }

@@ -55,8 +55,8 @@ struct Link {
     connection: Result<Arc<Feed>, Stall>,
     /// Markers that wait until the other cluster has confirmed all entries before their position.
     markers: VecDeque<(Position, Marker)>,
-    /// For each subscription's incarnation, the number of the last snapshot that it sent on this connection.
-    updated: HashMap<u64, u64>,
+    /// For each subscription's incarnation, the last position that it has reported to the other cluster.
+    updated: HashMap<u64, Position>,
     traffic: Meter<2>,
     totals: [u64; 2],
 }
