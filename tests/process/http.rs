@@ -80,8 +80,8 @@ fn options_and_405_list_the_allowed_methods() -> Result<()> {
         ("OPTIONS", "/admin/v2/tenants", 204, Some("GET, HEAD, OPTIONS")),
         ("OPTIONS", &topic("partitioned"), 204, Some("GET, HEAD, PUT, DELETE, OPTIONS")),
         ("OPTIONS", &topic("t/compaction"), 204, Some("GET, HEAD, PUT, OPTIONS")),
-        // PUT on this path answers 501 (not implemented), so `Allow` must not list it.
-        ("OPTIONS", "/admin/v2/clusters/standalone", 204, Some("GET, HEAD, OPTIONS")),
+        // POST on this path answers 501 (not implemented), so `Allow` must not list it.
+        ("OPTIONS", "/admin/v2/clusters/standalone/peers", 204, Some("GET, HEAD, OPTIONS")),
         ("OPTIONS", "/admin/v2/unknown", 404, None),
         ("POST", "/admin/v2/tenants", 405, Some("GET, HEAD, OPTIONS")),
         ("HEAD", &topic("t"), 405, Some("PUT, DELETE, OPTIONS")),
