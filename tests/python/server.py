@@ -1,35 +1,10 @@
 """A real server process that can be killed and started again on the same ports and data directory."""
-import random
 import re
 import signal
-import socket
 import subprocess
 import time
 
-
-def outgoing():
-    """First of the ports that outgoing connections take: one of theirs may be gone when its server comes back."""
-    try:
-        with open("/proc/sys/net/ipv4/ip_local_port_range") as given:
-            return int(given.read().split()[0])
-    except (OSError, ValueError):
-        return 32768
-
-
-def free_port():
-    """A port of the loopback below those, or any where the kernel leaves none below."""
-    first, end = 10000, outgoing()
-    tried = random.sample(range(first, end), 200) if end >= first + 1000 else []
-    for port in [*tried, 0]:
-        with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind(("127.0.0.1", port))
-                probe.listen()
-            except OSError:
-                continue
-            return probe.getsockname()[1]
-    raise RuntimeError("the loopback has no free port")
+from ports import free_port
 
 
 class Server:
@@ -55,7 +30,9 @@ class Server:
         ready = self.READY.match(line)
         seconds = time.monotonic() - begun
         if not ready or seconds > limit:
-            raise RuntimeError(f"no ready line within {limit} s: {line!r}, exit {self.process.poll()}, log {self.log.name}")
+            with open(self.log.name, errors="replace") as log:
+                tail = log.read()[-2000:]
+            raise RuntimeError(f"no ready line within {limit} s: {line!r}, exit {self.process.poll()}, log {self.log.name}:\n{tail}")
         self.url, self.http = ready.group(1), ready.group(2)
         self.starts.append(seconds)
         return self
