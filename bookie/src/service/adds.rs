@@ -52,7 +52,8 @@ pub(super) async fn open<S: Backend>(
     let outcomes = Arc::new(Outcomes::new(welcome, share));
     let report = outcomes.clone();
     shared.clone().tasks.spawn("add-stream", OnFailure::Log, async move {
-        let stop = shared.tasks.token();
+        // Every poll locks the token, so use one that no other task polls.
+        let stop = shared.tasks.token().child_token();
         let end = tokio::select! {
             () = stop.cancelled() => Some(refused(Code::SHUTTING_DOWN, "the bookie is shutting down")),
             end = take(&shared, &mut incoming, &report) => end.err(),

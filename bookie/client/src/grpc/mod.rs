@@ -191,6 +191,7 @@ impl Endpoint {
             .map_err(|_| format!("invalid bookie address {address}"))?
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_frame_size(1 << 20)
             .connect_timeout(shared.config.connect_timeout)
             .http2_keep_alive_interval(PING)
             .keep_alive_timeout(PING);

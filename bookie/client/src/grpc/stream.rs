@@ -148,7 +148,8 @@ impl<T: StreamProtocol> BookieStream<T> {
     }
 
     async fn run(self: Arc<Self>, shared: &Shared, endpoint: &Endpoint) {
-        let stop = shared.tasks.token();
+        // Every poll locks the token, so use one that no other task polls.
+        let stop = shared.tasks.token().child_token();
         let served = async {
             let mut failures = 0;
             let mut rng = shared.config.seed.map_or_else(Rng::from_system, Rng::seeded);
