@@ -78,8 +78,8 @@ pub struct Config {
     pub punch_bytes: u64,
     /// Maximum number of holes punched per second. Each takes the disk a few milliseconds.
     pub punch_rate: u32,
-    /// Bytes truncated from a deleted segment file every 10 ms, at least 4096. Removing a large file in one
-    /// step would stall journal writes on the same file system.
+    /// The most bytes that one truncation or hole frees, at least 4096. Steps are smaller beside a lightly
+    /// loaded journal, whose writes wait for them.
     pub shrink_bytes: u64,
     /// A ledger that has fewer bytes than this in a flush is written to a separate segment file for such
     /// small runs of entries. These files are merged later.

@@ -10,9 +10,10 @@
 use crate::format::journal::{self as format, Owner, Record};
 use crate::injected_bugs::{InjectedBug, active};
 use crate::manifest::JournalRow;
+use crate::segments::{CHUNK_MAX, Pause};
 use crate::shard::JournalFile;
 use crate::store::ShardPaths;
-use geminga_common::disk::{AlignedBuf, Disk, OpenMode};
+use geminga_common::disk::{AlignedBuf, Disk, IoBuffer, OpenMode};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,11 +23,8 @@ mod scan;
 pub(crate) use scan::{InvalidBatch, Range, ScannedBatch, Survey, SurveyedFile, survey};
 
 const PAGE: usize = 4096;
-/// Chunk size for zero-filling a new file with direct I/O. Journal writes queue behind each chunk on the
-/// device, so chunks are small and written one at a time.
-const PIECE: usize = 512 << 10;
 
-/// How large to make a new journal file: a maximum size, and a callback that can end the file earlier.
+/// How large to make a new journal file, and how fast.
 #[derive(Clone, Copy)]
 pub(crate) struct Size<'a> {
     /// Maximum size of the new journal file in bytes, a multiple of the page size.
@@ -34,6 +32,7 @@ pub(crate) struct Size<'a> {
     /// Called with the bytes written so far, before each chunk of zeros is written to the new journal file.
     /// Returns true to end the file there.
     pub(crate) enough: &'a dyn Fn(u64) -> bool,
+    pub(crate) pause: Pause<'a>,
 }
 
 /// Prepares a journal file for writing: zero-fills a new file, or rewrites the header of a recycled one.
@@ -78,11 +77,12 @@ fn create(disk: &dyn Disk, dir: &Path, generation: u64, size: Size<'_>) -> io::R
     let path = path(dir, generation);
     let fill = || -> io::Result<u64> {
         let file = disk.open(&path, OpenMode::CreateDirect)?;
-        let zeros = AlignedBuf::zeroed(PIECE.min(size.most as usize));
-        let mut at = 0;
+        let mut zeros = IoBuffer::for_overwrite(CHUNK_MAX.min(size.most as usize));
+        zeros.fill(0);
+        let (mut at, mut len) = (0, 0);
         while at < size.most && !(size.enough)(at) {
-            let len = zeros.len().min((size.most - at) as usize);
-            file.write_all_at(&zeros.as_slice()[..len], at)?;
+            len = (size.pause)(len).next_multiple_of(PAGE).min(zeros.len()).min((size.most - at) as usize);
+            file.write_all_at(&zeros[..len], at)?;
             at += len as u64;
         }
         file.sync_data()?;

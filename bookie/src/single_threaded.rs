@@ -163,7 +163,7 @@ impl Steps {
     /// Flushes shard `number % shards`. Returns false on failure or a full disk.
     pub fn flush_one(&mut self, number: u64) -> bool {
         let at = (number % self.stores.len() as u64) as usize;
-        let (flushed, answers) = self.stores[at].flush_once(&|_| {});
+        let (flushed, answers) = self.stores[at].flush_once(crate::segments::FULL_SPEED);
         answers.into_iter().for_each(answer);
         if flushed == Flushed::Done {
             let others = self.stores.iter().enumerate().filter(|(other, _)| *other != at);
@@ -192,15 +192,15 @@ impl Steps {
     fn maintain_all(&mut self, pieces: u32) -> bool {
         self.keep(|store| {
             store.collect()?;
-            store.punch_some(u32::MAX)?;
-            store.shrink_some(pieces)?;
+            store.punch_some(u32::MAX, &|| store.config.shrink_bytes)?;
+            store.shrink_some(pieces, store.config.shrink_bytes)?;
             store.forget_covered()
         })
     }
 
     /// Merges segments once in each shard that has segments worth merging. Returns false on failure.
     pub fn merge(&mut self) -> bool {
-        self.keep(|store| store.merge_once(&|_| {}).map(drop))
+        self.keep(|store| store.merge_once(crate::segments::FULL_SPEED).map(drop))
     }
 
     /// Scrubs up to `bytes` per shard. Returns false on failure.
@@ -226,7 +226,7 @@ impl Steps {
     /// Creates or recycles a spare journal file in each shard that needs one.
     pub fn prepare(&mut self) {
         for store in &self.stores {
-            let (_, answers) = store.prepare_once();
+            let (_, answers) = store.prepare_once(crate::segments::FULL_SPEED);
             answers.into_iter().for_each(answer);
         }
     }

@@ -1,18 +1,17 @@
 //! Background threads of a shard: the flusher, the journal file preparer and the maintenance thread.
 
 use super::Core;
-use super::flush_pacer::FlushPacer;
+use super::deletion_pacer;
 use super::low_priority::Completion;
 use crate::DiskSpace;
 use crate::segments::{BlockCache, SegmentSet};
-use crate::shard::{Answer, Status};
+use crate::shard::Status;
 use crate::store::{Flushed, STEP, Store};
 use geminga_bookie_client::rpc::{ReadAnswer, ReadClass, UnknownReason};
 use geminga_common::clock::Mono;
 use geminga_common::disk::exhausted;
 use geminga_common::error::Code;
 use parking_lot::MutexGuard;
-use std::cell::RefCell;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,10 +21,6 @@ const FULL_RETRY: Duration = Duration::from_secs(5);
 /// Interval between the steps that free deleted data by punching holes in segment files. Each step punches up
 /// to a tenth of the `punch_rate` setting (holes per second).
 const PUNCH_PAUSE: Duration = Duration::from_millis(100);
-/// Write rate of a merge of segments, in bytes per second. It is multiplied when many merges are waiting.
-const MERGE_RATE: f64 = (64 << 20) as f64;
-/// A deleted segment file is truncated in steps. This is the interval between two steps.
-const SHRINK_PAUSE: Duration = Duration::from_millis(10);
 
 /// Delay before the scrubber tries again if its previous set of blocks is still being verified.
 const SCRUB_BUSY: Duration = Duration::from_millis(100);
@@ -158,30 +153,6 @@ impl Core {
         }
     }
 
-    /// Flushes the write cache to segments, pausing between chunks so that journal writes are not delayed.
-    fn flush_paced(&self) -> (Flushed, Vec<Answer>) {
-        let clock = &self.store.clock;
-        let pacer = RefCell::new(FlushPacer::new(clock.mono()));
-        self.store.flush_once(&|bytes| {
-            let mut pacer = pacer.borrow_mut();
-            pacer.wrote(bytes, clock.mono());
-            loop {
-                let Some((bytes, taken, room)) = self.store.shard.lock().flushing() else { return };
-                let Some(wait) = pacer.wait(bytes, taken, room, clock.mono()) else { return };
-                // Stop pausing the flush if an add is waiting for write cache or journal space. The pacer
-                // does not see that add, but it blocks every add behind it.
-                if self.inbox.lock().blocked {
-                    return;
-                }
-                let mut background = self.background.lock();
-                if background.stop {
-                    return;
-                }
-                self.flusher.wait_for(&mut background, wait);
-            }
-        })
-    }
-
     pub(super) fn prepare_loop(&self) {
         let mut background = self.background.lock();
         while !background.stop {
@@ -191,7 +162,7 @@ impl Core {
             }
             background.prepare = false;
             MutexGuard::unlocked(&mut background, || {
-                let (made, answers) = self.store.prepare_once();
+                let (made, answers) = self.prepare_paced();
                 self.deliver(answers);
                 let status = self.store.shard.lock().status;
                 if status == Status::Failed {
@@ -297,27 +268,12 @@ impl Core {
         pause
     }
 
-    /// Sleeps after a merge of segments has written `bytes`, to limit its rate. Also truncates deleted
-    /// segment files by one step, so that a long merge does not hold up their deletion.
-    fn merge_pause(&self, bytes: usize) {
-        if let Err(error) = self.store.shrink_some(1) {
-            tracing::warn!(%error, "cannot truncate a deleted segment file; will retry");
-        }
-        let mut background = self.background.lock();
-        if !background.stop {
-            // Raise the merge's write rate when more merges are waiting, as happens under heavy write load.
-            let rate = MERGE_RATE * (1 + self.store.merges_waiting() / 8) as f64;
-            let wait = Duration::from_secs_f64(bytes as f64 / rate);
-            self.maintainer.wait_for(&mut background, wait);
-        }
-    }
-
     fn maintain(&self, asked: bool, due: &mut Due) -> io::Result<()> {
         let now = self.store.clock.mono();
         let mut more = false;
         // Truncate deleted files first: that needs no space and frees some for the other steps.
-        if take_due(&mut due.shrink, now) && self.store.shrink_some(1)? {
-            due.shrink = Some(now + SHRINK_PAUSE);
+        if take_due(&mut due.shrink, now) && self.shrink_paced()? {
+            due.shrink = Some(now + deletion_pacer::INTERVAL);
         }
         if asked {
             due.shrink.get_or_insert(now);
@@ -334,7 +290,7 @@ impl Core {
             }
         }
         if take_due(&mut due.punch, now)
-            && self.store.punch_some(self.store.config.punch_rate.div_ceil(10))?
+            && self.store.punch_some(self.store.config.punch_rate.div_ceil(10), &|| self.punch_pause())?
         {
             due.punch = Some(now + PUNCH_PAUSE);
         }

@@ -6,7 +6,7 @@ use crate::format::journal::Record;
 use crate::shard::{Admitted, Answer, Done, Op, Shard, Status, answer};
 use geminga_bookie_client::rpc::AddError;
 use geminga_common::clock::Mono;
-use geminga_common::disk::AlignedBuf;
+use geminga_common::disk::{AlignedBuf, IoBuffer};
 use geminga_common::error::Code;
 use parking_lot::MutexGuard;
 use std::collections::VecDeque;
@@ -15,8 +15,6 @@ use std::time::Duration;
 /// Delay between the last response and the idle marker: an extra journal write which records that all earlier
 /// writes are durable.
 const MARKER_DELAY: Duration = Duration::from_millis(10);
-/// A journal thread keeps a buffer of at most this many bytes between batches.
-const BUFFER_KEPT: usize = 2 << 20;
 
 impl Core {
     pub(super) fn push(&self, op: Op) {
@@ -39,8 +37,12 @@ impl Core {
         }
         inbox.bytes += bytes;
         inbox.ops.push_back(op);
-        if inbox.sleeping > 0 && self.ready(&inbox, now) {
-            self.work.notify_one();
+        self.wake_if_ready(&mut inbox, now);
+    }
+
+    fn wake_if_ready(&self, inbox: &mut Inbox, now: Mono) {
+        if inbox.sleeping > 0 && !inbox.waking && self.ready(inbox, now) {
+            inbox.waking = self.work.notify_one();
         }
     }
 
@@ -73,7 +75,7 @@ impl Core {
     }
 
     pub(super) fn journal_loop(&self) {
-        let mut buf = AlignedBuf::zeroed(64 << 10);
+        let mut buf = AlignedBuf::zeroed(IoBuffer::SMALL);
         let mut inbox = self.inbox.lock();
         loop {
             let marker = loop {
@@ -95,9 +97,6 @@ impl Core {
             inbox.marker_at = None;
             MutexGuard::unlocked(&mut inbox, || self.turn(marker, &mut buf));
             inbox.claimed -= 1;
-            if buf.len() > BUFFER_KEPT {
-                buf = AlignedBuf::zeroed(64 << 10);
-            }
         }
     }
 
@@ -122,6 +121,7 @@ impl Core {
             None => self.work.wait(inbox),
         }
         inbox.sleeping -= 1;
+        inbox.waking = false;
     }
 
     /// Takes queued requests, writes them to the journal in one write, and acknowledges them.
@@ -179,6 +179,7 @@ impl Core {
             }
             inbox.bytes -= taken;
             inbox.since = now;
+            self.wake_if_ready(&mut inbox, now);
         }
         while let Some(op) = ops.pop_front() {
             let sample = op.sample();

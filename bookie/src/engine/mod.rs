@@ -8,11 +8,13 @@
 //! Each shard also has a flusher, a journal file preparer, a maintenance thread and reader threads.
 
 mod background;
-mod flush_pacer;
+mod deletion_pacer;
 mod journal;
 mod low_priority;
+mod pacing;
 mod read_throttle;
 mod reads;
+mod write_pacer;
 
 use crate::config::Config;
 use crate::format::accepted_losses::{AcceptedLoss, has_accepted_loss};
@@ -60,6 +62,8 @@ struct Inbox {
     since: Mono,
     claimed: usize,
     sleeping: usize,
+    /// A journal thread was woken and has not looked at the queue yet, so no other needs to be.
+    waking: bool,
     /// The write cache or the journal is full: wait for a flush or a new journal file.
     blocked: bool,
     marker_at: Option<Mono>,
@@ -113,6 +117,7 @@ struct Core {
     jobs: Mutex<Jobs>,
     readers: Condvar,
     maintainer: Condvar,
+    deletion: Mutex<deletion_pacer::DeletionPacer>,
     low_priority: LowPriorityReaders,
     /// Whether a low-priority thread has been given segment blocks to scrub and has not finished yet.
     scrubbing: AtomicBool,
@@ -474,6 +479,7 @@ impl Core {
             flusher: Condvar::new(),
             preparer: Condvar::new(),
             maintainer: Condvar::new(),
+            deletion: Mutex::default(),
             jobs: Mutex::default(),
             readers: Condvar::new(),
             latency: Latency::default(),

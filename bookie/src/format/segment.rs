@@ -17,7 +17,9 @@ use super::{Fields, journal::decode_entry};
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Entry, HEADER_LEN};
 use geminga_common::checksum::Crc32c;
+use geminga_common::disk::IoBuffer;
 use geminga_common::ids::{EntryId, LedgerId};
+use std::ops::Deref;
 
 const BLOCK_MAGIC: &[u8; 4] = b"GMBK";
 const TRAILER_MAGIC: &[u8; 8] = b"GMSEGF01";
@@ -58,6 +60,24 @@ pub(crate) struct Footer {
     pub(crate) blocks: Vec<Block>,
 }
 
+/// A buffer that blocks can be appended to.
+pub(crate) trait Output: Deref<Target = [u8]> {
+    fn append_bytes(&mut self, bytes: &[u8]);
+}
+
+impl Output for IoBuffer {
+    #[inline]
+    fn append_bytes(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
+}
+
+impl Output for Vec<u8> {
+    fn append_bytes(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
+}
+
 /// A block that is being written to the end of a buffer.
 pub(crate) struct OpenBlock {
     start: usize,
@@ -69,10 +89,10 @@ pub(crate) struct OpenBlock {
 
 impl OpenBlock {
     /// Starts a block in `out`.
-    pub(crate) fn begin(out: &mut Vec<u8>) -> Self {
+    pub(crate) fn begin(out: &mut impl Output) -> Self {
         let start = out.len();
-        out.extend_from_slice(BLOCK_MAGIC);
-        out.extend_from_slice(&[0; BLOCK_HEADER - 4]);
+        out.append_bytes(BLOCK_MAGIC);
+        out.append_bytes(&[0; BLOCK_HEADER - 4]);
         Self { start, count: 0, sum: Crc32c::new(), summed: out.len() }
     }
 
@@ -82,7 +102,7 @@ impl OpenBlock {
     }
 
     /// Appends an entry to the block. The entry's checksum must already be verified.
-    pub(crate) fn push(&mut self, out: &mut Vec<u8>, ledger: LedgerId, entry: &Entry) {
+    pub(crate) fn push(&mut self, out: &mut impl Output, ledger: LedgerId, entry: &Entry) {
         push_entry(out, ledger, entry);
         super::sum_up_to(out, out.len(), (ledger, entry), (&mut self.sum, &mut self.summed));
         self.count += 1;
@@ -107,14 +127,16 @@ impl OpenBlock {
     }
 }
 
-pub(crate) fn push_entry(out: &mut Vec<u8>, ledger: LedgerId, entry: &Entry) {
-    out.reserve(ENTRY_HEAD + entry.payload.len());
-    out.extend_from_slice(&ledger.0.to_le_bytes());
-    out.extend_from_slice(&entry.id.0.to_le_bytes());
-    out.extend_from_slice(&entry.crc.to_le_bytes());
-    out.extend_from_slice(&entry.header.encode());
-    out.extend_from_slice(&(entry.payload.len() as u32).to_le_bytes());
-    out.extend_from_slice(&entry.payload);
+pub(crate) fn push_entry(out: &mut impl Output, ledger: LedgerId, entry: &Entry) {
+    let mut head = [0; ENTRY_HEAD];
+    let mut fill = super::Fill { buf: &mut head, at: 0 };
+    fill.u64(ledger.0);
+    fill.u64(entry.id.0);
+    fill.u32(entry.crc);
+    fill.put(&entry.header.encode());
+    fill.u32(entry.payload.len() as u32);
+    out.append_bytes(&head);
+    out.append_bytes(&entry.payload);
 }
 
 fn block_head(segment: u64, offset: u64) -> Crc32c {

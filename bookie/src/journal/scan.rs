@@ -11,7 +11,7 @@
 //! An unreadable page is treated as zeros, so that the pages around it are still read. It is also reported,
 //! because it may have held a batch.
 
-use super::{PAGE, PIECE, owner};
+use super::{PAGE, owner};
 use crate::format::journal::{self as format, Found, Record};
 use crate::store::ShardPaths;
 use bytes::Bytes;
@@ -19,6 +19,9 @@ use geminga_common::disk::{AlignedBuf, Disk, DiskFile, OpenMode, unreadable};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+
+/// Bytes per read of a journal file.
+const PIECE: usize = 512 << 10;
 
 /// Entries are not salvaged from a corrupt journal write whose header claims more bytes than this, because
 /// that length must be wrong.

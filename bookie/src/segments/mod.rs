@@ -36,7 +36,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-pub(crate) use write::{Pause, Writer, finish, flush};
+pub(crate) use write::{CHUNK_MAX, CHUNK_MIN, FULL_SPEED, Pause, Writer, finish, flush};
 
 /// Maximum size of a read that spans several blocks, in bytes.
 const READ: u64 = 1 << 20;

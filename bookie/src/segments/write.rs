@@ -11,12 +11,17 @@ use geminga_common::ids::{EntryId, LedgerId};
 use std::io;
 use std::path::Path;
 
-/// Bytes per write call to a segment file. Each write updates the file's length and extent list. With 1 MiB,
-/// ingesting large entries takes 6 % more CPU; more than 2 MiB gains nothing.
-const PIECE: usize = 2 << 20;
+/// Bytes per background write beside a lightly loaded journal, whose writes wait for it.
+pub(crate) const CHUNK_MIN: usize = 128 << 10;
+/// Bytes per background write at full speed. With the block that completes it, it fits into a huge page.
+pub(crate) const CHUNK_MAX: usize = 1536 << 10;
 
-/// Called with the size of each written chunk. May sleep to throttle the writer.
-pub(crate) type Pause<'a> = &'a dyn Fn(usize);
+/// Called with the size of each written chunk. May sleep to throttle the writer, and returns the size of the
+/// next chunk.
+pub(crate) type Pause<'a> = &'a dyn Fn(usize) -> usize;
+
+/// The [`Pause`] of a write that no journal write waits for.
+pub(crate) const FULL_SPEED: Pause<'static> = &|_| CHUNK_MAX;
 
 /// Writes one segment file. No file is created if there are no entries.
 pub(crate) struct Writer<'a> {
@@ -24,6 +29,7 @@ pub(crate) struct Writer<'a> {
     id: u64,
     small: bool,
     pause: Pause<'a>,
+    chunk: usize,
     file: DirectAppend<'a>,
     block: Option<OpenBlock>,
     footer: Footer,
@@ -38,8 +44,8 @@ impl<'a> Writer<'a> {
         small: bool,
         pause: Pause<'a>,
     ) -> Self {
-        let file = DirectAppend::new(disk, path(dir, id), 2 * PIECE);
-        Self { config, id, small, pause, file, block: None, footer: Footer::default() }
+        let file = DirectAppend::new(disk, path(dir, id));
+        Self { config, id, small, pause, chunk: CHUNK_MIN, file, block: None, footer: Footer::default() }
     }
 
     /// Appends entries with ascending ids. `ledger` must not be lower than in the previous call.
@@ -60,9 +66,9 @@ impl<'a> Writer<'a> {
             if block.len(self.file.buf()) >= self.config.block_bytes {
                 self.end_block(block);
                 let pending = self.file.pending();
-                if pending >= PIECE {
+                if pending >= self.chunk {
                     self.file.write()?;
-                    (self.pause)(pending);
+                    self.chunk = (self.pause)(pending);
                 }
             } else {
                 self.block = Some(block);

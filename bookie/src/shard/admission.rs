@@ -11,6 +11,7 @@ use geminga_bookie_client::record::LedgerKind;
 use geminga_bookie_client::rpc::{Add, AddError};
 use geminga_common::clock::Mono;
 use geminga_common::ids::{EntryId, LedgerId, Term};
+use std::collections::BTreeSet;
 
 /// The reserved disk space that an add may use while the disk is too full for messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -108,7 +109,7 @@ impl Shard {
 
     fn admit_add(&mut self, op: Op, now: Mono) -> Admitted {
         let bytes = op.bytes();
-        let Op::Add { add, copies, checked, stored, done } = op else { return Admitted::Queued };
+        let Op::Add { mut add, copies, checked, stored, done } = op else { return Admitted::Queued };
         let refusal = checked
             .and_then(|()| self.refusal(&add, copies))
             .and_then(|()| self.disk_refusal(&add, copies, bytes));
@@ -121,7 +122,7 @@ impl Shard {
         }
         let ledger = self.ledgers.entry(add.ledger).or_default();
         let stored = stored.filter(|s| s.flushes == self.flushes);
-        let mut fresh = Vec::with_capacity(add.entries.len());
+        let mut duplicates = BTreeSet::new();
         for entry in &add.entries {
             let known = match (ledger.get(entry.id), &stored) {
                 (Some(held), _) => Some(held.crc),
@@ -132,12 +133,14 @@ impl Shard {
                 }
             };
             match known {
-                None => fresh.push(entry.clone()),
-                Some(crc) if crc == entry.crc => {}
+                None => {}
+                Some(crc) if crc == entry.crc => drop(duplicates.insert(entry.id)),
                 Some(_) => return Admitted::Answered((Done::Add(done), Err(AddError::Conflict(entry.id)))),
             }
         }
-        if fresh.is_empty() && !add.entries.is_empty() && active(InjectedBug::DuplicateAckedEarly) {
+        let mut fresh = std::mem::take(&mut add.entries);
+        fresh.retain(|entry| !duplicates.contains(&entry.id));
+        if fresh.is_empty() && !duplicates.is_empty() && active(InjectedBug::DuplicateAckedEarly) {
             return Admitted::Answered((Done::Add(done), Ok(())));
         }
         let reserve = self.reserve(&add, copies);

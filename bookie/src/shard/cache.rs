@@ -59,7 +59,10 @@ impl Cache {
 
     /// Drops entries above `last` and returns the bytes freed.
     pub(crate) fn cut(&mut self, last: Option<EntryId>) -> usize {
-        let mut all = std::mem::take(self).freeze().to_vec();
+        if self.side.is_empty() && self.dense.last().map(|entry| entry.id) <= last {
+            return 0;
+        }
+        let mut all = Arc::unwrap_or_clone(std::mem::take(self).freeze());
         let keep = all.partition_point(|entry| Some(entry.id) <= last);
         let freed = all.drain(keep..).map(|entry| entry.payload.len() + ENTRY_COST).sum();
         all.into_iter().for_each(|entry| self.insert(entry));

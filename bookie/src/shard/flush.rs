@@ -2,7 +2,7 @@
 //! readable in an immutable (frozen) part of the write cache.
 
 use super::cache::{Frozen, ids_of};
-use super::{Answer, Shard, Status, cost};
+use super::{Answer, Shard, Status};
 use crate::format::ledger_state::LedgerRow;
 use crate::injected_bugs::{InjectedBug, active};
 use crate::segments::SegmentSet;
@@ -104,26 +104,25 @@ impl Shard {
     }
 
     /// Completes a flush that the manifest has committed: installs the new `segments`, frees the flushed
-    /// entries from the write cache, and releases journal files for reuse.
-    pub(crate) fn end_flush(&mut self, plan: FlushPlan, segments: Arc<SegmentSet>) {
+    /// entries from the write cache, and releases journal files for reuse. Drop `plan` only after releasing
+    /// the shard lock, because freeing its entries takes milliseconds.
+    pub(crate) fn end_flush(&mut self, plan: &FlushPlan, segments: Arc<SegmentSet>) {
         self.segments = segments;
         self.flushing = false;
         self.flushes += 1;
         self.covered_due |= plan.dead_below > self.dead_below_durable;
         self.dead_below_durable = plan.dead_below;
-        for (id, row, _) in plan.ledgers {
+        for &(id, ref row, _) in &plan.ledgers {
             self.covered_due |= Some(id) <= plan.dead_below;
             let ledger = self.ledgers.entry(id).or_default();
             if row.tombstone && !ledger.deleted {
                 ledger.deleted = true;
                 self.deleted.push(id);
             }
-            let frozen = ledger.frozen.take();
-            let freed: usize = frozen.iter().flat_map(|f| f.iter()).map(cost).sum();
-            self.cache_bytes = self.cache_bytes.saturating_sub(freed);
+            ledger.frozen = None;
             ledger.row.flushed = ledger.row.flushed.max(row.flushed);
         }
-        self.frozen_bytes = 0;
+        self.cache_bytes = self.cache_bytes.saturating_sub(std::mem::take(&mut self.frozen_bytes));
         if self.status == Status::DiskFull {
             self.status = Status::Serving;
         }

@@ -486,6 +486,11 @@ impl Shard {
         self.intact() && self.pending.front().is_some_and(|record| fits(record) || !self.spares.is_empty())
     }
 
+    /// The unused bytes of the current journal file.
+    pub(crate) fn journal_space(&self) -> usize {
+        self.current.as_ref().map_or(0, |current| current.capacity - self.used) as usize
+    }
+
     fn roll_is_better(&self, left: u64) -> bool {
         let wanted = batch_len(self.pending_bytes.min(self.config.batch_bytes_max())) as u64;
         wanted > left && !self.spares.is_empty()

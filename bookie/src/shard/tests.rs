@@ -169,7 +169,7 @@ fn a_full_cache_makes_adds_wait_for_a_flush() {
     let plan = story.shard.begin_flush().unwrap();
     assert_eq!(story.add(id, 1, vec![entry(id, &[7; 1000])]), "blocked");
     assert!(!story.shard.refuses_messages(), "a full cache is no full disk");
-    story.shard.end_flush(plan, Arc::new(SegmentSet::default()));
+    story.shard.end_flush(&plan, Arc::new(SegmentSet::default()));
     assert_eq!(story.add(id, 1, vec![entry(id, &[7; 1000])]), "queued");
     assert_eq!(story.add(99, 1, vec![entry(0, &[7; 1000])]), "lookup");
 }
@@ -203,7 +203,7 @@ fn a_full_disk_that_has_room_again_is_noticed_without_anything_to_store() {
     story.shard.undo_flush(plan, Mono::ZERO);
     assert_eq!(story.shard.status, Status::DiskFull);
     let plan = story.shard.begin_flush().expect("a watermark is flushed again");
-    story.shard.end_flush(plan, Arc::new(SegmentSet::default()));
+    story.shard.end_flush(&plan, Arc::new(SegmentSet::default()));
     assert_eq!(story.shard.status, Status::Serving);
     assert!(story.shard.wants_file().is_none());
     story.shard.disk_full();

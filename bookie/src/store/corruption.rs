@@ -132,7 +132,7 @@ impl Store {
         id: u64,
     ) -> io::Result<Vec<segments::SegmentRow>> {
         let (disk, dir) = (&*self.disk, self.segment_dir.as_path());
-        let mut out = Writer::new(disk, dir, &self.config, id, true, &|_| {});
+        let mut out = Writer::new(disk, dir, &self.config, id, true, crate::segments::FULL_SPEED);
         let mut push = |entries: Vec<(LedgerId, Entry)>| -> io::Result<()> {
             for run in entries.chunk_by(|a, b| a.0 == b.0) {
                 let same: Vec<Entry> = run.iter().map(|(_, entry)| entry.clone()).collect();
@@ -164,7 +164,7 @@ impl Store {
                 return Err(io::Error::other(text));
             }
         }
-        let none = Writer::new(disk, dir, &self.config, id + 1, true, &|_| {});
+        let none = Writer::new(disk, dir, &self.config, id + 1, true, crate::segments::FULL_SPEED);
         segments::finish(disk, dir, [out, none])
     }
 }

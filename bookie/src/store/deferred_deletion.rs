@@ -11,7 +11,7 @@ use super::Store;
 use crate::DiskSpace;
 use crate::segments::{self, Segment};
 use crate::shard::Status;
-use geminga_common::disk::OpenMode;
+use geminga_common::disk::{ALIGN, OpenMode};
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -81,18 +81,24 @@ impl Store {
         Ok(())
     }
 
-    /// Truncates deleted segment files by up to `most` steps. Returns whether any files still await removal.
-    pub(crate) fn shrink_some(&self, most: u32) -> io::Result<bool> {
+    /// Truncates deleted segment files by up to `most` steps of `step` bytes. Returns whether any are left.
+    pub(crate) fn shrink_some(&self, most: u32, step: u64) -> io::Result<bool> {
         let short = self.is_low_on_space();
         let mut files = std::mem::take(&mut *self.pending_deletions.lock());
-        let result = self.shrink_each(&mut files, most, short);
+        let result = self.shrink_each(&mut files, most, step, short);
         // Requeue the remaining files even after an error.
         let mut pending_deletions = self.pending_deletions.lock();
         pending_deletions.extend(files);
         result.map(|()| !pending_deletions.is_empty())
     }
 
-    fn shrink_each(&self, files: &mut VecDeque<PendingDeletion>, most: u32, short: bool) -> io::Result<()> {
+    fn shrink_each(
+        &self,
+        files: &mut VecDeque<PendingDeletion>,
+        most: u32,
+        step: u64,
+        short: bool,
+    ) -> io::Result<()> {
         let (mut left, mut at) = (most, 0);
         while let Some(file) = files.get_mut(at) {
             if !short && (left == 0 || file.is_read()) {
@@ -100,7 +106,7 @@ impl Store {
                 continue;
             }
             left = left.saturating_sub(1);
-            if self.shrink(file, short)? {
+            if self.shrink(file, step, short)? {
                 files.remove(at);
             }
         }
@@ -108,14 +114,13 @@ impl Store {
     }
 
     /// Whether the disk is so full that files should be removed immediately.
-    fn is_low_on_space(&self) -> bool {
+    pub(crate) fn is_low_on_space(&self) -> bool {
         let shard = self.shard.lock();
         shard.room > DiskSpace::Open || shard.status == Status::DiskFull
     }
 
     /// Truncates or removes a file. Returns whether it was removed.
-    fn shrink(&self, file: &mut PendingDeletion, at_once: bool) -> io::Result<bool> {
-        let step = self.config.shrink_bytes;
+    fn shrink(&self, file: &mut PendingDeletion, step: u64, at_once: bool) -> io::Result<bool> {
         if !at_once && let Some(len) = self.shorter(file, step) {
             file.len = Some(len);
             return Ok(false);
@@ -130,7 +135,8 @@ impl Store {
     fn shorter(&self, file: &PendingDeletion, step: u64) -> Option<u64> {
         let open = self.disk.open(&file.path, OpenMode::ReadWrite).ok()?;
         let len = file.len.map_or_else(|| open.len(), Ok).ok()?;
-        let rest = len.checked_sub(step).filter(|rest| *rest > 0)?;
+        // A cut within a page would make the file system read and rewrite that page.
+        let rest = len.next_multiple_of(ALIGN as u64).checked_sub(step).filter(|rest| *rest > 0)?;
         open.set_len(rest).ok().map(|()| rest)
     }
 

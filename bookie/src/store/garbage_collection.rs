@@ -118,7 +118,8 @@ impl Store {
     }
 
     /// Frees deleted data in segment files by punching up to `most` holes. Returns whether more remain.
-    pub(crate) fn punch_some(&self, most: u32) -> io::Result<bool> {
+    /// A hole is punched in steps; `step` may sleep, and returns the bytes of the next one.
+    pub(crate) fn punch_some(&self, most: u32, step: &dyn Fn() -> u64) -> io::Result<bool> {
         let _maintenance = self.maintenance.lock();
         let set = self.shard.lock().segments.clone();
         let mut left = most;
@@ -126,7 +127,7 @@ impl Store {
             if left == 0 {
                 return Ok(true);
             }
-            if !self.punch(segment, &mut left)? {
+            if !self.punch(segment, &mut left, step)? {
                 return Ok(true);
             }
             segment.punch_due.store(false, Ordering::Relaxed);
@@ -136,7 +137,7 @@ impl Store {
     }
 
     /// Frees the deleted data of one segment by punching holes. Returns whether it finished.
-    fn punch(&self, segment: &Segment, left: &mut u32) -> io::Result<bool> {
+    fn punch(&self, segment: &Segment, left: &mut u32, step: &dyn Fn() -> u64) -> io::Result<bool> {
         let footer = match segment.footer() {
             Ok(footer) => footer,
             Err(why) => return Ok(why != Transient),
@@ -150,9 +151,14 @@ impl Store {
             if *left == 0 {
                 return Ok(false);
             }
-            match file.punch(start, end - start) {
-                Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(true),
-                other => other?,
+            let mut at = start;
+            while at < end {
+                let len = step().min(end - at);
+                match file.punch(at, len) {
+                    Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(true),
+                    other => other?,
+                }
+                at += len;
             }
             *left -= 1;
             self.counts.punched_bytes.fetch_add(end - start, Ordering::Relaxed);

@@ -35,7 +35,7 @@ pub use corruption::Progress;
 use disk_space::Ballast;
 pub(crate) use files::{read_file, replace_file};
 use geminga_common::clock::Clock;
-use geminga_common::disk::{AlignedBuf, Disk, exhausted};
+use geminga_common::disk::{AlignedBuf, Disk, IoBuffer, exhausted};
 use geminga_common::error::Code;
 use geminga_common::ids::Incarnation;
 pub use loss_detection::{Losses, Lost};
@@ -120,10 +120,13 @@ impl Store {
 
     /// Prepares a journal file. A new file is cut short if adds are waiting, because they could time out
     /// before a large file is zero-filled.
-    fn prepare(&self, recycled: Option<JournalFile>, most: u64) -> io::Result<JournalFile> {
+    fn prepare(&self, recycled: Option<JournalFile>, most: u64, pause: Pause<'_>) -> io::Result<JournalFile> {
         let least = self.config.journal_file_size_first.saturating_mul(4);
-        let size =
-            journal::Size { most, enough: &|filled| filled >= least && self.shard.lock().is_starved() };
+        let size = journal::Size {
+            most,
+            pause,
+            enough: &|filled| filled >= least && self.shard.lock().is_starved(),
+        };
         let generation = self.next_generation.fetch_add(1, Ordering::Relaxed);
         journal::prepare(&*self.disk, &self.place, self.id, generation, recycled, size)
     }
@@ -133,14 +136,13 @@ impl Store {
         self.shard.lock().admit(op, self.clock.mono())
     }
 
-    /// Encodes a batch of records and writes it to the journal. It is durable when this returns.
+    /// Encodes a batch of records and writes it to the journal. It is durable when this returns. `buf`
+    /// is used if the batch fits into it.
     pub(crate) fn write(&self, batch: &Batch, buf: &mut AlignedBuf) -> io::Result<()> {
         let total = batch_len(batch.records_len);
-        if buf.len() < total {
-            *buf = AlignedBuf::zeroed(total.next_power_of_two());
-        }
-        encode_batch(buf.as_mut_slice(), self.id, batch.head, &batch.records, batch.records_len);
-        let bytes = &buf.as_slice()[..total];
+        let mut large = (buf.len() < total).then(|| IoBuffer::for_overwrite(total));
+        let bytes = &mut large.as_deref_mut().unwrap_or(buf.as_mut_slice())[..total];
+        encode_batch(bytes, self.id, batch.head, &batch.records, batch.records_len);
         let written = match batch.file.write_all_at(bytes, batch.offset) {
             // A failed journal write is fatal. It is retried only when a test injects the bug `SyncRetried`.
             Err(_) if active(InjectedBug::SyncRetried) => batch.file.write_all_at(bytes, batch.offset),
@@ -152,11 +154,11 @@ impl Store {
     }
 
     /// Prepares a spare journal file if one is needed. Returns whether it did.
-    pub(crate) fn prepare_once(&self) -> (bool, Vec<Answer>) {
+    pub(crate) fn prepare_once(&self, pause: Pause<'_>) -> (bool, Vec<Answer>) {
         let Some(recycled) = self.shard.lock().wants_file() else { return (false, Vec::new()) };
         let size = self.config.journal_file_size;
-        let made = match self.prepare(recycled.clone(), size) {
-            Err(error) if self.frees_resources(&error) => self.prepare(recycled, size),
+        let made = match self.prepare(recycled.clone(), size, pause) {
+            Err(error) if self.frees_resources(&error) => self.prepare(recycled, size, pause),
             other => other,
         };
         match made.and_then(|file| self.list_file(file)) {
@@ -205,7 +207,7 @@ impl Store {
                 let mut shard = self.shard.lock();
                 let mut set = (*shard.segments).clone();
                 set.all.extend(segments);
-                shard.end_flush(plan, Arc::new(set));
+                shard.end_flush(&plan, Arc::new(set));
                 (Flushed::Done, Vec::new())
             }
             Err(error) if is_full(&error) => {

@@ -122,7 +122,7 @@ impl Store {
             plan.durable = mark - 1;
             plan
         };
-        self.flush(&plan, &|_| {})?;
+        self.flush(&plan, crate::segments::FULL_SPEED)?;
         // Invalidate the manifest's list of journal files, so that their removal does not look like a loss.
         // `files_of` is the boot count for which the list is valid, and no start has boot count 0.
         self.change(&Change { files_of: Some(0), ..besides })?;

@@ -5,7 +5,7 @@
 //! a multiple of [`ALIGN`], both in the file and in memory. An index into the buffer stays valid until the
 //! next write.
 
-use super::{ALIGN, Disk, DiskFile, OpenMode};
+use super::{ALIGN, Disk, DiskFile, IoBuffer, OpenMode};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,9 +15,8 @@ pub struct DirectAppend<'a> {
     disk: &'a dyn Disk,
     path: PathBuf,
     file: Option<Arc<dyn DiskFile>>,
-    /// `lead` bytes of alignment padding, followed by the unwritten data.
-    buf: Vec<u8>,
-    lead: usize,
+    /// The unwritten data.
+    buf: IoBuffer,
     written: u64,
 }
 
@@ -30,32 +29,22 @@ impl std::fmt::Debug for DirectAppend<'_> {
     }
 }
 
-fn lead(buf: &[u8]) -> usize {
-    let lead = buf.as_ptr().align_offset(ALIGN);
-    assert!(lead < ALIGN, "a byte pointer can always be aligned");
-    lead
-}
-
 impl<'a> DirectAppend<'a> {
-    /// Creates a writer for a new file at `path`, which must not exist. `capacity` is the number of bytes
-    /// that the caller expects to append between two calls of `write`.
+    /// Creates a writer for a new file at `path`, which must not exist.
     #[must_use]
-    pub fn new(disk: &'a dyn Disk, path: PathBuf, capacity: usize) -> Self {
-        let mut buf = Vec::with_capacity(capacity + 2 * ALIGN);
-        let lead = lead(&buf);
-        buf.resize(lead, 0);
-        Self { disk, path, file: None, buf, lead, written: 0 }
+    pub fn new(disk: &'a dyn Disk, path: PathBuf) -> Self {
+        Self { disk, path, file: None, buf: IoBuffer::default(), written: 0 }
     }
 
     /// The buffer to append to. The caller may patch its contents but must not shorten it.
-    pub fn buf(&mut self) -> &mut Vec<u8> {
+    pub fn buf(&mut self) -> &mut IoBuffer {
         &mut self.buf
     }
 
     /// The file offset of the byte at `index` in the buffer.
     #[must_use]
     pub fn offset(&self, index: usize) -> u64 {
-        self.written + (index - self.lead) as u64
+        self.written + index as u64
     }
 
     /// Length of the file, including unwritten bytes.
@@ -73,7 +62,7 @@ impl<'a> DirectAppend<'a> {
     /// Number of bytes that are in the buffer and not yet written to the file.
     #[must_use]
     pub fn pending(&self) -> usize {
-        self.buf.len() - self.lead
+        self.buf.len()
     }
 
     /// Writes all whole pages of the buffer to the file. A final partial page stays in the buffer.
@@ -85,16 +74,14 @@ impl<'a> DirectAppend<'a> {
         if whole == 0 {
             return Ok(());
         }
-        self.align();
         let file = match &self.file {
             Some(file) => file.clone(),
             None => self.disk.open(&self.path, OpenMode::CreateDirect)?,
         };
-        file.write_all_at(&self.buf[self.lead..self.lead + whole], self.written)?;
+        file.write_all_at(&self.buf[..whole], self.written)?;
         self.file = Some(file);
         self.written += whole as u64;
-        self.buf.copy_within(self.lead + whole.., self.lead);
-        self.buf.truncate(self.buf.len() - whole);
+        self.buf.remove_front(whole);
         Ok(())
     }
 
@@ -108,26 +95,9 @@ impl<'a> DirectAppend<'a> {
         let mode = if self.file.take().is_some() { OpenMode::ReadWrite } else { OpenMode::CreateNew };
         let tail = self.disk.open(&self.path, mode)?;
         if self.pending() > 0 {
-            tail.write_all_at(&self.buf[self.lead..], self.written)?;
+            tail.write_all_at(&self.buf, self.written)?;
         }
         Ok(tail)
-    }
-
-    /// Moves the buffered data to an address that is aligned for direct I/O, if a reallocation has misaligned
-    /// it.
-    fn align(&mut self) {
-        if lead(&self.buf) == self.lead % ALIGN {
-            return;
-        }
-        self.buf.reserve(ALIGN);
-        let (old, new) = (self.lead, lead(&self.buf));
-        let end = self.buf.len();
-        if new > old {
-            self.buf.resize(end + new - old, 0);
-        }
-        self.buf.copy_within(old..end, new);
-        self.buf.truncate(new + end - old);
-        self.lead = new;
     }
 }
 
@@ -140,7 +110,7 @@ mod tests {
     /// Appends `count` pieces of `size` bytes, writes after every `every` pieces, and checks the file's
     /// contents.
     fn writes(disk: &dyn Disk, path: &Path, size: usize, count: usize, every: usize) {
-        let mut file = DirectAppend::new(disk, path.to_path_buf(), 16 << 10);
+        let mut file = DirectAppend::new(disk, path.to_path_buf());
         let mut expected = Vec::new();
         for n in 0..count {
             let piece: Vec<u8> = (0..size).map(|i| (n * 7 + i) as u8).collect();

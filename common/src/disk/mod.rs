@@ -17,12 +17,14 @@ use std::sync::Arc;
 mod append;
 #[cfg(any(test, feature = "test-util"))]
 pub mod conformance;
+mod io_buffer;
 mod real;
 mod redb_backend;
 #[cfg(any(test, feature = "test-util"))]
 pub mod sim;
 
 pub use append::DirectAppend;
+pub use io_buffer::IoBuffer;
 pub use real::RealDisk;
 pub use redb_backend::{RedbFile, WriteTracker};
 use rustix::io::Errno;

@@ -132,7 +132,7 @@ fn what_cannot_be_removed_now_is_removed_later() {
     delete(&mut steps);
     assert!(steps.collect_slowly(1));
     disk.read_only(true);
-    assert!(steps.first().shrink_some(u32::MAX).is_err());
+    assert!(steps.first().shrink_some(u32::MAX, PIECE).is_err());
     disk.read_only(false);
     assert_eq!(with(&disk, "gone").len(), 1);
     assert!(steps.collect());

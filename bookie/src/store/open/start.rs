@@ -136,7 +136,7 @@ impl Store {
         let size = self.config.journal_file_size_first;
         let spent = files.extract_if(.., |(_, last)| *last < mark).map(|(file, _)| file);
         let mut free: Vec<_> = spent.collect();
-        let first = self.prepare(free.pop(), size)?;
+        let first = self.prepare(free.pop(), size, crate::segments::FULL_SPEED)?;
         let needed = files.iter().map(|(file, _)| file).chain([&first]).map(JournalRow::from).collect();
         // Record the largest possible journal write. Retained files may hold larger ones from earlier
         // settings, and are replayed again after a crash.
