@@ -7,6 +7,9 @@
 //! in memory is charged the size of a whole buffer. This overestimates, which keeps the budget an upper bound
 //! on the pinned memory.
 //!
+//! A tail is queued for eviction in *spans* of consecutive entries. An append takes the shared lock only to
+//! begin a span or to evict, and an eviction leaves the newer spans of a busy topic to its consumers.
+//!
 //! Lock order: the budget's queue first, then one topic's content. Both are held only briefly.
 
 use super::entry::{Entry, ReadEntry, ReadLimit};
@@ -20,6 +23,8 @@ use std::sync::{Arc, Weak};
 const ENTRY_OVERHEAD: usize = 128;
 /// Maximum number of blocks (cached results of catch-up reads) per topic. Blocks are searched linearly.
 const BLOCKS_MAX: usize = 32;
+/// A span of a tail ends at this many bytes, or at a sixteenth of a small budget.
+const SPAN_BYTES: usize = 256 << 10;
 
 /// The memory that cached entries of all topics share.
 #[derive(Debug)]
@@ -43,8 +48,7 @@ struct Insertion {
 
 #[derive(Clone, Copy, Debug)]
 enum Inserted {
-    /// An insertion of a topic's newest entries. Holds the sequence number at which it ends, counted from the
-    /// creation of the topic's cache.
+    /// A span of the topic's tail, by its number.
     Tail(u64),
     Block(u64),
 }
@@ -63,17 +67,15 @@ impl CacheBudget {
         self.used.load(Ordering::Relaxed)
     }
 
-    fn charge(&self, topic: &Arc<Shared>, bytes: usize, inserted: Inserted) {
-        self.used.fetch_add(bytes, Ordering::Relaxed);
-        let mut insertions = self.insertions.lock();
-        match (insertions.queue.back_mut(), inserted) {
-            (Some(Insertion { topic: last, inserted: Inserted::Tail(upto) }), Inserted::Tail(to))
-                if std::ptr::eq(last.as_ptr(), Arc::as_ptr(topic)) =>
-            {
-                *upto = to;
-            }
-            _ => insertions.queue.push_back(Insertion { topic: Arc::downgrade(topic), inserted }),
+    /// Queues a new span or block, if there is one, and evicts until the budget is kept.
+    fn enforce(&self, topic: &Arc<Shared>, inserted: Option<Inserted>) {
+        if inserted.is_none() && self.used() <= self.bytes_max {
+            return;
         }
+        let mut insertions = self.insertions.lock();
+        insertions
+            .queue
+            .extend(inserted.map(|inserted| Insertion { topic: Arc::downgrade(topic), inserted }));
         while self.used() > self.bytes_max {
             let Some(oldest) = insertions.queue.pop_front() else { break };
             if let Some(topic) = oldest.topic.upgrade() {
@@ -82,9 +84,16 @@ impl CacheBudget {
             }
         }
         if insertions.queue.len() >= insertions.purge_at {
-            insertions.queue.retain(|i| i.topic.strong_count() > 0);
+            insertions
+                .queue
+                .retain(|i| i.topic.upgrade().is_some_and(|topic| topic.content.lock().holds(i.inserted)));
             insertions.purge_at = (2 * insertions.queue.len()).max(1024);
         }
+    }
+
+    /// Call this under the topic's lock, so that no eviction can release the bytes first.
+    fn charge(&self, bytes: usize) {
+        self.used.fetch_add(bytes, Ordering::Relaxed);
     }
 
     fn release(&self, bytes: usize) {
@@ -106,15 +115,23 @@ impl Drop for Shared {
 
 #[derive(Debug, Default)]
 struct Content {
-    /// Consecutive entries up to the last confirmed one, each with the bytes that it counts against the
-    /// budget.
-    tail: VecDeque<(ReadEntry, usize)>,
-    popped: u64,
+    /// Consecutive entries up to the last confirmed one.
+    tail: VecDeque<TailEntry>,
+    /// The number and the size of the newest span.
+    span: u64,
+    span_bytes: usize,
     /// The memory address at which the most recently inserted payload ends.
     end_in_memory: usize,
     blocks: VecDeque<Block>,
     next_block: u64,
     bytes: usize,
+}
+
+#[derive(Debug)]
+struct TailEntry {
+    entry: ReadEntry,
+    charge: usize,
+    span: u64,
 }
 
 #[derive(Debug)]
@@ -128,17 +145,27 @@ impl Content {
     fn evict(&mut self, inserted: Inserted) -> usize {
         let before = self.bytes;
         match inserted {
-            Inserted::Tail(upto) => while self.popped < upto && self.pop_tail() {},
+            Inserted::Tail(span) => self.pop_tail_while(|oldest| oldest.span <= span),
             Inserted::Block(id) => self.keep_blocks(|b| b.id != id),
         }
         before - self.bytes
     }
 
-    fn pop_tail(&mut self) -> bool {
-        let Some((_, charge)) = self.tail.pop_front() else { return false };
-        self.popped += 1;
-        self.bytes -= charge;
-        true
+    fn holds(&self, inserted: Inserted) -> bool {
+        match inserted {
+            Inserted::Tail(span) => self.tail.front().is_some_and(|oldest| oldest.span <= span),
+            Inserted::Block(id) => self.blocks.iter().any(|block| block.id == id),
+        }
+    }
+
+    fn pop_tail_while(&mut self, evicts: impl Fn(&TailEntry) -> bool) {
+        while let Some(oldest) = self.tail.pop_front_if(|oldest| evicts(oldest)) {
+            self.bytes -= oldest.charge;
+        }
+        // A topic that was busy once must not keep its large, uncharged queue.
+        if self.tail.is_empty() {
+            self.tail.shrink_to(8);
+        }
     }
 
     fn keep_blocks(&mut self, keep: impl Fn(&Block) -> bool) {
@@ -177,16 +204,22 @@ impl TopicCache {
     pub(super) fn push_tail(&self, entries: impl Iterator<Item = ReadEntry>) {
         let mut content = self.shared.content.lock();
         let before = content.bytes;
+        let budget = &self.shared.budget;
+        let begins_span =
+            content.tail.is_empty() || content.span_bytes >= SPAN_BYTES.min(budget.bytes_max / 16);
+        if begins_span {
+            (content.span, content.span_bytes) = (content.span + 1, 0);
+        }
+        let span = content.span;
         for entry in entries {
             let charge = content.charge(&entry.entry, self.chunk_bytes);
             content.bytes += charge;
-            content.tail.push_back((entry, charge));
+            content.tail.push_back(TailEntry { entry, charge, span });
         }
-        let (added, upto) = (content.bytes - before, content.popped + content.tail.len() as u64);
+        content.span_bytes += content.bytes - before;
+        budget.charge(content.bytes - before);
         drop(content);
-        if added > 0 {
-            self.shared.budget.charge(&self.shared, added, Inserted::Tail(upto));
-        }
+        budget.enforce(&self.shared, begins_span.then_some(Inserted::Tail(span)));
     }
 
     /// Caches consecutive entries that were read from storage, as one block.
@@ -205,18 +238,19 @@ impl TopicCache {
         content.next_block += 1;
         content.bytes += charge;
         content.blocks.push_back(Block { id, entries, charge });
+        self.shared.budget.charge(charge);
         drop(content);
         self.shared.budget.release(freed);
-        self.shared.budget.charge(&self.shared, charge, Inserted::Block(id));
+        self.shared.budget.enforce(&self.shared, Some(Inserted::Block(id)));
     }
 
     /// Returns consecutive cached entries that start exactly at `from`, up to the limit. If they come from a
     /// block (the cached result of one storage read), also returns how many more entries that block holds.
     pub(super) fn get(&self, from: Position, limit: ReadLimit) -> Option<(Vec<ReadEntry>, Option<usize>)> {
         let content = self.shared.content.lock();
-        let at = content.tail.partition_point(|(e, _)| e.position < from);
-        if content.tail.get(at).is_some_and(|(e, _)| e.position == from) {
-            return Some((limit.take(content.tail.range(at..).map(|(e, _)| e)), None));
+        let at = content.tail.partition_point(|it| it.entry.position < from);
+        if content.tail.get(at).is_some_and(|it| it.entry.position == from) {
+            return Some((limit.take(content.tail.range(at..).map(|it| &it.entry)), None));
         }
         content.blocks.iter().find_map(|block| {
             let at = block.entries.binary_search_by_key(&from, |e| e.position).ok()?;
@@ -230,7 +264,7 @@ impl TopicCache {
     pub(super) fn trim(&self, first: Position) {
         let mut content = self.shared.content.lock();
         let before = content.bytes;
-        while content.tail.front().is_some_and(|(e, _)| e.position < first) && content.pop_tail() {}
+        content.pop_tail_while(|oldest| oldest.entry.position < first);
         content.keep_blocks(|b| b.entries.first().is_some_and(|e| e.position >= first));
         let freed = before - content.bytes;
         drop(content);
