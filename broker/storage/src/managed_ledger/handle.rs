@@ -185,6 +185,12 @@ impl ManagedLedger {
         token
     }
 
+    /// Opens a ledger in the background if there is none, so that the next append need not wait for metadata.
+    /// If that fails, the append tries again.
+    pub fn expect_appends(&mut self) {
+        self.writes.expect_appends(&self.cx);
+    }
+
     /// Reports bookies that are suspected to be down. The writer probes those in the open ledger's ensemble,
     /// and replaces any that does not respond with its expected id and incarnation.
     pub fn probe(&mut self, suspects: &[Suspect]) {

@@ -421,11 +421,17 @@ impl State {
         self.segments.binary_search_by_key(&ledger, Segment::id).ok().map(|i| &self.segments[i])
     }
 
+    /// The open ledger, once it has a confirmed entry. No position may name it earlier: an empty ledger is
+    /// forgotten when it closes, and the next owner may then open one with a lower id.
+    fn open_with_entries(&self) -> Option<&OpenTail> {
+        self.open.as_ref().filter(|open| open.confirmed > 0)
+    }
+
     /// The position after the last confirmed entry. After a rollover, [`Self::clamp`] maps it to the new
     /// ledger.
     #[must_use]
     pub fn end(&self) -> Position {
-        match (&self.open, self.last) {
+        match (self.open_with_entries(), self.last) {
             (Some(open), _) => Position::new(open.id, EntryId(open.confirmed)),
             (None, Some(last)) => Position::new(last.ledger, last.entry.next()),
             (None, None) => Position::new(LedgerId(0), EntryId(0)),
@@ -437,7 +443,7 @@ impl State {
     pub fn first(&self) -> Position {
         match self.segments.first() {
             Some(segment) => Position::new(segment.id(), EntryId(0)),
-            None => self.open.as_ref().map_or_else(|| self.end(), |o| Position::new(o.id, EntryId(0))),
+            None => self.open_with_entries().map_or_else(|| self.end(), |o| Position::new(o.id, EntryId(0))),
         }
     }
 
@@ -458,7 +464,7 @@ impl State {
     }
 
     fn clamp_open(&self, ledger: LedgerId, entry: EntryId) -> Position {
-        match &self.open {
+        match self.open_with_entries() {
             Some(o) if ledger < o.id => Position::new(o.id, EntryId(0)),
             Some(o) if ledger == o.id && entry.0 < o.confirmed => Position::new(ledger, entry),
             _ => self.end(),
@@ -561,7 +567,7 @@ impl State {
     /// prefix of the chain. Empty ledgers are omitted.
     #[must_use]
     pub fn search_span(&self, before: impl Fn(u64, MessageIndex) -> bool) -> Vec<(LedgerId, u64)> {
-        let open = self.open.as_ref().filter(|o| o.confirmed > 0);
+        let open = self.open_with_entries();
         let mut spans: Vec<(LedgerId, u64)> = Vec::with_capacity(2);
         let k = self.segments.partition_point(|s| before(s.first_publish_ms, s.first_index));
         let from = k.saturating_sub(1);

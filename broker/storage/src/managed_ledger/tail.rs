@@ -45,7 +45,7 @@ pub(super) struct TailCounters {
 /// The open ledger's writer and the rollover state.
 #[derive(Default)]
 pub(super) struct Tail {
-    /// The open ledger's writer. `None` until the first append, and after the open ledger is closed.
+    /// The open ledger's writer. `None` while no ledger is open.
     pub(super) writer: Option<Box<dyn Writer>>,
     pub(super) counters: TailCounters,
     /// The quorum of new ledgers, if a policy overrides the default.

@@ -229,9 +229,40 @@ async fn the_cache_of_all_topics_stays_within_its_budget_oldest_first() {
     assert!(budget.used() <= 10_000, "{}", budget.used());
     assert!(a.get(entry(1, 0).position, one).is_none(), "the oldest insertion went");
     assert!(b.get(entry(2, 7).position, one).is_some());
+    for id in 8..40 {
+        b.push_tail(std::iter::once(entry(2, id)));
+        assert!(b.get(entry(2, id - 5).position, one).is_some(), "a busy topic keeps its newest entries");
+    }
     drop(b);
     drop(a);
     assert_eq!(budget.used(), 0);
+}
+
+#[test]
+fn no_position_names_an_empty_ledger() {
+    let mut state = State::new(TopicId(1), BTreeMap::new(), 0);
+    let end = state.end();
+    let open = OpenTail::new(LedgerId(20_000), MessageIndex(0), 0, Duration::ZERO);
+    state.apply(&Change { open: Some(open), ..Change::default() });
+    assert_eq!([state.first(), state.end(), state.clamp(end), state.position_leaving(0)], [end; 4]);
+}
+
+#[tokio::test]
+async fn a_ledger_that_is_opened_early_takes_the_first_append_or_is_dropped() {
+    let rig = Rig::new(small());
+    for entries in [0, 3] {
+        let mut owner = rig.open().await;
+        owner.ml.expect_appends();
+        while !owner.ml.has_open_ledger() {
+            let token = owner.ml.set_topic_epoch(1);
+            owner.changed(token).await.unwrap();
+        }
+        let ledger = owner.ml.open_ledger();
+        assert!(owner.append(0..entries).await.iter().all(|position| Some(position.ledger) == ledger));
+        let token = owner.ml.close();
+        owner.changed(token).await.unwrap();
+        assert_eq!(owner.ml.state().segments().len(), usize::from(entries > 0));
+    }
 }
 
 // ---- the pure state ---------------------------------------------------------------------------------------

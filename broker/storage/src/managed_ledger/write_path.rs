@@ -49,6 +49,8 @@ pub(super) struct WritePath {
     /// Entries made durable since the topic was opened.
     pub(super) entries_added: u64,
     jobs: VecDeque<Job>,
+    /// A ledger is to be opened although no entry waits for it.
+    opens_early: bool,
     /// The metadata transaction in flight, and the requested change, if any, that it completes.
     committing: Option<(PendingUpdate, Option<Job>)>,
     /// The durable cursor floor and the retention from the latest trim request.
@@ -67,6 +69,7 @@ impl WritePath {
             life: Life::Alive,
             entries_added: 0,
             jobs: VecDeque::new(),
+            opens_early: false,
             committing: None,
             trim_limits: None,
             deferred: Vec::new(),
@@ -97,6 +100,13 @@ impl WritePath {
         self.appends.push(entries, bytes, &mut self.record.state, cx.deps.clock.wall_ms());
         self.advance_and_wake(cx);
         Ok(())
+    }
+
+    pub(super) fn expect_appends(&mut self, cx: &Context) {
+        if self.tail.writer.is_none() {
+            self.opens_early = true;
+            self.advance_and_wake(cx);
+        }
     }
 
     pub(super) fn trim(&mut self, cx: &Context, durable_floor: Option<Position>, retention: Retention) {
@@ -176,6 +186,7 @@ impl WritePath {
 
     pub(super) fn on_allocated(&mut self, cx: &Context, result: Result<LedgerId, MetaError>) {
         let allocated = self.tail.on_allocated(cx, result);
+        self.opens_early &= allocated;
         if !allocated && self.life != Life::Dead && self.appends.queued() > 0 {
             self.creation_failed(cx, AppendFailure::MetadataUnavailable);
         }
@@ -296,7 +307,12 @@ impl WritePath {
             }
             Some(_) => {}
         }
-        if !flushed && !self.may_send(cx) {
+        self.opens_early = self.opens_early
+            && self.tail.writer.is_none()
+            && self.life == Life::Alive
+            && !self.record.state.terminated
+            && (cx.deps.may_change)();
+        if self.opens_early || (!flushed && !self.may_send(cx)) {
             return self.open_next_ledger(cx);
         }
         if self.record.state.roll_near(&self.record.rolls) {
@@ -383,6 +399,7 @@ impl WritePath {
     /// Opens a ledger for the queued entries, and closes the previous one in the same transaction.
     fn open_next_ledger(&mut self, cx: &Context) -> bool {
         let Some(id) = self.tail.next_id(cx, &self.record.state) else { return false };
+        self.opens_early = false;
         let Some(plan) = self.tail.plan_create(cx, &self.record.state, id) else {
             self.creation_failed(cx, AppendFailure::NoBookies);
             return true;
