@@ -1,12 +1,12 @@
 //! The task that owns a topic.
 //!
 //! In one *turn*, an iteration of its main loop, it takes all messages from the mailbox and handles them,
-//! then appends once, dispatches every subscription and writes the cursors that are due. A turn never waits:
+//! then appends once, dispatches the subscriptions and writes the cursors that are due. A turn never waits:
 //! slow work runs elsewhere and returns as a message. Between turns the task sleeps until the next message or
 //! deadline, so an idle topic costs no CPU.
 
 use super::compaction::Compactor;
-use super::context::TopicContext;
+use super::context::{Now, TopicContext};
 use super::continuation::{Continuation, Resume};
 use super::delay_index;
 use super::handle::TopicHandle;
@@ -37,12 +37,15 @@ use geminga_common::error::Coded as _;
 use geminga_common::ids::Position;
 use geminga_common::names::TopicName;
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// How often an open ledger is checked for time-based rollover.
 const TICK: Duration = Duration::from_secs(5);
+/// Keeps a very distant deadline from overflowing the timer.
+const SLEEP_MAX: Duration = Duration::from_hours(365 * 24);
 /// The longest that new clients wait while a topic that was just loaded checks the age of its backlog.
 const AGE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -203,24 +206,33 @@ impl TopicTask {
     /// Runs until the topic is unloaded or fails. `on_exit` is called before any waiting request is answered.
     pub(crate) async fn run(mut self: Box<Self>, on_exit: impl FnOnce(Exit)) {
         let mut batch = Vec::new();
-        let draining = self.topic.context.draining.clone();
+        // Polling the broker's own token, or registering a new timer, would take a global lock in every turn.
+        let mut draining = pin!(self.topic.context.draining.child_token().cancelled_owned());
+        let (mut timer, mut timer_at) = (pin!(tokio::time::sleep(Duration::ZERO)), None);
         // Wake the task once, so that it applies retention and offload policies even if no client ever comes.
         self.mailbox.put(Message::PoliciesChanged);
         replication::reconcile(&mut self.subscriptions, &mut self.topic);
         while self.phase != Phase::Ended {
-            let wait = self.deadline().map(|at| at.saturating_sub(self.topic.mono()));
+            let now = self.topic.now();
+            self.subscriptions.end_turn(&self.topic, now);
+            let deadline = self.deadline(now);
+            if let Some(at) = deadline.filter(|_| deadline != timer_at || timer.is_elapsed()) {
+                let wait = at.saturating_sub(now.mono).min(SLEEP_MAX);
+                timer.as_mut().reset(tokio::time::Instant::now() + wait);
+                timer_at = deadline;
+            }
             let more_to_dispatch = self.delivery.has_more();
             let sleep = async {
-                match wait {
+                match deadline {
                     // Let other tasks on this thread run, then continue.
                     _ if more_to_dispatch => tokio::task::yield_now().await,
-                    Some(wait) => tokio::time::sleep(wait).await,
+                    Some(_) => timer.as_mut().await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
                 biased;
-                () = draining.cancelled(), if self.phase == Phase::Serving => self.unload(None),
+                () = &mut draining, if self.phase == Phase::Serving => self.unload(None),
                 () = self.inbox.take(&mut batch) => {}
                 () = sleep => {}
             }
@@ -275,6 +287,17 @@ impl TopicTask {
             && matches!(message, Message::AddProducer(..) | Message::Subscribe(..))
         {
             return held.requests.push(message);
+        }
+        // The frequent messages activate only the subscriptions that they concern.
+        if !matches!(
+            message,
+            Message::Publish(_)
+                | Message::Log(_)
+                | Message::Consumer(..)
+                | Message::Subscribe(..)
+                | Message::Subscriptions(_)
+        ) {
+            self.subscriptions.activate_all();
         }
         let Some(message) = non_persistent::intercept(self, message) else { return };
         let result = self.route(message);
@@ -361,6 +384,7 @@ impl TopicTask {
             self.handle_outputs();
             self.settle(Ok(()));
         }
+        self.subscriptions.activate_due(now);
         self.subscriptions.drop_absent_readers(now);
         if !replication::holds_appends(&self.subscriptions) {
             self.append();
@@ -398,8 +422,7 @@ impl TopicTask {
     }
 
     /// The earliest time at which the task must wake, even if its mailbox stays empty.
-    fn deadline(&self) -> Option<Mono> {
-        let now = self.topic.now();
+    fn deadline(&self, now: Now) -> Option<Mono> {
         let timers = [
             self.retention.wake_ms(),
             self.offloader.wake_ms(),
@@ -413,7 +436,7 @@ impl TopicTask {
             .flatten()
             .filter(|_| !self.topic.closing)
             .map(|at_ms| now.mono + Duration::from_millis(at_ms.saturating_sub(now.wall_ms)))
-            .chain(self.subscriptions.deadline(&self.topic, now))
+            .chain(self.subscriptions.deadline())
             .chain(self.topic.log.has_open_ledger().then_some(self.ticked + TICK))
             .chain(self.expiry.deadline())
             .chain(self.inactivity.deadline(&self.topic).filter(|_| !self.topic.closing))
@@ -432,6 +455,9 @@ impl TopicTask {
         }
         let missing = spec.initial_subscription.take().filter(|name| self.subscriptions.get(name).is_none());
         if missing.is_none() && self.publisher.is_ready() {
+            if let Some(ledgers) = self.topic.log.ledgers() {
+                ledgers.expect_appends();
+            }
             return self.publisher.add(&mut self.topic, spec, reply);
         }
         let mailbox = self.mailbox.clone();
@@ -479,6 +505,9 @@ impl TopicTask {
     }
 
     fn handle_output(&mut self, output: ml::Output) {
+        if !matches!(output, ml::Output::Read { .. }) {
+            self.subscriptions.activate_all();
+        }
         let topic = &mut self.topic;
         match output {
             ml::Output::Appended { first, count } => self.publisher.appended(topic, first, count),

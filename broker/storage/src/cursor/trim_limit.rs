@@ -7,7 +7,7 @@
 use super::record::CursorId;
 use geminga_common::ids::Position;
 use geminga_common::museum::{Injectable, active};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Floors {
@@ -22,18 +22,30 @@ struct Floors {
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
 pub struct DurableFloor {
     floors: BTreeMap<CursorId, Floors>,
+    /// The lowest position that each cursor protects.
+    protected: BTreeSet<(Position, CursorId)>,
+}
+
+impl Floors {
+    fn protected(&self) -> Position {
+        self.resetting.map_or(self.durable, |to| self.durable.min(to))
+    }
 }
 
 impl DurableFloor {
     /// Registers a loaded or new cursor at `floor`. Call it *before* queueing a creation, so that the
     /// cursor's entries are not trimmed while the write is in flight.
     pub fn add(&mut self, cursor: CursorId, floor: Position) {
+        self.remove(cursor);
+        self.protected.insert((floor, cursor));
         self.floors.insert(cursor, Floors { durable: floor, memory: floor, resetting: None });
     }
 
     /// Forgets a cursor. Call it once the cursor's deletion is durable.
     pub fn remove(&mut self, cursor: CursorId) {
-        self.floors.remove(&cursor);
+        if let Some(floors) = self.floors.remove(&cursor) {
+            self.protected.remove(&(floors.protected(), cursor));
+        }
     }
 
     /// Records that a cursor's floor moved in memory. Trimming does not follow until the move is durable.
@@ -45,36 +57,35 @@ impl DurableFloor {
 
     /// Records that the acks up to `floor` are durable. A late confirmation never lowers the durable floor.
     pub fn persisted(&mut self, cursor: CursorId, floor: Position) {
-        if let Some(floors) = self.floors.get_mut(&cursor) {
-            floors.durable = floors.durable.max(floor);
-        }
+        self.update(cursor, |floors| floors.durable = floors.durable.max(floor));
     }
 
     /// Records that a seek to `to` is about to be queued. Until it is durable, both the old and the new
     /// position are protected from trimming. Only one seek per cursor may be in flight.
     pub fn resetting(&mut self, cursor: CursorId, to: Position) {
-        if let Some(floors) = self.floors.get_mut(&cursor) {
-            *floors = Floors { memory: to, resetting: Some(to), ..*floors };
-        }
+        self.update(cursor, |floors| *floors = Floors { memory: to, resetting: Some(to), ..*floors });
     }
 
     /// Records that the seek to `to` is durable, so the old position is no longer protected.
     pub fn reset(&mut self, cursor: CursorId, to: Position) {
-        if let Some(floors) = self.floors.get_mut(&cursor) {
-            *floors = Floors { durable: to, resetting: None, ..*floors };
-        }
+        self.update(cursor, |floors| *floors = Floors { durable: to, resetting: None, ..*floors });
     }
 
     /// The position below which no cursor needs any entry. `None` without cursors.
     #[must_use]
     pub fn minimum(&self) -> Option<Position> {
-        let trim_by_memory = active(InjectedBug::TrimByMemory);
-        let floor = |floors: &Floors| match floors.resetting {
-            _ if trim_by_memory => floors.memory,
-            Some(to) => floors.durable.min(to),
-            None => floors.durable,
-        };
-        self.floors.values().map(floor).min()
+        if active(InjectedBug::TrimByMemory) {
+            return self.floors.values().map(|floors| floors.memory).min();
+        }
+        self.protected.first().map(|(floor, _)| *floor)
+    }
+
+    fn update(&mut self, cursor: CursorId, change: impl FnOnce(&mut Floors)) {
+        if let Some(floors) = self.floors.get_mut(&cursor) {
+            self.protected.remove(&(floors.protected(), cursor));
+            change(floors);
+            self.protected.insert((floors.protected(), cursor));
+        }
     }
 }
 

@@ -122,7 +122,7 @@ fn subscribe_at(
     {
         sub.acks.reset(start, Some((ack_set, 0)), &topic.positions(spec.reads_compacted));
     }
-    subs.by_name.insert(name.clone(), sub);
+    subs.by_name.insert(sub);
     let joined = join(subs, topic, spec);
     if subs.get(&name).is_some_and(Subscription::is_abandoned) {
         subs.by_name.remove(&name);
@@ -221,10 +221,11 @@ pub(super) fn create(
     if let Some(creating) = subs.creating.get_mut(&name) {
         return creating.replies.push(reply);
     }
-    let names = subs.iter().filter(|sub| sub.is_durable()).map(|sub| &sub.name).chain(subs.creating.keys());
-    let count = names.filter(|name| !is_replicator(name.as_str())).count();
+    let names =
+        || subs.iter().filter(|sub| sub.is_durable()).map(|sub| &sub.name).chain(subs.creating.keys());
+    let count = || names().filter(|name| !is_replicator(name.as_str())).count();
     if !is_replicator(name.as_str())
-        && topic.policies.limits.subscriptions.is_some_and(|max| count as u64 >= max)
+        && topic.policies.limits.subscriptions.is_some_and(|max| count() as u64 >= max)
     {
         let text = "Exceed the maximum number of subscriptions of the topic";
         return reply.send(Err(TopicError::NotAllowed(text.to_owned())));

@@ -71,9 +71,11 @@ pub(super) fn release_grants(subs: &mut Subscriptions, topic: &TopicState) {
             reading.grants.push(grant);
         }
     }
-    for reading in subs.by_name.values_mut().filter_map(|sub| sub.reading.as_mut()) {
-        if reading.grants_until.take_if(|until| *until <= topic.mono()).is_some() {
+    subs.by_name.for_each_active(|sub| {
+        if let Some(reading) = &mut sub.reading
+            && reading.grants_until.take_if(|until| *until <= topic.mono()).is_some()
+        {
             reading.grants.clear();
         }
-    }
+    });
 }

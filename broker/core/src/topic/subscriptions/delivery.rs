@@ -27,6 +27,24 @@ const ROUNDS_MAX: usize = 64;
 /// Fewer consecutive entries than this between delayed ones are read singly, without read-ahead.
 const SHORT_RUN: u64 = 8;
 
+/// What the topic offers to its subscriptions. When it changes, all of them are dispatched.
+#[derive(PartialEq, Eq)]
+struct Readable {
+    end: Position,
+    compacted_below: Option<Position>,
+    delay_index: Option<u64>,
+}
+
+impl Readable {
+    fn of(topic: &TopicState) -> Self {
+        Self {
+            end: topic.stable_end(),
+            compacted_below: topic.compacted.as_ref().map(|view| view.summary.horizon),
+            delay_index: (!topic.delay_index.is_loading()).then(|| topic.delay_index.version()),
+        }
+    }
+}
+
 /// The delivery state that all subscriptions of a topic share.
 #[derive(Default)]
 pub(in crate::topic) struct Delivery {
@@ -35,6 +53,7 @@ pub(in crate::topic) struct Delivery {
     /// A subscription stopped after `ROUNDS_MAX` reads, so the task must dispatch again without waiting for a
     /// message.
     has_more: bool,
+    readable: Option<Readable>,
     /// The limiter of the topic's dispatch rate.
     limiter: Option<Box<RateLimiter>>,
     messages_out: u64,
@@ -81,18 +100,28 @@ impl Delivery {
         topic: &mut TopicState,
         published: &Meter<2>,
     ) {
-        self.has_more = false;
+        let readable = Some(Readable::of(topic));
+        if std::mem::take(&mut self.has_more) || self.readable != readable {
+            self.readable = readable;
+            subs.activate_all();
+        }
         if topic.closing {
             return;
         }
         if let Some(limiter) = &mut self.limiter {
             limiter.follow_publish_rate(|| published.rates(topic.mono()));
         }
-        for sub in subs.by_name.values_mut().filter(|sub| !sub.consumers.is_empty()) {
+        // Subscriptions that have nothing to do share one reading of the clock.
+        let mut now_ms = None;
+        subs.by_name.for_each_active(|sub| {
+            if sub.consumers.is_empty() {
+                return;
+            }
             sub.throttle.follow_publish_rate(|| published.rates(topic.mono()));
             sub.throttle.expire(|| topic.mono());
-            Dispatch { shared: self, sub, topic, durable: &mut subs.durable, resume: &subs.resume }.run();
-        }
+            Dispatch { shared: self, sub, topic, durable: &mut subs.durable, resume: &subs.resume }
+                .run(&mut now_ms);
+        });
     }
 
     pub(in crate::topic) fn read_done(
@@ -128,7 +157,7 @@ struct Dispatch<'a> {
 }
 
 impl Dispatch<'_> {
-    fn run(&mut self) {
+    fn run(&mut self, now_ms: &mut Option<u64>) {
         self.sub.delays.wake_ms = None;
         if let Some(filtering) = &mut self.sub.filtering {
             filtering.turn_bytes = 0;
@@ -154,7 +183,8 @@ impl Dispatch<'_> {
                 break;
             }
             let view = LogView { floor: self.sub.floor(self.topic), end };
-            let decision = self.sub.dispatcher.decide(self.topic.wall_ms(), view, &mut self.shared.effects);
+            let at_ms = *now_ms.get_or_insert_with(|| self.topic.wall_ms());
+            let decision = self.sub.dispatcher.decide(at_ms, view, &mut self.shared.effects);
             self.sub.notify(&mut self.shared.effects);
             match decision {
                 Decision::Wait(_) => return self.notify_end_of_topic(),
@@ -167,6 +197,7 @@ impl Dispatch<'_> {
                     self.replay(read, &positions[..limit.entries], limit.bytes);
                 }
             }
+            *now_ms = None;
         }
         // The limit on reads is reached. Each may have covered only a few entries between acknowledged ones,
         // so more may be ready.

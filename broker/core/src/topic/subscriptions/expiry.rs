@@ -91,9 +91,12 @@ impl Expiry {
 
     /// Updates the idle times and deletes the subscriptions that are due. The topic's task calls this in each turn.
     pub(in crate::topic) fn run(&mut self, subs: &mut Subscriptions, topic: &TopicState) {
-        self.wake = None;
+        if subs.by_name.are_all_active() || self.wake.is_some_and(|at| at <= topic.mono()) {
+            subs.activate_all();
+            self.wake = None;
+        }
         let expiry_ms = topic.policies.subscription_expiry_ms;
-        let is_tracked = |sub: &&mut Subscription| {
+        let is_tracked = |sub: &Subscription| {
             let matters = expiry_ms.is_some() || sub.idle.since_ms.is_some() || sub.idle.needs_write();
             matters
                 && sub.is_durable()
@@ -102,20 +105,22 @@ impl Expiry {
                 && can_expire(&sub.name, sub.replicated)
         };
         let mut expired = Vec::new();
-        for sub in subs.by_name.values_mut().filter(is_tracked) {
+        subs.by_name.for_each_active(|sub| {
+            if !is_tracked(sub) {
+                return;
+            }
             let now = topic.now();
             sub.idle.since_ms = sub.consumers.is_empty().then(|| sub.idle.since_ms.unwrap_or(now.wall_ms));
             let due = sub.idle.since_ms.zip(expiry_ms).map(|(since, expiry)| self.due(since, expiry, now));
             if due.is_some_and(|due| due <= now.mono) {
-                expired.push(sub.name.clone());
-                continue;
+                return expired.push(sub.name.clone());
             }
             sub.idle.retry_at.take_if(|at| *at <= now.mono);
             if sub.idle.needs_write() && sub.idle.retry_at.is_none() {
                 store(sub, &subs.cursors, &subs.resume, topic);
             }
             self.wake = [self.wake, due, sub.idle.retry_at].into_iter().flatten().min();
-        }
+        });
         for name in expired {
             tracing::info!(topic = %topic.name, subscription = %name, "deleting an expired subscription");
             attach::delete(subs, topic, name, None, Reply::new(drop));

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `subscription` | one subscription: its consumers, dispatcher and acknowledgement state |
 //! | `table` | all subscriptions of the topic, and the positions that protect ledgers from trimming |
+//! | `tracked_map` | which subscriptions a turn must visit |
 //! | `attach` | creating and deleting subscriptions, adding and removing consumers |
 //! | `delivery` | reading entries and passing them to consumers |
 //! | `compacted_reader`, `delay_reader` | reading the topic's compacted view and its delay index |
@@ -43,6 +44,7 @@ mod subscribe_rate;
 mod subscription;
 mod table;
 mod throttle;
+mod tracked_map;
 pub(super) mod transactional;
 pub(super) mod unacked_runs;
 

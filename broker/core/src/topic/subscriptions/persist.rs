@@ -20,9 +20,11 @@ pub(super) fn persist_due(subs: &mut Subscriptions, topic: &TopicState) {
         let is_old = sub.writes.dirty_since.is_some_and(|since| now >= since + interval);
         is_old || !sub.writes.receipts.is_empty()
     };
-    for sub in subs.by_name.values_mut().filter(|sub| is_due(sub)) {
-        persist(sub, &subs.cursors, &subs.resume, topic);
-    }
+    subs.by_name.for_each_active(|sub| {
+        if is_due(sub) {
+            persist(sub, &subs.cursors, &subs.resume, topic);
+        }
+    });
 }
 
 /// Starts a cursor write for each subscription that has any unwritten change.

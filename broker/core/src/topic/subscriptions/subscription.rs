@@ -8,6 +8,7 @@ use super::expiry::IdleTime;
 use super::filtering::Filtering;
 use super::read_backoff::ReadBackoff;
 use super::throttle::Throttle;
+use super::tracked_map::Tracking;
 use crate::dispatch::{
     self, AddError, ConsumerKey, Dispatcher, Effect, ReadId, SubscriptionType, TopicInfo, WaitReason,
 };
@@ -157,6 +158,7 @@ pub(in crate::topic) struct Subscription {
     pub(super) name: SubscriptionName,
     /// Distinguishes this subscription from earlier ones of the same name, so that their late results are ignored.
     pub(super) incarnation: u64,
+    pub(super) tracking: Tracking,
     /// The subscription's cursor in the bundle's cursor log; `None` if the subscription is not durable.
     pub(super) cursor: Option<CursorId>,
     pub(super) acks: AckState,
@@ -215,6 +217,7 @@ impl Subscription {
         Self {
             name,
             incarnation: topic.context.next_id(),
+            tracking: Tracking::default(),
             cursor,
             dispatcher: new_dispatcher(topic, kind, acked.floor),
             acks: if cursor.is_some() { AckState::new(acked) } else { AckState::non_durable(acked) },

@@ -5,6 +5,7 @@ use super::redelivery_counts;
 use super::replication::{self, Replication};
 use super::subscribe_rate::SubscribeCounts;
 use super::subscription::Subscription;
+use super::tracked_map::TrackedMap;
 use crate::dispatch::ConsumerKey;
 use crate::reply::Reply;
 use crate::topic::context::Now;
@@ -29,7 +30,7 @@ pub(super) struct Creating {
 }
 
 pub(in crate::topic) struct Subscriptions {
-    pub(super) by_name: BTreeMap<SubscriptionName, Subscription>,
+    pub(super) by_name: TrackedMap,
     pub(super) by_consumer: HashMap<ConsumerKey, SubscriptionName>,
     pub(super) creating: HashMap<SubscriptionName, Creating>,
     /// Non-durable subscriptions whose consumers a seek has closed, and until when they are kept.
@@ -54,7 +55,7 @@ impl Subscriptions {
         resume: Resume<Self>,
     ) -> Self {
         let mut subs = Self {
-            by_name: BTreeMap::new(),
+            by_name: TrackedMap::default(),
             by_consumer: HashMap::new(),
             creating: HashMap::new(),
             awaiting_readers: BTreeMap::new(),
@@ -81,12 +82,12 @@ impl Subscriptions {
         mut image: CursorImage,
     ) -> &mut Subscription {
         self.durable.add(cursor, image.acked.floor);
-        let mut sub = Subscription::new(topic, name.clone(), Some(cursor), image.acked);
+        let mut sub = Subscription::new(topic, name, Some(cursor), image.acked);
         sub.idle = IdleTime::take_from(&mut image.properties);
         sub.replicated = replication::flag::take_from(&mut image.properties).unwrap_or(image.replicated);
         sub.created_replicated = image.replicated;
         sub.set_properties(image.properties);
-        self.by_name.entry(name).insert_entry(sub).into_mut()
+        self.by_name.insert(sub)
     }
 
     pub(in crate::topic) fn iter(&self) -> impl Iterator<Item = &Subscription> {
@@ -131,7 +132,7 @@ impl Subscriptions {
 
     /// The lowest floor of a durable subscription, as it is in memory.
     pub(in crate::topic) fn lowest_floor(&self) -> Option<Position> {
-        self.iter().filter(|sub| sub.is_durable()).map(|sub| sub.acks.floor()).min()
+        self.by_name.lowest_floor()
     }
 
     /// The position below which no durable subscription needs entries, even after a crash; `None` if there is none.
@@ -165,7 +166,7 @@ impl Subscriptions {
 
     /// Forgets all subscriptions, after their cursors have been deleted.
     pub(in crate::topic) fn clear(&mut self) {
-        self.by_name.clear();
+        self.by_name = TrackedMap::default();
     }
 
     /// Removes non-durable subscriptions whose readers did not return after a seek.
@@ -179,9 +180,25 @@ impl Subscriptions {
 
     /// The earliest time at which a subscription needs the topic's task to wake, even if its mailbox stays
     /// empty.
-    pub(in crate::topic) fn deadline(&self, topic: &TopicState, now: Now) -> Option<Mono> {
+    pub(in crate::topic) fn deadline(&self) -> Option<Mono> {
+        let snapshot = self.replication.as_ref().and_then(|replication| replication.wake);
+        self.awaiting_readers.values().copied().chain(snapshot).chain(self.by_name.next_timer()).min()
+    }
+
+    /// Makes this turn visit every subscription, because something that they share may have changed.
+    pub(in crate::topic) fn activate_all(&mut self) {
+        self.by_name.activate_all();
+    }
+
+    /// Makes this turn visit the subscriptions whose deadline has passed.
+    pub(in crate::topic) fn activate_due(&mut self, now: Mono) {
+        self.by_name.activate_due(now);
+    }
+
+    /// Updates the deadlines of the subscriptions that this turn has visited.
+    pub(in crate::topic) fn end_turn(&mut self, topic: &TopicState, now: Now) {
         let write_interval = topic.policies.cursor_write_interval;
-        let deadlines = self.iter().flat_map(|sub| {
+        self.by_name.end_turn(|sub| {
             let has_consumers = !sub.consumers.is_empty();
             let due = [sub.dispatcher.next_wakeup_ms(), sub.delays.wake_ms].into_iter().flatten().min();
             let dispatch = due.filter(|_| has_consumers);
@@ -192,8 +209,9 @@ impl Subscriptions {
                 sub.throttle.delay().map(|(_, until)| until).filter(|_| has_consumers && !topic.closing),
                 sub.reading.as_ref().and_then(|reading| reading.grants_until),
             ]
+            .into_iter()
+            .flatten()
+            .min()
         });
-        let snapshot = self.replication.as_ref().and_then(|replication| replication.wake);
-        deadlines.flatten().chain(snapshot).chain(self.awaiting_readers.values().copied()).min()
     }
 }

@@ -126,14 +126,14 @@ pub(in crate::topic) fn persist_commits(
     subs: &mut Subscriptions,
     topic: &TopicState,
 ) -> Result<(), TopicError> {
-    for sub in subs.by_name.values_mut().filter(|sub| sub.writes.has_commit) {
-        sub.writes.has_commit = false;
-        persist::persist(sub, &subs.cursors, &subs.resume, topic);
-        if sub.acks.is_dirty() {
-            return Err(TopicError::storage(&WriteError::Busy));
+    let mut is_refused = false;
+    subs.by_name.for_each_active(|sub| {
+        if std::mem::take(&mut sub.writes.has_commit) {
+            persist::persist(sub, &subs.cursors, &subs.resume, topic);
+            is_refused |= sub.acks.is_dirty();
         }
-    }
-    Ok(())
+    });
+    if is_refused { Err(TopicError::storage(&WriteError::Busy)) } else { Ok(()) }
 }
 
 /// Redelivers the messages that an aborted transaction had acknowledged individually. After a cumulative
