@@ -17,5 +17,6 @@ pub use geminga_broker_core::{
 };
 pub use geminga_broker_http as http;
 pub use geminga_broker_link as link;
+pub use geminga_broker_pulsar::coalesce_wakeups;
 pub use geminga_broker_storage::{cursor, managed_ledger, repair};
 pub use listeners::{Listeners, PortPair, link_address};

@@ -20,6 +20,7 @@
 mod access;
 mod batches;
 mod client_detection;
+mod coalescing;
 mod commands;
 mod connection;
 mod consume;
@@ -50,6 +51,7 @@ mod wire_error;
 mod write_scheduler;
 mod writer;
 
+pub use coalescing::coalesce_wakeups;
 pub use format::PulsarFormat;
 pub use replication::PulsarTransport;
 pub use server::PulsarServer;

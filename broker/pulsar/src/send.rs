@@ -1,6 +1,7 @@
 //! SEND, the hot path. The command is decoded by hand, the checksum is verified, and the payload goes to the topic as
 //! a slice of the read buffer. Nothing here waits for storage; the producer's sink sends the receipt.
 
+use crate::coalescing;
 use crate::context::{Context, End};
 use crate::peer::ProducerSlot;
 use crate::rejection::{Reason, reject};
@@ -123,6 +124,7 @@ impl SendBuffer {
     /// Passes the sends to their topics. Waits while unstored messages fill their tenant's share of
     /// `publish_budget`, which is the back-pressure on producers.
     pub(crate) async fn flush(&mut self, cx: &Context) {
+        coalescing::record_read(self.groups.iter().map(|group| group.entries.len()).sum());
         for group in self.groups.drain(..) {
             let permit = group.producer.reserve(group.bytes as u64).await;
             let transaction = group.transaction.map(|id| cx.session.in_transaction(id));

@@ -2,4 +2,4 @@
 
 mod process;
 
-pub use process::set_up;
+pub use process::{purge_periodically, set_up};

@@ -6,6 +6,7 @@
 //! again within the same second.
 
 use std::ffi::{c_int, c_long};
+use std::time::Duration;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -13,15 +14,25 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The index of `mi_option_purge_delay` in mimalloc 3. A test checks it against the option's documented
 /// default.
 const PURGE_DELAY: c_int = 15;
-/// Milliseconds after which unused memory is returned to the kernel. This is longer than the time between two
-/// flushes of a busy server, but short enough that one workload's freed memory does not add to the next
-/// one's.
-const PURGE_DELAY_MS: c_long = 2_500;
+/// Milliseconds after which unused memory is returned to the kernel, by whichever thread frees memory next.
+/// That takes milliseconds, so a server does it earlier, in [`purge_periodically`].
+const PURGE_DELAY_MS: c_long = 20_000;
+const PURGE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Configures the allocator. Call it first in `main`. Idempotent.
 pub fn set_up() {
     disable_huge_pages();
     set_purge_delay(PURGE_DELAY_MS);
+}
+
+/// Returns unused memory to the kernel at intervals. Call it on a thread of its own.
+#[expect(unsafe_code, reason = "no library wraps this call")]
+pub fn purge_periodically() -> ! {
+    loop {
+        std::thread::park_timeout(PURGE_INTERVAL);
+        // SAFETY: this releases only memory that is not allocated, and may be called from any thread.
+        unsafe { libmimalloc_sys::mi_collect(true) };
+    }
 }
 
 /// Disables the 2 MiB huge pages that mimalloc requests, because an idle server uses only a tenth of their

@@ -134,7 +134,7 @@ pub(crate) fn main(mut args: BookieArgs) -> anyhow::Result<()> {
     process::raise_open_files();
     config.validate()?;
     process::check_advertised(config.bind, &config.advertised, "'bookie.advertised' (--advertised)")?;
-    process::runtime(config.threads)?.block_on(run(config, limit))
+    process::server_runtime(config.threads)?.block_on(run(config, limit))
 }
 
 fn load(args: &BookieArgs) -> anyhow::Result<Config> {

@@ -244,7 +244,7 @@ pub(crate) fn main(args: BrokerArgs) -> anyhow::Result<()> {
     config.client_ports().validate()?;
     client_ports::check_auth_table(&config.client_ports(), "standalone", args.config.as_deref())?;
     config.validate()?;
-    process::runtime(config.threads)?.block_on(run(config))
+    process::server_runtime(config.threads)?.block_on(run(config))
 }
 
 fn load(args: &BrokerArgs) -> anyhow::Result<Config> {

@@ -9,7 +9,7 @@ use geminga_common::config::{self, ConfigError};
 use geminga_common::connections::ConnectionLimits;
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::low_priority::LowPriorityPool;
-use geminga_common::tasks::TaskGroup;
+use geminga_common::tasks::{OnFailure, TaskGroup};
 use geminga_common::trace;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Serialize, de::DeserializeOwned};
@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::filter::{FilterExt as _, filter_fn};
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -247,13 +248,18 @@ pub(crate) fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime>
         ));
     }
     let threads = if threads == 0 { cores.div_ceil(2) } else { threads };
-    let runtime = if threads == 1 {
-        // One thread needs no work stealing: cheaper wake-ups and less memory.
-        tokio::runtime::Builder::new_current_thread().enable_all().build()
-    } else {
-        tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()
-    };
+    // One thread needs no work stealing: cheaper wake-ups and less memory.
+    let mut builder = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+    let runtime =
+        builder.worker_threads(threads).on_thread_park(geminga_broker::coalesce_wakeups).enable_all().build();
     runtime.context("starting the runtime")
+}
+
+/// Like [`runtime`], and starts the thread that returns freed memory. That thread ends with the process.
+pub(crate) fn server_runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
+    TaskGroup::new()
+        .thread("free-memory", OnFailure::StopProcess, || geminga_allocator::purge_periodically());
+    runtime(threads)
 }
 
 /// Starts the low-priority pool for catch-up reads, with one thread per four cores. `tasks` must stop after

@@ -180,7 +180,7 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
     config.offload.validate().map_err(|error| {
         failure::coded(Code::CONFIG_INVALID, format_args!("[standalone.offload] {error}"))
     })?;
-    let outcome = process::runtime(config.threads)?.block_on(run(config, &dir, generated));
+    let outcome = process::server_runtime(config.threads)?.block_on(run(config, &dir, generated));
     outcome.map_err(|error| failure::explain(error, &dir))
 }
 
