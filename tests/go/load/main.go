@@ -1,0 +1,95 @@
+// Command load runs one workload through the official Go client and prints the result as one line of JSON.
+// A failed send, or a delivery that is missing, repeated or of the wrong size, fails the run.
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/apache/pulsar-client-go/pulsar/log"
+	"github.com/sirupsen/logrus"
+)
+
+type result struct {
+	Topic     string `json:"topic"`
+	Published int    `json:"published"`
+	Delivered int    `json:"delivered"`
+	// The rates count deliveries, or receipts if there are no consumers.
+	PerSecond    float64 `json:"per_second"`
+	MBPerSecond  float64 `json:"mb_per_second"`
+	PerCPUSecond float64 `json:"per_cpu_second,omitempty"`
+	SetupSeconds float64 `json:"setup_seconds"`
+	usage
+	*latencies
+}
+
+func fail(format string, arguments ...any) {
+	fmt.Fprintf(os.Stderr, "load: "+format+"\n", arguments...)
+	os.Exit(1)
+}
+
+func check(err error, action string) {
+	if err != nil {
+		fail("cannot %s: %v", action, err)
+	}
+}
+
+func connect(url string) pulsar.Client {
+	logger := logrus.New()
+	logger.SetLevel(logrus.ErrorLevel)
+	client, err := pulsar.NewClient(pulsar.ClientOptions{URL: url, Logger: log.NewLoggerWithLogrus(logger)})
+	check(err, "create the client")
+	return client
+}
+
+func run(o *options) result {
+	began := time.Now()
+	client := connect(o.url)
+	var sender *publisher
+	if o.mode != "drain" {
+		sender = newPublisher(client, o)
+	}
+	r := result{Topic: o.topic, SetupSeconds: time.Since(began).Seconds()}
+	prepareHeap(o.heapMB)
+	// Subscribing comes last, because the server starts to read a backlog at once.
+	began = time.Now()
+	subscriptions := subscribe(client, o)
+	r.SetupSeconds += time.Since(began).Seconds()
+	if o.wait {
+		fmt.Println("ready")
+		_, err := fmt.Scanln()
+		check(err, "read the start signal")
+	}
+
+	meter := startMeter(o.pids)
+	for _, s := range subscriptions {
+		s.start(o.size)
+	}
+	expected := o.messages
+	if sender != nil {
+		r.Published = sender.run()
+		expected = r.Published
+	}
+	for _, s := range subscriptions {
+		r.Delivered += s.await(expected)
+	}
+	r.usage = meter.stop()
+
+	count := float64(max(r.Published, r.Delivered))
+	r.PerSecond = count / r.Seconds
+	r.MBPerSecond = r.PerSecond * float64(o.size) / 1e6
+	if r.ServerCPUSeconds > 0 {
+		r.PerCPUSecond = count / r.ServerCPUSeconds
+	}
+	if o.rate > 0 {
+		r.latencies = summarize(sender.samples, o.slowest)
+	}
+	return r
+}
+
+func main() {
+	check(json.NewEncoder(os.Stdout).Encode(run(parseOptions())), "print the result")
+}

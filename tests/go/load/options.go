@@ -1,0 +1,102 @@
+package main
+
+import (
+	"flag"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+const help = `Runs one workload through the official Go client and prints one line of JSON.
+
+  load -batch -pids 123                           1 KiB batched, as fast as possible
+  load -size 100                                  100 B unbatched, as fast as possible
+  load -rate 1000 -topics 1000 -slowest 10        publish latency
+  load -batch -subscriptions 100 -messages 20000  fan-out
+  load -subscriptions 1 -consumers 4 -keys 1000   Key_Shared
+  load -mode fill -topic t -batch -messages 1000  build a backlog
+  load -mode drain -topic t -messages 1000        consume it
+
+Rates count deliveries, or receipts if there are no consumers. Rates and CPU times exclude the
+creation of producers and consumers. Latency is counted from the intended send time.
+
+`
+
+type options struct {
+	url, mode, topic                                                        string
+	size, messages, topics, subscriptions, consumers, keys, slowest, heapMB int
+	seconds, rate                                                           float64
+	batch, wait                                                             bool
+	pids                                                                    []int
+}
+
+func parseOptions() *options {
+	o := &options{}
+	flag.StringVar(&o.url, "url", "pulsar://127.0.0.1:6650", "service URL")
+	flag.StringVar(&o.mode, "mode", "publish", "publish, fill (publish to subscriptions without consumers) or drain (only consume)")
+	flag.StringVar(&o.topic, "topic", "", "topic name, or the prefix of several (default: a new name)")
+	flag.IntVar(&o.size, "size", 1024, "payload size in bytes, at least 8")
+	flag.Float64Var(&o.seconds, "seconds", 0, "stop publishing after this time (default 8 without -messages)")
+	flag.IntVar(&o.messages, "messages", 0, "stop publishing after this many messages; for drain, the size of the backlog")
+	flag.Float64Var(&o.rate, "rate", 0, "messages per second over all topics; also reports latency (default: as fast as possible)")
+	flag.BoolVar(&o.batch, "batch", false, "batch up to 1 ms, 1000 messages or 128 KiB; the window is 10000 messages instead of 1000")
+	flag.IntVar(&o.topics, "topics", 1, "topics to publish to in turn")
+	flag.IntVar(&o.subscriptions, "subscriptions", 0, "subscriptions of the topic (default 1 for fill and drain)")
+	flag.IntVar(&o.consumers, "consumers", 1, "consumers per subscription")
+	flag.IntVar(&o.keys, "keys", 0, "distinct message keys; makes the subscriptions Key_Shared instead of Shared")
+	flag.IntVar(&o.slowest, "slowest", 0, "with -rate, list this many of the slowest sends with their wall-clock times")
+	flag.IntVar(&o.heapMB, "heap-mb", 128, "megabytes that this program may allocate between garbage collections, at least")
+	flag.BoolVar(&o.wait, "wait", false, "print 'ready' after the setup, and start at an empty line on standard input")
+	flag.Func("pids", "comma-separated server `processes` whose CPU time is measured", o.addPids)
+	flag.Usage = func() {
+		fmt.Fprint(flag.CommandLine.Output(), help)
+		flag.PrintDefaults()
+	}
+	flag.Parse()
+	if o.topic == "" {
+		o.topic = fmt.Sprintf("load-%d", time.Now().UnixNano())
+	}
+	if o.seconds == 0 && o.messages == 0 {
+		o.seconds = 8
+	}
+	if o.mode != "publish" {
+		o.subscriptions = max(o.subscriptions, 1)
+	}
+	o.validate()
+	return o
+}
+
+func (o *options) addPids(list string) error {
+	for field := range strings.SplitSeq(list, ",") {
+		pid, err := strconv.Atoi(field)
+		if err != nil {
+			return err
+		}
+		o.pids = append(o.pids, pid)
+	}
+	return nil
+}
+
+func (o *options) validate() {
+	switch {
+	case flag.NArg() > 0:
+		fail("unexpected argument %q", flag.Arg(0))
+	case !slices.Contains([]string{"publish", "fill", "drain"}, o.mode):
+		fail("unknown mode %q", o.mode)
+	case o.mode == "drain" && (o.messages == 0 || o.rate > 0):
+		fail("drain needs -messages and takes no -rate")
+	case o.size < 8 || o.topics < 1 || o.consumers < 1:
+		fail("-size must be at least 8, and -topics and -consumers at least 1")
+	case o.topics > 1 && o.subscriptions > 0:
+		fail("subscriptions need a single topic")
+	}
+}
+
+func (o *options) topicName(index int) string {
+	if o.topics == 1 {
+		return o.topic
+	}
+	return fmt.Sprintf("%s-%d", o.topic, index)
+}
