@@ -1,0 +1,34 @@
+"""Starts and stops Geminga."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from cluster import Cluster
+from server import Server
+
+from . import tools
+from .service import Service
+
+
+@contextmanager
+def standalone(binary: Path, directory: Path, config: Path | None = None) -> Iterator[Service]:
+    server = Server(str(binary), str(directory / "data"), str(config) if config else None)
+    try:
+        server.start()
+        yield Service(server.url, server.http, [server.process.pid])
+    finally:
+        if server.process:
+            server.stop(30)
+        server.log.close()
+
+
+@contextmanager
+def cluster(binary: Path, directory: Path, bookies: int) -> Iterator[Service]:
+    nodes = Cluster(str(binary), str(directory), tools.etcd(), bookies, settings={})
+    try:
+        nodes.up()
+        names = ["etcd", "broker", *(f"bookie-{number}" for number in range(bookies))]
+        yield Service(nodes.url, nodes.http, [nodes.pid(name) for name in names], bookies)
+    finally:
+        nodes.down()

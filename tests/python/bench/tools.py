@@ -1,0 +1,57 @@
+"""Builds or installs the programs that the benchmark runs."""
+
+import os
+import shutil
+import subprocess
+from functools import cache
+from pathlib import Path
+
+REPOSITORY = Path(__file__).resolve().parents[3]
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "geminga-tests"
+TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
+PULSAR_VERSION = "4.2.4"
+
+
+def output(*command: str | Path) -> str:
+    if not shutil.which(command[0]):
+        raise RuntimeError(f"cannot run {command[0]}: not found or not executable")
+    done = subprocess.run(command, cwd=REPOSITORY, stdout=subprocess.PIPE, text=True)
+    if done.returncode:
+        raise RuntimeError(f"{' '.join(map(str, command))} exited with {done.returncode}\n{done.stdout[-2000:]}")
+    return done.stdout.strip()
+
+
+def release_binary() -> Path:
+    output("cargo", "build", "--release", "--locked", "-p", "geminga")
+    return TARGET / "release/geminga"
+
+
+@cache
+def load_program() -> Path:
+    program = CACHE / "go/load"
+    output("env", "CGO_ENABLED=0", "go", "build", "-C", "tests/go", "-o", program, "./load")
+    return program
+
+
+@cache
+def etcd() -> str:
+    return os.environ.get("GEMINGA_ETCD", "").split(":")[0] or output(REPOSITORY / "tests/etcd", "3.6")
+
+
+def install_s3_server() -> None:
+    output(REPOSITORY / "tests/s3", "setup")
+
+
+def java() -> str:
+    home = os.environ.get("JAVA_HOME")
+    return f"{home}/bin/java" if home else "java"
+
+
+def pulsar_jars() -> Path:
+    jars = CACHE / f"pulsar-{PULSAR_VERSION}"
+    if not (jars / "complete").exists():
+        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
+        properties = [f"-Dpulsar.version={PULSAR_VERSION}", "-DincludeScope=runtime", f"-DoutputDirectory={jars}"]
+        output("mvn", "-q", "-B", "-f", Path(__file__).with_name("pom.xml"), goal, *properties)
+        (jars / "complete").touch()
+    return jars
