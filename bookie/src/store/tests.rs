@@ -112,7 +112,7 @@ fn a_journal_file_that_an_add_waits_for_ends_early_and_the_next_one_does_not() {
         taken
     };
     let waiting = (0..100).take_while(is_taken).count() as u64;
-    steps.prepare();
+    assert!(steps.first().prepare_once(&|_| 512 << 10).0);
     add(&mut steps, waiting..200);
     assert_eq!(journal_lengths(&disk), [64 << 10, 512 << 10, LARGE, LARGE]);
     drop(steps);

@@ -124,9 +124,11 @@ fn a_merge_that_was_killed_leaves_nothing_behind() {
     let killed = RefCell::new(None);
     let store = steps.first();
     let merged = store.merge_once(&|_| {
-        add_one(store, last);
-        assert_eq!(store.flush_once(crate::segments::FULL_SPEED).0, Flushed::Done);
-        killed.borrow_mut().get_or_insert_with(|| disk.crash(&Crash::Kept));
+        killed.borrow_mut().get_or_insert_with(|| {
+            add_one(store, last);
+            assert_eq!(store.flush_once(crate::segments::FULL_SPEED).0, Flushed::Done);
+            disk.crash(&Crash::Kept)
+        });
         crate::segments::CHUNK_MAX
     });
     assert!(merged.unwrap());
