@@ -56,7 +56,7 @@ fn sources<'a>(cx: &'a Context, writes: &'a WritePath, last_refresh: &'a Arc<Las
 
 impl ManagedLedger {
     /// Opens a topic. If the previous owner left a ledger open, recovers and closes it. No ledger is created
-    /// before the first append.
+    /// before the first append or [`Self::expect_appends`].
     ///
     /// # Errors
     /// See [`OpenError`].
@@ -201,9 +201,10 @@ impl ManagedLedger {
         }
     }
 
-    /// Sets the quorum of ledgers that are created from now on. `None` selects the broker's default.
+    /// Sets the quorum of ledgers that are created from now on. `None` selects the broker's default. An open
+    /// ledger that is still empty is replaced.
     pub fn set_quorum(&mut self, quorum: Option<QuorumSpec>) {
-        self.writes.tail.quorum = quorum;
+        self.writes.set_quorum(&self.cx, quorum);
     }
 
     /// Sets whether offloaded ledgers are read from the object store even while bookies hold them.

@@ -252,16 +252,35 @@ async fn a_ledger_that_is_opened_early_takes_the_first_append_or_is_dropped() {
     let rig = Rig::new(small());
     for entries in [0, 3] {
         let mut owner = rig.open().await;
-        owner.ml.expect_appends();
-        while !owner.ml.has_open_ledger() {
-            let token = owner.ml.set_topic_epoch(1);
-            owner.changed(token).await.unwrap();
-        }
+        open_early(&mut owner).await;
         let ledger = owner.ml.open_ledger();
         assert!(owner.append(0..entries).await.iter().all(|position| Some(position.ledger) == ledger));
         let token = owner.ml.close();
         owner.changed(token).await.unwrap();
         assert_eq!(owner.ml.state().segments().len(), usize::from(entries > 0));
+    }
+}
+
+#[tokio::test]
+async fn a_quorum_that_is_set_before_the_first_append_applies_to_it() {
+    let rig = Rig::new(small());
+    let mut owner = rig.open().await;
+    owner.ml.set_quorum(geminga_bookie_client::quorum::QuorumSpec::new(1, 1, 1).ok());
+    open_early(&mut owner).await;
+    // This change is in flight and delays the rollover.
+    owner.ml.set_topic_epoch(2);
+    owner.ml.set_quorum(None);
+    let ledger = owner.append(0..1).await[0].ledger;
+    let token = owner.ml.close();
+    owner.changed(token).await.unwrap();
+    assert_eq!(owner.segment(ledger).ledger().quorum.ensemble(), 3);
+}
+
+async fn open_early(owner: &mut super::fixture::Owner) {
+    owner.ml.expect_appends();
+    while !owner.ml.has_open_ledger() {
+        let token = owner.ml.set_topic_epoch(1);
+        owner.changed(token).await.unwrap();
     }
 }
 

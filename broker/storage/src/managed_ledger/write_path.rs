@@ -17,6 +17,7 @@ use super::state::{Change, OpenTail};
 use super::tail::Tail;
 use super::tombstones;
 use geminga_bookie_client::ledgers::{ClosePlan, WriterEvent};
+use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_common::ids::{LedgerId, Position};
 use geminga_common::metadata::{MetaError, Txn};
 use geminga_common::rng::Rng;
@@ -51,6 +52,8 @@ pub(super) struct WritePath {
     jobs: VecDeque<Job>,
     /// A ledger is to be opened although no entry waits for it.
     opens_early: bool,
+    /// The open ledger is empty and has an outdated quorum, so entries wait for its rollover.
+    awaits_roll: bool,
     /// The metadata transaction in flight, and the requested change, if any, that it completes.
     committing: Option<(PendingUpdate, Option<Job>)>,
     /// The durable cursor floor and the retention from the latest trim request.
@@ -70,6 +73,7 @@ impl WritePath {
             entries_added: 0,
             jobs: VecDeque::new(),
             opens_early: false,
+            awaits_roll: false,
             committing: None,
             trim_limits: None,
             deferred: Vec::new(),
@@ -105,6 +109,17 @@ impl WritePath {
     pub(super) fn expect_appends(&mut self, cx: &Context) {
         if self.tail.writer.is_none() {
             self.opens_early = true;
+            self.advance_and_wake(cx);
+        }
+    }
+
+    pub(super) fn set_quorum(&mut self, cx: &Context, quorum: Option<QuorumSpec>) {
+        let is_changed = std::mem::replace(&mut self.tail.quorum, quorum) != quorum;
+        let is_opening = self.committing.as_ref().is_some_and(|(pending, _)| pending.update.create.is_some());
+        let is_empty = self.record.state.open().map_or(is_opening, |open| open.sent == 0);
+        if is_changed && is_empty && self.life == Life::Alive && (cx.deps.may_change)() {
+            self.awaits_roll = true;
+            self.jobs.push_back(Job::Roll(None));
             self.advance_and_wake(cx);
         }
     }
@@ -268,7 +283,7 @@ impl WritePath {
     fn may_send(&self, cx: &Context) -> bool {
         let due = self.record.state.roll_due(&self.record.rolls, cx.deps.clock.mono());
         let full = due && !self.tail.roll_is_postponed(cx);
-        self.life != Life::Dead && self.tail.is_writable() && !full
+        self.life != Life::Dead && self.tail.is_writable() && !full && !self.awaits_roll
     }
 
     /// Sends as many queued entries as fit into the open ledger.
@@ -478,12 +493,8 @@ impl WritePath {
             }
             // A terminated topic still serves reads. Its `terminated` flag rejects appends.
             Job::Terminate(_) => self.life = Life::Alive,
-            Job::Roll(_)
-            | Job::Trim
-            | Job::Properties(..)
-            | Job::Epoch(..)
-            | Job::Offload(..)
-            | Job::Side(..) => {}
+            Job::Roll(_) => self.awaits_roll = false,
+            Job::Trim | Job::Properties(..) | Job::Epoch(..) | Job::Offload(..) | Job::Side(..) => {}
         }
         self.reply(job, Ok(()));
         if self.life == Life::Dead {
