@@ -12,7 +12,11 @@ from .machine import wait_until
 from .service import Service
 
 # docs/performance.md lists the options and settings that affect speed.
-JVM_OPTIONS = ["-Xms2g", "-Xmx2g", "-XX:MaxDirectMemorySize=4g", "-XX:+UseZGC", "-Dio.netty.tryReflectionSetAccessible=true"]
+JVM_OPTIONS = [
+    *("-Xms2g", "-Xmx2g", "-XX:MaxDirectMemorySize=4g", "-XX:+UseZGC", "-XX:+AlwaysPreTouch", "-XX:+PerfDisableSharedMem"),
+    *("-XX:+IgnoreUnrecognizedVMOptions", "-XX:+ZGenerational"),  # JDK 21 and newer.
+    "-Dio.netty.tryReflectionSetAccessible=true",
+]
 OPENED_PACKAGES = {
     "java.base": "java.io java.lang java.nio java.util.zip jdk.internal.misc jdk.internal.platform sun.net sun.nio.ch",
     "java.management": "sun.management",

@@ -7,6 +7,7 @@ from statistics import median
 from . import chart
 from .catalog import BANDWIDTH, P50, P99, P999, PER_CPU, RATE, WORKLOADS, Stage
 from .figures import Figure, number, summarize
+from .plan import SHORT
 from .results import Results, Sample
 
 BEGIN, END = "<!-- begin: written by tests/bench -->", "<!-- end: written by tests/bench -->"
@@ -85,7 +86,9 @@ def tables(results: Results) -> str:
 
 def is_publishable(results: Results) -> bool:
     complete = all(workload.name in results.outcomes for workload in WORKLOADS) and not results.failures()
-    return complete and results.reference == "Pulsar" and results.plan.form != "smoke"
+    durations = ("rounds", "seconds", "latency_seconds")
+    is_long_enough = all(getattr(results.plan, name) >= getattr(SHORT, name) for name in durations)
+    return complete and results.reference == "Pulsar" and is_long_enough
 
 
 def publish(results: Results, docs: Path) -> None:

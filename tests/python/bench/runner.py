@@ -155,6 +155,8 @@ class Runner:
             return self.prepare_disk() | workload.measure(service, self.results.plan)
         finally:
             self.clean_up(service)
+            if service.is_pulsar and self.results.plan.form == "full":
+                time.sleep(apache_pulsar.BACKGROUND_PERIOD_SECONDS)
 
     def clean_up(self, service: Service) -> None:
         try:
