@@ -276,7 +276,7 @@ async fn a_quorum_that_is_set_before_the_first_append_applies_to_it() {
     assert_eq!(owner.segment(ledger).ledger().quorum.ensemble(), 3);
 }
 
-async fn open_early(owner: &mut super::fixture::Owner) {
+async fn open_early(owner: &mut Owner) {
     owner.ml.expect_appends();
     while !owner.ml.has_open_ledger() {
         let token = owner.ml.set_topic_epoch(1);
