@@ -8,10 +8,10 @@
 //! | offset | size | field |
 //! |---|---|---|
 //! | 0 | 1 | version, 1 |
-//! | 1 | 1 | kind: 1 messages, 2 cursor log, 3 side ledger |
+//! | 1 | 1 | kind: 1 messages, 2 cursor log, 3 side ledger, 4 Kafka record batch |
 //! | 2 | 2 | flags, 0 |
-//! | 4 | 4 | messages in this entry, ≥ 1 for kind 1 |
-//! | 8 | 8 | topic-wide index of the first message (kind 1) |
+//! | 4 | 4 | messages in this entry, ≥ 1 for kinds 1 and 4 |
+//! | 8 | 8 | topic-wide index of the first message (kinds 1 and 4) |
 //! | 16 | 8 | broker timestamp, ms since the Unix epoch |
 //! | 24 | 6 | total header and payload bytes of all earlier entries in the ledger |
 //! | 30 | 2 | reserved, 0 |
@@ -35,12 +35,14 @@ const CRC_CACHE_MIN_BYTES: usize = 8 << 10;
 /// The type of an entry's payload.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Kind {
-    /// Messages as a producer framed them: magic, CRC, metadata, payload.
+    /// Messages as a Pulsar producer framed them: magic, CRC, metadata, payload.
     Messages,
     /// Records of a cursor log.
     CursorLog,
     /// A block of a side ledger, such as a topic's compacted view, or a part of one.
     Block,
+    /// A record batch as a Kafka producer framed it.
+    KafkaBatch,
 }
 
 /// The fixed header of an entry.
@@ -83,6 +85,7 @@ impl Header {
             Kind::Messages => 1,
             Kind::CursorLog => 2,
             Kind::Block => 3,
+            Kind::KafkaBatch => 4,
         };
         out[4..8].copy_from_slice(&self.messages.to_le_bytes());
         out[8..16].copy_from_slice(&self.first_index.0.to_le_bytes());
@@ -101,6 +104,7 @@ impl Header {
             (1, 1) => Kind::Messages,
             (1, 2) => Kind::CursorLog,
             (1, 3) => Kind::Block,
+            (1, 4) => Kind::KafkaBatch,
             (1, kind) => return Err(HeaderError::Kind(kind)),
             (version, _) => return Err(HeaderError::Version(version)),
         };

@@ -11,6 +11,7 @@
 //! | 2 | Bundles may be split. Older brokers do not compare the boundaries when they acquire a bundle. |
 //! | 3 | Topic records may list side ledgers, and cursor logs may hold attachments. |
 //! | 4 | Cursor logs may hold the state of transactions. Topics may be replicated to other clusters. |
+//! | 5 | Ledgers may hold Kafka batches. Cursor logs may hold their index, and state tables. |
 //!
 //! Levels are stored as decimal text. Two rules make raising safe:
 //!
@@ -39,7 +40,7 @@ pub struct Level(pub u32);
 
 impl Level {
     /// The highest level that this build can read.
-    pub const SUPPORTED: Self = Self(4);
+    pub const SUPPORTED: Self = Self(5);
     /// The level from which bundles may be split.
     pub const BUNDLE_SPLIT: Self = Self(2);
     /// The level from which topics may store compacted ledgers, delay indexes, deduplication state and
@@ -49,6 +50,8 @@ impl Level {
     pub const TRANSACTIONS: Self = Self(4);
     /// The level from which geo-replication may be configured.
     pub const REPLICATION: Self = Self(4);
+    /// The level from which Kafka batches and state tables may be stored.
+    pub const KAFKA: Self = Self(5);
 
     /// Encodes the level as the metadata store holds it: decimal text.
     #[must_use]

@@ -9,6 +9,8 @@
 //! | `live/b/{id}`, `live/r/{id}` | liveness of a bookie and of a broker; leased |
 //! | `tls/{id}` | the URLs of a broker's TLS ports; leased |
 //! | `link/{id}` | the address at which other brokers reach a broker; leased |
+//! | `kafka/{id}` | the addresses of a broker's Kafka ports; leased |
+//! | `kafka_ids` | the node id that Kafka clients see for each broker |
 //! | `evicted` | the broker whose lease a peer revoked last; expires after one lease period |
 //! | `drain/{id}` | an operator's request to empty a bookie |
 //! | `seen/{id}` | a bookie's counter for detecting a restore of older metadata (a rollback), not leased |
@@ -205,6 +207,18 @@ impl Keys {
     #[must_use]
     pub fn broker_tls_urls(&self, broker: &str) -> String {
         self.at(format_args!("tls/{}", percent_encode(broker)))
+    }
+
+    /// The leased key with the addresses of a broker's Kafka ports.
+    #[must_use]
+    pub fn broker_kafka(&self, broker: &str) -> String {
+        self.at(format_args!("kafka/{}", percent_encode(broker)))
+    }
+
+    /// The key with the node id that Kafka clients see for each broker.
+    #[must_use]
+    pub fn kafka_node_ids(&self) -> String {
+        self.at(format_args!("kafka_ids"))
     }
 
     /// The leased key with the address at which other brokers reach a broker.
