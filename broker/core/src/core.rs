@@ -106,6 +106,7 @@ impl Core {
             tier: deps.tier.clone(),
             disk_full: Default::default(),
             transaction_transport: Default::default(),
+            tables: Default::default(),
             publish_latency: Default::default(),
             metrics: Default::default(),
             boot: deps.boot,
@@ -226,6 +227,9 @@ impl Core {
 
     /// Answers a control request that another broker sent through its [`crate::peers::PeerLink`].
     pub async fn handle_peer_request(&self, request: Bytes) -> Bytes {
+        if request.starts_with(crate::table::LINK_PREFIX) {
+            return self.topics.context.tables.handle_forwarded(request).await.unwrap_or_default();
+        }
         match request.strip_prefix(transaction_router::LINK_PREFIX) {
             Some(request) => transaction_router::handle_forwarded(&self.topics, request).await,
             None => self.balancing.handle(&request).await,

@@ -13,6 +13,7 @@
 //! | [`namespace`] | tenants, namespaces, stored policies, partition counts, bundle ownership |
 //! | [`schema`] | the schema registry |
 //! | [`transaction`], `transaction_router` | the state machines of transactions; the delivery of their requests |
+//! | [`table`] | durable keyed rows for the state of a protocol's clients |
 //! | [`replication`] | other clusters, and the interface of the protocol that copies messages to them |
 //! | [`topic_metadata`] | what is removed together with a topic |
 //! | `core` | assembles the parts; start and drain |
@@ -60,6 +61,7 @@ pub mod schema;
 pub mod session;
 mod size_limits;
 mod storage;
+pub mod table;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
 pub mod topic;

@@ -13,8 +13,10 @@ use geminga_proto::pulsar::command_subscribe::SubType;
 async fn later_sends_wait_for_the_reconnect(fault: impl Fn(&Server, bool)) {
     let server = Server::start().await;
     let mut client = server.connect(JAVA).await;
-    client.producer().await.unwrap();
+    // The fault must precede the producer, because a producer makes the topic open a ledger.
+    server.admin.0.topic_or_auto_create(&topic()).await.unwrap();
     fault(&server, true);
+    client.producer().await.unwrap();
     client.send(0).await;
     assert_eq!(client.event().await, SendError(0, ServerError::PersistenceError));
     fault(&server, false);

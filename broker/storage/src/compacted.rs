@@ -205,6 +205,26 @@ impl BlockIndex {
         Ok(found.map(|entry| entry.read.position))
     }
 
+    /// Finds the entry that holds a message index, or else the next entry.
+    ///
+    /// # Errors
+    /// The ledger cannot be read or is corrupt.
+    pub async fn find_by_index(
+        &self,
+        ledger: &SideReader,
+        index: u64,
+    ) -> Result<Option<Position>, SideError> {
+        let (mut blocks, mut found) = (0..self.last.len(), None);
+        while !blocks.is_empty() {
+            let middle = blocks.start.midpoint(blocks.end);
+            match self.block(ledger, middle).await?.iter().find(|entry| entry.read.indexes().end > index) {
+                Some(entry) => (blocks.end, found) = (middle, Some(entry.read.position)),
+                None => blocks.start = middle + 1,
+            }
+        }
+        Ok(found)
+    }
+
     async fn block(&self, ledger: &SideReader, index: usize) -> Result<Vec<CompactedEntry>, SideError> {
         if index == self.last.len() {
             return Ok(Vec::new());

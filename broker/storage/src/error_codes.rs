@@ -78,6 +78,7 @@ impl Coded for ReadError {
             Self::Unavailable(_) => Code::PERSISTENCE,
             Self::Corrupt(..) => Code::ONLY_COPY_DAMAGED,
             Self::ObjectStore(_, code, _) => *code,
+            Self::Unconvertible(..) => Code::MESSAGE_UNREADABLE,
             Self::NoObjectStore(_) => Code::OBJECT_STORE_NOT_CONFIGURED,
             Self::Missing(_) => Code::DATA_LOSS,
             Self::Lost(..) => Code::LOST_FOR_GOOD,

@@ -13,6 +13,7 @@
 use super::suspension::Suspension;
 use crate::namespace::ownership::{Grant, orphans};
 use crate::placement::{BundleError, Load, SplitAt, split_points};
+use crate::table::{ShardId, Table};
 use crate::topic::{AdminRequest, NewOwner};
 use crate::topics::Topics;
 use futures::future::join_all;
@@ -127,7 +128,9 @@ async fn install(topics: &Topics, parent: &Grant, children: &[Bundle]) -> Result
     }
     let deps = storage.cursor_deps(parent);
     let cursors = rewrite::read(&deps, &parent.bundle).await.map_err(BundleError::unavailable)?;
-    let hashes = hashes_by_id(topics, &parent.bundle).await?;
+    let mut hashes = hashes_by_id(topics, &parent.bundle).await?;
+    let shards = Table::ALL.into_iter().flat_map(|table| ShardId::all(&parent.bundle.namespace, table));
+    hashes.extend(shards.map(|shard| (shard.topic_id(), topic_hash(&shard.placement()))));
     let write = async |child: &Bundle| {
         let is_inside = |topic| hashes.get(&topic).is_some_and(|hash| child.range.contains(*hash));
         rewrite::replace(deps.clone(), child, cursors.of_topics(is_inside)).await

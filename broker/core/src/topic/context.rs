@@ -10,6 +10,7 @@ use crate::policies::PolicyResolver;
 use crate::quota::Quotas;
 use crate::replication;
 use crate::schema::SchemaRegistry;
+use crate::table;
 use crate::transaction::Transport;
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::low_priority::LowPriorityPool;
@@ -46,6 +47,7 @@ pub(crate) struct TopicContext {
     pub(crate) level: LevelWatch,
     /// Set when the core starts, because it needs the table of topics.
     pub(crate) transaction_transport: OnceLock<Box<dyn Transport>>,
+    pub(crate) tables: table::Router,
     /// Runs the work of compactions, so that it does not delay publishers.
     pub(crate) background: LowPriorityPool,
     /// Limits the number of compactions that run at once, and with it their memory.

@@ -7,7 +7,7 @@
 use super::log::TopicLog;
 use super::message::Message;
 use crate::mailbox::Mailbox;
-use geminga_bookie_client::entry::{Header, Kind};
+use geminga_bookie_client::entry::Header;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_storage::cursor::{Log, Span};
@@ -202,9 +202,9 @@ impl TopicLog for MemoryLog {
     fn append(&mut self, entries: Vec<Append>) -> Result<(), AppendRefused> {
         let appended = Output::Appended { first: self.end(), count: entries.len() as u32 };
         self.entries.reserve(entries.len());
-        for Append { payload, messages, publish_ms } in entries {
+        for Append { kind, payload, messages, publish_ms } in entries {
             let header = Header {
-                kind: Kind::Messages,
+                kind,
                 messages,
                 first_index: MessageIndex(self.next_index),
                 timestamp_ms: publish_ms,

@@ -25,7 +25,8 @@
 //! | 10 | Attach | v topic, key, v length, bytes |
 //!
 //! - key: byte 1 (deduplication), or byte 2 (redelivery counts) and v cursor, or byte 3 and a key of
-//!   [`super::transactions`]
+//!   [`super::transactions`], or byte 4 (batch index), or byte 5 (record times) and v ledger, or byte 6 (a row of a
+//!   state table) and v slot
 //! - flags: 1 = replicated
 //! - properties: v count, then (s, s) pairs
 //! - numbers: v count, then (s, v) pairs
@@ -42,7 +43,7 @@ use super::state::{Acked, Batch, Delta};
 use super::transactions;
 use crate::codec::{self, DecodeError, Properties, Reader};
 use bytes::Bytes;
-use geminga_common::ids::{Position, TopicId};
+use geminga_common::ids::{LedgerId, Position, TopicId};
 use geminga_common::names::SubscriptionName;
 use std::fmt;
 
@@ -106,6 +107,12 @@ pub enum AttachmentKey {
     RedeliveryCounts(CursorId),
     /// A part of the state of transactions.
     Transaction(transactions::Key),
+    /// The snapshot of the topic's idempotent producers and first message index.
+    BatchIndex,
+    /// The highest record times in one of the topic's ledgers.
+    RecordTimes(LedgerId),
+    /// A row of a state table, by its slot.
+    Row(u64),
 }
 
 impl AttachmentKey {
@@ -113,7 +120,7 @@ impl AttachmentKey {
     pub(super) fn cursor(self) -> Option<CursorId> {
         match self {
             Self::RedeliveryCounts(id) | Self::Transaction(transactions::Key::PendingAck(.., id)) => Some(id),
-            Self::Deduplication | Self::Transaction(_) => None,
+            _ => None,
         }
     }
 }
@@ -179,6 +186,9 @@ impl Record {
                 codec::put_varint(out, topic.0);
                 match key {
                     AttachmentKey::Deduplication => out.push(1),
+                    AttachmentKey::BatchIndex => out.push(4),
+                    AttachmentKey::RecordTimes(ledger) => transactions::put_varints(out, &[5, ledger.0]),
+                    AttachmentKey::Row(slot) => transactions::put_varints(out, &[6, *slot]),
                     AttachmentKey::RedeliveryCounts(id) => {
                         out.push(2);
                         codec::put_varint(out, id.0);
@@ -214,6 +224,9 @@ impl Record {
                     1 => AttachmentKey::Deduplication,
                     2 => AttachmentKey::RedeliveryCounts(CursorId(r.varint()?)),
                     3 => AttachmentKey::Transaction(transactions::Key::read(&mut r)?),
+                    4 => AttachmentKey::BatchIndex,
+                    5 => AttachmentKey::RecordTimes(LedgerId(r.varint()?)),
+                    6 => AttachmentKey::Row(r.varint()?),
                     _ => return Err(DecodeError::Damaged("unknown attachment")),
                 };
                 Record::Attach(topic, key, Bytes::copy_from_slice(r.bytes()?))

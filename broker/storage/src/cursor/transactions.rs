@@ -52,7 +52,7 @@ pub enum Value {
 /// Replaces a value, or deletes it.
 pub type Change = (Key, Option<Value>);
 
-fn put_varints(out: &mut Vec<u8>, numbers: &[u64]) {
+pub(super) fn put_varints(out: &mut Vec<u8>, numbers: &[u64]) {
     numbers.iter().for_each(|number| codec::put_varint(out, *number));
 }
 

@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 
 #[derive(Debug)]
 struct Queued {
+    kind: Kind,
     payload: Payload,
     messages: u32,
     stamp_ms: u64,
@@ -28,6 +29,9 @@ pub(super) struct Appends {
     sent: VecDeque<Entry>,
     /// Total header and payload bytes of the entries in `queue` and `sent`.
     bytes: usize,
+    queued_messages: u64,
+    /// After a permanent failure, the index of the first message whose outcome is unknown.
+    first_dropped: Option<u64>,
 }
 
 impl Appends {
@@ -39,6 +43,15 @@ impl Appends {
     /// Number of entries that are sent to bookies and not yet acknowledged by the ack quorum.
     pub(super) fn in_flight(&self) -> usize {
         self.sent.len()
+    }
+
+    /// The index of the first message that is sent and not yet durable.
+    pub(super) fn first_in_flight(&self) -> Option<u64> {
+        self.sent.front().map(|entry| entry.header.first_index.0).or(self.first_dropped)
+    }
+
+    pub(super) fn queued_messages(&self) -> u64 {
+        self.queued_messages
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -69,7 +82,9 @@ impl Appends {
     /// Timestamps and queues `entries`. `bytes` is the size that [`Self::check`] returned.
     pub(super) fn push(&mut self, entries: Vec<Append>, bytes: usize, state: &mut State, now_ms: u64) {
         self.bytes += bytes;
+        self.queued_messages += entries.iter().map(|entry| u64::from(entry.messages)).sum::<u64>();
         self.queue.extend(entries.into_iter().map(|e| Queued {
+            kind: e.kind,
             payload: e.payload,
             messages: e.messages,
             stamp_ms: state.stamp(e.publish_ms, now_ms),
@@ -79,9 +94,10 @@ impl Appends {
     /// Assigns the message index to the oldest queued entry, marks it as sent, and returns it for the writer.
     pub(super) fn send_next(&mut self, state: &mut State, now: Mono) -> Option<NewEntry> {
         let queued = self.queue.pop_front()?;
+        self.queued_messages -= u64::from(queued.messages);
         let bytes = (HEADER_LEN + queued.payload.len()) as u64;
         let header = Header {
-            kind: Kind::Messages,
+            kind: queued.kind,
             messages: queued.messages,
             first_index: state.sent(queued.messages, bytes, queued.stamp_ms, now),
             timestamp_ms: queued.stamp_ms,
@@ -107,6 +123,7 @@ impl Appends {
     /// Drops the entries that are not yet sent, and returns their number.
     pub(super) fn drop_queued(&mut self) -> u32 {
         let count = self.queue.len() as u32;
+        self.queued_messages = 0;
         self.bytes -= self.queue.drain(..).map(|q| HEADER_LEN + q.payload.len()).sum::<usize>();
         count
     }
@@ -114,6 +131,7 @@ impl Appends {
     /// Drops all entries, and returns their number.
     pub(super) fn drop_all(&mut self) -> u32 {
         let count = (self.queue.len() + self.sent.len()) as u32;
+        (self.queued_messages, self.first_dropped) = (0, self.first_in_flight());
         self.queue.clear();
         self.sent.clear();
         self.bytes = 0;

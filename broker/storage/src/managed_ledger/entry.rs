@@ -1,13 +1,15 @@
 //! Entries as they are appended and read.
 
 use bytes::Bytes;
-use geminga_bookie_client::entry::{HEADER_LEN, Header, Payload};
+use geminga_bookie_client::entry::{HEADER_LEN, Header, Kind, Payload};
 use geminga_common::ids::Position;
 
 /// An entry to append.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Append {
-    /// The message or batch as the producer sent it, starting at the Pulsar protocol's magic number and CRC.
+    /// The payload's format.
+    pub kind: Kind,
+    /// The message or batch as the producer sent it.
     pub payload: Payload,
     /// Number of messages in the entry, at least 1.
     pub messages: u32,
@@ -39,6 +41,21 @@ pub struct ReadEntry {
     pub position: Position,
     /// The entry's header and payload.
     pub entry: Entry,
+}
+
+impl ReadEntry {
+    /// The topic-wide indexes of the entry's messages.
+    #[must_use]
+    pub fn indexes(&self) -> std::ops::Range<u64> {
+        let header = &self.entry.header;
+        header.first_index.0..header.first_index.0 + u64::from(header.messages)
+    }
+
+    /// The next position in the same ledger.
+    #[must_use]
+    pub fn after(&self) -> Position {
+        Position::new(self.position.ledger, self.position.entry.next())
+    }
 }
 
 /// Limits for one read. A read always returns at least one entry, whatever its size.

@@ -16,6 +16,9 @@ pub enum ReadError {
     /// The only copy of the entry is corrupt. The text gives the location and the remedy.
     #[error("cannot read entry {0}: {1}")]
     Corrupt(Position, String),
+    /// The entry cannot be converted for a reader of another protocol.
+    #[error("entry {0} cannot be converted for this protocol: {1}. Move the reader past it")]
+    Unconvertible(Position, String),
     /// Bookies cannot serve the entry, and the read from the object store failed. Retry later.
     #[error("entry {0} cannot be read from the object store now: {2}")]
     ObjectStore(Position, Code, String),

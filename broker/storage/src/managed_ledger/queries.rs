@@ -91,6 +91,33 @@ impl ManagedLedger {
         self.state().next_index.0
     }
 
+    /// The indexes of the durable messages that are not trimmed.
+    #[must_use]
+    pub fn stored_indexes(&self) -> std::ops::Range<u64> {
+        let (state, end) = (self.state(), self.writes.appends.first_in_flight().unwrap_or(self.next_index()));
+        let first =
+            state.segments().first().map(|it| it.first_index).or(state.open().map(|it| it.first_index));
+        first.map_or(end, |first| first.0)..end
+    }
+
+    /// The index that the next appended message gets, unless earlier appends fail.
+    #[must_use]
+    pub fn next_append_index(&self) -> u64 {
+        self.next_index() + self.writes.appends.queued_messages()
+    }
+
+    /// The timestamp of the newest appended entry, in ms since 1970.
+    #[must_use]
+    pub fn last_stamp_ms(&self) -> u64 {
+        self.state().last_stamp_ms
+    }
+
+    /// The epoch under which this broker owns the topic's bundle.
+    #[must_use]
+    pub fn owner_epoch(&self) -> u64 {
+        self.cx.deps.owner_epoch.0
+    }
+
     /// Stored bytes of headers and payloads, including offloaded ones.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {

@@ -158,10 +158,10 @@ async fn an_oversized_entry_is_refused_and_a_full_queue_is_busy() {
     let rig = Rig::new(config);
     let mut owner = rig.open().await;
     owner.send(0..2);
-    let large = Append { payload: vec![0; 101].into(), messages: 1, publish_ms: 0 };
+    let large = Append { payload: vec![0; 101].into(), ..append(0) };
     let refused = owner.ml.append(vec![append(2), large]);
     assert_eq!(refused, Err(AppendRefused::TooLarge { nth: 1, size: 101, limit: 100 }));
-    let full = Append { payload: vec![0; 100].into(), messages: 1, publish_ms: 0 };
+    let full = Append { payload: vec![0; 100].into(), ..append(0) };
     assert_eq!(owner.ml.append(vec![full.clone(), full]), Err(AppendRefused::Busy));
     assert_eq!(owner.acked(2).await.len(), 2);
     owner.append(2..5).await;

@@ -87,7 +87,12 @@ impl Fixture {
         let deps = self.server.core.topics.storage.ledger_deps(OwnerEpoch(1), Vec::new());
         let create = CreateMode::CreateIfMissing(Default::default(), Vec::new());
         let mut ledger = ManagedLedger::open(deps, self.name.clone(), create, on_event).await.unwrap();
-        let entry = |size: &u8| ml::Append { payload: vec![*size; 7].into(), messages: 1, publish_ms: 0 };
+        let entry = |size: &u8| ml::Append {
+            kind: Kind::Messages,
+            payload: vec![*size; 7].into(),
+            messages: 1,
+            publish_ms: 0,
+        };
         ledger.append(batch_sizes.iter().map(entry).collect()).unwrap();
         let (closed, mut outputs) = (ledger.close(), Vec::new());
         while !outputs

@@ -436,7 +436,7 @@ impl Publisher {
                 run.delayed.push(DelayedSend { index: run.sends.len(), due_ms, key_hash: info.key_hash });
             }
             run.sends.push(ids);
-            self.appends.push(ml::Append { payload, messages, publish_ms });
+            self.appends.push(ml::Append { kind: Kind::Messages, payload, messages, publish_ms });
         }
         run
     }

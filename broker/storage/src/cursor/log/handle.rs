@@ -148,19 +148,25 @@ impl CursorLog {
         }
     }
 
-    /// Queues changes to a topic's transaction state, each of at most [`ATTACHMENT_MAX`] bytes. `done` is called
-    /// once they and all earlier writes are durable. A full queue does not refuse them, because the caller cannot
-    /// undo them; their clients wait for the results instead.
+    /// Queues changes to a topic's attachments, each of at most [`ATTACHMENT_MAX`] bytes. `done` is called once
+    /// they and all earlier writes are durable. A full queue does not refuse them, because the caller cannot undo
+    /// them; their clients wait for the results instead.
+    pub fn attach_all(
+        &self,
+        topic: TopicId,
+        changes: impl IntoIterator<Item = (AttachmentKey, Bytes)>,
+        done: Done,
+    ) {
+        let records = changes.into_iter().map(|(key, value)| Record::Attach(topic, key, value)).collect();
+        let _reported_to_done = self.push(Command::AttachAll(records, Reply::new(done)), 0);
+    }
+
+    /// Like [`Self::attach_all`], for a topic's transaction state.
     pub fn change_transactions(&self, topic: TopicId, changes: Vec<Change>, done: Done) {
-        let record = |(key, value): Change| {
-            Record::Attach(
-                topic,
-                AttachmentKey::Transaction(key),
-                value.map(|it| it.encode()).unwrap_or_default(),
-            )
+        let encode = |(key, value): Change| {
+            (AttachmentKey::Transaction(key), value.map(|it| it.encode()).unwrap_or_default())
         };
-        let _reported_to_done =
-            self.push(Command::AttachAll(changes.into_iter().map(record).collect(), Reply::new(done)), 0);
+        self.attach_all(topic, changes.into_iter().map(encode), done);
     }
 
     /// The id, entry count and size in bytes of each ledger of the log.

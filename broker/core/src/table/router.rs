@@ -1,0 +1,66 @@
+//! Delivers requests to the coordinator of a shard, on this broker or on the shard's owner.
+//!
+//! Between brokers, a request is [`LINK_PREFIX`], the shard as one line of JSON, and the body. An answer is the byte
+//! 1 and the body, or empty after an error.
+
+use super::id::{ShardId, Table};
+use crate::error::TopicError;
+use crate::topics::Topics;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use parking_lot::RwLock;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// The first byte of these requests on the link between brokers. No other control request starts with it.
+pub(crate) const LINK_PREFIX: &[u8] = b"S";
+const LINK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A table, without the type of its coordinators.
+pub(super) trait Host: Send + Sync {
+    fn topics(&self) -> &Topics;
+
+    fn call_local<'a>(&'a self, id: &'a ShardId, request: Bytes) -> BoxFuture<'a, Result<Bytes, TopicError>>;
+}
+
+#[derive(Default)]
+pub(crate) struct Router(RwLock<HashMap<Table, Weak<dyn Host>>>);
+
+impl Router {
+    pub(super) fn register(&self, table: Table, host: Weak<dyn Host>) {
+        self.0.write().insert(table, host);
+    }
+
+    fn host(&self, table: Table) -> Option<Arc<dyn Host>> {
+        self.0.read().get(&table)?.upgrade()
+    }
+
+    pub(crate) async fn call(&self, id: &ShardId, request: Bytes) -> Result<Bytes, TopicError> {
+        let host = self.host(id.table).ok_or(TopicError::NotReady)?;
+        match host.call_local(id, request.clone()).await {
+            Err(TopicError::NotOwner(owner)) => {
+                forward(host.topics(), &owner.id, id, &request).await.ok_or(TopicError::NotReady)
+            }
+            result => result,
+        }
+    }
+
+    /// Answers a request of another broker. It is not forwarded again.
+    pub(crate) async fn handle_forwarded(&self, request: Bytes) -> Option<Bytes> {
+        let line_end = request.iter().position(|byte| *byte == b'\n')?;
+        let id: ShardId = serde_json::from_slice(request.get(LINK_PREFIX.len()..line_end)?).ok()?;
+        let answer = self.host(id.table)?.call_local(&id, request.slice(line_end + 1..)).await;
+        let body =
+            answer.inspect_err(|error| tracing::debug!(?id, %error, "a forwarded request failed")).ok()?;
+        Some([&[1][..], &body].concat().into())
+    }
+}
+
+async fn forward(topics: &Topics, owner: &str, id: &ShardId, request: &[u8]) -> Option<Bytes> {
+    let assigner = topics.bundles.assigner.as_ref()?;
+    let bytes = [LINK_PREFIX, &serde_json::to_vec(id).ok()?, b"\n", request].concat();
+    let answer =
+        assigner.link.call(&assigner.peers.get(owner)?.link, bytes.into(), LINK_TIMEOUT).await.ok()?;
+    (!answer.is_empty()).then(|| answer.slice(1..))
+}
