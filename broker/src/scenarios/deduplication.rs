@@ -105,7 +105,11 @@ async fn a_send_that_failed_is_no_duplicate() {
     server.set_policies(|policies| policies.deduplication_enabled = Some(true)).await;
     let mut client = server.connect(JAVA).await;
     client.named_producer(Some("p")).await.unwrap();
+    // The first producer has stored the snapshot. The next one finds no ledger and cannot open one.
+    server.admin.0.loaded_topic(&topic()).unwrap().unload().await;
+    assert_eq!(client.event().await, Wire::ProducerClosed);
     server.switches.no_bookies.store(true, SeqCst);
+    client.named_producer(Some("p")).await.unwrap();
     client.send(0).await;
     while client.event().await != Wire::ProducerClosed {}
     server.switches.no_bookies.store(false, SeqCst);
