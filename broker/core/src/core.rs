@@ -102,6 +102,7 @@ impl Core {
             schemas: schemas.clone(),
             quotas: Quotas::new(namespaces.clone(), &config, deps.clock.clone()),
             formats: plugins.formats,
+            conversions: Default::default(),
             replication: plugins.replication,
             tier: deps.tier.clone(),
             disk_full: Default::default(),

@@ -2,11 +2,15 @@
 
 use crate::dispatch::ChunkRef;
 use crate::replication::PREFIX;
+use crate::topic::BatchSequence;
 use bytes::Bytes;
-use geminga_bookie_client::entry::{Kind, Payload};
+use geminga_bookie_client::entry::{Header, Kind, Payload};
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::{Position, TransactionId};
 use std::sync::Arc;
+
+/// The format in which subscriptions and the admin API return entries.
+pub const NATIVE: Kind = Kind::Messages;
 
 /// The properties of an entry that are not in its header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -30,11 +34,60 @@ pub trait Message {
     /// The message's key.
     fn key(&self) -> Option<&str>;
 
+    /// The message's key, even if it is not text.
+    fn key_bytes(&self) -> Option<&[u8]> {
+        self.key().map(str::as_bytes)
+    }
+
     /// Whether the message has no value, so that it deletes its key from a compacted view.
     fn is_tombstone(&self) -> bool;
 
     /// Passes the name and value of each property to `visit`.
     fn properties<'a>(&'a self, visit: &mut dyn FnMut(&'a str, &'a str));
+}
+
+/// A message in the form that all protocols convert from and to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Record<'a> {
+    /// Its index within the entry. Compaction leaves gaps.
+    pub nth: u32,
+    /// Its key.
+    pub key: Option<&'a [u8]>,
+    /// Its value.
+    pub value: Option<&'a [u8]>,
+    /// Its headers in order. Names may repeat.
+    pub headers: &'a [(&'a str, Option<&'a [u8]>)],
+    /// Its time by the producer's clock, in milliseconds since 1970.
+    pub time_ms: Option<u64>,
+}
+
+impl Message for Record<'_> {
+    fn key(&self) -> Option<&str> {
+        str::from_utf8(self.key?).ok()
+    }
+
+    fn key_bytes(&self) -> Option<&[u8]> {
+        self.key
+    }
+
+    fn is_tombstone(&self) -> bool {
+        self.value.is_none()
+    }
+
+    fn properties<'a>(&'a self, visit: &mut dyn FnMut(&'a str, &'a str)) {
+        for (name, value) in self.headers {
+            str::from_utf8(value.unwrap_or_default()).into_iter().for_each(|value| visit(name, value));
+        }
+    }
+}
+
+/// Builds the payload of one entry.
+pub trait EntryEncoder {
+    /// Adds the next message.
+    fn push(&mut self, record: &Record<'_>);
+
+    /// Returns the payload, and its size before compression.
+    fn finish(self: Box<Self>) -> Result<(Bytes, usize), Opaque>;
 }
 
 /// Why the messages of an entry cannot be read.
@@ -72,6 +125,17 @@ pub trait EntryFormat: Send + Sync {
     fn transaction(&self, _payload: &Bytes) -> Option<TransactionId> {
         None
     }
+
+    /// The sequence of an idempotent producer's batch.
+    fn sequence(&self, _payload: &Bytes) -> Option<BatchSequence> {
+        None
+    }
+
+    /// Passes the entry's messages to `visit`, for a reader of another protocol. It is bounded like [`Self::unpack`].
+    fn decode(&self, payload: &Bytes, count: u32, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque>;
+
+    /// Starts a payload that stands for an entry of another format, with the same message indexes.
+    fn encoder(&self, header: &Header) -> Box<dyn EntryEncoder>;
 
     /// For a copy from another cluster: that cluster and the position of the original, if the entry has both.
     fn source(&self, _payload: &Bytes) -> Option<(String, Position)> {
@@ -117,6 +181,28 @@ impl EntryFormats {
     fn of(&self, kind: Kind) -> Result<&dyn EntryFormat, Opaque> {
         let format = self.0.iter().find(|format| format.kind() == kind);
         format.map(Arc::as_ref).ok_or_else(|| Opaque::Malformed("unknown entry format".to_owned()))
+    }
+
+    pub(crate) fn decode(&self, read: &ReadEntry, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {
+        self.of(read.entry.header.kind)?.decode(&read.entry.payload, read.entry.header.messages, visit)
+    }
+
+    /// The entry's payload in another format, and its size before compression.
+    pub(crate) fn convert(&self, read: &ReadEntry, to: Kind) -> Result<(Bytes, usize), Opaque> {
+        let mut encoder = self.of(to)?.encoder(&read.entry.header);
+        self.decode(read, &mut |record| encoder.push(record))?;
+        encoder.finish()
+    }
+
+    pub(crate) fn sequence(&self, read: &ReadEntry) -> Option<BatchSequence> {
+        self.of(read.entry.header.kind).ok()?.sequence(&read.entry.payload)
+    }
+
+    /// The highest time by which a search finds a message of the entry. Native entries are found by their
+    /// timestamp, because their event times are known only after decompression.
+    pub(crate) fn highest_time(&self, read: &ReadEntry) -> u64 {
+        let info = (read.entry.header.kind != NATIVE).then(|| self.inspect(read, false)).flatten();
+        info.map_or(read.entry.header.timestamp_ms, |info| info.publish_ms)
     }
 
     /// Parses an entry that is about to be appended.

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`session`], [`auth`] | the entry point; authentication, authorization and the audit log |
 //! | [`topic`] | the task that owns a loaded topic; the sink traits that protocols implement |
-//! | [`mod@format`] | the trait through which the core parses a protocol's entries |
+//! | [`mod@format`], `conversion` | the trait through which the core parses a protocol's entries; their conversion for other protocols |
 //! | [`filter`] | the selector language of subscription filters |
 //! | [`dispatch`] | pure state machines that assign entries to consumers |
 //! | [`namespace`] | tenants, namespaces, stored policies, partition counts, bundle ownership |
@@ -35,6 +35,7 @@ pub mod bookies;
 mod bundles;
 mod cluster;
 mod config;
+mod conversion;
 mod core;
 mod cursor_logs;
 mod deps;

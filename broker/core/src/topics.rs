@@ -7,11 +7,11 @@ use crate::namespace::NonPersistentRecords;
 use crate::namespace::ownership::Grant;
 use crate::placement::LoadMeter;
 use crate::storage::Storage;
-use crate::topic::TopicHandle;
 use crate::topic::context::TopicContext;
 use crate::topic::non_persistent;
 use crate::topic::task::{Exit, TopicMailbox, TopicTask};
 use crate::topic::transactions::StoredState;
+use crate::topic::{BatchIndex, TopicHandle};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use geminga_broker_storage::managed_ledger::{self as ml, ManagedLedger};
@@ -217,9 +217,10 @@ impl Topics {
         let size = self.context.quotas.storage.track(&grant.bundle, grant.epoch, name);
         let usage = (size, self.load_meter.track(&grant.bundle));
         let transactions = StoredState::decode(&stored.1)?;
+        let batches = BatchIndex::decode(&stored.1, &cursors)?;
         let mut task =
             TopicTask::new(self.context.clone(), name.clone(), mailbox, ledger, usage, cursors, stored);
-        task.recover_transactions(transactions);
+        task.recover(transactions, batches);
         Ok(task)
     }
 

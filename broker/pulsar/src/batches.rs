@@ -33,12 +33,16 @@ impl Message for PulsarMessage<'_> {
     }
 }
 
-fn malformed(error: impl std::fmt::Display) -> Opaque {
+pub(crate) fn malformed(error: impl std::fmt::Display) -> Opaque {
     Opaque::Malformed(error.to_string())
 }
 
 /// The uncompressed bytes of a batch, after checking that they hold `count` messages.
-fn open<'a>(parts: &'a MessageParts, view: &MetadataView<'_>, count: u32) -> Result<Cow<'a, [u8]>, Opaque> {
+pub(crate) fn open<'a>(
+    parts: &'a MessageParts,
+    view: &MetadataView<'_>,
+    count: u32,
+) -> Result<Cow<'a, [u8]>, Opaque> {
     if view.encryption_keys > 0 {
         return Err(Opaque::Encrypted);
     }
@@ -56,7 +60,7 @@ fn open<'a>(parts: &'a MessageParts, view: &MetadataView<'_>, count: u32) -> Res
     Ok(plain)
 }
 
-fn members(mut plain: &[u8], count: u32) -> impl Iterator<Item = (u32, MemberView<'_>)> {
+pub(crate) fn members(mut plain: &[u8], count: u32) -> impl Iterator<Item = (u32, MemberView<'_>)> {
     (0..count).map_while(move |nth| Some((nth, MemberView::take(&mut plain).ok()?)))
 }
 

@@ -1,12 +1,12 @@
 //! Pulsar's entry format: the bytes of a SEND frame from the magic number on.
 
-use crate::batches;
+use crate::{batches, conversion};
 use base64::Engine as _;
 use bytes::Bytes;
-use geminga_bookie_client::entry::Kind;
+use geminga_bookie_client::entry::{Header, Kind};
 use geminga_broker_core::dispatch::ChunkRef;
 use geminga_broker_core::dispatch::hashing::sticky_hash;
-use geminga_broker_core::format::{EntryFormat, EntryInfo, Message, Opaque, Removal};
+use geminga_broker_core::format::{EntryEncoder, EntryFormat, EntryInfo, Message, Opaque, Record, Removal};
 use geminga_broker_core::topic::SequenceIds;
 use geminga_common::ids::{EntryId, LedgerId, Position, TransactionId};
 use geminga_proto::compression::UNCOMPRESSED_BYTES_MAX;
@@ -58,6 +58,14 @@ impl EntryFormat for PulsarFormat {
 
     fn undeclared_last_id(&self, payload: &Bytes, count: u32) -> Option<i64> {
         batches::undeclared_last_id(payload, count)
+    }
+
+    fn decode(&self, payload: &Bytes, count: u32, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {
+        conversion::decode(payload, count, visit)
+    }
+
+    fn encoder(&self, header: &Header) -> Box<dyn EntryEncoder> {
+        Box::new(conversion::Encoder::new(header))
     }
 
     fn unpack(

@@ -26,6 +26,7 @@ mod connection;
 mod consume;
 mod consumer_sink;
 mod context;
+mod conversion;
 mod format;
 mod handshake;
 mod keepalive;

@@ -3,6 +3,7 @@
 mod admin;
 mod caller;
 mod login;
+mod logs;
 mod producer_consumer;
 mod schemas;
 #[cfg(test)]
@@ -13,6 +14,7 @@ mod transactions;
 pub use admin::Admin;
 pub use caller::Caller;
 pub use login::{Login, LoginRequest};
+pub use logs::{Appender, Logs};
 pub use producer_consumer::{Consumer, Producer};
 pub use transaction_admin::TransactionAdmin;
 pub use transactions::Transactions;

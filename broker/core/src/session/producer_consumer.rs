@@ -21,8 +21,8 @@ use std::sync::Arc;
 /// A producer on a topic. Cheap to clone.
 #[derive(Clone)]
 pub struct Producer {
-    topic: TopicHandle,
-    key: ProducerKey,
+    pub(super) topic: TopicHandle,
+    pub(super) key: ProducerKey,
     budget: BudgetShare,
     /// The producer's name, which is generated if the client gave none.
     pub name: Arc<str>,

@@ -9,12 +9,14 @@
 //! | `id` | the tables, and the names of their shards |
 //! | `shard` | the rows of a loaded shard, and their stored form |
 //! | `state_table` | loads the shards of one table |
+//! | `topic_access` | a coordinator's requests to topics |
 //! | `router` | delivers requests to the coordinators on any broker |
 
 mod id;
 mod router;
 mod shard;
 mod state_table;
+mod topic_access;
 
 pub use id::{SHARDS, ShardId, Table};
 pub(crate) use router::{LINK_PREFIX, Router};

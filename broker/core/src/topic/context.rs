@@ -2,6 +2,7 @@
 
 use super::disk_full::DiskFullBackoff;
 use crate::config::Config;
+use crate::conversion::ConversionCache;
 use crate::format::EntryFormats;
 use crate::level::LevelWatch;
 use crate::metrics::BrokerMetrics;
@@ -43,6 +44,7 @@ pub(crate) struct TopicContext {
     pub(crate) schemas: SchemaRegistry,
     pub(crate) quotas: Quotas,
     pub(crate) formats: EntryFormats,
+    pub(crate) conversions: ConversionCache,
     pub(crate) replication: Option<Arc<dyn replication::Transport>>,
     pub(crate) level: LevelWatch,
     /// Set when the core starts, because it needs the table of topics.

@@ -1,7 +1,9 @@
 //! The handle of a loaded topic.
 
+use super::continuation::{Continuation, Resume};
+use super::indexed::{Appended, BatchRefusal, NewBatch, batch_index};
 use super::message::Message;
-use super::publisher::Publish;
+use super::publisher::{Append, Publish};
 use super::request::{
     AdminRequest, Admitted, Attach, ConsumerRequest, ConsumerSpec, InTransaction, NewEntry, ProducerKey,
     ProducerSpec, Rejection,
@@ -80,6 +82,30 @@ impl TopicHandle {
         permit: PublishPermit,
     ) {
         self.mailbox.put(Message::Publish(Publish { producer, transaction, entries, rejection, permit }));
+    }
+
+    pub(super) fn resume<P: 'static>(&self, wrap: fn(Continuation<P>) -> Message) -> Resume<P> {
+        super::task::resume(&self.mailbox, wrap)
+    }
+
+    /// Prepares the topic for [`Self::append`].
+    pub(crate) async fn index_batches(&self) -> Result<(), TopicError> {
+        let (reply, ready) = Reply::channel();
+        self.resume(Message::Subscriptions).run(|subs, topic| {
+            batch_index::create(topic, subs.cursor_log());
+            batch_index::when_ready(topic, reply);
+        });
+        ready.await
+    }
+
+    pub(crate) fn append(
+        &self,
+        (producer, role): (ProducerKey, Arc<str>),
+        batch: NewBatch,
+        permit: PublishPermit,
+        reply: Reply<Result<Appended, BatchRefusal>>,
+    ) {
+        self.mailbox.put(Message::Append(Box::new(Append { producer, role, batch, permit, reply })));
     }
 
     pub(crate) fn marker(&self, from: String, marker: Marker) {

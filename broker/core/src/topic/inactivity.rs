@@ -39,6 +39,10 @@ fn is_inactive(
     if topic.closing || !publisher.is_idle() || subs.consumer_count() > 0 || subs.is_changing() {
         return false;
     }
+    // Committed offsets would point past the end of a partition that starts again at index 0.
+    if topic.batches.is_some() || topic.readers.is_some() {
+        return false;
+    }
     let log = &topic.log;
     let has_entries_from = |position| log.settle(position) < log.end();
     let is_needed = subs.lowest_floor().is_some_and(|floor| match mode {

@@ -3,12 +3,12 @@
 use super::compaction::Compactor;
 use super::continuation::Continuation;
 use super::offloader::Offloader;
-use super::publisher::{Publish, Publisher};
+use super::publisher::{Append, Publish, Publisher};
 use super::request::{
     AdminRequest, Admitted, Attach, ConsumerRequest, ConsumerSpec, ProducerKey, ProducerSpec,
 };
 use super::retention::Retention;
-use super::subscriptions::Subscriptions;
+use super::subscriptions::{Delivery, Subscriptions};
 use super::suspended::SuspendedClients;
 use super::transactions::Transactions;
 use crate::dispatch::ConsumerKey;
@@ -23,6 +23,7 @@ use std::sync::Arc;
 pub(super) enum Message {
     AddProducer(Box<ProducerSpec>, Reply<Attach<Admitted>>),
     Publish(Publish),
+    Append(Box<Append>),
     /// Removes a producer. The reply is sent after the producer's last pending send is answered.
     RemoveProducer(ProducerKey, Option<Reply<()>>),
     Subscribe(Box<ConsumerSpec>, Reply<Attach<ConsumerKey>>),
@@ -43,7 +44,7 @@ pub(super) enum Message {
     /// Another broker owns the topic now: end without writing or closing anything.
     OwnershipLost(Reply<()>),
     Log(Event),
-    /// The result of a call to a log that has no ledgers.
+    /// The result of a call to a log that has no ledgers, or of a read after its conversion.
     LogOutput(Output),
     /// The record of a non-persistent topic that is being deleted or freed is gone (`true`), or is kept.
     RecordDeleted(Result<bool, TopicError>, Reply<()>),
@@ -56,5 +57,8 @@ pub(super) enum Message {
     Transactions(Continuation<Transactions>),
     /// A callback that needs only the state that all parts share.
     State(Continuation<()>),
+    /// Like [`Self::State`], for a callback that gives no subscription work.
+    Reader(Continuation<()>),
+    Delivery(Continuation<Delivery>),
     Offloader(Continuation<Offloader>),
 }

@@ -7,6 +7,7 @@
 //! | `task`, `admin` | the task, which routes messages to the parts below |
 //! | `publisher` | producers, appends, receipts, deduplication, publish rates |
 //! | `subscriptions` | consumers, delivery, acknowledgements, seeks, filters, replicators |
+//! | `indexed` | idempotent batches, and reads by message index without a subscription |
 //! | `retention` | TTL, backlog quotas, trimming |
 //! | `offloader` | uploads to the object store, release of bookie copies |
 //! | `compaction` | the compacted view |
@@ -30,6 +31,7 @@ mod delay_index;
 pub(crate) mod disk_full;
 mod handle;
 mod inactivity;
+mod indexed;
 mod log;
 mod memory_log;
 mod message;
@@ -51,6 +53,11 @@ pub(crate) mod transactions;
 
 pub use access_mode::AccessMode;
 pub use handle::TopicHandle;
+pub(crate) use indexed::batch_index::BatchIndex;
+pub use indexed::{
+    Appended, BatchRefusal, BatchSequence, Bounds, LogEntries, LogQuery, LogReader, NewBatch,
+    ProducerProgress, TimedIndex,
+};
 pub use request::*;
 pub use sink::*;
 pub(crate) use subscriptions::is_expiry_due;

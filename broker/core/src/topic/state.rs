@@ -4,9 +4,13 @@ use super::compaction::{CompactedView, Positions, START, ViewReader};
 use super::context::{Now, TopicContext};
 use super::continuation::Resume;
 use super::delay_index::DelayIndex;
+use super::indexed::batch_index::BatchIndex;
+use super::indexed::bounds::Readers;
 use super::log::TopicLog;
 use super::storage_rates::StorageMeter;
+use crate::conversion::{self, Origin};
 use crate::error::TopicError;
+use crate::format::NATIVE;
 use crate::policies::{Exceeded, TopicPolicies};
 use crate::quota::{SharedQuotas, TenantLimit, TopicSize};
 use crate::reply::Reply;
@@ -49,6 +53,10 @@ pub(super) struct TopicState {
     /// The position of the durable deduplication snapshot. Later entries must not be trimmed.
     pub(super) deduplication_hold: Option<Position>,
     pub(super) delay_index: DelayIndex,
+    /// `None` until a client appends or truncates by message index.
+    pub(super) batches: Option<Box<BatchIndex>>,
+    /// `None` while no client reads by message index.
+    pub(super) readers: Option<Readers>,
     /// `None` until a transaction uses the topic.
     pub(super) transactions: Option<Box<Buffer<Reply<Response>>>>,
     pub(super) storage_meter: StorageMeter,
@@ -77,6 +85,8 @@ impl TopicState {
             deduplication_hold: None,
             delay_index: DelayIndex::default(),
             transactions: None,
+            batches: None,
+            readers: None,
             storage_meter: StorageMeter::default(),
             resume,
             side_changes: HashMap::new(),
@@ -220,12 +230,31 @@ impl TopicState {
         guard
     }
 
-    /// Passes the result of a read to `reply`, now or when it completes.
+    /// Passes the result of a read to `reply` in the native format, now or when it completes.
     pub(super) fn when_read(&mut self, outcome: ReadOutcome, reply: Reply<Vec<ReadEntry>>) {
-        self.after_read(outcome, |result| reply.send(result.map_err(|error| TopicError::read(&error))));
+        self.after_native_read(outcome, |result| {
+            reply.send(result.map_err(|error| TopicError::read(&error)))
+        });
     }
 
-    /// Like [`Self::when_read`], with the log's own error. `then` is dropped if the topic ends first.
+    /// Like [`Self::when_read`], with the log's own error.
+    pub(super) fn after_native_read(
+        &mut self,
+        outcome: ReadOutcome,
+        then: impl FnOnce(Result<Vec<ReadEntry>, ReadError>) + Send + 'static,
+    ) {
+        let context = self.context.clone();
+        self.after_read(outcome, move |read| match read {
+            Ok(entries) if conversion::is_needed(&entries, NATIVE) => {
+                context.tasks.clone().spawn("conversion", OnFailure::StopProcess, async move {
+                    then(conversion::convert(&context, entries, Origin::Log, NATIVE).await);
+                });
+            }
+            read => then(read),
+        });
+    }
+
+    /// Passes the entries to `then` as they are stored. `then` is dropped if the topic ends first.
     pub(super) fn after_read(
         &mut self,
         outcome: ReadOutcome,

@@ -11,11 +11,13 @@ use super::continuation::{Continuation, Resume};
 use super::delay_index;
 use super::handle::TopicHandle;
 use super::inactivity::Inactivity;
+use super::indexed::batch_index::{self, BatchIndex};
+use super::indexed::bounds;
 use super::log::TopicLog;
 use super::message::Message;
 use super::non_persistent::{self, NonPersistent};
 use super::offloader::Offloader;
-use super::publisher::{Publisher, SnapshotStore, publish_allowed};
+use super::publisher::{Publisher, SnapshotStore, append_batch, publish_allowed};
 use super::quota_rollover::QuotaRollover;
 use super::request::{Admitted, Attach, ProducerSpec};
 use super::retention::Retention;
@@ -168,7 +170,7 @@ impl TopicTask {
                 (stored, &attachments),
                 resume(&mailbox, Message::Subscriptions),
             ),
-            delivery: Delivery::new(&topic),
+            delivery: Delivery::new(&topic, mailbox.clone()),
             retention: Retention::new(resume(&mailbox, Message::Retention)),
             offloader: Offloader::new(resume(&mailbox, Message::Offloader)),
             compactor: Compactor::new(resume(&mailbox, Message::Compactor)),
@@ -195,7 +197,8 @@ impl TopicTask {
     }
 
     /// Must be called before [`Self::run`] on a persistent topic.
-    pub(crate) fn recover_transactions(&mut self, stored: StoredState) {
+    pub(crate) fn recover(&mut self, stored: StoredState, batches: Option<Box<BatchIndex>>) {
+        self.topic.batches = batches;
         self.transactions.recover(&mut self.topic, stored);
     }
 
@@ -292,6 +295,10 @@ impl TopicTask {
         if !matches!(
             message,
             Message::Publish(_)
+                | Message::Append(_)
+                | Message::Reader(_)
+                | Message::Delivery(_)
+                | Message::LogOutput(ml::Output::Read { .. })
                 | Message::Log(_)
                 | Message::Consumer(..)
                 | Message::Subscribe(..)
@@ -308,6 +315,7 @@ impl TopicTask {
         let (topic, subs) = (&mut self.topic, &mut self.subscriptions);
         match message {
             Message::Publish(publish) => publish_allowed(&mut self.publisher, topic, publish),
+            Message::Append(append) => append_batch(&mut self.publisher, topic, *append),
             Message::Log(event) => {
                 topic.log.on_event(event, &mut self.outputs);
                 self.handle_outputs();
@@ -352,7 +360,8 @@ impl TopicTask {
             Message::Publisher(then) => return then(&mut self.publisher, topic),
             Message::Compactor(then) => return then(&mut self.compactor, topic),
             Message::Transactions(then) => return then(&mut self.transactions, topic),
-            Message::State(then) => return then(&mut (), topic),
+            Message::State(then) | Message::Reader(then) => return then(&mut (), topic),
+            Message::Delivery(then) => return then(&mut self.delivery, topic),
             Message::Offloader(then) => return then(&mut self.offloader, topic),
         }
         Ok(())
@@ -409,6 +418,8 @@ impl TopicTask {
         }
         self.offloader.run(&mut self.topic);
         self.publisher.maintain(&mut self.topic);
+        batch_index::maintain(&mut self.topic);
+        bounds::publish(&mut self.topic);
         self.compactor.run(&mut self.topic);
         delay_index::maintain(&mut self.topic);
         self.delivery.dispatch_all(&mut self.subscriptions, &mut self.topic, self.publisher.traffic());
@@ -428,6 +439,7 @@ impl TopicTask {
             self.offloader.wake_ms(),
             self.transactions.wake_ms(),
             self.publisher.wake_ms(&self.topic),
+            batch_index::wake_ms(&self.topic),
             self.compactor.wake_ms(&self.topic),
             self.topic.delay_index.wake_ms(),
         ];
@@ -545,6 +557,7 @@ impl TopicTask {
             RecordChange::Close if self.phase == Phase::Ended => {}
             RecordChange::Close => {
                 self.publisher.unload(&self.topic);
+                batch_index::unload(&mut self.topic);
                 self.phase = Phase::Unloading { ledger_closed: true };
             }
             RecordChange::Terminate(reply) => {
@@ -615,7 +628,10 @@ impl TopicTask {
     }
 }
 
-fn resume<P: 'static>(mailbox: &Mailbox<Message>, wrap: fn(Continuation<P>) -> Message) -> Resume<P> {
+pub(super) fn resume<P: 'static>(
+    mailbox: &Mailbox<Message>,
+    wrap: fn(Continuation<P>) -> Message,
+) -> Resume<P> {
     let mailbox = mailbox.clone();
     Resume::new(move |then| mailbox.put(wrap(then)))
 }

@@ -10,6 +10,7 @@ use super::messages::{
     Answer, BufferCounts, BufferRequest, OpenTransaction, Outcome, Output, Response, TransactionError,
 };
 use super::pending_acks::{Claims, PendingAcks};
+use super::producer::ProducerTransaction;
 use geminga_broker_storage::cursor::transactions::{Key, Value};
 use geminga_broker_storage::cursor::{AckState, Batch, CursorId, Holes};
 use geminga_common::ids::{LedgerId, Position, TransactionId};
@@ -116,6 +117,9 @@ impl<R> Buffer<R> {
     pub(crate) fn handle(&mut self, request: BufferRequest, reply: R, end: Position, now_ms: u64) {
         match request {
             BufferRequest::Enrol { id, owner, writes } => {
+                if let Err(error) = self.replace_earlier(id) {
+                    return self.output.now.push(Effect::Reply(reply, Err(error)));
+                }
                 let open = self.insert(id, owner.clone(), now_ms);
                 open.writes_from = open.writes_from.or(writes.then_some(end));
                 let value = Value::Enrolment {
@@ -138,6 +142,26 @@ impl<R> Buffer<R> {
             }
         }
         self.output.when_durable.push(Effect::Reply(reply, Ok(Response::Done)));
+    }
+
+    /// Keeps a producer to one transaction. It starts the next only after all topics have ended the last, so the
+    /// earlier of two was enrolled by a delayed request.
+    fn replace_earlier(&mut self, id: TransactionId) -> Result<(), TransactionError> {
+        match ProducerTransaction::of(id).and_then(|it| self.of_producer(it.producer)).map(|open| open.id) {
+            Some(other) if other > id => Err(TransactionError::NotFound(id)),
+            Some(other) if other < id => {
+                self.end(other, Outcome::Abort);
+                Err(TransactionError::Unavailable(format!("transaction {other} is still being aborted")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The open transaction of an idempotent producer.
+    pub(crate) fn of_producer(&self, producer: u64) -> Option<&OpenTransaction> {
+        let lowest = ProducerTransaction::any_of(producer);
+        let (id, open) = self.open.range(lowest..).next()?;
+        (id.coordinator == lowest.coordinator).then_some(&open.info)
     }
 
     pub(crate) fn enrolment_stored(&mut self, id: TransactionId, incarnation: u64) {

@@ -130,6 +130,8 @@ pub(crate) enum Request {
     AckStatus(SubscriptionName, Position, Option<u32>),
     /// Lists the ledgers that store the topic's transaction state.
     Ledgers,
+    /// Asks for the topic's first, stable and end index.
+    Bounds,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -141,6 +143,7 @@ pub(crate) enum Response {
     Coordinator(CoordinatorStats),
     Buffer(BufferStats),
     AckStatus(AckStatus),
+    Bounds(crate::topic::Bounds),
     /// The id, entry count and size in bytes of each ledger.
     Ledgers(Vec<(LedgerId, u64, u64)>),
 }

@@ -5,6 +5,7 @@
 //! | `messages` | the requests to coordinators and topics, and their answers |
 //! | `coordinator` | gives out ids, records participants and decides |
 //! | `buffer` | the transactions that use one topic |
+//! | `producer` | the ids of Kafka's transactions |
 //! | `aborted`, `pending_acks` | parts of the buffer: hidden entries, and acknowledgements before their commit |
 //!
 //! `topic::transactions` runs the state machines, and `transaction_router` carries their requests.
@@ -14,7 +15,9 @@ pub(crate) mod buffer;
 pub(crate) mod coordinator;
 mod messages;
 pub(crate) mod pending_acks;
+pub(crate) mod producer;
 #[cfg(test)]
 mod simulation;
 
 pub use messages::*;
+pub use producer::ProducerTransaction;

@@ -72,7 +72,7 @@ impl ReadLimit {
     pub(super) const ONE: Self = Self { entries: 1, bytes: 0 };
 
     /// Clones the longest prefix of `entries` that is within the limit.
-    pub(super) fn take<'a>(self, entries: impl Iterator<Item = &'a ReadEntry>) -> Vec<ReadEntry> {
+    pub fn take<'a>(self, entries: impl Iterator<Item = &'a ReadEntry>) -> Vec<ReadEntry> {
         let mut bytes = 0;
         let within = |(n, e): &(usize, &ReadEntry)| {
             bytes += e.entry.size();

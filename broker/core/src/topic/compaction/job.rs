@@ -3,7 +3,7 @@
 use super::selection::Selection;
 use super::view::{START, ViewReader};
 use crate::error::TopicError;
-use crate::format::{EntryFormats, Opaque, Removal};
+use crate::format::{EntryFormats, NATIVE, Opaque, Removal};
 use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::scan::LogScan;
@@ -31,6 +31,8 @@ pub(super) struct Job {
     /// The first entry of the log that `previous` does not cover.
     pub(super) from: Position,
     pub(super) horizon: Position,
+    /// The first entry of the log.
+    pub(super) first: Position,
 }
 
 /// A complete view that its topic does not list yet.
@@ -60,7 +62,8 @@ impl Job {
     }
 
     async fn select(&self) -> Result<RoaringTreemap, TopicError> {
-        let (mut pass, mut is_needed) = (Pass { selection: Selection::new(KEYS_MAX), malformed: None }, true);
+        let (mut pass, mut is_needed) =
+            (Pass { selection: Selection::new(KEYS_MAX), first: self.first, malformed: None }, true);
         while is_needed {
             let mut source = self.source();
             while source.fill().await? {
@@ -141,14 +144,11 @@ impl Source {
     }
 }
 
-fn indexes(read: &ReadEntry) -> std::ops::Range<u64> {
-    let header = &read.entry.header;
-    header.first_index.0..header.first_index.0 + u64::from(header.messages)
-}
-
 /// A pass that finds the messages to keep.
 struct Pass {
     selection: Selection,
+    /// The first entry of the log.
+    first: Position,
     /// The first entry that is malformed, and why.
     malformed: Option<(Position, String)>,
 }
@@ -156,13 +156,20 @@ struct Pass {
 impl Pass {
     fn add(&mut self, formats: &EntryFormats, read: ReadEntry) -> usize {
         let info = formats.inspect(&read, false).unwrap_or_default();
+        // Kafka's consumers must see a tombstone even if they lag, so it stays for the log's retention time.
+        let may_expire = read.entry.header.kind == NATIVE || read.position < self.first;
         let unpacked = formats.unpack(&read, &mut |nth, message| {
-            if let Some(key) = message.key() {
-                self.selection.add(indexes(&read).start + u64::from(nth), key, message.is_tombstone(), &info);
+            if let Some(key) = message.key_bytes() {
+                self.selection.add(
+                    read.indexes().start + u64::from(nth),
+                    key,
+                    may_expire && message.is_tombstone(),
+                    &info,
+                );
             }
         });
         if let Err(opaque) = unpacked {
-            self.selection.add_opaque(indexes(&read));
+            self.selection.add_opaque(read.indexes());
             if let Opaque::Malformed(reason) = opaque {
                 self.malformed.get_or_insert((read.position, reason));
             }
@@ -181,7 +188,7 @@ struct Rewrite {
 
 impl Rewrite {
     fn add(&mut self, formats: &EntryFormats, mut read: ReadEntry) -> usize {
-        let (first, messages) = (indexes(&read).start, read.entry.header.messages);
+        let (first, messages) = (read.indexes().start, read.entry.header.messages);
         let is_kept = |nth: u32| self.kept.contains(first + u64::from(nth));
         let count = (0..messages).filter(|nth| is_kept(*nth)).count() as u32;
         self.removed += u64::from(messages - count);

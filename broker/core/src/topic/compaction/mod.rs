@@ -105,7 +105,8 @@ impl Compactor {
             return Ok(());
         }
         let (context, name, previous) = (topic.context.clone(), topic.name.clone(), topic.view_reader());
-        let job = Job { context, name, topic: topic.resume.clone(), ledgers, previous, from, horizon };
+        let first = topic.log.first_position();
+        let job = Job { first, context, name, topic: topic.resume.clone(), ledgers, previous, from, horizon };
         (self.jobs, self.started_ms) = (self.jobs + 1, topic.wall_ms());
         let (id, resume) = (self.jobs, self.resume.clone());
         let job = topic.spawn_guarded(format!("compaction of {}", topic.name), async move {

@@ -56,8 +56,8 @@ impl Selection {
     }
 
     /// Adds the next message that has a key. `entry` describes the entry that holds it.
-    pub(super) fn add(&mut self, index: u64, key: &str, is_tombstone: bool, entry: &EntryInfo) {
-        let mut earlier = Vec::new();
+    pub(super) fn add(&mut self, index: u64, key: impl AsRef<[u8]>, is_tombstone: bool, entry: &EntryInfo) {
+        let (key, mut earlier) = (key.as_ref(), Vec::new());
         if let Some(ChunkRef { uuid_hash, chunk_id, total }) = entry.chunk {
             let message = (uuid_hash, entry.publish_ms);
             if chunk_id < total - 1 {

@@ -54,6 +54,11 @@ impl ViewReader {
         self.index().await?.read(&self.ledger, from).await
     }
 
+    /// The entry that holds a message index, or else the next one.
+    pub(in crate::topic) async fn find_by_index(&self, index: u64) -> Result<Option<Position>, SideError> {
+        self.index().await?.find_by_index(&self.ledger, index).await
+    }
+
     /// The first entry that was published at or after a time.
     pub(in crate::topic) async fn find_by_time(&self, time_ms: u64) -> Result<Option<Position>, SideError> {
         self.index().await?.find_by_time(&self.ledger, time_ms).await

@@ -28,6 +28,14 @@ use std::time::Duration;
 struct FirstByteFormat;
 
 impl EntryFormat for FirstByteFormat {
+    fn decode(&self, _: &Bytes, _: u32, _: &mut dyn FnMut(&crate::format::Record<'_>)) -> Result<(), Opaque> {
+        Err(Opaque::Encrypted)
+    }
+
+    fn encoder(&self, _: &geminga_bookie_client::entry::Header) -> Box<dyn crate::format::EntryEncoder> {
+        unreachable!("there is no other format")
+    }
+
     fn kind(&self) -> Kind {
         Kind::Messages
     }

@@ -2,6 +2,7 @@
 //!
 //! A receipt is sent only after the log has reported the entry as durable.
 
+mod batches;
 mod copies;
 mod deduplication;
 mod pending_sends;
@@ -10,6 +11,7 @@ mod send_policies;
 mod sequences;
 mod throttle;
 
+pub(super) use batches::{Append, append_batch};
 pub(super) use deduplication::SnapshotStore;
 pub(super) use send_policies::publish_allowed;
 
@@ -30,6 +32,7 @@ use geminga_bookie_client::entry::Kind;
 use geminga_broker_storage::delay_run::Delayed;
 use geminga_broker_storage::error_codes;
 use geminga_broker_storage::managed_ledger::{self as ml, AppendFailure};
+use geminga_common::clock::Mono;
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, Position};
 use pending_sends::{DelayedSend, PendingSends, Run};
@@ -73,6 +76,8 @@ pub(super) struct Publisher {
     producers: Producers,
     /// Entries that were received and are not yet passed to the log.
     appends: Vec<ml::Append>,
+    /// The number of messages in `appends`.
+    appends_messages: u64,
     pending: PendingSends,
     /// `None` while deduplication is off.
     deduplication: Option<Box<Deduplication>>,
@@ -96,6 +101,7 @@ impl Publisher {
             snapshots,
             producers: Producers::new(topic.log.topic_epoch()),
             appends: Vec::new(),
+            appends_messages: 0,
             pending: PendingSends::default(),
             storing_epochs: HashMap::new(),
             throttle: Throttle::default(),
@@ -358,20 +364,10 @@ impl Publisher {
         }
         let now = topic.mono();
         topic.has_chunks |= chunks > 0;
-        self.counters.messages += messages;
-        self.counters.bytes += bytes;
-        self.traffic.add([messages, bytes], now);
         producer.traffic.add([messages, bytes, chunks], now);
         let sink = producer.spec.sink.clone();
-        let amount = Amount { messages, bytes };
-        topic.quotas.count(Direction::Publish, amount);
-        if let Some(until) = self.throttle.take(&topic.quotas, amount, now) {
-            sink.throttle(until);
-        }
-        let name = self.deduplication.as_mut().map(|deduplication| {
-            deduplication.count_bytes(bytes);
-            producer.name.clone()
-        });
+        let name = self.deduplication.is_some().then(|| producer.name.clone());
+        self.count(topic, &*sink, Amount { messages, bytes }, now);
         let mut run = Run::new(key, sink, entries.len(), now);
         run.transaction = transaction.filter(|_| !entries.is_empty()).map(|it| it.id);
         run.span = geminga_common::span!(
@@ -385,6 +381,20 @@ impl Publisher {
         (last.rejection, last.permit) = (rejection, Some(permit));
         self.pending.push(last, topic);
         self.finish_answered_runs(topic);
+    }
+
+    /// Counts received messages in the stats and against the publish rates.
+    fn count(&mut self, topic: &TopicState, sink: &dyn ProducerSink, amount: Amount, now: Mono) {
+        self.counters.messages += amount.messages;
+        self.counters.bytes += amount.bytes;
+        self.traffic.add([amount.messages, amount.bytes], now);
+        topic.quotas.count(Direction::Publish, amount);
+        if let Some(until) = self.throttle.take(&topic.quotas, amount, now) {
+            sink.throttle(until);
+        }
+        if let Some(deduplication) = &mut self.deduplication {
+            deduplication.count_bytes(amount.bytes);
+        }
     }
 
     /// Queues the entries that are not duplicates, and records all sends in `run`. A new entry after a
@@ -436,6 +446,7 @@ impl Publisher {
                 run.delayed.push(DelayedSend { index: run.sends.len(), due_ms, key_hash: info.key_hash });
             }
             run.sends.push(ids);
+            self.appends_messages += u64::from(messages);
             self.appends.push(ml::Append { kind: Kind::Messages, payload, messages, publish_ms });
         }
         run
@@ -453,6 +464,7 @@ impl Publisher {
             let (sizes, now) = (self.appends.iter().map(|append| append.payload.len()), topic.mono());
             topic.storage_meter.appended(sizes, now);
         }
+        self.appends_messages = 0;
         let appended = topic.log.append(std::mem::take(&mut self.appends));
         appended.map_err(|refused| TopicError::Persistence(Code::PERSISTENCE, refused.to_string()))
     }
@@ -473,6 +485,7 @@ impl Publisher {
             if let Some(deduplication) = &mut self.deduplication {
                 deduplication.stored(run.progress_after(sends.end), sends.len() as u64, topic.wall_ms());
             }
+            batches::stored(topic, run, first);
             let delayed = &run.delayed[run.delayed.partition_point(|send| send.index < sends.start)..];
             for &DelayedSend { index, due_ms, key_hash } in
                 delayed.iter().take_while(|send| send.index < sends.end)
@@ -516,6 +529,8 @@ impl Publisher {
         for key in self.pending.fail_newest(count, &text) {
             self.close(key, &TopicError::NotReady);
         }
+        self.appends_messages = 0;
+        batches::roll_back(topic, &self.pending);
         if let Some(deduplication) = &mut self.deduplication {
             deduplication.sequences.roll_back();
             for (name, progress) in self.pending.iter().filter_map(|run| run.progress_after(run.sends.len()))

@@ -4,6 +4,7 @@
 //! the order of its sends. A rejected send or a duplicate therefore waits here behind the sends before it. That
 //! also keeps a duplicate from being confirmed before its original is durable.
 
+use super::batches::PendingBatch;
 use super::sequences::Progress;
 use crate::quota::PublishPermit;
 use crate::topic::request::{ProducerKey, Rejection};
@@ -32,6 +33,8 @@ pub(super) struct Run {
     pub(super) sends: Vec<SequenceIds>,
     /// With deduplication, the producer's name and its progress after each of `sends`.
     pub(super) progress: Option<(Arc<str>, Vec<Progress>)>,
+    /// Set if the run is one batch that is answered with its index. A duplicate has no `sends`.
+    pub(super) batch: Option<PendingBatch>,
     pub(super) delayed: Vec<DelayedSend>,
     pub(super) duplicates: Vec<SequenceIds>,
     pub(super) rejection: Option<Rejection>,
@@ -58,6 +61,7 @@ impl Run {
             sends: Vec::with_capacity(capacity),
             transaction: None,
             progress: None,
+            batch: None,
             delayed: Vec::new(),
             duplicates: Vec::new(),
             rejection: None,
@@ -143,7 +147,9 @@ impl PendingSends {
         for run in &mut self.runs {
             let kept = older.min(run.unanswered().len());
             older -= kept;
-            if kept < run.unanswered().len() || (!producers.is_empty() && !run.duplicates.is_empty()) {
+            let has_duplicates = !run.duplicates.is_empty() || (run.batch.is_some() && run.sends.is_empty());
+            if kept < run.unanswered().len() || (!producers.is_empty() && has_duplicates) {
+                run.batch = None;
                 producers.push(run.producer);
                 geminga_common::trace::fail(&run.span, reason);
                 run.sink.failed(&run.unanswered()[kept..], reason);
@@ -156,7 +162,8 @@ impl PendingSends {
 
     /// Removes the oldest run if all its stored sends are answered.
     pub(super) fn pop_answered(&mut self, topic: &mut TopicState) -> Option<Run> {
-        let run = self.runs.pop_front_if(|run| run.unanswered().is_empty())?;
+        let mut run = self.runs.pop_front_if(|run| run.unanswered().is_empty())?;
+        run.batch.take().into_iter().for_each(|batch| batch.confirm(topic));
         if let (Some(id), Some(buffer), false) = (run.transaction, &mut topic.transactions, self.is_in_doubt)
         {
             buffer.write_finished(id);

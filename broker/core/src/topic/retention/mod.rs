@@ -151,9 +151,11 @@ impl Retention {
 
     fn trim_limits(&self, topic: &TopicState, subs: &Subscriptions) -> (Option<Position>, ml::Retention) {
         let first_open = topic.transactions.as_ref().and_then(|buffer| buffer.first_open());
-        let floor = subs.trim_floor().into_iter().chain(topic.deduplication_hold).chain(first_open).min();
+        let holds = [topic.deduplication_hold, first_open, topic.batches.as_ref().map(|index| index.hold)];
+        let floor = holds.into_iter().flatten().chain(subs.trim_floor()).min();
+        let truncated = self.truncated.max(topic.batches.as_ref().map(|index| index.truncated.1));
         // A ledger that received entries after the truncation follows retention, as do all later ledgers.
-        match self.truncated.filter(|to| topic.log.first_ledger_ends_before(*to)) {
+        match truncated.filter(|to| topic.log.first_ledger_ends_before(*to)) {
             Some(to) => (Some(floor.map_or(to, |floor| floor.min(to))), ml::Retention::NONE),
             None => {
                 (floor.into_iter().chain(topic.compaction_hold()).min(), topic.policies.backlog.retention)

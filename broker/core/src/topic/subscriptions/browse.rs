@@ -37,7 +37,7 @@ pub(in crate::topic) fn read(
         reply.send(read.and_then(|read| unacknowledged(subs, topic, name, read, end)));
     });
     let outcome = topic.log.read(from, limit, ReadClass::CatchUp);
-    topic.after_read(outcome, |read| done.send(Ok(read)));
+    topic.after_native_read(outcome, |read| done.send(Ok(read)));
 }
 
 fn unacknowledged(

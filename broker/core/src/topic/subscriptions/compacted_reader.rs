@@ -5,13 +5,18 @@
 
 use super::subscription::Subscription;
 use super::table::Subscriptions;
+use crate::conversion::{self, Origin};
+use crate::format::NATIVE;
+use crate::topic::compaction::ViewReader;
+use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::state::TopicState;
 use geminga_broker_storage::compacted::CompactedEntry;
 use geminga_broker_storage::cursor::Log as _;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadLimit};
-use geminga_common::error::Coded as _;
+use geminga_common::error::{Code, Coded as _};
 use geminga_common::ids::{LedgerId, Position};
+use std::sync::Arc;
 
 /// The part of a compacted view that a subscription has in memory.
 pub(super) struct Block {
@@ -75,8 +80,9 @@ fn load(sub: &mut Subscription, topic: &mut TopicState, resume: &Resume<Subscrip
     let view = reader.view.ledger;
     sub.compacted = Some(Block { view, from, entries: None });
     let (name, incarnation, resume) = (sub.name.clone(), sub.incarnation, resume.clone());
+    let context = topic.context.clone();
     topic.spawn(format!("compacted view of {}", topic.name), async move {
-        let read = reader.read(from).await;
+        let read = read_native(&context, &reader, from).await;
         resume.run(move |subs, topic| {
             let Some(sub) = subs.get_same(&name, incarnation) else { return };
             sub.compacted = None;
@@ -87,8 +93,20 @@ fn load(sub: &mut Subscription, topic: &mut TopicState, resume: &Resume<Subscrip
                     sub.read_succeeded(topic);
                     sub.compacted = Some(Block { view, from, entries: Some(entries) });
                 }
-                Err(error) => sub.read_failed(topic, error.code(), &error),
+                Err((code, text)) => sub.read_failed(topic, code, &text),
             }
         });
     });
+}
+
+async fn read_native(
+    context: &Arc<TopicContext>,
+    reader: &ViewReader,
+    from: Position,
+) -> Result<Vec<CompactedEntry>, (Code, String)> {
+    let block = reader.read(from).await.map_err(|error| (error.code(), error.to_string()))?;
+    let (entries, kept): (_, Vec<_>) = block.into_iter().map(|entry| (entry.read, entry.kept)).unzip();
+    let entries = conversion::convert(context, entries, Origin::CompactedView, NATIVE).await;
+    let entries = entries.map_err(|error| (error.code(), error.to_string()))?;
+    Ok(entries.into_iter().zip(kept).map(|(read, kept)| CompactedEntry { read, kept }).collect())
 }

@@ -1,21 +1,27 @@
 //! Delivers entries. For each subscription it repeats four steps: the dispatcher decides what to read, the log reads
 //! it, the dispatcher assigns the entries to consumers, and their sinks queue them.
 
+use super::converter::Converter;
 use super::subscription::{Reading, Subscription};
 use super::table::Subscriptions;
-use super::throttle::OuterLimits;
+use super::throttle::{OuterLimits, Throttle};
 use super::{acks, backpressure, compacted_reader, delay_reader, filtering, transactional};
+use crate::conversion;
 use crate::dispatch::{self, Decision, Effect, EntryMeta, LogView, Offered, ReadId, SubscriptionType};
+use crate::format::NATIVE;
+use crate::mailbox::Mailbox;
 use crate::meter::Meter;
 use crate::quota::{Amount, Direction, RateLimiter};
 use crate::topic::continuation::Resume;
 use crate::topic::delay_index;
+use crate::topic::message::Message;
 use crate::topic::sink::{DeliveredEntry, DeliveryInfo};
 use crate::topic::state::TopicState;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_storage::cursor::{DurableFloor, Run};
 use geminga_broker_storage::delay_run::Delayed;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit, ReadOutcome, Token};
+use geminga_common::clock::Mono;
 use geminga_common::error::Coded as _;
 use geminga_common::ids::{EntryId, Position};
 use geminga_common::names::SubscriptionName;
@@ -46,8 +52,8 @@ impl Readable {
 }
 
 /// The delivery state that all subscriptions of a topic share.
-#[derive(Default)]
 pub(in crate::topic) struct Delivery {
+    converter: Converter,
     /// Reads in progress, with the name and unique id (`incarnation`) of their subscriptions.
     reads: HashMap<Token, (SubscriptionName, u64)>,
     /// A subscription stopped after `ROUNDS_MAX` reads, so the task must dispatch again without waiting for a
@@ -69,8 +75,21 @@ pub(in crate::topic) struct Delivery {
 }
 
 impl Delivery {
-    pub(in crate::topic) fn new(topic: &TopicState) -> Self {
-        let mut delivery = Self::default();
+    pub(in crate::topic) fn new(topic: &TopicState, mailbox: Mailbox<Message>) -> Self {
+        let mut delivery = Self {
+            converter: Converter::new(mailbox),
+            reads: HashMap::new(),
+            has_more: false,
+            readable: None,
+            limiter: None,
+            messages_out: 0,
+            bytes_out: 0,
+            metas: Vec::new(),
+            origins: Vec::new(),
+            ack_sets: BTreeMap::new(),
+            assignments: Vec::new(),
+            effects: Vec::new(),
+        };
         delivery.policies_changed(topic);
         delivery
     }
@@ -86,6 +105,34 @@ impl Delivery {
     /// Messages and bytes delivered since the topic was loaded.
     pub(in crate::topic) fn totals(&self) -> (u64, u64) {
         (self.messages_out, self.bytes_out)
+    }
+
+    /// The number of leading entries that the rate limits allow a reader by message index.
+    pub(in crate::topic) fn allowed_without_subscription(
+        &mut self,
+        topic: &TopicState,
+        entries: &[ReadEntry],
+    ) -> usize {
+        let mut outer = OuterLimits { topic: &mut self.limiter, shared: &topic.quotas };
+        Throttle::default().allowed_entries(&mut outer, entries, || topic.mono())
+    }
+
+    /// Counts a delivery to a reader by message index. Returns the time until which that reader must wait.
+    pub(in crate::topic) fn charge_without_subscription(
+        &mut self,
+        topic: &TopicState,
+        amount: Amount,
+    ) -> Option<Mono> {
+        self.messages_out += amount.messages;
+        self.bytes_out += amount.bytes;
+        topic.quotas.count(Direction::Dispatch, amount);
+        let mut throttle = Throttle::default();
+        throttle.charge(
+            &mut OuterLimits { topic: &mut self.limiter, shared: &topic.quotas },
+            amount,
+            topic.mono(),
+        );
+        throttle.held_until()
     }
 
     /// Whether the token belongs to a read for a subscription.
@@ -131,6 +178,12 @@ impl Delivery {
         token: Token,
         result: Result<Vec<ReadEntry>, ReadError>,
     ) {
+        let result = match result {
+            Ok(entries) if conversion::is_needed(&entries, NATIVE) => {
+                return self.converter.start(topic, token, entries);
+            }
+            result => result,
+        };
         let Some((name, incarnation)) = self.reads.remove(&token) else { return };
         let Some(sub) = subs.by_name.get_mut(&name).filter(|sub| sub.incarnation == incarnation) else {
             return;
@@ -221,21 +274,9 @@ impl Dispatch<'_> {
         Some(ReadLimit { entries: allowed.messages as usize, bytes: allowed.bytes as usize })
     }
 
-    /// The number of leading entries that the rate limits allow, at least one. A read cannot be limited
-    /// exactly, because the sizes of batches are not known before it.
     fn allowed_entries(&mut self, entries: &[ReadEntry]) -> usize {
         let mut outer = OuterLimits { topic: &mut self.shared.limiter, shared: &self.topic.quotas };
-        if entries.len() <= 1 || !self.sub.throttle.is_limited(&outer) {
-            return entries.len();
-        }
-        let (allowed, mut total) =
-            (self.sub.throttle.allowance(&mut outer, self.topic.mono()), Amount::default());
-        let fits = |read: &&ReadEntry| {
-            total.messages += u64::from(read.entry.header.messages);
-            total.bytes += read.entry.payload.len() as u64;
-            total.messages <= allowed.messages && total.bytes <= allowed.bytes
-        };
-        entries.iter().take_while(fits).count().max(1)
+        self.sub.throttle.allowed_entries(&mut outer, entries, || self.topic.mono())
     }
 
     /// Counts a delivery in the tenant's usage and against the rate limits.
@@ -273,7 +314,7 @@ impl Dispatch<'_> {
             let limit = ReadLimit { entries: (run.entries as usize).min(limit.entries), ..limit };
             self.topic.log.read(run.first, limit, ReadClass::Tail)
         };
-        match outcome {
+        match self.shared.converter.intercept(self.topic, outcome) {
             ReadOutcome::Ready(entries) => {
                 self.offer(read, &entries, self.after_forward(&entries, run.first))
             }
@@ -322,7 +363,8 @@ impl Dispatch<'_> {
         if wanted.is_empty() {
             return self.offer(read, &[], end);
         }
-        match self.topic.log.read_at(&wanted, bytes) {
+        let outcome = self.topic.log.read_at(&wanted, bytes);
+        match self.shared.converter.intercept(self.topic, outcome) {
             ReadOutcome::Ready(entries) => self.offer(read, &entries, after_replay(&entries, end)),
             ReadOutcome::Pending(token) => self.wait_for(token, read, true, end),
             ReadOutcome::AtEnd => self.offer(read, &[], end),

@@ -8,6 +8,7 @@
 //! | `attach` | creating and deleting subscriptions, adding and removing consumers |
 //! | `delivery` | reading entries and passing them to consumers |
 //! | `compacted_reader`, `delay_reader` | reading the topic's compacted view and its delay index |
+//! | `converter` | waiting for the conversion of another protocol's entries |
 //! | `filtering` | applying a subscription's filter |
 //! | `transactional` | pending acknowledgements and aborted entries |
 //! | `drops` | messages of a non-persistent topic that no consumer could take |
@@ -28,6 +29,7 @@ mod attach;
 mod backpressure;
 pub(super) mod browse;
 mod compacted_reader;
+mod converter;
 mod delay_reader;
 pub(super) mod delayed_admin;
 mod delivery;

@@ -7,6 +7,7 @@
 
 use crate::quota::{Amount, Direction, Rate, RateLimiter, RateScope, SharedQuotas, Unit, Wait};
 use crate::topic::snapshot::ThrottleEvents;
+use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::clock::Mono;
 
 /// The limits that a subscription shares with others.
@@ -108,6 +109,31 @@ impl Throttle {
         let mut allowance = Amount::UNLIMITED;
         self.each_limiter(outer, |_, limiter| allowance = allowance.min(limiter.allowance(now)));
         allowance
+    }
+
+    /// The number of leading entries that the rate limits allow, at least one. A read cannot be limited
+    /// exactly, because the sizes of batches are not known before it.
+    pub(super) fn allowed_entries(
+        &mut self,
+        outer: &mut OuterLimits<'_>,
+        entries: &[ReadEntry],
+        now: impl FnOnce() -> Mono,
+    ) -> usize {
+        if entries.len() <= 1 || !self.is_limited(outer) {
+            return entries.len();
+        }
+        let (allowed, mut total) = (self.allowance(outer, now()), Amount::default());
+        let fits = |read: &&ReadEntry| {
+            total.messages += u64::from(read.entry.header.messages);
+            total.bytes += read.entry.payload.len() as u64;
+            total.messages <= allowed.messages && total.bytes <= allowed.bytes
+        };
+        entries.iter().take_while(fits).count().max(1)
+    }
+
+    /// The end of the wait that the last charge started.
+    pub(super) fn held_until(&self) -> Option<Mono> {
+        self.hold.map(|hold| hold.until)
     }
 
     /// Stops reporting a wait that has ended, and cancels its timer. The subscription keeps its turn.

@@ -4,6 +4,7 @@ use super::jobs;
 use crate::error::TopicError;
 use crate::reply::Reply;
 use crate::topic::continuation::Resume;
+use crate::topic::indexed::bounds;
 use crate::topic::state::TopicState;
 use crate::topic::subscriptions::{Subscriptions, transactional};
 use crate::transaction::buffer::{self, Buffer};
@@ -90,6 +91,9 @@ impl Transactions {
             }
             Request::AckStatus(name, at, index) => {
                 reply.send(transactional::ack_status(subs, topic, &name, at, index).map(Response::AckStatus));
+            }
+            Request::Bounds => {
+                bounds::current(topic, Reply::new(move |bounds| reply.send(bounds.map(Response::Bounds))))
             }
             Request::Ledgers => {
                 let cursors = subs.cursor_log();
@@ -228,8 +232,9 @@ impl Transactions {
         (self.poll_ms, self.is_polling) = (None, true);
         let (context, resume, ids) =
             (topic.context.clone(), self.resume.clone(), buffer.open().map(|it| it.id).collect());
+        let name = topic.name.clone();
         self.spawn(topic, async move {
-            let finished = jobs::finished(&context, ids).await;
+            let finished = jobs::finished(&context, &name, ids).await;
             resume.run(|this, topic| {
                 this.is_polling = false;
                 if let Some(buffer) = &mut topic.transactions {

@@ -5,7 +5,8 @@ use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::scan::LogScan;
 use crate::transaction::{
-    BufferRequest, CoordinatorRequest, Outcome, Request, Response, TransactionError, coordinator_topic,
+    BufferRequest, CoordinatorRequest, Outcome, ProducerTransaction, Request, Response, TransactionError,
+    coordinator_topic, producer,
 };
 use futures::future::join_all;
 use geminga_broker_storage::cursor::Holes;
@@ -19,7 +20,7 @@ use std::time::Duration;
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 /// Sends a decision to a topic until the topic has stored it or no longer exists.
-pub(super) async fn send_decision(
+pub(crate) async fn send_decision(
     context: &TopicContext,
     topic: TopicName,
     id: TransactionId,
@@ -43,7 +44,11 @@ pub(super) async fn send_decision(
 }
 
 /// Those of the sorted `ids` that their coordinators report as finished.
-pub(super) async fn finished(context: &TopicContext, ids: Vec<TransactionId>) -> Vec<TransactionId> {
+pub(super) async fn finished(
+    context: &TopicContext,
+    topic: &TopicName,
+    ids: Vec<TransactionId>,
+) -> Vec<TransactionId> {
     let mut questions = Vec::new();
     for group in ids.chunk_by(|a, b| a.coordinator == b.coordinator) {
         let (coordinator, numbers) = (group[0].coordinator, group.iter().map(|id| id.number).collect());
@@ -54,7 +59,9 @@ pub(super) async fn finished(context: &TopicContext, ids: Vec<TransactionId>) ->
             Some(numbers.into_iter().map(|number| TransactionId { coordinator, number }).collect::<Vec<_>>())
         });
     }
-    join_all(questions).await.into_iter().flatten().flatten().collect()
+    let (answers, of_producers) =
+        tokio::join!(join_all(questions), producer::finished(context, topic.namespace(), &ids));
+    answers.into_iter().flatten().flatten().chain(of_producers).collect()
 }
 
 /// Finds the entries of the sorted transactions `wanted` in a range of the log, and passes them to the buffer.
@@ -72,7 +79,7 @@ pub(super) async fn scan(
             Ok(entries) => {
                 for entry in entries {
                     let id = context.formats.transaction(&entry);
-                    if let Some(id) = id.filter(|id| wanted.binary_search(id).is_ok()) {
+                    if let Some(id) = id.and_then(|id| find(&wanted, id)) {
                         found.entry(id).or_default().insert(entry.position);
                     }
                 }
@@ -84,6 +91,13 @@ pub(super) async fn scan(
         }
     }
     topic.run(move |(), topic| topic.transactions.iter_mut().for_each(|buffer| buffer.scanned(&found)));
+}
+
+/// The transaction among the sorted `wanted` that an entry names.
+fn find(wanted: &[TransactionId], named: TransactionId) -> Option<TransactionId> {
+    let next = *wanted.get(wanted.partition_point(|id| *id < named))?;
+    let by_producer = ProducerTransaction::of(next).map(|it| ProducerTransaction::any_of(it.producer));
+    (next == named || by_producer == Some(named)).then_some(next)
 }
 
 fn warn_unreadable(topic: &TopicName, error: &TopicError) {

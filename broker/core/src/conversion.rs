@@ -1,0 +1,112 @@
+//! Converts entries for readers of another protocol, away from the topic's task. Readers share the results through
+//! a small cache.
+
+use crate::topic::context::TopicContext;
+use bytes::Bytes;
+use geminga_bookie_client::entry::Kind;
+use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError};
+use geminga_common::ids::Position;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// A call stops converting when it has processed this many bytes.
+const STEP_BYTES: usize = 4 << 20;
+/// Less than this is converted by the calling task, because a change of thread would cost more.
+const INLINE_BYTES: u64 = 64 << 10;
+/// The size of each of the cache's two generations.
+const GENERATION_BYTES: usize = 4 << 20;
+const CACHE_OVERHEAD: usize = 128;
+
+#[derive(Default)]
+struct Generations {
+    new: HashMap<(Position, Kind), Bytes>,
+    old: HashMap<(Position, Kind), Bytes>,
+    new_bytes: usize,
+}
+
+/// Recently converted payloads by position and format. Ledger ids are unique, so topics can share it.
+#[derive(Default)]
+pub(crate) struct ConversionCache(Mutex<Generations>);
+
+impl ConversionCache {
+    fn get(&self, key: (Position, Kind)) -> Option<Bytes> {
+        let cache = self.0.lock();
+        cache.new.get(&key).or_else(|| cache.old.get(&key)).cloned()
+    }
+
+    fn insert(&self, key: (Position, Kind), payload: Bytes) {
+        let mut cache = self.0.lock();
+        cache.new_bytes += payload.len() + CACHE_OVERHEAD;
+        cache.new.insert(key, payload);
+        if cache.new_bytes >= GENERATION_BYTES {
+            let old = std::mem::take(&mut cache.new);
+            let expired = std::mem::replace(&mut *cache, Generations { old, ..Generations::default() });
+            drop(cache);
+            drop(expired);
+        }
+    }
+}
+
+/// Where entries were read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Log,
+    /// These entries lack messages that the log has at the same positions, so they bypass the cache.
+    CompactedView,
+}
+
+pub(crate) fn is_needed(entries: &[ReadEntry], to: Kind) -> bool {
+    entries.iter().any(|read| read.entry.header.kind != to)
+}
+
+/// Converts at least the first of `entries`. It stops before an entry that cannot be converted, and fails if that is
+/// the first.
+pub(crate) async fn convert(
+    context: &Arc<TopicContext>,
+    entries: Vec<ReadEntry>,
+    origin: Origin,
+    to: Kind,
+) -> Result<Vec<ReadEntry>, ReadError> {
+    let foreign = entries.iter().filter(|read| read.entry.header.kind != to);
+    let sizes = foreign
+        .filter_map(|read| context.formats.inspect(read, false))
+        .map(|it| u64::from(it.unpacked_bytes));
+    if sizes.sum::<u64>() < INLINE_BYTES {
+        return convert_now(context, entries, origin, to);
+    }
+    let (first, shared) = (entries[0].position, context.clone());
+    let converted = context.background.run(async move { convert_now(&shared, entries, origin, to) });
+    Box::pin(converted).await.unwrap_or(Err(ReadError::Unavailable(first)))
+}
+
+fn convert_now(
+    context: &TopicContext,
+    mut entries: Vec<ReadEntry>,
+    origin: Origin,
+    to: Kind,
+) -> Result<Vec<ReadEntry>, ReadError> {
+    let (cache, mut bytes, mut count) = ((origin == Origin::Log).then_some(&context.conversions), 0, 0);
+    while let Some(read) = entries.get_mut(count).filter(|_| bytes < STEP_BYTES) {
+        if read.entry.header.kind != to {
+            let key = (read.position, to);
+            let convert = || {
+                let (payload, processed) = context.formats.convert(read, to)?;
+                cache.inspect(|cache| cache.insert(key, payload.clone()));
+                bytes += processed.saturating_sub(payload.len());
+                Ok::<_, crate::format::Opaque>(payload)
+            };
+            match cache.and_then(|cache| cache.get(key)).map_or_else(convert, Ok) {
+                Ok(payload) => (read.entry.header.kind, read.entry.payload) = (to, payload),
+                Err(why) if count == 0 => {
+                    return Err(ReadError::Unconvertible(read.position, why.to_string()));
+                }
+                Err(_) => break,
+            }
+            bytes += read.entry.payload.len();
+        }
+        count += 1;
+    }
+    entries.truncate(count);
+    Ok(entries)
+}

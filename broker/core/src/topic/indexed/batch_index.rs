@@ -1,0 +1,273 @@
+//! Keeps a topic's idempotent producers, record times and first index durable: snapshots in the cursor log, and
+//! recovery from the latest snapshot and the entries after it. Those entries are not trimmed.
+//!
+//! The first snapshot is durable before the first batch is appended, so other topics have nothing to recover.
+
+use super::producers::{Producer, Producers};
+use super::record_times::RecordTimes;
+use crate::error::TopicError;
+use crate::reply::Reply;
+use crate::topic::log::TopicLog;
+use crate::topic::state::TopicState;
+use geminga_bookie_client::rpc::ReadClass;
+use geminga_broker_storage::cursor::{AttachmentKey, Attachments, CursorLog};
+use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit, ReadOutcome};
+use geminga_common::error::Code;
+use geminga_common::ids::{EntryId, LedgerId, Position};
+use prost::Message as _;
+
+const VERSION: u32 = 1;
+/// A snapshot is written after this many entries or bytes, which bounds the reading at the next load.
+const SNAPSHOT_AFTER: (u64, u64) = (20_000, 32 << 20);
+const SNAPSHOT_INTERVAL_MS: u64 = 30_000;
+/// The time before a failed recovery is repeated.
+const RETRY_MS: u64 = 1000;
+const RECOVERY_READ: ReadLimit = ReadLimit { entries: 10_000, bytes: 4 << 20 };
+
+/// The stored form, in Protocol Buffers. A position is its ledger id and entry id.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Snapshot {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+    /// The positions `applied`, `since` and `truncated`.
+    #[prost(uint64, repeated, tag = "2")]
+    positions: Vec<u64>,
+    #[prost(uint64, tag = "3")]
+    first_index: u64,
+    #[prost(message, repeated, tag = "4")]
+    producers: Vec<Producer>,
+    #[prost(bool, tag = "5")]
+    has_forgotten: bool,
+}
+
+#[derive(PartialEq, Eq)]
+enum Phase {
+    /// The entries from `applied` on are not applied yet.
+    Recovering,
+    /// No snapshot is durable yet.
+    Starting,
+    Ready,
+}
+
+pub(crate) struct BatchIndex {
+    pub(in crate::topic) producers: Producers,
+    pub(super) times: RecordTimes,
+    /// `times` covers the entries from here on.
+    pub(super) since: Position,
+    /// Messages below this index are deleted for readers by index, with the position of its entry. Durable.
+    pub(in crate::topic) truncated: (u64, Position),
+    /// The value of `truncated` for the next snapshot.
+    truncating: (u64, Position),
+    /// The position of the durable snapshot.
+    pub(in crate::topic) hold: Position,
+    applied: Position,
+    phase: Phase,
+    /// The number of reads and writes in progress.
+    working: usize,
+    /// When the latest snapshot started or the latest read failed, in milliseconds since 1970.
+    attempt_ms: u64,
+    waiting: Vec<Reply<()>>,
+    cursors: CursorLog,
+}
+
+impl BatchIndex {
+    fn new(cursors: CursorLog, phase: Phase, applied: Position) -> Box<Self> {
+        let truncated = (0, Position::new(LedgerId(0), EntryId(0)));
+        Box::new(Self {
+            producers: Producers::default(),
+            times: RecordTimes::default(),
+            since: applied,
+            truncated,
+            truncating: truncated,
+            hold: applied,
+            applied,
+            phase,
+            working: 0,
+            attempt_ms: 0,
+            waiting: Vec::new(),
+            cursors,
+        })
+    }
+
+    /// Continues from a topic's snapshot, if it has one.
+    pub(crate) fn decode(
+        attachments: &Attachments,
+        cursors: &CursorLog,
+    ) -> Result<Option<Box<Self>>, TopicError> {
+        let Some(bytes) = attachments.get(&AttachmentKey::BatchIndex) else { return Ok(None) };
+        let unreadable =
+            || TopicError::Persistence(Code::RECORD_UNREADABLE, "cannot decode the batch index".into());
+        let stored =
+            Snapshot::decode(&bytes[..]).ok().filter(|it| it.version == VERSION && it.positions.len() == 6);
+        let Snapshot { positions, first_index, producers, has_forgotten, .. } =
+            stored.ok_or_else(unreadable)?;
+        let position =
+            |nth: usize| Position::new(LedgerId(positions[2 * nth]), EntryId(positions[2 * nth + 1]));
+        let mut this = Self::new(cursors.clone(), Phase::Recovering, position(0));
+        (this.since, this.truncated) = (position(1), (first_index, position(2)));
+        (this.producers, this.truncating) = (Producers::restore(producers, has_forgotten), this.truncated);
+        for (key, stored) in attachments {
+            if let AttachmentKey::RecordTimes(ledger) = key {
+                this.times.restore(*ledger, stored);
+            }
+        }
+        Ok(Some(this))
+    }
+
+    /// Records the highest time of entries that have become durable from `first` on.
+    pub(in crate::topic) fn stored(&mut self, log: &dyn TopicLog, first: Position, time_ms: u64) {
+        if self.phase != Phase::Recovering {
+            self.times.add(first, time_ms, |from| log.size_between(from, first));
+        }
+    }
+
+    fn release(&mut self, result: &Result<(), TopicError>) {
+        self.waiting.drain(..).for_each(|reply| reply.send(result.clone()));
+    }
+}
+
+/// Creates the topic's index if it has none.
+pub(in crate::topic) fn create(topic: &mut TopicState, cursors: CursorLog) {
+    topic.batches.get_or_insert_with(|| BatchIndex::new(cursors, Phase::Starting, topic.log.end()));
+}
+
+/// Replies once the index, if there is one, is complete and would survive a crash.
+pub(in crate::topic) fn when_ready(topic: &mut TopicState, reply: Reply<()>) {
+    match topic.batches.as_mut().filter(|index| index.phase != Phase::Ready) {
+        Some(index) => index.waiting.push(reply),
+        None => reply.send(Ok(())),
+    }
+}
+
+/// When [`maintain`] has work to do, in milliseconds since 1970.
+pub(in crate::topic) fn wake_ms(topic: &TopicState) -> Option<u64> {
+    let (index, log) = (topic.batches.as_ref().filter(|index| index.working == 0)?, &topic.log);
+    let (from, end) = (index.applied, log.end());
+    match index.phase {
+        Phase::Recovering | Phase::Starting => Some(index.attempt_ms + RETRY_MS),
+        Phase::Ready if from == end => None,
+        // The snapshot may keep a closed ledger from being trimmed.
+        Phase::Ready if from.ledger != end.ledger || !log.has_open_ledger() => Some(0),
+        Phase::Ready if end.entry.0 >= from.entry.0 + SNAPSHOT_AFTER.0 => Some(0),
+        Phase::Ready if log.size_between(from, end) >= SNAPSHOT_AFTER.1 => Some(0),
+        Phase::Ready => Some(index.attempt_ms + SNAPSHOT_INTERVAL_MS),
+    }
+}
+
+/// Continues the recovery, or starts a snapshot, if that is due.
+pub(in crate::topic) fn maintain(topic: &mut TopicState) {
+    if topic.closing || wake_ms(topic).is_none_or(|at_ms| at_ms > topic.wall_ms()) {
+        return;
+    }
+    let Some(index) = topic.batches.as_mut().filter(|index| index.phase == Phase::Recovering) else {
+        return save(topic, None);
+    };
+    index.working += 1;
+    match topic.log.read(index.applied, RECOVERY_READ, ReadClass::CatchUp) {
+        // Applying cached entries at once lets the recovery catch up with other protocols' producers.
+        ReadOutcome::Ready(entries) => replay(topic, Ok(entries)),
+        outcome => {
+            let resume = topic.resume.clone();
+            topic.after_read(outcome, move |read| resume.run(|(), topic| replay(topic, read)));
+        }
+    }
+}
+
+fn replay(topic: &mut TopicState, read: Result<Vec<ReadEntry>, ReadError>) {
+    let Some(index) = &mut topic.batches else { return };
+    let (formats, log) = (&topic.context.formats, &topic.log);
+    index.working -= 1;
+    match read {
+        Ok(entries) => {
+            for read in entries {
+                let (at, header) = (read.position, &read.entry.header);
+                index.times.add(at, formats.highest_time(&read), |from| log.size_between(from, at));
+                if let Some(batch) = formats.sequence(&read) {
+                    index.producers.store(batch, header.messages, header.first_index.0, header.timestamp_ms);
+                }
+                index.applied = read.after();
+            }
+        }
+        Err(ReadError::Trimmed(first)) => index.applied = first.max(index.applied),
+        Err(ReadError::Lost(first, last)) => index.applied = Position::new(first.ledger, last.next()),
+        Err(error) => {
+            tracing::warn!(topic = %topic.name, %error, "cannot recover the idempotent producers; they are refused until this read succeeds");
+            index.attempt_ms = topic.context.clock.wall_ms();
+            return index.release(&Err(TopicError::read(&error)));
+        }
+    }
+    if log.clamp(index.applied) >= log.end() {
+        // From now on, `applied` is the position of the latest snapshot.
+        (index.phase, index.applied) = (Phase::Ready, index.hold);
+        index.release(&Ok(()));
+    }
+}
+
+/// Queues a last snapshot, so that the next load has nothing to read.
+pub(in crate::topic) fn unload(topic: &mut TopicState) {
+    if topic.batches.as_ref().is_some_and(|it| it.phase == Phase::Ready && it.applied != topic.log.end()) {
+        save(topic, None);
+    }
+}
+
+/// Raises the first index, and replies when that is durable. The index must be ready.
+pub(super) fn truncate(topic: &mut TopicState, to: (u64, Position), reply: Reply<()>) {
+    if topic.compaction_hold().is_some() {
+        return reply
+            .send(Err(TopicError::NotAllowed("records of a compacted topic cannot be deleted".into())));
+    }
+    if let Some(index) = topic.batches.as_mut().filter(|_| !topic.closing) {
+        index.truncating = index.truncating.max(to);
+        save(topic, Some(reply));
+    }
+}
+
+fn save(topic: &mut TopicState, reply: Option<Reply<()>>) {
+    let (end, now_ms, resume) = (topic.log.end(), topic.wall_ms(), topic.resume.clone());
+    let Some(index) = &mut topic.batches else { return };
+    (index.applied, index.attempt_ms, index.working) = (end, now_ms, index.working + 1);
+    let truncated = index.truncating;
+    let snapshot = Snapshot {
+        version: VERSION,
+        positions: [end, index.since, truncated.1].iter().flat_map(|at| [at.ledger.0, at.entry.0]).collect(),
+        first_index: truncated.0,
+        producers: index.producers.snapshot(now_ms),
+        has_forgotten: index.producers.has_forgotten,
+    };
+    // The snapshot comes last, because a crash may keep only the first changes.
+    let mut changes = index.times.take_changes(topic.log.first_position().ledger);
+    changes.push((AttachmentKey::BatchIndex, snapshot.encode_to_vec().into()));
+    let done = move |result: Result<(), _>| {
+        resume.try_run(move |(), topic| {
+            result.map_err(|error| TopicError::storage(&error))?;
+            if let Some(index) = &mut topic.batches {
+                (index.hold, index.truncated, index.phase) = (end, truncated, Phase::Ready);
+                (index.working, topic.trim_due) = (index.working - 1, true);
+                index.waiting.extend(reply);
+                index.release(&Ok(()));
+            }
+            Ok(())
+        });
+    };
+    index.cursors.attach_all(topic.log.topic_id(), changes, Box::new(done));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topic::BatchSequence;
+
+    #[test]
+    fn the_format_matches_its_golden_bytes() {
+        let mut producers = Producers::default();
+        producers.store(BatchSequence { producer: 7, epoch: 1, first: 2 }, 3, 4, 5);
+        let (positions, producers) = (vec![1, 2, 3, 4, 5, 6], producers.snapshot(5));
+        let snapshot =
+            Snapshot { version: VERSION, positions, first_index: 9, producers, has_forgotten: true };
+        let golden = [
+            8, 1, 18, 6, 1, 2, 3, 4, 5, 6, 24, 9, 34, 14, 8, 7, 16, 1, 24, 5, 34, 6, 8, 2, 16, 3, 24, 4, 40,
+            1,
+        ];
+        assert_eq!(snapshot.encode_to_vec(), golden);
+    }
+}

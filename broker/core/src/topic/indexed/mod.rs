@@ -1,0 +1,22 @@
+//! Access to a topic by message index and without a cursor, as Kafka's clients use it.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `types` | arguments and results |
+//! | `batch_index` | the state that is derived from the topic's batches, with its snapshots and recovery |
+//! | `producers`, `record_times` | its parts: the last batches of each producer, and the highest record times |
+//! | `bounds` | the first, stable and end index, and the notification of readers |
+//! | `reader`, `read` | a client's handle; one read |
+//! | `search` | the search by record time |
+
+pub(super) mod batch_index;
+pub(super) mod bounds;
+mod producers;
+mod read;
+mod reader;
+mod record_times;
+mod search;
+mod types;
+
+pub use reader::LogReader;
+pub use types::*;

@@ -1,0 +1,170 @@
+//! One read by message index, from the log or from the compacted view.
+
+use super::types::LogQuery;
+use crate::conversion::Origin;
+use crate::error::TopicError;
+use crate::quota::Amount;
+use crate::reply::Reply;
+use crate::topic::compaction::ViewReader;
+use crate::topic::continuation::Resume;
+use crate::topic::state::TopicState;
+use crate::topic::subscriptions::Delivery;
+use geminga_bookie_client::rpc::ReadClass;
+use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit, ReadOutcome};
+use geminga_common::clock::Mono;
+use geminga_common::ids::Position;
+
+/// The most entries of one read. Each costs the topic's task some time.
+const ENTRIES_MAX: usize = 4096;
+
+/// A message index, and a position at or before its entry.
+pub(super) type Bookmark = (u64, Position);
+
+#[derive(Clone, Copy)]
+pub(super) struct Read {
+    pub(super) query: LogQuery,
+    /// A position at or before the first entry.
+    pub(super) at: Position,
+    /// The index at which the read stops.
+    pub(super) limit: u64,
+}
+
+pub(super) struct Chunk {
+    pub(super) entries: Vec<ReadEntry>,
+    pub(super) origin: Origin,
+    pub(super) next: Bookmark,
+    /// A dispatch rate is exceeded until then.
+    pub(super) paused_until: Option<Mono>,
+}
+
+enum Step {
+    Done(Chunk),
+    /// Read this view, below this position.
+    View(ViewReader, Position),
+    Repeat(Position),
+}
+
+/// Finds the entry that holds a message index, or else the next entry.
+pub(super) async fn locate(topic: &Resume<()>, index: u64) -> Result<Position, TopicError> {
+    let in_log = topic.ask(move |topic, reply| {
+        let stored = topic.log.ledgers().map_or(0..0, |ledgers| ledgers.stored_indexes());
+        let end = topic.log.end();
+        if index <= stored.start {
+            reply
+                .send(Ok((topic.log.first_position(), topic.view_reader().filter(|_| index < stored.start))));
+        } else if index >= stored.end {
+            reply.send(Ok((end, None)));
+        } else {
+            let found = move |at: Option<Position>| (at.unwrap_or(end), None);
+            topic.find_by_index(index, Reply::new(move |at| reply.send(at.map(found))));
+        }
+    });
+    let (at, view) = in_log.await?;
+    let Some(view) = view else { return Ok(at) };
+    let earlier = view.find_by_index(index).await.map_err(|error| TopicError::storage(&error))?;
+    Ok(earlier.map_or(at, |earlier| earlier.min(at)))
+}
+
+impl Read {
+    pub(super) async fn run(mut self, delivery: &Resume<Delivery>) -> Result<Chunk, TopicError> {
+        loop {
+            let ((reply, step), resume) = (Reply::channel(), delivery.clone());
+            delivery.run(move |delivery, topic| self.start(delivery, topic, resume, reply));
+            self.at = match step.await? {
+                Step::Done(chunk) => return Ok(chunk),
+                Step::Repeat(at) => at,
+                Step::View(view, until) => match self.read_view(&view, until).await? {
+                    entries if entries.is_empty() => until,
+                    entries => {
+                        let (reply, chunk) = Reply::channel();
+                        delivery.run(move |delivery, topic| {
+                            reply.send(Ok(self.finish(delivery, topic, entries, Origin::CompactedView)))
+                        });
+                        return chunk.await;
+                    }
+                },
+            };
+        }
+    }
+
+    async fn read_view(&self, view: &ViewReader, until: Position) -> Result<Vec<ReadEntry>, TopicError> {
+        let block = view.read(self.at).await.map_err(|error| TopicError::storage(&error))?;
+        let limit = ReadLimit { entries: ENTRIES_MAX, bytes: self.query.bytes_max };
+        Ok(limit.take(block.iter().map(|entry| &entry.read).filter(|entry| entry.position < until)))
+    }
+
+    fn start(
+        self,
+        delivery: &mut Delivery,
+        topic: &mut TopicState,
+        resume: Resume<Delivery>,
+        reply: Reply<Step>,
+    ) {
+        let first = topic.log.first_position();
+        if let Some(view) = &topic.compacted {
+            let until = if self.query.prefers_compacted { view.summary.horizon.max(first) } else { first };
+            if self.at < until {
+                return reply.send(
+                    topic.view_reader().map(|view| Step::View(view, until)).ok_or(TopicError::NotReady),
+                );
+            }
+        } else if self.query.from < super::bounds::known(topic).first {
+            // The reader learns of the trim from the bounds.
+            let next = (self.query.from, self.at);
+            return reply.send(Ok(Step::Done(Chunk {
+                entries: Vec::new(),
+                origin: Origin::Log,
+                next,
+                paused_until: None,
+            })));
+        }
+        let limit = ReadLimit { entries: ENTRIES_MAX, bytes: self.query.bytes_max };
+        match topic.log.read(self.at, limit, ReadClass::Tail) {
+            ReadOutcome::Ready(entries) => reply.send(self.log_read(delivery, topic, Ok(entries))),
+            outcome => topic.after_read(outcome, move |read| {
+                resume.run(move |delivery, topic| reply.send(self.log_read(delivery, topic, read)));
+            }),
+        }
+    }
+
+    fn log_read(
+        self,
+        delivery: &mut Delivery,
+        topic: &TopicState,
+        read: Result<Vec<ReadEntry>, ReadError>,
+    ) -> Result<Step, TopicError> {
+        // The topic no longer knows which of its trimmed entries were aborted.
+        let is_trimmed = |first: &ReadEntry| first.position < topic.log.first_position();
+        match read {
+            Ok(entries) if !entries.first().is_some_and(is_trimmed) => {
+                Ok(Step::Done(self.finish(delivery, topic, entries, Origin::Log)))
+            }
+            Ok(_) | Err(ReadError::Trimmed(_)) => Ok(Step::Repeat(self.at)),
+            Err(ReadError::Lost(first, last)) => Ok(Step::Repeat(Position::new(first.ledger, last.next()))),
+            Err(error) => Err(TopicError::read(&error)),
+        }
+    }
+
+    /// Selects the entries to return, and charges them to the dispatch rates.
+    fn finish(
+        self,
+        delivery: &mut Delivery,
+        topic: &TopicState,
+        mut entries: Vec<ReadEntry>,
+        origin: Origin,
+    ) -> Chunk {
+        let skips_aborted = self.query.committed_only && origin == Origin::Log;
+        entries.truncate(entries.partition_point(|entry| entry.indexes().start < self.limit));
+        entries.truncate(delivery.allowed_without_subscription(topic, &entries));
+        let after = |last: &ReadEntry| (last.indexes().end.max(self.query.from), last.after());
+        let next = entries.last().map_or((self.limit, self.at), after);
+        entries.retain(|it| {
+            it.indexes().end > self.query.from && !(skips_aborted && topic.is_aborted(it.position))
+        });
+        let amount = Amount {
+            messages: entries.iter().map(|read| u64::from(read.entry.header.messages)).sum(),
+            bytes: entries.iter().map(|read| read.entry.payload.len() as u64).sum(),
+        };
+        Chunk { entries, origin, next, paused_until: delivery.charge_without_subscription(topic, amount) }
+    }
+}

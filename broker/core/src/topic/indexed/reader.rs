@@ -1,0 +1,166 @@
+//! A client's handle for reading a topic by message index.
+
+use super::bounds::{self, Published};
+use super::read::{Bookmark, Chunk, Read, locate};
+use super::types::{Bounds, LogEntries, LogQuery, ProducerProgress, TimedIndex};
+use super::{batch_index, search};
+use crate::conversion;
+use crate::error::TopicError;
+use crate::topic::context::TopicContext;
+use crate::topic::continuation::Resume;
+use crate::topic::message::Message;
+use crate::topic::subscriptions::Delivery;
+use crate::topic::{Client, TopicHandle};
+use geminga_bookie_client::entry::Kind;
+use geminga_common::clock::Mono;
+use geminga_common::names::TopicName;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Reads one topic for as long as it stays loaded. It keeps no entry from being trimmed.
+pub struct LogReader {
+    handle: TopicHandle,
+    topic: Resume<()>,
+    delivery: Resume<Delivery>,
+    context: Arc<TopicContext>,
+    published: watch::Receiver<Published>,
+    owner_epoch: u64,
+    /// Where the last read started and ended. Any other index needs a search of many reads.
+    bookmarks: [Bookmark; 2],
+    paused_until: Option<Mono>,
+    /// Set if the client may consume. It counts the connection for its tenant.
+    consumer: Option<Arc<dyn Client>>,
+}
+
+impl LogReader {
+    pub(crate) async fn open(
+        handle: TopicHandle,
+        consumer: Option<Arc<dyn Client>>,
+    ) -> Result<Self, TopicError> {
+        let (topic, delivery) = (handle.resume(Message::Reader), handle.resume(Message::Delivery));
+        let opened = topic.ask(|topic, reply| match topic.log.ledgers().map(|it| it.owner_epoch()) {
+            _ if topic.closing => {}
+            Some(epoch) => reply.send(Ok((topic.context.clone(), bounds::subscribe(topic), epoch))),
+            None => reply.send(Err(TopicError::NotAllowed("the topic is not persistent".to_owned()))),
+        });
+        let (context, published, owner_epoch) = opened.await?;
+        let Published { bounds, end } = *published.borrow();
+        let bookmarks = [(bounds.end, end); 2];
+        Ok(Self {
+            handle,
+            topic,
+            delivery,
+            context,
+            published,
+            owner_epoch,
+            bookmarks,
+            paused_until: None,
+            consumer,
+        })
+    }
+
+    /// The name of the reader's topic.
+    #[must_use]
+    pub fn topic(&self) -> &TopicName {
+        self.handle.name()
+    }
+
+    /// The epoch under which this broker owns the topic.
+    #[must_use]
+    pub fn owner_epoch(&self) -> u64 {
+        self.owner_epoch
+    }
+
+    /// The bounds without a request to the topic, so they may lack the latest appends. `None` once the topic is
+    /// unloaded.
+    pub fn recent_bounds(&mut self) -> Option<Bounds> {
+        self.published.has_changed().ok()?;
+        Some(self.published.borrow_and_update().bounds)
+    }
+
+    /// Like [`Self::recent_bounds`], but [`Self::changed`] still reports the change.
+    #[must_use]
+    pub fn peek_bounds(&self) -> Bounds {
+        self.published.borrow().bounds
+    }
+
+    /// Waits until [`Self::recent_bounds`] has a new result. Cancel-safe.
+    pub async fn changed(&mut self) {
+        let _changed_or_unloaded = self.published.changed().await;
+    }
+
+    /// The bounds after all appends and transactions that have been confirmed.
+    pub async fn bounds(&self) -> Result<Bounds, TopicError> {
+        self.topic.ask(bounds::current).await
+    }
+
+    /// If the last read exceeded a dispatch rate, the time before which the caller must not read again.
+    #[must_use]
+    pub fn paused_until(&self) -> Option<Mono> {
+        self.paused_until
+    }
+
+    /// Reads entries within [`Self::recent_bounds`], converted to the format `kind`. It does not wait for new ones.
+    pub async fn read(&mut self, query: LogQuery, kind: Kind) -> Result<LogEntries, TopicError> {
+        if self.consumer.is_none() {
+            return Err(TopicError::Forbidden("the reader was opened only to describe the topic".to_owned()));
+        }
+        let limit = self.peek_bounds().limit(query.committed_only);
+        if query.from >= limit {
+            return Ok(LogEntries { entries: Vec::new(), next: query.from });
+        }
+        let at = match self.bookmarks.iter().rfind(|(index, _)| *index == query.from) {
+            Some((_, at)) => *at,
+            None => Box::pin(locate(&self.topic, query.from)).await?,
+        };
+        self.bookmarks[0] = (query.from, at);
+        let Chunk { entries, origin, mut next, paused_until } =
+            Read { query, at, limit }.run(&self.delivery).await?;
+        let count = entries.len();
+        let entries = conversion::convert(&self.context, entries, origin, kind)
+            .await
+            .map_err(|it| TopicError::read(&it))?;
+        if let Some(last) = entries.last().filter(|_| entries.len() < count) {
+            next = (last.indexes().end, last.after());
+        }
+        (self.bookmarks[1], self.paused_until) = (next, paused_until);
+        Ok(LogEntries { entries, next: next.0 })
+    }
+
+    /// Finds the first message whose time is at least `time_ms`, or with `None` the first with the highest time.
+    pub async fn index_at(&self, time_ms: Option<u64>) -> Result<Option<TimedIndex>, TopicError> {
+        self.topic.ask(batch_index::when_ready).await?;
+        search::by_time(&self.context, &self.topic, time_ms).await
+    }
+
+    /// The idempotent producers that the topic remembers.
+    pub async fn producers(&self) -> Result<Vec<ProducerProgress>, TopicError> {
+        self.topic.ask(batch_index::when_ready).await?;
+        let known = self.topic.ask(|topic, reply| {
+            let first =
+                |it: &ProducerProgress| topic.transactions.as_ref()?.of_producer(it.next.producer)?.first;
+            let producers = topic.batches.iter().flat_map(|index| index.producers.describe());
+            reply.send(Ok(producers.map(|it| (it, first(&it))).collect::<Vec<_>>()));
+        });
+        let mut producers = Vec::new();
+        for (mut producer, first) in known.await? {
+            if let Some(at) = first {
+                producer.transaction_from =
+                    Some(self.topic.ask(move |it, reply| bounds::index_of(it, at, reply)).await?);
+            }
+            producers.push(producer);
+        }
+        Ok(producers)
+    }
+
+    pub(crate) async fn truncate(&self, index: u64) -> Result<(), TopicError> {
+        let Bounds { first, end, .. } = self.bounds().await?;
+        let index = index.min(end);
+        if index <= first {
+            return Ok(());
+        }
+        self.handle.index_batches().await?;
+        let at = locate(&self.topic, index).await?;
+        self.topic.ask(move |topic, reply| batch_index::truncate(topic, (index, at), reply)).await
+    }
+}

@@ -1,0 +1,119 @@
+//! The arguments and results of appends and reads by message index.
+
+use geminga_bookie_client::entry::{Kind, Payload};
+use geminga_broker_storage::managed_ledger::ReadEntry;
+use serde::{Deserialize, Serialize};
+
+/// The message indexes of a topic.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Bounds {
+    /// The first index that can be read.
+    pub first: u64,
+    /// The first index of an open transaction, or else `end`.
+    pub stable: u64,
+    /// The index after the last durable message.
+    pub end: u64,
+}
+
+impl Bounds {
+    /// The index at which a reader stops.
+    #[must_use]
+    pub fn limit(&self, committed_only: bool) -> u64 {
+        if committed_only { self.stable } else { self.end }
+    }
+}
+
+/// Identifies a batch of an idempotent producer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BatchSequence {
+    /// The producer's id, below 2^63.
+    pub producer: u64,
+    /// The producer's epoch. Sequence numbers restart at 0 when it rises.
+    pub epoch: u16,
+    /// The sequence number of the first message. It wraps at 2^31.
+    pub first: u32,
+}
+
+/// A batch to append as one entry.
+pub struct NewBatch {
+    /// The payload's format, which must find the same sequence and time in it.
+    pub kind: Kind,
+    /// The bytes to store.
+    pub payload: Payload,
+    /// The number of messages, at least 1.
+    pub messages: u32,
+    /// The highest time of a message, in milliseconds since 1970.
+    pub max_time_ms: u64,
+    /// Set if the producer is idempotent.
+    pub sequence: Option<BatchSequence>,
+    /// The batch belongs to its producer's open transaction.
+    pub is_transactional: bool,
+}
+
+/// Why a batch was not stored. Repeating it at once cannot succeed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum BatchRefusal {
+    /// The batch neither follows the producer's last one nor repeats one of the last five.
+    #[error("expected sequence number {0}")]
+    OutOfOrder(u32),
+    /// The topic has seen a higher epoch of the producer.
+    #[error("the producer has a newer epoch")]
+    StaleEpoch,
+    /// The producer has no open transaction on the topic under this epoch and role.
+    #[error("the transaction has ended, has timed out or has not added this partition")]
+    NoTransaction,
+    /// The batch exceeds the topic's limit, which is given in bytes.
+    #[error("the batch exceeds the topic's limit of {0} bytes")]
+    TooLarge(u64),
+}
+
+/// Where a batch is stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Appended {
+    /// The index of its first message. For a duplicate, that of the original.
+    pub index: u64,
+    /// The topic's first index.
+    pub first: u64,
+}
+
+/// The arguments of [`super::LogReader::read`].
+#[derive(Clone, Copy, Debug)]
+pub struct LogQuery {
+    /// The first index that is wanted. The first entry may start before it.
+    pub from: u64,
+    /// The most bytes of stored entries. Only the first entry may exceed it.
+    pub bytes_max: usize,
+    /// Stop at the first open transaction, and leave out aborted ones.
+    pub committed_only: bool,
+    /// Read the compacted view even where the log still has the original entries.
+    pub prefers_compacted: bool,
+}
+
+/// The result of [`super::LogReader::read`].
+#[derive(Debug)]
+pub struct LogEntries {
+    /// Entries in the reader's format. Aborted and compacted messages leave gaps.
+    pub entries: Vec<ReadEntry>,
+    /// The index at which to continue. A gap may lie between the last entry and it.
+    pub next: u64,
+}
+
+/// A message that was found by its time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TimedIndex {
+    /// The message's index.
+    pub index: u64,
+    /// The message's time, in milliseconds since 1970.
+    pub time_ms: u64,
+}
+
+/// An idempotent producer as a topic knows it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ProducerProgress {
+    /// The sequence of its next batch.
+    pub next: BatchSequence,
+    /// When its last batch was stored, in milliseconds since 1970.
+    pub used_ms: u64,
+    /// The index at which its open transaction stops readers.
+    pub transaction_from: Option<u64>,
+}

@@ -1,0 +1,123 @@
+//! Appends batches that are answered with their message index, and keeps the topic's batch index up to date.
+
+use super::Publisher;
+use super::pending_sends::{PendingSends, Run};
+use crate::error::TopicError;
+use crate::quota::{Amount, PublishPermit};
+use crate::reply::Reply;
+use crate::topic::indexed::{Appended, BatchRefusal, BatchSequence, NewBatch, bounds};
+use crate::topic::request::ProducerKey;
+use crate::topic::sink::SequenceIds;
+use crate::topic::state::TopicState;
+use crate::transaction::ProducerTransaction;
+use geminga_broker_storage::managed_ledger as ml;
+use geminga_common::ids::{Position, TransactionId};
+use std::sync::Arc;
+
+type Answer = Reply<Result<Appended, BatchRefusal>>;
+
+pub(in crate::topic) struct Append {
+    pub(in crate::topic) producer: ProducerKey,
+    /// The role that must own the batch's transaction.
+    pub(in crate::topic) role: Arc<str>,
+    pub(in crate::topic) batch: NewBatch,
+    pub(in crate::topic) permit: PublishPermit,
+    pub(in crate::topic) reply: Answer,
+}
+
+/// A batch or duplicate that waits for its answer. Dropping it tells the client to repeat the batch.
+pub(super) struct PendingBatch {
+    /// Known in advance, because only the newest appends can fail.
+    index: u64,
+    messages: u32,
+    max_time_ms: u64,
+    /// `None` for a duplicate too.
+    sequence: Option<BatchSequence>,
+    reply: Answer,
+}
+
+impl PendingBatch {
+    pub(super) fn confirm(self, topic: &mut TopicState) {
+        self.reply.send(Ok(Ok(Appended { index: self.index, first: bounds::known(topic).first })));
+    }
+}
+
+pub(in crate::topic) fn append_batch(publisher: &mut Publisher, topic: &mut TopicState, append: Append) {
+    let Append { producer: key, role, batch, permit, reply } = append;
+    let Some(producer) = publisher.producers.get_mut(key).filter(|it| it.may_send()) else { return };
+    if topic.log.is_terminated() || topic.policies.encryption_required {
+        // The client learns the reason when it is added again.
+        return publisher.close(key, &TopicError::NotReady);
+    }
+    let (transaction, original) = match check(topic, &batch, &role) {
+        Ok(checked) => checked,
+        Err(refusal) => return reply.send(Ok(Err(refusal))),
+    };
+    let Some(next_index) = topic.log.ledgers().map(|it| it.next_append_index()) else { return };
+    let NewBatch { kind, payload, messages, max_time_ms, sequence, .. } = batch;
+    let (index, now) = (original.unwrap_or(next_index + publisher.appends_messages), topic.mono());
+    let amount = Amount { messages: messages.into(), bytes: payload.len() as u64 };
+    producer.traffic.add([amount.messages, amount.bytes, 0], now);
+    let (mut run, sequence) =
+        (Run::new(key, producer.spec.sink.clone(), 1, now), sequence.filter(|_| original.is_none()));
+    if original.is_none() {
+        producer.pending += 1;
+        run.sends.push(SequenceIds { first: index, highest: None });
+        run.transaction = transaction;
+        publisher.appends_messages += amount.messages;
+        publisher.appends.push(ml::Append { kind, payload, messages, publish_ms: max_time_ms });
+    }
+    if let Some((batches, sequence)) = topic.batches.as_mut().zip(sequence) {
+        batches.producers.accept(sequence, messages, index);
+    }
+    publisher.count(topic, &*run.sink, amount, now);
+    (run.batch, run.permit) =
+        (Some(PendingBatch { index, messages, max_time_ms, sequence, reply }), Some(permit));
+    publisher.pending.push(run, topic);
+    publisher.finish_answered_runs(topic);
+}
+
+/// Returns the batch's transaction, and the index of its original if it is a duplicate.
+fn check(
+    topic: &TopicState,
+    batch: &NewBatch,
+    role: &str,
+) -> Result<(Option<TransactionId>, Option<u64>), BatchRefusal> {
+    if let Some(max) = topic.policies.message_size_max.filter(|max| batch.payload.len() as u64 > *max) {
+        return Err(BatchRefusal::TooLarge(max));
+    }
+    let open = || {
+        let (buffer, sequence) = (topic.transactions.as_ref()?, batch.sequence?);
+        let id = buffer.of_producer(sequence.producer)?.id;
+        (ProducerTransaction::of(id)?.epoch == sequence.epoch && buffer.check_write(id, role).is_ok())
+            .then_some(id)
+    };
+    let transaction =
+        batch.is_transactional.then(|| open().ok_or(BatchRefusal::NoTransaction)).transpose()?;
+    let known = topic.batches.as_ref().zip(batch.sequence);
+    Ok((
+        transaction,
+        known.map_or(Ok(None), |(index, sequence)| index.producers.check(sequence, batch.messages))?,
+    ))
+}
+
+/// Records that entries of a run, of any protocol, are durable from `first` on.
+pub(super) fn stored(topic: &mut TopicState, run: &Run, first: Position) {
+    let Some(batches) = &mut topic.batches else { return };
+    let stamp_ms = topic.log.ledgers().map_or(0, |ledgers| ledgers.last_stamp_ms());
+    batches.stored(&*topic.log, first, run.batch.as_ref().map_or(stamp_ms, |batch| batch.max_time_ms));
+    if let Some(PendingBatch { sequence: Some(sequence), messages, index, .. }) = run.batch {
+        batches.producers.store(sequence, messages, index, stamp_ms);
+    }
+}
+
+/// Forgets the batches that have failed.
+pub(super) fn roll_back(topic: &mut TopicState, pending: &PendingSends) {
+    let Some(batches) = &mut topic.batches else { return };
+    batches.producers.roll_back();
+    for run in pending.iter() {
+        if let Some(PendingBatch { sequence: Some(sequence), messages, index, .. }) = run.batch {
+            batches.producers.accept(sequence, messages, index);
+        }
+    }
+}
