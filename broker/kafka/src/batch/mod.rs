@@ -1,0 +1,41 @@
+//! Kafka's record batches, format version 2.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `header` | the fixed header and its checksum |
+//! | `records` | the records after it |
+//! | `compression` | the codecs, with bounded output |
+//! | `validate` | the checks of a batch that a producer has sent |
+
+pub(crate) mod compression;
+pub(crate) mod header;
+pub(crate) mod records;
+#[cfg(test)]
+mod tests;
+pub(crate) mod validate;
+
+/// Why a batch is refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum BatchError {
+    #[error("the batch's checksum does not match")]
+    Checksum,
+    #[error("the batch exceeds {0} bytes when decompressed")]
+    TooLarge(usize),
+    #[error("the batch has an unknown compression type")]
+    UnknownCodec,
+    #[error("invalid batch: {0}")]
+    Invalid(&'static str),
+}
+
+/// Checks arbitrary bytes as a batch with a correct length and checksum. An accepted batch must be readable.
+#[cfg(any(test, feature = "test-util"))]
+pub(crate) fn fuzz(bytes: &[u8]) {
+    use geminga_broker_core::format::EntryFormat as _;
+    let Ok(header) = header::BatchHeader::parse(bytes) else { return };
+    let sealed = header.seal(&bytes[header::HEADER_LEN..]);
+    if let Ok(batch) = validate::validate(&sealed, validate::Rules::default(), 1 << 20) {
+        let mut count = 0;
+        assert_eq!(crate::format::KafkaFormat.decode(&batch.payload, batch.messages, &mut |_| count += 1), Ok(()));
+        assert_eq!(count, batch.messages);
+    }
+}

@@ -1,0 +1,144 @@
+//! The readers of one connection, and the loop that reads and waits until a Fetch request can be answered.
+
+use super::partition::Partition;
+use super::response;
+use crate::catalog::TopicInfo;
+use crate::context::Context;
+use crate::partition_error;
+use bytes::Bytes;
+use futures::future::{join_all, select_all};
+use geminga_broker_core::auth::TopicOperation;
+use geminga_broker_core::session::Logs;
+use geminga_broker_core::topic::{LogQuery, LogReader};
+use geminga_common::clock::Mono;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::FetchRequest;
+use kafka_protocol::messages::fetch_request::FetchTopic;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use uuid::Uuid;
+
+/// The most bytes of batches in a response, unless its first batch is larger.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// The most partitions that one request loads or reads at a time.
+const CONCURRENCY: usize = 16;
+/// Permissions are checked once per request, so a request must end.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// A reader is dropped when no request has named it for this long.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// Readers by topic id and partition, with the time of their last use.
+#[derive(Default)]
+pub(crate) struct Readers(HashMap<(Uuid, i32), (Box<LogReader>, Mono)>);
+
+impl Readers {
+    /// Returns the body of the response.
+    pub(crate) async fn fetch(&mut self, cx: &Context, request: FetchRequest) -> Vec<Bytes> {
+        if request.session_epoch > 0 {
+            return response::encode(cx.version, Some(ResponseError::FetchSessionIdNotFound), &[], &[]);
+        }
+        let mut partitions = Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum());
+        for topic in &request.topics {
+            self.add_topic(cx, topic, request.isolation_level != 0, &mut partitions).await;
+        }
+        collect(cx, &request, &mut partitions).await;
+        let body = response::encode(cx.version, None, &request.topics, &partitions);
+        let now = cx.shared.core.clock().mono();
+        self.0.retain(|_, (_, used)| now < *used + IDLE_MAX);
+        self.0.extend(partitions.into_iter().filter_map(|it| Some((it.key, (it.reader?, now)))));
+        body
+    }
+
+    async fn add_topic(&mut self, cx: &Context, asked: &FetchTopic, committed_only: bool, all: &mut Vec<Partition>) {
+        let (topic, start) = (authorize(cx, asked).await, all.len());
+        let (id, prefers_compacted) = topic.as_ref().map_or((Uuid::nil(), false), |it| (it.id, it.settings.reads_compacted));
+        all.extend(asked.partitions.iter().map(|asked| {
+            let (key, bytes_max) = ((id, asked.partition), asked.partition_max_bytes.max(0) as usize);
+            let reader = self.0.remove(&key).and_then(|(mut reader, _)| reader.recent_bounds().map(|_| reader));
+            let query = LogQuery { from: asked.fetch_offset as u64, bytes_max, committed_only, prefers_compacted };
+            let error = topic.as_ref().err().copied();
+            Partition { key, reader, error, query, bounds: None, batches: Vec::new(), is_full: false }
+        }));
+        let Ok(topic) = topic else { return };
+        let mut missing: Vec<_> = all[start..].iter_mut().filter(|it| it.reader.is_none()).collect();
+        for group in missing.chunks_mut(CONCURRENCY) {
+            join_all(group.iter_mut().map(|partition| open(cx, &topic, partition))).await;
+        }
+        for (partition, asked) in all[start..].iter_mut().zip(&asked.partitions) {
+            if let Some(reader) = &partition.reader {
+                partition.error = partition_error::check_leader_epoch(reader, asked.current_leader_epoch).err();
+            }
+        }
+    }
+}
+
+async fn authorize(cx: &Context, asked: &FetchTopic) -> Result<Arc<TopicInfo>, ResponseError> {
+    let topic = match cx.version {
+        response::TOPIC_IDS.. => cx.topic_by_id(asked.topic_id).await?,
+        _ => cx.topic(&asked.topic).await?,
+    };
+    cx.check_topic(TopicOperation::Consume, &topic.topic).map(|()| topic)
+}
+
+async fn open(cx: &Context, topic: &TopicInfo, partition: &mut Partition) {
+    let reader = async {
+        let name = topic.partition(partition.key.1)?;
+        Logs(&cx.session).reader(&name, &cx.client).await.map_err(|error| partition_error::of_read(cx, &name, &error))
+    };
+    match reader.await {
+        Ok(reader) => partition.reader = Some(Box::new(reader)),
+        Err(code) => partition.error = Some(code),
+    }
+}
+
+/// Reads until the response has enough bytes, a partition is full or has failed, or the wait is over.
+async fn collect(cx: &Context, request: &FetchRequest, partitions: &mut [Partition]) {
+    let (clock, mut total) = (cx.shared.core.clock(), 0);
+    let deadline = clock.mono() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
+    let total_max = (request.max_bytes.max(1) as usize).min(RESPONSE_BYTES_MAX);
+    loop {
+        for partition in partitions.iter_mut() {
+            partition.refresh(cx).await;
+        }
+        let now = clock.mono();
+        read_once(cx, partitions, now, &mut total, total_max).await;
+        let is_done = partitions.is_empty() || partitions.iter().any(|it| it.is_full || it.error.is_some());
+        if is_done || total >= (request.min_bytes.max(0) as usize).min(total_max) || now >= deadline {
+            return;
+        }
+        let wake = partitions.iter().filter_map(Partition::readable_at).fold(deadline, Mono::min);
+        let changed = select_all(partitions.iter_mut().filter_map(Partition::live_reader).map(|it| Box::pin(it.changed())));
+        let _changed_or_due = tokio::time::timeout(wake.saturating_sub(now), changed).await;
+    }
+}
+
+/// Reads each readable partition once, in the order of the request, while the response has room.
+async fn read_once(cx: &Context, partitions: &mut [Partition], now: Mono, total: &mut usize, total_max: usize) {
+    let mut rest = partitions.iter_mut();
+    loop {
+        let (mut room, mut reads) = (total_max.saturating_sub(*total), Vec::new());
+        while room > 0 && reads.len() < CONCURRENCY {
+            let Some(partition) = rest.find(|it| it.readable_at().is_some_and(|at| at <= now)) else { break };
+            let bytes_max = partition.query.bytes_max.min(room);
+            room -= bytes_max;
+            reads.push(async move { (partition.read(cx, bytes_max).await, partition) });
+        }
+        // When the room is used up, further partitions would be read only to be left out.
+        let (before, is_tight) = (*total, room == 0);
+        if reads.is_empty() {
+            return;
+        }
+        for (read, partition) in join_all(reads).await {
+            match read {
+                Ok(entries) => partition.add(entries, total, total_max),
+                Err(code) => partition.error = Some(code),
+            }
+            // The read may have gone beyond the bounds from before it.
+            partition.bounds = partition.live_reader().map(|it| it.peek_bounds()).or(partition.bounds);
+        }
+        if is_tight && *total == before && before > 0 {
+            return;
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Kafka's entry format: one record batch, as its producer sent it.
+
+use crate::batch::compression::{compress, decompress};
+use crate::batch::header::{BatchHeader, CODEC, HEADER_LEN, TRANSACTIONAL};
+use crate::batch::records;
+use bytes::Bytes;
+use geminga_bookie_client::entry::{Header, Kind};
+use geminga_broker_core::format::{EntryEncoder, EntryFormat, EntryInfo, Message, Opaque, Record, Removal};
+use geminga_broker_core::topic::BatchSequence;
+use geminga_broker_core::transaction::ProducerTransaction;
+use geminga_common::ids::TransactionId;
+use geminga_proto::compression::UNCOMPRESSED_BYTES_MAX;
+
+/// A generous guess of how much a compressed batch expands.
+const EXPANSION: u32 = 64;
+
+/// Parses entries that Kafka clients have produced.
+pub struct KafkaFormat;
+
+fn malformed(error: impl std::fmt::Display) -> Opaque {
+    Opaque::Malformed(error.to_string())
+}
+
+/// The records were checked before they were stored, so an error comes before the first of them.
+fn for_each(payload: &[u8], visit: impl FnMut(&Record<'_>, &[u8])) -> Result<BatchHeader, Opaque> {
+    let header = BatchHeader::parse(payload).map_err(malformed)?;
+    let plain = decompress(&header, &payload[HEADER_LEN..], UNCOMPRESSED_BYTES_MAX).map_err(malformed)?;
+    records::for_each(&header, &plain, visit).map(|()| header).map_err(malformed)
+}
+
+impl EntryFormat for KafkaFormat {
+    fn kind(&self) -> Kind {
+        Kind::KafkaBatch
+    }
+
+    /// Subscriptions hash keys only after the conversion.
+    fn inspect(&self, payload: &Bytes, _hash_key: bool) -> Option<EntryInfo> {
+        let header = BatchHeader::parse(payload).ok()?;
+        Some(EntryInfo {
+            batch_size: if header.last_delta > 0 { header.last_delta.checked_add(1)? } else { 0 },
+            publish_ms: header.max_time.max(0) as u64,
+            unpacked_bytes: (payload.len() as u32).saturating_mul(if header.has(CODEC) { EXPANSION } else { 1 }),
+            ..EntryInfo::default()
+        })
+    }
+
+    /// Kafka's producers have no names. [`Self::sequence`] deduplicates them.
+    fn origin(&self, _payload: &Bytes) -> Option<(String, i64)> {
+        None
+    }
+
+    fn transaction(&self, payload: &Bytes) -> Option<TransactionId> {
+        let header = BatchHeader::parse(payload).ok().filter(|header| header.has(TRANSACTIONAL))?;
+        Some(ProducerTransaction::any_of(header.sequence()?.producer))
+    }
+
+    fn sequence(&self, payload: &Bytes) -> Option<BatchSequence> {
+        BatchHeader::parse(payload).ok()?.sequence()
+    }
+
+    fn decode(&self, payload: &Bytes, _count: u32, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {
+        for_each(payload, |record, _| visit(record)).map(drop)
+    }
+
+    fn encoder(&self, header: &Header) -> Box<dyn EntryEncoder> {
+        let header = BatchHeader { last_delta: header.messages.saturating_sub(1), ..BatchHeader::EMPTY };
+        Box::new(Encoder { header, body: Vec::new() })
+    }
+
+    fn unpack(&self, payload: &Bytes, count: u32, visit: &mut dyn FnMut(u32, &dyn Message)) -> Result<(), Opaque> {
+        self.decode(payload, count, &mut |record| visit(record.nth, record))
+    }
+
+    /// Records carry their own offsets, so removed ones need no placeholders.
+    fn repack(&self, payload: &Bytes, _count: u32, is_kept: &dyn Fn(u32) -> bool, _: Removal) -> Result<Bytes, Opaque> {
+        let (mut body, mut records) = (Vec::new(), 0);
+        let header = for_each(payload, |record, encoded| {
+            if is_kept(record.nth) {
+                body.extend_from_slice(encoded);
+                records += 1;
+            }
+        })?;
+        Ok(BatchHeader { records, ..header }.seal(&compress(&header, body).map_err(malformed)?))
+    }
+}
+
+struct Encoder {
+    header: BatchHeader,
+    body: Vec<u8>,
+}
+
+impl EntryEncoder for Encoder {
+    fn push(&mut self, record: &Record<'_>) {
+        records::push(&mut self.header, &mut self.body, record);
+    }
+
+    fn finish(self: Box<Self>) -> Result<(Bytes, usize), Opaque> {
+        Ok((self.header.seal(&self.body), self.body.len()))
+    }
+}

@@ -1,0 +1,84 @@
+//! Describes and lists transactional ids. A role sees its own, and an administrator of the tenant sees all.
+
+use super::producer::{Producer, State};
+use super::requests::{coordinator, is_admin};
+use crate::context::Context;
+use geminga_broker_core::TopicError;
+use geminga_broker_core::session::Logs;
+use geminga_broker_core::table::{ShardId, Table};
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::describe_transactions_response::{TopicData, TransactionState};
+use kafka_protocol::messages::{
+    DescribeTransactionsRequest, DescribeTransactionsResponse, ListTransactionsRequest, ListTransactionsResponse,
+    list_transactions_response,
+};
+use kafka_protocol::protocol::StrBytes;
+use std::collections::BTreeSet;
+
+fn name_of(state: State) -> StrBytes {
+    StrBytes::from_string(format!("{state:?}"))
+}
+
+fn is_visible(cx: &Context, producer: &Producer) -> bool {
+    producer.belongs_to(&Logs(&cx.session).role()) || is_admin(cx)
+}
+
+pub(crate) async fn describe(cx: &Context, request: DescribeTransactionsRequest) -> DescribeTransactionsResponse {
+    let mut response = DescribeTransactionsResponse::default();
+    for name in BTreeSet::from_iter(request.transactional_ids) {
+        let state = describe_one(cx, &name).await.unwrap_or_else(|it| TransactionState::default().with_error_code(it.code()));
+        response.transaction_states.push(state.with_transactional_id(name));
+    }
+    response
+}
+
+async fn describe_one(cx: &Context, name: &str) -> Result<TransactionState, ResponseError> {
+    let producer = coordinator(cx, name).await?.producers.lock().get(name).cloned();
+    let producer = producer.ok_or(ResponseError::TransactionalIdNotFound)?;
+    if !is_visible(cx, &producer) {
+        return Err(ResponseError::TransactionalIdAuthorizationFailed);
+    }
+    let topics = producer.topics.iter().map(|(name, partitions)| {
+        let topic = TopicData::default().with_topic(StrBytes::from_string(name.clone()).into());
+        topic.with_partitions(partitions.names.keys().copied().collect())
+    });
+    Ok(TransactionState::default()
+        .with_transaction_state(name_of(producer.state()))
+        .with_transaction_timeout_ms(producer.timeout_ms as i32)
+        .with_transaction_start_time_ms(if producer.state() == State::Empty { -1 } else { producer.started_ms as i64 })
+        .with_producer_id(producer.current.id.into())
+        .with_producer_epoch(producer.current.epoch as i16)
+        .with_topics(topics.collect()))
+}
+
+/// Lists the ids of this broker's shards. Clients ask every broker.
+pub(crate) async fn list(cx: &Context, request: ListTransactionsRequest) -> ListTransactionsResponse {
+    let (mut response, now_ms) = (ListTransactionsResponse::default(), cx.shared.core.clock().wall_ms());
+    let (states, ids) = (BTreeSet::from_iter(request.state_filters), BTreeSet::from_iter(request.producer_id_filters));
+    let known: BTreeSet<_> = (0..).map_while(|number| State::try_from(number).ok()).map(name_of).collect();
+    response.unknown_state_filters = states.difference(&known).cloned().collect();
+    if cx.check_producer().is_err() {
+        return response;
+    }
+    let is_selected = |it: &Producer| {
+        (states.is_empty() || states.contains(&name_of(it.state())))
+            && (ids.is_empty() || ids.contains(&it.current.id))
+            && now_ms.saturating_sub(it.started_ms) as i64 > request.duration_filter
+            && is_visible(cx, it)
+    };
+    for shard in ShardId::all(&cx.namespace, Table::KafkaTransactions) {
+        let coordinator = match cx.shared.transactions.0.local(&shard).await {
+            Ok(coordinator) => coordinator,
+            Err(TopicError::NotOwner(_)) => continue,
+            Err(_) => return response.with_error_code(ResponseError::CoordinatorLoadInProgress.code()),
+        };
+        let producers = coordinator.producers.lock();
+        response.transaction_states.extend(producers.iter().filter(|it| is_selected(it.1)).map(|(name, it)| {
+            list_transactions_response::TransactionState::default()
+                .with_transactional_id(StrBytes::from_string(name.clone()).into())
+                .with_producer_id(it.current.id.into())
+                .with_transaction_state(name_of(it.state()))
+        }));
+    }
+    response
+}

@@ -1,0 +1,182 @@
+//! The requests with which a producer gets its id and runs transactions.
+
+use super::coordinator::{Call, Coordinator, new_producer_id};
+use super::producer::{Identity, Init, Producer};
+use crate::context::Context;
+use futures::future::join_all;
+use geminga_broker_core::TopicError;
+use geminga_broker_core::auth::{Permission, Resource, TopicOperation};
+use geminga_broker_core::session::Logs;
+use geminga_broker_core::table::{ShardId, Table};
+use geminga_broker_core::transaction::Outcome;
+use geminga_common::ids::TransactionId;
+use geminga_common::names::TopicName;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::add_partitions_to_txn_response::{AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult};
+use kafka_protocol::messages::{
+    AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, EndTxnRequest,
+    EndTxnResponse, InitProducerIdRequest, InitProducerIdResponse, ProducerId,
+};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const NAME_BYTES_MAX: usize = 1024;
+
+fn identity(id: ProducerId, epoch: i16) -> Identity {
+    Identity { id: id.0, epoch: epoch.into() }
+}
+
+/// Versions before `fenced_since` do not know `ProducerFenced`.
+fn code<T>(cx: &Context, fenced_since: i16, result: &Result<T, ResponseError>) -> i16 {
+    match result {
+        Ok(_) => 0,
+        Err(ResponseError::ProducerFenced) if cx.version < fenced_since => ResponseError::InvalidProducerEpoch.code(),
+        Err(error) => error.code(),
+    }
+}
+
+pub(super) fn is_admin(cx: &Context) -> bool {
+    cx.session.allows(Permission::TenantAdmin, &Resource::Namespace(cx.namespace.clone()))
+}
+
+fn shard_of(cx: &Context, name: &str) -> Result<ShardId, ResponseError> {
+    cx.check_producer()?;
+    let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len());
+    is_valid.then(|| ShardId::of(&cx.namespace, Table::KafkaTransactions, name)).ok_or(ResponseError::InvalidRequest)
+}
+
+pub(super) async fn coordinator(cx: &Context, name: &str) -> Result<Arc<Coordinator>, ResponseError> {
+    cx.shared.transactions.0.local(&shard_of(cx, name)?).await.map_err(|error| match error {
+        TopicError::NotOwner(_) => ResponseError::NotCoordinator,
+        _ => ResponseError::CoordinatorNotAvailable,
+    })
+}
+
+pub(crate) async fn init_producer_id(cx: &Context, request: InitProducerIdRequest) -> InitProducerIdResponse {
+    let result = match &request.transactional_id {
+        Some(name) => init_transactional(cx, name, &request).await,
+        // Such an id is stored nowhere and allows nothing.
+        None => Ok(Identity { id: new_producer_id(0), epoch: 0 }),
+    };
+    let Identity { id, epoch } = result.unwrap_or(Identity { id: -1, epoch: -1 });
+    let response = InitProducerIdResponse::default().with_error_code(code(cx, 4, &result));
+    response.with_producer_id(id.into()).with_producer_epoch(epoch as i16)
+}
+
+async fn init_transactional(cx: &Context, name: &str, request: &InitProducerIdRequest) -> Result<Identity, ResponseError> {
+    let (coordinator, role) = (coordinator(cx, name).await?, Logs(&cx.session).role());
+    let timeout_ms = request.transaction_timeout_ms.max(0) as u64;
+    if !(1..=cx.shared.core.config().transaction_timeout_max_ms).contains(&timeout_ms) {
+        return Err(ResponseError::InvalidTransactionTimeout);
+    }
+    let known = Some(identity(request.producer_id, request.producer_epoch)).filter(|known| known.id >= 0);
+    let spare_id = new_producer_id(coordinator.shard.id().index);
+    let init = Init { role: &role, is_admin: is_admin(cx), known, timeout_ms, spare_id };
+    coordinator.settle(name).await?;
+    let identity = coordinator.update(name, |producer, now_ms| producer.init(&init, now_ms)).await?;
+    // The client relies on the end of its predecessor's transaction.
+    coordinator.settle(name).await.map(|()| identity)
+}
+
+/// Stores participants of the producer's transaction, which starts with the first of them.
+async fn add(
+    cx: &Context,
+    (name, sender): (&str, Identity),
+    add: impl FnOnce(&mut Producer),
+) -> Result<(Arc<Coordinator>, TransactionId), ResponseError> {
+    let coordinator = coordinator(cx, name).await?;
+    coordinator.settle(name).await?;
+    let stored = coordinator.update(name, |producer, now_ms| {
+        producer.check(&Logs(&cx.session).role(), sender)?;
+        producer.begin(now_ms).inspect(|_| add(producer))
+    });
+    Ok((coordinator, stored.await?))
+}
+
+/// The core's name of each partition, by topic and index.
+type Resolved = BTreeMap<(kafka_protocol::messages::TopicName, i32), Result<TopicName, ResponseError>>;
+
+pub(crate) async fn add_partitions(cx: &Context, request: AddPartitionsToTxnRequest) -> AddPartitionsToTxnResponse {
+    let mut partitions = Resolved::new();
+    for asked in &request.v3_and_below_topics {
+        let topic = cx.topic(&asked.name).await;
+        let topic = topic.and_then(|it| cx.check_topic(TopicOperation::Produce, &it.topic).map(|()| it));
+        for index in &asked.partitions {
+            partitions.insert((asked.name.clone(), *index), topic.clone().and_then(|it| it.partition(*index)));
+        }
+    }
+    let sender = identity(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
+    let added = enrol(cx, (&request.v3_and_below_transactional_id, sender), &partitions).await;
+    let results = request.v3_and_below_topics.into_iter().map(|asked| {
+        let result = |index: &i32| {
+            let code = code(cx, 2, &partitions[&(asked.name.clone(), *index)].clone().and(added));
+            AddPartitionsToTxnPartitionResult::default().with_partition_index(*index).with_partition_error_code(code)
+        };
+        let results = asked.partitions.iter().map(result).collect();
+        AddPartitionsToTxnTopicResult::default().with_name(asked.name).with_results_by_partition(results)
+    });
+    AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(results.collect())
+}
+
+async fn enrol(cx: &Context, producer: (&str, Identity), partitions: &Resolved) -> Result<(), ResponseError> {
+    let names: Result<Vec<_>, _> = partitions.values().cloned().collect();
+    let names = names.map_err(|_| ResponseError::OperationNotAttempted)?;
+    let store = |producer: &mut Producer| {
+        for ((topic, index), name) in partitions.keys().zip(&names) {
+            producer.topics.entry(topic.to_string()).or_default().names.insert(*index, name.to_string());
+        }
+    };
+    let ((coordinator, id), role) = (add(cx, producer, store).await?, Logs(&cx.session).role());
+    let enrolled = join_all(names.iter().map(|name| coordinator.shard.enrol(name, id, role.to_string()))).await;
+    // Every client repeats the request after this error.
+    enrolled.into_iter().collect::<Result<(), _>>().map_err(|_| ResponseError::ConcurrentTransactions)
+}
+
+pub(crate) async fn add_offsets(cx: &Context, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
+    let (sender, group) = (identity(request.producer_id, request.producer_epoch), request.group_id.to_string());
+    let added = async {
+        cx.check_group(&group)?;
+        let store = |producer: &mut Producer| {
+            if !producer.groups.contains(&group) {
+                producer.groups.push(group);
+            }
+        };
+        add(cx, (&request.transactional_id, sender), store).await
+    };
+    AddOffsetsToTxnResponse::default().with_error_code(code(cx, 2, &added.await))
+}
+
+pub(crate) async fn end(cx: &Context, request: EndTxnRequest) -> EndTxnResponse {
+    let (name, sender) = (request.transactional_id.as_str(), identity(request.producer_id, request.producer_epoch));
+    let ended = async {
+        let coordinator = coordinator(cx, name).await?;
+        let decided = coordinator.update(name, |producer, _| {
+            producer.check(&Logs(&cx.session).role(), sender)?;
+            producer.end(if request.committed { Outcome::Commit } else { Outcome::Abort })
+        });
+        decided.await?;
+        // The decision is final even if a participant is slow to store it.
+        coordinator.settle(name).await.or(Ok(()))
+    };
+    EndTxnResponse::default().with_error_code(code(cx, 2, &ended.await))
+}
+
+/// Returns the producer's open transaction, if it has added the group.
+pub(crate) async fn verify_offset_commit(
+    cx: &Context,
+    name: &str,
+    producer_id: i64,
+    epoch: i16,
+    group: &str,
+) -> Result<TransactionId, ResponseError> {
+    let (shard, role) = (shard_of(cx, name)?, Logs(&cx.session).role().to_string());
+    let call = Call::Verify { name: name.into(), role, sender: identity(producer_id.into(), epoch), group: group.into() };
+    let answer = async {
+        let answer = cx.shared.transactions.0.call(&shard, serde_json::to_vec(&call).ok()?.into()).await.ok()?;
+        serde_json::from_slice::<Result<TransactionId, i16>>(&answer).ok()
+    };
+    answer.await.ok_or(ResponseError::CoordinatorLoadInProgress)?.map_err(|code| match ResponseError::try_from_code(code) {
+        Some(ResponseError::ProducerFenced) | None => ResponseError::InvalidProducerEpoch,
+        Some(error) => error,
+    })
+}
