@@ -3,6 +3,7 @@
 //! Start: the core, then its background tasks, then the listeners. Stop: [`Broker::drain`] closes the topics while
 //! clients are still connected, and stopping the task group then ends the listeners and the connections.
 
+use crate::kafka_topic_changes::RestTopicChanges;
 use crate::link_handler::LinkHandler;
 use crate::listeners::Listeners;
 use geminga_bookie_client::registry::Registry;
@@ -12,6 +13,7 @@ use geminga_broker_core::namespace::NamespaceError;
 use geminga_broker_core::quota::QuotaExchange;
 use geminga_broker_core::{Config, Core, Deps, Plugins};
 use geminga_broker_http::{HttpServer, RemoteClients};
+use geminga_broker_kafka::{KafkaFormat, KafkaServer};
 use geminga_broker_link::Service;
 use geminga_broker_pulsar::{PulsarFormat, PulsarServer, PulsarTransport};
 use geminga_common::connections::{ConnectionLimits, PortLimiters};
@@ -20,9 +22,10 @@ use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A running broker: the protocol-neutral core, which serves topics, with the Pulsar and HTTP ports on top.
+/// A running broker: the protocol-neutral core, which serves topics, with the Pulsar, Kafka and HTTP ports on top.
 pub struct Broker {
     pub(crate) core: Arc<Core>,
+    kafka: KafkaServer,
     catch_up: LowPriorityPool,
     metadata_url: String,
 }
@@ -35,9 +38,17 @@ impl Broker {
     pub async fn start(config: Config, deps: Deps) -> Result<Arc<Self>, NamespaceError> {
         let (catch_up, metadata_url) = (deps.catch_up.clone(), deps.metadata_url.clone());
         let transport = Arc::new(PulsarTransport::new(deps.clock.clone(), deps.tasks.clone()));
-        let plugins =
-            Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]), replication: Some(transport) };
-        Ok(Arc::new(Self { core: Core::start(config, deps, plugins).await?, catch_up, metadata_url }))
+        let plugins = Plugins {
+            formats: EntryFormats(vec![Arc::new(PulsarFormat), Arc::new(KafkaFormat)]),
+            replication: Some(transport),
+        };
+        let core = Core::start(config, deps, plugins).await?;
+        Ok(Arc::new(Self {
+            kafka: KafkaServer::start(&core, catch_up.clone()),
+            core,
+            catch_up,
+            metadata_url,
+        }))
     }
 
     /// Watches the bookie registry and replaces failed bookies in open ledgers. See [`Core::follow_bookies`].
@@ -52,7 +63,15 @@ impl Broker {
         let pulsar =
             PulsarServer::new(core.clone(), limiters.pulsar.clone(), self.catch_up.clone(), link.clone());
         let gateway = RemoteClients::new(core.clone(), limiters.pulsar.clone());
-        let http = HttpServer::new(core.clone(), &self.metadata_url, limiters, link.clone());
+        let http = HttpServer::new(core.clone(), &self.metadata_url, limiters.clone(), link.clone());
+        if let Some(ports) = listeners.take_kafka() {
+            let changes = Box::new(RestTopicChanges(http.topic_calls()));
+            tasks.spawn(
+                "kafka listener",
+                OnFailure::StopProcess,
+                self.kafka.clone().serve(ports, limiters.pulsar, changes),
+            );
+        }
         if let Some((port, link)) = link_port.zip(link) {
             let handler = Arc::new(LinkHandler {
                 core: core.clone(),

@@ -1,7 +1,8 @@
-//! A broker: the protocol-neutral core with the Pulsar protocol and the HTTP port on top. This crate only wires them
+//! A broker: the protocol-neutral core with the Pulsar, Kafka and HTTP ports on top. This crate only wires them
 //! together; `README.md` maps the crates.
 
 mod broker;
+mod kafka_topic_changes;
 mod link_handler;
 mod listeners;
 #[cfg(test)]
@@ -19,4 +20,4 @@ pub use geminga_broker_http as http;
 pub use geminga_broker_link as link;
 pub use geminga_broker_pulsar::coalesce_wakeups;
 pub use geminga_broker_storage::{cursor, managed_ledger, repair};
-pub use listeners::{Listeners, PortPair, link_address};
+pub use listeners::{KafkaPorts, Listeners, PortPair, link_address};

@@ -16,10 +16,11 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-broker-auth", "common broker-core"),
     ("geminga-broker-link", "common broker-core"),
     ("geminga-broker-pulsar", "common proto bookie-client broker-core broker-link"),
+    ("geminga-broker-kafka", "common proto bookie-client broker-core"),
     ("geminga-broker-http", "common proto bookie-client offload broker-storage broker-core broker-link"),
     (
         "geminga-broker",
-        "common proto bookie-client broker-storage broker-core broker-auth broker-link broker-pulsar broker-http",
+        "common proto bookie-client broker-storage broker-core broker-auth broker-link broker-pulsar broker-kafka broker-http",
     ),
     ("geminga-recovery", "common bookie-client offload broker-storage broker-core"),
     ("geminga-allocator", ""),

@@ -17,6 +17,8 @@ pub struct Addresses {
     pub http: String,
     /// The URLs of the TLS ports, if TLS is on.
     pub tls: Option<TlsUrls>,
+    /// The URLs of the Kafka ports, for display.
+    pub kafka: Vec<String>,
     /// The broker listens on a loopback address.
     pub loopback: bool,
     /// Lookups tell clients to stay on the address by which they came.

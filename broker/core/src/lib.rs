@@ -16,6 +16,7 @@
 //! | [`table`] | durable keyed rows for the state of a protocol's clients |
 //! | [`replication`] | other clusters, and the interface of the protocol that copies messages to them |
 //! | [`topic_metadata`] | what is removed together with a topic |
+//! | [`topology`] | topics, their owners and the brokers, for clients that route their own requests |
 //! | `core` | assembles the parts; start and drain |
 //! | `topics`, `bundles`, `cursor_logs`, `storage` | loading a topic, and the things that a load needs |
 //! | `policies` | the policies in effect on a topic |
@@ -67,6 +68,7 @@ pub mod testing;
 pub mod topic;
 pub mod topic_metadata;
 mod topics;
+pub mod topology;
 pub mod transaction;
 mod transaction_router;
 

@@ -34,6 +34,7 @@ pub(crate) enum WriteResult {
 struct Records<V> {
     live: BTreeMap<String, (Revision, Arc<V>)>,
     tombstones: BTreeMap<String, Revision>,
+    version: u64,
 }
 
 /// An in-memory copy of the metadata records under one key prefix.
@@ -55,7 +56,7 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
 
     /// An empty cache of records in another format.
     pub(crate) fn with_decoder(prefix: String, decode: fn(&[u8]) -> Result<V, String>) -> Arc<Self> {
-        let records = Records { live: BTreeMap::new(), tombstones: BTreeMap::new() };
+        let records = Records { live: BTreeMap::new(), tombstones: BTreeMap::new(), version: 0 };
         Arc::new(Self { prefix, decode, records: RwLock::new(records) })
     }
 
@@ -85,6 +86,11 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
     /// The cached record stored under `key`.
     pub(crate) fn get(&self, key: &str) -> Option<Arc<V>> {
         self.records.read().live.get(key).map(|(_, value)| value.clone())
+    }
+
+    /// A number that rises with every change of the cache.
+    pub(crate) fn version(&self) -> u64 {
+        self.records.read().version
     }
 
     /// Calls `visit` for each record under `prefix`, in key order, and collects the results.
@@ -136,6 +142,7 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
         if newest.is_some_and(|newest| newest >= revision) {
             return;
         }
+        records.version += 1;
         records.tombstones.remove(key);
         records.live.insert(key.to_owned(), (revision, value));
     }
@@ -145,6 +152,7 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
         if records.live.get(key).is_some_and(|(at, _)| *at > revision) {
             return;
         }
+        records.version += 1;
         records.live.remove(key);
         records.tombstones.insert(key.to_owned(), revision);
     }
@@ -167,12 +175,18 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
         true
     }
 
-    /// Reloads the whole prefix. A record that was cached before the listing began and is not in the listing
+    /// Reloads a key prefix. A record that was cached before the listing began and is not in the listing
     /// has been deleted.
-    async fn reload(&self, store: &dyn MetadataStore) -> Result<(), MetaError> {
-        let before: Vec<(String, Revision)> =
-            self.records.read().live.iter().map(|(key, (revision, _))| (key.clone(), *revision)).collect();
-        let listed: Vec<Record> = list_all(store, &self.prefix).await?;
+    pub(crate) async fn reload(&self, store: &dyn MetadataStore, prefix: &str) -> Result<(), MetaError> {
+        let before: Vec<(String, Revision)> = self
+            .records
+            .read()
+            .live
+            .range(prefix.to_owned()..)
+            .take_while(|(key, _)| key.starts_with(prefix))
+            .map(|(key, (revision, _))| (key.clone(), *revision))
+            .collect();
+        let listed: Vec<Record> = list_all(store, prefix).await?;
         let present: std::collections::HashSet<&str> = listed.iter().map(|r| r.key.as_str()).collect();
         for (key, revision) in before {
             if !present.contains(key.as_str()) {
@@ -188,7 +202,7 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
     /// Opens the watch and then loads the prefix. This order ensures that no change is missed.
     async fn open(&self, store: &dyn MetadataStore) -> Result<WatchStream, MetaError> {
         let stream = store.watch(&self.prefix).await?;
-        self.reload(store).await?;
+        self.reload(store, &self.prefix).await?;
         Ok(stream)
     }
 

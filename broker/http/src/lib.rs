@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `server` | the HTTP server |
 //! | `routing` | the ordered route table, dispatch with authorization, OpenAPI, gzip |
+//! | `topic_calls` | REST operations on topics, for the admin requests of other protocols |
 //! | `console` | the web console |
 //! | `credentials`, `origin` | the credentials in a request; the page that a browser's request comes from |
 //! | `resources` | routes and handlers, one file per resource |
@@ -62,9 +63,11 @@ mod state;
 pub mod stats;
 #[cfg(test)]
 mod tests;
+mod topic_calls;
 mod websocket;
 
 pub use api::{ApiError, BrokerApi};
 pub use backend::Backend;
 pub use gateway::RemoteClients;
 pub use server::{ForwardedRequests, HttpServer};
+pub use topic_calls::TopicCalls;

@@ -5,6 +5,7 @@ use crate::browse::RunningRedrives;
 use crate::forward::Forwarder;
 use crate::routing::dispatch::{self, Dispatcher, MakeRest};
 use crate::state::Rest;
+use crate::topic_calls::TopicCalls;
 use bytes::Bytes;
 use geminga_broker_core::session::Admin;
 use geminga_broker_core::{Core, SERVER_VERSION, Session};
@@ -67,6 +68,12 @@ impl HttpServer {
     #[must_use]
     pub fn forwarded_requests(&self) -> ForwardedRequests {
         ForwardedRequests(self.dispatcher.clone())
+    }
+
+    /// REST operations on topics, for the admin requests of other protocols.
+    #[must_use]
+    pub fn topic_calls(&self) -> TopicCalls {
+        TopicCalls(self.dispatcher.clone())
     }
 
     /// Serves on bound listeners until `stop` is cancelled, then finishes the requests in progress.

@@ -64,6 +64,12 @@ pub(crate) struct Config {
     https_port: u16,
     /// Open `pulsar_port` and `http_port`, which do not use TLS.
     plain_ports: bool,
+    /// Port of the Kafka protocol, usually 9092. 0 picks a free port, and -1 opens none. It needs `plain_ports`.
+    kafka_port: i32,
+    /// Port of the Kafka protocol over TLS. 0 picks a free port, and -1 opens none. It needs `tls.cert_file`.
+    kafka_tls_port: i32,
+    /// The namespace of Kafka clients that name none, as `tenant/namespace`.
+    kafka_namespace: String,
     /// Port for other brokers. It uses mutual TLS if `tls.cluster_ca_file` is set. 0 picks a free port.
     link_port: u16,
     /// Tell clients to stay on the address by which they came, such as a load balancer. Their connections and
@@ -124,6 +130,9 @@ impl Default for Config {
             pulsar_tls_port: client_ports::PULSAR_TLS_PORT,
             https_port: client_ports::HTTPS_PORT,
             plain_ports: true,
+            kafka_port: client_ports::PORT_OFF,
+            kafka_tls_port: client_ports::PORT_OFF,
+            kafka_namespace: "public/default".to_owned(),
             link_port: 0,
             relay: false,
             advertised_listeners: Vec::new(),
@@ -155,6 +164,8 @@ impl Config {
             insecure: self.insecure,
             plain: self.plain_ports.then_some([self.pulsar_port, self.http_port]),
             secure: [self.pulsar_tls_port, self.https_port],
+            kafka: [self.kafka_port, self.kafka_tls_port],
+            kafka_namespace: &self.kafka_namespace,
             tls: &self.tls,
             auth: &self.auth,
         }
@@ -251,6 +262,7 @@ fn load(args: &BrokerArgs) -> anyhow::Result<Config> {
     let metadata = args.metadata.clone().map(|url| {
         toml::Value::Table(toml::Table::from_iter([("url".to_owned(), toml::Value::String(url))]))
     });
+    let [kafka_port, kafka_tls_port, kafka_namespace] = args.kafka.keys();
     let flags = [
         ("cluster", args.cluster.clone().map(Into::into)),
         ("metadata", metadata),
@@ -261,6 +273,9 @@ fn load(args: &BrokerArgs) -> anyhow::Result<Config> {
         ("quorum", args.quorum.clone().map(Into::into)),
         ("pulsar_tls_port", args.tls_ports.pulsar_tls_port.map(|port| i64::from(port).into())),
         ("https_port", args.tls_ports.https_port.map(|port| i64::from(port).into())),
+        kafka_port,
+        kafka_tls_port,
+        kafka_namespace,
         ("plain_ports", args.tls_ports.no_plain_ports.then_some(toml::Value::Boolean(false))),
         ("link_port", args.link_port.map(|port| i64::from(port).into())),
         ("relay", args.relay.then_some(toml::Value::Boolean(true))),
@@ -289,8 +304,8 @@ async fn run(config: Config) -> anyhow::Result<()> {
         let (broker, addresses, session) = start_broker(&config, measured, &tasks, &base_tasks).await?;
         let identity = (Keys::new(&config.cluster), addresses.member().id);
         compaction::start(&config.etcd_compaction, metadata.clone(), identity, SystemClock::shared(), &tasks);
-        let urls = client_ports::ready_urls(&addresses);
-        process::print_ready(format_args!("{urls} metadata {}", config.metadata.url));
+        let line = client_ports::ready_line(&addresses, format_args!("metadata {}", config.metadata.url));
+        process::print_ready(format_args!("{line}"));
         anyhow::Ok((broker, metadata, session))
     };
     let (broker, metadata, session) = tokio::select! {

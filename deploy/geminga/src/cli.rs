@@ -92,6 +92,8 @@ pub(crate) struct StandaloneArgs {
     pub(crate) http_port: Option<u16>,
     #[command(flatten)]
     pub(crate) tls_ports: crate::client_ports::TlsPortArgs,
+    #[command(flatten)]
+    pub(crate) kafka: crate::client_ports::KafkaArgs,
     /// Turn on TLS and authentication, and close the plain ports. A CA, a certificate and a token for the
     /// super user `admin` are generated in `DATA-DIR/security`, unless the configuration has its own.
     #[arg(long)]
@@ -138,6 +140,8 @@ pub(crate) struct BrokerArgs {
     pub(crate) http_port: Option<u16>,
     #[command(flatten)]
     pub(crate) tls_ports: crate::client_ports::TlsPortArgs,
+    #[command(flatten)]
+    pub(crate) kafka: crate::client_ports::KafkaArgs,
     /// Port for other brokers. Default 0, which picks a free port.
     #[arg(long)]
     pub(crate) link_port: Option<u16>,

@@ -60,6 +60,12 @@ pub(crate) struct Config {
     https_port: u16,
     /// Open `pulsar_port` and `http_port`, which do not use TLS.
     plain_ports: bool,
+    /// Port of the Kafka protocol, usually 9092. 0 picks a free port, and -1 opens none. It needs `plain_ports`.
+    kafka_port: i32,
+    /// Port of the Kafka protocol over TLS. 0 picks a free port, and -1 opens none. It needs `tls.cert_file`.
+    kafka_tls_port: i32,
+    /// The namespace of Kafka clients that name none, as `tenant/namespace`.
+    kafka_namespace: String,
     /// Turn on TLS and authentication, and make `plain_ports` false by default. A CA, a certificate and a
     /// token for the super user `admin` are generated in `data_dir`, unless `tls` and `auth` name other files.
     secure: bool,
@@ -105,6 +111,9 @@ impl Default for Config {
             pulsar_tls_port: client_ports::PULSAR_TLS_PORT,
             https_port: client_ports::HTTPS_PORT,
             plain_ports: true,
+            kafka_port: client_ports::PORT_OFF,
+            kafka_tls_port: client_ports::PORT_OFF,
+            kafka_namespace: "public/default".to_owned(),
             secure: false,
             log: "info".to_owned(),
             log_format: LogFormat::Text,
@@ -141,6 +150,8 @@ impl Config {
             insecure: self.insecure,
             plain: self.plain_ports.then_some([self.pulsar_port, self.http_port]),
             secure: [self.pulsar_tls_port, self.https_port],
+            kafka: [self.kafka_port, self.kafka_tls_port],
+            kafka_namespace: &self.kafka_namespace,
             tls: &self.tls,
             auth: &self.auth,
         }
@@ -185,6 +196,7 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
 }
 
 fn load(args: &StandaloneArgs) -> anyhow::Result<Config> {
+    let [kafka_port, kafka_tls_port, kafka_namespace] = args.kafka.keys();
     let flags = [
         ("data_dir", args.data_dir.as_ref().map(|path| path.to_string_lossy().into_owned().into())),
         ("bind", args.bind.clone().map(Into::into)),
@@ -193,6 +205,9 @@ fn load(args: &StandaloneArgs) -> anyhow::Result<Config> {
         ("http_port", args.http_port.map(|port| i64::from(port).into())),
         ("pulsar_tls_port", args.tls_ports.pulsar_tls_port.map(|port| i64::from(port).into())),
         ("https_port", args.tls_ports.https_port.map(|port| i64::from(port).into())),
+        kafka_port,
+        kafka_tls_port,
+        kafka_namespace,
         ("plain_ports", args.tls_ports.no_plain_ports.then_some(toml::Value::Boolean(false))),
         ("secure", args.secure.then_some(toml::Value::Boolean(true))),
         ("log", args.log.clone().map(Into::into)),
@@ -300,7 +315,8 @@ async fn run(config: Config, dir: &Path, generated: Option<secure::Defaults>) ->
     let metadata = MeasuredStore::wrap(metadata, &config.broker.cluster, clock.clone());
     let (broker, addresses) =
         start_broker(&config, &bookie, metadata, clock, (&tasks, &storage_tasks)).await?;
-    process::print_ready(format_args!("{} data {}", client_ports::ready_urls(&addresses), dir.display()));
+    let line = client_ports::ready_line(&addresses, format_args!("data {}", dir.display()));
+    process::print_ready(format_args!("{line}"));
     if let Some((generated, urls)) = generated.zip(addresses.tls.as_ref()) {
         let text = generated.instructions.text(&urls.pulsar, &urls.http);
         let _stdout_may_be_closed = writeln!(std::io::stdout(), "{text}");

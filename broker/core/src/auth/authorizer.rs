@@ -36,6 +36,10 @@ enum Grant {
     Consume,
     /// `consume`, and access to the named subscription, or to all subscriptions if none is named.
     ChangeCursors,
+    /// `produce` on the namespace or on any of its topics.
+    ProduceAny,
+    /// Like `ChangeCursors`, but `consume` on any topic of the namespace is enough.
+    ConsumeAny,
 }
 
 impl Authorizer {
@@ -81,7 +85,15 @@ impl Authorizer {
             return false;
         };
         let may = |action| has_action(&policies, role, action, resource.topic());
+        let may_anywhere = |action| policies.auth_policies.grants_anywhere(role, action);
         match (grant, resource.subscription()) {
+            (Grant::ProduceAny, _) => may_anywhere(AuthAction::Produce),
+            (Grant::ConsumeAny, Some(subscription)) => {
+                may_anywhere(AuthAction::Consume) && may_use_subscription(&policies, role, subscription)
+            }
+            (Grant::ConsumeAny, None) => {
+                may_anywhere(AuthAction::Consume) && may_use_all_subscriptions(&policies, role)
+            }
             (Grant::ProduceOrConsume, _) => may(AuthAction::Produce) || may(AuthAction::Consume),
             (Grant::Produce, _) => may(AuthAction::Produce),
             (Grant::Consume | Grant::ChangeCursors, Some(subscription)) => {
@@ -100,6 +112,8 @@ fn grant_for_namespace(operation: NamespaceOperation) -> Option<Grant> {
     match operation {
         GetTopics | GetBundle => Some(Grant::ProduceOrConsume),
         ClearBacklog | Unsubscribe => Some(Grant::ChangeCursors),
+        ProduceAny => Some(Grant::ProduceAny),
+        ConsumeAny => Some(Grant::ConsumeAny),
         CreateTopic | DeleteBundle | GetPermission | GrantPermission | RevokePermission => None,
     }
 }

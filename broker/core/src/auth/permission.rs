@@ -51,6 +51,10 @@ pub enum NamespaceOperation {
     RevokePermission,
     ClearBacklog,
     Unsubscribe,
+    /// Producing to at least one topic of the namespace.
+    ProduceAny,
+    /// Consuming from at least one topic of the namespace, under the resource's subscription name.
+    ConsumeAny,
 }
 
 /// An operation on a topic or on one of its subscriptions.

@@ -13,6 +13,7 @@
 //! | `settings` | dynamic broker settings, which are the defaults of policies |
 //! | `creation` | rules for loading and auto-creating topics |
 //! | `listing` | topic list hash and pattern filter |
+//! | `topic_directory` | the identity and settings of all topics of a namespace, in memory |
 //! | `topic_lists` | watches of a namespace's topic list, shared by all clients |
 //! | [`ownership`] | bundle ownership: epochs, guards, lost leases, orphaned bundles |
 //! | `boundaries`, `placement_records` | bundle boundaries; isolation policies and failure domains |
@@ -45,6 +46,7 @@ mod policy_values;
 mod quota_records;
 mod registry;
 mod settings;
+mod topic_directory;
 mod topic_lists;
 mod topic_policies;
 mod topics;
@@ -71,6 +73,7 @@ pub use policy_values::{
 pub use quota_records::{QuotaRecords, ResourceGroup, TenantQuota};
 pub use registry::Namespaces;
 pub use settings::{BrokerSettings, SettingError, SettingRecords};
+pub use topic_directory::{TopicDescription, TopicDirectory};
 pub(crate) use topic_lists::TopicLists;
 pub use topic_lists::{TopicListUpdate, TopicListWatcher};
 pub use topic_policies::{TopicPolicies, TopicRecord};

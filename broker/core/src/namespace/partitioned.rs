@@ -1,6 +1,7 @@
 //! The metadata record of a partitioned topic, stored under `pt/`.
 
 use super::lenient_json;
+use geminga_common::rng::Rng;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -20,6 +21,9 @@ pub struct PartitionedTopicMetadata {
     /// When an administrator created the topic, in milliseconds since 1970; `None` if it was created automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_ms: Option<u64>,
+    /// A random number that distinguishes this topic from earlier ones of its name. Older records have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incarnation: Option<u64>,
     /// User-defined properties.
     #[serde(
         default,
@@ -27,4 +31,13 @@ pub struct PartitionedTopicMetadata {
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     pub properties: BTreeMap<String, String>,
+}
+
+impl PartitionedTopicMetadata {
+    /// The record of a new topic.
+    #[must_use]
+    pub fn new(partitions: u32, created_ms: Option<u64>, properties: BTreeMap<String, String>) -> Self {
+        let incarnation = Some(Rng::from_system().next_u64());
+        Self { partitions, deleted: false, created_ms, incarnation, properties }
+    }
 }

@@ -57,6 +57,14 @@ pub struct AuthPolicies {
     pub subscription_auth_roles: BTreeMap<String, BTreeSet<String>>,
 }
 
+impl AuthPolicies {
+    /// Whether a role has an action on the namespace or on any of its topics.
+    pub(crate) fn grants_anywhere(&self, role: &str, action: AuthAction) -> bool {
+        let mut levels = std::iter::once(&self.namespace_auth).chain(self.destination_auth.values());
+        levels.any(|roles| roles.get(role).is_some_and(|actions| actions.contains(&action)))
+    }
+}
+
 macro_rules! policies {
     ($($(#[$meta:meta])* $name:ident : $type:ty = $with:literal,)*; $($plain:tt)*) => {
         /// A namespace's policies.

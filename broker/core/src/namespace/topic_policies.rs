@@ -116,6 +116,9 @@ pub struct TopicRecord {
     pub policies: TopicPolicies,
     /// User-defined properties.
     pub properties: BTreeMap<String, String>,
+    /// The topic configs that Kafka clients have set. The core enforces only the policies derived from them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub kafka_configs: BTreeMap<String, String>,
 }
 
 impl TopicRecord {

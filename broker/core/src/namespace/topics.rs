@@ -127,15 +127,17 @@ impl Namespaces {
         partitions: u32,
         properties: BTreeMap<String, String>,
     ) -> Result<(), NamespaceError> {
-        let record = PartitionedTopicMetadata { partitions, deleted: false, created_ms: None, properties };
-        self.create_partitioned_record(topic, &record).await
+        let record = PartitionedTopicMetadata::new(partitions, None, properties);
+        self.create_partitioned_record(topic, &record, None).await
     }
 
-    /// Like [`Self::create_partitioned`], with a record that the caller has built.
+    /// Like [`Self::create_partitioned`], with a record that the caller has built. `settings` are stored in
+    /// the same transaction.
     pub async fn create_partitioned_record(
         &self,
         topic: &TopicName,
         record: &PartitionedTopicMetadata,
+        settings: Option<&TopicRecord>,
     ) -> Result<(), NamespaceError> {
         let partitions = record.partitions;
         if topic.partition_index().is_some() {
@@ -146,12 +148,18 @@ impl Namespaces {
         }
         let _limit_guard = self.reserve_topics(topic.namespace(), partitions).await?;
         let (key, plain) = (self.keys().partitioned(topic), existence_key(self.keys(), topic));
+        let settings =
+            settings.filter(|it| !it.is_empty()).map(|it| (self.keys().topic_settings(topic), encode(it)));
         for _ in 0..ATTEMPTS {
             let guard = self.creation_guard(topic.namespace()).await?;
             let value = encode(record);
             let compares = vec![guard, Compare::Absent(key.clone()), Compare::Absent(plain.clone())];
-            let txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
+            let mut txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
+            txn.ops.extend(settings.clone().map(|(key, value)| Op::put(key, value)));
             if let Some(applied) = cas::commit(self.store(), &key, txn, Some(value)).await? {
+                if let (Some((key, value)), WriteResult::Written(revision, _)) = (settings, &applied) {
+                    self.caches().topics.apply(&key, WriteResult::Written(*revision, Some(value)));
+                }
                 self.caches().partitioned.apply(&key, applied);
                 return Ok(());
             }
@@ -293,7 +301,7 @@ impl Namespaces {
         Err(NamespaceError::Conflict)
     }
 
-    /// Removes the record of a partitioned topic. The caller must have deleted the partitions after
+    /// Removes a partitioned topic and its policies. The caller must have deleted the partitions after
     /// [`Self::begin_deletion`]. If the mark was cleared in between, partitions may have been created again,
     /// so the record is kept.
     ///
@@ -304,16 +312,17 @@ impl Namespaces {
         topic: &TopicName,
         deletion: Deletion,
     ) -> Result<(), NamespaceError> {
-        let key = self.keys().partitioned(topic);
+        let (key, settings) = (self.keys().partitioned(topic), self.keys().topic_settings(topic));
         let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
             if found.mod_revision != deletion.revision {
                 return Err(NamespaceError::Conflict);
             }
             let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-            Ok(Step::Write(Txn { compares, ops: vec![Op::delete(key.clone())] }, None))
+            Ok(Step::Write(Txn { compares, ops: vec![Op::delete(&key), Op::delete(&settings)] }, None))
         })
         .await?;
+        self.caches().topics.apply(&settings, applied.clone());
         self.caches().partitioned.apply(&key, applied);
         Ok(())
     }
@@ -486,15 +495,23 @@ impl Namespaces {
         })
     }
 
-    /// Removes the policies and properties of a deleted topic.
+    /// Removes the policies and properties of a deleted topic, unless a new partitioned topic has its name.
     ///
     /// # Errors
     /// Metadata errors.
     pub async fn delete_topic_record(&self, topic: &TopicName) -> Result<(), NamespaceError> {
-        self.update_topic_record(topic, |record| {
-            *record = TopicRecord::default();
-            Ok(())
-        })
-        .await
+        let (key, successor) = (self.keys().topic_settings(topic), self.keys().partitioned(topic));
+        for _ in 0..ATTEMPTS {
+            if self.store().get(&key).await?.is_none() || self.store().get(&successor).await?.is_some() {
+                return Ok(());
+            }
+            let txn = Txn { compares: vec![Compare::Absent(successor.clone())], ops: vec![Op::delete(&key)] };
+            if let Some(applied) = cas::commit(self.store(), &key, txn, None).await? {
+                self.caches().topics.apply(&key, applied);
+                self.caches().notify();
+                return Ok(());
+            }
+        }
+        Err(NamespaceError::Conflict)
     }
 }

@@ -119,7 +119,8 @@ impl Session {
         self.check_subscription(TopicOperation::Consume, consumer.topic(), consumer.subscription())
     }
 
-    fn check(&self, permission: Permission, resource: &Resource) -> Result<(), TopicError> {
+    /// Fails, and writes to the audit log, unless the principal has the permission.
+    pub fn check(&self, permission: Permission, resource: &Resource) -> Result<(), TopicError> {
         let Some(gate) = &self.core.gate else { return Ok(()) };
         gate.check(&self.principal, &self.client, permission, resource)
     }

@@ -177,9 +177,8 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     let count = u32::try_from(count).unwrap_or(u32::MAX);
     refuse_shadow_topic(&properties)?;
     let created_ms = Some(rest.clock.wall_ms());
-    let record =
-        namespace::PartitionedTopicMetadata { partitions: count, deleted: false, created_ms, properties };
-    rest.namespaces.create_partitioned_record(topic, &record).await?;
+    let record = namespace::PartitionedTopicMetadata::new(count, created_ms, properties);
+    rest.namespaces.create_partitioned_record(topic, &record, None).await?;
     Ok(NoContent)
 }
 

@@ -90,6 +90,10 @@ pub(crate) struct UpArgs {
     /// broker is stopped. Default 8080, or 8443 with `--secure`.
     #[arg(long)]
     http_port: Option<u16>,
+    /// Serve the Kafka protocol on this port, with TLS if the cluster is secure; 0 picks a free port. It is
+    /// remembered, and can be set or changed while the brokers are stopped. Default: off.
+    #[arg(long)]
+    kafka_port: Option<u16>,
     /// Use TLS on all ports, mutual TLS between the processes, and tokens for clients. Certificates and a
     /// token for the super user `admin` are generated in `DIR/security`. It is remembered for later starts.
     #[arg(long)]
@@ -172,7 +176,11 @@ fn status(dir: &Path) -> Result<()> {
         down += usize::from(label != "running");
         let has_http = p.kind != Kind::Etcd && p.second_port != 0;
         let http = if has_http { format!(" {}", cluster.http_url(p.second_port)) } else { String::new() };
-        print_line(format_args!("{:<10} {label:<8} process {id:<8} 127.0.0.1:{}{http}", p.name, p.port))?;
+        let kafka = cluster.kafka_url(p).map(|url| format!(" {url}")).unwrap_or_default();
+        print_line(format_args!(
+            "{:<10} {label:<8} process {id:<8} 127.0.0.1:{}{http}{kafka}",
+            p.name, p.port
+        ))?;
     }
     anyhow::ensure!(
         down == 0,

@@ -168,6 +168,12 @@ fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> 
             let http = process.second_port.to_string();
             command.args(["broker", "--cluster", CLUSTER, "--metadata", &metadata]);
             command.args([pulsar_flag, &port, http_flag, &http]);
+            if let Some(port) = process.kafka_port {
+                command.args([
+                    if cluster.secure { "--kafka-tls-port" } else { "--kafka-port" },
+                    &port.to_string(),
+                ]);
+            }
             let has_tls = settings::configured(&settings::shared(cluster)?, "broker.tls.cert_file").is_some();
             if has_tls && !cluster.secure && process.name != cluster.of(Kind::Broker).name {
                 // The configured TLS ports belong to the first broker.
@@ -289,7 +295,14 @@ mod tests {
 
     fn of_this_process(started: u64) -> Process {
         let running = Some(Running { id: std::process::id(), started });
-        Process { name: "self".into(), kind: Kind::Broker, port: 0, second_port: 0, running }
+        Process {
+            name: "self".into(),
+            kind: Kind::Broker,
+            port: 0,
+            second_port: 0,
+            kafka_port: None,
+            running,
+        }
     }
 
     #[test]

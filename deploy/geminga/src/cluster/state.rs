@@ -48,6 +48,9 @@ pub(super) struct Process {
     pub(super) port: u16,
     /// etcd's peer port, or the HTTP port of a broker or bookie. 0 if a bookie has no HTTP port yet.
     pub(super) second_port: u16,
+    /// A broker's Kafka port. If the first broker has one, the others get one when they start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) kafka_port: Option<u16>,
     pub(super) running: Option<Running>,
 }
 
@@ -102,8 +105,14 @@ impl Cluster {
     }
 
     fn on_free_ports(bookies: u16, pulsar_port: u16, http_port: u16) -> Result<Self> {
-        let process =
-            |name: String, kind, port, second_port| Process { name, kind, port, second_port, running: None };
+        let process = |name: String, kind, port, second_port| Process {
+            name,
+            kind,
+            port,
+            second_port,
+            kafka_port: None,
+            running: None,
+        };
         // Pick the ports for the maximum number of bookies in one call, because two calls may return the same
         // port.
         let [clients, peers, any_pulsar, any_http, of_bookies @ ..] = ports::free::<{ 4 + 9 }>()?;
@@ -151,11 +160,43 @@ impl Cluster {
         Ok(())
     }
 
+    /// Gives broker `n` a free Kafka port if the cluster serves Kafka.
+    pub(super) fn ensure_kafka_port(&mut self, n: usize) -> Result<()> {
+        let lacks_one = self.processes[n].kind == Kind::Broker && self.processes[n].kafka_port.is_none();
+        if lacks_one && self.of(Kind::Broker).kafka_port.is_some() {
+            self.processes[n].kafka_port = Some(self.unused_port()?);
+        }
+        Ok(())
+    }
+
+    /// Sets the first broker's Kafka port, which fails if it changes while any broker `runs`. 0 keeps the
+    /// current port unless another process uses it.
+    pub(super) fn change_kafka_port(&mut self, dir: &Path, given: u16, runs: bool) -> Result<()> {
+        let wanted = match (given, self.of(Kind::Broker).kafka_port) {
+            (_, Some(port)) if port == given || (given == 0 && (runs || is_free(port))) => return Ok(()),
+            (0, _) => self.unused_port()?,
+            _ => given,
+        };
+        anyhow::ensure!(
+            !runs,
+            "GM-6004: --kafka-port cannot change while brokers are running. Stop them first with `geminga \
+             cluster down --dir {}`",
+            dir.display()
+        );
+        let broker = self.processes.iter_mut().find(|p| p.kind == Kind::Broker);
+        broker.context("cluster.json is invalid: it lists no broker")?.kafka_port = Some(wanted);
+        Ok(())
+    }
+
     fn unused_port(&self) -> Result<u16> {
         loop {
             let [port] = ports::free()?;
             // A port that is free now may belong to a stopped process of this cluster, so check.
-            if self.processes.iter().all(|p| p.port != port && p.second_port != port) {
+            if self
+                .processes
+                .iter()
+                .all(|p| p.port != port && p.second_port != port && p.kafka_port != Some(port))
+            {
                 return Ok(port);
             }
         }
@@ -168,7 +209,8 @@ impl Cluster {
             self.copies = Some(self.copies());
             let (name, port) = (kind.name(number), self.unused_port()?);
             let at = self.processes.iter().rposition(|p| p.kind == kind).map_or(0, |last| last + 1);
-            self.processes.insert(at, Process { name, kind, port, second_port: 0, running: None });
+            self.processes
+                .insert(at, Process { name, kind, port, second_port: 0, kafka_port: None, running: None });
             self.ensure_second_port(at)?;
             added.push(at);
         }
@@ -200,6 +242,12 @@ impl Cluster {
     pub(super) fn pulsar_url(&self, broker: &Process) -> String {
         let scheme = if self.secure { "pulsar+ssl" } else { "pulsar" };
         format!("{scheme}://127.0.0.1:{}", broker.port)
+    }
+
+    /// The URL of a broker's Kafka port, if it has one.
+    pub(super) fn kafka_url(&self, broker: &Process) -> Option<String> {
+        let scheme = if self.secure { "kafka+ssl" } else { "kafka" };
+        broker.kafka_port.map(|port| format!("{scheme}://127.0.0.1:{port}"))
     }
 
     /// The value of `metadata.url`.

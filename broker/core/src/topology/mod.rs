@@ -1,0 +1,9 @@
+//! Topics, their owners and the brokers, for a protocol whose clients route their own requests.
+//!
+//! Nothing here checks permissions: the protocol must ask the client's [`crate::Session`] before it shows a topic.
+
+mod nodes;
+mod view;
+
+pub use nodes::{Endpoint, Endpoints, Node, Nodes};
+pub use view::{Leader, Topology};

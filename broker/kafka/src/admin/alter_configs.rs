@@ -1,0 +1,140 @@
+//! AlterConfigs, which replaces all configs of a topic, and IncrementalAlterConfigs.
+
+use super::{TOPIC_RESOURCE, audited, distinct, inherited, invalid_request, read_topic, require_level};
+use crate::configs::{Configs, Inherited, Kind, definition, items};
+use crate::context::Context;
+use crate::refusal::Refusal;
+use geminga_broker_core::auth::{ALL_POLICIES, Permission, PolicyOperation};
+use geminga_broker_core::namespace::TopicRecord;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::incremental_alter_configs_request::AlterableConfig;
+use kafka_protocol::messages::{
+    AlterConfigsRequest, AlterConfigsResponse, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse, alter_configs_response, incremental_alter_configs_response,
+};
+use kafka_protocol::protocol::StrBytes;
+use std::collections::BTreeSet;
+
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
+
+pub(crate) async fn alter_configs(cx: &Context, request: AlterConfigsRequest) -> AlterConfigsResponse {
+    let mut response = AlterConfigsResponse::default();
+    for (resource, mut outcome) in
+        distinct(&request.resources, |it| (it.resource_type, it.resource_name.clone()))
+    {
+        let (kind, name) = (resource.resource_type, resource.resource_name.clone());
+        if outcome.is_ok() {
+            let configs = parse_configs(resource.configs.iter().map(|config| (&config.name, &config.value)));
+            outcome = alter(cx, kind, &name, request.validate_only, |_, _| configs.clone()).await;
+        }
+        let mut result = alter_configs_response::AlterConfigsResourceResponse::default();
+        (result.error_code, result.error_message) = Refusal::fields(&outcome);
+        response.responses.push(result.with_resource_type(kind).with_resource_name(name));
+    }
+    response
+}
+
+pub(crate) async fn alter_incrementally(
+    cx: &Context,
+    request: IncrementalAlterConfigsRequest,
+) -> IncrementalAlterConfigsResponse {
+    let mut response = IncrementalAlterConfigsResponse::default();
+    for (resource, mut outcome) in
+        distinct(&request.resources, |it| (it.resource_type, it.resource_name.clone()))
+    {
+        let (kind, name) = (resource.resource_type, resource.resource_name.clone());
+        if outcome.is_ok() {
+            let edit = |inherited, record: &TopicRecord| apply(inherited, record, &resource.configs);
+            outcome = alter(cx, kind, &name, request.validate_only, edit).await;
+        }
+        let mut result = incremental_alter_configs_response::AlterConfigsResourceResponse::default();
+        (result.error_code, result.error_message) = Refusal::fields(&outcome);
+        response.responses.push(result.with_resource_type(kind).with_resource_name(name));
+    }
+    response
+}
+
+/// Checks a complete list of configs.
+pub(super) fn parse_configs<'a>(
+    given: impl Iterator<Item = (&'a StrBytes, &'a Option<StrBytes>)>,
+) -> Result<Configs, Refusal> {
+    let mut configs = Configs::new();
+    for (name, value) in given {
+        let value = definition(name)?.parse(value.as_deref())?;
+        if configs.insert(name.to_string(), value.to_owned()).is_some() {
+            return Err(invalid_request(format!("{name} is given more than once")));
+        }
+    }
+    Ok(configs)
+}
+
+/// The configs of a topic after incremental changes.
+fn apply(
+    inherited: Inherited,
+    record: &TopicRecord,
+    changes: &[AlterableConfig],
+) -> Result<Configs, Refusal> {
+    let mut configs = inherited.read(record);
+    for (change, is_distinct) in distinct(changes, |change| change.name.clone()) {
+        is_distinct?;
+        let config = definition(&change.name)?;
+        let current = configs.remove(config.name).unwrap_or_else(|| inherited.default_of(record, config));
+        let given = config.parse(change.value.as_deref());
+        let value = match (change.config_operation, config.kind) {
+            (DELETE, _) => continue,
+            (SET, _) => given?.to_owned(),
+            (operation @ (APPEND | SUBTRACT), Kind::List(_)) => {
+                let (current, given): (BTreeSet<_>, BTreeSet<_>) =
+                    (items(&current).collect(), items(given?).collect());
+                Vec::from_iter(if operation == APPEND { &current | &given } else { &current - &given })
+                    .join(",")
+            }
+            (APPEND | SUBTRACT, _) => {
+                return Err(Refusal::new(
+                    ResponseError::InvalidConfig,
+                    format!("{} is not a list", config.name),
+                ));
+            }
+            (operation, _) => return Err(invalid_request(format!("unknown config operation {operation}"))),
+        };
+        configs.insert(config.name.to_owned(), value);
+    }
+    Ok(configs)
+}
+
+/// Replaces a topic's configs with the result of `edit`, which runs again after a concurrent change.
+async fn alter(
+    cx: &Context,
+    resource_type: i8,
+    name: &str,
+    validate_only: bool,
+    edit: impl Fn(Inherited, &TopicRecord) -> Result<Configs, Refusal> + Sync,
+) -> Result<(), Refusal> {
+    if resource_type != TOPIC_RESOURCE {
+        return Err(invalid_request("only the configs of topics can be changed"));
+    }
+    let (admin, info) =
+        read_topic(cx, name, Permission::TopicPolicy(PolicyOperation::Write(ALL_POLICIES))).await?;
+    let inherited = inherited(cx, &admin);
+    let change = |record: &mut TopicRecord| {
+        edit(inherited, record).and_then(|configs| inherited.write(record, configs))
+    };
+    if validate_only {
+        return change(&mut TopicRecord::clone(&info.record));
+    }
+    let store = async {
+        require_level(&admin).await?;
+        let mut outcome = Ok(());
+        // A refused change leaves the record as it is, so nothing is written.
+        let update = |record: &mut TopicRecord| {
+            outcome = change(record);
+            Ok(())
+        };
+        admin.namespaces().update_topic_record(&info.topic, update).await?;
+        outcome
+    };
+    audited(cx, format!("AlterConfigs {}", info.topic), store).await
+}

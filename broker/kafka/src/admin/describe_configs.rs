@@ -1,0 +1,154 @@
+//! DescribeConfigs, for topics and brokers.
+
+use super::{ITEMS_MAX, TOPIC_RESOURCE, check_count, inherited, invalid_request, read_topic};
+use crate::configs::{Configs, DEFINITIONS, Inherited, Kind};
+use crate::connection::{IDLE_TIMEOUT, frame_max};
+use crate::context::Context;
+use crate::refusal::Refusal;
+use geminga_broker_core::auth::{NamespaceOperation, Permission, Resource, TopicOperation};
+use geminga_broker_core::namespace::TopicRecord;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::describe_configs_response::{
+    DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
+};
+use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
+use kafka_protocol::protocol::StrBytes;
+
+const BROKER_RESOURCE: i8 = 4;
+const SOURCE_TOPIC: i8 = 1;
+const SOURCE_STATIC_BROKER: i8 = 4;
+const SOURCE_DEFAULT: i8 = 5;
+
+/// Topic configs, and the broker configs that show their defaults.
+const TOPIC_DEFAULTS: &[(&str, &str)] = &[
+    ("cleanup.policy", "log.cleanup.policy"),
+    ("compression.type", "compression.type"),
+    ("max.message.bytes", "message.max.bytes"),
+    ("message.timestamp.type", "log.message.timestamp.type"),
+    ("min.insync.replicas", "min.insync.replicas"),
+    ("retention.bytes", "log.retention.bytes"),
+    ("retention.ms", "log.retention.ms"),
+    ("segment.bytes", "log.segment.bytes"),
+];
+
+pub(super) struct Described {
+    pub(super) name: &'static str,
+    pub(super) value: String,
+    pub(super) source: i8,
+    kind: Kind,
+    documentation: Option<&'static str>,
+}
+
+pub(crate) async fn describe_configs(
+    cx: &Context,
+    request: DescribeConfigsRequest,
+) -> DescribeConfigsResponse {
+    let (mut response, within_limit) =
+        (DescribeConfigsResponse::default(), check_count(request.resources.len(), ITEMS_MAX));
+    for resource in &request.resources {
+        let configs = match within_limit.clone() {
+            Ok(()) => describe(cx, resource).await,
+            Err(refusal) => Err(refusal),
+        };
+        let mut result = DescribeConfigsResult::default()
+            .with_resource_type(resource.resource_type)
+            .with_resource_name(resource.resource_name.clone());
+        (result.error_code, result.error_message) = Refusal::fields(&configs);
+        let keys = resource.configuration_keys.as_deref().unwrap_or_default();
+        let wanted = configs
+            .into_iter()
+            .flatten()
+            .filter(|it| keys.is_empty() || keys.iter().any(|key| key == it.name));
+        result.configs = wanted
+            .map(|it| encode(it, &request).with_read_only(resource.resource_type != TOPIC_RESOURCE))
+            .collect();
+        response.results.push(result);
+    }
+    response
+}
+
+fn encode(config: Described, request: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
+    let value = Some(StrBytes::from(config.value));
+    let synonym = || {
+        DescribeConfigsSynonym::default()
+            .with_name(config.name.into())
+            .with_value(value.clone())
+            .with_source(config.source)
+    };
+    DescribeConfigsResourceResult::default()
+        .with_synonyms(request.include_synonyms.then(synonym).into_iter().collect())
+        .with_name(config.name.into())
+        .with_value(value)
+        .with_config_source(config.source)
+        .with_config_type(config.kind.code())
+        .with_documentation(config.documentation.filter(|_| request.include_documentation).map(Into::into))
+}
+
+async fn describe(cx: &Context, resource: &DescribeConfigsResource) -> Result<Vec<Described>, Refusal> {
+    let own_id = cx.ports.nodes.own().id;
+    match (resource.resource_type, resource.resource_name.as_str()) {
+        (TOPIC_RESOURCE, name) => {
+            let (admin, info) = read_topic(cx, name, Permission::Topic(TopicOperation::GetMetadata)).await?;
+            Ok(topic_configs(inherited(cx, &admin), &info.record))
+        }
+        // The empty name stands for the dynamic defaults of all brokers, and there are none.
+        (BROKER_RESOURCE, "") => Ok(Vec::new()),
+        (BROKER_RESOURCE, id) if id.parse() == Ok(own_id) => broker_configs(cx),
+        (BROKER_RESOURCE, id) => Err(invalid_request(format!("this is broker {own_id}, not {id}"))),
+        _ => Err(invalid_request("only topics and brokers have configs")),
+    }
+}
+
+pub(super) fn topic_configs(inherited: Inherited, record: &TopicRecord) -> Vec<Described> {
+    let mut set = inherited.read(record);
+    let described = DEFINITIONS.iter().map(|config| {
+        let (value, source) = match set.remove(config.name) {
+            Some(value) => (value, SOURCE_TOPIC),
+            None => (inherited.default_of(record, config), SOURCE_DEFAULT),
+        };
+        Described {
+            name: config.name,
+            value,
+            source,
+            kind: config.kind,
+            documentation: Some(config.documentation()),
+        }
+    });
+    described.collect()
+}
+
+/// The limits of this broker and, for a client with a grant on its namespace, the defaults of new topics there.
+fn broker_configs(cx: &Context) -> Result<Vec<Described>, Refusal> {
+    let admin = cx.session.admin(Permission::Authenticated, &Resource::Cluster)?;
+    let (config, node) = (cx.shared.core.config(), cx.ports.nodes.own());
+    let ports = [("PLAINTEXT", &node.endpoints.plain), ("SSL", &node.endpoints.tls)];
+    let listeners: Vec<_> =
+        ports.iter().filter_map(|(name, port)| Some(format!("{name}://{}", port.as_ref()?))).collect();
+    let mut values = vec![
+        ("advertised.listeners", Kind::List(&[]), listeners.join(",")),
+        ("broker.id", Kind::Int(0), node.id.to_string()),
+        ("connections.max.idle.ms", Kind::Long(0), IDLE_TIMEOUT.as_millis().to_string()),
+        ("default.replication.factor", Kind::Int(1), "1".to_owned()),
+        ("delete.topic.enable", Kind::Boolean, "true".to_owned()),
+        ("node.id", Kind::Int(0), node.id.to_string()),
+        ("socket.request.max.bytes", Kind::Int(1), frame_max(config).to_string()),
+        ("transaction.max.timeout.ms", Kind::Int(1), config.transaction_timeout_max_ms.to_string()),
+    ];
+    if cx.session.allows(Permission::Namespace(NamespaceOperation::GetTopics), &cx.namespace_resource()) {
+        let (rule, inherited) = (admin.namespaces().auto_creation(&cx.namespace)?, inherited(cx, &admin));
+        values.push(("auto.create.topics.enable", Kind::Boolean, rule.allowed.to_string()));
+        values.push(("num.partitions", Kind::Int(1), rule.partitions.unwrap_or(1).to_string()));
+        for default in topic_configs(inherited, &inherited.new_record(Configs::new())?) {
+            let names = TOPIC_DEFAULTS.iter().find(|(name, _)| *name == default.name);
+            values.extend(names.map(|(_, name)| (*name, default.kind, default.value)));
+        }
+    }
+    let describe = |(name, kind, value)| Described {
+        name,
+        value,
+        source: SOURCE_STATIC_BROKER,
+        kind,
+        documentation: None,
+    };
+    Ok(values.into_iter().map(describe).collect())
+}

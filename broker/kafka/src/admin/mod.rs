@@ -1,0 +1,90 @@
+//! Administration of topics, configs and ACLs, with the permissions and the audit log of the REST API.
+
+mod acl_grants;
+mod acls;
+mod alter_configs;
+mod create_topics;
+mod describe_configs;
+mod topic_changes;
+
+pub(crate) use acls::{create_acls, delete_acls, describe_acls};
+pub(crate) use alter_configs::{alter_configs, alter_incrementally};
+pub(crate) use create_topics::{auto_create, create_topics};
+pub(crate) use describe_configs::describe_configs;
+pub use topic_changes::{ChangeResult, TopicChanges};
+pub(crate) use topic_changes::{create_partitions, delete_topics};
+
+use crate::catalog::{TopicInfo, topic_name};
+use crate::configs::Inherited;
+use crate::context::Context;
+use crate::refusal::Refusal;
+use geminga_broker_core::auth::{Permission, Resource};
+use geminga_broker_core::session::Admin;
+use geminga_common::metadata::cluster_level::Level;
+use kafka_protocol::ResponseError;
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::Arc;
+
+/// The most topics or resources in one request. Each costs metadata calls, and kilobytes in the response.
+const ITEMS_MAX: usize = 10_000;
+const TOPIC_RESOURCE: i8 = 2;
+
+fn invalid_request(message: impl ToString) -> Refusal {
+    Refusal::new(ResponseError::InvalidRequest, message)
+}
+
+fn check_count(items: usize, max: usize) -> Result<(), Refusal> {
+    if items > max {
+        Err(invalid_request(format!("the request has {items} items; the limit is {max}")))
+    } else {
+        Ok(())
+    }
+}
+
+/// The distinct items of a request. An item is refused if it is repeated, or if there are too many.
+fn distinct<T, K: Eq + Hash>(items: &[T], key: impl Fn(&T) -> K) -> Vec<(&T, Result<(), Refusal>)> {
+    let (mut counts, within_limit) = (HashMap::<K, usize>::new(), check_count(items.len(), ITEMS_MAX));
+    items.iter().for_each(|item| *counts.entry(key(item)).or_default() += 1);
+    let check = |item| match counts.remove(&key(item))? {
+        1 => Some((item, within_limit.clone())),
+        _ => Some((item, Err(invalid_request("the request names it more than once")))),
+    };
+    items.iter().filter_map(check).collect()
+}
+
+/// Checks a permission on a topic, and then reads the topic from the metadata store.
+async fn read_topic(
+    cx: &Context,
+    name: &str,
+    permission: Permission,
+) -> Result<(Admin, Arc<TopicInfo>), Refusal> {
+    let topic = topic_name(&cx.namespace, name)?;
+    let admin = cx.session.admin(permission, &Resource::Topic(topic.clone()))?;
+    Ok((admin, cx.shared.catalog.read(&topic).await?.ok_or(ResponseError::UnknownTopicOrPartition)?))
+}
+
+fn inherited(cx: &Context, admin: &Admin) -> Inherited {
+    let retention =
+        admin.namespaces().policies(&cx.namespace).and_then(|policies| policies.retention_policies);
+    Inherited::new(retention, admin.max_message_size())
+}
+
+/// Older brokers would drop topic ids and configs when they rewrite a record.
+async fn require_level(admin: &Admin) -> Result<(), Refusal> {
+    Ok(admin.require_level(Level::KAFKA, "the Kafka protocol").await?)
+}
+
+/// Runs an authorized change and records it in the audit log.
+async fn audited<T>(
+    cx: &Context,
+    request: String,
+    change: impl Future<Output = Result<T, Refusal>>,
+) -> Result<T, Refusal> {
+    let mut record = cx.session.audit(format!("Kafka {request}"));
+    let result = change.await;
+    if let Some(record) = &mut record {
+        record.status = Some(Refusal::status(&result));
+    }
+    result
+}

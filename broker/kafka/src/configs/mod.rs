@@ -1,0 +1,7 @@
+//! Kafka's topic configs, and the topic policies that enforce them.
+
+mod definitions;
+mod policies;
+
+pub(crate) use definitions::{DEFINITIONS, Kind, definition, items};
+pub(crate) use policies::{Configs, Inherited, TopicSettings};

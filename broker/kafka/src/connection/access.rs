@@ -1,0 +1,217 @@
+//! Authenticates a connection, and ends it when its credentials no longer hold.
+//!
+//! SASL is optional on every port. A client that skips it is authenticated by its certificate, or as the anonymous
+//! role. Grants need no monitoring, because every request checks them.
+
+use super::End;
+use super::sasl::{MECHANISMS, Mechanism, Presented};
+use crate::context::Context;
+use geminga_broker_core::Core;
+use geminga_broker_core::auth::{AuthError, Credentials, Principal};
+use geminga_broker_core::session::LoginRequest;
+use geminga_common::connections::ConnectionPermit;
+use geminga_common::tls::PeerCertificate;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::{
+    SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
+};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The longest sleep before the expiry time is compared with the wall clock again, which may have been set.
+const EXPIRY_CHECK_MAX: Duration = Duration::from_secs(60);
+
+/// A response, and whether the connection ends after it.
+type Answer<T> = (T, Result<(), End>);
+
+/// The credentials with which a connection last authenticated.
+#[derive(Clone)]
+pub(super) struct Verified {
+    request: LoginRequest,
+    expires_ms: Option<u64>,
+    /// The value of `Core::access_changes` before they were verified.
+    keys_version: u64,
+}
+
+/// A SASL exchange after its handshake.
+#[derive(Clone, Copy)]
+struct Exchange {
+    mechanism: Mechanism,
+    /// After a handshake of version 0, the token comes without a request header.
+    is_bare: bool,
+}
+
+pub(super) struct Access<'a> {
+    certificate: Option<PeerCertificate>,
+    permit: &'a ConnectionPermit,
+    verified: watch::Sender<Option<Verified>>,
+    exchange: Option<Exchange>,
+    /// The role and the namespace can no longer change.
+    is_established: bool,
+}
+
+impl<'a> Access<'a> {
+    /// The receiver is for [`monitor`].
+    pub(super) fn new(
+        certificate: Option<PeerCertificate>,
+        permit: &'a ConnectionPermit,
+    ) -> (Self, watch::Receiver<Option<Verified>>) {
+        let (verified, receiver) = watch::channel(None);
+        (Self { certificate, permit, verified, exchange: None, is_established: false }, receiver)
+    }
+
+    pub(super) fn expects_bare_token(&self) -> bool {
+        self.exchange.is_some_and(|exchange| exchange.is_bare)
+    }
+
+    /// Fails unless the client may send ordinary requests.
+    pub(super) async fn require(&mut self, cx: &mut Context) -> Result<(), End> {
+        if self.exchange.is_some() {
+            return Err(End::Violation("a request interrupted the SASL exchange"));
+        }
+        if !self.is_established {
+            self.log_in_without_sasl(cx).await?;
+            self.is_established = true;
+        }
+        Ok(())
+    }
+
+    /// Ends the handshake timeout of a client that needs no SASL, because it may stay idle after ApiVersions.
+    pub(super) async fn try_without_sasl(&mut self, cx: &mut Context) {
+        if !self.is_established && (self.certificate.is_some() || cx.shared.core.access_changes().is_none()) {
+            let _sasl_may_follow = self.log_in_without_sasl(cx).await;
+        }
+    }
+
+    async fn log_in_without_sasl(&mut self, cx: &mut Context) -> Result<(), AuthError> {
+        let credentials = self.certificate.clone().map_or(Credentials::None, Credentials::Certificate);
+        self.log_in(cx, Presented { credentials, namespace: None, role: None }).await.map(drop)
+    }
+
+    pub(super) fn handshake(
+        &mut self,
+        request: &SaslHandshakeRequest,
+        version: i16,
+    ) -> Answer<SaslHandshakeResponse> {
+        let response = SaslHandshakeResponse::default()
+            .with_mechanisms(MECHANISMS.iter().map(|(name, _)| (*name).into()).collect());
+        let (error, reason) = match MECHANISMS.iter().find(|(name, _)| *name == request.mechanism.as_str()) {
+            _ if self.exchange.is_some() => (ResponseError::IllegalSaslState, "repeated SASL handshake"),
+            None => (ResponseError::UnsupportedSaslMechanism, "unsupported SASL mechanism"),
+            Some(&(_, mechanism)) => {
+                self.exchange = Some(Exchange { mechanism, is_bare: version == 0 });
+                return (response, Ok(()));
+            }
+        };
+        (response.with_error_code(error.code()), Err(End::Violation(reason)))
+    }
+
+    pub(super) async fn authenticate(
+        &mut self,
+        cx: &mut Context,
+        request: SaslAuthenticateRequest,
+    ) -> Result<Answer<SaslAuthenticateResponse>, End> {
+        let response = SaslAuthenticateResponse::default().with_error_message(None);
+        let (error, end) = match self.finish_exchange(cx, &request.auth_bytes).await {
+            Ok(expires_ms) => {
+                let now_ms = cx.shared.core.clock().wall_ms();
+                // Java converts the lifetime to nanoseconds, so a distant expiry must not overflow there.
+                let lifetime = expires_ms.map_or(0, |at| at.saturating_sub(now_ms).clamp(1, i32::MAX as u64));
+                return Ok((response.with_session_lifetime_ms(lifetime as i64), Ok(())));
+            }
+            // Clients give up after an authentication error, but retry after a disconnect.
+            Err(end @ End::Unauthenticated(AuthError::Unavailable(_))) => return Err(end),
+            Err(end @ End::Unauthenticated(_)) => (ResponseError::SaslAuthenticationFailed, end),
+            Err(end) => (ResponseError::IllegalSaslState, end),
+        };
+        Ok((
+            response.with_error_code(error.code()).with_error_message(Some(end.to_string().into())),
+            Err(end),
+        ))
+    }
+
+    pub(super) async fn bare_token(&mut self, cx: &mut Context, message: &[u8]) -> Result<(), End> {
+        self.finish_exchange(cx, message).await.map(drop)
+    }
+
+    async fn finish_exchange(&mut self, cx: &mut Context, message: &[u8]) -> Result<Option<u64>, End> {
+        let exchange = self.exchange.take().ok_or(End::Violation("SaslAuthenticate without a handshake"))?;
+        let presented = match exchange.mechanism.parse(message) {
+            Ok(presented) => presented,
+            Err(reason) => {
+                let _audited =
+                    login_request(cx, Credentials::Malformed(reason)).authenticate(&cx.shared.core).await;
+                return Err(AuthError::Refused(reason).into());
+            }
+        };
+        let expires_ms = self.log_in(cx, presented).await?;
+        self.is_established = true;
+        Ok(expires_ms)
+    }
+
+    /// Verifies credentials, sets the connection's session, and returns when they expire.
+    async fn log_in(&mut self, cx: &mut Context, presented: Presented) -> Result<Option<u64>, AuthError> {
+        let keys_version = cx.shared.core.access_changes().map_or(0, |changes| *changes.borrow());
+        let request = login_request(cx, presented.credentials);
+        let login = request.authenticate(&cx.shared.core).await?;
+        let namespace = presented.namespace.unwrap_or_else(|| cx.ports.namespace.clone());
+        if let (Some(claimed), Principal::Role(role)) = (&presented.role, login.session.principal())
+            && claimed.as_str() != &**role
+        {
+            return Err(AuthError::Refused("the authorization identity is not the role of the credentials"));
+        }
+        if self.is_established
+            && (login.session.principal(), &namespace) != (cx.session.principal(), &cx.namespace)
+        {
+            return Err(AuthError::Refused("the role and namespace of an open connection cannot change"));
+        }
+        (cx.session, cx.namespace) = (login.session, namespace);
+        self.permit.set_active();
+        self.verified.send_replace(Some(Verified { request, expires_ms: login.expires_ms, keys_version }));
+        Ok(login.expires_ms)
+    }
+}
+
+fn login_request(cx: &Context, credentials: Credentials) -> LoginRequest {
+    LoginRequest { credentials, original_principal: None, client: cx.client.address().into() }
+}
+
+/// Fails when the client does not authenticate in time, or its latest credentials expire or are no longer accepted.
+pub(super) async fn monitor(
+    core: &Arc<Core>,
+    mut logins: watch::Receiver<Option<Verified>>,
+) -> Result<Infallible, End> {
+    loop {
+        let verified = logins.borrow_and_update().clone();
+        tokio::select! {
+            biased;
+            Ok(()) = logins.changed() => {}
+            lost = monitor_login(core, verified) => return lost,
+        }
+    }
+}
+
+async fn monitor_login(core: &Arc<Core>, verified: Option<Verified>) -> Result<Infallible, End> {
+    let Some(Verified { request, expires_ms, mut keys_version }) = verified else {
+        tokio::time::sleep(core.config().handshake_timeout()).await;
+        return Err(End::Timeout("the handshake"));
+    };
+    let Some(mut changes) = core.access_changes() else { return std::future::pending().await };
+    loop {
+        let version = *changes.borrow_and_update();
+        if std::mem::replace(&mut keys_version, version) != version {
+            request.authenticate(core).await?;
+        }
+        let left =
+            Duration::from_millis(expires_ms.unwrap_or(u64::MAX).saturating_sub(core.clock().wall_ms()));
+        if left.is_zero() {
+            return Err(AuthError::Refused("the credentials have expired").into());
+        }
+        tokio::select! {
+            () = tokio::time::sleep(left.min(EXPIRY_CHECK_MAX)) => {}
+            Ok(()) = changes.changed() => {}
+        }
+    }
+}

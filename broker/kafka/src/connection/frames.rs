@@ -1,0 +1,117 @@
+//! Reads size-prefixed frames.
+//!
+//! Each frame gets an allocation of exactly its size, because the entry cache keeps slices of it. Memory is reserved
+//! in proportion to the bytes that have arrived, whatever size the frame announces.
+
+use super::End;
+use bytes::{Buf as _, BufMut as _, Bytes};
+use geminga_common::budget::Budget;
+use geminga_common::tls::ReadHalf;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
+
+/// The read buffer starts small, and doubles whenever a read fills it.
+const BUFFER_MIN: usize = 1 << 10;
+const BUFFER_MAX: usize = 64 << 10;
+/// The first allocation for an incomplete frame, and the factor by which it grows.
+const FRAME_START: usize = 64 << 10;
+const FRAME_GROWTH: usize = 4;
+/// Each [`PROGRESS_BYTES`] of an incomplete frame must arrive within this time.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
+const PROGRESS_BYTES: usize = 512 << 10;
+
+pub(super) struct Frames {
+    socket: ReadHalf,
+    buffer: Vec<u8>,
+    /// Where the unconsumed bytes of `buffer` start.
+    start: usize,
+    /// The bytes of a frame that do not count against the budget of large frames.
+    uncounted: usize,
+}
+
+impl Frames {
+    pub(super) fn new(socket: ReadHalf, uncounted: usize) -> Self {
+        Self { socket, buffer: Vec::with_capacity(BUFFER_MIN), start: 0, uncounted }
+    }
+
+    fn buffered(&self) -> &[u8] {
+        &self.buffer[self.start..]
+    }
+
+    /// Reads until `wanted` bytes are buffered, at most [`BUFFER_MAX`]. Cancel-safe.
+    async fn fill(&mut self, wanted: usize) -> Result<(), End> {
+        while self.buffered().len() < wanted {
+            let (filled, capacity) = (self.buffer.len(), self.buffer.capacity());
+            self.buffer.drain(..std::mem::take(&mut self.start));
+            if filled == capacity && capacity < BUFFER_MAX {
+                self.buffer.reserve_exact(2 * capacity - self.buffer.len());
+            }
+            if self.socket.read_buf(&mut self.buffer).await? == 0 {
+                return Err(End::ClosedByPeer);
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the next frame, and returns its size and its first two bytes, which are a request's API key.
+    pub(super) async fn peek(&mut self, max: usize) -> Result<(usize, i16), End> {
+        self.fill(4).await?;
+        let size = self.buffered().get_u32() as usize;
+        if size > max {
+            return Err(End::FrameSize { size, max });
+        }
+        if size < 2 {
+            return Err(End::Violation("a frame has no API key"));
+        }
+        self.fill(6).await?;
+        Ok((size, (&self.buffered()[4..]).get_i16()))
+    }
+
+    /// Reads the frame whose size [`Self::peek`] has returned.
+    pub(super) async fn take(&mut self, size: usize, budget: &Budget) -> Result<Bytes, End> {
+        let capacity_after = |received: usize| size.min(FRAME_START.max(FRAME_GROWTH * received));
+        self.start += 4;
+        let received = size.min(self.buffered().len());
+        let (mut frame, mut permits) = (Vec::with_capacity(capacity_after(received)), Vec::new());
+        frame.extend_from_slice(&self.buffered()[..received]);
+        self.start += received;
+        while frame.len() < size {
+            if frame.len() == frame.capacity() {
+                frame.reserve_exact(capacity_after(frame.len()) - frame.len());
+            }
+            let step = PROGRESS_BYTES.min(size.min(frame.capacity()) - frame.len());
+            if frame.len() > self.uncounted {
+                // Waiting could deadlock with other incomplete frames. The client reconnects and retries.
+                permits.push(budget.try_take(step as u64).ok_or(End::Memory)?);
+            }
+            let read = tokio::time::timeout(PROGRESS_TIMEOUT, self.read_exactly(&mut frame, step));
+            read.await.map_err(|_| End::Timeout("the rest of a frame"))??;
+        }
+        Ok(frame.into())
+    }
+
+    async fn read_exactly(&mut self, frame: &mut Vec<u8>, bytes: usize) -> Result<(), End> {
+        let mut space = frame.limit(bytes);
+        while space.has_remaining_mut() {
+            if self.socket.read_buf(&mut space).await? == 0 {
+                return Err(End::ClosedByPeer);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `work` unless the client disconnects first. A disconnect behind a full buffer is not noticed.
+    pub(super) async fn while_open<T>(&mut self, work: impl Future<Output = T>) -> Result<T, End> {
+        tokio::select! {
+            biased;
+            output = work => Ok(output),
+            Err(end) = self.read_ahead() => Err(end),
+        }
+    }
+
+    async fn read_ahead(&mut self) -> Result<Infallible, End> {
+        self.fill(BUFFER_MAX).await?;
+        std::future::pending().await
+    }
+}

@@ -1,0 +1,159 @@
+//! Writes responses in request order.
+//!
+//! There is no writer task: the connection polls the queue whenever it waits for something else. Responses that
+//! become ready together leave in one vectored write.
+
+use super::End;
+use crate::produce::Produced;
+use crate::wire::{self, ResponseHeader};
+use bytes::{Buf as _, Bytes};
+use futures::future::BoxFuture;
+use geminga_common::tls::WriteHalf;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io::IoSlice;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use tokio::io::AsyncWrite as _;
+
+/// No request is read while this many produce requests are unanswered.
+const IN_FLIGHT_MAX: usize = 1024;
+/// No request is read while this many bytes are unwritten.
+const UNWRITTEN_MAX: usize = 64 << 10;
+/// Linux's limit on the slices of one write.
+const SLICES_MAX: usize = 1024;
+
+struct InFlight {
+    header: ResponseHeader,
+    version: i16,
+    produced: BoxFuture<'static, Produced>,
+}
+
+pub(super) struct Responses {
+    socket: WriteHalf,
+    in_flight: VecDeque<InFlight>,
+    unwritten: VecDeque<Bytes>,
+    unwritten_bytes: usize,
+    needs_flush: bool,
+}
+
+impl Responses {
+    pub(super) fn new(socket: WriteHalf) -> Self {
+        Self {
+            socket,
+            in_flight: VecDeque::new(),
+            unwritten: VecDeque::new(),
+            unwritten_bytes: 0,
+            needs_flush: false,
+        }
+    }
+
+    pub(super) fn push_produce(
+        &mut self,
+        header: ResponseHeader,
+        version: i16,
+        produced: BoxFuture<'static, Produced>,
+    ) {
+        self.in_flight.push_back(InFlight { header, version, produced });
+    }
+
+    /// Queues a response. No earlier produce request may be unanswered.
+    pub(super) fn push(&mut self, header: ResponseHeader, body: &[Bytes]) -> Result<(), End> {
+        self.push_bytes(header.encode(body.iter().map(Bytes::len).sum())?);
+        body.iter().filter(|part| !part.is_empty()).for_each(|part| self.push_bytes(part.clone()));
+        Ok(())
+    }
+
+    /// Queues the answer to a SASL token that came without a request header.
+    pub(super) fn push_empty_frame(&mut self) {
+        self.push_bytes(Bytes::from_static(&[0; 4]));
+    }
+
+    fn push_bytes(&mut self, bytes: Bytes) {
+        self.unwritten_bytes += bytes.len();
+        self.unwritten.push_back(bytes);
+    }
+
+    /// Runs `work`, and sends responses whenever it waits.
+    pub(super) async fn send_during<T>(&mut self, work: impl Future<Output = T>) -> Result<T, End> {
+        let mut work = pin!(work);
+        poll_fn(|task| {
+            if let Poll::Ready(output) = work.as_mut().poll(task) {
+                return Poll::Ready(Ok(output));
+            }
+            ready!(self.poll_send(task))?;
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Waits until all requests are answered and the responses are written.
+    pub(super) async fn flush(&mut self) -> Result<(), End> {
+        poll_fn(|task| self.poll_send(task)).await
+    }
+
+    /// Waits until another request may be read.
+    pub(super) async fn wait_for_capacity(&mut self) -> Result<(), End> {
+        poll_fn(|task| {
+            // Finished requests are collected before each new one, so that their responses count as unwritten.
+            self.collect(task)?;
+            if self.is_full() && self.poll_send(task)?.is_pending() && self.is_full() {
+                return Poll::Pending;
+            }
+            Poll::Ready(Ok(()))
+        })
+        .await
+    }
+
+    fn is_full(&self) -> bool {
+        self.in_flight.len() >= IN_FLIGHT_MAX || self.unwritten_bytes >= UNWRITTEN_MAX
+    }
+
+    /// Encodes the responses to the finished produce requests at the front of the queue.
+    fn collect(&mut self, task: &mut Context<'_>) -> Result<(), End> {
+        while let Some(first) = self.in_flight.front_mut()
+            && let Poll::Ready(produced) = first.produced.as_mut().poll(task)
+        {
+            let (header, version) = (first.header, first.version);
+            self.in_flight.pop_front();
+            let body = match produced {
+                Produced::Respond(response) => wire::encode(&response, version).map_err(End::from),
+                Produced::Silent => continue,
+                Produced::Disconnect => Err(End::ProduceFailed),
+            };
+            // No later response may follow a missing one.
+            body.and_then(|body| self.push(header, &[body])).inspect_err(|_| self.in_flight.clear())?;
+        }
+        Ok(())
+    }
+
+    /// Ready when nothing is left to send.
+    fn poll_send(&mut self, task: &mut Context<'_>) -> Poll<Result<(), End>> {
+        self.collect(task)?;
+        while !self.unwritten.is_empty() {
+            let slices: Vec<_> =
+                self.unwritten.iter().take(SLICES_MAX).map(|part| IoSlice::new(part)).collect();
+            match ready!(Pin::new(&mut self.socket).poll_write_vectored(task, &slices))? {
+                0 => return Poll::Ready(Err(End::ClosedByPeer)),
+                written => self.advance(written),
+            }
+        }
+        if self.needs_flush {
+            ready!(Pin::new(&mut self.socket).poll_flush(task))?;
+            self.needs_flush = false;
+        }
+        if self.in_flight.is_empty() { Poll::Ready(Ok(())) } else { Poll::Pending }
+    }
+
+    fn advance(&mut self, mut written: usize) {
+        self.needs_flush = true;
+        self.unwritten_bytes -= written;
+        while let Some(first) = self.unwritten.front_mut() {
+            if written < first.len() {
+                return first.advance(written);
+            }
+            written -= first.len();
+            self.unwritten.pop_front();
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! What request handlers work with, and their permission checks.
+
+use crate::admin::TopicChanges;
+use crate::catalog::{Catalog, TopicInfo, topic_name};
+use crate::groups::Groups;
+use crate::metrics::Metrics;
+use crate::transactions::Transactions;
+use geminga_broker_core::auth::{NamespaceOperation, Permission, Resource, TopicOperation};
+use geminga_broker_core::topic::Client;
+use geminga_broker_core::topology::Nodes;
+use geminga_broker_core::{Core, Session};
+use geminga_common::budget::Budget;
+use geminga_common::low_priority::LowPriorityPool;
+use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
+use kafka_protocol::ResponseError;
+use kafka_protocol::protocol::StrBytes;
+use std::sync::Arc;
+use uuid::Uuid;
+
+const USE_GROUP: Permission = Permission::Namespace(NamespaceOperation::ConsumeAny);
+
+/// The parts that run on every broker, even without a Kafka port.
+pub(crate) struct Shared {
+    pub(crate) core: Arc<Core>,
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) transactions: Transactions,
+    pub(crate) background: LowPriorityPool,
+}
+
+/// The state that the connections of a broker's Kafka ports share.
+pub(crate) struct Ports {
+    pub(crate) nodes: Nodes,
+    /// The namespace of clients that name none.
+    pub(crate) namespace: NamespaceName,
+    pub(crate) topic_changes: Box<dyn TopicChanges>,
+    /// The memory of partly received frames, beyond the size of one message each.
+    pub(crate) large_frames: Budget,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+/// The context of one request. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Context {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) ports: Arc<Ports>,
+    pub(crate) session: Session,
+    pub(crate) namespace: NamespaceName,
+    pub(crate) client: Arc<dyn Client>,
+    pub(crate) client_id: StrBytes,
+    pub(crate) is_tls: bool,
+    /// The request's API version.
+    pub(crate) version: i16,
+}
+
+impl Context {
+    /// Checks that the client may use a consumer group. The rules for the subscription of that name apply.
+    pub(crate) fn check_group(&self, group: &str) -> Result<(), ResponseError> {
+        self.session
+            .check(USE_GROUP, &self.group_resource(group))
+            .map_err(|_| ResponseError::GroupAuthorizationFailed)
+    }
+
+    /// Like [`Self::check_group`], for filtering lists. A refusal is not logged.
+    pub(crate) fn allows_group(&self, group: &str) -> bool {
+        self.session.allows(USE_GROUP, &self.group_resource(group))
+    }
+
+    /// A name that no subscription can have needs access to all subscriptions.
+    fn group_resource(&self, group: &str) -> Resource {
+        match SubscriptionName::parse(group) {
+            Ok(name) => Resource::NamespaceSubscription(self.namespace.clone(), name),
+            Err(_) => self.namespace_resource(),
+        }
+    }
+
+    pub(crate) fn namespace_resource(&self) -> Resource {
+        Resource::Namespace(self.namespace.clone())
+    }
+
+    /// Checks that the client may produce to at least one topic of the namespace.
+    pub(crate) fn check_producer(&self) -> Result<(), ResponseError> {
+        let checked = self
+            .session
+            .check(Permission::Namespace(NamespaceOperation::ProduceAny), &self.namespace_resource());
+        checked.map_err(|_| ResponseError::TransactionalIdAuthorizationFailed)
+    }
+
+    pub(crate) fn check_topic(
+        &self,
+        operation: TopicOperation,
+        topic: &TopicName,
+    ) -> Result<(), ResponseError> {
+        let checked = self.session.check(Permission::Topic(operation), &Resource::Topic(topic.clone()));
+        checked.map_err(|_| ResponseError::TopicAuthorizationFailed)
+    }
+
+    /// Like [`Self::check_topic`], for filtering lists. A refusal is not logged.
+    pub(crate) fn allows_topic(&self, operation: TopicOperation, topic: &TopicName) -> bool {
+        self.session.allows(Permission::Topic(operation), &Resource::Topic(topic.clone()))
+    }
+
+    /// Finds a topic that the client may look up. Other clients do not learn whether it exists.
+    pub(crate) async fn topic(&self, name: &str) -> Result<Arc<TopicInfo>, ResponseError> {
+        if let Some(info) = self.shared.catalog.cached(&self.namespace, name) {
+            return self.check_topic(TopicOperation::Lookup, &info.topic).map(|()| info);
+        }
+        let topic = topic_name(&self.namespace, name).map_err(|_| ResponseError::UnknownTopicOrPartition)?;
+        self.check_topic(TopicOperation::Lookup, &topic)?;
+        self.shared.catalog.get(&self.namespace, name).await
+    }
+
+    pub(crate) async fn topic_by_id(&self, id: Uuid) -> Result<Arc<TopicInfo>, ResponseError> {
+        let info = self.shared.catalog.by_id(&self.namespace, id).await?;
+        self.check_topic(TopicOperation::Lookup, &info.topic).map(|()| info)
+    }
+}

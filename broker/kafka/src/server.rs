@@ -1,0 +1,99 @@
+//! Starts the coordinators, and accepts clients on the Kafka ports.
+
+use crate::admin::TopicChanges;
+use crate::catalog::Catalog;
+use crate::connection;
+use crate::context::{Ports, Shared};
+use crate::groups::Groups;
+use crate::metrics::Metrics;
+use crate::transactions::Transactions;
+use geminga_broker_core::Core;
+use geminga_broker_core::topology::{Endpoints, Nodes};
+use geminga_common::budget::Budget;
+use geminga_common::connections::ConnectionLimiter;
+use geminga_common::listener::Listener;
+use geminga_common::low_priority::LowPriorityPool;
+use geminga_common::names::NamespaceName;
+use geminga_common::tasks::OnFailure;
+use std::sync::Arc;
+
+/// A broker's bound Kafka ports.
+pub struct KafkaListeners {
+    /// The ports, with or without TLS.
+    pub sockets: Vec<Listener>,
+    /// The addresses under which clients reach them.
+    pub endpoints: Endpoints,
+    /// The namespace of clients that name none.
+    pub namespace: NamespaceName,
+}
+
+/// Serves clients of the Kafka protocol. Cheap to clone.
+#[derive(Clone)]
+pub struct KafkaServer {
+    pub(crate) shared: Arc<Shared>,
+}
+
+impl KafkaServer {
+    /// Installs the group and transaction coordinators, which every broker needs even without a Kafka port.
+    #[must_use]
+    pub fn start(core: &Arc<Core>, background: LowPriorityPool) -> Self {
+        let catalog = Arc::new(Catalog::new(core.clone()));
+        let groups = Groups::start(core, catalog.clone());
+        let transactions = Transactions::start(core, groups.clone());
+        Self { shared: Arc::new(Shared { core: core.clone(), catalog, groups, transactions, background }) }
+    }
+
+    /// Announces the ports to the other brokers, and accepts clients until the broker's tasks are stopped.
+    pub async fn serve(
+        self,
+        listeners: KafkaListeners,
+        limiter: Arc<ConnectionLimiter>,
+        topic_changes: Box<dyn TopicChanges>,
+    ) {
+        let (core, KafkaListeners { sockets, endpoints, namespace }) = (&self.shared.core, listeners);
+        let serve = async {
+            let ports = self.ports(endpoints, namespace, topic_changes).await;
+            let _registration = ports.metrics.register(&core.config().cluster);
+            let accepting: Vec<_> =
+                sockets.iter().map(|socket| self.accept(socket, &limiter, &ports)).collect();
+            futures::future::join_all(accepting).await;
+        };
+        core.tasks().token().run_until_cancelled(serve).await;
+    }
+
+    pub(crate) async fn ports(
+        &self,
+        endpoints: Endpoints,
+        namespace: NamespaceName,
+        topic_changes: Box<dyn TopicChanges>,
+    ) -> Arc<Ports> {
+        let nodes = Nodes::join(&self.shared.core, endpoints).await;
+        let large_frames = Budget::new(2 * connection::frame_max(self.shared.core.config()) as u64);
+        Arc::new(Ports { nodes, namespace, topic_changes, large_frames, metrics: Metrics::new() })
+    }
+
+    async fn accept(&self, listener: &Listener, limiter: &Arc<ConnectionLimiter>, ports: &Arc<Ports>) {
+        let core = &self.shared.core;
+        loop {
+            let (socket, address, permit) = limiter.accept(&listener.socket, &**core.clock()).await;
+            let (shared, ports, transport) = (self.shared.clone(), ports.clone(), listener.transport.clone());
+            // A child token has its own lock, so connections do not contend when they poll it.
+            let stop = core.tasks().token().child_token();
+            core.tasks().spawn(format!("kafka connection {address}"), OnFailure::Log, async move {
+                let serve = async {
+                    // Boxed, so that the state of a TLS handshake does not enlarge every connection's task.
+                    let opened = Box::pin(transport.open(socket, address, &**shared.core.clock())).await;
+                    if let Some(stream) = opened {
+                        Box::pin(connection::serve(shared, ports, stream, address, &permit)).await;
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => {}
+                    () = permit.evicted() => {}
+                    () = serve => {}
+                }
+            });
+        }
+    }
+}
