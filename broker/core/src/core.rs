@@ -55,6 +55,7 @@ pub struct Core {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) balancing: Arc<Balancing>,
     pub(crate) health: HealthCheck,
+    pub(crate) groups: crate::groups::Registry,
     /// `None` if authentication is off.
     pub(crate) gate: Option<Gate>,
     pub(crate) usage: Arc<UsageTracker>,
@@ -131,6 +132,7 @@ impl Core {
             schemas,
             cluster,
             health: HealthCheck::new(storage),
+            groups: Default::default(),
             gate,
             shutdown_request: CancellationToken::new(),
             peers,

@@ -14,6 +14,7 @@
 //! | [`schema`] | the schema registry |
 //! | [`transaction`], `transaction_router` | the state machines of transactions; the delivery of their requests |
 //! | [`table`] | durable keyed rows for the state of a protocol's clients |
+//! | [`groups`] | consumer groups and their lag, for administration |
 //! | [`replication`] | other clusters, and the interface of the protocol that copies messages to them |
 //! | [`topic_metadata`] | what is removed together with a topic |
 //! | `core` | assembles the parts; start and drain |
@@ -42,6 +43,7 @@ pub mod dispatch;
 mod error;
 pub mod filter;
 pub mod format;
+pub mod groups;
 mod health;
 pub mod iso_time;
 mod level;

@@ -8,6 +8,7 @@ use crate::cluster::Cluster;
 use crate::core::Core;
 use crate::error::TopicError;
 use crate::format::EntryFormats;
+use crate::groups::GroupAdmin;
 use crate::health::Unhealthy;
 use crate::namespace::ownership::{BundleOwner, Member};
 use crate::namespace::{Namespaces, NonPersistentRecords};
@@ -55,6 +56,12 @@ impl Admin {
     #[must_use]
     pub fn transactions(&self) -> TransactionAdmin<'_> {
         TransactionAdmin(&self.core.topics)
+    }
+
+    /// Consumer groups and their lag.
+    #[must_use]
+    pub fn groups(&self) -> GroupAdmin<'_> {
+        GroupAdmin(&self.core)
     }
 
     /// The schema registry.

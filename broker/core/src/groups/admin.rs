@@ -1,0 +1,137 @@
+//! Connects the REST API to the protocol that coordinates consumer groups.
+//!
+//! A query loads shards and assigns their bundles, so none is made in a cluster that never had a Kafka port.
+
+use super::status::{Deletion, GroupQuery, GroupStatus};
+use crate::core::Core;
+use crate::error::TopicError;
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use geminga_common::clock::Mono;
+use geminga_common::metadata::cluster_level::Level;
+use geminga_common::names::NamespaceName;
+use geminga_common::tasks::OnFailure;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+/// How long a broker relies on having read that the cluster has no Kafka port.
+const UNUSED_TTL: Duration = Duration::from_secs(30);
+/// The shortest time between two measurements of the local groups.
+const MEASUREMENT_TTL: Duration = Duration::from_secs(2);
+/// How long [`GroupAdmin::local`] waits for a new measurement.
+const MEASUREMENT_WAIT: Duration = Duration::from_millis(250);
+const NAMESPACE_CONCURRENCY: usize = 4;
+
+/// The groups that one broker coordinates.
+pub type LocalGroups = Arc<Vec<(NamespaceName, Vec<GroupStatus>)>>;
+
+/// A protocol's consumer groups. Callers are already authorized.
+pub trait GroupSource: Send + Sync {
+    /// Whether a coordinator runs on this broker.
+    fn is_active(&self) -> bool;
+
+    /// The selected groups on all brokers, by name. Fails if a coordinator does not answer.
+    fn query<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
+        query: GroupQuery,
+    ) -> BoxFuture<'a, Result<Vec<GroupStatus>, TopicError>>;
+
+    /// The groups that this broker coordinates, with their lag. Unavailable shards are left out.
+    fn local<'a>(&'a self, namespace: &'a NamespaceName) -> BoxFuture<'a, Vec<GroupStatus>>;
+
+    /// Deletes a group without members, on any broker.
+    fn delete<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
+        group: &'a str,
+    ) -> BoxFuture<'a, Result<Deletion, TopicError>>;
+}
+
+/// Installs the broker's source of groups. Only the first call has an effect.
+pub fn register(core: &Core, source: Weak<dyn GroupSource>) {
+    core.groups.source.get_or_init(|| source);
+}
+
+#[derive(Default)]
+pub(crate) struct Registry {
+    source: OnceLock<Weak<dyn GroupSource>>,
+    /// Whether the cluster can have groups, and the time until which that answer is used.
+    is_used: Mutex<(bool, Mono)>,
+    /// When the next measurement is due. Locked while one runs.
+    next_measurement: Arc<tokio::sync::Mutex<Mono>>,
+    measured: Mutex<LocalGroups>,
+}
+
+/// Unrestricted access to consumer groups; see [`crate::session::Admin`].
+#[derive(Clone, Copy)]
+pub struct GroupAdmin<'a>(pub(crate) &'a Arc<Core>);
+
+impl GroupAdmin<'_> {
+    /// `None` if the cluster cannot have groups.
+    async fn source(self) -> Result<Option<Arc<dyn GroupSource>>, TopicError> {
+        let (registry, topics, now) = (&self.0.groups, &self.0.topics, self.0.clock().mono());
+        let Some(source) = registry.source.get().and_then(Weak::upgrade) else { return Ok(None) };
+        let (mut is_used, valid_until) = *registry.is_used.lock();
+        is_used = is_used || source.is_active();
+        if !is_used && now >= valid_until {
+            let node_ids = topics.storage.metadata.get(&topics.storage.keys.kafka_node_ids()).await;
+            let had_port = node_ids.map_err(|error| TopicError::metadata(&error))?.is_some();
+            is_used = had_port && topics.context.level.refresh(Level::KAFKA).await?;
+            *registry.is_used.lock() = (is_used, now + UNUSED_TTL);
+        }
+        Ok(is_used.then_some(source))
+    }
+
+    /// Whether the cluster is known to offer consumer groups.
+    pub async fn are_offered(self) -> bool {
+        matches!(self.source().await, Ok(Some(_)))
+    }
+
+    /// The selected groups of a namespace, by name.
+    pub async fn query(
+        self,
+        namespace: &NamespaceName,
+        query: GroupQuery,
+    ) -> Result<Vec<GroupStatus>, TopicError> {
+        let Some(source) = self.source().await? else { return Ok(Vec::new()) };
+        source.query(namespace, query).await
+    }
+
+    /// Deletes a group without members, and its offsets.
+    pub async fn delete(self, namespace: &NamespaceName, group: &str) -> Result<Deletion, TopicError> {
+        let Some(source) = self.source().await? else { return Ok(Deletion::NotFound) };
+        source.delete(namespace, group).await
+    }
+
+    /// The groups that this broker coordinates. If measuring their lag is slow, this returns the previous
+    /// measurement, and the new one continues in the background.
+    pub async fn local(self) -> LocalGroups {
+        let registry = &self.0.groups;
+        let idle = registry.next_measurement.clone().try_lock_owned().ok();
+        if let Some(mut next) = idle.filter(|next| **next <= self.0.clock().mono()) {
+            let core = self.0.clone();
+            self.0.tasks().spawn("consumer group lag", OnFailure::Log, async move {
+                core.tasks().token().run_until_cancelled(GroupAdmin(&core).measure()).await;
+                *next = core.clock().mono() + MEASUREMENT_TTL;
+            });
+            drop(tokio::time::timeout(MEASUREMENT_WAIT, registry.next_measurement.lock()).await);
+        }
+        registry.measured.lock().clone()
+    }
+
+    async fn measure(self) {
+        let Ok(Some(source)) = self.source().await else { return };
+        let bundles = self.0.topics.bundles.ownership.bundles();
+        let namespaces: BTreeSet<_> = bundles.into_iter().map(|bundle| bundle.namespace).collect();
+        let source = &source;
+        let measurements = futures::stream::iter(namespaces).map(|namespace| async move {
+            let groups = source.local(&namespace).await;
+            (namespace, groups)
+        });
+        let measured = measurements.buffered(NAMESPACE_CONCURRENCY).collect().await;
+        *self.0.groups.measured.lock() = Arc::new(measured);
+    }
+}

@@ -1,0 +1,66 @@
+//! Resolves a subscription of the consumer protocol to the topics that the member may read.
+
+use super::access::{lookup_error, readable_topic};
+use crate::context::Context;
+use crate::groups::state::assignor::Topics;
+use crate::groups::state::limits::REGEX_BYTES_MAX;
+use crate::groups::state::rows::Subscription;
+use crate::groups::state::step::GroupResult;
+use geminga_broker_core::auth::TopicOperation;
+use kafka_protocol::ResponseError;
+use regex::bytes::{Regex, RegexBuilder};
+
+const COMPILED_BYTES_MAX: usize = 512 << 10;
+
+/// A named topic without permission is an error. A topic that only matches the regular expression is left out.
+pub(super) async fn resolve(cx: &Context, subscription: &Subscription) -> GroupResult<Topics> {
+    let mut topics = Topics::new();
+    if !subscription.regex.is_empty() {
+        let mut candidates = cx.shared.catalog.list(&cx.namespace).await.map_err(lookup_error)?;
+        candidates.retain(|info| cx.allows_topic(TopicOperation::Consume, &info.topic));
+        let pattern = subscription.regex.clone();
+        let matching = cx.shared.background.blocking(move || -> GroupResult<Topics> {
+            let regex = compile(&pattern).ok_or(ResponseError::InvalidRegularExpression)?;
+            Ok(candidates
+                .iter()
+                .filter(|it| regex.is_match(it.name.as_bytes()))
+                .map(|it| (it.id, it.partitions))
+                .collect())
+        });
+        topics = matching.await.map_err(|_| ResponseError::NotCoordinator)??;
+    }
+    for name in &subscription.names {
+        let info = match readable_topic(cx, name).await {
+            Err(ResponseError::UnknownTopicOrPartition) => continue,
+            found => found?,
+        };
+        topics.insert(info.id, info.partitions);
+    }
+    Ok(topics)
+}
+
+/// As in Kafka, the expression must match a whole name, and classes such as `\w` are ASCII.
+fn compile(pattern: &str) -> Option<Regex> {
+    let build =
+        |pattern: &str| RegexBuilder::new(pattern).unicode(false).size_limit(COMPILED_BYTES_MAX).build().ok();
+    // Unbalanced parentheses could pair with those that are added below.
+    if pattern.len() > REGEX_BYTES_MAX || build(pattern).is_none() {
+        return None;
+    }
+    build(&format!("^(?:{pattern})$"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expression_matches_whole_names_and_has_a_bounded_size() {
+        let regex = compile(r"a|ab|(^log-\w+)").unwrap();
+        let names = ["a", "ab", "log-1", "abc", "xa"];
+        assert_eq!(names.map(|it| regex.is_match(it.as_bytes())), [true, true, true, false, false]);
+        for invalid in ["[", "a)(b", "(a{1000}){1000}", &"a".repeat(REGEX_BYTES_MAX + 1)] {
+            assert!(compile(invalid).is_none(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! Runs the groups of one shard: it applies events, writes their changes, and releases answers when those are durable.
+//!
+//! Memory is ahead of storage while a write is in flight. An answer therefore waits for its group's last write,
+//! even if the request changed nothing.
+
+use super::state::group::{self, Group};
+use super::state::rows::{NamedPartition, OffsetRow};
+use super::state::step::{GroupResult, Reply, Step, Ticket};
+use crate::catalog::Catalog;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use geminga_broker_core::TopicError;
+use geminga_broker_core::table::{Rows, Shard};
+use geminga_broker_core::transaction::Outcome;
+use geminga_common::clock::Clock;
+use geminga_common::error::Code;
+use geminga_common::tasks::{OnFailure, TaskGroup};
+use kafka_protocol::ResponseError;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::sleep;
+
+const TICK: Duration = Duration::from_millis(200);
+const TRANSACTION_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+/// A void offset is deleted only at this age, because the catalog may not have seen a new topic yet.
+const VOID_OFFSET_AGE_MS: u64 = 10 * 60 * 1000;
+/// The most member ids in a shard that were given out and have not joined.
+const RESERVED_IDS_MAX: usize = 10_000;
+
+/// A queued write, which completes with whether it is durable. `None` if there is nothing to wait for.
+type Write = Option<Shared<BoxFuture<'static, bool>>>;
+
+struct Entry {
+    group: Group,
+    last_write: Write,
+}
+
+#[derive(Default)]
+struct State {
+    groups: BTreeMap<String, Entry>,
+    /// The groups that have members or reserved ids, and therefore timeouts.
+    active: BTreeSet<String>,
+    waiting: HashMap<Ticket, oneshot::Sender<(GroupResult<Reply>, Write)>>,
+    last_ticket: u64,
+    /// The last write of any group.
+    last_write: Write,
+    reserved_ids: usize,
+    has_ended: bool,
+}
+
+pub(super) struct GroupCoordinator {
+    pub(super) shard: Arc<Shard>,
+    pub(super) catalog: Arc<Catalog>,
+    clock: Arc<dyn Clock>,
+    state: Mutex<State>,
+    /// Notified when a group becomes active.
+    activated: Notify,
+}
+
+impl GroupCoordinator {
+    pub(super) fn start(
+        shard: Arc<Shard>,
+        rows: &Rows,
+        catalog: Arc<Catalog>,
+        clock: Arc<dyn Clock>,
+        tasks: &TaskGroup,
+    ) -> Result<Arc<Self>, TopicError> {
+        let groups = group::load(rows, clock.mono()).ok_or_else(|| {
+            TopicError::Persistence(Code::RECORD_UNREADABLE, format!("{:?} has a corrupt group", shard.id()))
+        })?;
+        let state = State {
+            active: groups.iter().filter(|it| it.1.has_members()).map(|it| it.0.clone()).collect(),
+            groups: groups
+                .into_iter()
+                .map(|(name, group)| (name, Entry { group, last_write: None }))
+                .collect(),
+            ..State::default()
+        };
+        let this =
+            Arc::new(Self { shard, catalog, clock, state: Mutex::new(state), activated: Notify::new() });
+        tasks.spawn("kafka group coordinator", OnFailure::Log, this.clone().maintain());
+        Ok(this)
+    }
+
+    fn apply<T>(
+        &self,
+        name: &str,
+        event: impl FnOnce(&mut Group, &mut Step<'_>) -> T,
+    ) -> GroupResult<(T, Write)> {
+        let state = &mut *self.state.lock();
+        if state.has_ended || !self.shard.is_live() {
+            return Err(ResponseError::NotCoordinator);
+        }
+        let is_full = self.shard.is_full() || state.reserved_ids >= RESERVED_IDS_MAX;
+        let (now, wall_ms) = (self.clock.mono(), self.clock.wall_ms());
+        let mut step = Step { group: name, now, wall_ms, is_full, ..Step::default() };
+        // The deletion of a missing group may still be in flight.
+        let missing = || Entry { group: Group::default(), last_write: state.last_write.clone() };
+        let Entry { group, last_write } = state.groups.entry(name.to_owned()).or_insert_with(missing);
+        let (reserved_before, epoch_before) = (group.reserved_ids(), group.row().epoch);
+        let result = event(group, &mut step);
+        state.reserved_ids = state.reserved_ids + group.reserved_ids() - reserved_before;
+        if group.row().epoch > epoch_before {
+            let namespace = &self.shard.id().namespace;
+            tracing::debug!(%namespace, group = ?name, generation = group.row().epoch, "consumer group rebalanced");
+        }
+        if !step.changes.is_empty() {
+            *last_write = Some(self.shard.write(step.changes).map(|it| it.is_ok()).boxed().shared());
+            state.last_write.clone_from(last_write);
+        }
+        let write = last_write.clone();
+        for (ticket, reply) in step.replies {
+            if let Some(request) = state.waiting.remove(&ticket) {
+                let _client_may_have_left = request.send((reply, write.clone()));
+            }
+        }
+        if !group.has_members() && group.reserved_ids() == 0 {
+            state.active.remove(name);
+            if !group.exists() {
+                state.groups.remove(name);
+            }
+        } else if !state.active.contains(name) {
+            state.active.insert(name.to_owned());
+            self.activated.notify_one();
+        }
+        Ok((result, write))
+    }
+
+    async fn durable(&self, write: Write) -> GroupResult {
+        let Some(write) = write else { return Ok(()) };
+        tokio::select! {
+            biased;
+            is_durable = write => if is_durable { Ok(()) } else { Err(ResponseError::NotCoordinator) },
+            () = self.shard.ended() => Err(ResponseError::NotCoordinator),
+        }
+    }
+
+    /// Applies an event, and returns its result when the group's state is durable. Safe to cancel.
+    pub(super) async fn run<T>(
+        &self,
+        name: &str,
+        event: impl FnOnce(&mut Group, &mut Step<'_>) -> GroupResult<T>,
+    ) -> GroupResult<T> {
+        let (result, write) = self.apply(name, event)?;
+        self.durable(write).await?;
+        result
+    }
+
+    /// Applies an event and does not wait. Its result must not grant anything that a crash could take back.
+    pub(super) fn run_now<T>(
+        &self,
+        name: &str,
+        event: impl FnOnce(&mut Group, &mut Step<'_>) -> GroupResult<T>,
+    ) -> GroupResult<T> {
+        self.apply(name, event)?.0
+    }
+
+    /// Applies an event that is answered through a ticket, and waits for that reply. Safe to cancel.
+    pub(super) async fn wait(
+        &self,
+        name: &str,
+        event: impl FnOnce(&mut Group, Ticket, &mut Step<'_>) -> GroupResult,
+    ) -> GroupResult<Reply> {
+        let (sender, receiver) = oneshot::channel();
+        let ticket = {
+            let mut state = self.state.lock();
+            state.last_ticket += 1;
+            let ticket = Ticket(state.last_ticket);
+            state.waiting.insert(ticket, sender);
+            ticket
+        };
+        self.apply(name, |group, step| {
+            if let Err(error) = event(group, ticket, step) {
+                step.fail(Some(ticket), error);
+            }
+        })?;
+        let (reply, write) = receiver.await.map_err(|_| ResponseError::NotCoordinator)?;
+        self.durable(write).await?;
+        reply
+    }
+
+    fn collect<T>(&self, read: impl Fn(&str, &Group) -> Option<T>) -> Vec<T> {
+        let state = self.state.lock();
+        state
+            .groups
+            .iter()
+            .filter(|it| it.1.group.exists())
+            .filter_map(|(name, it)| read(name, &it.group))
+            .collect()
+    }
+
+    /// Reads every group, and returns when all that was read is durable.
+    pub(super) async fn read_all<T>(&self, read: impl Fn(&str, &Group) -> Option<T>) -> GroupResult<Vec<T>> {
+        let result = self.collect(read);
+        let write = self.state.lock().last_write.clone();
+        self.durable(write).await?;
+        Ok(result)
+    }
+
+    async fn maintain(self: Arc<Self>) {
+        tokio::select! {
+            () = self.shard.ended() => {}
+            _ = self.apply_timeouts() => {}
+            _ = self.discard_late_offsets() => {}
+            _ = self.expire_offsets() => {}
+        }
+        let mut state = self.state.lock();
+        state.has_ended = true;
+        state.waiting.clear();
+    }
+
+    async fn apply_timeouts(&self) -> GroupResult {
+        loop {
+            let active = self.state.lock().active.clone();
+            if active.is_empty() {
+                self.activated.notified().await;
+            }
+            for name in active {
+                self.apply(&name, Group::tick)?;
+            }
+            sleep(TICK).await;
+        }
+    }
+
+    /// Discards offsets that arrived after their transaction had ended. They would stay unstable forever.
+    async fn discard_late_offsets(&self) -> GroupResult {
+        loop {
+            sleep(TRANSACTION_CHECK_INTERVAL).await;
+            let pending = self.collect(|name, group| {
+                let ids: Vec<_> = group.offsets.pending.keys().copied().collect();
+                (!ids.is_empty()).then(|| (name.to_owned(), ids))
+            });
+            for (name, ids) in pending {
+                for id in self.shard.finished_transactions(ids).await {
+                    self.apply(&name, |group, step| group.offsets.end_transaction(id, Outcome::Abort, step))?;
+                }
+            }
+        }
+    }
+
+    async fn expire_offsets(&self) -> GroupResult {
+        loop {
+            sleep(EXPIRY_INTERVAL).await;
+            let old_ms = self.clock.wall_ms().saturating_sub(VOID_OFFSET_AGE_MS);
+            let groups = self.collect(|name, group| {
+                let old = group.offsets.committed.iter().filter(|(_, row)| row.commit_ms < old_ms);
+                Some((name.to_owned(), old.map(|((topic, _), _)| topic.clone()).collect::<BTreeSet<_>>()))
+            });
+            for (name, topics) in groups {
+                let mut ids = BTreeMap::new();
+                for topic in topics {
+                    let id = self.catalog.get(&self.shard.id().namespace, &topic).await.map(|it| it.id);
+                    ids.insert(topic, id);
+                }
+                let is_void = |(topic, _): &NamedPartition, row: &OffsetRow| match ids.get(topic) {
+                    Some(Ok(id)) => row.commit_ms < old_ms && !row.is_for(*id),
+                    Some(Err(ResponseError::UnknownTopicOrPartition)) => row.commit_ms < old_ms,
+                    _ => false,
+                };
+                self.apply(&name, |group, step| {
+                    group.offsets.delete_where(is_void, step);
+                    group.expire(step);
+                })?;
+            }
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Reports the groups of a shard to administrators: members, offsets and lag.
+
+use super::coordinator::GroupCoordinator;
+use super::state::assignor::by_topic;
+use super::state::group::{Group, Membership};
+use super::state::payload;
+use super::state::rows::Identity;
+use super::state::step::GroupResult;
+use futures::StreamExt as _;
+use geminga_broker_core::TopicError;
+use geminga_broker_core::groups::{Detail, GroupMember, GroupPartition, GroupQuery, GroupStatus};
+use geminga_broker_core::table::Shard;
+use geminga_common::names::TopicName;
+use kafka_protocol::ResponseError;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::time::Duration;
+use uuid::Uuid;
+
+/// After this time, the lag of the remaining partitions is reported as unknown.
+const BOUNDS_TIMEOUT: Duration = Duration::from_secs(3);
+const BOUNDS_CONCURRENCY: usize = 16;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum TopicKey {
+    Name(String),
+    Id(Uuid),
+}
+
+/// A group's relation to a partition.
+enum Usage {
+    /// It is assigned to the member at this index.
+    Assigned(usize),
+    Committed {
+        topic_id: Uuid,
+        offset: u64,
+    },
+}
+
+/// A copy of a group whose topics are not looked up yet.
+struct Draft {
+    status: GroupStatus,
+    topics: BTreeMap<TopicKey, Vec<(i32, Usage)>>,
+}
+
+pub(super) async fn query(
+    coordinator: &GroupCoordinator,
+    query: &GroupQuery,
+) -> GroupResult<Vec<GroupStatus>> {
+    let drafts = coordinator.read_all(|name, group| {
+        query.group.as_ref().is_none_or(|only| only == name).then(|| Draft::new(name, group, query.detail))
+    });
+    let mut groups = Vec::new();
+    for draft in drafts.await? {
+        groups.push(draft.resolve(coordinator, query.topic.as_ref()).await?);
+    }
+    groups.retain(|group| query.topic.is_none() || !group.partitions.is_empty());
+    if query.detail == Detail::Lag {
+        add_lag(&coordinator.shard, &mut groups).await;
+    }
+    Ok(groups)
+}
+
+impl Draft {
+    fn new(name: &str, group: &Group, detail: Detail) -> Self {
+        let (group_type, assignor) = match &group.membership {
+            Membership::Classic(classic) => ("classic", classic.row.protocol.as_str()),
+            Membership::Consumer(consumer) => ("consumer", consumer.assignor().name()),
+        };
+        let status = GroupStatus {
+            name: name.to_owned(),
+            group_type: group_type.to_owned(),
+            protocol_type: group.row().protocol_type.clone(),
+            state: group.state(),
+            generation: group.row().epoch,
+            assignor: assignor.to_owned(),
+            ..GroupStatus::default()
+        };
+        let mut draft = Self { status, topics: BTreeMap::new() };
+        if detail != Detail::State {
+            draft.add_members(&group.membership);
+            for ((topic, index), row) in &group.offsets.committed {
+                if let (Ok(topic_id), Ok(offset)) = (Uuid::from_slice(&row.topic_id), row.offset.try_into()) {
+                    let usages = draft.topics.entry(TopicKey::Name(topic.clone())).or_default();
+                    usages.push((*index, Usage::Committed { topic_id, offset }));
+                }
+            }
+        }
+        draft
+    }
+
+    fn add_members(&mut self, membership: &Membership) {
+        match membership {
+            Membership::Classic(classic) => {
+                for member in classic.members.values() {
+                    let topics = payload::assigned_partitions(&member.row.assignment)
+                        .filter(|_| classic.row.protocol_type == payload::CONSUMER);
+                    let topics =
+                        topics.into_iter().flatten().map(|(name, it)| (TopicKey::Name(name.to_owned()), it));
+                    self.add_member(&member.row.identity, classic.waits_for(member), topics);
+                }
+            }
+            Membership::Consumer(consumer) => {
+                for member in consumer.members.values() {
+                    let topics = by_topic(&(&member.assigned | &member.revoking));
+                    let topics = topics.into_iter().map(|(id, it)| (TopicKey::Id(id), it));
+                    self.add_member(&member.identity, member.epochs.current != consumer.row.epoch, topics);
+                }
+            }
+        }
+    }
+
+    fn add_member(
+        &mut self,
+        identity: &Identity,
+        delays_rebalance: bool,
+        topics: impl Iterator<Item = (TopicKey, Vec<i32>)>,
+    ) {
+        let member = self.status.members.len();
+        for (topic, indexes) in topics {
+            self.topics
+                .entry(topic)
+                .or_default()
+                .extend(indexes.into_iter().map(|it| (it, Usage::Assigned(member))));
+        }
+        let Identity { id, instance_id, client_id, host } = identity.clone();
+        self.status.members.push(GroupMember { id, instance_id, client_id, host, delays_rebalance });
+    }
+
+    /// Lists the partitions that exist, without void offsets.
+    async fn resolve(
+        self,
+        coordinator: &GroupCoordinator,
+        only: Option<&TopicName>,
+    ) -> GroupResult<GroupStatus> {
+        let GroupCoordinator { shard, catalog, .. } = coordinator;
+        let mut partitions = BTreeMap::new();
+        for (key, usages) in self.topics {
+            let found = match key {
+                TopicKey::Name(name) => catalog.get(&shard.id().namespace, &name).await,
+                TopicKey::Id(id) => catalog.by_id(&shard.id().namespace, id).await,
+            };
+            let info = match found {
+                Err(
+                    ResponseError::UnknownTopicOrPartition
+                    | ResponseError::UnknownTopicId
+                    | ResponseError::InvalidTopicException,
+                ) => continue,
+                found => found?,
+            };
+            for (index, usage) in usages {
+                let Ok(topic) = info.partition(index) else { continue };
+                let is_void = matches!(usage, Usage::Committed { topic_id, .. } if topic_id != info.id);
+                if is_void || only.is_some_and(|only| *only != topic && *only != info.topic) {
+                    continue;
+                }
+                let partition =
+                    partitions.entry((info.name.clone(), index)).or_insert_with(|| GroupPartition {
+                        has_retention: shard.keeps_entries(&topic),
+                        topic,
+                        member: None,
+                        committed_offset: None,
+                        start_offset: None,
+                        end_offset: None,
+                        lag: None,
+                    });
+                match usage {
+                    Usage::Assigned(member) => {
+                        partition.member = Some(self.status.members[member].id.clone())
+                    }
+                    Usage::Committed { offset, .. } => partition.committed_offset = Some(offset),
+                }
+            }
+        }
+        Ok(GroupStatus { partitions: partitions.into_values().collect(), ..self.status })
+    }
+}
+
+async fn add_lag(shard: &Shard, groups: &mut [GroupStatus]) {
+    let topics: HashSet<_> = groups.iter().flat_map(|it| &it.partitions).map(|it| it.topic.clone()).collect();
+    let reads = futures::stream::iter(topics).map(|topic| async move {
+        let bounds = match shard.bounds(&topic).await {
+            Ok(bounds) => Some((bounds.first, bounds.end)),
+            Err(TopicError::NotFound(_)) => Some((0, 0)),
+            Err(_) => None,
+        };
+        (topic, bounds)
+    });
+    let reads = reads.buffer_unordered(BOUNDS_CONCURRENCY).take_until(tokio::time::sleep(BOUNDS_TIMEOUT));
+    let bounds: HashMap<_, _> = reads.collect().await;
+    for partition in groups.iter_mut().flat_map(|it| &mut it.partitions) {
+        (partition.start_offset, partition.end_offset) =
+            bounds.get(&partition.topic).copied().flatten().unzip();
+        partition.lag =
+            partition.end_offset.zip(partition.committed_offset).map(|(end, at)| end.saturating_sub(at));
+    }
+}

@@ -1,0 +1,200 @@
+//! Finds the coordinator of a group, and carries requests to the coordinators on other brokers as JSON.
+
+use super::coordinator::GroupCoordinator;
+use super::report;
+use super::state::limits::ID_BYTES_MAX;
+use super::state::step::GroupResult;
+use crate::catalog::Catalog;
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all, try_join_all};
+use geminga_broker_core::groups::{self, Deletion, GroupQuery, GroupSource, GroupStatus};
+use geminga_broker_core::namespace::ownership::Member;
+use geminga_broker_core::table::{Coordinator, ShardId, StateTable, Table};
+use geminga_broker_core::transaction::Outcome;
+use geminga_broker_core::{Core, TopicError};
+use geminga_common::ids::TransactionId;
+use geminga_common::names::NamespaceName;
+use geminga_common::rng::Rng;
+use kafka_protocol::ResponseError;
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::sync::{Arc, Weak};
+use uuid::Uuid;
+
+#[derive(Serialize, Deserialize)]
+enum Request {
+    EndTransaction { group: String, id: TransactionId, outcome: Outcome },
+    Query(GroupQuery),
+    Delete(String),
+}
+
+fn encode(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).expect("these types have only text keys").into()
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TopicError> {
+    serde_json::from_slice(bytes).map_err(|error| {
+        TopicError::NotAllowed(format!("invalid message between group coordinators: {error}"))
+    })
+}
+
+impl Coordinator for GroupCoordinator {
+    fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
+        Box::pin(async move {
+            let request = decode(&request)?;
+            let answer = match request {
+                // Such a group cannot exist, and its id may not fit in a key.
+                Request::EndTransaction { group, .. } if group.len() > ID_BYTES_MAX => Ok(encode(&())),
+                Request::EndTransaction { group, id, outcome } => {
+                    let end = self.run(&group, |group, step| {
+                        group.offsets.end_transaction(id, outcome, step);
+                        Ok(encode(&()))
+                    });
+                    end.await
+                }
+                Request::Query(query) => report::query(&self, &query).await.map(|groups| encode(&groups)),
+                Request::Delete(group) => {
+                    self.run(&group, |group, step| Ok(encode(&group.delete(step)))).await
+                }
+            };
+            answer.map_err(|_| TopicError::NotReady)
+        })
+    }
+}
+
+/// The consumer groups of all namespaces.
+pub(crate) struct Groups {
+    table: Arc<StateTable<GroupCoordinator>>,
+    rng: Mutex<Rng>,
+}
+
+fn shard_of(namespace: &NamespaceName, group: &str) -> ShardId {
+    ShardId::of(namespace, Table::KafkaGroups, group)
+}
+
+impl Groups {
+    /// Lets this broker coordinate groups. Nothing runs until a shard is used.
+    pub(crate) fn start(core: &Arc<Core>, catalog: Arc<Catalog>) -> Arc<Self> {
+        let (clock, tasks) = (core.clock().clone(), core.tasks().clone());
+        let table = StateTable::register(core, Table::KafkaGroups, move |shard, rows| {
+            GroupCoordinator::start(shard, &rows, catalog.clone(), clock.clone(), &tasks)
+        });
+        let this = Arc::new(Self { table, rng: Mutex::new(Rng::from_system()) });
+        groups::register(core, Arc::downgrade(&this) as Weak<dyn GroupSource>);
+        this
+    }
+
+    /// The broker that coordinates a group.
+    pub(crate) async fn coordinator(
+        &self,
+        namespace: &NamespaceName,
+        group: &str,
+    ) -> Result<Member, TopicError> {
+        self.table.owner(&shard_of(namespace, group)).await
+    }
+
+    /// Commits or discards the offsets of a transaction, durably. It works on any broker and may be repeated.
+    pub(crate) async fn end_transaction(
+        &self,
+        namespace: &NamespaceName,
+        group: &str,
+        id: TransactionId,
+        outcome: Outcome,
+    ) -> Result<(), TopicError> {
+        self.call(
+            shard_of(namespace, group),
+            &Request::EndTransaction { group: group.to_owned(), id, outcome },
+        )
+        .await
+    }
+
+    async fn call<T: DeserializeOwned>(&self, shard: ShardId, request: &Request) -> Result<T, TopicError> {
+        decode(&self.table.call(&shard, encode(request)).await?)
+    }
+
+    async fn load(&self, shard: &ShardId) -> GroupResult<Arc<GroupCoordinator>> {
+        self.table.local(shard).await.map_err(|error| match error {
+            TopicError::NotOwner(_) => ResponseError::NotCoordinator,
+            error => {
+                tracing::debug!(?shard, %error, "cannot load consumer groups");
+                ResponseError::CoordinatorNotAvailable
+            }
+        })
+    }
+
+    /// The coordinator of a group, if it is on this broker.
+    pub(super) async fn local_coordinator(
+        &self,
+        namespace: &NamespaceName,
+        group: &str,
+    ) -> GroupResult<Arc<GroupCoordinator>> {
+        self.load(&shard_of(namespace, group)).await
+    }
+
+    /// The answer of each shard of a namespace that does not belong to another broker.
+    pub(super) async fn query_local(
+        &self,
+        namespace: &NamespaceName,
+        query: &GroupQuery,
+    ) -> Vec<GroupResult<Vec<GroupStatus>>> {
+        let answers = ShardId::all(namespace, Table::KafkaGroups).map(|shard| async move {
+            match self.load(&shard).await {
+                Ok(coordinator) => report::query(&coordinator, query).await,
+                Err(ResponseError::NotCoordinator) => Ok(Vec::new()),
+                Err(error) => Err(error),
+            }
+        });
+        join_all(answers).await
+    }
+
+    pub(super) fn random_id(&self) -> Uuid {
+        let mut rng = self.rng.lock();
+        Uuid::from_u64_pair(rng.next_u64(), rng.next_u64())
+    }
+}
+
+impl GroupSource for Groups {
+    fn is_active(&self) -> bool {
+        !self.table.loaded().is_empty()
+    }
+
+    fn query<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
+        query: GroupQuery,
+    ) -> BoxFuture<'a, Result<Vec<GroupStatus>, TopicError>> {
+        Box::pin(async move {
+            let shards = match &query.group {
+                Some(group) => vec![shard_of(namespace, group)],
+                None => ShardId::all(namespace, Table::KafkaGroups).collect(),
+            };
+            let request = Request::Query(query);
+            let calls = shards.into_iter().map(|shard| self.call::<Vec<GroupStatus>>(shard, &request));
+            let mut groups: Vec<_> = try_join_all(calls).await?.into_iter().flatten().collect();
+            groups.sort_by(|a, b| a.name.cmp(&b.name));
+            Ok(groups)
+        })
+    }
+
+    fn local<'a>(&'a self, namespace: &'a NamespaceName) -> BoxFuture<'a, Vec<GroupStatus>> {
+        Box::pin(async move {
+            self.query_local(namespace, &GroupQuery::default())
+                .await
+                .into_iter()
+                .flatten()
+                .flatten()
+                .collect()
+        })
+    }
+
+    fn delete<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
+        group: &'a str,
+    ) -> BoxFuture<'a, Result<Deletion, TopicError>> {
+        Box::pin(
+            async move { self.call(shard_of(namespace, group), &Request::Delete(group.to_owned())).await },
+        )
+    }
+}

@@ -1,0 +1,276 @@
+//! A group: its members under one of the two protocols, and its offsets.
+
+use super::classic::{Classic, Join};
+use super::consumer::{Consumer, Heartbeat, Progress};
+use super::consumer_member::{self, JOIN_EPOCH};
+use super::offsets::{OffsetMap, Offsets};
+use super::payload;
+use super::rows::{self, GroupRow, Key, NamedPartition, OffsetRow};
+use super::step::{GroupResult, Sender, Step, Ticket};
+use geminga_broker_core::groups::{Deletion, GroupState};
+use geminga_broker_core::table::Rows;
+use geminga_common::clock::Mono;
+use geminga_common::ids::TransactionId;
+use kafka_protocol::ResponseError;
+use std::collections::{BTreeMap, BTreeSet};
+use uuid::Uuid;
+
+/// How long a group without members keeps an offset. It is the default of Kafka's `offsets.retention.minutes`.
+const OFFSET_RETENTION_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+/// How long a group without members and offsets is still listed.
+const EMPTY_RETENTION_MS: u64 = 10 * 60 * 1000;
+
+pub(crate) enum Membership {
+    Classic(Classic),
+    Consumer(Consumer),
+}
+
+impl Default for Membership {
+    fn default() -> Self {
+        Self::Classic(Classic::default())
+    }
+}
+
+/// The default value stands for a group that does not exist.
+#[derive(Default)]
+pub(crate) struct Group {
+    pub(crate) membership: Membership,
+    pub(crate) offsets: Offsets,
+}
+
+/// Builds the groups of a shard. All sessions start again at `now`. `None` if a row is corrupt.
+pub(crate) fn load(stored: &Rows, now: Mono) -> Option<BTreeMap<String, Group>> {
+    let mut groups = BTreeMap::<String, Group>::new();
+    // A group's own row sorts before its other rows.
+    for (key, value) in stored {
+        let (name, key) = Key::decode(key)?;
+        let group = groups.entry(name.to_owned()).or_default();
+        match (key, &mut group.membership) {
+            (Key::Group, membership) => {
+                let row: GroupRow = rows::decode(value)?;
+                *membership = if row.uses_consumer_protocol {
+                    Membership::Consumer(Consumer::new(row))
+                } else {
+                    Membership::Classic(Classic::new(row))
+                };
+            }
+            (Key::Offset { transaction, topic, partition }, _) => {
+                group.offsets.insert(transaction, (topic.to_owned(), partition), rows::decode(value)?);
+            }
+            (_, Membership::Classic(classic)) => classic.load_member(rows::decode(value)?, now),
+            (_, Membership::Consumer(consumer)) => {
+                let member = consumer_member::Member::load(rows::decode(value)?, now)?;
+                consumer.members.insert(member.identity.id.clone(), member);
+            }
+        }
+    }
+    Some(groups)
+}
+
+impl Group {
+    pub(crate) fn row(&self) -> &GroupRow {
+        match &self.membership {
+            Membership::Classic(classic) => &classic.row,
+            Membership::Consumer(consumer) => &consumer.row,
+        }
+    }
+
+    pub(crate) fn exists(&self) -> bool {
+        self.row().written_ms != 0
+    }
+
+    pub(crate) fn state(&self) -> GroupState {
+        match &self.membership {
+            Membership::Classic(classic) => classic.state(),
+            Membership::Consumer(consumer) => consumer.state(),
+        }
+    }
+
+    pub(crate) fn has_members(&self) -> bool {
+        match &self.membership {
+            Membership::Classic(classic) => !classic.members.is_empty(),
+            Membership::Consumer(consumer) => !consumer.members.is_empty(),
+        }
+    }
+
+    /// The number of member ids that were given out and have not joined yet.
+    pub(crate) fn reserved_ids(&self) -> usize {
+        match &self.membership {
+            Membership::Classic(classic) => classic.reserved.len(),
+            Membership::Consumer(_) => 0,
+        }
+    }
+
+    pub(crate) fn classic(&mut self) -> GroupResult<&mut Classic> {
+        match &mut self.membership {
+            Membership::Classic(classic) => Ok(classic),
+            Membership::Consumer(_) => Err(ResponseError::UnknownMemberId),
+        }
+    }
+
+    pub(crate) fn consumer(&mut self) -> GroupResult<&mut Consumer> {
+        match &mut self.membership {
+            Membership::Consumer(consumer) => Ok(consumer),
+            Membership::Classic(_) => Err(ResponseError::UnknownMemberId),
+        }
+    }
+
+    /// Handles JoinGroup. An empty group changes to the classic protocol.
+    pub(crate) fn join(&mut self, join: Join, ticket: Ticket, step: &mut Step<'_>) -> GroupResult {
+        if let Membership::Classic(classic) = &mut self.membership {
+            return classic.join(join, ticket, step);
+        }
+        if self.has_members() {
+            return Err(ResponseError::InconsistentGroupProtocol);
+        }
+        let mut classic = Classic::new(GroupRow { uses_consumer_protocol: false, ..self.row().clone() });
+        let result = classic.join(join, ticket, step);
+        if matches!(result, Ok(()) | Err(ResponseError::MemberIdRequired)) {
+            self.membership = Membership::Classic(classic);
+        }
+        result
+    }
+
+    /// Handles ConsumerGroupHeartbeat. An empty group changes to the consumer protocol.
+    pub(crate) fn consumer_heartbeat(
+        &mut self,
+        beat: Heartbeat,
+        step: &mut Step<'_>,
+    ) -> GroupResult<Progress> {
+        if self.row().uses_consumer_protocol || beat.epoch != JOIN_EPOCH {
+            return self.consumer()?.heartbeat(beat, step);
+        }
+        if self.has_members() {
+            return Err(ResponseError::GroupIdNotFound);
+        }
+        let mut consumer = Consumer::new(GroupRow {
+            uses_consumer_protocol: true,
+            epoch: self.row().epoch,
+            protocol_type: payload::CONSUMER.to_owned(),
+            ..GroupRow::default()
+        });
+        let progress = consumer.heartbeat(beat, step)?;
+        self.membership = Membership::Consumer(consumer);
+        Ok(progress)
+    }
+
+    /// Handles LeaveGroup, with which administrators remove members of either protocol.
+    pub(crate) fn leave(&mut self, id: &str, instance_id: Option<&str>, step: &mut Step<'_>) -> GroupResult {
+        match &mut self.membership {
+            Membership::Classic(classic) => classic.leave(id, instance_id, step),
+            Membership::Consumer(consumer) => consumer.leave(Sender { id, instance_id, epoch: -1 }, step),
+        }
+    }
+
+    pub(crate) fn commit(
+        &mut self,
+        sender: Sender<'_>,
+        transaction: Option<TransactionId>,
+        offsets: OffsetMap,
+        step: &mut Step<'_>,
+    ) -> GroupResult {
+        self.check_commit(sender, transaction.is_some(), step.now)?;
+        self.offsets.check_space(transaction, &offsets, step)?;
+        if !self.exists() {
+            step.put_group(&mut self.classic()?.row);
+        }
+        self.offsets.commit(transaction, offsets, step);
+        Ok(())
+    }
+
+    fn check_commit(&mut self, sender: Sender<'_>, is_transactional: bool, now: Mono) -> GroupResult {
+        // Tools and consumers with a manual assignment are not members. Before version 3, TxnOffsetCommit names none.
+        let is_anonymous = sender.id.is_empty() && sender.instance_id.is_none();
+        if sender.epoch < 0 && (!self.has_members() || (is_transactional && is_anonymous)) {
+            return Ok(());
+        }
+        if !self.exists() {
+            return Err(ResponseError::GroupIdNotFound);
+        }
+        match &mut self.membership {
+            Membership::Classic(classic) => classic.check_commit(sender, is_transactional, now),
+            Membership::Consumer(consumer) => {
+                consumer.find(sender.id, None)?.check_offset_access(sender.epoch)
+            }
+        }
+    }
+
+    /// Checks the member that OffsetFetch names, if any.
+    pub(crate) fn check_fetch(&self, sender: Sender<'_>) -> GroupResult {
+        match &self.membership {
+            Membership::Consumer(consumer) if sender.epoch >= 0 => {
+                consumer.find(sender.id, None)?.check_offset_access(sender.epoch)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Handles OffsetDelete. Returns those of `topics` that keep their offsets because a member subscribes to them.
+    pub(crate) fn delete_offsets(
+        &mut self,
+        topics: &BTreeMap<&str, (Uuid, BTreeSet<i32>)>,
+        step: &mut Step<'_>,
+    ) -> GroupResult<BTreeSet<Uuid>> {
+        if !self.exists() {
+            return Err(ResponseError::GroupIdNotFound);
+        }
+        let mut subscribed = BTreeSet::new();
+        match &self.membership {
+            Membership::Consumer(consumer) => {
+                subscribed.extend(consumer.members.values().flat_map(|it| it.topics.keys().copied()))
+            }
+            Membership::Classic(classic) => {
+                for protocol in classic.members.values().flat_map(|it| &it.row.protocols) {
+                    let names = payload::subscribed_topics(&protocol.metadata)
+                        .filter(|_| classic.row.protocol_type == payload::CONSUMER)
+                        .ok_or(ResponseError::NonEmptyGroup)?;
+                    subscribed.extend(names.into_iter().filter_map(|name| topics.get(name)).map(|it| it.0));
+                }
+            }
+        }
+        let is_deleted = |(topic, index): &NamedPartition, _: &OffsetRow| {
+            topics
+                .get(topic.as_str())
+                .is_some_and(|(id, indexes)| !subscribed.contains(id) && indexes.contains(index))
+        };
+        self.offsets.delete_where(is_deleted, step);
+        Ok(subscribed)
+    }
+
+    pub(crate) fn delete(&mut self, step: &mut Step<'_>) -> Deletion {
+        if !self.exists() {
+            return Deletion::NotFound;
+        }
+        if self.has_members() {
+            return Deletion::HasMembers;
+        }
+        self.offsets.delete_where(|_, _| true, step);
+        step.delete(Key::Group);
+        *self = Self::default();
+        Deletion::Deleted
+    }
+
+    /// Applies the timeouts of members and rebalances.
+    pub(crate) fn tick(&mut self, step: &mut Step<'_>) {
+        match &mut self.membership {
+            Membership::Classic(classic) => classic.tick(step),
+            Membership::Consumer(consumer) => consumer.tick(step),
+        }
+    }
+
+    /// Deletes the old offsets of a group that is not in use, and finally the group.
+    pub(crate) fn expire(&mut self, step: &mut Step<'_>) {
+        if self.has_members() || self.reserved_ids() > 0 || !self.offsets.pending.is_empty() {
+            return;
+        }
+        let (now_ms, empty_since_ms) = (step.wall_ms, self.row().written_ms);
+        let is_expired = |_: &NamedPartition, row: &OffsetRow| {
+            now_ms.saturating_sub(row.commit_ms.max(empty_since_ms))
+                >= row.retention_ms.unwrap_or(OFFSET_RETENTION_MS)
+        };
+        self.offsets.delete_where(is_expired, step);
+        if self.offsets.is_empty() && now_ms.saturating_sub(empty_since_ms) >= EMPTY_RETENTION_MS {
+            self.delete(step);
+        }
+    }
+}
