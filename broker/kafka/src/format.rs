@@ -39,7 +39,11 @@ impl EntryFormat for KafkaFormat {
         Some(EntryInfo {
             batch_size: if header.last_delta > 0 { header.last_delta.checked_add(1)? } else { 0 },
             publish_ms: header.max_time.max(0) as u64,
-            unpacked_bytes: (payload.len() as u32).saturating_mul(if header.has(CODEC) { EXPANSION } else { 1 }),
+            unpacked_bytes: (payload.len() as u32).saturating_mul(if header.has(CODEC) {
+                EXPANSION
+            } else {
+                1
+            }),
             ..EntryInfo::default()
         })
     }
@@ -67,12 +71,23 @@ impl EntryFormat for KafkaFormat {
         Box::new(Encoder { header, body: Vec::new() })
     }
 
-    fn unpack(&self, payload: &Bytes, count: u32, visit: &mut dyn FnMut(u32, &dyn Message)) -> Result<(), Opaque> {
+    fn unpack(
+        &self,
+        payload: &Bytes,
+        count: u32,
+        visit: &mut dyn FnMut(u32, &dyn Message),
+    ) -> Result<(), Opaque> {
         self.decode(payload, count, &mut |record| visit(record.nth, record))
     }
 
     /// Records carry their own offsets, so removed ones need no placeholders.
-    fn repack(&self, payload: &Bytes, _count: u32, is_kept: &dyn Fn(u32) -> bool, _: Removal) -> Result<Bytes, Opaque> {
+    fn repack(
+        &self,
+        payload: &Bytes,
+        _count: u32,
+        is_kept: &dyn Fn(u32) -> bool,
+        _: Removal,
+    ) -> Result<Bytes, Opaque> {
         let (mut body, mut records) = (Vec::new(), 0);
         let header = for_each(payload, |record, encoded| {
             if is_kept(record.nth) {

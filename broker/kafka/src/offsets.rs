@@ -8,14 +8,22 @@ use geminga_broker_core::auth::TopicOperation;
 use geminga_broker_core::session::Logs;
 use geminga_broker_core::topic::{Bounds, LogReader, ProducerProgress};
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult};
-use kafka_protocol::messages::describe_producers_response::{PartitionResponse, ProducerState, TopicResponse};
+use kafka_protocol::messages::delete_records_response::{
+    DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
+};
+use kafka_protocol::messages::describe_producers_response::{
+    PartitionResponse, ProducerState, TopicResponse,
+};
 use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
-use kafka_protocol::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
-use kafka_protocol::messages::offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult};
+use kafka_protocol::messages::list_offsets_response::{
+    ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
+};
+use kafka_protocol::messages::offset_for_leader_epoch_response::{
+    EpochEndOffset, OffsetForLeaderTopicResult,
+};
 use kafka_protocol::messages::{
-    DeleteRecordsRequest, DeleteRecordsResponse, DescribeProducersRequest, DescribeProducersResponse, ListOffsetsRequest,
-    ListOffsetsResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
+    DeleteRecordsRequest, DeleteRecordsResponse, DescribeProducersRequest, DescribeProducersResponse,
+    ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
 };
 
 /// Timestamps with a special meaning. DeleteRecords uses `LATEST` as an offset.
@@ -29,7 +37,12 @@ async fn each<P, F: Future>(partitions: Vec<P>, answer: impl FnMut(P) -> F) -> V
     futures::stream::iter(partitions).map(answer).buffered(CONCURRENCY).collect().await
 }
 
-async fn open(cx: &Context, topic: &str, index: i32, known_epoch: i32) -> Result<(LogReader, Bounds), ResponseError> {
+async fn open(
+    cx: &Context,
+    topic: &str,
+    index: i32,
+    known_epoch: i32,
+) -> Result<(LogReader, Bounds), ResponseError> {
     let name = cx.topic(topic).await?.partition(index)?;
     let failed = |error| partition_error::of_read(cx, &name, &error);
     let reader = Logs(&cx.session).describe(&name).await.map_err(failed)?;
@@ -43,10 +56,16 @@ pub(crate) async fn list_offsets(cx: &Context, request: ListOffsetsRequest) -> L
     for topic in request.topics {
         let name = topic.name.as_str();
         let partitions = each(topic.partitions, |asked| async move {
-            let failed = |code: ResponseError| ListOffsetsPartitionResponse::default().with_error_code(code.code());
-            find_offset(cx, name, &asked, committed_only).await.unwrap_or_else(failed).with_partition_index(asked.partition_index)
+            let failed =
+                |code: ResponseError| ListOffsetsPartitionResponse::default().with_error_code(code.code());
+            find_offset(cx, name, &asked, committed_only)
+                .await
+                .unwrap_or_else(failed)
+                .with_partition_index(asked.partition_index)
         });
-        response.topics.push(ListOffsetsTopicResponse::default().with_partitions(partitions.await).with_name(topic.name));
+        response.topics.push(
+            ListOffsetsTopicResponse::default().with_partitions(partitions.await).with_name(topic.name),
+        );
     }
     response
 }
@@ -74,20 +93,25 @@ async fn find_offset(
 }
 
 /// A change of owner never cuts off a message that was read, so every epoch ends at the end of the log.
-pub(crate) async fn offset_for_leader_epoch(cx: &Context, request: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse {
+pub(crate) async fn offset_for_leader_epoch(
+    cx: &Context,
+    request: OffsetForLeaderEpochRequest,
+) -> OffsetForLeaderEpochResponse {
     let mut response = OffsetForLeaderEpochResponse::default();
     for topic in request.topics {
         let name = topic.topic.as_str();
         let partitions = each(topic.partitions, |asked| async move {
             let answer = EpochEndOffset::default().with_partition(asked.partition);
             match open(cx, name, asked.partition, asked.current_leader_epoch).await {
-                Ok((reader, bounds)) => {
-                    answer.with_leader_epoch(asked.leader_epoch.min(leader_epoch(&reader))).with_end_offset(bounds.end as i64)
-                }
+                Ok((reader, bounds)) => answer
+                    .with_leader_epoch(asked.leader_epoch.min(leader_epoch(&reader)))
+                    .with_end_offset(bounds.end as i64),
                 Err(code) => answer.with_error_code(code.code()),
             }
         });
-        response.topics.push(OffsetForLeaderTopicResult::default().with_partitions(partitions.await).with_topic(topic.topic));
+        response.topics.push(
+            OffsetForLeaderTopicResult::default().with_partitions(partitions.await).with_topic(topic.topic),
+        );
     }
     response
 }
@@ -103,7 +127,9 @@ pub(crate) async fn delete_records(cx: &Context, request: DeleteRecordsRequest) 
                 Err(code) => answer.with_low_watermark(-1).with_error_code(code.code()),
             }
         });
-        response.topics.push(DeleteRecordsTopicResult::default().with_partitions(partitions.await).with_name(topic.name));
+        response.topics.push(
+            DeleteRecordsTopicResult::default().with_partitions(partitions.await).with_name(topic.name),
+        );
     }
     response
 }
@@ -122,7 +148,10 @@ async fn truncate(cx: &Context, topic: &str, partition: i32, offset: i64) -> Res
     }
 }
 
-pub(crate) async fn describe_producers(cx: &Context, request: DescribeProducersRequest) -> DescribeProducersResponse {
+pub(crate) async fn describe_producers(
+    cx: &Context,
+    request: DescribeProducersRequest,
+) -> DescribeProducersResponse {
     let (mut response, mut seen) = (DescribeProducersResponse::default(), std::collections::HashSet::new());
     for mut topic in request.topics {
         // Each answer can be large, so a partition gets only one.
@@ -135,7 +164,9 @@ pub(crate) async fn describe_producers(cx: &Context, request: DescribeProducersR
                 Err(code) => answer.with_error_code(code.code()),
             }
         });
-        response.topics.push(TopicResponse::default().with_partitions(partitions.await).with_name(topic.name));
+        response
+            .topics
+            .push(TopicResponse::default().with_partitions(partitions.await).with_name(topic.name));
     }
     response
 }
@@ -152,5 +183,11 @@ async fn producers(cx: &Context, topic: &str, partition: i32) -> Result<Vec<Prod
             .with_coordinator_epoch(-1)
             .with_current_txn_start_offset(it.transaction_from.map_or(-1, |index| index as i64))
     };
-    Ok(reader.producers().await.map_err(|error| partition_error::of(&error))?.into_iter().map(describe).collect())
+    Ok(reader
+        .producers()
+        .await
+        .map_err(|error| partition_error::of(&error))?
+        .into_iter()
+        .map(describe)
+        .collect())
 }

@@ -20,11 +20,15 @@ pub(crate) fn of(error: &TopicError) -> ResponseError {
         NotReady | NotOwner(_) => ResponseError::NotLeaderOrFollower,
         Forbidden(_) => ResponseError::TopicAuthorizationFailed,
         // A load is not allowed if the name contradicts the partition count that this broker knows.
-        NotFound(_) | Deleting(_) | NamespaceNotFound(_) | NotAllowed(_) => ResponseError::UnknownTopicOrPartition,
+        NotFound(_) | Deleting(_) | NamespaceNotFound(_) | NotAllowed(_) => {
+            ResponseError::UnknownTopicOrPartition
+        }
         InvalidName(_) => ResponseError::InvalidTopicException,
         Persistence(code, _) if *code == Code::MESSAGE_UNREADABLE => ResponseError::CorruptMessage,
         Persistence(..) | Metadata(..) | DiskFull(_) | Lost(_) => ResponseError::KafkaStorageError,
-        QuotaExceeded(quota) if quota.policy() == QuotaPolicy::ProducerRequestHold => ResponseError::KafkaStorageError,
+        QuotaExceeded(quota) if quota.policy() == QuotaPolicy::ProducerRequestHold => {
+            ResponseError::KafkaStorageError
+        }
         _ => ResponseError::PolicyViolation,
     }
 }

@@ -63,7 +63,11 @@ struct Target {
 
 impl Producers {
     /// Queues the request's batches. It waits for the publish budget and rates, but not for storage.
-    pub(crate) async fn start(&mut self, cx: &Context, request: ProduceRequest) -> BoxFuture<'static, Produced> {
+    pub(crate) async fn start(
+        &mut self,
+        cx: &Context,
+        request: ProduceRequest,
+    ) -> BoxFuture<'static, Produced> {
         let (acks, mut topics) = (request.acks, Vec::with_capacity(request.topic_data.len()));
         for data in request.topic_data {
             let (target, mut partitions) = (self.prepare(cx, acks, &data).await, Vec::new());
@@ -84,7 +88,8 @@ impl Producers {
             for (name, append_time, partitions) in topics {
                 let mut topic = TopicProduceResponse::default().with_name(name.into());
                 for (index, queued) in partitions {
-                    let refused = |why: BatchRefusal| Failure(partition_error::of_refusal(&why), Some(why.to_string()));
+                    let refused =
+                        |why: BatchRefusal| Failure(partition_error::of_refusal(&why), Some(why.to_string()));
                     let result = async move { queued?.await?.map_err(refused) }.await;
                     has_failed |= result.is_err();
                     topic.partition_responses.push(answer(result, append_time).with_index(index));
@@ -100,7 +105,12 @@ impl Producers {
     }
 
     /// Authorizes a topic, and adds the producers that its partitions lack.
-    async fn prepare(&mut self, cx: &Context, acks: i16, data: &TopicProduceData) -> Result<Target, ResponseError> {
+    async fn prepare(
+        &mut self,
+        cx: &Context,
+        acks: i16,
+        data: &TopicProduceData,
+    ) -> Result<Target, ResponseError> {
         if !(-1..=1).contains(&acks) {
             return Err(ResponseError::InvalidRequiredAcks);
         }
@@ -108,18 +118,30 @@ impl Producers {
         cx.check_topic(TopicOperation::Produce, &topic.topic)?;
         let is_missing = |index: &i32| self.0.get(&(topic.id, *index)).is_none_or(Appender::is_closed);
         let missing: BTreeSet<_> = data.partition_data.iter().map(|it| it.index).filter(is_missing).collect();
-        let refused = if missing.is_empty() { BTreeMap::new() } else { Box::pin(self.open(cx, &topic, missing)).await };
+        let refused =
+            if missing.is_empty() { BTreeMap::new() } else { Box::pin(self.open(cx, &topic, missing)).await };
         let append_time = topic.settings.log_append_time.then(|| cx.shared.core.clock().wall_ms() as i64);
-        Ok(Target { rules: Rules { requires_keys: topic.settings.requires_keys, append_time }, topic, refused })
+        Ok(Target {
+            rules: Rules { requires_keys: topic.settings.requires_keys, append_time },
+            topic,
+            refused,
+        })
     }
 
-    async fn open(&mut self, cx: &Context, topic: &TopicInfo, partitions: BTreeSet<i32>) -> BTreeMap<i32, Failure> {
+    async fn open(
+        &mut self,
+        cx: &Context,
+        topic: &TopicInfo,
+        partitions: BTreeSet<i32>,
+    ) -> BTreeMap<i32, Failure> {
         self.0.retain(|_, appender| !appender.is_closed());
         let open = |index| async move {
-            let added = async { Ok(Logs(&cx.session).appender(&topic.partition(index)?, cx.client.clone()).await?) };
+            let added =
+                async { Ok(Logs(&cx.session).appender(&topic.partition(index)?, cx.client.clone()).await?) };
             (index, added.await)
         };
-        let (mut opening, mut refused) = (futures::stream::iter(partitions).map(open).buffer_unordered(OPENING_MAX), BTreeMap::new());
+        let (mut opening, mut refused) =
+            (futures::stream::iter(partitions).map(open).buffer_unordered(OPENING_MAX), BTreeMap::new());
         while let Some((index, opened)) = opening.next().await {
             match opened {
                 Ok(appender) => drop(self.0.insert((topic.id, index), appender)),
@@ -137,7 +159,11 @@ impl Producers {
         reply: Reply<Result<Appended, BatchRefusal>>,
     ) -> Result<(), Failure> {
         let Some(appender) = self.0.get(&(target.topic.id, data.index)) else {
-            return Err(target.refused.get(&data.index).cloned().unwrap_or_else(|| TopicError::NotReady.into()));
+            return Err(target
+                .refused
+                .get(&data.index)
+                .cloned()
+                .unwrap_or_else(|| TopicError::NotReady.into()));
         };
         // A request may hold many compressed batches, and other connections share this thread.
         tokio::task::coop::consume_budget().await;
@@ -153,7 +179,8 @@ impl Producers {
 async fn check(cx: &Context, bytes: Bytes, rules: Rules) -> Result<NewBatch, Failure> {
     let (core, size) = (&cx.shared.core, bytes.len());
     let max = core.config().max_message();
-    let too_large = (size > max).then(|| format!("the batch has {size} bytes, and max_message_size is {max}"));
+    let too_large =
+        (size > max).then(|| format!("the batch has {size} bytes, and max_message_size is {max}"));
     if let Some(text) = too_large.or_else(|| core.size_limits().refusal(size)) {
         return Err(Failure(ResponseError::MessageTooLarge, Some(text)));
     }
@@ -172,8 +199,9 @@ fn answer(result: Result<Appended, Failure>, append_time: Option<i64>) -> Partit
             .with_base_offset(index as i64)
             .with_log_start_offset(first as i64)
             .with_log_append_time_ms(append_time.unwrap_or(-1)),
-        Err(Failure(code, text)) => {
-            response.with_base_offset(-1).with_error_code(code.code()).with_error_message(text.map(StrBytes::from_string))
-        }
+        Err(Failure(code, text)) => response
+            .with_base_offset(-1)
+            .with_error_code(code.code())
+            .with_error_message(text.map(StrBytes::from_string)),
     }
 }

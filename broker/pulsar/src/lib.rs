@@ -15,7 +15,7 @@
 //! | `peer`, `client_detection` | the state of a connection that topics and handlers share |
 //! | `outbox`, `write_scheduler`, `writer` | the outgoing queue, its fair use by consumers, and the writer task |
 //! | `replication` | geo-replication: the client that sends to other clusters, and their sends to this one |
-//! | `format` | the metadata of stored entries |
+//! | `format`, `batches`, `conversion` | the metadata and messages of stored entries; their conversion for other protocols |
 
 mod access;
 mod batches;

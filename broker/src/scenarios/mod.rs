@@ -10,6 +10,7 @@ mod deduplication;
 mod delayed_delivery;
 mod filters;
 mod health;
+mod indexed;
 mod publish_order;
 mod rates;
 mod replication;

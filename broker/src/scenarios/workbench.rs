@@ -1,4 +1,4 @@
-//! A core with Pulsar's entry format and small ledgers, which tests drive without sockets.
+//! A core with all entry formats and small ledgers, which tests drive without sockets.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use geminga_broker_core::dispatch::SubscriptionType;
@@ -11,6 +11,7 @@ use geminga_broker_core::topic::{
     TopicHandle,
 };
 use geminga_broker_core::{Config, Core, Plugins, Reply, TopicError};
+use geminga_broker_kafka::KafkaFormat;
 use geminga_broker_pulsar::PulsarFormat;
 use geminga_common::ids::Position;
 use geminga_common::metadata::keys::Keys;
@@ -120,7 +121,10 @@ impl Subscriber {
 impl Workbench {
     pub(super) async fn start(config: Config) -> Self {
         let cluster = TestCluster::new(1);
-        let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]), ..Plugins::default() };
+        let plugins = Plugins {
+            formats: EntryFormats(vec![Arc::new(PulsarFormat), Arc::new(KafkaFormat)]),
+            ..Plugins::default()
+        };
         let core =
             Core::start(Config { ledger_entries: 7, ..config }, cluster.deps().await, plugins).await.unwrap();
         Self { cluster, server: TestCore::new(core) }

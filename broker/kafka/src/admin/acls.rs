@@ -91,6 +91,7 @@ async fn change<T: Clone + Send>(
     for mut record in changed.iter().filter_map(|grant| cx.session.audit(format!("Kafka {request}: {grant}")))
     {
         record.status = Some(Refusal::status(&stored));
+        drop(record); // writes it to the audit log
     }
     stored.map_or_else(|refusal| vec![Err(refusal); count], |()| results)
 }

@@ -15,7 +15,11 @@ const ZSTD: u16 = 4;
 const SNAPPY_STREAM_MAGIC: &[u8] = b"\x82SNAPPY\0";
 const CORRUPT: BatchError = BatchError::Invalid("the compressed data is corrupt");
 
-pub(crate) fn decompress<'a>(batch: &BatchHeader, body: &'a [u8], bytes_max: usize) -> Result<Cow<'a, [u8]>, BatchError> {
+pub(crate) fn decompress<'a>(
+    batch: &BatchHeader,
+    body: &'a [u8],
+    bytes_max: usize,
+) -> Result<Cow<'a, [u8]>, BatchError> {
     let read = |decoder: &mut dyn Read| {
         let mut plain = Vec::with_capacity(bytes_max.min(4 * body.len()));
         let size = decoder.take(bytes_max as u64 + 1).read_to_end(&mut plain).map_err(|_| CORRUPT)?;
@@ -35,7 +39,8 @@ fn snappy(body: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
     let mut plain = Vec::new();
     let mut add_block = |block: &[u8]| {
         // Snappy expands at most 22 times, so a larger declared size is not allocated.
-        let size = snap::raw::decompress_len(block).ok().filter(|size| size / 32 <= block.len()).ok_or(CORRUPT)?;
+        let size =
+            snap::raw::decompress_len(block).ok().filter(|size| size / 32 <= block.len()).ok_or(CORRUPT)?;
         let start = plain.len();
         if size > bytes_max - start {
             return Err(BatchError::TooLarge(bytes_max));

@@ -63,7 +63,8 @@ impl BatchHeader {
         if batch.get(PREFIX_LEN).is_some_and(|version| *version != FORMAT_VERSION) {
             return Err(BatchError::Invalid("only format version 2 is supported"));
         }
-        let mut rest = batch.get(PREFIX_LEN + 1..HEADER_LEN).ok_or(BatchError::Invalid("the header is cut short"))?;
+        let mut rest =
+            batch.get(PREFIX_LEN + 1..HEADER_LEN).ok_or(BatchError::Invalid("the header is cut short"))?;
         Ok(Self {
             size: COUNTED_FROM + (&batch[8..]).get_u32() as usize,
             crc: rest.get_u32(),

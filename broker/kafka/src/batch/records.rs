@@ -24,7 +24,11 @@ fn nullable<'a>(input: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     }
 }
 
-fn take<'a: 'h, 'h>(batch: &BatchHeader, input: &mut &'a [u8], headers: &'h mut Headers<'a>) -> Option<Record<'h>> {
+fn take<'a: 'h, 'h>(
+    batch: &BatchHeader,
+    input: &mut &'a [u8],
+    headers: &'h mut Headers<'a>,
+) -> Option<Record<'h>> {
     let body = &mut nullable(input)??.get(1..)?;
     let own_time = batch.base_time.wrapping_add(number(body)?);
     let (nth, key, value) = (u32::try_from(number(body)?).ok()?, nullable(body)?, nullable(body)?);
@@ -45,7 +49,8 @@ pub(crate) fn for_each(
     let (mut headers, mut previous) = (Vec::new(), None);
     for _ in 0..batch.records {
         let start = plain;
-        let record = take(batch, &mut plain, &mut headers).ok_or(BatchError::Invalid("a record is malformed"))?;
+        let record =
+            take(batch, &mut plain, &mut headers).ok_or(BatchError::Invalid("a record is malformed"))?;
         if previous.replace(record.nth) >= Some(record.nth) || record.nth > batch.last_delta {
             return Err(BatchError::Invalid("the offsets of the records are not in order"));
         }
@@ -70,8 +75,16 @@ pub(crate) fn push(batch: &mut BatchHeader, body: &mut Vec<u8>, record: &Record<
     (batch.records, batch.max_time) = (batch.records + 1, batch.max_time.max(time));
     let bare = |number: i64| (zigzag(number), &[][..]);
     let (time_delta, count) = (time.wrapping_sub(batch.base_time), record.headers.len() as i64);
-    let headers = record.headers.iter().flat_map(|(name, value)| [field(Some(name.as_bytes())), field(*value)]);
-    let fields = [bare(0), bare(time_delta), bare(record.nth.into()), field(record.key), field(record.value), bare(count)];
+    let headers =
+        record.headers.iter().flat_map(|(name, value)| [field(Some(name.as_bytes())), field(*value)]);
+    let fields = [
+        bare(0),
+        bare(time_delta),
+        bare(record.nth.into()),
+        field(record.key),
+        field(record.value),
+        bare(count),
+    ];
     let fields = fields.into_iter().chain(headers);
     let length: usize = fields.clone().map(|(number, bytes)| encoded_len_varint(number) + bytes.len()).sum();
     encode_varint(zigzag(length as i64), body);

@@ -10,13 +10,20 @@ use geminga_common::rng::Rng;
 use kafka_protocol::records::RecordBatchDecoder;
 
 const RECORDS: [Record<'static>; 3] = [
-    Record { nth: 0, key: Some(b"\xff"), value: Some(&[7; 200]), headers: &[("a", None), ("a", Some(b"1"))], time_ms: Some(50) },
+    Record {
+        nth: 0,
+        key: Some(b"\xff"),
+        value: Some(&[7; 200]),
+        headers: &[("a", None), ("a", Some(b"1"))],
+        time_ms: Some(50),
+    },
     Record { nth: 1, key: None, value: Some(b""), headers: &[], time_ms: Some(90) },
     Record { nth: 2, key: Some(b"k"), value: None, headers: &[], time_ms: Some(10) },
 ];
 
 fn batch(codec: u16, change: impl FnOnce(&mut BatchHeader)) -> Bytes {
-    let (mut header, mut body) = (BatchHeader { attributes: codec, last_delta: 2, ..BatchHeader::EMPTY }, Vec::new());
+    let (mut header, mut body) =
+        (BatchHeader { attributes: codec, last_delta: 2, ..BatchHeader::EMPTY }, Vec::new());
     RECORDS.iter().for_each(|record| records::push(&mut header, &mut body, record));
     change(&mut header);
     header.seal(&compression::compress(&header, body).unwrap())
@@ -35,15 +42,22 @@ fn every_codec_round_trips_and_compaction_keeps_the_offsets() {
         let checked = validate(&sent, Rules::default(), 1000).unwrap();
         assert_eq!((checked.payload.as_ptr(), checked.messages, checked.max_time_ms), (sent.as_ptr(), 3, 90));
         assert_holds(&sent, &RECORDS);
-        assert_holds(&KafkaFormat.repack(&sent, 3, &|nth| nth == 1, Removal::Placeholder).unwrap(), &RECORDS[1..2]);
-        assert_eq!(validate(&sent, Rules::default(), 100).err(), (codec > 0).then_some(BatchError::TooLarge(100)));
+        assert_holds(
+            &KafkaFormat.repack(&sent, 3, &|nth| nth == 1, Removal::Placeholder).unwrap(),
+            &RECORDS[1..2],
+        );
+        assert_eq!(
+            validate(&sent, Rules::default(), 100).err(),
+            (codec > 0).then_some(BatchError::TooLarge(100))
+        );
     }
 }
 
 #[test]
 fn another_decoder_reads_our_batches() {
     let decoded = RecordBatchDecoder::decode(&mut batch(0, |_| {})).unwrap().records;
-    let seen: Vec<_> = decoded.iter().map(|it| (it.offset as u32, it.key.as_deref(), Some(it.timestamp as u64))).collect();
+    let seen: Vec<_> =
+        decoded.iter().map(|it| (it.offset as u32, it.key.as_deref(), Some(it.timestamp as u64))).collect();
     assert_eq!(seen, RECORDS.map(|it| (it.nth, it.key, it.time_ms)));
 }
 

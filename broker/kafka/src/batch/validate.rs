@@ -41,7 +41,8 @@ pub(crate) fn validate(bytes: &Bytes, rules: Rules, plain_bytes_max: usize) -> R
         return Err(BatchError::Checksum);
     }
     check_header(&sent, bytes.len())?;
-    let (mut header, body) = (BatchHeader { attributes: sent.attributes & !LOG_APPEND_TIME, ..sent }, &bytes[HEADER_LEN..]);
+    let (mut header, body) =
+        (BatchHeader { attributes: sent.attributes & !LOG_APPEND_TIME, ..sent }, &bytes[HEADER_LEN..]);
     let (mut max_time, mut has_keys) = (None, true);
     records::for_each(&header, &decompress(&header, body, plain_bytes_max)?, |record, _| {
         (max_time, has_keys) = (max_time.max(record.time_ms), has_keys && record.key.is_some());
@@ -52,10 +53,19 @@ pub(crate) fn validate(bytes: &Bytes, rules: Rules, plain_bytes_max: usize) -> R
     // Some clients do not fill in the highest time, which the search by time needs.
     header.max_time = rules.append_time.unwrap_or(max_time.map_or(-1, |ms| ms as i64));
     header.attributes |= rules.append_time.map_or(0, |_| LOG_APPEND_TIME);
-    let crc = || Crc32c::new().update(&bytes[..CHECKED_FROM]).append(sent.crc, (sent.size - CHECKED_FROM) as u32).value();
+    let crc = || {
+        Crc32c::new()
+            .update(&bytes[..CHECKED_FROM])
+            .append(sent.crc, (sent.size - CHECKED_FROM) as u32)
+            .value()
+    };
     Ok(NewBatch {
         kind: Kind::KafkaBatch,
-        payload: if header == sent { Payload::with_known_crc(bytes.clone(), crc) } else { header.seal(body).into() },
+        payload: if header == sent {
+            Payload::with_known_crc(bytes.clone(), crc)
+        } else {
+            header.seal(body).into()
+        },
         messages: header.records,
         max_time_ms: header.max_time.max(0) as u64,
         sequence: header.sequence(),

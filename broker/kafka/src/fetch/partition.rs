@@ -19,9 +19,14 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An abort marker of no real producer. Clients skip it, which moves them past aborted or compacted offsets.
 static FILLER: LazyLock<Bytes> = LazyLock::new(|| {
-    let mut header = BatchHeader { attributes: CONTROL | TRANSACTIONAL, producer: 0, epoch: 0, ..BatchHeader::EMPTY };
+    let mut header =
+        BatchHeader { attributes: CONTROL | TRANSACTIONAL, producer: 0, epoch: 0, ..BatchHeader::EMPTY };
     let mut body = Vec::new();
-    records::push(&mut header, &mut body, &Record { key: Some(&[0; 4]), value: Some(&[0; 6]), ..Record::default() });
+    records::push(
+        &mut header,
+        &mut body,
+        &Record { key: Some(&[0; 4]), value: Some(&[0; 6]), ..Record::default() },
+    );
     header.seal(&body)
 });
 
@@ -50,13 +55,14 @@ impl Partition {
         let Some(reader) = self.live_reader() else { return };
         let bounds = match reader.recent_bounds() {
             // A producer may have learned of this offset before the topic has published it.
-            Some(recent) if from > recent.end => {
-                Box::pin(reader.bounds()).await.map_err(|error| partition_error::of_read(cx, reader.topic(), &error))
-            }
+            Some(recent) if from > recent.end => Box::pin(reader.bounds())
+                .await
+                .map_err(|error| partition_error::of_read(cx, reader.topic(), &error)),
             recent => recent.ok_or(ResponseError::NotLeaderOrFollower),
         };
         self.bounds = bounds.ok().or(self.bounds);
-        let out_of_range = |it: Bounds| (!(it.first..=it.end).contains(&from)).then_some(ResponseError::OffsetOutOfRange);
+        let out_of_range =
+            |it: Bounds| (!(it.first..=it.end).contains(&from)).then_some(ResponseError::OffsetOutOfRange);
         self.error = bounds.map_or_else(Some, out_of_range);
     }
 
@@ -71,18 +77,25 @@ impl Partition {
         let query = LogQuery { bytes_max, ..self.query };
         let reader = self.live_reader().ok_or(ResponseError::NotLeaderOrFollower)?;
         let read = tokio::time::timeout(READ_TIMEOUT, reader.read(query, Kind::KafkaBatch)).await;
-        read.map_err(|_| ResponseError::KafkaStorageError)?.map_err(|error| partition_error::of_read(cx, reader.topic(), &error))
+        read.map_err(|_| ResponseError::KafkaStorageError)?
+            .map_err(|error| partition_error::of_read(cx, reader.topic(), &error))
     }
 
     /// Adds the entries that fit. `total` is the size of the response's batches, whose first may exceed all limits.
-    pub(super) fn add(&mut self, LogEntries { entries, next }: LogEntries, total: &mut usize, total_max: usize) {
+    pub(super) fn add(
+        &mut self,
+        LogEntries { entries, next }: LogEntries,
+        total: &mut usize,
+        total_max: usize,
+    ) {
         for read in entries {
             let (indexes, size) = (read.indexes(), read.entry.payload.len());
             if *total > 0 && (size > self.query.bytes_max || *total + size > total_max) {
                 self.is_full = true;
                 return;
             }
-            (self.query.from, self.query.bytes_max) = (indexes.end, self.query.bytes_max.saturating_sub(size));
+            (self.query.from, self.query.bytes_max) =
+                (indexes.end, self.query.bytes_max.saturating_sub(size));
             self.batches.push((indexes.start, read.entry.payload));
             *total += size;
         }

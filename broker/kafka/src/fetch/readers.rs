@@ -38,7 +38,8 @@ impl Readers {
         if request.session_epoch > 0 {
             return response::encode(cx.version, Some(ResponseError::FetchSessionIdNotFound), &[], &[]);
         }
-        let mut partitions = Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum());
+        let mut partitions =
+            Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum());
         for topic in &request.topics {
             self.add_topic(cx, topic, request.isolation_level != 0, &mut partitions).await;
         }
@@ -50,13 +51,22 @@ impl Readers {
         body
     }
 
-    async fn add_topic(&mut self, cx: &Context, asked: &FetchTopic, committed_only: bool, all: &mut Vec<Partition>) {
+    async fn add_topic(
+        &mut self,
+        cx: &Context,
+        asked: &FetchTopic,
+        committed_only: bool,
+        all: &mut Vec<Partition>,
+    ) {
         let (topic, start) = (authorize(cx, asked).await, all.len());
-        let (id, prefers_compacted) = topic.as_ref().map_or((Uuid::nil(), false), |it| (it.id, it.settings.reads_compacted));
+        let (id, prefers_compacted) =
+            topic.as_ref().map_or((Uuid::nil(), false), |it| (it.id, it.settings.reads_compacted));
         all.extend(asked.partitions.iter().map(|asked| {
             let (key, bytes_max) = ((id, asked.partition), asked.partition_max_bytes.max(0) as usize);
-            let reader = self.0.remove(&key).and_then(|(mut reader, _)| reader.recent_bounds().map(|_| reader));
-            let query = LogQuery { from: asked.fetch_offset as u64, bytes_max, committed_only, prefers_compacted };
+            let reader =
+                self.0.remove(&key).and_then(|(mut reader, _)| reader.recent_bounds().map(|_| reader));
+            let query =
+                LogQuery { from: asked.fetch_offset as u64, bytes_max, committed_only, prefers_compacted };
             let error = topic.as_ref().err().copied();
             Partition { key, reader, error, query, bounds: None, batches: Vec::new(), is_full: false }
         }));
@@ -67,7 +77,8 @@ impl Readers {
         }
         for (partition, asked) in all[start..].iter_mut().zip(&asked.partitions) {
             if let Some(reader) = &partition.reader {
-                partition.error = partition_error::check_leader_epoch(reader, asked.current_leader_epoch).err();
+                partition.error =
+                    partition_error::check_leader_epoch(reader, asked.current_leader_epoch).err();
             }
         }
     }
@@ -84,7 +95,10 @@ async fn authorize(cx: &Context, asked: &FetchTopic) -> Result<Arc<TopicInfo>, R
 async fn open(cx: &Context, topic: &TopicInfo, partition: &mut Partition) {
     let reader = async {
         let name = topic.partition(partition.key.1)?;
-        Logs(&cx.session).reader(&name, &cx.client).await.map_err(|error| partition_error::of_read(cx, &name, &error))
+        Logs(&cx.session)
+            .reader(&name, &cx.client)
+            .await
+            .map_err(|error| partition_error::of_read(cx, &name, &error))
     };
     match reader.await {
         Ok(reader) => partition.reader = Some(Box::new(reader)),
@@ -108,13 +122,21 @@ async fn collect(cx: &Context, request: &FetchRequest, partitions: &mut [Partiti
             return;
         }
         let wake = partitions.iter().filter_map(Partition::readable_at).fold(deadline, Mono::min);
-        let changed = select_all(partitions.iter_mut().filter_map(Partition::live_reader).map(|it| Box::pin(it.changed())));
+        let changed = select_all(
+            partitions.iter_mut().filter_map(Partition::live_reader).map(|it| Box::pin(it.changed())),
+        );
         let _changed_or_due = tokio::time::timeout(wake.saturating_sub(now), changed).await;
     }
 }
 
 /// Reads each readable partition once, in the order of the request, while the response has room.
-async fn read_once(cx: &Context, partitions: &mut [Partition], now: Mono, total: &mut usize, total_max: usize) {
+async fn read_once(
+    cx: &Context,
+    partitions: &mut [Partition],
+    now: Mono,
+    total: &mut usize,
+    total_max: usize,
+) {
     let mut rest = partitions.iter_mut();
     loop {
         let (mut room, mut reads) = (total_max.saturating_sub(*total), Vec::new());

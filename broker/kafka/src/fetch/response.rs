@@ -21,8 +21,14 @@ struct Writer {
 }
 
 /// `partitions` has the partitions of all `topics`, in order.
-pub(super) fn encode(version: i16, error: Option<ResponseError>, topics: &[FetchTopic], partitions: &[Partition]) -> Vec<Bytes> {
-    let mut writer = Writer { version, chunks: Vec::new(), out: BytesMut::with_capacity(512 + 64 * partitions.len()) };
+pub(super) fn encode(
+    version: i16,
+    error: Option<ResponseError>,
+    topics: &[FetchTopic],
+    partitions: &[Partition],
+) -> Vec<Bytes> {
+    let mut writer =
+        Writer { version, chunks: Vec::new(), out: BytesMut::with_capacity(512 + 64 * partitions.len()) };
     writer.out.put_i32(0); // throttle time
     if version >= 7 {
         writer.out.put_i16(error.map_or(0, |error| error.code()));
@@ -67,8 +73,11 @@ impl Writer {
     fn partition(&mut self, partition: &Partition) {
         self.out.put_i32(partition.key.1);
         // An error after some batches is reported to the next request.
-        self.out.put_i16(partition.error.filter(|_| partition.batches.is_empty()).map_or(0, |error| error.code()));
-        let offsets = partition.bounds.map_or([-1; 3], |it| [it.end, it.stable, it.first].map(|index| index as i64));
+        self.out.put_i16(
+            partition.error.filter(|_| partition.batches.is_empty()).map_or(0, |error| error.code()),
+        );
+        let offsets =
+            partition.bounds.map_or([-1; 3], |it| [it.end, it.stable, it.first].map(|index| index as i64));
         offsets[..if self.version >= 5 { 3 } else { 2 }].iter().for_each(|offset| self.out.put_i64(*offset));
         self.length(0); // aborted transactions: their batches are left out
         if self.version >= 11 {
@@ -113,7 +122,8 @@ mod tests {
         }];
         let asked = FetchTopic::default().with_topic(name.clone().into()).with_topic_id(id);
         let asked = [asked.with_partitions(vec![Default::default()])];
-        let data = PartitionData::default().with_partition_index(3).with_records(Some(batches.concat().into()));
+        let data =
+            PartitionData::default().with_partition_index(3).with_records(Some(batches.concat().into()));
         let data = data.with_log_start_offset(1).with_last_stable_offset(2).with_high_watermark(4);
         let topic = FetchableTopicResponse::default().with_topic(name.into()).with_topic_id(id);
         let response = FetchResponse::default().with_responses(vec![topic.with_partitions(vec![data])]);

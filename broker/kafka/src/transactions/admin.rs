@@ -9,8 +9,8 @@ use geminga_broker_core::table::{ShardId, Table};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_transactions_response::{TopicData, TransactionState};
 use kafka_protocol::messages::{
-    DescribeTransactionsRequest, DescribeTransactionsResponse, ListTransactionsRequest, ListTransactionsResponse,
-    list_transactions_response,
+    DescribeTransactionsRequest, DescribeTransactionsResponse, ListTransactionsRequest,
+    ListTransactionsResponse, list_transactions_response,
 };
 use kafka_protocol::protocol::StrBytes;
 use std::collections::BTreeSet;
@@ -23,10 +23,15 @@ fn is_visible(cx: &Context, producer: &Producer) -> bool {
     producer.belongs_to(&Logs(&cx.session).role()) || is_admin(cx)
 }
 
-pub(crate) async fn describe(cx: &Context, request: DescribeTransactionsRequest) -> DescribeTransactionsResponse {
+pub(crate) async fn describe(
+    cx: &Context,
+    request: DescribeTransactionsRequest,
+) -> DescribeTransactionsResponse {
     let mut response = DescribeTransactionsResponse::default();
     for name in BTreeSet::from_iter(request.transactional_ids) {
-        let state = describe_one(cx, &name).await.unwrap_or_else(|it| TransactionState::default().with_error_code(it.code()));
+        let state = describe_one(cx, &name)
+            .await
+            .unwrap_or_else(|it| TransactionState::default().with_error_code(it.code()));
         response.transaction_states.push(state.with_transactional_id(name));
     }
     response
@@ -45,7 +50,11 @@ async fn describe_one(cx: &Context, name: &str) -> Result<TransactionState, Resp
     Ok(TransactionState::default()
         .with_transaction_state(name_of(producer.state()))
         .with_transaction_timeout_ms(producer.timeout_ms as i32)
-        .with_transaction_start_time_ms(if producer.state() == State::Empty { -1 } else { producer.started_ms as i64 })
+        .with_transaction_start_time_ms(if producer.state() == State::Empty {
+            -1
+        } else {
+            producer.started_ms as i64
+        })
         .with_producer_id(producer.current.id.into())
         .with_producer_epoch(producer.current.epoch as i16)
         .with_topics(topics.collect()))
@@ -54,7 +63,8 @@ async fn describe_one(cx: &Context, name: &str) -> Result<TransactionState, Resp
 /// Lists the ids of this broker's shards. Clients ask every broker.
 pub(crate) async fn list(cx: &Context, request: ListTransactionsRequest) -> ListTransactionsResponse {
     let (mut response, now_ms) = (ListTransactionsResponse::default(), cx.shared.core.clock().wall_ms());
-    let (states, ids) = (BTreeSet::from_iter(request.state_filters), BTreeSet::from_iter(request.producer_id_filters));
+    let (states, ids) =
+        (BTreeSet::from_iter(request.state_filters), BTreeSet::from_iter(request.producer_id_filters));
     let known: BTreeSet<_> = (0..).map_while(|number| State::try_from(number).ok()).map(name_of).collect();
     response.unknown_state_filters = states.difference(&known).cloned().collect();
     if cx.check_producer().is_err() {
@@ -73,12 +83,14 @@ pub(crate) async fn list(cx: &Context, request: ListTransactionsRequest) -> List
             Err(_) => return response.with_error_code(ResponseError::CoordinatorLoadInProgress.code()),
         };
         let producers = coordinator.producers.lock();
-        response.transaction_states.extend(producers.iter().filter(|it| is_selected(it.1)).map(|(name, it)| {
-            list_transactions_response::TransactionState::default()
-                .with_transactional_id(StrBytes::from_string(name.clone()).into())
-                .with_producer_id(it.current.id.into())
-                .with_transaction_state(name_of(it.state()))
-        }));
+        response.transaction_states.extend(producers.iter().filter(|it| is_selected(it.1)).map(
+            |(name, it)| {
+                list_transactions_response::TransactionState::default()
+                    .with_transactional_id(StrBytes::from_string(name.clone()).into())
+                    .with_producer_id(it.current.id.into())
+                    .with_transaction_state(name_of(it.state()))
+            },
+        ));
     }
     response
 }

@@ -40,7 +40,11 @@ impl Transactions {
         Self(StateTable::register(core, Table::KafkaTransactions, start))
     }
 
-    pub(crate) async fn coordinator(&self, namespace: &NamespaceName, name: &str) -> Result<Member, TopicError> {
+    pub(crate) async fn coordinator(
+        &self,
+        namespace: &NamespaceName,
+        name: &str,
+    ) -> Result<Member, TopicError> {
         self.0.owner(&ShardId::of(namespace, Table::KafkaTransactions, name)).await
     }
 }
@@ -71,12 +75,22 @@ pub(super) struct Coordinator {
 }
 
 impl Coordinator {
-    fn start(core: Arc<Core>, groups: Arc<Groups>, shard: Arc<Shard>, rows: Rows) -> Result<Arc<Self>, TopicError> {
+    fn start(
+        core: Arc<Core>,
+        groups: Arc<Groups>,
+        shard: Arc<Shard>,
+        rows: Rows,
+    ) -> Result<Arc<Self>, TopicError> {
         let decode = |(key, value): (Bytes, Bytes)| {
-            Some((String::from_utf8(key.into()).ok()?, Producer::decode(value).ok().filter(|it| it.version == VERSION)?))
+            Some((
+                String::from_utf8(key.into()).ok()?,
+                Producer::decode(value).ok().filter(|it| it.version == VERSION)?,
+            ))
         };
-        let unreadable = || TopicError::Persistence(Code::RECORD_UNREADABLE, "cannot decode a transactional id".into());
-        let producers = Mutex::new(rows.into_iter().map(decode).collect::<Option<_>>().ok_or_else(unreadable)?);
+        let unreadable =
+            || TopicError::Persistence(Code::RECORD_UNREADABLE, "cannot decode a transactional id".into());
+        let producers =
+            Mutex::new(rows.into_iter().map(decode).collect::<Option<_>>().ok_or_else(unreadable)?);
         let this = Arc::new(Self { core, groups, shard, producers, completed: Notify::new() });
         this.producers.lock().iter().for_each(|(name, producer)| this.deliver_decision(name, producer));
         this.spawn(this.clone().run_timeouts());
@@ -136,8 +150,12 @@ impl Coordinator {
         let stored = self.shard.write(Vec::new());
         self.spawn(async move {
             let Ok(()) = stored.await else { return };
-            let topics = join_all(topics.into_iter().map(|topic| this.shard.end_transaction(topic, id, outcome)));
-            tokio::join!(topics, join_all(groups.into_iter().map(|group| this.end_on_group(group, id, outcome))));
+            let topics =
+                join_all(topics.into_iter().map(|topic| this.shard.end_transaction(topic, id, outcome)));
+            tokio::join!(
+                topics,
+                join_all(groups.into_iter().map(|group| this.end_on_group(group, id, outcome)))
+            );
             drop(this.update(&name, |producer, _| {
                 producer.complete(outcome);
                 Ok(())
@@ -148,7 +166,9 @@ impl Coordinator {
 
     async fn end_on_group(&self, group: String, id: TransactionId, outcome: Outcome) {
         let mut retries = BACKOFF.start();
-        while let Err(error) = self.groups.end_transaction(&self.shard.id().namespace, &group, id, outcome).await {
+        while let Err(error) =
+            self.groups.end_transaction(&self.shard.id().namespace, &group, id, outcome).await
+        {
             tracing::debug!(?group, %error, "cannot end a transaction on a group yet; retrying");
             tokio::time::sleep(retries.next_delay()).await;
         }
@@ -172,7 +192,13 @@ impl Coordinator {
         loop {
             tokio::time::sleep(TIMEOUT_CHECK_INTERVAL).await;
             let now_ms = self.core.clock().wall_ms();
-            let due: Vec<_> = self.producers.lock().iter().filter(|it| it.1.is_due(now_ms)).map(|it| it.0.clone()).collect();
+            let due: Vec<_> = self
+                .producers
+                .lock()
+                .iter()
+                .filter(|it| it.1.is_due(now_ms))
+                .map(|it| it.0.clone())
+                .collect();
             for name in due {
                 drop(self.update(&name, |producer, now_ms| {
                     producer.expire(now_ms, new_producer_id(self.shard.id().index));
@@ -182,7 +208,13 @@ impl Coordinator {
         }
     }
 
-    fn verify(&self, name: &str, role: &str, sender: Identity, group: &String) -> Result<TransactionId, ResponseError> {
+    fn verify(
+        &self,
+        name: &str,
+        role: &str,
+        sender: Identity,
+        group: &String,
+    ) -> Result<TransactionId, ResponseError> {
         let producers = self.producers.lock();
         let producer = producers.get(name).ok_or(ResponseError::InvalidProducerIdMapping)?;
         producer.check(role, sender)?;
@@ -197,13 +229,14 @@ impl table::Coordinator for Coordinator {
             let invalid = |error: serde_json::Error| TopicError::NotAllowed(error.to_string());
             let answer = match serde_json::from_slice(&request).map_err(invalid)? {
                 Call::Finished(mut ids) => {
-                    let open: HashSet<_> = self.producers.lock().values().filter_map(Producer::unfinished).collect();
+                    let open: HashSet<_> =
+                        self.producers.lock().values().filter_map(Producer::unfinished).collect();
                     ids.retain(|id| !open.contains(id));
                     serde_json::to_vec(&ids)
                 }
-                Call::Verify { name, role, sender, group } => {
-                    serde_json::to_vec(&self.verify(&name, &role, sender, &group).map_err(|error| error.code()))
-                }
+                Call::Verify { name, role, sender, group } => serde_json::to_vec(
+                    &self.verify(&name, &role, sender, &group).map_err(|error| error.code()),
+                ),
             };
             // A replaced coordinator would deny newer transactions, or name an older one.
             self.confirm_ownership().await?;

@@ -116,7 +116,9 @@ impl Producer {
             return Err(ResponseError::TransactionalIdAuthorizationFailed);
         }
         match init.known {
-            _ if !self.exists() => (self.version, self.current) = (VERSION, Identity { id: init.spare_id, epoch: 0 }),
+            _ if !self.exists() => {
+                (self.version, self.current) = (VERSION, Identity { id: init.spare_id, epoch: 0 })
+            }
             Some(known) if self.previous == Some(known) => return Ok(self.current),
             Some(known) if self.current != known => return Err(ResponseError::ProducerFenced),
             _ if self.decision().is_some() => return Err(ResponseError::ConcurrentTransactions),
@@ -158,7 +160,8 @@ impl Producer {
         }
         if self.state() != State::Ongoing {
             self.set_state(State::Ongoing);
-            (self.started_by, self.started_ms, self.transactions) = (self.current, now_ms, self.transactions + 1);
+            (self.started_by, self.started_ms, self.transactions) =
+                (self.current, now_ms, self.transactions + 1);
         }
         Ok(self.latest())
     }
@@ -183,7 +186,8 @@ impl Producer {
 
     /// Whether [`Self::expire`] would change the state.
     pub(super) fn is_due(&self, now_ms: u64) -> bool {
-        let allowed_ms = if self.state() == State::Ongoing { self.timeout_ms } else { self.timeout_ms + EXPIRY_MS };
+        let allowed_ms =
+            if self.state() == State::Ongoing { self.timeout_ms } else { self.timeout_ms + EXPIRY_MS };
         self.decision().is_none() && now_ms >= self.started_ms + allowed_ms
     }
 
@@ -219,10 +223,16 @@ mod tests {
         let (mut producer, _, id) = ongoing();
         producer.end(Outcome::Commit).unwrap();
         producer.expire(u64::MAX, 16);
-        assert_eq!((producer.begin(6), producer.init(&INIT, 6)), (Err(ConcurrentTransactions), Err(ConcurrentTransactions)));
+        assert_eq!(
+            (producer.begin(6), producer.init(&INIT, 6)),
+            (Err(ConcurrentTransactions), Err(ConcurrentTransactions))
+        );
         assert_eq!((producer.unfinished(), producer.decision()), (Some(id), Some(Outcome::Commit)));
         producer.complete(Outcome::Commit);
-        assert_eq!((producer.end(Outcome::Commit), producer.end(Outcome::Abort)), (Ok(()), Err(InvalidTxnState)));
+        assert_eq!(
+            (producer.end(Outcome::Commit), producer.end(Outcome::Abort)),
+            (Ok(()), Err(InvalidTxnState))
+        );
         assert!(producer.begin(7).unwrap() > id);
     }
 
@@ -230,7 +240,11 @@ mod tests {
     fn a_successor_fences_for_good_but_a_timeout_does_not() {
         for by_timeout in [false, true] {
             let (mut producer, old, id) = ongoing();
-            if by_timeout { producer.expire(15, 16) } else { assert!(producer.init(&INIT, 6).is_ok()) }
+            if by_timeout {
+                producer.expire(15, 16)
+            } else {
+                assert!(producer.init(&INIT, 6).is_ok())
+            }
             assert_eq!((producer.unfinished(), producer.decision()), (Some(id), Some(Outcome::Abort)));
             assert_eq!(producer.check("a", old), Err(ProducerFenced));
             producer.complete(Outcome::Abort);

@@ -12,10 +12,12 @@ use geminga_broker_core::transaction::Outcome;
 use geminga_common::ids::TransactionId;
 use geminga_common::names::TopicName;
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::add_partitions_to_txn_response::{AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult};
+use kafka_protocol::messages::add_partitions_to_txn_response::{
+    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult,
+};
 use kafka_protocol::messages::{
-    AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, EndTxnRequest,
-    EndTxnResponse, InitProducerIdRequest, InitProducerIdResponse, ProducerId,
+    AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
+    EndTxnRequest, EndTxnResponse, InitProducerIdRequest, InitProducerIdResponse, ProducerId,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +32,9 @@ fn identity(id: ProducerId, epoch: i16) -> Identity {
 fn code<T>(cx: &Context, fenced_since: i16, result: &Result<T, ResponseError>) -> i16 {
     match result {
         Ok(_) => 0,
-        Err(ResponseError::ProducerFenced) if cx.version < fenced_since => ResponseError::InvalidProducerEpoch.code(),
+        Err(ResponseError::ProducerFenced) if cx.version < fenced_since => {
+            ResponseError::InvalidProducerEpoch.code()
+        }
         Err(error) => error.code(),
     }
 }
@@ -42,7 +46,9 @@ pub(super) fn is_admin(cx: &Context) -> bool {
 fn shard_of(cx: &Context, name: &str) -> Result<ShardId, ResponseError> {
     cx.check_producer()?;
     let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len());
-    is_valid.then(|| ShardId::of(&cx.namespace, Table::KafkaTransactions, name)).ok_or(ResponseError::InvalidRequest)
+    is_valid
+        .then(|| ShardId::of(&cx.namespace, Table::KafkaTransactions, name))
+        .ok_or(ResponseError::InvalidRequest)
 }
 
 pub(super) async fn coordinator(cx: &Context, name: &str) -> Result<Arc<Coordinator>, ResponseError> {
@@ -63,7 +69,11 @@ pub(crate) async fn init_producer_id(cx: &Context, request: InitProducerIdReques
     response.with_producer_id(id.into()).with_producer_epoch(epoch as i16)
 }
 
-async fn init_transactional(cx: &Context, name: &str, request: &InitProducerIdRequest) -> Result<Identity, ResponseError> {
+async fn init_transactional(
+    cx: &Context,
+    name: &str,
+    request: &InitProducerIdRequest,
+) -> Result<Identity, ResponseError> {
     let (coordinator, role) = (coordinator(cx, name).await?, Logs(&cx.session).role());
     let timeout_ms = request.transaction_timeout_ms.max(0) as u64;
     if !(1..=cx.shared.core.config().transaction_timeout_max_ms).contains(&timeout_ms) {
@@ -96,13 +106,17 @@ async fn add(
 /// The core's name of each partition, by topic and index.
 type Resolved = BTreeMap<(kafka_protocol::messages::TopicName, i32), Result<TopicName, ResponseError>>;
 
-pub(crate) async fn add_partitions(cx: &Context, request: AddPartitionsToTxnRequest) -> AddPartitionsToTxnResponse {
+pub(crate) async fn add_partitions(
+    cx: &Context,
+    request: AddPartitionsToTxnRequest,
+) -> AddPartitionsToTxnResponse {
     let mut partitions = Resolved::new();
     for asked in &request.v3_and_below_topics {
         let topic = cx.topic(&asked.name).await;
         let topic = topic.and_then(|it| cx.check_topic(TopicOperation::Produce, &it.topic).map(|()| it));
         for index in &asked.partitions {
-            partitions.insert((asked.name.clone(), *index), topic.clone().and_then(|it| it.partition(*index)));
+            partitions
+                .insert((asked.name.clone(), *index), topic.clone().and_then(|it| it.partition(*index)));
         }
     }
     let sender = identity(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
@@ -110,7 +124,9 @@ pub(crate) async fn add_partitions(cx: &Context, request: AddPartitionsToTxnRequ
     let results = request.v3_and_below_topics.into_iter().map(|asked| {
         let result = |index: &i32| {
             let code = code(cx, 2, &partitions[&(asked.name.clone(), *index)].clone().and(added));
-            AddPartitionsToTxnPartitionResult::default().with_partition_index(*index).with_partition_error_code(code)
+            AddPartitionsToTxnPartitionResult::default()
+                .with_partition_index(*index)
+                .with_partition_error_code(code)
         };
         let results = asked.partitions.iter().map(result).collect();
         AddPartitionsToTxnTopicResult::default().with_name(asked.name).with_results_by_partition(results)
@@ -127,13 +143,15 @@ async fn enrol(cx: &Context, producer: (&str, Identity), partitions: &Resolved) 
         }
     };
     let ((coordinator, id), role) = (add(cx, producer, store).await?, Logs(&cx.session).role());
-    let enrolled = join_all(names.iter().map(|name| coordinator.shard.enrol(name, id, role.to_string()))).await;
+    let enrolled =
+        join_all(names.iter().map(|name| coordinator.shard.enrol(name, id, role.to_string()))).await;
     // Every client repeats the request after this error.
     enrolled.into_iter().collect::<Result<(), _>>().map_err(|_| ResponseError::ConcurrentTransactions)
 }
 
 pub(crate) async fn add_offsets(cx: &Context, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
-    let (sender, group) = (identity(request.producer_id, request.producer_epoch), request.group_id.to_string());
+    let (sender, group) =
+        (identity(request.producer_id, request.producer_epoch), request.group_id.to_string());
     let added = async {
         cx.check_group(&group)?;
         let store = |producer: &mut Producer| {
@@ -147,7 +165,8 @@ pub(crate) async fn add_offsets(cx: &Context, request: AddOffsetsToTxnRequest) -
 }
 
 pub(crate) async fn end(cx: &Context, request: EndTxnRequest) -> EndTxnResponse {
-    let (name, sender) = (request.transactional_id.as_str(), identity(request.producer_id, request.producer_epoch));
+    let (name, sender) =
+        (request.transactional_id.as_str(), identity(request.producer_id, request.producer_epoch));
     let ended = async {
         let coordinator = coordinator(cx, name).await?;
         let decided = coordinator.update(name, |producer, _| {
@@ -170,13 +189,21 @@ pub(crate) async fn verify_offset_commit(
     group: &str,
 ) -> Result<TransactionId, ResponseError> {
     let (shard, role) = (shard_of(cx, name)?, Logs(&cx.session).role().to_string());
-    let call = Call::Verify { name: name.into(), role, sender: identity(producer_id.into(), epoch), group: group.into() };
+    let call = Call::Verify {
+        name: name.into(),
+        role,
+        sender: identity(producer_id.into(), epoch),
+        group: group.into(),
+    };
     let answer = async {
-        let answer = cx.shared.transactions.0.call(&shard, serde_json::to_vec(&call).ok()?.into()).await.ok()?;
+        let answer =
+            cx.shared.transactions.0.call(&shard, serde_json::to_vec(&call).ok()?.into()).await.ok()?;
         serde_json::from_slice::<Result<TransactionId, i16>>(&answer).ok()
     };
-    answer.await.ok_or(ResponseError::CoordinatorLoadInProgress)?.map_err(|code| match ResponseError::try_from_code(code) {
-        Some(ResponseError::ProducerFenced) | None => ResponseError::InvalidProducerEpoch,
-        Some(error) => error,
+    answer.await.ok_or(ResponseError::CoordinatorLoadInProgress)?.map_err(|code| {
+        match ResponseError::try_from_code(code) {
+            Some(ResponseError::ProducerFenced) | None => ResponseError::InvalidProducerEpoch,
+            Some(error) => error,
+        }
     })
 }

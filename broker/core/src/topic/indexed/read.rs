@@ -40,7 +40,7 @@ pub(super) struct Chunk {
 enum Step {
     Done(Chunk),
     /// Read this view, below this position.
-    View(ViewReader, Position),
+    View(Box<ViewReader>, Position),
     Repeat(Position),
 }
 
@@ -105,7 +105,10 @@ impl Read {
             let until = if self.query.prefers_compacted { view.summary.horizon.max(first) } else { first };
             if self.at < until {
                 return reply.send(
-                    topic.view_reader().map(|view| Step::View(view, until)).ok_or(TopicError::NotReady),
+                    topic
+                        .view_reader()
+                        .map(|view| Step::View(Box::new(view), until))
+                        .ok_or(TopicError::NotReady),
                 );
             }
         } else if self.query.from < super::bounds::known(topic).first {
