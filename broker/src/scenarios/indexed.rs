@@ -17,6 +17,7 @@ use geminga_broker_core::{Reply, TopicError};
 use geminga_broker_kafka::KafkaFormat;
 use geminga_broker_pulsar::PulsarFormat;
 use geminga_common::ids::MessageIndex;
+use geminga_common::metadata::{Txn, cluster_level};
 use geminga_proto::pulsar::{EncryptionKeys, MessageMetadata};
 
 const PRODUCER: u64 = 8;
@@ -125,6 +126,8 @@ async fn a_repeated_batch_gets_its_first_index_through_crashes_and_trimming() {
 #[tokio::test]
 async fn the_duplicate_of_a_batch_that_fails_is_not_confirmed() {
     let (server, name) = (Server::start().await, super::topic());
+    let ops = vec![cluster_level::set_to_supported(&Keys::new("standalone"))];
+    server.metadata.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
     let (logs, loaded) = (Logs(&server.session), server.admin.0.topic_or_auto_create(&name).await.unwrap());
     logs.appender(&name, Recorder::new()).await.unwrap();
     loaded.unload().await;
@@ -176,13 +179,14 @@ async fn an_abort_after_a_crash_hides_only_the_producers_latest_transaction() {
         Ok(Arc::new(Decider(shard)))
     });
     let shard = &table.local(&ShardId::of(name.namespace(), Table::KafkaTransactions, "")).await.unwrap().0;
+    let role = || Logs(&bench.server.session).role().to_string();
     let id = |count| ProducerTransaction { producer: PRODUCER, epoch: 0, count }.id();
     for (count, outcome) in (0..).zip([Outcome::Commit, Outcome::Abort, Outcome::Commit, Outcome::Abort]) {
         assert_eq!(append(&bench, numbered(count as u32, true)).await, Err(BatchRefusal::NoTransaction));
         // A delayed enrolment of the previous transaction does no harm, before or after that of the next.
-        shard.enrol(&name, id(count), String::new()).await.unwrap();
-        shard.enrol(&name, id(count + 1), String::new()).await.unwrap();
-        shard.enrol(&name, id(count), String::new()).await.unwrap_err();
+        shard.enrol(&name, id(count), role()).await.unwrap();
+        shard.enrol(&name, id(count + 1), role()).await.unwrap();
+        shard.enrol(&name, id(count), role()).await.unwrap_err();
         assert_eq!(append(&bench, numbered(count as u32, true)).await, Ok(count));
         bench.crash().await;
         assert_eq!(shard.bounds(&name).await, Ok(Bounds { first: 0, stable: count, end: count + 1 }));
