@@ -192,7 +192,8 @@ impl<'a> FanOut<'a> {
 
     pub(crate) async fn topic_stats(self, topic: &TopicName, options: StatsOptions) -> ApiResult<TopicStats> {
         let suffix = format!(
-            "/stats?excludePublishers={}&excludeConsumers={}&subscriptionBacklogSize={}&getEarliestTimeInBacklog={}",
+            "/stats?excludePublishers={}&excludeConsumers={}&subscriptionBacklogSize={}&getEarliestTimeInBacklog={}\
+             &groups=false",
             options.exclude_publishers,
             options.exclude_consumers,
             options.subscription_backlog_size,
@@ -212,7 +213,8 @@ impl<'a> FanOut<'a> {
         topic: &TopicName,
         only: Option<&SubscriptionName>,
     ) -> ApiResult<Diagnosis> {
-        let query = paths::query([("subscription", only.map(SubscriptionName::as_str))]);
+        let query =
+            paths::query([("subscription", only.map(SubscriptionName::as_str)), ("groups", Some("false"))]);
         let remote = RestCall { in_query: only, ..RestCall::new(Method::GET, format!("/explain{query}")) };
         self.run(topic, remote, || explain::topic(&self.rest.backend, topic, only).boxed()).await
     }

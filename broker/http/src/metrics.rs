@@ -2,6 +2,7 @@
 //! REST stats, so the two cannot disagree.
 
 mod cluster;
+mod groups;
 mod offload;
 mod replication;
 mod storage;
@@ -12,21 +13,25 @@ mod transactions;
 use super::stats::TopicStats;
 use crate::state::Rest;
 use geminga_broker_core::auth::{Permission, Resource};
+use geminga_broker_core::groups::LocalGroups;
 use geminga_common::metrics::{self, Labels, Page};
 use geminga_common::names::TopicName;
 
 /// The page that the caller may see: everything, or only the series of the tenants that it administers.
 pub(super) async fn scrape(rest: &Rest) -> String {
     if rest.session.allows(Permission::Metrics, &Resource::Cluster) {
-        return render(rest, &rest.broker.snapshot().await);
+        let (stats, groups) = tokio::join!(rest.broker.snapshot(), rest.backend.0.groups().local());
+        return render(rest, &stats, &groups);
     }
     let mut visible = rest.namespaces.tenants();
     visible.retain(|tenant| rest.session.allows(Permission::Metrics, &Resource::Tenant(tenant.clone())));
     let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
     if !visible.is_empty() {
-        let mut stats = rest.broker.snapshot().await;
+        let (mut stats, groups) = tokio::join!(rest.broker.snapshot(), rest.backend.0.groups().local());
         stats.retain(|(topic, _)| visible.contains(topic.tenant()));
         topics::add(&mut page, &labels, &stats, rest.metrics_level);
+        let groups = groups.iter().filter(|(namespace, _)| visible.contains(namespace.tenant()));
+        groups::add(&mut page, &labels, groups, rest.metrics_level);
         let mut usage = rest.broker.tenant_usage_on_broker();
         usage.retain(|tenant, _| visible.contains(tenant));
         tenants::add(&mut page, &labels, &usage);
@@ -35,11 +40,12 @@ pub(super) async fn scrape(rest: &Rest) -> String {
 }
 
 /// Renders the whole page from the stats of the loaded topics.
-pub(super) fn render(rest: &Rest, stats: &[(TopicName, TopicStats)]) -> String {
+pub(super) fn render(rest: &Rest, stats: &[(TopicName, TopicStats)], groups: &LocalGroups) -> String {
     let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
     topics::add(&mut page, &labels, stats, rest.metrics_level);
     topics::add_broker(&mut page, &labels, stats);
     tenants::add(&mut page, &labels, &rest.broker.tenant_usage_on_broker());
+    groups::add(&mut page, &labels, groups.iter(), rest.metrics_level);
     transactions::add(&mut page, &labels, stats);
     rest.broker.add_metrics(&mut page, &labels);
     offload::add_broker(&mut page, &labels, rest);

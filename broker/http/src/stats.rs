@@ -72,6 +72,9 @@ pub struct TopicStats {
     /// Geminga extension: why a due offload, or the deletion of its bookie copies, is delayed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offload_wait_reason: Option<String>,
+    /// Geminga extension: present if consumer groups read the topic and it has no retention.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retention_warning: Option<String>,
     /// Offloaded ledgers whose bookie copies await deletion, for `/metrics`.
     #[serde(skip)]
     pub offload_releases_waiting: u64,

@@ -4,6 +4,7 @@
 mod access;
 mod fake;
 mod gateway;
+mod groups;
 mod quotas;
 mod replication;
 mod routing;
@@ -552,7 +553,7 @@ async fn metrics_redirect_and_carry_topic_labels() {
     assert!(body.contains("process_cpu_seconds_total{"));
     assert_eq!(body.matches("# TYPE pulsar_msg_backlog gauge").count(), 1);
     assert_eq!(body.matches("# HELP ").count(), body.matches("# TYPE ").count());
-    assert!(!metrics::render(&s.rest, &[]).contains("pulsar_msg_backlog"));
+    assert!(!metrics::render(&s.rest, &[], &Default::default()).contains("pulsar_msg_backlog"));
     s.tasks.stop();
 }
 

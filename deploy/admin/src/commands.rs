@@ -1,7 +1,7 @@
 //! The commands of this crate. The doc comments here are the `--help` text.
 
 use crate::admin::{
-    bookies, brokers, clusters, dead_letters, diagnosis, namespaces, offload, schemas, subscriptions,
+    bookies, brokers, clusters, dead_letters, diagnosis, groups, namespaces, offload, schemas, subscriptions,
     tenants, topics, transactions,
 };
 use crate::output::escape;
@@ -32,6 +32,9 @@ pub enum AdminCommand {
     /// Manage subscriptions and their backlogs.
     #[command(alias = "subscription")]
     Subscriptions(WithVerb<subscriptions::Verb>),
+    /// Show Kafka consumer groups and their lag, or delete one.
+    #[command(alias = "group")]
+    Groups(WithVerb<groups::Verb>),
     /// Inspect dead letters, and send them back to their topic.
     DeadLetters(WithVerb<dead_letters::Verb>),
     /// Manage the schemas of topics.
@@ -90,6 +93,7 @@ impl AdminCommand {
             Self::Namespaces(it) => it.verb.run(&it.options.open()?).await,
             Self::Topics(it) => it.verb.run(&it.options.open()?).await,
             Self::Subscriptions(it) => it.verb.run(&it.options.open()?).await,
+            Self::Groups(it) => it.verb.run(&it.options.open()?).await,
             Self::DeadLetters(it) => it.verb.run(&it.options.open()?).await,
             Self::Schemas(it) => it.verb.run(&it.options.open()?).await,
             Self::Transactions(it) => it.verb.run(&it.options.open()?).await,

@@ -78,6 +78,11 @@ impl Resource {
         Self::new(path, format!("subscription {name} of {topic}"), Code::SUBSCRIPTION_NOT_FOUND)
     }
 
+    pub(crate) fn group(namespace: &NamespaceName, name: &SubscriptionName) -> Self {
+        let path = Self::namespace(namespace).at("groups").with_subscription(name).path;
+        Self::new(path, format!("consumer group {name} of {namespace}"), Code::SUBSCRIPTION_NOT_FOUND)
+    }
+
     /// Appends segments that need no encoding.
     pub(crate) fn at(&self, segments: impl Display) -> Self {
         Self { path: format!("{}/{segments}", self.path), ..self.clone() }

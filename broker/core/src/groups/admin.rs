@@ -2,14 +2,14 @@
 //!
 //! A query loads shards and assigns their bundles, so none is made in a cluster that never had a Kafka port.
 
-use super::status::{Deletion, GroupQuery, GroupStatus};
+use super::status::{Deletion, Detail, GroupQuery, GroupStatus};
 use crate::core::Core;
 use crate::error::TopicError;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use geminga_common::clock::Mono;
 use geminga_common::metadata::cluster_level::Level;
-use geminga_common::names::NamespaceName;
+use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -22,6 +22,8 @@ const UNUSED_TTL: Duration = Duration::from_secs(30);
 const MEASUREMENT_TTL: Duration = Duration::from_secs(2);
 /// How long [`GroupAdmin::local`] waits for a new measurement.
 const MEASUREMENT_WAIT: Duration = Duration::from_millis(250);
+/// How long a topic's stats or a page waits for information about groups.
+const OPTIONAL_TIMEOUT: Duration = Duration::from_millis(500);
 const NAMESPACE_CONCURRENCY: usize = 4;
 
 /// The groups that one broker coordinates.
@@ -76,10 +78,12 @@ impl GroupAdmin<'_> {
         let Some(source) = registry.source.get().and_then(Weak::upgrade) else { return Ok(None) };
         let (mut is_used, valid_until) = *registry.is_used.lock();
         is_used = is_used || source.is_active();
+        let has_port = !self.0.addresses().kafka.is_empty();
+        // In a cluster, a broker with a Kafka port takes a node id, and that record is never deleted.
         if !is_used && now >= valid_until {
             let node_ids = topics.storage.metadata.get(&topics.storage.keys.kafka_node_ids()).await;
             let had_port = node_ids.map_err(|error| TopicError::metadata(&error))?.is_some();
-            is_used = had_port && topics.context.level.refresh(Level::KAFKA).await?;
+            is_used = (has_port || had_port) && topics.context.level.refresh(Level::KAFKA).await?;
             *registry.is_used.lock() = (is_used, now + UNUSED_TTL);
         }
         Ok(is_used.then_some(source))
@@ -87,7 +91,17 @@ impl GroupAdmin<'_> {
 
     /// Whether the cluster is known to offer consumer groups.
     pub async fn are_offered(self) -> bool {
-        matches!(self.source().await, Ok(Some(_)))
+        matches!(tokio::time::timeout(OPTIONAL_TIMEOUT, self.source()).await, Ok(Ok(Some(_))))
+    }
+
+    /// Whether a topic has no retention, and a group is known to read it.
+    pub async fn is_read_without_retention(self, topic: &TopicName) -> bool {
+        if !topic.is_persistent() || self.0.topics.context.policies.resolve(topic).keeps_entries() {
+            return false;
+        }
+        let query = GroupQuery { group: None, topic: Some(topic.clone()), detail: Detail::Offsets };
+        let groups = tokio::time::timeout(OPTIONAL_TIMEOUT, self.query(topic.namespace(), query)).await;
+        matches!(groups, Ok(Ok(groups)) if !groups.is_empty())
     }
 
     /// The selected groups of a namespace, by name.

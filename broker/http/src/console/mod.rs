@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `visit` | one request: its fields, its user, and REST calls on that user's behalf |
 //! | `login` | the session cookie, signing in and out |
-//! | `cluster_pages`, `topic_pages` | the data of each page |
+//! | `cluster_pages`, `topic_pages`, `group_pages` | the data of each page |
 //! | `actions` | what the forms do |
 //! | `render` | templates, static files and response headers |
 //!
@@ -13,6 +13,7 @@
 
 mod actions;
 mod cluster_pages;
+mod group_pages;
 mod login;
 mod render;
 mod topic_pages;
@@ -84,7 +85,7 @@ async fn serve(
         req.read_form(body).await?;
     }
     let visit = &Visit { dispatcher, connection, session, req };
-    *frame = visit.frame();
+    *frame = visit.frame().await;
     match (is_post, page.as_str()) {
         (false, "") => cluster_pages::overview(visit).await,
         (false, "live.json") => Ok(Outcome::Json(visit.get("/admin/v2/overview").await?)),
@@ -96,6 +97,8 @@ async fn serve(
         (false, "messages") => topic_pages::messages(visit).await,
         (false, "publish") => topic_pages::publish_form(visit).await,
         (false, "dead-letters") => topic_pages::dead_letters(visit, None).await,
+        (false, "groups") => group_pages::list(visit).await,
+        (false, "group") => group_pages::detail(visit).await,
         (true, "topics") => actions::create_topic(visit).await,
         (true, "publish") => actions::publish(visit).await,
         (true, "seek") => actions::seek(visit).await,

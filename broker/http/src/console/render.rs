@@ -44,6 +44,8 @@ static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
         "bookies.html",
         "topics.html",
         "topic.html",
+        "groups.html",
+        "group.html",
         "messages.html",
         "publish.html",
         "dead-letters.html"

@@ -14,7 +14,8 @@ const SUGGESTIONS_MAX: usize = 1000;
 /// The part of a value that a list of messages shows, and that the page of a single message shows.
 const VALUE_BYTES: [&str; 2] = ["2048", "1048576"];
 
-pub(super) async fn list(visit: &Visit<'_>) -> RestResult<Outcome> {
+/// The namespaces that a list offers, and the one that it shows.
+pub(super) fn choose_namespace(visit: &Visit<'_>) -> RestResult<(Vec<NamespaceName>, Option<NamespaceName>)> {
     let may_list = |name: &NamespaceName| {
         let permission = Permission::Namespace(NamespaceOperation::GetTopics);
         visit.session.allows(permission, &Resource::Namespace(name.clone()))
@@ -27,6 +28,11 @@ pub(super) async fn list(visit: &Visit<'_>) -> RestResult<Outcome> {
             known.iter().find(|name| **name == NamespaceName::public_default()).or(known.first()).cloned()
         }
     };
+    Ok((known, namespace))
+}
+
+pub(super) async fn list(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let (known, namespace) = choose_namespace(visit)?;
     let mut page = json!({ "error": "You may not list any namespace. Open a topic by its name." });
     if let Some(namespace) = &namespace {
         let (offset, limit) = (visit.offset().to_string(), PAGE_ROWS.to_string());
@@ -67,10 +73,10 @@ pub(super) async fn detail(visit: &Visit<'_>) -> RestResult<Outcome> {
         if is_partitioned { Value::Null } else { get(&format!("ledgers?offset={}", visit.offset())).await }
     };
     let stats = get(if is_partitioned { "partitioned-stats" } else { "stats" });
-    let (stats, explain, ledgers) = tokio::join!(stats, get("explain"), ledgers);
+    let (stats, explain, ledgers, groups) = tokio::join!(stats, get("explain"), ledgers, get("groups"));
     Ok(Outcome::Page(
         "topic",
-        json!({ "topic": heading, "stats": stats, "explain": explain, "ledgers": ledgers }),
+        json!({ "topic": heading, "stats": stats, "explain": explain, "ledgers": ledgers, "groups": groups }),
     ))
 }
 

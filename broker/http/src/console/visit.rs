@@ -62,14 +62,19 @@ impl Visit<'_> {
     }
 
     /// The values that every template gets.
-    pub(super) fn frame(&self) -> Value {
+    pub(super) async fn frame(&self) -> Value {
         let role = match self.session.principal() {
             Principal::Unauthenticated => None,
             Principal::Role(role) | Principal::Proxied { original: role, .. } => Some(&**role),
         };
         let form: serde_json::Map<_, _> =
             self.req.query_names().map(|name| (name.to_owned(), json!(self.req.query_text(name)))).collect();
+        let has_groups = match self.metadata() {
+            Ok(admin) => admin.groups().are_offered().await,
+            Err(_) => false,
+        };
         json!({
+            "groups": has_groups,
             "role": role,
             "operator": self.is_operator(),
             "cluster": self.metadata().ok().map(|admin| admin.namespaces().defaults().cluster.clone()),

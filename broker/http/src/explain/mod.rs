@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `facts` | collects the state of one topic |
 //! | `subscription`, `replication`, `producers`, `storage` | pure rules from that state to findings |
+//! | `groups` | the consumer groups of a topic |
 //! | `doctor` | the checks of the cluster |
 //!
 //! `docs/troubleshooting.md` lists the causes. Their names are part of the REST API.
 
 pub(crate) mod doctor;
 mod facts;
+pub(crate) mod groups;
 mod producers;
 mod replication;
 mod storage;

@@ -1,5 +1,6 @@
 //! The routes of `explain` and `doctor`. Pulsar has neither.
 
+use super::groups::WITH_GROUPS;
 use super::topic_path;
 use super::topics::{each_target, is_partition};
 use crate::api::ApiError;
@@ -15,12 +16,13 @@ use geminga_broker_core::auth::{Permission, TopicOperation};
 use geminga_common::names::SubscriptionName;
 use geminga_proto::admin::Diagnosis;
 
-const SUBSCRIPTION: Query = Query::new("subscription", QueryKind::Text, "Explain only this subscription.");
+const SUBSCRIPTION: Query =
+    Query::new("subscription", QueryKind::Text, "Explain only this subscription or consumer group.");
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new(GET, topic_path("/explain"), Permission::Topic(TopicOperation::GetStats), explain_topic)
-            .query(&[SUBSCRIPTION])
+            .query(&[SUBSCRIPTION, WITH_GROUPS])
             .doc("Say why consumers get nothing, producers are slow or data stays (Geminga extension)"),
         Route::new(GET, "/admin/v2/doctor", Permission::SuperUser, check_cluster)
             .query(&[LOCAL])
@@ -48,7 +50,11 @@ async fn explain_topic(
             Err(error) => Err(error.into()),
         }
     });
-    let parts: Vec<_> = parts.await?.into_iter().flatten().collect();
+    let mut parts: Vec<_> = parts.await?.into_iter().flatten().collect();
+    if req.flag(WITH_GROUPS) {
+        let groups = explain::groups::explain(&rest.backend, topic, only).await;
+        parts.extend((!groups.is_empty()).then_some(groups));
+    }
     match subscription {
         Some(subscription) if parts.is_empty() => {
             Err(RestError::from(ApiError::SubscriptionNotFound { topic: topic.clone(), subscription }))

@@ -1,5 +1,6 @@
 //! Stats of topics and of partitioned topics.
 
+use super::groups::{WITH_GROUPS, retention_warning};
 use super::partitions::stored_metadata;
 use super::topic_path;
 use super::topics::{hide_partitioned, or_unused, partitions, partitions_of};
@@ -29,7 +30,7 @@ const BACKLOG_SIZE: Query = Query::new(
 );
 const PER_PARTITION: Query =
     Query::new("perPartition", QueryKind::Flag { default: true }, "Include the stats of each partition.");
-const OPTIONS: &[Query] = &[EXCLUDE_PUBLISHERS, EXCLUDE_CONSUMERS, BACKLOG_SIZE, EARLIEST_TIME];
+const OPTIONS: &[Query] = &[EXCLUDE_PUBLISHERS, EXCLUDE_CONSUMERS, BACKLOG_SIZE, EARLIEST_TIME, WITH_GROUPS];
 
 pub(crate) fn routes() -> Vec<Route> {
     let (at, permission) = (topic_path, Permission::Topic(TopicOperation::GetStats));
@@ -110,7 +111,8 @@ fn options(req: &Request) -> StatsOptions {
 async fn stats(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<TopicStats>> {
     hide_partitioned(rest, topic)?;
     let stats = rest.broker.topic_stats(topic, options(req)).await;
-    or_unused(rest, topic, stats, TopicStats::unused).map(Json)
+    let stats = or_unused(rest, topic, stats, TopicStats::unused)?;
+    Ok(Json(TopicStats { retention_warning: retention_warning(rest, req, topic).await, ..stats }))
 }
 
 async fn internal_stats(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<InternalStats>> {
@@ -160,6 +162,7 @@ async fn partitioned_stats(
             partitions.insert(partition.to_string(), stats);
         }
     }
+    total.retention_warning = retention_warning(rest, req, topic).await;
     Ok(SortedJson(PartitionedStats { total, metadata: stored_metadata(rest, topic), partitions }))
 }
 

@@ -33,6 +33,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         lookup::routes(),
         overview::routes(),
         explain::routes(),
+        crate::resources::groups::routes(),
         browse::routes(),
         crate::resources::redrive::routes(),
         isolation::routes(),

@@ -30,10 +30,8 @@ enum TopicKey {
 enum Usage {
     /// It is assigned to the member at this index.
     Assigned(usize),
-    Committed {
-        topic_id: Uuid,
-        offset: u64,
-    },
+    /// It has this committed offset.
+    Committed(u64),
 }
 
 /// A copy of a group whose topics are not looked up yet.
@@ -78,10 +76,10 @@ impl Draft {
         let mut draft = Self { status, topics: BTreeMap::new() };
         if detail != Detail::State {
             draft.add_members(&group.membership);
-            for ((topic, index), row) in &group.offsets.committed {
+            for ((_, index), row) in &group.offsets.committed {
                 if let (Ok(topic_id), Ok(offset)) = (Uuid::from_slice(&row.topic_id), row.offset.try_into()) {
-                    let usages = draft.topics.entry(TopicKey::Name(topic.clone())).or_default();
-                    usages.push((*index, Usage::Committed { topic_id, offset }));
+                    let usages = draft.topics.entry(TopicKey::Id(topic_id)).or_default();
+                    usages.push((*index, Usage::Committed(offset)));
                 }
             }
         }
@@ -136,6 +134,7 @@ impl Draft {
         let mut partitions = BTreeMap::new();
         for (key, usages) in self.topics {
             let found = match key {
+                TopicKey::Name(name) if only.is_some_and(|only| only.base_local() != name) => continue,
                 TopicKey::Name(name) => catalog.get(&shard.id().namespace, &name).await,
                 TopicKey::Id(id) => catalog.by_id(&shard.id().namespace, id).await,
             };
@@ -149,8 +148,7 @@ impl Draft {
             };
             for (index, usage) in usages {
                 let Ok(topic) = info.partition(index) else { continue };
-                let is_void = matches!(usage, Usage::Committed { topic_id, .. } if topic_id != info.id);
-                if is_void || only.is_some_and(|only| *only != topic && *only != info.topic) {
+                if only.is_some_and(|only| *only != topic && *only != info.topic) {
                     continue;
                 }
                 let partition =
@@ -167,7 +165,7 @@ impl Draft {
                     Usage::Assigned(member) => {
                         partition.member = Some(self.status.members[member].id.clone())
                     }
-                    Usage::Committed { offset, .. } => partition.committed_offset = Some(offset),
+                    Usage::Committed(offset) => partition.committed_offset = Some(offset),
                 }
             }
         }

@@ -16,7 +16,7 @@ const CRITICAL: u8 = 3;
 pub struct ExplainArgs {
     #[command(flatten)]
     name: Topic,
-    /// Explain only this subscription.
+    /// Explain only this subscription or consumer group.
     #[arg(long, short, value_name = "NAME", value_parser = SubscriptionName::parse)]
     subscription: Option<SubscriptionName>,
 }

@@ -9,6 +9,7 @@ mod cursor;
 pub(crate) mod dead_letters;
 pub(crate) mod diagnosis;
 mod grants;
+pub(crate) mod groups;
 pub(crate) mod namespaces;
 pub(crate) mod offload;
 pub(crate) mod partitions;

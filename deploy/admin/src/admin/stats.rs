@@ -3,7 +3,7 @@
 use super::partitions::{each, is_partitioned, partitions};
 use crate::client::Client;
 use crate::error::coded;
-use crate::output::{Column, details, items, named_items, section};
+use crate::output::{Column, details, items, named_items, note, section};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{length, rate, size, text, throughput, time};
@@ -105,6 +105,9 @@ pub(crate) async fn read(client: &Client, topic: &TopicName) -> Result<Value> {
 pub(super) async fn topic(Session { client, out }: &Session, topic: &TopicName) -> Result<()> {
     let stats = read(client, topic).await?;
     out.show(&stats, || {
+        if let Some(warning) = stats["retentionWarning"].as_str() {
+            note(format_args!("Warning: {warning}."));
+        }
         details(&stats, TOPIC)
             + &section(&named_items(&stats["partitions"]), PARTITIONS)
             + &section(items(&stats["publishers"]), PRODUCERS)

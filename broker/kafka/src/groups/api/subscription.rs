@@ -43,11 +43,29 @@ pub(super) async fn resolve(cx: &Context, subscription: &Subscription) -> GroupR
 fn compile(pattern: &str) -> Option<Regex> {
     let build =
         |pattern: &str| RegexBuilder::new(pattern).unicode(false).size_limit(COMPILED_BYTES_MAX).build().ok();
+    let pattern = &expand_quotes(Some(pattern).filter(|it| it.len() <= REGEX_BYTES_MAX)?);
     // Unbalanced parentheses could pair with those that are added below.
-    if pattern.len() > REGEX_BYTES_MAX || build(pattern).is_none() {
-        return None;
-    }
+    build(pattern)?;
     build(&format!("^(?:{pattern})$"))
+}
+
+/// Replaces RE2's `\Q…\E`, which Java's `Pattern.quote` writes and the `regex` crate lacks.
+fn expand_quotes(mut pattern: &str) -> String {
+    let mut result = String::new();
+    while let Some((before, after)) = pattern.split_once('\\') {
+        result += before;
+        if let Some(quoted) = after.strip_prefix('Q') {
+            let (literal, rest) = quoted.split_once(r"\E").unwrap_or((quoted, ""));
+            result += &regex::escape(literal);
+            pattern = rest;
+        } else {
+            let mut chars = after.chars();
+            result.push('\\');
+            result.extend(chars.next());
+            pattern = chars.as_str();
+        }
+    }
+    result + pattern
 }
 
 #[cfg(test)]
@@ -59,7 +77,8 @@ mod tests {
         let regex = compile(r"a|ab|(^log-\w+)").unwrap();
         let names = ["a", "ab", "log-1", "abc", "xa"];
         assert_eq!(names.map(|it| regex.is_match(it.as_bytes())), [true, true, true, false, false]);
-        for invalid in ["[", "a)(b", "(a{1000}){1000}", &"a".repeat(REGEX_BYTES_MAX + 1)] {
+        assert_eq!(expand_quotes(r"\\Q\Qa.b\E.\d\Q+"), r"\\Qa\.b.\d\+");
+        for invalid in ["[", "\\", "a)(b", "(a{1000}){1000}", &"a".repeat(REGEX_BYTES_MAX + 1)] {
             assert!(compile(invalid).is_none(), "{invalid}");
         }
     }

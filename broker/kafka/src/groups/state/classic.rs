@@ -65,8 +65,9 @@ impl Classic {
 
     pub(super) fn load_member(&mut self, row: ClassicRow, now: Mono) {
         self.members.insert(row.identity.id.clone(), Member::new(row, now));
-        self.phase =
-            if self.row.is_stable { Phase::Stable } else { Phase::Joining { since: now, is_initial: false } };
+        // A crash can come between the row of a restarted static leader and the group's row that names it.
+        let is_stable = self.row.is_stable && self.members.contains_key(&self.row.leader);
+        self.phase = if is_stable { Phase::Stable } else { Phase::Joining { since: now, is_initial: false } };
     }
 
     pub(crate) fn state(&self) -> GroupState {
@@ -220,6 +221,7 @@ impl Classic {
         }
         self.phase = if leader.is_some() { Phase::Syncing } else { Phase::Empty };
         self.row.leader = leader.unwrap_or_default();
+        self.row.is_stable = false;
         self.row.protocol = members::select_protocol(&self.members).to_owned();
         self.row.epoch = self.row.epoch.saturating_add(1);
         step.put_group(&mut self.row);

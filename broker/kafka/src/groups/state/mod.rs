@@ -23,3 +23,5 @@ pub(super) mod offsets;
 pub(super) mod payload;
 pub(super) mod rows;
 pub(super) mod step;
+#[cfg(test)]
+mod tests;

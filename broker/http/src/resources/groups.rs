@@ -1,0 +1,128 @@
+//! Kafka consumer groups and their lag. Any broker answers, by asking the coordinators.
+//!
+//! A group is as visible as a subscription's stats, and deleting it needs access to the subscription of its name.
+
+use super::{namespace_path, topic_path};
+use crate::api::ApiError;
+use crate::extract::{KnownNamespace, KnownTopic};
+use crate::query::{Query, QueryKind};
+use crate::request::Request;
+use crate::response::{Json, NoContent, RestError, RestResult};
+use crate::route::{DELETE, GET, Route};
+use crate::state::Rest;
+use geminga_broker_core::TopicError;
+use geminga_broker_core::auth::{NamespaceOperation, Permission, TopicOperation};
+use geminga_broker_core::groups::{Deletion, GroupQuery, GroupState, GroupStatus};
+use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::collections::BTreeSet;
+
+/// A broker that combines the answers of partitions turns this off, and asks the coordinators once.
+pub(super) const WITH_GROUPS: Query =
+    Query::new("groups", QueryKind::Flag { default: true }, "Also check the topic's consumer groups.");
+
+pub(crate) fn routes() -> Vec<Route> {
+    let read = Permission::Namespace(NamespaceOperation::GetTopics);
+    let one = namespace_path("/groups/{subscription}");
+    vec![
+        Route::new(GET, namespace_path("/groups"), read, list)
+            .doc("List the Kafka consumer groups of a namespace (Geminga extension)"),
+        Route::new(GET, &one, read, describe)
+            .doc("Get the members, offsets and lag of a Kafka consumer group (Geminga extension)"),
+        Route::new(DELETE, &one, Permission::Namespace(NamespaceOperation::Unsubscribe), delete)
+            .doc("Delete a Kafka consumer group that has no members (Geminga extension)"),
+        Route::new(GET, topic_path("/groups"), Permission::Topic(TopicOperation::GetStats), list_of_topic)
+            .doc("List the Kafka consumer groups of a topic, with their lag in it (Geminga extension)"),
+    ]
+}
+
+/// A consumer group in a list.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct GroupSummary {
+    name: String,
+    /// The rebalance protocol: `classic` or `consumer`.
+    group_type: String,
+    state: GroupState,
+    members: usize,
+    /// The local names of its topics.
+    topics: BTreeSet<String>,
+    /// The total lag. Null if there is no committed offset, or a partition did not answer in time.
+    lag: Option<u64>,
+}
+
+/// A consumer group with its members and partitions.
+#[derive(Serialize, JsonSchema)]
+struct GroupDetails {
+    #[serde(flatten)]
+    status: GroupStatus,
+    /// The total lag. Null if there is no committed offset, or a partition did not answer in time.
+    lag: Option<u64>,
+}
+
+fn unavailable(error: TopicError) -> ApiError {
+    match error {
+        TopicError::NotReady => ApiError::Moving("a group coordinator is unavailable; try again".to_owned()),
+        error => ApiError::Unavailable(format!("cannot load consumer groups: {error}")),
+    }
+}
+
+fn not_found(group: &SubscriptionName) -> RestError {
+    RestError::not_found(format!("Consumer group {group} does not exist"))
+}
+
+async fn summaries(
+    rest: &Rest,
+    namespace: &NamespaceName,
+    topic: Option<TopicName>,
+) -> RestResult<Json<Vec<GroupSummary>>> {
+    let groups =
+        rest.backend.0.groups().query(namespace, GroupQuery { topic, ..GroupQuery::default() }).await;
+    let summary = |group: GroupStatus| GroupSummary {
+        lag: group.lag(),
+        topics: group.partitions.iter().map(|it| it.topic.base_local().to_owned()).collect(),
+        members: group.members.len(),
+        name: group.name,
+        group_type: group.group_type,
+        state: group.state,
+    };
+    Ok(Json(groups.map_err(unavailable)?.into_iter().map(summary).collect()))
+}
+
+async fn list(rest: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult<Json<Vec<GroupSummary>>> {
+    summaries(rest, &namespace.name, None).await
+}
+
+async fn list_of_topic(
+    rest: &Rest,
+    _: &Request,
+    KnownTopic(topic): &KnownTopic,
+) -> RestResult<Json<Vec<GroupSummary>>> {
+    summaries(rest, topic.namespace(), Some(topic.clone())).await
+}
+
+async fn describe(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult<Json<GroupDetails>> {
+    let name = req.subscription()?;
+    let query = GroupQuery { group: Some(name.as_str().to_owned()), ..GroupQuery::default() };
+    let mut found = rest.backend.0.groups().query(&namespace.name, query).await.map_err(unavailable)?;
+    let status = found.pop().ok_or_else(|| not_found(&name))?;
+    Ok(Json(GroupDetails { lag: status.lag(), status }))
+}
+
+async fn delete(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult {
+    let name = req.subscription()?;
+    match rest.backend.0.groups().delete(&namespace.name, name.as_str()).await.map_err(unavailable)? {
+        Deletion::Deleted => Ok(NoContent),
+        Deletion::NotFound => Err(not_found(&name)),
+        Deletion::HasMembers => Err(RestError::precondition(format!(
+            "Consumer group {name} has members. Stop its consumers first"
+        ))),
+    }
+}
+
+/// The warning in the stats of a topic that has consumer groups and no retention.
+pub(super) async fn retention_warning(rest: &Rest, req: &Request, topic: &TopicName) -> Option<String> {
+    let is_at_risk = req.flag(WITH_GROUPS) && rest.backend.0.groups().is_read_without_retention(topic).await;
+    is_at_risk.then(|| "consumer groups can miss messages, because the topic has no retention".to_owned())
+}

@@ -1,0 +1,193 @@
+//! Consumer groups in the REST API, explain, stats, metrics and the console, from a fake source.
+
+use super::fake::{Server, server_on};
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, ready};
+use geminga_broker_core::auth::testing::secure_core;
+use geminga_broker_core::groups::*;
+use geminga_broker_core::testing::{TestCluster, TestCore, topic};
+use geminga_broker_core::{Config, Core, MetricsLevel, Plugins, TopicError};
+use geminga_common::names::{NamespaceName, TenantName, TopicName};
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+
+const GROUPS: &str = "/namespaces/public/default/groups";
+const TOPIC: &str = "/persistent/public/default/t";
+
+/// Has the same group in every namespace.
+#[derive(Default)]
+struct Source {
+    group: Mutex<GroupStatus>,
+    is_inactive: AtomicBool,
+    is_down: AtomicBool,
+}
+
+impl GroupSource for Source {
+    fn is_active(&self) -> bool {
+        !self.is_inactive.load(Relaxed)
+    }
+
+    fn query(
+        &self,
+        _: &NamespaceName,
+        query: GroupQuery,
+    ) -> BoxFuture<'_, Result<Vec<GroupStatus>, TopicError>> {
+        let found =
+            Some(self.group.lock().clone()).filter(|it| query.group.is_none_or(|name| name == it.name));
+        let down = TopicError::Limit("down".into());
+        ready(if self.is_down.load(Relaxed) { Err(down) } else { Ok(Vec::from_iter(found)) }).boxed()
+    }
+
+    fn local(&self, _: &NamespaceName) -> BoxFuture<'_, Vec<GroupStatus>> {
+        if self.is_down.load(Relaxed) {
+            return std::future::pending().boxed();
+        }
+        ready(vec![self.group.lock().clone()]).boxed()
+    }
+
+    fn delete(&self, _: &NamespaceName, name: &str) -> BoxFuture<'_, Result<Deletion, TopicError>> {
+        let deletion = match name {
+            "g" => Deletion::Deleted,
+            "busy" => Deletion::HasMembers,
+            _ => Deletion::NotFound,
+        };
+        ready(Ok(deletion)).boxed()
+    }
+}
+
+async fn serve(core: Arc<Core>) -> (Server, Arc<Source>) {
+    let partition = GroupPartition {
+        topic: topic("t"),
+        member: None,
+        committed_offset: Some(3),
+        start_offset: Some(0),
+        end_offset: Some(10),
+        lag: Some(7),
+        has_retention: true,
+    };
+    let group = GroupStatus { name: "g".into(), partitions: vec![partition], ..GroupStatus::default() };
+    let source = Arc::new(Source { group: Mutex::new(group), ..Source::default() });
+    register(&core, Arc::downgrade(&source) as Weak<dyn GroupSource>);
+    TestCore::new(core.clone()).admin.owner(&topic("t")).await.unwrap();
+    (server_on(core).await, source)
+}
+
+async fn start(config: Config) -> (Server, Arc<Source>) {
+    let (server, source) = serve(TestCluster::new(1).start(config).await.core).await;
+    // Explain uses the core, and the other handlers use the fake broker.
+    server.rest.backend.0.namespaces().create_partitioned(&topic("t"), 1, Default::default()).await.unwrap();
+    server.table(&[("PUT", &format!("{TOPIC}/partitions"), "1", 204, "=")]).await;
+    (server, source)
+}
+
+async fn get(server: &Server, path: &str) -> String {
+    let (status, _, body) = server.ask_with("GET", path, "", "").await;
+    assert_eq!(status, 200, "{path}: {body}");
+    body
+}
+
+#[tokio::test]
+async fn groups_are_listed_described_and_deleted() {
+    let (server, source) = start(Config::default()).await;
+    let summary = r#""state":"Empty","members":0,"topics":["t"],"lag":7}]"#;
+    server
+        .table(&[
+            ("GET", GROUPS, "", 200, summary),
+            ("GET", &format!("{TOPIC}/groups"), "", 200, summary),
+            ("GET", &format!("{GROUPS}/g"), "", 200, r#""committedOffset":3"#),
+            ("GET", &format!("{GROUPS}/x"), "", 404, "Consumer group x does not exist"),
+            ("GET", "/namespaces/public/nope/groups", "", 404, "Namespace does not exist"),
+            ("GET", &format!("{TOPIC}/partitioned-stats"), "", 200, "retentionWarning"),
+            ("DELETE", &format!("{GROUPS}/busy"), "", 412, "has members"),
+            ("DELETE", &format!("{GROUPS}/x"), "", 404, "does not exist"),
+            ("DELETE", &format!("{GROUPS}/g"), "", 204, "="),
+        ])
+        .await;
+    source.group.lock().partitions[0].lag = None;
+    server.table(&[("GET", GROUPS, "", 200, r#""lag":null"#)]).await;
+    source.is_down.store(true, Relaxed);
+    server
+        .table(&[
+            ("GET", &format!("{GROUPS}/g"), "", 503, "cannot load"),
+            ("GET", &format!("{TOPIC}/explain"), "", 200, "groups_unavailable"),
+            ("GET", &format!("{TOPIC}/partitioned-stats"), "", 200, "msgRateIn"),
+        ])
+        .await;
+    assert!(get(&server, "/metrics/").await.contains("pulsar_version_info"));
+    server.tasks.stop();
+}
+
+#[tokio::test]
+async fn explain_names_each_cause() {
+    let (server, source) = start(Config::default()).await;
+    let cases: [(fn(&mut GroupStatus), &str); 6] = [
+        (|_| {}, r#""group_without_members","severity":"warning""#),
+        (|it| it.partitions[0].member = Some("m".into()), "g reads 1 partition. Its lag is 7 messages."),
+        (|it| it.state = GroupState::Reconciling, "group_rebalancing"),
+        (|it| it.partitions[0].start_offset = Some(4), "it is 3, but the log runs from 4 to 10"),
+        (|it| it.partitions[0].committed_offset = Some(11), "group_offset_out_of_range"),
+        (|it| it.partitions[0].has_retention = false, "group_without_retention"),
+    ];
+    for (change, wanted) in cases {
+        change(&mut source.group.lock());
+        server.table(&[("GET", &format!("{TOPIC}/explain?subscription=g"), "", 200, wanted)]).await;
+    }
+    server.table(&[("GET", &format!("{TOPIC}/explain?subscription=x"), "", 404, "reason")]).await;
+    server.tasks.stop();
+}
+
+#[tokio::test]
+async fn a_group_name_stays_text_in_pages_and_metrics() {
+    let (server, source) = start(Config::default()).await;
+    source.group.lock().name = "<i>\"%41".into();
+    for page in ["groups", "topic?topic=t", "group?namespace=public/default&group=%3Ci%3E%22%2541"] {
+        let html = get(&server, &format!("/console/{page}")).await;
+        assert!(
+            html.contains("&lt;i&gt;") && !html.contains("<i>") && html.contains(">Groups</a>"),
+            "{html}"
+        );
+    }
+    let metrics = get(&server, "/metrics/").await;
+    assert!(metrics.contains(r#"group="<i>\"%41",topic="persistent://public/default/t"} 7"#), "{metrics}");
+    server.tasks.stop();
+}
+
+#[tokio::test]
+async fn metrics_at_the_namespace_level_name_no_group() {
+    let (server, _source) =
+        start(Config { metrics_level: MetricsLevel::Namespace, ..Config::default() }).await;
+    let metrics = get(&server, "/metrics/").await;
+    assert!(metrics.contains(r#"geminga_group_lag_messages{cluster="c1",namespace="public/default"} 7"#));
+    assert!(!metrics.contains("group=\""));
+    server.tasks.stop();
+}
+
+#[tokio::test]
+async fn a_tenant_sees_only_the_metrics_of_its_own_groups() {
+    let (server, _source) = serve(secure_core(&TestCluster::new(1), Plugins::default()).await).await;
+    let (admin, own) = (&server.rest.backend.0, TenantName::parse("own").unwrap());
+    admin.owner(&TopicName::parse("own/ns/t").unwrap()).await.unwrap();
+    let record = server.rest.namespaces.tenant(topic("t").tenant()).unwrap();
+    server.rest.namespaces.create_tenant(&own, &record).await.unwrap();
+    for (role, series) in [("root", 2), ("admin", 1)] {
+        let (_, _, page) =
+            server.ask_with("GET", "/metrics/", &format!("authorization: Bearer {role}\r\n"), "").await;
+        assert_eq!(page.matches("geminga_group_members{").count(), series, "{page}");
+        assert!(page.contains(r#"namespace="own/ns",group="g""#));
+    }
+    server.tasks.stop();
+}
+
+#[tokio::test]
+async fn a_cluster_without_a_kafka_port_asks_no_coordinator() {
+    let (server, source) = start(Config::default()).await;
+    source.is_inactive.store(true, Relaxed);
+    server.table(&[("GET", GROUPS, "", 200, "=[]")]).await;
+    let [explain, stats] = ["explain", "partitioned-stats"].map(|it| format!("/admin/v2{TOPIC}/{it}"));
+    for path in ["/metrics/", "/console/topic?topic=t", &explain, &stats] {
+        let body = get(&server, path).await;
+        assert!(["geminga_group", "onsumer group", "/groups"].iter().all(|it| !body.contains(it)), "{body}");
+    }
+    server.tasks.stop();
+}

@@ -1,0 +1,9 @@
+//! Tests of the group state machines.
+
+mod assignor;
+mod classic;
+mod consumer;
+mod format;
+mod harness;
+mod offsets;
+mod simulation;
