@@ -48,6 +48,7 @@ REFUSED = {
 # The optional fields that the running releases do not use, for the API server to validate.
 OPTIONS = {
     "imagePullSecrets": [{"name": "registry"}],
+    "kafka": {"enabled": True},
     "auth": {"tokenKeyType": "public"},
     "tls": {"clientCaSecretName": "clients"},
     "etcd": {"bundled": False},

@@ -18,6 +18,8 @@ mod partition_error;
 mod produce;
 mod refusal;
 mod server;
+#[cfg(test)]
+mod tests;
 mod transactions;
 mod wire;
 

@@ -42,6 +42,12 @@ auth:
   superUsers: [admin]
   metricsRoles: [prometheus]
 
+# The Kafka protocol, for clients inside Kubernetes: port 9092, or 9093 with TLS.
+kafka:
+  enabled: false
+  # The namespace of clients that name none.
+  namespace: public/default
+
 broker:
   # Used if autoscaling is disabled.
   replicas: 2

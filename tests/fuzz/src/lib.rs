@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`frames`] | the frame splitter and all command decoders |
 //! | [`messages`] | message parts, metadata, batches and compressed payloads |
+//! | [`kafka`] | Kafka requests and record batches |
 //! | [`names`] | tenants, namespaces, topics, subscriptions, bundles, percent-encoding and metadata keys |
 //! | [`session`] | connections with valid and invalid traffic to an in-process broker |
 //! | [`formats`] | the bookie's disk formats: journal batches, segments, footers, rows and identity |
@@ -18,6 +19,7 @@
 pub mod alloc;
 pub mod formats;
 pub mod frames;
+pub mod kafka;
 pub mod messages;
 pub mod names;
 pub mod objects;

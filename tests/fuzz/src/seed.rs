@@ -49,6 +49,7 @@ pub fn write(corpus: &Path) {
     let all = [
         ("frames", frames()),
         ("messages", messages()),
+        ("kafka", crate::kafka::seeds()),
         ("names", names()),
         ("records", records()),
         ("formats", formats()),

@@ -4,7 +4,7 @@
 //! process. The scanner must read each field at the same offset as the codec does.
 
 /// The most array elements and tagged fields in one request. A decoded element takes about 100 bytes.
-pub(super) const ELEMENTS_MAX: usize = 200_000;
+pub(crate) const ELEMENTS_MAX: usize = 200_000;
 
 /// The fields of a structure, in wire order.
 pub(crate) type Layout = &'static [Field];
@@ -37,7 +37,7 @@ pub(crate) enum Field {
 
 impl Field {
     /// The field without its version bounds, if it exists in this version.
-    pub(super) fn in_version(self, version: i16) -> Option<Self> {
+    pub(crate) fn in_version(self, version: i16) -> Option<Self> {
         match self {
             Self::Since(first, field) => field.in_version(version).filter(|_| version >= first),
             Self::Until(last, field) => field.in_version(version).filter(|_| version <= last),

@@ -1,7 +1,7 @@
 //! Parses request headers, and guards the codec against lengths that the frame does not back.
 
 pub(crate) mod layouts;
-mod lengths;
+pub(crate) mod lengths;
 
 pub(crate) use lengths::Layout;
 

@@ -71,6 +71,10 @@ http_port: {{ get $ports "http" }}
 pulsar_tls_port: {{ get $ports "pulsar-tls" }}
 https_port: {{ get $ports "https" }}
 plain_ports: {{ hasKey $ports "pulsar" }}
+{{- $kafka := include "geminga.kafkaPorts" . | fromYaml }}
+kafka_port: {{ get $kafka "kafka" }}
+kafka_tls_port: {{ get $kafka "kafka-tls" }}
+kafka_namespace: {{ if $v.kafka.enabled }}{{ quote $v.kafka.namespace }}{{ end }}
 link_port: 6670
 relay: {{ or $v.broker.relay $v.external.enabled }}
 quorum: {{ quote $v.quorum }}

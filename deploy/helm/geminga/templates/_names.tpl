@@ -64,3 +64,13 @@ https: 8443
   {{- join "," .Values.externalEtcd.endpoints }}
 {{- end }}
 {{- end }}
+
+{{/* The brokers' Kafka ports, as a YAML map from name to number. */}}
+{{- define "geminga.kafkaPorts" -}}
+{{- if and .Values.kafka.enabled (or (not .Values.tls.secretName) .Values.tls.plainPorts) }}
+kafka: 9092
+{{- end }}
+{{- if and .Values.kafka.enabled .Values.tls.secretName }}
+kafka-tls: 9093
+{{- end }}
+{{- end }}

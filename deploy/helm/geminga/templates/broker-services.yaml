@@ -13,6 +13,10 @@ metadata:
     geminga/metrics: "true"
 spec:
   {{- include "geminga.brokerEndpoints" . | nindent 2 }}
+  {{- /* Not on the external service: Kafka clients connect to each broker's own address. */}}
+    {{- range $name, $port := include "geminga.kafkaPorts" . | fromYaml }}
+    - {name: {{ $name }}, port: {{ $port }}, targetPort: {{ $name }}}
+    {{- end }}
 {{- if .Values.external.enabled }}
 ---
 apiVersion: v1

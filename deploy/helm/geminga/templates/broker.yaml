@@ -80,6 +80,9 @@ spec:
             {{- range $name, $port := include "geminga.clientPorts" . | fromYaml }}
             - {name: {{ $name }}, containerPort: {{ $port }}}
             {{- end }}
+            {{- range $name, $port := include "geminga.kafkaPorts" . | fromYaml }}
+            - {name: {{ $name }}, containerPort: {{ $port }}}
+            {{- end }}
             - {name: link, containerPort: 6670}
           # The ports open once etcd answers, and the broker waits five minutes for that.
           startupProbe:
