@@ -88,6 +88,13 @@ impl Broker {
         tasks.spawn("http listener", OnFailure::StopProcess, http.serve(http_ports, tasks.token()));
     }
 
+    /// Waits, after [`Self::serve`], until other brokers can direct Kafka clients to this one.
+    pub async fn announced(&self) {
+        if !self.core.addresses().kafka.is_empty() {
+            self.kafka.announced().await;
+        }
+    }
+
     /// Waits until an administrator asks this broker to shut down.
     pub async fn shutdown_requested(&self) {
         self.core.shutdown_requested().await;

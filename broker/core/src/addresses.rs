@@ -17,7 +17,7 @@ pub struct Addresses {
     pub http: String,
     /// The URLs of the TLS ports, if TLS is on.
     pub tls: Option<TlsUrls>,
-    /// The URLs of the Kafka ports, for display.
+    /// The URLs of the Kafka ports.
     pub kafka: Vec<String>,
     /// The broker listens on a loopback address.
     pub loopback: bool,

@@ -16,6 +16,7 @@ use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::names::NamespaceName;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
 
 /// A broker's bound Kafka ports.
 pub struct KafkaListeners {
@@ -31,6 +32,7 @@ pub struct KafkaListeners {
 #[derive(Clone)]
 pub struct KafkaServer {
     pub(crate) shared: Arc<Shared>,
+    announced: CancellationToken,
 }
 
 impl KafkaServer {
@@ -40,7 +42,15 @@ impl KafkaServer {
         let catalog = Arc::new(Catalog::new(core.clone()));
         let groups = Groups::start(core, catalog.clone());
         let transactions = Transactions::start(core, groups.clone());
-        Self { shared: Arc::new(Shared { core: core.clone(), catalog, groups, transactions, background }) }
+        Self {
+            shared: Arc::new(Shared { core: core.clone(), catalog, groups, transactions, background }),
+            announced: CancellationToken::new(),
+        }
+    }
+
+    /// Waits until [`Self::serve`] has announced the ports.
+    pub async fn announced(&self) {
+        self.announced.cancelled().await;
     }
 
     /// Announces the ports to the other brokers, and accepts clients until the broker's tasks are stopped.
@@ -54,6 +64,7 @@ impl KafkaServer {
         let serve = async {
             let ports = self.ports(endpoints, namespace, topic_changes).await;
             let _registration = ports.metrics.register(&core.config().cluster);
+            self.announced.cancel();
             let accepting: Vec<_> =
                 sockets.iter().map(|socket| self.accept(socket, &limiter, &ports)).collect();
             futures::future::join_all(accepting).await;

@@ -304,6 +304,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
         let (broker, addresses, session) = start_broker(&config, measured, &tasks, &base_tasks).await?;
         let identity = (Keys::new(&config.cluster), addresses.member().id);
         compaction::start(&config.etcd_compaction, metadata.clone(), identity, SystemClock::shared(), &tasks);
+        broker.announced().await;
         let line = client_ports::ready_line(&addresses, format_args!("metadata {}", config.metadata.url));
         process::print_ready(format_args!("{line}"));
         anyhow::Ok((broker, metadata, session))

@@ -4,27 +4,17 @@
 
 use crate::alloc::bounded;
 use geminga_broker_kafka::fuzz;
-use geminga_common::checksum::crc32c;
 
-/// The offset in a batch of the first byte that its checksum covers.
-const CHECKED_FROM: usize = 21;
 /// A batch may decompress to far more than its size.
 const BATCH_ALLOCATION_MAX: usize = 256 << 20;
 
 /// Decodes one fuzz input.
 pub fn run(data: &[u8]) {
     let Some((kind, bytes)) = data.split_first() else { return };
-    match kind % 3 {
+    match kind % 2 {
         0 => bounded((64 << 10) + 256 * data.len(), || fuzz::request(bytes)),
-        1 => bounded(BATCH_ALLOCATION_MAX, || fuzz::batch(bytes)),
-        _ => bounded(BATCH_ALLOCATION_MAX, || fuzz::batch(&forge(bytes))),
+        _ => bounded(BATCH_ALLOCATION_MAX, || fuzz::batch(bytes)),
     }
-}
-
-/// A batch with a correct length and checksum before `checked`.
-fn forge(checked: &[u8]) -> Vec<u8> {
-    let length = (CHECKED_FROM - 12 + checked.len()) as u32;
-    [&[0; 8][..], &length.to_be_bytes(), &[0, 0, 0, 0, 2], &crc32c(checked).to_be_bytes(), checked].concat()
 }
 
 /// Produce, Fetch, Metadata and JoinGroup with empty fields, and a batch of one record.
@@ -36,6 +26,9 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
     };
     let mut seeds = Vec::from([(0, 3, 0), (0, 11, 1), (1, 12, 0), (3, 12, 1), (11, 5, 0)].map(request));
     let record = [16, 0, 0, 0, 2, b'k', 2, b'v', 0];
-    seeds.push(("batch".to_owned(), [&[2][..], &[0; 22], &[0xff; 14], &[0, 0, 0, 1], &record].concat()));
+    seeds.push((
+        "batch".to_owned(),
+        [&[1][..], &[0; 11], &[58, 0, 0, 0, 0, 2], &[0; 26], &[0xff; 14], &[0, 0, 0, 1], &record].concat(),
+    ));
     seeds
 }

@@ -69,10 +69,11 @@ impl Nodes {
         let mut own = Node { id: 0, broker: core.cluster.member().id.clone(), endpoints };
         if core.balancing.in_cluster() {
             own.id = retry(|| node_id(&storage, &own.broker)).await;
+            let generation = retry(|| register(&storage, &own)).await;
             retry(|| registered.start(&storage.metadata, &storage.tasks, || ())).await;
             let (stop, node) = (core.tasks().token(), own.clone());
             core.tasks().spawn("kafka registration", OnFailure::StopProcess, async move {
-                stop.run_until_cancelled(stay_registered(&storage, &node)).await;
+                stop.run_until_cancelled(stay_registered(&storage, &node, generation)).await;
             });
         }
         Self { own: Arc::new(own), registered }
@@ -136,24 +137,20 @@ async fn node_id(storage: &Storage, broker: &str) -> Result<i32, NamespaceError>
     }
 }
 
-/// Writes the node's record under each new lease.
-async fn stay_registered(storage: &Storage, node: &Node) {
+/// Writes the node's record under the current lease, and returns the lease's generation.
+async fn register(storage: &Storage, node: &Node) -> Result<u64, MetaError> {
+    let not_held = || MetaError::Unavailable("the lease is not held".to_owned());
+    let (lease, generation) = storage.lease.held().ok_or_else(not_held)?;
+    let put =
+        Op::Put { key: storage.keys.broker_kafka(&node.broker), value: encode(node), lease: Some(lease) };
+    storage.metadata.txn(Txn { compares: Vec::new(), ops: vec![put] }).await.map(|_| generation)
+}
+
+/// Registers the node again under each new lease.
+async fn stay_registered(storage: &Storage, node: &Node, mut registered: u64) {
     let mut generations = storage.lease.generations();
-    let register = || async {
-        let held =
-            storage.lease.held().ok_or_else(|| MetaError::Unavailable("the lease is not held".to_owned()))?;
-        let put = Op::Put {
-            key: storage.keys.broker_kafka(&node.broker),
-            value: encode(node),
-            lease: Some(held.0),
-        };
-        storage.metadata.txn(Txn { compares: Vec::new(), ops: vec![put] }).await
-    };
-    generations.mark_changed();
-    while generations.changed().await.is_ok() {
-        if *generations.borrow_and_update() != 0 {
-            retry(register).await;
-        }
+    while generations.wait_for(|generation| *generation > registered).await.is_ok() {
+        registered = retry(|| register(storage, node)).await;
     }
 }
 
