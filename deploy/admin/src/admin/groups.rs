@@ -54,6 +54,7 @@ const COLUMNS: &[Column] = &[
     ("TOPICS", "topics", text),
 ];
 const FIELDS: &[Column] = &[
+    ("Group", "name", text),
     ("State", "state", text),
     ("Protocol", "groupType", text),
     ("Member type", "protocolType", text),
