@@ -12,15 +12,15 @@ class Server:
 
     READY = re.compile(r"^ready: (pulsar://\S+) (http://\S+)(?: \S+://\S+)* data (.+)$")
 
-    def __init__(self, binary, data_dir, config=None, log=None):
-        self.binary, self.data_dir, self.config = binary, data_dir, config
+    def __init__(self, binary, data_dir, config=None, log=None, flags=()):
+        self.binary, self.data_dir, self.config, self.flags = binary, data_dir, config, flags
         self.ports = free_port(), free_port()
         self.log = open(log or f"{data_dir}.log", "ab")
         self.process, self.starts = None, []
 
     def start(self, limit=30.0):
         command = [self.binary, "standalone", "--data-dir", self.data_dir, "--pulsar-port", str(self.ports[0]),
-                   "--http-port", str(self.ports[1])]
+                   "--http-port", str(self.ports[1]), *self.flags]
         if self.config:
             command += ["--config", self.config]
         begun = time.monotonic()

@@ -1,4 +1,4 @@
-// Command load runs one workload through the official Go client and prints the result as one line of JSON.
+// Command load runs one workload through Pulsar's Go client or franz-go and prints the result as one line of JSON.
 // A failed send, or a delivery that is missing, repeated or of the wrong size, fails the run.
 package main
 
@@ -45,7 +45,7 @@ func connect(url string) pulsar.Client {
 	return client
 }
 
-func run(o *options) result {
+func runPulsar(o *options) result {
 	began := time.Now()
 	client := connect(o.url)
 	var sender *publisher
@@ -58,11 +58,8 @@ func run(o *options) result {
 	began = time.Now()
 	subscriptions := subscribe(client, o)
 	r.SetupSeconds += time.Since(began).Seconds()
-	if o.wait {
-		fmt.Println("ready")
-		_, err := fmt.Scanln()
-		check(err, "read the start signal")
-	}
+	schedule := newSchedule(o)
+	awaitStart(o)
 
 	meter := startMeter(o.pids)
 	for _, s := range subscriptions {
@@ -70,14 +67,25 @@ func run(o *options) result {
 	}
 	expected := o.messages
 	if sender != nil {
-		r.Published = sender.run()
+		r.Published = schedule.run(sender)
 		expected = r.Published
 	}
 	for _, s := range subscriptions {
 		r.Delivered += s.await(expected)
 	}
 	r.usage = meter.stop()
+	return r.withRates(o, schedule.samples)
+}
 
+func awaitStart(o *options) {
+	if o.wait {
+		fmt.Println("ready")
+		_, err := fmt.Scanln()
+		check(err, "read the start signal")
+	}
+}
+
+func (r result) withRates(o *options, samples []sample) result {
 	count := float64(max(r.Published, r.Delivered))
 	r.PerSecond = count / r.Seconds
 	r.MBPerSecond = r.PerSecond * float64(o.size) / 1e6
@@ -85,11 +93,15 @@ func run(o *options) result {
 		r.PerCPUSecond = count / r.ServerCPUSeconds
 	}
 	if o.rate > 0 {
-		r.latencies = summarize(sender.samples, o.slowest)
+		r.latencies = summarize(samples, o.slowest)
 	}
 	return r
 }
 
 func main() {
-	check(json.NewEncoder(os.Stdout).Encode(run(parseOptions())), "print the result")
+	o, run := parseOptions(), runPulsar
+	if o.isKafka() {
+		run = runKafka
+	}
+	check(json.NewEncoder(os.Stdout).Encode(run(o)), "print the result")
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-const help = `Runs one workload through the official Go client and prints one line of JSON.
+const help = `Runs one workload through Pulsar's Go client or franz-go and prints one line of JSON.
 
   load -batch -pids 123                           1 KiB batched, as fast as possible
   load -size 100                                  100 B unbatched, as fast as possible
@@ -18,6 +18,7 @@ const help = `Runs one workload through the official Go client and prints one li
   load -subscriptions 1 -consumers 4 -keys 1000   Key_Shared
   load -mode fill -topic t -batch -messages 1000  build a backlog
   load -mode drain -topic t -messages 1000        consume it
+  load -url kafka://127.0.0.1:9092 -topics 100    Kafka protocol: one topic with 100 partitions
 
 Rates count deliveries, or receipts if there are no consumers. Rates and CPU times exclude the
 creation of producers and consumers. Latency is counted from the intended send time.
@@ -91,7 +92,21 @@ func (o *options) validate() {
 		fail("-size must be at least 8, and -topics and -consumers at least 1")
 	case o.topics > 1 && o.subscriptions > 0:
 		fail("subscriptions need a single topic")
+	case o.isKafka() && (o.mode != "publish" || o.subscriptions > 1 || o.consumers > 1 || o.keys > 0):
+		fail("a Kafka URL takes no -mode, -consumers or -keys, and at most one subscription")
 	}
+}
+
+func (o *options) isKafka() bool {
+	return strings.HasPrefix(o.url, kafkaScheme)
+}
+
+// window returns the limit of messages without a receipt.
+func (o *options) window() int {
+	if o.batch {
+		return 10000
+	}
+	return 1000
 }
 
 func (o *options) topicName(index int) string {

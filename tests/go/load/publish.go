@@ -4,10 +4,8 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
-	"math"
 	"strconv"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
@@ -24,15 +22,12 @@ type publisher struct {
 	// A ring of payloads. If they are numbered, it is longer than the window, so none changes while it is pending.
 	payloads [][]byte
 	keys     []string
-	samples  []sample
+	callback sendCallback // onReceipt, bound once so that a send does not allocate it.
 	pending  sync.WaitGroup
 }
 
 func newPublisher(client pulsar.Client, o *options) *publisher {
-	window := 1000
-	if o.batch {
-		window = 10000
-	}
+	window := o.window()
 	p := &publisher{options: o, producers: createProducers(client, o, window), payloads: make([][]byte, 1)}
 	if o.subscriptions > 0 {
 		p.payloads = make([][]byte, 2*window)
@@ -44,13 +39,7 @@ func newPublisher(client pulsar.Client, o *options) *publisher {
 	for key := range o.keys {
 		p.keys = append(p.keys, strconv.Itoa(key))
 	}
-	if o.rate > 0 {
-		count := p.limit()
-		if o.seconds > 0 {
-			count = min(count, int(math.Ceil(o.seconds*o.rate)))
-		}
-		p.samples = make([]sample, count)
-	}
+	p.callback = p.onReceipt
 	return p
 }
 
@@ -79,49 +68,18 @@ func createProducers(client pulsar.Client, o *options, window int) []pulsar.Prod
 	return producers
 }
 
-func (p *publisher) limit() int {
-	if p.options.messages == 0 {
-		return math.MaxInt
-	}
-	return p.options.messages
+func (p *publisher) flush() {
+	p.pending.Wait()
 }
 
-// run returns the number of messages, once all have a receipt.
-func (p *publisher) run() int {
-	defer p.pending.Wait()
-	if p.options.rate > 0 {
-		return p.runAtFixedRate()
-	}
-	return p.runAtFullSpeed()
-}
-
-func (p *publisher) runAtFullSpeed() int {
-	var expired atomic.Bool
-	if p.options.seconds > 0 {
-		time.AfterFunc(time.Duration(p.options.seconds*float64(time.Second)), func() { expired.Store(true) })
-	}
-	sent, callback := 0, p.onReceipt
-	for ; sent < p.limit() && !expired.Load(); sent++ {
-		p.send(sent, callback)
-	}
-	return sent
-}
-
-func (p *publisher) runAtFixedRate() int {
-	pacer := newPacer(p.options.rate)
-	for i := range p.samples {
-		s := &p.samples[i]
-		s.number, s.intended = i, pacer.await(i)
-		s.lateness = time.Since(s.intended)
-		p.send(i, func(id pulsar.MessageID, message *pulsar.ProducerMessage, err error) {
-			s.latency = time.Since(s.intended)
+func (p *publisher) send(number int, timed *sample) {
+	callback := p.callback
+	if timed != nil {
+		callback = func(id pulsar.MessageID, message *pulsar.ProducerMessage, err error) {
+			timed.latency = time.Since(timed.intended)
 			p.onReceipt(id, message, err)
-		})
+		}
 	}
-	return len(p.samples)
-}
-
-func (p *publisher) send(number int, callback sendCallback) {
 	message := &pulsar.ProducerMessage{Payload: p.payloads[number%len(p.payloads)]}
 	if p.options.subscriptions > 0 {
 		binary.LittleEndian.PutUint64(message.Payload, uint64(number))

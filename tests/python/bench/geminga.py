@@ -5,6 +5,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from cluster import Cluster
+from ports import free_port
 from server import Server
 
 from . import tools
@@ -12,11 +13,13 @@ from .service import Service
 
 
 @contextmanager
-def standalone(binary: Path, directory: Path, config: Path | None = None) -> Iterator[Service]:
-    server = Server(str(binary), str(directory / "data"), str(config) if config else None)
+def standalone(binary: Path, directory: Path, config: Path | None = None, kafka: bool = False) -> Iterator[Service]:
+    """With `kafka`, the URL of the service is that of a Kafka port."""
+    flags = ["--kafka-port", str(free_port())] if kafka else []
+    server = Server(str(binary), str(directory / "data"), str(config) if config else None, flags=flags)
     try:
         server.start()
-        yield Service(server.url, server.http, [server.process.pid])
+        yield Service(f"kafka://127.0.0.1:{flags[1]}" if kafka else server.url, server.http, [server.process.pid])
     finally:
         if server.process:
             server.stop(30)

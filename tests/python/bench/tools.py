@@ -10,6 +10,7 @@ REPOSITORY = Path(__file__).resolve().parents[3]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "geminga-tests"
 TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
 PULSAR_VERSION = "4.2.4"
+KAFKA_VERSION = "4.4.0"
 
 
 def output(*command: str | Path) -> str:
@@ -48,10 +49,18 @@ def java() -> str:
 
 
 def pulsar_jars() -> Path:
-    jars = CACHE / f"pulsar-{PULSAR_VERSION}"
+    return install_jars("pulsar", PULSAR_VERSION, Path(__file__).with_name("pom.xml"))
+
+
+def kafka_jars() -> Path:
+    return install_jars("kafka", KAFKA_VERSION, REPOSITORY / "tests/java-kafka/pom.xml")
+
+
+def install_jars(name: str, version: str, pom: Path) -> Path:
+    jars = CACHE / f"{name}-{version}"
     if not (jars / "complete").exists():
         goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
-        properties = [f"-Dpulsar.version={PULSAR_VERSION}", "-DincludeScope=runtime", f"-DoutputDirectory={jars}"]
-        output("mvn", "-q", "-B", "-f", Path(__file__).with_name("pom.xml"), goal, *properties)
+        properties = [f"-D{name}.version={version}", "-DincludeScope=runtime", f"-DoutputDirectory={jars}"]
+        output("mvn", "-q", "-B", "-f", pom, goal, *properties)
         (jars / "complete").touch()
     return jars
