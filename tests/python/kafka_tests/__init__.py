@@ -1,0 +1,1 @@
+"""The cases of kafka_protocol.py."""
