@@ -3,6 +3,7 @@
 mod acls;
 mod configs;
 mod connections;
+mod groups;
 mod requests;
 mod topics;
 
