@@ -31,7 +31,7 @@ def test_groups_and_lag_are_shown(cluster: Cluster) -> None:
 
     with Kafka(cluster.bootstrap) as kafka:
         topic = kafka.topic()
-        kafka.write(topic, numbered(END))
+        kafka.write(topic, numbered(END), batch_num_messages=100)
         member = kafka.member(GROUP, topic, "consumer")
         receive(member, COMMITTED)
         commit(member, TopicPartition(topic, 0, COMMITTED))
