@@ -6,6 +6,7 @@
 use crate::kafka_topic_changes::RestTopicChanges;
 use crate::link_handler::LinkHandler;
 use crate::listeners::Listeners;
+use crate::peer_streams::LinkStreams;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_broker_core::format::EntryFormats;
@@ -69,15 +70,22 @@ impl Broker {
             tasks.spawn(
                 "kafka listener",
                 OnFailure::StopProcess,
-                self.kafka.clone().serve(ports, limiters.pulsar, changes),
+                self.kafka.clone().serve(ports, limiters.pulsar.clone(), changes),
             );
         }
         if let Some((port, link)) = link_port.zip(link) {
+            let streams = LinkStreams {
+                link: link.clone(),
+                limiter: limiters.pulsar.clone(),
+                clock: core.clock().clone(),
+            };
+            core.streams().set_transport(Box::new(streams.clone()));
             let handler = Arc::new(LinkHandler {
                 core: core.clone(),
                 quotas: QuotaExchange::start(core, link.client(Service::Quota)),
                 admin: http.forwarded_requests(),
                 gateway,
+                streams,
                 pulsar: pulsar.clone(),
             });
             geminga_broker_link::serve(&link, port, handler, limits.http, core.clock().clone(), tasks);

@@ -5,6 +5,7 @@ mod broker;
 mod kafka_topic_changes;
 mod link_handler;
 mod listeners;
+mod peer_streams;
 #[cfg(test)]
 mod scenarios;
 

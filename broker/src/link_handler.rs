@@ -1,5 +1,6 @@
 //! Passes the requests of other brokers to the part of this broker that serves them.
 
+use crate::peer_streams::LinkStreams;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
@@ -16,6 +17,7 @@ pub(crate) struct LinkHandler {
     pub(crate) admin: ForwardedRequests,
     pub(crate) gateway: RemoteClients,
     pub(crate) pulsar: PulsarServer,
+    pub(crate) streams: LinkStreams,
 }
 
 impl Handler for LinkHandler {
@@ -25,7 +27,7 @@ impl Handler for LinkHandler {
                 Service::Control => Some(self.core.handle_peer_request(request).await),
                 Service::Quota => self.quotas.answer(&request),
                 Service::Admin => self.admin.answer(request).await,
-                Service::Relay | Service::Gateway => None,
+                Service::Relay | Service::Gateway | Service::Protocol => None,
             }
         })
     }
@@ -34,6 +36,14 @@ impl Handler for LinkHandler {
         Box::pin(async move {
             match service {
                 Service::Gateway => self.gateway.serve(&header, stream).await,
+                Service::Protocol => {
+                    let admitted = self.streams.admit(stream);
+                    if let Some(serve) =
+                        admitted.and_then(|stream| self.core.streams().serve(&header, stream))
+                    {
+                        serve.await;
+                    }
+                }
                 _ => self.pulsar.serve_relayed(&header, stream).await,
             }
         })

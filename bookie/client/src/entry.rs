@@ -8,10 +8,10 @@
 //! | offset | size | field |
 //! |---|---|---|
 //! | 0 | 1 | version, 1 |
-//! | 1 | 1 | kind: 1 messages, 2 cursor log, 3 side ledger, 4 Kafka record batch |
+//! | 1 | 1 | kind: 1 messages, 2 cursor log, 3 side ledger, 4 Kafka record batch, 5 MQTT message, 6 AMQP message |
 //! | 2 | 2 | flags, 0 |
-//! | 4 | 4 | messages in this entry, ≥ 1 for kinds 1 and 4 |
-//! | 8 | 8 | topic-wide index of the first message (kinds 1 and 4) |
+//! | 4 | 4 | messages in this entry, ≥ 1 for kinds 1 and 4 to 6 |
+//! | 8 | 8 | topic-wide index of the first message (kinds 1 and 4 to 6) |
 //! | 16 | 8 | broker timestamp, ms since the Unix epoch |
 //! | 24 | 6 | total header and payload bytes of all earlier entries in the ledger |
 //! | 30 | 2 | reserved, 0 |
@@ -43,6 +43,10 @@ pub enum Kind {
     Block,
     /// A record batch as a Kafka producer framed it.
     KafkaBatch,
+    /// A message from an MQTT client.
+    Mqtt,
+    /// A message from an AMQP 0-9-1 client.
+    Amqp,
 }
 
 /// The fixed header of an entry.
@@ -86,6 +90,8 @@ impl Header {
             Kind::CursorLog => 2,
             Kind::Block => 3,
             Kind::KafkaBatch => 4,
+            Kind::Mqtt => 5,
+            Kind::Amqp => 6,
         };
         out[4..8].copy_from_slice(&self.messages.to_le_bytes());
         out[8..16].copy_from_slice(&self.first_index.0.to_le_bytes());
@@ -105,6 +111,8 @@ impl Header {
             (1, 2) => Kind::CursorLog,
             (1, 3) => Kind::Block,
             (1, 4) => Kind::KafkaBatch,
+            (1, 5) => Kind::Mqtt,
+            (1, 6) => Kind::Amqp,
             (1, kind) => return Err(HeaderError::Kind(kind)),
             (version, _) => return Err(HeaderError::Version(version)),
         };

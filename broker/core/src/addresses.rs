@@ -19,6 +19,10 @@ pub struct Addresses {
     pub tls: Option<TlsUrls>,
     /// The URLs of the Kafka ports.
     pub kafka: Vec<String>,
+    /// The URLs of the MQTT ports.
+    pub mqtt: Vec<String>,
+    /// The URLs of the AMQP ports.
+    pub amqp: Vec<String>,
     /// The broker listens on a loopback address.
     pub loopback: bool,
     /// Lookups tell clients to stay on the address by which they came.

@@ -7,12 +7,14 @@ use crate::bundles::Bundles;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::deps::{Deps, IsDiskFull, Plugins};
+use crate::error::TopicError;
 use crate::health::HealthCheck;
+use crate::inventory::Inventory;
 use crate::level::LevelWatch;
 use crate::maintenance;
 use crate::namespace::ownership::{self, Ownership};
 use crate::namespace::{Defaults, NamespaceError, Namespaces, TopicLists};
-use crate::peers::Directory;
+use crate::peers::{Directory, Streams};
 use crate::placement::Assigner;
 use crate::policies::PolicyResolver;
 use crate::quota::{Quotas, UsageTracker};
@@ -63,6 +65,8 @@ pub struct Core {
     /// Cancelled when an administrator asks this broker to shut down.
     pub(crate) shutdown_request: CancellationToken,
     peers: Directory,
+    streams: Streams,
+    inventory: Inventory,
     size_limits: SizeLimits,
     in_cluster: bool,
     /// Notified when a bookie has returned or was decommissioned, so that waiting ledger deletions can finish.
@@ -79,15 +83,7 @@ impl Core {
         namespaces.bootstrap().await?;
         let storage = Arc::new(Storage::new(&config, &deps));
         let peers = Directory::start(&deps.metadata, storage.keys.clone(), &deps.tasks).await?;
-        let ownership_deps = ownership::Deps {
-            metadata: deps.metadata.clone(),
-            keys: storage.keys.clone(),
-            member: deps.addresses.member(),
-            process: deps.boot,
-            session: deps.session.clone(),
-            rng: Rng::from_system(),
-        };
-        let (ownership, lost) = Ownership::start(ownership_deps, &deps.tasks);
+        let (ownership, lost) = Ownership::start(ownership_deps(&deps, &storage), &deps.tasks);
         let level = LevelWatch::new(deps.metadata.clone(), storage.keys.clone());
         let _read_again_later = level.refresh(Level::TOPIC_STATE).await;
         let schemas = SchemaRegistry::new(deps.metadata.clone(), &config.cluster);
@@ -136,6 +132,8 @@ impl Core {
             groups: Default::default(),
             gate,
             shutdown_request: CancellationToken::new(),
+            streams: Streams::new(deps.addresses.member().id, peers.clone(), deps.tasks.clone()),
+            inventory: Inventory::default(),
             peers,
             is_disk_full: deps.full,
             size_limits: SizeLimits::new(deps.lowest_entry_limit, config.max_message()),
@@ -228,6 +226,23 @@ impl Core {
         &self.peers
     }
 
+    /// The byte streams between the protocols of different brokers.
+    #[must_use]
+    pub fn streams(&self) -> &Streams {
+        &self.streams
+    }
+
+    /// The places where protocols register their sessions and queues for administration.
+    #[must_use]
+    pub fn inventory(&self) -> &Inventory {
+        &self.inventory
+    }
+
+    /// Fails unless the cluster level is high enough for `feature`.
+    pub async fn require_level(&self, needed: Level, feature: &str) -> Result<(), TopicError> {
+        self.topics.context.level.require(needed, feature).await
+    }
+
     /// Answers a control request that another broker sent through its [`crate::peers::PeerLink`].
     pub async fn handle_peer_request(&self, request: Bytes) -> Bytes {
         if request.starts_with(crate::table::LINK_PREFIX) {
@@ -261,6 +276,17 @@ impl Core {
     #[must_use]
     pub fn size_limits(&self) -> &SizeLimits {
         &self.size_limits
+    }
+}
+
+fn ownership_deps(deps: &Deps, storage: &Storage) -> ownership::Deps {
+    ownership::Deps {
+        metadata: deps.metadata.clone(),
+        keys: storage.keys.clone(),
+        member: deps.addresses.member(),
+        process: deps.boot,
+        session: deps.session.clone(),
+        rng: Rng::from_system(),
     }
 }
 

@@ -14,7 +14,7 @@
 //! | [`schema`] | the schema registry |
 //! | [`transaction`], `transaction_router` | the state machines of transactions; the delivery of their requests |
 //! | [`table`] | durable keyed rows for the state of a protocol's clients |
-//! | [`groups`] | consumer groups and their lag, for administration |
+//! | [`groups`], [`inventory`] | consumer groups, MQTT sessions and AMQP queues, for administration |
 //! | [`replication`] | other clusters, and the interface of the protocol that copies messages to them |
 //! | [`topic_metadata`] | what is removed together with a topic |
 //! | [`topology`] | topics, their owners and the brokers, for clients that route their own requests |
@@ -47,6 +47,7 @@ pub mod filter;
 pub mod format;
 pub mod groups;
 mod health;
+pub mod inventory;
 pub mod iso_time;
 mod level;
 mod mailbox;

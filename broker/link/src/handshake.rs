@@ -37,6 +37,8 @@ pub enum Service {
     Relay,
     /// A producer or consumer of another broker's HTTP or WebSocket client. Like `Relay`, it is a stream.
     Gateway,
+    /// A stream between the MQTT or AMQP parts of two brokers.
+    Protocol,
 }
 
 /// A broker's certificates for the link.

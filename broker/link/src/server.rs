@@ -90,7 +90,7 @@ impl Server {
     async fn requests(&self, mut stream: Stream, service: Service) -> io::Result<()> {
         loop {
             let request = timeout(2 * IDLE_MAX, frame::read(&mut stream, PAYLOAD_MAX)).await??;
-            if matches!(service, Service::Relay | Service::Gateway) {
+            if matches!(service, Service::Relay | Service::Gateway | Service::Protocol) {
                 self.handler.stream(service, request, stream).await;
                 return Ok(());
             }

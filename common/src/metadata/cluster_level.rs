@@ -12,6 +12,7 @@
 //! | 3 | Topic records may list side ledgers, and cursor logs may hold attachments. |
 //! | 4 | Cursor logs may hold the state of transactions. Topics may be replicated to other clusters. |
 //! | 5 | Ledgers may hold Kafka batches. Cursor logs may hold their index, and state tables. |
+//! | 6 | Ledgers may hold MQTT and AMQP messages. Cursor logs may hold the tables of these protocols. |
 //!
 //! Levels are stored as decimal text. Two rules make raising safe:
 //!
@@ -40,7 +41,7 @@ pub struct Level(pub u32);
 
 impl Level {
     /// The highest level that this build can read.
-    pub const SUPPORTED: Self = Self(5);
+    pub const SUPPORTED: Self = Self(6);
     /// The level from which bundles may be split.
     pub const BUNDLE_SPLIT: Self = Self(2);
     /// The level from which topics may store compacted ledgers, delay indexes, deduplication state and
@@ -52,6 +53,8 @@ impl Level {
     pub const REPLICATION: Self = Self(4);
     /// The level from which Kafka batches and state tables may be stored.
     pub const KAFKA: Self = Self(5);
+    /// The level from which the messages and state of MQTT and AMQP clients may be stored.
+    pub const QUEUES: Self = Self(6);
 
     /// Encodes the level as the metadata store holds it: decimal text.
     #[must_use]

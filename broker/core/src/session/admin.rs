@@ -10,6 +10,7 @@ use crate::error::TopicError;
 use crate::format::EntryFormats;
 use crate::groups::GroupAdmin;
 use crate::health::Unhealthy;
+use crate::inventory::{Inventory, Slot, Source};
 use crate::namespace::ownership::{BundleOwner, Member};
 use crate::namespace::{Namespaces, NonPersistentRecords};
 use crate::quota::TenantUsage;
@@ -20,6 +21,7 @@ use futures::StreamExt as _;
 use geminga_common::clock::Clock;
 use geminga_common::ids::LedgerId;
 use geminga_common::metadata::MetaError;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metrics::{HistogramSnapshot, Labels, Page};
 use geminga_common::names::{TenantName, TopicName};
@@ -56,6 +58,15 @@ impl Admin {
     #[must_use]
     pub fn transactions(&self) -> TransactionAdmin<'_> {
         TransactionAdmin(&self.core.topics)
+    }
+
+    /// A protocol's sessions, queues or exchanges. `None` if the cluster cannot have any.
+    pub async fn inventory<T>(
+        &self,
+        slot: fn(&Inventory) -> &Slot<T>,
+    ) -> Result<Option<Arc<dyn Source<T>>>, TopicError> {
+        let is_allowed = self.core.topics.context.level.refresh(Level::QUEUES).await?;
+        Ok(slot(self.core.inventory()).get().filter(|_| is_allowed))
     }
 
     /// Consumer groups and their lag.

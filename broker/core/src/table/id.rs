@@ -18,10 +18,22 @@ pub enum Table {
     KafkaGroups = 1,
     /// Kafka's transactional ids and their current transactions.
     KafkaTransactions = 2,
+    /// MQTT sessions.
+    MqttSessions = 3,
+    /// The state that is derived from the log of MQTT messages, such as retained messages.
+    MqttPartitions = 4,
+    /// AMQP exchanges, queues and bindings.
+    AmqpTopology = 5,
 }
 
 impl Table {
-    pub(crate) const ALL: [Self; 2] = [Self::KafkaGroups, Self::KafkaTransactions];
+    pub(crate) const ALL: [Self; 5] = [
+        Self::KafkaGroups,
+        Self::KafkaTransactions,
+        Self::MqttSessions,
+        Self::MqttPartitions,
+        Self::AmqpTopology,
+    ];
 }
 
 /// Names one shard of a table.

@@ -1,0 +1,1 @@
+//! The MQTT protocol: connections, sessions, retained messages and the entry format.

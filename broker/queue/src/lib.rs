@@ -1,0 +1,1 @@
+//! Work queues on topics, for protocols that acknowledge single messages.
