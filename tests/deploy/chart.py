@@ -49,6 +49,8 @@ REFUSED = {
 OPTIONS = {
     "imagePullSecrets": [{"name": "registry"}],
     "kafka": {"enabled": True},
+    "mqtt": {"enabled": True},
+    "amqp": {"enabled": True},
     "auth": {"tokenKeyType": "public"},
     "tls": {"clientCaSecretName": "clients"},
     "etcd": {"bundled": False},

@@ -48,6 +48,18 @@ kafka:
   # The namespace of clients that name none.
   namespace: public/default
 
+# MQTT, also over WebSocket: port 1883, or 8883 with TLS.
+mqtt:
+  enabled: false
+  # The namespace of clients that name none.
+  namespace: public/default
+
+# AMQP 0-9-1: port 5672, or 5671 with TLS.
+amqp:
+  enabled: false
+  # The namespace of the virtual host "/".
+  namespace: public/default
+
 broker:
   # Used if autoscaling is disabled.
   replicas: 2

@@ -71,10 +71,12 @@ http_port: {{ get $ports "http" }}
 pulsar_tls_port: {{ get $ports "pulsar-tls" }}
 https_port: {{ get $ports "https" }}
 plain_ports: {{ hasKey $ports "pulsar" }}
-{{- $kafka := include "geminga.kafkaPorts" . | fromYaml }}
-kafka_port: {{ get $kafka "kafka" }}
-kafka_tls_port: {{ get $kafka "kafka-tls" }}
-kafka_namespace: {{ if $v.kafka.enabled }}{{ quote $v.kafka.namespace }}{{ end }}
+{{- $optional := merge (include "geminga.kafkaPorts" . | fromYaml) (include "geminga.forwardingPorts" . | fromYaml) }}
+{{- range $name := list "kafka" "mqtt" "amqp" }}
+{{ $name }}_port: {{ get $optional $name }}
+{{ $name }}_tls_port: {{ get $optional (print $name "-tls") }}
+{{ $name }}_namespace: {{ if (get $v $name).enabled }}{{ quote (get $v $name).namespace }}{{ end }}
+{{- end }}
 link_port: 6670
 relay: {{ or $v.broker.relay $v.external.enabled }}
 quorum: {{ quote $v.quorum }}

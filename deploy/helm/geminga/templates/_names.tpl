@@ -74,3 +74,16 @@ kafka: 9092
 kafka-tls: 9093
 {{- end }}
 {{- end }}
+
+{{/* The brokers' MQTT and AMQP ports, as a YAML map from name to number. Any broker serves any of their clients. */}}
+{{- define "geminga.forwardingPorts" -}}
+{{- range $name, $ports := dict "mqtt" (list 1883 8883) "amqp" (list 5672 5671) }}
+{{- $enabled := (get $.Values $name).enabled }}
+{{- if and $enabled (or (not $.Values.tls.secretName) $.Values.tls.plainPorts) }}
+{{ $name }}: {{ first $ports }}
+{{- end }}
+{{- if and $enabled $.Values.tls.secretName }}
+{{ $name }}-tls: {{ last $ports }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -2,7 +2,7 @@
 selector:
   {{- include "geminga.selector" (list . "broker") | nindent 2 }}
 ports:
-  {{- range $name, $port := include "geminga.clientPorts" . | fromYaml }}
+  {{- range $name, $port := merge (include "geminga.clientPorts" . | fromYaml) (include "geminga.forwardingPorts" . | fromYaml) }}
   - {name: {{ $name }}, port: {{ $port }}, targetPort: {{ $name }}}
   {{- end }}
 {{- end }}

@@ -80,7 +80,7 @@ spec:
             {{- range $name, $port := include "geminga.clientPorts" . | fromYaml }}
             - {name: {{ $name }}, containerPort: {{ $port }}}
             {{- end }}
-            {{- range $name, $port := include "geminga.kafkaPorts" . | fromYaml }}
+            {{- range $name, $port := merge (include "geminga.kafkaPorts" . | fromYaml) (include "geminga.forwardingPorts" . | fromYaml) }}
             - {name: {{ $name }}, containerPort: {{ $port }}}
             {{- end }}
             - {name: link, containerPort: 6670}
