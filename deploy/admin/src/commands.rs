@@ -1,8 +1,8 @@
 //! The commands of this crate. The doc comments here are the `--help` text.
 
 use crate::admin::{
-    bookies, brokers, clusters, dead_letters, diagnosis, groups, namespaces, offload, schemas, subscriptions,
-    tenants, topics, transactions,
+    bookies, brokers, clusters, dead_letters, diagnosis, groups, inventory, namespaces, offload, schemas,
+    subscriptions, tenants, topics, transactions,
 };
 use crate::output::escape;
 use crate::session::{Connection, Options};
@@ -35,6 +35,15 @@ pub enum AdminCommand {
     /// Show Kafka consumer groups and their lag, or delete one.
     #[command(alias = "group")]
     Groups(WithVerb<groups::Verb>),
+    /// Show or delete MQTT sessions.
+    #[command(alias = "session")]
+    Sessions(WithVerb<inventory::Verb>),
+    /// Show or delete AMQP queues.
+    #[command(alias = "queue")]
+    Queues(WithVerb<inventory::Verb>),
+    /// Show or delete AMQP exchanges.
+    #[command(alias = "exchange")]
+    Exchanges(WithVerb<inventory::Verb>),
     /// Inspect dead letters, and send them back to their topic.
     DeadLetters(WithVerb<dead_letters::Verb>),
     /// Manage the schemas of topics.
@@ -93,6 +102,9 @@ impl AdminCommand {
             Self::Namespaces(it) => it.verb.run(&it.options.open()?).await,
             Self::Topics(it) => it.verb.run(&it.options.open()?).await,
             Self::Subscriptions(it) => it.verb.run(&it.options.open()?).await,
+            Self::Sessions(it) => it.verb.run(&it.options.open()?, &inventory::SESSIONS).await,
+            Self::Queues(it) => it.verb.run(&it.options.open()?, &inventory::QUEUES).await,
+            Self::Exchanges(it) => it.verb.run(&it.options.open()?, &inventory::EXCHANGES).await,
             Self::Groups(it) => it.verb.run(&it.options.open()?).await,
             Self::DeadLetters(it) => it.verb.run(&it.options.open()?).await,
             Self::Schemas(it) => it.verb.run(&it.options.open()?).await,

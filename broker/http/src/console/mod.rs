@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `visit` | one request: its fields, its user, and REST calls on that user's behalf |
 //! | `login` | the session cookie, signing in and out |
-//! | `cluster_pages`, `topic_pages`, `group_pages` | the data of each page |
+//! | `cluster_pages`, `topic_pages`, `group_pages`, `inventory_pages` | the data of each page |
 //! | `actions` | what the forms do |
 //! | `render` | templates, static files and response headers |
 //!
@@ -14,6 +14,7 @@
 mod actions;
 mod cluster_pages;
 mod group_pages;
+mod inventory_pages;
 mod login;
 mod render;
 mod topic_pages;
@@ -98,6 +99,9 @@ async fn serve(
         (false, "publish") => topic_pages::publish_form(visit).await,
         (false, "dead-letters") => topic_pages::dead_letters(visit, None).await,
         (false, "groups") => group_pages::list(visit).await,
+        (false, "sessions") => inventory_pages::list(visit, "sessions", "mqttSessions").await,
+        (false, "queues") => inventory_pages::list(visit, "queues", "amqpQueues").await,
+        (false, "exchanges") => inventory_pages::list(visit, "exchanges", "amqpExchanges").await,
         (false, "group") => group_pages::detail(visit).await,
         (true, "topics") => actions::create_topic(visit).await,
         (true, "publish") => actions::publish(visit).await,

@@ -46,6 +46,10 @@ static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
         "topic.html",
         "groups.html",
         "group.html",
+        "inventory.html",
+        "sessions.html",
+        "queues.html",
+        "exchanges.html",
         "messages.html",
         "publish.html",
         "dead-letters.html"

@@ -73,8 +73,11 @@ impl Visit<'_> {
             Ok(admin) => admin.groups().are_offered().await,
             Err(_) => false,
         };
+        let addresses = self.dispatcher.core.addresses();
         json!({
             "groups": has_groups,
+            "mqtt": !addresses.mqtt.is_empty(),
+            "amqp": !addresses.amqp.is_empty(),
             "role": role,
             "operator": self.is_operator(),
             "cluster": self.metadata().ok().map(|admin| admin.namespaces().defaults().cluster.clone()),

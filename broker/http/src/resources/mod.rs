@@ -14,6 +14,7 @@ pub(super) mod compaction;
 pub(super) mod delayed_messages;
 pub(super) mod explain;
 pub(super) mod groups;
+pub(super) mod inventory;
 pub(super) mod isolation;
 pub(super) mod ledger_placement;
 pub(super) mod load_report;

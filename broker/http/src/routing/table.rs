@@ -34,6 +34,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         overview::routes(),
         explain::routes(),
         crate::resources::groups::routes(),
+        crate::resources::inventory::routes(),
         browse::routes(),
         crate::resources::redrive::routes(),
         isolation::routes(),

@@ -10,6 +10,7 @@ pub(crate) mod dead_letters;
 pub(crate) mod diagnosis;
 mod grants;
 pub(crate) mod groups;
+pub(crate) mod inventory;
 pub(crate) mod namespaces;
 pub(crate) mod offload;
 pub(crate) mod partitions;

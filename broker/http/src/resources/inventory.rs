@@ -1,0 +1,94 @@
+//! MQTT sessions, and AMQP queues and exchanges. Any broker answers, by asking the coordinators.
+//!
+//! They belong to many roles, so only the tenant's administrators see them. Their names may hold any character,
+//! and are therefore passed in the query.
+
+use super::namespace_path;
+use crate::api::ApiError;
+use crate::extract::KnownNamespace;
+use crate::query::{Query, QueryKind};
+use crate::request::Request;
+use crate::response::{Json, NoContent, RestError, RestResult};
+use crate::route::{DELETE, GET, Route};
+use crate::state::Rest;
+use geminga_broker_core::TopicError;
+use geminga_broker_core::auth::Permission;
+use geminga_broker_core::inventory::{AmqpExchange, AmqpQueue, Inventory, MqttSession, Page, Slot};
+
+const PAGE_DEFAULT: usize = 100;
+const PAGE_MAX: usize = 1000;
+
+const FROM: Query = Query::new("from", QueryKind::Text, "The lowest name to list.");
+const LIMIT: Query =
+    Query::new("limit", QueryKind::Integer, "The most items to list, up to 1000. Default 100.");
+const NAME: Query = Query::new("name", QueryKind::Text, "The name or client id. Required.");
+
+pub(crate) fn routes() -> Vec<Route> {
+    let [sessions, queues, exchanges] =
+        ["/mqttSessions", "/amqpQueues", "/amqpExchanges"].map(namespace_path);
+    let admin = Permission::TenantAdmin;
+    let lists = [
+        Route::new(GET, &sessions, admin, list::<MqttSession>).doc("List MQTT sessions (Geminga extension)"),
+        Route::new(GET, &queues, admin, list::<AmqpQueue>).doc("List AMQP queues (Geminga extension)"),
+        Route::new(GET, &exchanges, admin, list::<AmqpExchange>)
+            .doc("List AMQP exchanges and their bindings (Geminga extension)"),
+    ];
+    let deletions = [
+        Route::new(DELETE, &sessions, admin, delete::<MqttSession>)
+            .doc("Delete an MQTT session and disconnect its client (Geminga extension)"),
+        Route::new(DELETE, &queues, admin, delete::<AmqpQueue>)
+            .doc("Delete an AMQP queue and its messages (Geminga extension)"),
+        Route::new(DELETE, &exchanges, admin, delete::<AmqpExchange>)
+            .doc("Delete an AMQP exchange and its bindings (Geminga extension)"),
+    ];
+    let lists = lists.into_iter().map(|route| route.query(&[FROM, LIMIT]));
+    lists.chain(deletions.map(|route| route.query(&[NAME]))).collect()
+}
+
+trait Item: Sized {
+    const NOUN: &str;
+    const SLOT: fn(&Inventory) -> &Slot<Self>;
+}
+
+impl Item for MqttSession {
+    const NOUN: &str = "MQTT session";
+    const SLOT: fn(&Inventory) -> &Slot<Self> = |all| &all.mqtt_sessions;
+}
+
+impl Item for AmqpQueue {
+    const NOUN: &str = "AMQP queue";
+    const SLOT: fn(&Inventory) -> &Slot<Self> = |all| &all.amqp_queues;
+}
+
+impl Item for AmqpExchange {
+    const NOUN: &str = "AMQP exchange";
+    const SLOT: fn(&Inventory) -> &Slot<Self> = |all| &all.amqp_exchanges;
+}
+
+fn failure(error: TopicError) -> RestError {
+    match error {
+        TopicError::Precondition(reason) => RestError::precondition(reason),
+        TopicError::NotReady => ApiError::Moving("a coordinator is unavailable; try again".to_owned()).into(),
+        error => ApiError::Unavailable(error.to_string()).into(),
+    }
+}
+
+async fn list<T: Item>(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult<Json<Vec<T>>> {
+    let page = Page {
+        from: req.query(FROM).unwrap_or_default().to_owned(),
+        limit: req.number_up_to(LIMIT, PAGE_MAX)?.unwrap_or(PAGE_DEFAULT),
+    };
+    Ok(Json(match rest.backend.0.inventory(T::SLOT).await.map_err(failure)? {
+        Some(source) => source.list(&namespace.name, page).await.map_err(failure)?,
+        None => Vec::new(),
+    }))
+}
+
+async fn delete<T: Item>(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult {
+    let name =
+        req.query(NAME).ok_or_else(|| RestError::bad_request("The query parameter name is missing"))?;
+    match rest.backend.0.inventory(T::SLOT).await.map_err(failure)? {
+        Some(source) if source.delete(&namespace.name, name).await.map_err(failure)? => Ok(NoContent),
+        _ => Err(RestError::not_found(format!("{} {name:?} does not exist", T::NOUN))),
+    }
+}
