@@ -7,6 +7,7 @@ use crate::kafka_topic_changes::RestTopicChanges;
 use crate::link_handler::LinkHandler;
 use crate::listeners::Listeners;
 use crate::peer_streams::LinkStreams;
+use crate::protocol_ports::{Protocol, ProtocolPorts};
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_broker_core::format::EntryFormats;
@@ -14,16 +15,17 @@ use geminga_broker_core::namespace::NamespaceError;
 use geminga_broker_core::quota::QuotaExchange;
 use geminga_broker_core::{Config, Core, Deps, Plugins};
 use geminga_broker_http::{HttpServer, RemoteClients};
-use geminga_broker_kafka::{KafkaFormat, KafkaServer};
+use geminga_broker_kafka::{KafkaFormat, KafkaListeners, KafkaServer};
 use geminga_broker_link::Service;
 use geminga_broker_pulsar::{PulsarFormat, PulsarServer, PulsarTransport};
-use geminga_common::connections::{ConnectionLimits, PortLimiters};
+use geminga_common::connections::{ConnectionLimiter, ConnectionLimits, PortLimiters};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::OnFailure;
+use geminga_common::tls::Acceptor;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A running broker: the protocol-neutral core, which serves topics, with the Pulsar, Kafka and HTTP ports on top.
+/// A running broker: the protocol-neutral core, which serves topics, with the ports of all protocols on top.
 pub struct Broker {
     pub(crate) core: Arc<Core>,
     kafka: KafkaServer,
@@ -65,14 +67,6 @@ impl Broker {
             PulsarServer::new(core.clone(), limiters.pulsar.clone(), self.catch_up.clone(), link.clone());
         let gateway = RemoteClients::new(core.clone(), limiters.pulsar.clone());
         let http = HttpServer::new(core.clone(), &self.metadata_url, limiters.clone(), link.clone());
-        if let Some(ports) = listeners.take_kafka() {
-            let changes = Box::new(RestTopicChanges(http.topic_calls()));
-            tasks.spawn(
-                "kafka listener",
-                OnFailure::StopProcess,
-                self.kafka.clone().serve(ports, limiters.pulsar.clone(), changes),
-            );
-        }
         if let Some((port, link)) = link_port.zip(link) {
             let streams = LinkStreams {
                 link: link.clone(),
@@ -90,10 +84,33 @@ impl Broker {
             });
             geminga_broker_link::serve(&link, port, handler, limits.http, core.clock().clone(), tasks);
         }
+        for ports in std::mem::take(&mut listeners.optional) {
+            self.serve_optional(ports, listeners.tls.as_ref().map(|(_, tls)| tls), &limiters.pulsar, &http);
+        }
         core.start_maintenance();
         let (pulsar_ports, http_ports) = listeners.by_protocol();
         tasks.spawn("pulsar listener", OnFailure::StopProcess, pulsar.serve(pulsar_ports));
         tasks.spawn("http listener", OnFailure::StopProcess, http.serve(http_ports, tasks.token()));
+    }
+
+    fn serve_optional(
+        &self,
+        mut ports: ProtocolPorts,
+        tls: Option<&Acceptor>,
+        limiter: &Arc<ConnectionLimiter>,
+        http: &HttpServer,
+    ) {
+        let sockets = ports.take_listeners(tls);
+        let ProtocolPorts { protocol, endpoints, namespace, .. } = ports;
+        match protocol {
+            Protocol::Kafka => {
+                let changes = Box::new(RestTopicChanges(http.topic_calls()));
+                let listeners = KafkaListeners { sockets, endpoints, namespace };
+                let serve = self.kafka.clone().serve(listeners, limiter.clone(), changes);
+                self.core.tasks().spawn("kafka listener", OnFailure::StopProcess, serve);
+            }
+            _ => {}
+        }
     }
 
     /// Waits, after [`Self::serve`], until other brokers can direct Kafka clients to this one.

@@ -1,4 +1,4 @@
-//! A broker: the protocol-neutral core with the Pulsar, Kafka and HTTP ports on top. This crate only wires them
+//! A broker: the protocol-neutral core with the ports of all protocols on top. This crate only wires them
 //! together; `README.md` maps the crates.
 
 mod broker;
@@ -6,6 +6,7 @@ mod kafka_topic_changes;
 mod link_handler;
 mod listeners;
 mod peer_streams;
+mod protocol_ports;
 #[cfg(test)]
 mod scenarios;
 
@@ -21,4 +22,5 @@ pub use geminga_broker_http as http;
 pub use geminga_broker_link as link;
 pub use geminga_broker_pulsar::coalesce_wakeups;
 pub use geminga_broker_storage::{cursor, managed_ledger, repair};
-pub use listeners::{KafkaPorts, Listeners, PortPair, link_address};
+pub use listeners::{Listeners, PortPair, link_address};
+pub use protocol_ports::{Protocol, ProtocolPorts};

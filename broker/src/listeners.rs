@@ -1,11 +1,9 @@
 //! A broker's ports, and the URLs that it advertises for them.
 
-use geminga_broker_core::topology::{Endpoint, Endpoints};
+use crate::protocol_ports::{Protocol, ProtocolPorts};
 use geminga_broker_core::{Addresses, TlsUrls, authority};
-use geminga_broker_kafka::KafkaListeners;
 use geminga_broker_link::Link;
 use geminga_common::listener::Listener;
-use geminga_common::names::NamespaceName;
 use geminga_common::tls::Acceptor;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -19,47 +17,6 @@ pub struct PortPair {
     pub http: TcpListener,
 }
 
-/// The bound ports of the Kafka protocol.
-pub struct KafkaPorts {
-    plain: Option<TcpListener>,
-    tls: Option<TcpListener>,
-    endpoints: Endpoints,
-    namespace: NamespaceName,
-}
-
-impl KafkaPorts {
-    /// Ports whose clients work in `namespace` by default. A non-empty `advertised` replaces their host.
-    pub fn new(
-        plain: Option<TcpListener>,
-        tls: Option<TcpListener>,
-        advertised: &str,
-        namespace: NamespaceName,
-    ) -> io::Result<Self> {
-        let endpoint = |socket: &TcpListener| {
-            let address = socket.local_addr()?;
-            let host = match advertised {
-                "" => address.ip().to_string(),
-                host => host.trim_matches(['[', ']']).to_owned(),
-            };
-            io::Result::Ok(Endpoint { host, port: address.port() })
-        };
-        let endpoints = Endpoints {
-            plain: plain.as_ref().map(endpoint).transpose()?,
-            tls: tls.as_ref().map(endpoint).transpose()?,
-        };
-        Ok(Self { plain, tls, endpoints, namespace })
-    }
-
-    /// The URLs of the ports, the plain one first.
-    fn urls(&self) -> Vec<String> {
-        let ports = [("kafka", &self.endpoints.plain), ("kafka+ssl", &self.endpoints.tls)];
-        ports
-            .into_iter()
-            .filter_map(|(scheme, endpoint)| Some(format!("{scheme}://{}", endpoint.as_ref()?)))
-            .collect()
-    }
-}
-
 /// A broker's bound ports. At least one pair must be present.
 pub struct Listeners {
     /// The ports without TLS.
@@ -68,15 +25,15 @@ pub struct Listeners {
     pub tls: Option<(PortPair, Acceptor)>,
     /// The port for other brokers. `None` in a standalone server.
     pub link: Option<(TcpListener, Link)>,
-    /// The ports of the Kafka protocol. The one with TLS uses the certificate of `tls`.
-    pub kafka: Option<KafkaPorts>,
+    /// The ports of the other protocols. Those with TLS use the certificate of `tls`.
+    pub optional: Vec<ProtocolPorts>,
 }
 
 impl Listeners {
     /// Ports without TLS.
     #[must_use]
     pub fn plain(pulsar: TcpListener, http: TcpListener) -> Self {
-        Self { plain: Some(PortPair { pulsar, http }), tls: None, link: None, kafka: None }
+        Self { plain: Some(PortPair { pulsar, http }), tls: None, link: None, optional: Vec::new() }
     }
 
     /// The URLs of the ports. A non-empty `advertised` replaces their host.
@@ -94,18 +51,18 @@ impl Listeners {
         let (pulsar, http, ip) =
             plain.or_else(|| tls.clone()).ok_or_else(|| io::Error::other("no port is open"))?;
         let tls = tls.map(|(pulsar, http, _)| TlsUrls { pulsar, http });
-        let kafka = self.kafka.as_ref().map(KafkaPorts::urls).unwrap_or_default();
-        Ok(Addresses { pulsar, http, tls, kafka, loopback: ip.is_loopback(), ..Addresses::default() })
-    }
-
-    pub(crate) fn take_kafka(&mut self) -> Option<KafkaListeners> {
-        let KafkaPorts { plain, tls, endpoints, namespace } = self.kafka.take()?;
-        let tls =
-            tls.zip(self.tls.as_ref()).map(|(socket, (_, tls))| Listener::new(socket, Some(tls.clone())));
-        Some(KafkaListeners {
-            sockets: plain.map(Listener::from).into_iter().chain(tls).collect(),
-            endpoints,
-            namespace,
+        let [kafka, mqtt, amqp] = Protocol::ALL.map(|protocol| {
+            self.optional.iter().filter(|it| it.protocol == protocol).flat_map(ProtocolPorts::urls).collect()
+        });
+        Ok(Addresses {
+            pulsar,
+            http,
+            tls,
+            kafka,
+            mqtt,
+            amqp,
+            loopback: ip.is_loopback(),
+            ..Addresses::default()
         })
     }
 

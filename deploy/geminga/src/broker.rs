@@ -10,6 +10,7 @@ use crate::cli::BrokerArgs;
 use crate::client_ports::{self, ClientPorts};
 use crate::log_format::LogFormat;
 use crate::memory::MemoryLimit;
+use crate::optional_ports::{OptionalPorts, PORT_OFF};
 use crate::{cluster_level, compaction, failure, metadata, process, telemetry};
 use anyhow::Context as _;
 use geminga_bookie_client::grpc::link::MutualTls;
@@ -24,7 +25,7 @@ use geminga_bookie_client::rpc::BookieRpc;
 use geminga_bookie_client::writer::state::Limits;
 use geminga_broker::link::Service;
 use geminga_broker::peers::Peer;
-use geminga_broker::{Addresses, AdvertisedListeners, Broker, GatedStore};
+use geminga_broker::{Addresses, AdvertisedListeners, Broker, GatedStore, Protocol};
 use geminga_common::clock::{Clock, SystemClock};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::metadata::MeasuredStore;
@@ -70,6 +71,18 @@ pub(crate) struct Config {
     kafka_tls_port: i32,
     /// The namespace of Kafka clients that name none, as `tenant/namespace`.
     kafka_namespace: String,
+    /// Port of the MQTT protocol, usually 1883. 0 picks a free port, and -1 opens none. It needs `plain_ports`.
+    mqtt_port: i32,
+    /// Port of the MQTT protocol over TLS. 0 picks a free port, and -1 opens none. It needs `tls.cert_file`.
+    mqtt_tls_port: i32,
+    /// The namespace of MQTT clients that name none, as `tenant/namespace`.
+    mqtt_namespace: String,
+    /// Port of the AMQP protocol, usually 5672. 0 picks a free port, and -1 opens none. It needs `plain_ports`.
+    amqp_port: i32,
+    /// Port of the AMQP protocol over TLS. 0 picks a free port, and -1 opens none. It needs `tls.cert_file`.
+    amqp_tls_port: i32,
+    /// The namespace of AMQP clients that name none, as `tenant/namespace`.
+    amqp_namespace: String,
     /// Port for other brokers. It uses mutual TLS if `tls.cluster_ca_file` is set. 0 picks a free port.
     link_port: u16,
     /// Tell clients to stay on the address by which they came, such as a load balancer. Their connections and
@@ -130,9 +143,15 @@ impl Default for Config {
             pulsar_tls_port: client_ports::PULSAR_TLS_PORT,
             https_port: client_ports::HTTPS_PORT,
             plain_ports: true,
-            kafka_port: client_ports::PORT_OFF,
-            kafka_tls_port: client_ports::PORT_OFF,
+            kafka_port: PORT_OFF,
+            kafka_tls_port: PORT_OFF,
             kafka_namespace: "public/default".to_owned(),
+            mqtt_port: PORT_OFF,
+            mqtt_tls_port: PORT_OFF,
+            mqtt_namespace: "public/default".to_owned(),
+            amqp_port: PORT_OFF,
+            amqp_tls_port: PORT_OFF,
+            amqp_namespace: "public/default".to_owned(),
             link_port: 0,
             relay: false,
             advertised_listeners: Vec::new(),
@@ -164,8 +183,16 @@ impl Config {
             insecure: self.insecure,
             plain: self.plain_ports.then_some([self.pulsar_port, self.http_port]),
             secure: [self.pulsar_tls_port, self.https_port],
-            kafka: [self.kafka_port, self.kafka_tls_port],
-            kafka_namespace: &self.kafka_namespace,
+            optional: [
+                OptionalPorts::new(
+                    Protocol::Kafka,
+                    self.kafka_port,
+                    self.kafka_tls_port,
+                    &self.kafka_namespace,
+                ),
+                OptionalPorts::new(Protocol::Mqtt, self.mqtt_port, self.mqtt_tls_port, &self.mqtt_namespace),
+                OptionalPorts::new(Protocol::Amqp, self.amqp_port, self.amqp_tls_port, &self.amqp_namespace),
+            ],
             tls: &self.tls,
             auth: &self.auth,
         }
@@ -262,7 +289,6 @@ fn load(args: &BrokerArgs) -> anyhow::Result<Config> {
     let metadata = args.metadata.clone().map(|url| {
         toml::Value::Table(toml::Table::from_iter([("url".to_owned(), toml::Value::String(url))]))
     });
-    let [kafka_port, kafka_tls_port, kafka_namespace] = args.kafka.keys();
     let flags = [
         ("cluster", args.cluster.clone().map(Into::into)),
         ("metadata", metadata),
@@ -273,9 +299,6 @@ fn load(args: &BrokerArgs) -> anyhow::Result<Config> {
         ("quorum", args.quorum.clone().map(Into::into)),
         ("pulsar_tls_port", args.tls_ports.pulsar_tls_port.map(|port| i64::from(port).into())),
         ("https_port", args.tls_ports.https_port.map(|port| i64::from(port).into())),
-        kafka_port,
-        kafka_tls_port,
-        kafka_namespace,
         ("plain_ports", args.tls_ports.no_plain_ports.then_some(toml::Value::Boolean(false))),
         ("link_port", args.link_port.map(|port| i64::from(port).into())),
         ("relay", args.relay.then_some(toml::Value::Boolean(true))),
@@ -283,6 +306,7 @@ fn load(args: &BrokerArgs) -> anyhow::Result<Config> {
         ("log_format", args.log_format.map(Into::into)),
         ("insecure", args.insecure.then_some(toml::Value::Boolean(true))),
     ];
+    let flags = flags.into_iter().chain(args.protocols.keys());
     process::load("broker", args.config.as_deref(), flags)
 }
 

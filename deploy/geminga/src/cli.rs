@@ -93,7 +93,7 @@ pub(crate) struct StandaloneArgs {
     #[command(flatten)]
     pub(crate) tls_ports: crate::client_ports::TlsPortArgs,
     #[command(flatten)]
-    pub(crate) kafka: crate::client_ports::KafkaArgs,
+    pub(crate) protocols: crate::optional_ports::ProtocolArgs,
     /// Turn on TLS and authentication, and close the plain ports. A CA, a certificate and a token for the
     /// super user `admin` are generated in `DATA-DIR/security`, unless the configuration has its own.
     #[arg(long)]
@@ -141,7 +141,7 @@ pub(crate) struct BrokerArgs {
     #[command(flatten)]
     pub(crate) tls_ports: crate::client_ports::TlsPortArgs,
     #[command(flatten)]
-    pub(crate) kafka: crate::client_ports::KafkaArgs,
+    pub(crate) protocols: crate::optional_ports::ProtocolArgs,
     /// Port for other brokers. Default 0, which picks a free port.
     #[arg(long)]
     pub(crate) link_port: Option<u16>,

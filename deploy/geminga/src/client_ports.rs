@@ -1,10 +1,10 @@
 //! The ports that a broker or a standalone server opens for clients, and their TLS and authentication.
 
+use crate::optional_ports::OptionalPorts;
 use crate::{failure, process};
-use geminga_broker::{Addresses, KafkaPorts, Listeners, PortPair, Security};
+use geminga_broker::{Addresses, Listeners, PortPair, Security};
 use geminga_common::clock::Clock;
 use geminga_common::error::{Code, Coded as _};
-use geminga_common::names::NamespaceName;
 use geminga_common::tls::{self, Acceptor, ClientAuth};
 use std::net::IpAddr;
 use std::path::Path;
@@ -14,8 +14,6 @@ use std::sync::Arc;
 pub(crate) const PULSAR_TLS_PORT: u16 = 6651;
 /// The default port of HTTPS.
 pub(crate) const HTTPS_PORT: u16 = 8443;
-/// The value of an optional port that is not opened.
-pub(crate) const PORT_OFF: i32 = -1;
 
 /// The flags for TLS ports that `standalone` and `broker` share.
 #[derive(clap::Args, Clone, Debug)]
@@ -31,31 +29,6 @@ pub(crate) struct TlsPortArgs {
     pub(crate) no_plain_ports: bool,
 }
 
-/// The flags for the Kafka protocol that `standalone` and `broker` share.
-#[derive(clap::Args, Clone, Debug)]
-pub(crate) struct KafkaArgs {
-    /// Serve the Kafka protocol on this port, usually 9092; 0 picks a free port. Default: off.
-    #[arg(long)]
-    kafka_port: Option<u16>,
-    /// Serve the Kafka protocol over TLS on this port; 0 picks a free port. Needs `tls.cert_file`. Default: off.
-    #[arg(long)]
-    kafka_tls_port: Option<u16>,
-    /// The namespace of Kafka clients that name none. Default public/default.
-    #[arg(long, value_name = "TENANT/NAMESPACE")]
-    kafka_namespace: Option<String>,
-}
-
-impl KafkaArgs {
-    /// The configuration keys that the flags set.
-    pub(crate) fn keys(&self) -> [(&'static str, Option<toml::Value>); 3] {
-        [
-            ("kafka_port", self.kafka_port.map(|port| i64::from(port).into())),
-            ("kafka_tls_port", self.kafka_tls_port.map(|port| i64::from(port).into())),
-            ("kafka_namespace", self.kafka_namespace.clone().map(Into::into)),
-        ]
-    }
-}
-
 /// The keys of a role's configuration that concern the ports for clients.
 pub(crate) struct ClientPorts<'a> {
     /// The role's table, for error messages.
@@ -67,9 +40,7 @@ pub(crate) struct ClientPorts<'a> {
     pub(crate) plain: Option<[u16; 2]>,
     /// The Pulsar and HTTP ports with TLS.
     pub(crate) secure: [u16; 2],
-    /// The Kafka ports without and with TLS, or [`PORT_OFF`].
-    pub(crate) kafka: [i32; 2],
-    pub(crate) kafka_namespace: &'a str,
+    pub(crate) optional: [OptionalPorts<'a>; 3],
     pub(crate) tls: &'a tls::Settings,
     pub(crate) auth: &'a geminga_broker::auth::Config,
 }
@@ -90,7 +61,11 @@ impl ClientPorts<'_> {
                           and tls.key_file";
             return Err(invalid("", reason));
         }
-        self.validate_kafka().map_err(|reason| invalid("", &reason))?;
+        for ports in &self.optional {
+            ports
+                .validate(self.plain.is_some(), self.tls.server().is_some())
+                .map_err(|reason| invalid("", &reason))?;
+        }
         let gap = match (self.auth.is_enabled(), self.plain) {
             (false, _) => Some("clients are not authenticated"),
             (true, Some(_)) => Some("the ports without TLS are open"),
@@ -106,40 +81,6 @@ impl ClientPorts<'_> {
         }
         let setting = format!("'{table}.advertised_host' (--advertised-host)");
         process::check_advertised(self.bind, self.advertised_host, &setting)
-    }
-
-    fn validate_kafka(&self) -> Result<(), String> {
-        NamespaceName::parse(self.kafka_namespace).map_err(|error| format!("kafka_namespace: {error}"))?;
-        let [plain, tls] = self.kafka;
-        for (key, port) in [("kafka_port", plain), ("kafka_tls_port", tls)] {
-            if port != PORT_OFF && u16::try_from(port).is_err() {
-                return Err(format!("{key} is {port}; it must be 0 to 65535, or -1 for no port"));
-            }
-        }
-        if plain != PORT_OFF && self.plain.is_none() {
-            return Err("kafka_port is set, but the ports without TLS are off. Pass --kafka-tls-port".into());
-        }
-        if tls != PORT_OFF && self.tls.server().is_none() {
-            return Err("kafka_tls_port needs a certificate. Set tls.cert_file and tls.key_file".into());
-        }
-        Ok(())
-    }
-
-    async fn listen_kafka(&self) -> anyhow::Result<Option<KafkaPorts>> {
-        if self.kafka == [PORT_OFF; 2] {
-            return Ok(None);
-        }
-        let bind = async |port: i32| match u16::try_from(port) {
-            Ok(port) => process::listen(self.bind, port).await.map(Some),
-            Err(_) => Ok(None),
-        };
-        let (plain, tls) = (bind(self.kafka[0]).await?, bind(self.kafka[1]).await?);
-        Ok(Some(KafkaPorts::new(
-            plain,
-            tls,
-            self.advertised_host,
-            NamespaceName::parse(self.kafka_namespace)?,
-        )?))
     }
 
     fn verifies_certificates(&self) -> bool {
@@ -163,8 +104,10 @@ impl ClientPorts<'_> {
             let pulsar = process::listen(self.bind, pulsar).await?;
             anyhow::Ok(PortPair { pulsar, http: process::listen(self.bind, http).await? })
         };
-        let mut listeners =
-            Listeners { plain: None, tls: None, link: None, kafka: self.listen_kafka().await? };
+        let mut listeners = Listeners { plain: None, tls: None, link: None, optional: Vec::new() };
+        for ports in &self.optional {
+            listeners.optional.extend(ports.listen(self.bind, self.advertised_host).await?);
+        }
         if let Some(ports) = self.plain {
             listeners.plain = Some(bind(ports).await?);
         }
@@ -179,14 +122,17 @@ impl ClientPorts<'_> {
 }
 
 /// The ready line: the Pulsar and HTTP URLs, their TLS URLs if both kinds of port are open, `storage`, and the
-/// Kafka URLs.
+/// URLs of the other protocols.
 pub(crate) fn ready_line(addresses: &Addresses, storage: std::fmt::Arguments<'_>) -> String {
-    let Addresses { pulsar, http, tls, kafka, .. } = addresses;
+    let Addresses { pulsar, http, tls, kafka, mqtt, amqp, .. } = addresses;
     let urls = match tls {
         Some(tls) if tls.pulsar != *pulsar => format!("{pulsar} {http} {} {}", tls.pulsar, tls.http),
         _ => format!("{pulsar} {http}"),
     };
-    kafka.iter().fold(format!("{urls} {storage}"), |line, url| format!("{line} {url}"))
+    [kafka, mqtt, amqp]
+        .into_iter()
+        .flatten()
+        .fold(format!("{urls} {storage}"), |line, url| format!("{line} {url}"))
 }
 
 /// Refuses a configuration file that turns authentication on only for the `other` role. Otherwise a misplaced

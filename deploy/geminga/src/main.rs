@@ -19,6 +19,7 @@ mod failure;
 mod log_format;
 mod memory;
 mod metadata;
+mod optional_ports;
 mod process;
 mod reference;
 mod secure;

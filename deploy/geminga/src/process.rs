@@ -44,10 +44,10 @@ pub(crate) fn absolute(dir: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Loads a role's configuration. Precedence: flags, environment, the role's table in the file, defaults.
-pub(crate) fn load<T: Default + Serialize + DeserializeOwned, const N: usize>(
+pub(crate) fn load<T: Default + Serialize + DeserializeOwned>(
     role: &str,
     file: Option<&Path>,
-    flags: [(&str, Option<toml::Value>); N],
+    flags: impl IntoIterator<Item = (&'static str, Option<toml::Value>)>,
 ) -> anyhow::Result<T> {
     let text = file.map(read_config).transpose()?;
     let given = flags.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));

@@ -10,6 +10,7 @@ use crate::client_ports::{self, ClientPorts};
 use crate::data_dir_check::{CheckResult, DataDirCheck};
 use crate::log_format::LogFormat;
 use crate::memory::MemoryLimit;
+use crate::optional_ports::{OptionalPorts, PORT_OFF};
 use crate::secure::{self, SecurityDir};
 use crate::{cluster_level, failure, process, telemetry};
 use anyhow::Context as _;
@@ -18,7 +19,7 @@ use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::writer::state::Limits;
-use geminga_broker::{Addresses, Broker, GatedStore};
+use geminga_broker::{Addresses, Broker, GatedStore, Protocol};
 use geminga_common::clock::{Clock, SystemClock};
 use geminga_common::disk::{Disk, OpenMode, RealDisk};
 use geminga_common::error::{Code, Coded as _};
@@ -66,6 +67,18 @@ pub(crate) struct Config {
     kafka_tls_port: i32,
     /// The namespace of Kafka clients that name none, as `tenant/namespace`.
     kafka_namespace: String,
+    /// Port of the MQTT protocol, usually 1883. 0 picks a free port, and -1 opens none. It needs `plain_ports`.
+    mqtt_port: i32,
+    /// Port of the MQTT protocol over TLS. 0 picks a free port, and -1 opens none. It needs `tls.cert_file`.
+    mqtt_tls_port: i32,
+    /// The namespace of MQTT clients that name none, as `tenant/namespace`.
+    mqtt_namespace: String,
+    /// Port of the AMQP protocol, usually 5672. 0 picks a free port, and -1 opens none. It needs `plain_ports`.
+    amqp_port: i32,
+    /// Port of the AMQP protocol over TLS. 0 picks a free port, and -1 opens none. It needs `tls.cert_file`.
+    amqp_tls_port: i32,
+    /// The namespace of AMQP clients that name none, as `tenant/namespace`.
+    amqp_namespace: String,
     /// Turn on TLS and authentication, and make `plain_ports` false by default. A CA, a certificate and a
     /// token for the super user `admin` are generated in `data_dir`, unless `tls` and `auth` name other files.
     secure: bool,
@@ -111,9 +124,15 @@ impl Default for Config {
             pulsar_tls_port: client_ports::PULSAR_TLS_PORT,
             https_port: client_ports::HTTPS_PORT,
             plain_ports: true,
-            kafka_port: client_ports::PORT_OFF,
-            kafka_tls_port: client_ports::PORT_OFF,
+            kafka_port: PORT_OFF,
+            kafka_tls_port: PORT_OFF,
             kafka_namespace: "public/default".to_owned(),
+            mqtt_port: PORT_OFF,
+            mqtt_tls_port: PORT_OFF,
+            mqtt_namespace: "public/default".to_owned(),
+            amqp_port: PORT_OFF,
+            amqp_tls_port: PORT_OFF,
+            amqp_namespace: "public/default".to_owned(),
             secure: false,
             log: "info".to_owned(),
             log_format: LogFormat::Text,
@@ -150,8 +169,16 @@ impl Config {
             insecure: self.insecure,
             plain: self.plain_ports.then_some([self.pulsar_port, self.http_port]),
             secure: [self.pulsar_tls_port, self.https_port],
-            kafka: [self.kafka_port, self.kafka_tls_port],
-            kafka_namespace: &self.kafka_namespace,
+            optional: [
+                OptionalPorts::new(
+                    Protocol::Kafka,
+                    self.kafka_port,
+                    self.kafka_tls_port,
+                    &self.kafka_namespace,
+                ),
+                OptionalPorts::new(Protocol::Mqtt, self.mqtt_port, self.mqtt_tls_port, &self.mqtt_namespace),
+                OptionalPorts::new(Protocol::Amqp, self.amqp_port, self.amqp_tls_port, &self.amqp_namespace),
+            ],
             tls: &self.tls,
             auth: &self.auth,
         }
@@ -196,7 +223,6 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
 }
 
 fn load(args: &StandaloneArgs) -> anyhow::Result<Config> {
-    let [kafka_port, kafka_tls_port, kafka_namespace] = args.kafka.keys();
     let flags = [
         ("data_dir", args.data_dir.as_ref().map(|path| path.to_string_lossy().into_owned().into())),
         ("bind", args.bind.clone().map(Into::into)),
@@ -205,9 +231,6 @@ fn load(args: &StandaloneArgs) -> anyhow::Result<Config> {
         ("http_port", args.http_port.map(|port| i64::from(port).into())),
         ("pulsar_tls_port", args.tls_ports.pulsar_tls_port.map(|port| i64::from(port).into())),
         ("https_port", args.tls_ports.https_port.map(|port| i64::from(port).into())),
-        kafka_port,
-        kafka_tls_port,
-        kafka_namespace,
         ("plain_ports", args.tls_ports.no_plain_ports.then_some(toml::Value::Boolean(false))),
         ("secure", args.secure.then_some(toml::Value::Boolean(true))),
         ("log", args.log.clone().map(Into::into)),
@@ -215,6 +238,7 @@ fn load(args: &StandaloneArgs) -> anyhow::Result<Config> {
         ("insecure", args.insecure.then_some(toml::Value::Boolean(true))),
         ("serve_damaged", args.serve_damaged.then_some(toml::Value::Boolean(true))),
     ];
+    let flags = flags.into_iter().chain(args.protocols.keys());
     let config: Config = process::load("standalone", args.config.as_deref(), flags.clone())?;
     if !config.secure {
         return Ok(config);

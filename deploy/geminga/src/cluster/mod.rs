@@ -94,6 +94,12 @@ pub(crate) struct UpArgs {
     /// remembered, and can be set or changed while the brokers are stopped. Default: off.
     #[arg(long)]
     kafka_port: Option<u16>,
+    /// Serve the MQTT protocol on this port, like `--kafka-port`. Default: off.
+    #[arg(long)]
+    mqtt_port: Option<u16>,
+    /// Serve the AMQP protocol on this port, like `--kafka-port`. Default: off.
+    #[arg(long)]
+    amqp_port: Option<u16>,
     /// Use TLS on all ports, mutual TLS between the processes, and tokens for clients. Certificates and a
     /// token for the super user `admin` are generated in `DIR/security`. It is remembered for later starts.
     #[arg(long)]
@@ -176,9 +182,9 @@ fn status(dir: &Path) -> Result<()> {
         down += usize::from(label != "running");
         let has_http = p.kind != Kind::Etcd && p.second_port != 0;
         let http = if has_http { format!(" {}", cluster.http_url(p.second_port)) } else { String::new() };
-        let kafka = cluster.kafka_url(p).map(|url| format!(" {url}")).unwrap_or_default();
+        let others = cluster.optional_urls(p);
         print_line(format_args!(
-            "{:<10} {label:<8} process {id:<8} 127.0.0.1:{}{http}{kafka}",
+            "{:<10} {label:<8} process {id:<8} 127.0.0.1:{}{http}{others}",
             p.name, p.port
         ))?;
     }

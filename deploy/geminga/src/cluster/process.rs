@@ -168,11 +168,9 @@ fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> 
             let http = process.second_port.to_string();
             command.args(["broker", "--cluster", CLUSTER, "--metadata", &metadata]);
             command.args([pulsar_flag, &port, http_flag, &http]);
-            if let Some(port) = process.kafka_port {
-                command.args([
-                    if cluster.secure { "--kafka-tls-port" } else { "--kafka-port" },
-                    &port.to_string(),
-                ]);
+            for (protocol, port) in process.optional.iter() {
+                let tls = if cluster.secure { "-tls" } else { "" };
+                command.args([format!("--{}{tls}-port", protocol.name()), port.to_string()]);
             }
             let has_tls = settings::configured(&settings::shared(cluster)?, "broker.tls.cert_file").is_some();
             if has_tls && !cluster.secure && process.name != cluster.of(Kind::Broker).name {
@@ -300,7 +298,7 @@ mod tests {
             kind: Kind::Broker,
             port: 0,
             second_port: 0,
-            kafka_port: None,
+            optional: Default::default(),
             running,
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::failure;
 use anyhow::{Context as _, Result};
+use geminga_broker::Protocol;
 use geminga_common::error::Code;
 use geminga_common::ports;
 use serde::{Deserialize, Serialize};
@@ -48,10 +49,38 @@ pub(super) struct Process {
     pub(super) port: u16,
     /// etcd's peer port, or the HTTP port of a broker or bookie. 0 if a bookie has no HTTP port yet.
     pub(super) second_port: u16,
-    /// A broker's Kafka port. If the first broker has one, the others get one when they start.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) kafka_port: Option<u16>,
+    #[serde(flatten)]
+    pub(super) optional: OptionalPorts,
     pub(super) running: Option<Running>,
+}
+
+/// A broker's ports for the other protocols. If the first broker has one, the others get one when they start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct OptionalPorts {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kafka_port: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mqtt_port: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    amqp_port: Option<u16>,
+}
+
+impl OptionalPorts {
+    fn slot(&mut self, protocol: Protocol) -> &mut Option<u16> {
+        match protocol {
+            Protocol::Kafka => &mut self.kafka_port,
+            Protocol::Mqtt => &mut self.mqtt_port,
+            Protocol::Amqp => &mut self.amqp_port,
+        }
+    }
+
+    fn get(mut self, protocol: Protocol) -> Option<u16> {
+        *self.slot(protocol)
+    }
+
+    pub(super) fn iter(self) -> impl Iterator<Item = (Protocol, u16)> {
+        Protocol::ALL.into_iter().filter_map(move |protocol| Some((protocol, self.get(protocol)?)))
+    }
 }
 
 /// A local cluster. Its processes are listed in start order.
@@ -110,7 +139,7 @@ impl Cluster {
             kind,
             port,
             second_port,
-            kafka_port: None,
+            optional: OptionalPorts::default(),
             running: None,
         };
         // Pick the ports for the maximum number of bookies in one call, because two calls may return the same
@@ -160,31 +189,40 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives broker `n` a free Kafka port if the cluster serves Kafka.
-    pub(super) fn ensure_kafka_port(&mut self, n: usize) -> Result<()> {
-        let lacks_one = self.processes[n].kind == Kind::Broker && self.processes[n].kafka_port.is_none();
-        if lacks_one && self.of(Kind::Broker).kafka_port.is_some() {
-            self.processes[n].kafka_port = Some(self.unused_port()?);
+    /// Gives broker `n` a free port for each protocol that the first broker serves.
+    pub(super) fn ensure_optional_ports(&mut self, n: usize) -> Result<()> {
+        for (protocol, _) in self.of(Kind::Broker).optional.iter() {
+            if self.processes[n].kind == Kind::Broker && self.processes[n].optional.get(protocol).is_none() {
+                *self.processes[n].optional.slot(protocol) = Some(self.unused_port()?);
+            }
         }
         Ok(())
     }
 
-    /// Sets the first broker's Kafka port, which fails if it changes while any broker `runs`. 0 keeps the
+    /// Sets the first broker's port for a protocol, which fails if it changes while any broker `runs`. 0 keeps the
     /// current port unless another process uses it.
-    pub(super) fn change_kafka_port(&mut self, dir: &Path, given: u16, runs: bool) -> Result<()> {
-        let wanted = match (given, self.of(Kind::Broker).kafka_port) {
+    pub(super) fn change_optional_port(
+        &mut self,
+        dir: &Path,
+        protocol: Protocol,
+        given: u16,
+        runs: bool,
+    ) -> Result<()> {
+        let wanted = match (given, self.of(Kind::Broker).optional.get(protocol)) {
             (_, Some(port)) if port == given || (given == 0 && (runs || is_free(port))) => return Ok(()),
             (0, _) => self.unused_port()?,
             _ => given,
         };
         anyhow::ensure!(
             !runs,
-            "GM-6004: --kafka-port cannot change while brokers are running. Stop them first with `geminga \
+            "GM-6004: --{}-port cannot change while brokers are running. Stop them first with `geminga \
              cluster down --dir {}`",
+            protocol.name(),
             dir.display()
         );
         let broker = self.processes.iter_mut().find(|p| p.kind == Kind::Broker);
-        broker.context("cluster.json is invalid: it lists no broker")?.kafka_port = Some(wanted);
+        *broker.context("cluster.json is invalid: it lists no broker")?.optional.slot(protocol) =
+            Some(wanted);
         Ok(())
     }
 
@@ -192,11 +230,9 @@ impl Cluster {
         loop {
             let [port] = ports::free()?;
             // A port that is free now may belong to a stopped process of this cluster, so check.
-            if self
-                .processes
-                .iter()
-                .all(|p| p.port != port && p.second_port != port && p.kafka_port != Some(port))
-            {
+            if self.processes.iter().all(|p| {
+                p.port != port && p.second_port != port && p.optional.iter().all(|(_, used)| used != port)
+            }) {
                 return Ok(port);
             }
         }
@@ -209,8 +245,17 @@ impl Cluster {
             self.copies = Some(self.copies());
             let (name, port) = (kind.name(number), self.unused_port()?);
             let at = self.processes.iter().rposition(|p| p.kind == kind).map_or(0, |last| last + 1);
-            self.processes
-                .insert(at, Process { name, kind, port, second_port: 0, kafka_port: None, running: None });
+            self.processes.insert(
+                at,
+                Process {
+                    name,
+                    kind,
+                    port,
+                    second_port: 0,
+                    optional: OptionalPorts::default(),
+                    running: None,
+                },
+            );
             self.ensure_second_port(at)?;
             added.push(at);
         }
@@ -244,10 +289,12 @@ impl Cluster {
         format!("{scheme}://127.0.0.1:{}", broker.port)
     }
 
-    /// The URL of a broker's Kafka port, if it has one.
-    pub(super) fn kafka_url(&self, broker: &Process) -> Option<String> {
-        let scheme = if self.secure { "kafka+ssl" } else { "kafka" };
-        broker.kafka_port.map(|port| format!("{scheme}://127.0.0.1:{port}"))
+    /// The URLs of a broker's optional ports, each after a space.
+    pub(super) fn optional_urls(&self, broker: &Process) -> String {
+        let url = |(protocol, port): (Protocol, u16)| {
+            format!(" {}://127.0.0.1:{port}", protocol.scheme(self.secure))
+        };
+        broker.optional.iter().map(url).collect()
     }
 
     /// The value of `metadata.url`.

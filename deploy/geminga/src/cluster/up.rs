@@ -7,6 +7,7 @@ use super::security::Security;
 use super::state::{self, Cluster, Kind};
 use super::{UpArgs, print_line, settings};
 use anyhow::{Context as _, Result};
+use geminga_broker::Protocol;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -47,8 +48,8 @@ pub(super) fn up(args: &UpArgs) -> Result<()> {
     if let Some(broker) = serves.map(|n| &cluster.processes[n]) {
         let (pulsar, http) = (cluster.pulsar_url(broker), cluster.http_url(broker.second_port));
         let doing = if failed.is_empty() { "ready" } else { "runs" };
-        let kafka = cluster.kafka_url(broker).map(|url| format!(" {url}")).unwrap_or_default();
-        print_line(format_args!("{doing}: {pulsar} {http} dir {}{kafka}", dir.display()))?;
+        let others = cluster.optional_urls(broker);
+        print_line(format_args!("{doing}: {pulsar} {http} dir {}{others}", dir.display()))?;
         if let Some(security) = Security::of(&dir, &cluster)? {
             print_line(format_args!("{}", security.instructions().text(&pulsar, &http)))?;
         }
@@ -99,7 +100,7 @@ pub(super) fn start(
                 process::wait_exited(&cluster.processes[n], READY_TIMEOUT, poller)?;
                 poller.interrupted()?;
                 cluster.ensure_second_port(n)?;
-                cluster.ensure_kafka_port(n)?;
+                cluster.ensure_optional_ports(n)?;
                 let started = process::start(dir, cluster, n)?;
                 cluster.processes[n].running = Some(started);
                 // Save the process id before waiting, so that `down` can always stop the process.
@@ -162,10 +163,11 @@ fn apply_flags(cluster: &mut Cluster, dir: &Path, args: &UpArgs, poller: &mut Po
         }
         cluster.config = Some(found);
     }
-    if let Some(port) = args.kafka_port {
+    for (protocol, port) in Protocol::ALL.into_iter().zip([args.kafka_port, args.mqtt_port, args.amqp_port]) {
+        let Some(port) = port else { continue };
         let runs =
             cluster.processes.iter().any(|p| p.kind == Kind::Broker && process::status_of(p) != Status::Down);
-        cluster.change_kafka_port(dir, port, runs)?;
+        cluster.change_optional_port(dir, protocol, port, runs)?;
     }
     if args.pulsar_port.or(args.http_port).is_some() {
         let broker = cluster.of(Kind::Broker);
