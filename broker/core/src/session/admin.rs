@@ -22,7 +22,6 @@ use geminga_common::clock::Clock;
 use geminga_common::ids::LedgerId;
 use geminga_common::metadata::MetaError;
 use geminga_common::metadata::cluster_level::Level;
-use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metrics::{HistogramSnapshot, Labels, Page};
 use geminga_common::names::{TenantName, TopicName};
 use geminga_offload::Tier;
