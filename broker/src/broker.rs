@@ -3,6 +3,7 @@
 //! Start: the core, then its background tasks, then the listeners. Stop: [`Broker::drain`] closes the topics while
 //! clients are still connected, and stopping the task group then ends the listeners and the connections.
 
+use crate::accept::{Port, Server};
 use crate::kafka_topic_changes::RestTopicChanges;
 use crate::link_handler::LinkHandler;
 use crate::listeners::Listeners;
@@ -10,6 +11,7 @@ use crate::peer_streams::LinkStreams;
 use crate::protocol_ports::{Protocol, ProtocolPorts};
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
+use geminga_broker_amqp::{AmqpFormat, AmqpServer};
 use geminga_broker_core::format::EntryFormats;
 use geminga_broker_core::namespace::NamespaceError;
 use geminga_broker_core::quota::QuotaExchange;
@@ -17,6 +19,7 @@ use geminga_broker_core::{Config, Core, Deps, Plugins};
 use geminga_broker_http::{HttpServer, RemoteClients};
 use geminga_broker_kafka::{KafkaFormat, KafkaListeners, KafkaServer};
 use geminga_broker_link::Service;
+use geminga_broker_mqtt::{MqttFormat, MqttServer};
 use geminga_broker_pulsar::{PulsarFormat, PulsarServer, PulsarTransport};
 use geminga_common::connections::{ConnectionLimiter, ConnectionLimits, PortLimiters};
 use geminga_common::low_priority::LowPriorityPool;
@@ -29,6 +32,8 @@ use std::time::Duration;
 pub struct Broker {
     pub(crate) core: Arc<Core>,
     kafka: KafkaServer,
+    mqtt: MqttServer,
+    amqp: AmqpServer,
     catch_up: LowPriorityPool,
     metadata_url: String,
 }
@@ -42,12 +47,19 @@ impl Broker {
         let (catch_up, metadata_url) = (deps.catch_up.clone(), deps.metadata_url.clone());
         let transport = Arc::new(PulsarTransport::new(deps.clock.clone(), deps.tasks.clone()));
         let plugins = Plugins {
-            formats: EntryFormats(vec![Arc::new(PulsarFormat), Arc::new(KafkaFormat)]),
+            formats: EntryFormats(vec![
+                Arc::new(PulsarFormat),
+                Arc::new(KafkaFormat),
+                Arc::new(MqttFormat),
+                Arc::new(AmqpFormat),
+            ]),
             replication: Some(transport),
         };
         let core = Core::start(config, deps, plugins).await?;
         Ok(Arc::new(Self {
             kafka: KafkaServer::start(&core, catch_up.clone()),
+            mqtt: MqttServer::start(&core, catch_up.clone()),
+            amqp: AmqpServer::start(&core, catch_up.clone()),
             core,
             catch_up,
             metadata_url,
@@ -102,14 +114,30 @@ impl Broker {
     ) {
         let sockets = ports.take_listeners(tls);
         let ProtocolPorts { protocol, endpoints, namespace, .. } = ports;
-        match protocol {
+        let server = match protocol {
             Protocol::Kafka => {
                 let changes = Box::new(RestTopicChanges(http.topic_calls()));
                 let listeners = KafkaListeners { sockets, endpoints, namespace };
                 let serve = self.kafka.clone().serve(listeners, limiter.clone(), changes);
                 self.core.tasks().spawn("kafka listener", OnFailure::StopProcess, serve);
+                return;
             }
-            _ => {}
+            Protocol::Mqtt => Server::Mqtt(self.mqtt.clone()),
+            Protocol::Amqp => Server::Amqp(self.amqp.clone()),
+        };
+        for listener in sockets {
+            let port = Port {
+                core: self.core.clone(),
+                server: server.clone(),
+                listener,
+                namespace: namespace.clone(),
+            };
+            let name = protocol.name();
+            self.core.tasks().spawn(
+                format!("{name} listener"),
+                OnFailure::StopProcess,
+                port.run(name, limiter.clone()),
+            );
         }
     }
 

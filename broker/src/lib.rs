@@ -1,6 +1,7 @@
 //! A broker: the protocol-neutral core with the ports of all protocols on top. This crate only wires them
 //! together; `README.md` maps the crates.
 
+mod accept;
 mod broker;
 mod kafka_topic_changes;
 mod link_handler;
