@@ -149,6 +149,7 @@ fn may_use_subscription(policies: &Policies, role: &str, subscription: &Subscrip
     let listed = policies.auth_policies.subscription_auth_roles.get(subscription.as_str());
     // The compacted view may be the only copy of its messages, so only administrators may delete it.
     subscription.as_str() != compaction::SUBSCRIPTION
+        && subscription.as_str() != crate::topic::HOLD_SUBSCRIPTION
         && !is_replicator(subscription.as_str())
         && listed.is_none_or(|roles| admits(roles, role))
         && match policies.subscription_auth_mode {

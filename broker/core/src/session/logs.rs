@@ -12,6 +12,7 @@ use geminga_common::clock::Mono;
 use geminga_common::ids::Position;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TopicName;
+use geminga_common::tasks::{OnFailure, TaskGroup};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -37,17 +38,9 @@ impl Logs<'_> {
     /// Adds a producer. It counts for limits and stats like any other.
     pub async fn appender(&self, name: &TopicName, client: Arc<dyn Client>) -> Result<Appender, TopicError> {
         self.open(TopicOperation::Produce, name).await?;
-        let (session, name, role, (reply, added)) =
-            (self.0.clone(), name.clone(), self.role(), Reply::channel());
-        // In a task of its own, so that the producer is closed even if the caller is cancelled.
-        self.0.core.tasks().spawn("add producer", geminga_common::tasks::OnFailure::Log, async move {
-            let events = Arc::new(Events::default());
-            let producer = session.producer(&name, ProducerSpec::new(client, events.clone()), None).await;
-            reply.send(producer.map(|producer| Appender { producer, role, events }));
-        });
-        let appender: Appender = added.await?;
-        appender.producer.topic.index_batches().await?;
-        Ok(appender)
+        let (session, name) = (self.0.clone(), name.clone());
+        let add = |spec| async move { session.producer(&name, spec, None).await };
+        Appender::open(self.0.core.tasks(), client, self.role(), add).await
     }
 
     /// Opens a reader. The caller must check the permission to consume again before each read.
@@ -78,6 +71,23 @@ pub struct Appender {
 }
 
 impl Appender {
+    /// Runs `add` in a task of its own, so that the producer is closed even if the caller is cancelled.
+    pub(super) async fn open<F: Future<Output = Result<Producer, TopicError>> + Send + 'static>(
+        tasks: &TaskGroup,
+        client: Arc<dyn Client>,
+        role: Arc<str>,
+        add: impl FnOnce(ProducerSpec) -> F,
+    ) -> Result<Self, TopicError> {
+        let (events, (reply, added)) = (Arc::new(Events::default()), Reply::channel());
+        let adding = add(ProducerSpec::new(client, events.clone()));
+        tasks.spawn("add producer", OnFailure::Log, async move {
+            reply.send(adding.await.map(|producer| Self { producer, role, events }));
+        });
+        let appender: Self = added.await?;
+        appender.producer.topic.index_batches().await?;
+        Ok(appender)
+    }
+
     /// The name of the producer's topic.
     #[must_use]
     pub fn topic(&self) -> &TopicName {

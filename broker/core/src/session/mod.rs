@@ -6,6 +6,7 @@ mod login;
 mod logs;
 mod producer_consumer;
 mod schemas;
+mod shared_logs;
 #[cfg(test)]
 mod tests;
 mod transaction_admin;
@@ -16,6 +17,7 @@ pub use caller::Caller;
 pub use login::{Login, LoginRequest};
 pub use logs::{Appender, Logs};
 pub use producer_consumer::{Consumer, Producer};
+pub use shared_logs::{SharedLog, SharedLogs};
 pub use transaction_admin::TransactionAdmin;
 pub use transactions::Transactions;
 

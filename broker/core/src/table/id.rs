@@ -20,20 +20,13 @@ pub enum Table {
     KafkaTransactions = 2,
     /// MQTT sessions.
     MqttSessions = 3,
-    /// The state that is derived from the log of MQTT messages, such as retained messages.
-    MqttPartitions = 4,
     /// AMQP exchanges, queues and bindings.
-    AmqpTopology = 5,
+    AmqpTopology = 4,
 }
 
 impl Table {
-    pub(crate) const ALL: [Self; 5] = [
-        Self::KafkaGroups,
-        Self::KafkaTransactions,
-        Self::MqttSessions,
-        Self::MqttPartitions,
-        Self::AmqpTopology,
-    ];
+    pub(crate) const ALL: [Self; 4] =
+        [Self::KafkaGroups, Self::KafkaTransactions, Self::MqttSessions, Self::AmqpTopology];
 }
 
 /// Names one shard of a table.

@@ -20,5 +20,6 @@ mod topic_access;
 
 pub use id::{SHARDS, ShardId, Table};
 pub(crate) use router::{LINK_PREFIX, Router};
+pub(crate) use shard::Slots;
 pub use shard::{ROW_BYTES_MAX, RowChange, Rows, Shard};
 pub use state_table::{Coordinator, StateTable};

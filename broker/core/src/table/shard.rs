@@ -8,7 +8,7 @@ use crate::namespace::ownership::Grant;
 use crate::reply::Reply;
 use crate::topics::Topics;
 use bytes::{Buf as _, Bytes};
-use geminga_broker_storage::cursor::{AttachmentKey, CursorLog, WriteError};
+use geminga_broker_storage::cursor::{AttachmentKey, Attachments, CursorLog, WriteError};
 use geminga_common::error::Code;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -30,7 +30,7 @@ pub type Rows = BTreeMap<Bytes, Bytes>;
 pub type RowChange = (Bytes, Option<Bytes>);
 
 #[derive(Default)]
-struct Slots {
+pub(crate) struct Slots {
     /// The slot and size of each row.
     by_key: HashMap<Bytes, (u64, usize)>,
     next: u64,
@@ -38,13 +38,30 @@ struct Slots {
 }
 
 impl Slots {
+    /// Decodes the rows among the attachments of `owner`.
+    pub(crate) fn load(
+        attachments: Attachments,
+        owner: &dyn std::fmt::Debug,
+    ) -> Result<(Self, Rows), TopicError> {
+        let corrupt =
+            || TopicError::Persistence(Code::RECORD_UNREADABLE, format!("{owner:?} has a corrupt row"));
+        let (mut slots, mut rows) = (Self::default(), Rows::new());
+        for (key, stored) in attachments {
+            let AttachmentKey::Row(slot) = key else { continue };
+            let (key, value) = decode(stored.clone()).ok_or_else(corrupt)?;
+            slots.insert(key.clone(), slot, &stored);
+            rows.insert(key, value);
+        }
+        Ok((slots, rows))
+    }
+
     fn insert(&mut self, key: Bytes, slot: u64, stored: &Bytes) {
         self.by_key.insert(key, (slot, stored.len() + ROW_OVERHEAD));
         self.bytes += stored.len() + ROW_OVERHEAD;
         self.next = self.next.max(slot + 1);
     }
 
-    fn apply(&mut self, (key, value): RowChange) -> (AttachmentKey, Bytes) {
+    pub(crate) fn apply(&mut self, (key, value): RowChange) -> (AttachmentKey, Bytes) {
         let (slot, size) = self.by_key.remove(&key).unwrap_or((self.next, 0));
         self.bytes -= size;
         let Some(value) = value else { return (AttachmentKey::Row(slot), Bytes::new()) };
@@ -73,17 +90,7 @@ impl Shard {
         let grant = topics.bundles.grant(&id.placement()).await?;
         let log = topics.cursor_logs.get(&grant).await?;
         let (_, attachments) = log.topic(id.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
-        let (mut slots, mut rows) = (Slots::default(), Rows::new());
-        for (key, stored) in attachments {
-            let (AttachmentKey::Row(slot), Some((key, value))) = (key, decode(stored.clone())) else {
-                return Err(TopicError::Persistence(
-                    Code::RECORD_UNREADABLE,
-                    format!("{id:?} has a corrupt row"),
-                ));
-            };
-            slots.insert(key.clone(), slot, &stored);
-            rows.insert(key, value);
-        }
+        let (slots, rows) = Slots::load(attachments, &id)?;
         Ok((Self { id, topics, grant, log, slots: Mutex::new(slots) }, rows))
     }
 
@@ -91,6 +98,12 @@ impl Shard {
     #[must_use]
     pub fn id(&self) -> &ShardId {
         &self.id
+    }
+
+    /// The epoch under which this broker owns the shard. Every later owner has a higher one.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.grant.epoch.0
     }
 
     /// Queues changes at once, in order. The future need not be awaited; it completes when they and all earlier

@@ -53,9 +53,10 @@ pub(crate) mod transactions;
 
 pub use access_mode::AccessMode;
 pub use handle::TopicHandle;
+pub(crate) use indexed::HOLD_SUBSCRIPTION;
 pub(crate) use indexed::batch_index::BatchIndex;
 pub use indexed::{
-    Appended, BatchRefusal, BatchSequence, Bounds, LogEntries, LogQuery, LogReader, NewBatch,
+    Appended, BatchRefusal, BatchSequence, Bounds, DerivedState, LogEntries, LogQuery, LogReader, NewBatch,
     ProducerProgress, TimedIndex,
 };
 pub use request::*;

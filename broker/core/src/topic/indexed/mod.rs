@@ -7,10 +7,12 @@
 //! | `producers`, `record_times` | its parts: the last batches of each producer, and the highest record times |
 //! | `bounds` | the first, stable and end index, and the notification of readers |
 //! | `reader`, `read` | a client's handle; one read |
+//! | `derived` | rows that a protocol derives from the log, and the subscription that holds the log for it |
 //! | `search` | the search by record time |
 
 pub(super) mod batch_index;
 pub(super) mod bounds;
+mod derived;
 mod producers;
 mod read;
 mod reader;
@@ -18,5 +20,7 @@ mod record_times;
 mod search;
 mod types;
 
+pub use derived::DerivedState;
+pub(crate) use derived::HOLD_SUBSCRIPTION;
 pub use reader::LogReader;
 pub use types::*;

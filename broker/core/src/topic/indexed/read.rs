@@ -27,6 +27,8 @@ pub(super) struct Read {
     pub(super) at: Position,
     /// The index at which the read stops.
     pub(super) limit: u64,
+    /// Whether the dispatch rates apply.
+    pub(super) is_metered: bool,
 }
 
 pub(super) struct Chunk {
@@ -158,7 +160,9 @@ impl Read {
     ) -> Chunk {
         let skips_aborted = self.query.committed_only && origin == Origin::Log;
         entries.truncate(entries.partition_point(|entry| entry.indexes().start < self.limit));
-        entries.truncate(delivery.allowed_without_subscription(topic, &entries));
+        if self.is_metered {
+            entries.truncate(delivery.allowed_without_subscription(topic, &entries));
+        }
         let after = |last: &ReadEntry| (last.indexes().end.max(self.query.from), last.after());
         let next = entries.last().map_or((self.limit, self.at), after);
         entries.retain(|it| {
@@ -168,6 +172,8 @@ impl Read {
             messages: entries.iter().map(|read| u64::from(read.entry.header.messages)).sum(),
             bytes: entries.iter().map(|read| read.entry.payload.len() as u64).sum(),
         };
-        Chunk { entries, origin, next, paused_until: delivery.charge_without_subscription(topic, amount) }
+        let paused_until =
+            self.is_metered.then(|| delivery.charge_without_subscription(topic, amount)).flatten();
+        Chunk { entries, origin, next, paused_until }
     }
 }

@@ -102,6 +102,15 @@ impl LogReader {
 
     /// Reads entries within [`Self::recent_bounds`], converted to the format `kind`. It does not wait for new ones.
     pub async fn read(&mut self, query: LogQuery, kind: Kind) -> Result<LogEntries, TopicError> {
+        self.read_as(query, Some(kind)).await
+    }
+
+    /// Like [`Self::read`], for the broker's own use: without conversion, and outside the dispatch rates.
+    pub async fn read_stored(&mut self, query: LogQuery) -> Result<LogEntries, TopicError> {
+        self.read_as(query, None).await
+    }
+
+    async fn read_as(&mut self, query: LogQuery, kind: Option<Kind>) -> Result<LogEntries, TopicError> {
         if self.consumer.is_none() {
             return Err(TopicError::Forbidden("the reader was opened only to describe the topic".to_owned()));
         }
@@ -114,12 +123,14 @@ impl LogReader {
             None => Box::pin(locate(&self.topic, query.from)).await?,
         };
         self.bookmarks[0] = (query.from, at);
-        let Chunk { entries, origin, mut next, paused_until } =
-            Read { query, at, limit }.run(&self.delivery).await?;
+        let Chunk { mut entries, origin, mut next, paused_until } =
+            Read { query, at, limit, is_metered: kind.is_some() }.run(&self.delivery).await?;
         let count = entries.len();
-        let entries = conversion::convert(&self.context, entries, origin, kind)
-            .await
-            .map_err(|it| TopicError::read(&it))?;
+        if let Some(kind) = kind {
+            entries = conversion::convert(&self.context, entries, origin, kind)
+                .await
+                .map_err(|it| TopicError::read(&it))?;
+        }
         if let Some(last) = entries.last().filter(|_| entries.len() < count) {
             next = (last.indexes().end, last.after());
         }

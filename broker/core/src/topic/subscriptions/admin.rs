@@ -97,6 +97,21 @@ pub(in crate::topic) fn skip(
     if sub.is_durable() { sub.writes.receipts.push(reply) } else { reply.send(Ok(())) }
 }
 
+/// Acknowledges the entries below a position. Answers once that is durable.
+pub(in crate::topic) fn skip_to(
+    subs: &mut Subscriptions,
+    topic: &TopicState,
+    name: &SubscriptionName,
+    to: Position,
+    reply: Reply<()>,
+) {
+    let Some(sub) = subs.by_name.get_mut(name) else { return reply.send(Err(not_found(name))) };
+    let old_floor = sub.acks.floor();
+    sub.acks.advance_floor(to, &topic.log);
+    acks::after_change(sub, &mut subs.durable, topic, old_floor, topic.now());
+    if sub.is_durable() { sub.writes.receipts.push(reply) } else { reply.send(Ok(())) }
+}
+
 /// Acknowledges all entries on all subscriptions.
 pub(in crate::topic) fn skip_everything(subs: &mut Subscriptions, topic: &TopicState) {
     for sub in subs.by_name.values_mut() {

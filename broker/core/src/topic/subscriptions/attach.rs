@@ -43,6 +43,10 @@ pub(in crate::topic) fn subscribe(
         let text = "the compacted view can only be read by Exclusive and Failover subscriptions";
         return reply.send(Err(TopicError::NotAllowed(text.to_owned())));
     }
+    if spec.subscription.as_str() == crate::topic::HOLD_SUBSCRIPTION {
+        return reply
+            .send(Err(TopicError::NotAllowed(format!("subscription {} is reserved", spec.subscription))));
+    }
     if let Err(error) = replication::check_name(&spec.subscription).and(Filtering::of(&spec.properties)) {
         return reply.send(Err(error));
     }

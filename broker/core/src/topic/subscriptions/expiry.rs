@@ -10,6 +10,7 @@ use super::table::Subscriptions;
 use super::{attach, replication};
 use crate::replication::is_replicator;
 use crate::reply::Reply;
+use crate::topic::HOLD_SUBSCRIPTION;
 use crate::topic::context::Now;
 use crate::topic::continuation::Resume;
 use crate::topic::state::TopicState;
@@ -68,9 +69,11 @@ pub(crate) fn is_expiry_due(
         && since_ms.is_none_or(|since| since.saturating_add(expiry_ms) <= by_ms)
 }
 
-/// Replicators and replicated subscriptions never expire, as in Pulsar. Neither does the marker of lost cursors.
+/// Replicators and replicated subscriptions never expire, as in Pulsar. Neither do the broker's own.
 fn can_expire(name: &SubscriptionName, is_replicated: bool) -> bool {
-    !is_replicated && !is_replicator(name.as_str()) && name.as_str() != LOST_CURSORS
+    !is_replicated
+        && !is_replicator(name.as_str())
+        && ![LOST_CURSORS, HOLD_SUBSCRIPTION].contains(&name.as_str())
 }
 
 /// Tracks the idle times of a topic's subscriptions.

@@ -1,0 +1,92 @@
+//! Topics that a protocol writes and reads on behalf of many clients together. As with state tables, the protocol
+//! must authorize its clients first. Policies and quotas apply as usual.
+
+use super::{Appender, Producer, schemas};
+use crate::core::Core;
+use crate::error::TopicError;
+use crate::namespace::Namespaces;
+use crate::namespace::ownership::{BundleOwner, Member};
+use crate::table::Rows;
+use crate::topic::{Attach, Client, DerivedState, LogReader, TopicHandle};
+use geminga_common::names::{TenantName, TopicName};
+use std::sync::Arc;
+
+/// A protocol's access to its own topics.
+#[derive(Clone, Copy)]
+pub struct SharedLogs<'a>(pub &'a Arc<Core>);
+
+impl<'a> SharedLogs<'a> {
+    /// Namespaces and partitioned topics.
+    #[must_use]
+    pub fn namespaces(self) -> &'a Namespaces {
+        &self.0.topics.bundles.namespaces
+    }
+
+    /// Checks a tenant's connection quota. The connection counts for as long as the returned handle exists.
+    pub async fn admit(
+        self,
+        tenant: &TenantName,
+        client: &Arc<dyn Client>,
+    ) -> Result<Arc<dyn Client>, TopicError> {
+        Ok(self.0.topics.context.quotas.admit(tenant, client).await?)
+    }
+
+    /// The owner of a topic, or `None` for this broker. Its bundle is assigned if it has no owner.
+    pub async fn remote_owner(self, name: &TopicName) -> Result<Option<Member>, TopicError> {
+        Ok(match self.0.topics.bundles.owner(name).await? {
+            BundleOwner::Local(_) => None,
+            BundleOwner::Remote(member) => Some(member),
+        })
+    }
+
+    /// Whether a topic is loaded on this broker.
+    #[must_use]
+    pub fn is_loaded(self, name: &TopicName) -> bool {
+        self.0.topics.get(name).is_some()
+    }
+
+    /// Loads a partition of an existing topic. `client` stands for the protocol in the stats.
+    pub async fn open(self, partition: &TopicName, client: Arc<dyn Client>) -> Result<SharedLog, TopicError> {
+        let topic = self.0.topics.open(partition, true).await?;
+        topic.index_batches().await?;
+        Ok(SharedLog { core: self.0.clone(), topic, client })
+    }
+}
+
+/// One load of a topic. After the topic is unloaded every call fails, even if it has been loaded again.
+pub struct SharedLog {
+    core: Arc<Core>,
+    topic: TopicHandle,
+    client: Arc<dyn Client>,
+}
+
+impl SharedLog {
+    /// Loads the topic's rows.
+    pub async fn state(&self) -> Result<(DerivedState, Rows), TopicError> {
+        DerivedState::load(self.topic.clone()).await
+    }
+
+    /// Opens a reader.
+    pub async fn reader(&self) -> Result<LogReader, TopicError> {
+        LogReader::open(self.topic.clone(), Some(self.client.clone())).await
+    }
+
+    /// Adds a producer. It does not count as a connection of the tenant.
+    pub async fn appender(&self) -> Result<Appender, TopicError> {
+        let (context, name) = (&self.core.topics.context, self.topic.name());
+        let backoff =
+            context.disk_full.lock().remaining(name, context.clock.mono(), &*self.core.is_disk_full);
+        if let Some(remaining) = backoff {
+            return Err(TopicError::DiskFull(remaining));
+        }
+        schemas::for_producer(&self.core, name, None).await?;
+        let (topic, budget) = (self.topic.clone(), context.quotas.budget_of(name.tenant()));
+        let add = |spec| async move {
+            match topic.add_producer(spec).await? {
+                Attach::Done(admitted) => Ok(Producer::new(topic, admitted, None, budget)),
+                Attach::HeldBy(_) => Err(TopicError::NotReady),
+            }
+        };
+        Appender::open(self.core.tasks(), self.client.clone(), Arc::default(), add).await
+    }
+}

@@ -1,0 +1,79 @@
+//! State that a protocol derives from a topic's log: rows that move and are deleted with the topic, and a
+//! subscription that keeps the entries which the protocol still needs.
+
+use super::read::locate;
+use crate::error::TopicError;
+use crate::reply::Reply;
+use crate::table::{RowChange, Rows, Slots};
+use crate::topic::message::Message;
+use crate::topic::subscriptions::admin::skip_to;
+use crate::topic::{AdminRequest, SeekTarget, TopicHandle};
+use geminga_broker_storage::cursor::WriteError;
+use geminga_common::names::SubscriptionName;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+
+/// The subscription of [`DerivedState::hold_from`]. It never expires, and no consumer may use it.
+pub(crate) const HOLD_SUBSCRIPTION: &str = "__mqtt";
+
+/// The rows of a topic, for as long as it stays loaded. A loaded topic must have only one of these at a time.
+pub struct DerivedState {
+    handle: TopicHandle,
+    slots: Mutex<Slots>,
+}
+
+impl DerivedState {
+    pub(crate) async fn load(handle: TopicHandle) -> Result<(Self, Rows), TopicError> {
+        let (reply, found) = Reply::channel();
+        let subscriptions = handle.resume(Message::Subscriptions);
+        subscriptions.run(|subs, topic| reply.send(Ok((subs.cursor_log(), topic.log.topic_id()))));
+        let (cursors, id) = found.await?;
+        let (_, attachments) = cursors.topic(id).await.map_err(|error| TopicError::storage(&error))?;
+        let (slots, rows) = Slots::load(attachments, handle.name())?;
+        Ok((Self { handle, slots: Mutex::new(slots) }, rows))
+    }
+
+    /// Queues changes at once, in order, and completes when they are durable. A crash may keep any prefix of them.
+    /// No row may exceed [`crate::table::ROW_BYTES_MAX`]. After an error the topic ends.
+    pub fn write(
+        &self,
+        changes: Vec<RowChange>,
+    ) -> impl Future<Output = Result<(), TopicError>> + Send + use<> {
+        let ((reply, written), mut slots) = (Reply::channel(), self.slots.lock());
+        let changes: Vec<_> = changes.into_iter().map(|change| slots.apply(change)).collect();
+        self.handle.resume(Message::Subscriptions).run(|subs, topic| {
+            if topic.closing {
+                return;
+            }
+            let resume = topic.resume.clone();
+            let done = move |result: Result<(), WriteError>| {
+                let result = result.map_err(|error| TopicError::storage(&error));
+                reply.send(result.clone());
+                if result.is_err() {
+                    resume.try_run(|(), _| result);
+                }
+            };
+            subs.cursor_log().attach_all(topic.log.topic_id(), changes, Box::new(done));
+        });
+        written
+    }
+
+    /// Keeps the messages from `index` on, subject to TTL and backlog quotas. The hold never moves backwards.
+    pub async fn hold_from(&self, index: u64) -> Result<(), TopicError> {
+        let name = SubscriptionName::parse(HOLD_SUBSCRIPTION).expect("a valid subscription name");
+        let at = locate(&self.handle.resume(Message::Reader), index).await?;
+        let start = SeekTarget::Entry(at, Default::default());
+        let create = |reply| AdminRequest::CreateSubscription(name.clone(), start, BTreeMap::new(), reply);
+        match self.handle.admin(create).await {
+            Err(TopicError::Conflict(_)) => {}
+            created => return created,
+        }
+        let (reply, moved) = Reply::channel();
+        self.handle.resume(Message::Subscriptions).run(move |subs, topic| {
+            if !topic.closing {
+                skip_to(subs, topic, &name, at, reply);
+            }
+        });
+        moved.await
+    }
+}
