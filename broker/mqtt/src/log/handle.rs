@@ -1,0 +1,184 @@
+//! The operations on one log. All work from any broker, are cancel-safe, and retry until the log is deleted.
+
+use super::layout::Layout;
+use super::owner::Partitions;
+use super::reader::Reader;
+use super::route::Route;
+use super::rules::{self, Rule};
+use super::types::{Batch, Hold, LogError, Receipt, RetainedPage};
+use super::wire::Request;
+use super::writer::{Reserved, Writer};
+use crate::format::{EntryBuilder, Once};
+use crate::message::Message;
+use crate::names::matches;
+use geminga_broker_core::Core;
+use geminga_broker_core::namespace::Policies;
+use geminga_broker_core::session::SharedLogs;
+use geminga_broker_core::table::Shard;
+use geminga_common::names::TopicName;
+use parking_lot::RwLock;
+use std::collections::HashMap;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// The most indexes in one request.
+const FETCH_MAX: usize = 1024;
+
+/// The writers and readers of a partitioned topic.
+struct Topic {
+    name: TopicName,
+    layout: Layout,
+    writers: Vec<Arc<Writer>>,
+    readers: Vec<Arc<Reader>>,
+    ended: CancellationToken,
+}
+
+impl Topic {
+    async fn open(
+        local: &Arc<Partitions>,
+        name: TopicName,
+        ended: CancellationToken,
+    ) -> Result<Self, LogError> {
+        let core = local.core();
+        let layout = Layout::find_or_create(SharedLogs(core).namespaces(), &name).await?;
+        let route =
+            |id| Arc::new(Route { core: core.clone(), local: local.clone(), id, ended: ended.child_token() });
+        let routes = layout.partition_ids(&name).map(route);
+        let (writers, readers) = routes.map(|route| (Writer::new(route.clone()), Reader::new(route))).unzip();
+        Ok(Self { name, layout, writers, readers, ended })
+    }
+
+    /// Ends all operations if the topic has been deleted.
+    fn check_exists(&self, core: &Arc<Core>) -> bool {
+        if Layout::find(SharedLogs(core).namespaces(), &self.name) != Some(self.layout) {
+            self.ended.cancel();
+        }
+        !self.ended.is_cancelled()
+    }
+
+    fn writer(&self, message: &Message) -> Arc<Writer> {
+        self.writers[self.layout.partition_of(&message.topic) as usize].clone()
+    }
+}
+
+#[derive(Default)]
+struct Copies {
+    /// The source of `rules`.
+    policies: Option<Arc<Policies>>,
+    rules: Vec<Rule>,
+    topics: HashMap<TopicName, Topic>,
+}
+
+/// The messages of one namespace.
+pub(crate) struct Log {
+    local: Arc<Partitions>,
+    topic: Topic,
+    copies: RwLock<Copies>,
+}
+
+impl Log {
+    pub(super) async fn open(local: Arc<Partitions>, name: TopicName) -> Result<Self, LogError> {
+        let topic = Topic::open(&local, name, local.core().tasks().token().child_token()).await?;
+        Ok(Self { local, topic, copies: RwLock::default() })
+    }
+
+    /// Applies changes of the metadata. Returns `false` if the log has been deleted.
+    pub(super) fn refresh(&self) -> bool {
+        let (core, namespace, copies) =
+            (self.local.core(), self.topic.name.namespace(), &mut *self.copies.write());
+        let policies = SharedLogs(core).namespaces().policies(namespace);
+        if policies.as_ref().map(Arc::as_ptr) != copies.policies.as_ref().map(Arc::as_ptr) {
+            copies.rules = policies.iter().flat_map(|it| rules::parse(namespace, &it.properties)).collect();
+            copies.policies = policies;
+        }
+        copies.topics.retain(|_, topic| topic.check_exists(core));
+        self.topic.check_exists(core)
+    }
+
+    pub(super) fn shrink(&self) {
+        self.topic.readers.iter().for_each(|reader| reader.shrink());
+    }
+
+    /// Changes when the topic is deleted and created again, which invalidates all indexes.
+    pub(crate) fn id(&self) -> u64 {
+        self.topic.layout.id
+    }
+
+    pub(crate) fn partitions(&self) -> u32 {
+        self.topic.layout.partitions
+    }
+
+    pub(crate) fn partition_of(&self, name: &str) -> u32 {
+        self.topic.layout.partition_of(name)
+    }
+
+    /// Waits for room, then queues a message. Messages of one topic name are stored in the order in which they were
+    /// queued. Each call stores its message once; all calls with the same `once` together store one.
+    pub(crate) async fn append(&self, message: &Message, once: Option<Once>) -> Receipt {
+        self.try_append(message, once).await.unwrap_or_else(Receipt::failed)
+    }
+
+    async fn try_append(&self, message: &Message, once: Option<Once>) -> Result<Receipt, LogError> {
+        let is_copied = |rule: &&Rule| matches(&rule.filter, &message.topic);
+        let targets: Vec<_> =
+            self.copies.read().rules.iter().filter(is_copied).map(|it| it.topic.clone()).collect();
+        let mut copies = Vec::new();
+        for target in targets {
+            copies.push(Box::pin(self.reserve_copy(target, message)).await?);
+        }
+        let original = self.topic.writer(message).reserve(EntryBuilder::of(message)).await?.append(once);
+        Ok(Receipt { original, copies: copies.into_iter().map(|copy| copy.append(once)).collect() })
+    }
+
+    async fn reserve_copy(&self, target: TopicName, message: &Message) -> Result<Reserved, LogError> {
+        let known = self.copies.read().topics.get(&target).map(|topic| topic.writer(message));
+        let writer = match known {
+            Some(writer) => writer,
+            None => {
+                let topic = Topic::open(&self.local, target.clone(), self.topic.ended.child_token()).await?;
+                self.copies.write().topics.entry(target).or_insert(topic).writer(message)
+            }
+        };
+        writer.reserve(EntryBuilder::of(message)).await
+    }
+
+    fn reader(&self, partition: u32) -> Result<&Arc<Reader>, LogError> {
+        self.topic.readers.get(partition as usize).ok_or(LogError::Deleted)
+    }
+
+    /// The index after all messages that were confirmed before the call.
+    pub(crate) async fn end(&self, partition: u32) -> Result<u64, LogError> {
+        Ok(self.reader(partition)?.ask(Request::End).await?.next)
+    }
+
+    /// Waits until the partition has grown beyond `from`, and reads from there.
+    pub(crate) async fn read(&self, partition: u32, from: u64) -> Result<Batch, LogError> {
+        self.reader(partition)?.read(from).await
+    }
+
+    /// Reads at least the first of some ascending indexes. Those below `next` without a message are deleted.
+    pub(crate) async fn fetch(&self, partition: u32, indexes: &[u64]) -> Result<Batch, LogError> {
+        let indexes = &indexes[..indexes.len().min(FETCH_MAX)];
+        let response = self.reader(partition)?.ask(Request::Fetch { indexes: indexes.to_vec() }).await?;
+        let next = response.next;
+        Ok(Batch { messages: response.messages(|at| at < next && indexes.binary_search(&at).is_ok()), next })
+    }
+
+    /// Durably replaces a shard's hold, unless a later call has done so, and returns the partition's end.
+    pub(crate) async fn hold(&self, partition: u32, shard: &Shard, hold: Hold) -> Result<u64, LogError> {
+        let stamp = (shard.epoch(), self.local.core().next_id());
+        Ok(self.reader(partition)?.ask(Request::Hold { shard: shard.id().index, stamp, hold }).await?.next)
+    }
+
+    /// The next retained messages that match a filter. Their entries may have been trimmed from the log.
+    pub(crate) async fn retained(
+        &self,
+        partition: u32,
+        filter: &str,
+        after: Option<&str>,
+    ) -> Result<RetainedPage, LogError> {
+        let request = Request::Retained { filter: filter.to_owned(), after: after.map(str::to_owned) };
+        let response = self.reader(partition)?.ask(request).await?;
+        Ok(RetainedPage { messages: response.messages(|_| true), resume: response.resume.map(Into::into) })
+    }
+}

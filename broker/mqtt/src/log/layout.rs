@@ -1,0 +1,92 @@
+//! The partitioned topic of a log. Its partition count is recorded in a property at first use, because a topic name
+//! that moved to another partition would lose its order and its retained message.
+
+use super::types::LogError;
+use geminga_broker_core::dispatch::hashing::murmur3_31;
+use geminga_broker_core::namespace::{NamespaceError, Namespaces};
+use geminga_common::names::{Domain, NamespaceName, TopicName};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+pub(super) const TOPIC: &str = "mqtt";
+const COUNT_PROPERTY: &str = "mqtt.partitions";
+const PARTITIONS_DEFAULT: u32 = 4;
+/// Every session shard reads every partition.
+const PARTITIONS_MAX: u32 = 64;
+/// How often and how long to wait for this broker's copy of a record that another broker has written.
+const CACHE_WAITS: (usize, Duration) = (50, Duration::from_millis(100));
+
+/// The topic that stores a namespace's messages.
+pub(crate) fn topic_of(namespace: &NamespaceName) -> TopicName {
+    TopicName::new(Domain::Persistent, namespace.clone(), TOPIC).expect("a valid topic name")
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Layout {
+    /// Distinguishes the log from earlier ones of its name, and from one with another partition count.
+    pub(super) id: u64,
+    pub(super) partitions: u32,
+}
+
+/// Names one partition of a log.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct PartitionId {
+    pub(super) topic: TopicName,
+    pub(super) log: u64,
+}
+
+impl Layout {
+    /// The layout of a topic that MQTT has used, from memory.
+    pub(super) fn find(namespaces: &Namespaces, topic: &TopicName) -> Option<Self> {
+        let record = namespaces.partitioned(topic)?;
+        let partitions = recorded_count(&record.properties, record.partitions)?;
+        Some(Self { id: record.incarnation.unwrap_or(0) ^ u64::from(partitions), partitions })
+    }
+
+    pub(super) async fn find_or_create(namespaces: &Namespaces, topic: &TopicName) -> Result<Self, LogError> {
+        for _ in 0..CACHE_WAITS.0 {
+            if Self::find(namespaces, topic).is_none() {
+                record_count(namespaces, topic).await?;
+            }
+            match Self::find(namespaces, topic) {
+                Some(layout) => return Ok(layout),
+                None => tokio::time::sleep(CACHE_WAITS.1).await,
+            }
+        }
+        Err(LogError::Unavailable)
+    }
+
+    /// The hash is part of the stored format. Pulsar's clients call it `Murmur3_32Hash`.
+    pub(super) fn partition_of(self, name: &str) -> u32 {
+        murmur3_31(name.as_bytes()) % self.partitions
+    }
+
+    pub(super) fn partition_ids(self, topic: &TopicName) -> impl Iterator<Item = PartitionId> {
+        (0..self.partitions).map(move |index| PartitionId { topic: topic.partition(index), log: self.id })
+    }
+}
+
+fn recorded_count(properties: &BTreeMap<String, String>, partitions: u32) -> Option<u32> {
+    let count = properties.get(COUNT_PROPERTY)?.parse().ok()?;
+    (1..=partitions.min(PARTITIONS_MAX)).contains(&count).then_some(count)
+}
+
+async fn record_count(namespaces: &Namespaces, topic: &TopicName) -> Result<(), NamespaceError> {
+    let Some(partitions) = namespaces.partition_count(topic) else {
+        let properties = [(COUNT_PROPERTY.to_owned(), PARTITIONS_DEFAULT.to_string())].into();
+        return match namespaces.create_partitioned(topic, PARTITIONS_DEFAULT, properties).await {
+            Err(NamespaceError::TopicExists(_)) if namespaces.topic_stored(topic).await? => {
+                Err(NamespaceError::NotPartitioned(topic.clone()))
+            }
+            Err(NamespaceError::TopicExists(_)) => Ok(()),
+            created => created,
+        };
+    };
+    let record = |properties: &mut BTreeMap<String, String>| {
+        if recorded_count(properties, partitions).is_none() {
+            properties.insert(COUNT_PROPERTY.to_owned(), partitions.min(PARTITIONS_MAX).to_string());
+        }
+    };
+    namespaces.change_partitioned_properties(topic, record).await
+}

@@ -1,0 +1,24 @@
+//! The partitions that this broker owns.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `service` | serves the streams of other brokers |
+//! | `intake` | deduplicates and appends the entries of one writer |
+//! | `partitions`, `partition` | the loaded partitions; the recovery, checkpoints and requests of one |
+//! | `reads` | reads of the log |
+//! | `state` | the state of a partition and its stored form, without I/O |
+//! | `producers`, `retained` | its parts: the sequences that are stored, and the retained messages |
+
+mod intake;
+mod partition;
+mod partitions;
+mod producers;
+mod reads;
+mod retained;
+mod service;
+mod state;
+
+pub(super) use intake::Intake;
+pub(super) use partitions::Partitions;
+pub(super) use producers::SEQUENCES_MAX;
+pub(super) use service::Service;

@@ -1,0 +1,144 @@
+//! A loaded partition. Its state is saved in checkpoints, and recovered from the latest one and the log after it.
+
+use super::reads::{Reads, query};
+use super::state::State;
+use crate::format::Summary;
+use crate::log::layout::TOPIC;
+use crate::log::wire::{Request, Response};
+use geminga_bookie_client::entry::Kind;
+use geminga_broker_core::session::{SharedLog, SharedLogs};
+use geminga_broker_core::topic::{Client, DerivedState, LogQuery, LogReader};
+use geminga_broker_core::{Core, TopicError};
+use geminga_common::clock::{Clock, Mono};
+use geminga_common::error::Code;
+use geminga_common::names::TopicName;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
+/// How long messages stay for readers without a hold.
+const GRACE: Duration = Duration::from_secs(30);
+const REPLAY_BYTES: usize = 4 << 20;
+
+pub(super) struct Partition {
+    pub(super) log: Arc<SharedLog>,
+    pub(super) state: Mutex<State>,
+    /// Notified when an append has succeeded or failed.
+    pub(super) settled: Notify,
+    rows: DerivedState,
+    reads: Reads,
+    clock: Arc<dyn Clock>,
+    /// The target of a copy rule has no retained messages, and no hold that would outlast the rule.
+    is_copy: bool,
+}
+
+impl Partition {
+    pub(super) async fn load(
+        core: &Arc<Core>,
+        topic: &TopicName,
+        client: Arc<dyn Client>,
+    ) -> Result<(Arc<Self>, LogReader), TopicError> {
+        let log = Arc::new(SharedLogs(core).open(topic, client).await?);
+        let ((rows, stored), mut reader) = (log.state().await?, log.reader().await?);
+        let (end, is_copy, clock) =
+            (reader.bounds().await?.end, topic.base_local() != TOPIC, core.clock().clone());
+        let mut state = State::restore(stored, end, !is_copy).ok_or_else(|| {
+            tracing::error!(code = %Code::RECORD_UNREADABLE, %topic, "cannot decode the MQTT state");
+            TopicError::NotReady
+        })?;
+        replay(&mut state, &mut reader, end).await?;
+        // The first checkpoint and the hold must be durable before the first append.
+        rows.write(state.checkpoint(end, clock.wall_ms())).await?;
+        if !is_copy {
+            rows.hold_from(0).await?;
+        }
+        let (reads, state) = (Reads::new(log.clone(), clock.clone()), Mutex::new(state));
+        Ok((Arc::new(Self { log, state, settled: Notify::new(), rows, reads, clock, is_copy }), reader))
+    }
+
+    pub(super) async fn answer(&self, request: &Request) -> Result<Response, TopicError> {
+        match request {
+            Request::End => self.reads.end().await.map(Response::at),
+            Request::Read { from } => self.reads.read(*from).await,
+            Request::Fetch { indexes } => self.reads.fetch(indexes).await,
+            Request::Hold { shard, stamp, hold } => {
+                let end = self.reads.end().await?;
+                // The lock keeps the writes in the order of the changes.
+                let written = self.rows.write(vec![self.state.lock().hold(*shard, *stamp, *hold, end)]);
+                written.await.map(|()| Response::at(end))
+            }
+            Request::Retained { filter, after } => {
+                // Fails if the topic has moved, and the table may therefore be outdated.
+                self.reads.end().await?;
+                Ok(self.state.lock().retained.page(filter, after.as_deref(), self.clock.wall_ms()))
+            }
+        }
+    }
+
+    /// Writes checkpoints and advances the hold until the topic is unloaded.
+    pub(super) async fn maintain(&self, mut reader: LogReader) {
+        let mut trim = Trim::default();
+        loop {
+            let unloaded = async {
+                while reader.recent_bounds().is_some() {
+                    reader.changed().await;
+                }
+            };
+            if tokio::time::timeout(CHECKPOINT_INTERVAL, unloaded).await.is_ok() {
+                return;
+            }
+            if let Err(error) = self.checkpoint(&reader, &mut trim).await {
+                tracing::debug!(topic = %reader.topic(), %error, "cannot write the MQTT checkpoint");
+            }
+        }
+    }
+
+    async fn checkpoint(&self, reader: &LogReader, trim: &mut Trim) -> Result<(), TopicError> {
+        let bounds = reader.peek_bounds();
+        let changes = self.state.lock().checkpoint(bounds.end, self.clock.wall_ms());
+        if !changes.is_empty() {
+            self.rows.write(changes).await?;
+        }
+        let floor = trim.aged(self.clock.mono(), bounds.stable).min(self.state.lock().floor());
+        if floor > trim.held && !self.is_copy {
+            self.rows.hold_from(floor).await?;
+            trim.held = floor;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+struct Trim {
+    /// The readable end of the log at recent times, oldest first.
+    ends: VecDeque<(Mono, u64)>,
+    held: u64,
+}
+
+impl Trim {
+    /// Records the end, and returns the index below which the grace period is over.
+    fn aged(&mut self, now: Mono, end: u64) -> u64 {
+        self.ends.push_back((now, end));
+        let old = self.ends.partition_point(|(at, _)| *at + GRACE <= now);
+        self.ends.drain(..old).next_back().map_or(0, |(_, end)| end)
+    }
+}
+
+async fn replay(state: &mut State, reader: &mut LogReader, end: u64) -> Result<(), TopicError> {
+    let mut from = state.applied();
+    while from < end {
+        from = from.max(reader.bounds().await?.first);
+        let read =
+            reader.read_stored(LogQuery { committed_only: false, ..query(from, REPLAY_BYTES) }).await?;
+        for read in read.entries.iter().filter(|read| read.entry.header.kind == Kind::Mqtt) {
+            if let Some(summary) = Summary::of(&read.entry.payload) {
+                state.settle(&summary, &read.entry.payload, Some(read.indexes().start));
+            }
+        }
+        from = read.next;
+    }
+    Ok(())
+}

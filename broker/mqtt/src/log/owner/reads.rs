@@ -1,0 +1,131 @@
+//! Reads a partition's log for subscribers, within the dispatch rates.
+
+use crate::log::wire::{IndexedEntry, RESPONSE_BYTES, Response};
+use geminga_bookie_client::entry::Kind;
+use geminga_broker_core::TopicError;
+use geminga_broker_core::session::SharedLog;
+use geminga_broker_core::topic::{LogQuery, LogReader};
+use geminga_common::clock::{Clock, Mono};
+use geminga_common::error::Code;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+const IDLE_READERS_MAX: usize = 16;
+/// The most reads for one fetch.
+const FETCH_READS_MAX: usize = 16;
+/// A fetch reads through a gap of up to this many messages, and searches for the next index after a longer one.
+const FETCH_GAP_MAX: u64 = 256;
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) fn query(from: u64, bytes_max: usize) -> LogQuery {
+    LogQuery { from, bytes_max, committed_only: true, prefers_compacted: false }
+}
+
+#[derive(Default)]
+struct Pool {
+    /// Each with the index at which it can continue without a search. Latest first.
+    idle: VecDeque<(u64, LogReader)>,
+    paused_until: Option<Mono>,
+    next_warning: Option<Mono>,
+}
+
+pub(super) struct Reads {
+    log: Arc<SharedLog>,
+    clock: Arc<dyn Clock>,
+    pool: Mutex<Pool>,
+}
+
+impl Reads {
+    pub(super) fn new(log: Arc<SharedLog>, clock: Arc<dyn Clock>) -> Self {
+        Self { log, clock, pool: Mutex::default() }
+    }
+
+    pub(super) async fn end(&self) -> Result<u64, TopicError> {
+        Ok(self.log.reader().await?.peek_bounds().end)
+    }
+
+    pub(super) async fn read(&self, from: u64) -> Result<Response, TopicError> {
+        self.read_up_to(from, RESPONSE_BYTES).await
+    }
+
+    pub(super) async fn fetch(&self, mut indexes: &[u64]) -> Result<Response, TopicError> {
+        let (mut response, mut bytes) = (Response::default(), 0);
+        let end = indexes.last().map_or(0, |last| last + 1);
+        for _ in 0..FETCH_READS_MAX {
+            let Some(&first) = indexes.first().filter(|_| bytes < RESPONSE_BYTES) else { break };
+            let is_dense = indexes.get(1).is_some_and(|second| *second <= first + FETCH_GAP_MAX);
+            let read = self.read_up_to(first, if is_dense { RESPONSE_BYTES / 4 } else { 0 }).await?;
+            for (nth, entry) in read.entries.iter().enumerate() {
+                let until = read.entries.get(nth + 1).map_or(read.next, |next| next.index);
+                if indexes.get(indexes.partition_point(|at| *at < entry.index)).is_some_and(|at| *at < until)
+                {
+                    bytes += entry.entry.len();
+                    // A copy, so that a slow subscriber does not keep the memory of the whole read.
+                    response
+                        .entries
+                        .push(IndexedEntry { index: entry.index, entry: entry.entry.to_vec().into() });
+                }
+            }
+            indexes = &indexes[indexes.partition_point(|at| *at < read.next)..];
+            response.next = read.next.min(end);
+        }
+        Ok(response)
+    }
+
+    /// Waits until it can return a `next` above `from`.
+    async fn read_up_to(&self, from: u64, bytes_max: usize) -> Result<Response, TopicError> {
+        let mut reader = match self.idle_reader(from) {
+            Some(reader) => reader,
+            None => self.log.reader().await?,
+        };
+        let mut response = Response::at(from);
+        while response.next <= from {
+            let bounds = reader.recent_bounds().ok_or(TopicError::NotReady)?;
+            if from < bounds.first {
+                response.next = bounds.first;
+            } else if from < bounds.stable {
+                response = self.read_once(&mut reader, query(from, bytes_max)).await?;
+            } else {
+                reader.changed().await;
+            }
+        }
+        let mut pool = self.pool.lock();
+        pool.paused_until = pool.paused_until.max(reader.paused_until());
+        pool.idle.push_front((response.next, reader));
+        pool.idle.truncate(IDLE_READERS_MAX);
+        Ok(response)
+    }
+
+    fn idle_reader(&self, from: u64) -> Option<LogReader> {
+        let idle = &mut self.pool.lock().idle;
+        Some(idle.remove(idle.iter().position(|(next, _)| *next == from)?)?.1)
+    }
+
+    async fn read_once(&self, reader: &mut LogReader, query: LogQuery) -> Result<Response, TopicError> {
+        let pause = self.pool.lock().paused_until.map(|until| until.saturating_sub(self.clock.mono()));
+        if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
+            tokio::time::sleep(pause).await;
+        }
+        match reader.read(query, Kind::Mqtt).await {
+            Ok(read) => {
+                let entries = read.entries.into_iter();
+                let entries =
+                    entries.map(|it| IndexedEntry { index: it.indexes().start, entry: it.entry.payload });
+                Ok(Response { entries: entries.collect(), ..Response::at(read.next) })
+            }
+            // Stopping at this entry would stop every subscriber of the namespace.
+            Err(TopicError::Persistence(code, reason)) if code == Code::MESSAGE_UNREADABLE => {
+                let next = reader.read_stored(LogQuery { bytes_max: 0, ..query }).await?.next;
+                let (now, mut pool) = (self.clock.mono(), self.pool.lock());
+                if pool.next_warning <= Some(now) {
+                    pool.next_warning = Some(now + WARNING_INTERVAL);
+                    tracing::warn!(%code, topic = %reader.topic(), reason, "MQTT subscribers skip an entry");
+                }
+                Ok(Response::at(next))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}

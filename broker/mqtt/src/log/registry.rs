@@ -1,0 +1,106 @@
+//! The logs that this broker has open, and the task that maintains them.
+
+use super::handle::Log;
+use super::layout::{Layout, topic_of};
+use super::owner::{Partitions, Service};
+use super::types::LogError;
+use geminga_broker_core::peers::{StreamHandler, StreamService};
+use geminga_broker_core::session::SharedLogs;
+use geminga_broker_core::topic::Client;
+use geminga_broker_core::{Core, TopicError};
+use geminga_common::metadata::cluster_level::Level;
+use geminga_common::names::NamespaceName;
+use geminga_common::tasks::OnFailure;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(crate) struct MessageLogs {
+    core: Arc<Core>,
+    local: Arc<Partitions>,
+    logs: Mutex<HashMap<NamespaceName, Arc<Log>>>,
+    /// Held while a log is opened, so that many new clients cause one write of metadata.
+    opening: tokio::sync::Mutex<()>,
+    _service: Arc<dyn StreamHandler>,
+}
+
+impl MessageLogs {
+    /// Serves this broker's partitions to other brokers.
+    pub(crate) fn start(core: &Arc<Core>) -> Arc<Self> {
+        let local = Partitions::new(core.clone());
+        let service: Arc<dyn StreamHandler> = Arc::new(Service(local.clone()));
+        core.streams().register(StreamService::MqttLog, Arc::downgrade(&service));
+        let (logs, opening) = Default::default();
+        let this = Arc::new(Self { core: core.clone(), local, logs, opening, _service: service });
+        let (maintain, stop) = (this.clone().maintain(), core.tasks().token());
+        core.tasks().spawn("MQTT logs", OnFailure::Log, async move {
+            stop.run_until_cancelled(maintain).await;
+        });
+        this
+    }
+
+    /// The log of a namespace. Its topic is created if necessary.
+    pub(crate) async fn open(&self, namespace: &NamespaceName) -> Result<Arc<Log>, LogError> {
+        match self.find(namespace) {
+            Some(log) => Ok(log),
+            None => Box::pin(self.create(namespace)).await,
+        }
+    }
+
+    fn find(&self, namespace: &NamespaceName) -> Option<Arc<Log>> {
+        self.logs.lock().get(namespace).filter(|log| log.refresh()).cloned()
+    }
+
+    async fn create(&self, namespace: &NamespaceName) -> Result<Arc<Log>, LogError> {
+        self.core.require_level(Level::QUEUES, "the MQTT protocol").await?;
+        let _opening = self.opening.lock().await;
+        if let Some(log) = self.find(namespace) {
+            return Ok(log);
+        }
+        let log = Log::open(self.local.clone(), topic_of(namespace)).await?;
+        self.logs.lock().insert(namespace.clone(), Arc::new(log));
+        self.find(namespace).ok_or(LogError::Unavailable)
+    }
+
+    /// The namespaces that have a log, from memory.
+    pub(crate) fn namespaces(&self) -> Vec<NamespaceName> {
+        let namespaces = SharedLogs(&self.core).namespaces();
+        let has_log = |name: &NamespaceName| Layout::find(namespaces, &topic_of(name)).is_some();
+        namespaces.all_namespaces().into_iter().filter(has_log).collect()
+    }
+
+    /// Checks the tenant's connection quota. The connection counts for as long as the returned handle exists.
+    pub(crate) async fn admit(
+        &self,
+        namespace: &NamespaceName,
+        client: &Arc<dyn Client>,
+    ) -> Result<Arc<dyn Client>, TopicError> {
+        SharedLogs(&self.core).admit(namespace.tenant(), client).await
+    }
+
+    async fn maintain(self: Arc<Self>) {
+        let mut changes = SharedLogs(&self.core).namespaces().changes();
+        let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
+        loop {
+            tokio::select! {
+                Ok(()) = changes.changed() => {}
+                _ = sweeps.tick() => self.sweep(),
+            }
+            self.logs.lock().retain(|_, log| log.refresh());
+        }
+    }
+
+    /// Frees idle memory, and starts the partitions that only other protocols use, so that their holds advance.
+    fn sweep(&self) {
+        self.logs.lock().values().for_each(|log| log.shrink());
+        let shared = SharedLogs(&self.core);
+        for topic in self.namespaces().iter().map(topic_of) {
+            let ids =
+                Layout::find(shared.namespaces(), &topic).into_iter().flat_map(|it| it.partition_ids(&topic));
+            ids.filter(|id| shared.is_loaded(&id.topic)).for_each(|id| self.local.start(&id));
+        }
+    }
+}

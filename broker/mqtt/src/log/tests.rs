@@ -1,0 +1,145 @@
+//! Tests of a log on a real core with in-memory bookies.
+
+use super::*;
+use crate::format::MqttFormat;
+use crate::message::Message;
+use bytes::Bytes;
+use geminga_broker_core::format::EntryFormats;
+use geminga_broker_core::testing::{TestCluster, TestCore, topic};
+use geminga_broker_core::topic::{AdminRequest, TopicHandle};
+use geminga_broker_core::{Config, Core, Plugins};
+use geminga_common::names::NamespaceName;
+use std::sync::Arc;
+
+struct Fixture {
+    _cluster: TestCluster,
+    broker: TestCore,
+    logs: Arc<MessageLogs>,
+    log: Arc<Log>,
+}
+
+impl Fixture {
+    /// The log has one partition.
+    async fn start() -> Self {
+        let cluster = TestCluster::new(1);
+        let plugins = Plugins { formats: EntryFormats(vec![Arc::new(MqttFormat)]), ..Plugins::default() };
+        let broker =
+            TestCore::new(Core::start(Config::default(), cluster.deps().await, plugins).await.unwrap());
+        broker.admin.namespaces().create_partitioned(&topic("mqtt"), 1, [].into()).await.unwrap();
+        let logs = MessageLogs::start(&broker.core);
+        let log = logs.open(&NamespaceName::public_default()).await.unwrap();
+        assert_eq!(log.end(0).await, Ok(0));
+        Self { _cluster: cluster, broker, logs, log }
+    }
+
+    fn message(&self, name: &str, payload: impl Into<Bytes>) -> Message {
+        let time_ms = self.broker.core.clock().wall_ms();
+        Message { topic: name.into(), payload: payload.into(), time_ms, ..Message::default() }
+    }
+
+    async fn partition(&self) -> TopicHandle {
+        self.broker.admin.topic(&topic("mqtt-partition-0")).await.unwrap()
+    }
+
+    async fn reopen(&self) -> Arc<Log> {
+        self.logs.open(&NamespaceName::public_default()).await.unwrap()
+    }
+
+    async fn read_all(&self) -> Vec<Bytes> {
+        let (end, mut from, mut all) = (self.log.end(0).await.unwrap(), 0, Vec::new());
+        while from < end {
+            let batch = self.log.read(0, from).await.unwrap();
+            all.extend(payloads(&batch.messages));
+            from = batch.next;
+        }
+        all
+    }
+}
+
+fn payloads(messages: &[Arc<Stored>]) -> Vec<Bytes> {
+    messages.iter().map(|stored| stored.message.payload.clone()).collect()
+}
+
+#[tokio::test]
+async fn appends_are_stored_once_and_in_order_across_crashes() {
+    let (it, mut receipts) = (Fixture::start().await, Vec::new());
+    let sent: Vec<_> = (0..1000).map(|n| n.to_string()).collect();
+    for (round, payloads) in sent.chunks(50).enumerate() {
+        for payload in payloads {
+            receipts.push(it.log.append(&it.message("a", payload.clone()), None).await);
+        }
+        // Each round is interrupted at a later point.
+        for _ in 0..round {
+            tokio::task::yield_now().await;
+        }
+        it.partition().await.abandon().await;
+        futures::future::try_join_all(receipts.drain(..)).await.unwrap();
+    }
+    assert_eq!(it.read_all().await, sent);
+    let fetched = it.log.fetch(0, &[3, 4, 70, 900]).await.unwrap();
+    assert_eq!(payloads(&fetched.messages), ["3", "4", "70", "900"]);
+    assert_eq!(fetched.next, 901);
+}
+
+#[tokio::test]
+async fn sequences_and_retained_messages_survive_crashes() {
+    let it = Fixture::start().await;
+    for (sequence, name, payload) in
+        [(2, "a", "old"), (1, "a", "new"), (3, "b", "b"), (4, "b", ""), (2, "a", "old")]
+    {
+        let message = Message { retain: true, ..it.message(name, payload) };
+        it.log.append(&message, Some(Once { producer: 7, sequence, settled: 0 })).await.await.unwrap();
+        it.partition().await.abandon().await;
+    }
+    assert_eq!(it.read_all().await, ["old", "new", "b", ""]);
+    assert_eq!(payloads(&it.log.retained(0, "#", None).await.unwrap().messages), ["new"]);
+}
+
+#[tokio::test]
+async fn neither_a_refused_message_nor_an_unreadable_entry_stops_the_log() {
+    let it = Fixture::start().await;
+    let huge = it.message("a", vec![0; 2 * it.broker.core.config().max_message()]);
+    assert_eq!(it.log.append(&huge, None).await.await, Err(LogError::TooLarge));
+    it.broker.publish(&topic("mqtt-partition-0"), vec!["no known format".into()]).await;
+    it.log.append(&it.message("a", "1"), None).await.await.unwrap();
+    assert_eq!(it.read_all().await, ["1"]);
+    it.partition().await.admin(AdminRequest::Terminate).await.unwrap();
+    assert!(matches!(it.log.append(&it.message("a", "2"), None).await.await, Err(LogError::Refused(_))));
+}
+
+#[tokio::test]
+async fn the_partition_count_is_fixed_until_the_topic_is_deleted() {
+    let (it, name) = (Fixture::start().await, topic("mqtt"));
+    let namespaces = it.broker.admin.namespaces();
+    namespaces.grow_partitioned(&name, 2).await.unwrap();
+    assert_eq!(it.reopen().await.partitions(), 1);
+    let deletion = namespaces.begin_deletion(&name).await.unwrap();
+    it.partition().await.admin(|reply| AdminRequest::Delete(true, reply)).await.unwrap();
+    namespaces.delete_partitioned(&name, deletion).await.unwrap();
+    assert_eq!(it.log.read(0, 0).await.unwrap_err(), LogError::Deleted);
+    assert_eq!(it.logs.namespaces(), []);
+    let log = it.reopen().await;
+    assert!(log.id() != it.log.id() && log.partitions() == 4);
+    assert_eq!(log.partition_of("hello"), 0x248b_fa47 % 4);
+}
+
+#[tokio::test]
+async fn a_rule_copies_matching_messages() {
+    let it = Fixture::start().await;
+    let rules = [("mqtt.copy.alarms", "+/alarm"), ("mqtt.copy.mqtt", "#"), ("mqtt.copy.invalid", "#/a")];
+    it.broker
+        .set_policies(|it| it.properties = rules.map(|(key, value)| (key.into(), value.into())).into())
+        .await;
+    for name in ["a/alarm", "a/other"] {
+        it.reopen().await.append(&it.message(name, name), None).await.await.unwrap();
+    }
+    assert_eq!(it.read_all().await, ["a/alarm", "a/other"]);
+    let mut copies = Vec::new();
+    let count = |name: &geminga_common::names::TopicName,
+                 stats: geminga_broker_core::topic::snapshot::Snapshot| {
+        copies.push((name.base_local().to_owned(), stats.publishing.messages_in));
+    };
+    it.broker.admin.snapshot_all(count).await;
+    copies.sort();
+    assert_eq!(copies, [("alarms".to_owned(), 1), ("mqtt".to_owned(), 2)]);
+}

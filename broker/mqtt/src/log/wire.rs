@@ -1,0 +1,111 @@
+//! The messages between a broker and the owner of a partition. A stream starts with an [`Opening`] in JSON.
+//!
+//! | Stream | Frame to the owner | Frame from the owner |
+//! |---|---|---|
+//! | appends, pipelined | a number (8 bytes), the entry | the number, then a `LogError` in JSON if it was refused |
+//! | requests, one at a time | a [`Request`] in JSON | a [`Response`] in Protocol Buffers |
+//!
+//! The owner closes the stream after an error that calls for a retry.
+
+use super::layout::PartitionId;
+use super::types::{Hold, Outcome, Stored};
+use crate::format::decode_all;
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The size at which a response is complete.
+pub(super) const RESPONSE_BYTES: usize = 256 << 10;
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Opening {
+    Appends(PartitionId),
+    Requests(PartitionId),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    End,
+    Read {
+        from: u64,
+    },
+    Fetch {
+        indexes: Vec<u64>,
+    },
+    /// `stamp` is the shard's epoch and a counter. It orders the requests of one shard.
+    Hold {
+        shard: u32,
+        stamp: (u64, u64),
+        hold: Hold,
+    },
+    Retained {
+        filter: String,
+        after: Option<String>,
+    },
+}
+
+#[derive(Clone, prost::Message)]
+pub(super) struct IndexedEntry {
+    #[prost(uint64, tag = "1")]
+    pub(super) index: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(super) entry: Bytes,
+}
+
+#[derive(prost::Message)]
+pub(super) struct Response {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) entries: Vec<IndexedEntry>,
+    /// The index at which to continue, or the end. It is always encoded, because a frame must not be empty.
+    #[prost(uint64, required, tag = "2")]
+    pub(super) next: u64,
+    /// The name after which the next page of retained messages starts.
+    #[prost(string, optional, tag = "3")]
+    pub(super) resume: Option<String>,
+}
+
+impl Response {
+    pub(super) fn at(next: u64) -> Self {
+        Self { next, ..Self::default() }
+    }
+
+    /// Decodes the messages whose index is wanted.
+    pub(super) fn messages(&self, is_wanted: impl Fn(u64) -> bool) -> Vec<Arc<Stored>> {
+        let mut messages = Vec::with_capacity(self.entries.len());
+        for IndexedEntry { index, entry } in &self.entries {
+            let Some(decoded) = decode_all(entry) else {
+                tracing::error!(index, "skipped a malformed MQTT entry");
+                continue;
+            };
+            let all =
+                decoded.into_iter().map(|(nth, message)| Stored { index: index + u64::from(nth), message });
+            messages.extend(all.filter(|stored| is_wanted(stored.index)).map(Arc::new));
+        }
+        messages
+    }
+}
+
+pub(super) fn to_json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("plain data is serializable")
+}
+
+pub(super) fn put_append(out: &mut BytesMut, number: u64, entry: &[u8]) {
+    out.put_u64(number);
+    out.put_slice(entry);
+}
+
+pub(super) fn parse_append(mut frame: Bytes) -> Option<(u64, Bytes)> {
+    Some((frame.try_get_u64().ok()?, frame))
+}
+
+pub(super) fn put_outcome(out: &mut BytesMut, number: u64, outcome: &Outcome) {
+    out.put_u64(number);
+    if let Err(error) = outcome {
+        out.put_slice(&to_json(error));
+    }
+}
+
+pub(super) fn parse_outcome(mut frame: Bytes) -> Option<(u64, Outcome)> {
+    let number = frame.try_get_u64().ok()?;
+    Some((number, if frame.is_empty() { Ok(()) } else { Err(serde_json::from_slice(&frame).ok()?) }))
+}
