@@ -34,18 +34,13 @@ struct Topic {
 }
 
 impl Topic {
-    async fn open(
-        local: &Arc<Partitions>,
-        name: TopicName,
-        ended: CancellationToken,
-    ) -> Result<Self, LogError> {
+    fn new(local: &Arc<Partitions>, name: TopicName, layout: Layout, ended: CancellationToken) -> Self {
         let core = local.core();
-        let layout = Layout::find_or_create(SharedLogs(core).namespaces(), &name).await?;
         let route =
             |id| Arc::new(Route { core: core.clone(), local: local.clone(), id, ended: ended.child_token() });
         let routes = layout.partition_ids(&name).map(route);
         let (writers, readers) = routes.map(|route| (Writer::new(route.clone()), Reader::new(route))).unzip();
-        Ok(Self { name, layout, writers, readers, ended })
+        Self { name, layout, writers, readers, ended }
     }
 
     /// Ends all operations if the topic has been deleted.
@@ -77,9 +72,9 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    pub(super) async fn open(local: Arc<Partitions>, name: TopicName) -> Result<Self, LogError> {
-        let topic = Topic::open(&local, name, local.core().tasks().token().child_token()).await?;
-        Ok(Self { local, topic, copies: RwLock::default() })
+    pub(super) fn new(local: Arc<Partitions>, name: TopicName, layout: Layout) -> Self {
+        let topic = Topic::new(&local, name, layout, local.core().tasks().token().child_token());
+        Self { local, topic, copies: RwLock::default() }
     }
 
     /// Applies changes of the metadata. Returns `false` if the log has been deleted.
@@ -135,7 +130,9 @@ impl Log {
         let writer = match known {
             Some(writer) => writer,
             None => {
-                let topic = Topic::open(&self.local, target.clone(), self.topic.ended.child_token()).await?;
+                let layout =
+                    Layout::find_or_create(SharedLogs(self.local.core()).namespaces(), &target).await?;
+                let topic = Topic::new(&self.local, target.clone(), layout, self.topic.ended.child_token());
                 self.copies.write().topics.entry(target).or_insert(topic).writer(message)
             }
         };

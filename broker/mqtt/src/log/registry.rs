@@ -9,7 +9,7 @@ use geminga_broker_core::session::SharedLogs;
 use geminga_broker_core::topic::Client;
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::metadata::cluster_level::Level;
-use geminga_common::names::NamespaceName;
+use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -50,6 +50,21 @@ impl MessageLogs {
         }
     }
 
+    /// Like [`Self::open`], but `None` if the namespace has no log.
+    pub(crate) async fn existing(&self, namespace: &NamespaceName) -> Result<Option<Arc<Log>>, LogError> {
+        let topic = topic_of(namespace);
+        let layout = Layout::find(SharedLogs(&self.core).namespaces(), &topic);
+        Ok(self.find(namespace).or_else(|| self.insert(topic, layout?)))
+    }
+
+    fn insert(&self, topic: TopicName, layout: Layout) -> Option<Arc<Log>> {
+        let (namespace, mut logs) = (topic.namespace().clone(), self.logs.lock());
+        logs.retain(|name, log| *name != namespace || log.refresh());
+        let log =
+            logs.entry(namespace).or_insert_with(|| Arc::new(Log::new(self.local.clone(), topic, layout)));
+        log.refresh().then(|| log.clone())
+    }
+
     fn find(&self, namespace: &NamespaceName) -> Option<Arc<Log>> {
         self.logs.lock().get(namespace).filter(|log| log.refresh()).cloned()
     }
@@ -57,12 +72,9 @@ impl MessageLogs {
     async fn create(&self, namespace: &NamespaceName) -> Result<Arc<Log>, LogError> {
         self.core.require_level(Level::QUEUES, "the MQTT protocol").await?;
         let _opening = self.opening.lock().await;
-        if let Some(log) = self.find(namespace) {
-            return Ok(log);
-        }
-        let log = Log::open(self.local.clone(), topic_of(namespace)).await?;
-        self.logs.lock().insert(namespace.clone(), Arc::new(log));
-        self.find(namespace).ok_or(LogError::Unavailable)
+        let topic = topic_of(namespace);
+        let layout = Layout::find_or_create(SharedLogs(&self.core).namespaces(), &topic).await?;
+        self.insert(topic, layout).ok_or(LogError::Unavailable)
     }
 
     /// The namespaces that have a log, from memory.
