@@ -58,7 +58,7 @@ impl Broker {
         let core = Core::start(config, deps, plugins).await?;
         Ok(Arc::new(Self {
             kafka: KafkaServer::start(&core, catch_up.clone()),
-            mqtt: MqttServer::start(&core, catch_up.clone()),
+            mqtt: MqttServer::start(&core),
             amqp: AmqpServer::start(&core, catch_up.clone()),
             core,
             catch_up,

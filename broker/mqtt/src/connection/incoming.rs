@@ -1,0 +1,193 @@
+//! Handles a client's packets. Packets that arrive together share one permission check, one acquisition of the
+//! shard's lock and one write of the session's row.
+
+use super::confirms::{Confirm, Publish};
+use super::context::Context;
+use super::subscribe::{subscribe, unsubscribe};
+use crate::log::Once;
+use crate::message::Message;
+use crate::packet::{Ack, Decoder, Flow, Packet, RECEIVE_MAX, Request, Version, encode};
+use crate::reason::Reason;
+use crate::state::{Admission, Session};
+use crate::wire::Reader;
+use bytes::BytesMut;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+const BATCH_MAX: usize = 512;
+
+type Confirms = mpsc::Sender<Confirm>;
+
+/// The action for a packet, once the session's change is durable.
+enum Step {
+    Append(Publish, Box<Message>, Option<Once>),
+    Confirm(Confirm),
+    /// PUBREL.
+    Release(u16, Reason),
+}
+
+pub(super) async fn run(
+    cx: &Context,
+    reader: &mut Reader,
+    confirms: &Confirms,
+) -> Result<Infallible, Reason> {
+    let (mut decoder, silence_max) =
+        (Decoder::new(cx.connect.version, &cx.connect.client_id), cx.connect.silence_max());
+    loop {
+        timeout(silence_max.unwrap_or(Duration::MAX), cx.output.ready_to_reply())
+            .await
+            .map_err(|_| Reason::KeepAliveTimeout)?;
+        let (first, mut flows) = (reader.next(silence_max).await?, Vec::new());
+        let request = decode_batch(first, reader, &mut decoder, cx.shard.deps.now_ms(), &mut flows);
+        // Boxed, so that an idle connection does not keep the memory of these futures.
+        if !flows.is_empty() {
+            Box::pin(handle_flows(cx, flows, confirms)).await?;
+        }
+        if let Some(request) = request? {
+            Box::pin(handle_request(cx, request, confirms)).await?;
+        }
+    }
+}
+
+/// Decodes the packets that have arrived, up to the first request or error.
+fn decode_batch(
+    first: BytesMut,
+    reader: &mut Reader,
+    decoder: &mut Decoder,
+    now_ms: u64,
+    flows: &mut Vec<Flow>,
+) -> Result<Option<Request>, Reason> {
+    let mut next = Some(first);
+    while let Some(packet) = next {
+        match decoder.decode(packet, now_ms)? {
+            Packet::Flow(flow) => flows.push(flow),
+            Packet::Request(request) => return Ok(Some(request)),
+        }
+        next = if flows.len() < BATCH_MAX { reader.buffered()? } else { None };
+    }
+    Ok(None)
+}
+
+async fn handle_flows(cx: &Context, flows: Vec<Flow>, confirms: &Confirms) -> Result<(), Reason> {
+    let publishes = flows.iter().filter(|flow| matches!(flow, Flow::Publish { .. })).count();
+    let (has_acks, permission) =
+        (publishes < flows.len(), if publishes > 0 { cx.access.check_publish() } else { Ok(()) });
+    cx.shard.deps.metrics.received.add(publishes);
+    let needs_session =
+        flows.iter().any(|flow| !matches!(flow, Flow::Publish { message, .. } if message.qos < 2));
+    let plan_all = |mut session: Option<&mut Session>| -> Vec<_> {
+        flows
+            .into_iter()
+            .filter_map(|flow| plan(cx, session.as_deref_mut(), flow, permission).transpose())
+            .collect()
+    };
+    let steps = if needs_session {
+        cx.commit_flows(|session| plan_all(Some(session))).await?
+    } else {
+        plan_all(None)
+    };
+    if has_acks {
+        cx.handle.signal.work.notify_one();
+    }
+    for step in steps {
+        // After a take-over, a late append could overtake those of the new connection.
+        cx.handle.signal.closed.get().map_or(Ok(()), |reason| Err(*reason))?;
+        let confirm = match step? {
+            Step::Append(publish, message, once) => {
+                Confirm::Appending(publish, cx.log.append(&message, once).await)
+            }
+            Step::Confirm(confirm) => confirm,
+            Step::Release(id, reason) => {
+                cx.output.reply(|out| encode::ack(out, cx.connect.version, Ack::Released, id, reason));
+                continue;
+            }
+        };
+        confirms.send(confirm).await.map_err(|_| Reason::Closed)?;
+    }
+    Ok(())
+}
+
+/// Publishes with QoS 0 and 1 need no session.
+fn plan(
+    cx: &Context,
+    session: Option<&mut Session>,
+    flow: Flow,
+    permission: Result<(), Reason>,
+) -> Result<Option<Step>, Reason> {
+    let (id, message) = match flow {
+        Flow::Ack { id, kind, is_error } => {
+            return session.map_or(Ok(None), |session| plan_ack(cx, session, id, kind, is_error));
+        }
+        Flow::Publish { id, message } => (id, message),
+    };
+    let publish = Publish { id, qos: message.qos, sequence: None };
+    let format =
+        Reason::InvalidPayloadFormat.unless(!message.is_utf8 || str::from_utf8(&message.payload).is_ok());
+    let allowed = permission.and(format);
+    let decided = |publish, reason| Step::Confirm(Confirm::Decided(publish, reason));
+    let Some(session) = session.filter(|_| publish.qos == 2) else {
+        return Ok(Some(
+            allowed.map_or_else(|reason| decided(publish, reason), |()| Step::Append(publish, message, None)),
+        ));
+    };
+    let once = match session.inbound.admit(id) {
+        Admission::New(once) => once,
+        Admission::InDoubt(once) if session.is_durable => once,
+        // A session without rows has had only this connection, so the first copy is answered before this one.
+        Admission::InDoubt(_) | Admission::Appended => return Ok(Some(decided(publish, Reason::Success))),
+    };
+    Reason::ReceiveMaximumExceeded
+        .unless(cx.connect.version == Version::V3 || session.inbound.count() <= RECEIVE_MAX.into())?;
+    session.must_save = true;
+    let publish = Publish { sequence: Some(once.sequence), ..publish };
+    Ok(Some(match allowed {
+        Ok(()) => Step::Append(publish, message, session.is_durable.then_some(once)),
+        Err(reason) => decided(publish, reason),
+    }))
+}
+
+fn plan_ack(
+    cx: &Context,
+    session: &mut Session,
+    id: u16,
+    kind: Ack,
+    is_error: bool,
+) -> Result<Option<Step>, Reason> {
+    let is_known = session.acknowledge(id, kind, is_error)?;
+    let reason = if is_known { Reason::Success } else { Reason::PacketIdNotFound };
+    Ok(match kind {
+        Ack::Released => Some(Step::Confirm(Confirm::Complete(id, reason))),
+        Ack::Received => (!is_error).then_some(Step::Release(id, reason)),
+        Ack::Completed => None,
+        Ack::Acknowledged => {
+            cx.memberships.acknowledge(id);
+            None
+        }
+    })
+}
+
+async fn handle_request(cx: &Context, request: Request, confirms: &Confirms) -> Result<(), Reason> {
+    match request {
+        Request::Ping => cx.output.reply(encode::ping_response),
+        Request::Subscribe { id, subscription_id, filters } => {
+            // The client's earlier publishes must be among the retained messages, and not among the new ones.
+            let (done, confirmed) = oneshot::channel();
+            confirms.send(Confirm::Barrier(done)).await.map_err(|_| Reason::Closed)?;
+            confirmed.await.map_err(|_| Reason::Closed)?;
+            subscribe(cx, id, subscription_id, &filters).await?;
+        }
+        Request::Unsubscribe { id, filters } => unsubscribe(cx, id, &filters).await?,
+        Request::Disconnect { keeps_will, expiry_secs } => {
+            let expiry_secs = expiry_secs.unwrap_or(cx.connect.expiry_secs);
+            Reason::ProtocolError.unless(expiry_secs == 0 || cx.connect.expiry_secs > 0)?;
+            return cx.shard.with(|state| {
+                state.sessions.attached(&cx.handle)?.expiry_secs = expiry_secs;
+                state.disconnect(&cx.handle, keeps_will, cx.shard.deps.now_ms());
+                Err(Reason::Closed)
+            });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,21 @@
+//! Serves an authenticated client on the broker that owns its session.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `context` | attaches the connection to its session |
+//! | `serve` | runs the loops below in one task, from CONNACK to DISCONNECT |
+//! | `incoming`, `subscribe` | handle the client's packets |
+//! | `confirms` | acknowledges publishes in order, once they are durable |
+//! | `outgoing` | sends messages |
+//! | `memberships` | receives the messages of shared subscriptions |
+
+mod confirms;
+mod context;
+mod incoming;
+mod memberships;
+mod outgoing;
+mod serve;
+mod subscribe;
+
+pub(crate) use context::Applicant;
+pub(crate) use serve::serve;

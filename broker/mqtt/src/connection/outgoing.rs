@@ -1,0 +1,124 @@
+//! Sends a session's messages as fast as the client reads and acknowledges them.
+
+use super::context::Context;
+use crate::log::{LogError, RetainedPage, Stored};
+use crate::message::Message;
+use crate::names::has_wildcard;
+use crate::packet::Ack;
+use crate::packet::encode::{self, Envelope, PublishEncoder};
+use crate::reason::Reason;
+use crate::shard::fetch;
+use crate::state::{Flight, Need};
+use std::convert::Infallible;
+use std::sync::Arc;
+
+pub(super) async fn run(cx: &Context) -> Result<Infallible, Reason> {
+    let (mut encoder, mut is_shared_first) = (PublishEncoder::new(&cx.connect), false);
+    loop {
+        cx.output.ready().await;
+        let (sending, now_ms) = (cx.send_lock.lock().await, cx.shard.deps.now_ms());
+        // The session's own messages and those of its groups alternate in their use of the window.
+        let take = cx.commit_flows(|session| {
+            let mut shared = if is_shared_first { cx.memberships.take(session, now_ms) } else { Vec::new() };
+            let own = session.take(now_ms);
+            shared.extend(cx.memberships.take(session, now_ms));
+            (own, shared)
+        });
+        let ((own, need), shared) = take.await?;
+        if !own.is_empty() || !shared.is_empty() {
+            is_shared_first = !is_shared_first;
+            let own = own.iter().map(|(stored, envelope)| (&stored.message, envelope));
+            send(cx, &mut encoder, own.chain(shared.iter().map(|(message, envelope)| (message, envelope))))?;
+        }
+        drop((sending, own, shared));
+        match need {
+            Need::Signal => cx.handle.signal.work.notified().await,
+            need => Box::pin(provide(cx, &mut encoder, need)).await?,
+        }
+    }
+}
+
+/// A message that exceeds the client's Maximum Packet Size counts as delivered, as the protocol requires.
+fn send<'a>(
+    cx: &Context,
+    encoder: &mut PublishEncoder,
+    messages: impl IntoIterator<Item = (&'a Message, &'a Envelope)>,
+) -> Result<(), Reason> {
+    let (deps, now_ms, mut sent, mut oversized) = (&cx.shard.deps, cx.shard.deps.now_ms(), 0, Vec::new());
+    cx.output.push(|out| {
+        for (message, envelope) in messages {
+            if encoder.encode(out, message, envelope, now_ms) {
+                sent += 1;
+            } else {
+                oversized.push(envelope.id);
+            }
+        }
+    });
+    deps.metrics.sent.add(sent);
+    deps.metrics.oversized.add(oversized.len());
+    for id in oversized {
+        cx.with_flows(|session| session.outbound.remove(id))?;
+        cx.memberships.acknowledge(id);
+        cx.handle.signal.work.notify_one();
+    }
+    Ok(())
+}
+
+async fn provide(cx: &Context, encoder: &mut PublishEncoder, need: Need) -> Result<(), Reason> {
+    let report = |error| cx.shard.deps.report(cx.shard.namespace(), error);
+    match need {
+        Need::Nothing | Need::Signal => Ok(()),
+        Need::Backlog(wanted) => {
+            let fetched = fetch(&cx.log, wanted).await.map_err(report)?;
+            cx.with_flows(|session| session.fill(fetched))
+        }
+        Need::Retained(scan) => {
+            let page = if has_wildcard(&scan.filter) || cx.log.partition_of(&scan.filter) == scan.partition {
+                cx.log.retained(scan.partition, &scan.filter, scan.after.as_deref()).await.map_err(report)?
+            } else {
+                RetainedPage { messages: Vec::new(), resume: None }
+            };
+            cx.with_flows(|session| session.scans.fill(&scan, page))
+        }
+        Need::Retransmission(flight) => {
+            let stored = read_again(cx, &flight).await.map_err(report)?;
+            retransmit(cx, encoder, flight.id as u16, stored).await
+        }
+    }
+}
+
+/// `None` if the message is no longer needed, or no longer exists.
+async fn read_again(cx: &Context, flight: &Flight) -> Result<Option<Arc<Stored>>, LogError> {
+    let messages = match &flight.retained_topic {
+        _ if flight.is_released => return Ok(None),
+        Some(topic) => cx.log.retained(flight.partition, topic, None).await?.messages,
+        None => cx.log.fetch(flight.partition, &[flight.index]).await?.messages,
+    };
+    Ok(messages.into_iter().find(|stored| stored.index == flight.index))
+}
+
+async fn retransmit(
+    cx: &Context,
+    encoder: &mut PublishEncoder,
+    id: u16,
+    stored: Option<Arc<Stored>>,
+) -> Result<(), Reason> {
+    let change = cx.commit_flows(|session| {
+        let flight = session.outbound.retransmit(id, stored.is_some())?;
+        // PUBREC can have arrived on this connection, and must be durable before PUBREL.
+        session.must_save |= flight.is_released;
+        Some(flight)
+    });
+    let Some(Flight { qos, retain, subscription_ids, is_released, .. }) = change.await? else {
+        return Ok(());
+    };
+    let Some(stored) = stored.filter(|_| !is_released) else {
+        cx.output.push(|out| encode::ack(out, cx.connect.version, Ack::Released, id, Reason::Success));
+        return Ok(());
+    };
+    send(
+        cx,
+        encoder,
+        [(&stored.message, &Envelope { id, qos: qos as u8, retain, is_duplicate: true, subscription_ids })],
+    )
+}

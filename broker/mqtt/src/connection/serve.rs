@@ -1,0 +1,63 @@
+//! Runs a connection from CONNACK to DISCONNECT.
+
+use super::context::{Applicant, Context};
+use super::{confirms, incoming, outgoing};
+use crate::packet::encode;
+use crate::reason::Reason;
+use crate::shard::{Coordinator, Shards};
+use crate::wire::Wire;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a client waits for the log and its session's rows before it is refused.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Returns when the connection has ended, with its last packet queued. `login_lost` ends it early.
+pub(crate) async fn serve(
+    shards: &Arc<Shards>,
+    shard: &Arc<Coordinator>,
+    wire: &mut Wire,
+    applicant: Box<Applicant>,
+    login_lost: impl Future<Output = Reason>,
+) {
+    // A child token has its own lock, so connections do not contend when they poll it.
+    let (version, core, ended) = (applicant.connect.version, &shards.deps.core, shard.ended.child_token());
+    let attach = Box::pin(Context::attach(shards, shard, *applicant, wire.output.clone()));
+    let attached = timeout(ATTACH_TIMEOUT, ended.run_until_cancelled(attach)).await;
+    let cx = match attached.ok().flatten().unwrap_or(Err(Reason::Unavailable)) {
+        Ok(cx) => cx,
+        Err(reason) => {
+            wire.output.push(|out| encode::refuse(out, version, reason));
+            return;
+        }
+    };
+    let packet_max = core.size_limits().announced(core.clock().mono());
+    wire.reader.allow(packet_max, Some(shards.deps.large_packets.clone()));
+    wire.output.push(|out| encode::accept(out, &cx.connect, cx.is_resumed, packet_max));
+    let (confirms, pending) = tokio::sync::mpsc::channel(confirms::PENDING_MAX);
+    let reason = tokio::select! {
+        Err(reason) = incoming::run(&cx, &mut wire.reader, &confirms) => reason,
+        Err(reason) = confirms::run(&cx, pending) => reason,
+        Err(reason) = outgoing::run(&cx) => reason,
+        never = wire.writer.run() => match never {},
+        Err(reason) = monitor_grants(&cx) => reason,
+        reason = login_lost => reason,
+        reason = cx.handle.signal.closed.wait() => *reason,
+        () = ended.cancelled() => Reason::ShuttingDown,
+    };
+    tracing::debug!(client_id = ?cx.connect.client_id, ?reason, "an MQTT connection ended");
+    shards.deps.metrics.invalid_packets.add(reason.is_invalid_packet().into());
+    wire.output.push(|out| encode::disconnect(out, version, reason));
+}
+
+/// Fails when the client may no longer connect or receive its messages. Publishes are checked as they arrive.
+async fn monitor_grants(cx: &Context) -> Result<Infallible, Reason> {
+    let Some(mut changes) = cx.shard.deps.core.access_changes() else { return std::future::pending().await };
+    loop {
+        cx.access.check_connect()?;
+        cx.subscriptions()?.iter().try_for_each(|it| cx.access.check_subscribe(&it.filter))?;
+        changes.changed().await.map_err(|_| Reason::ShuttingDown)?;
+    }
+}

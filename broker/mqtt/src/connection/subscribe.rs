@@ -1,0 +1,107 @@
+//! Handles SUBSCRIBE and UNSUBSCRIBE. Both are durable before their answer.
+
+use super::context::Context;
+use crate::names::{has_wildcard, is_valid_filter};
+use crate::packet::{Filter, Version, encode, split_shared};
+use crate::reason::Reason;
+use crate::shard::ends;
+use crate::state::{ShardState, Subscription};
+use bytestring::ByteString;
+use rmqtt_codec::v5::RetainHandling;
+
+/// A group gives an unacknowledged message to another member, which QoS 2 forbids.
+const SHARED_QOS_MAX: u8 = 1;
+
+fn is_valid(filter: &str) -> bool {
+    match split_shared(filter) {
+        Some((group, filter)) => !group.is_empty() && !has_wildcard(group) && is_valid_filter(filter),
+        None => is_valid_filter(filter),
+    }
+}
+
+pub(super) async fn subscribe(
+    cx: &Context,
+    id: u16,
+    subscription_id: u32,
+    filters: &[Filter],
+) -> Result<(), Reason> {
+    for (filter, options) in filters {
+        Reason::Malformed.unless(cx.connect.version == Version::V5 || is_valid(filter))?;
+        Reason::ProtocolError.unless(!options.no_local || split_shared(filter).is_none())?;
+    }
+    let unshared: Vec<&str> =
+        filters.iter().map(|it| &*it.0).filter(|it| split_shared(it).is_none()).collect();
+    let _following = if unshared.is_empty() { None } else { Some(cx.shard.follow(&cx.log).await?) };
+    let ends = ends(&cx.log, &unshared).await?;
+    let _sending = cx.send_lock.lock().await;
+    let mut reasons = Vec::new();
+    for filter in filters {
+        reasons.push(match add(cx, filter, subscription_id, &ends).await {
+            Ok(reason)
+            | Err(reason @ (Reason::InvalidFilter | Reason::NotAuthorized | Reason::QuotaExceeded)) => reason,
+            Err(reason) => return Err(reason),
+        });
+    }
+    cx.shard.commit(|state| state.save_session(&cx.handle)).await??;
+    cx.output.reply(|out| encode::subscribed(out, cx.connect.version, id, &reasons));
+    cx.handle.signal.work.notify_one();
+    Ok(())
+}
+
+async fn add(cx: &Context, (filter, options): &Filter, id: u32, ends: &[u64]) -> Result<Reason, Reason> {
+    Reason::InvalidFilter.unless(is_valid(filter))?;
+    cx.access.check_subscribe(filter)?;
+    let is_shared = split_shared(filter).is_some();
+    let subscription = Subscription {
+        filter: filter.to_string(),
+        qos: options.qos.value().min(if is_shared { SHARED_QOS_MAX } else { 2 }).into(),
+        no_local: options.no_local,
+        retain_as_published: options.retain_as_published,
+        id,
+        from: ends.to_vec(),
+        token: if is_shared { cx.shard.deps.random() } else { 0 },
+    };
+    let handling = if is_shared { RetainHandling::NoAtSubscribe } else { options.retain_handling };
+    let is_new = cx.shard.with(|state| insert(cx, state, subscription.clone(), handling))?;
+    if is_shared
+        && is_new
+        && let Err(reason) = cx.memberships.join(&subscription).await
+    {
+        cx.shard.with(|state| state.sessions.unsubscribe(&cx.handle, filter));
+        return Err(reason);
+    }
+    Ok(Reason::granted(subscription.qos))
+}
+
+/// Returns whether the subscription is new.
+fn insert(
+    cx: &Context,
+    state: &mut ShardState,
+    subscription: Subscription,
+    handling: RetainHandling,
+) -> Result<bool, Reason> {
+    let session = state.sessions.attached(&cx.handle)?;
+    let is_new = session.subscriptions.get(&subscription.filter).is_none();
+    Reason::QuotaExceeded.unless(!(is_new && session.is_durable && cx.shard.shard.is_full()))?;
+    let sends_retained =
+        handling == RetainHandling::AtSubscribe || (handling == RetainHandling::AtSubscribeNew && is_new);
+    state.subscribe(&cx.handle, subscription, sends_retained).map(|()| is_new)
+}
+
+pub(super) async fn unsubscribe(cx: &Context, id: u16, filters: &[ByteString]) -> Result<(), Reason> {
+    Reason::Malformed
+        .unless(cx.connect.version == Version::V5 || filters.iter().all(|filter| is_valid(filter)))?;
+    let mut reasons = Vec::new();
+    for filter in filters {
+        cx.memberships.leave(filter);
+        reasons.push(match cx.shard.with(|state| state.sessions.unsubscribe(&cx.handle, filter)) {
+            true => Reason::Success,
+            false if is_valid(filter) => Reason::NoSubscriptionExisted,
+            false => Reason::InvalidFilter,
+        });
+    }
+    cx.shard.commit(|state| state.save_session(&cx.handle)).await??;
+    cx.output.reply(|out| encode::unsubscribed(out, cx.connect.version, id, &reasons));
+    cx.handle.signal.work.notify_one();
+    Ok(())
+}

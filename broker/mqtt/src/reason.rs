@@ -1,0 +1,112 @@
+//! The reason codes of MQTT 5, and the mapping of errors onto them.
+
+use crate::log::LogError;
+use geminga_broker_core::TopicError;
+use geminga_broker_core::auth::AuthError;
+
+/// The outcome of a request, or why a connection ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Reason {
+    Success = 0,
+    GrantedQos1 = 1,
+    GrantedQos2 = 2,
+    NoSubscriptionExisted = 0x11,
+    /// The peer has closed the connection, so this code is never sent.
+    Closed = 0x80,
+    Malformed = 0x81,
+    ProtocolError = 0x82,
+    /// "Implementation specific error".
+    Refused = 0x83,
+    UnsupportedVersion = 0x84,
+    InvalidClientId = 0x85,
+    BadCredentials = 0x86,
+    NotAuthorized = 0x87,
+    Unavailable = 0x88,
+    Busy = 0x89,
+    ShuttingDown = 0x8B,
+    BadAuthenticationMethod = 0x8C,
+    KeepAliveTimeout = 0x8D,
+    TakenOver = 0x8E,
+    InvalidFilter = 0x8F,
+    InvalidTopicName = 0x90,
+    PacketIdNotFound = 0x92,
+    ReceiveMaximumExceeded = 0x93,
+    InvalidTopicAlias = 0x94,
+    PacketTooLarge = 0x95,
+    QuotaExceeded = 0x97,
+    AdministrativeAction = 0x98,
+    InvalidPayloadFormat = 0x99,
+}
+
+impl Reason {
+    /// Fails with this reason unless the condition holds.
+    pub(crate) fn unless(self, condition: bool) -> Result<(), Self> {
+        if condition { Ok(()) } else { Err(self) }
+    }
+
+    pub(crate) fn granted(qos: u32) -> Self {
+        match qos {
+            0 => Self::Success,
+            1 => Self::GrantedQos1,
+            _ => Self::GrantedQos2,
+        }
+    }
+
+    /// The CONNACK return code of MQTT 3. Without one, the connection is closed silently.
+    pub(crate) fn return_code(self) -> Option<u8> {
+        match self {
+            Self::UnsupportedVersion => Some(1),
+            Self::InvalidClientId => Some(2),
+            Self::Unavailable | Self::Busy | Self::QuotaExceeded | Self::Refused => Some(3),
+            Self::BadCredentials => Some(4),
+            Self::NotAuthorized => Some(5),
+            _ => None,
+        }
+    }
+
+    /// Whether PUBACK and PUBREC can carry this error.
+    pub(crate) fn refuses_one_message(self) -> bool {
+        matches!(self, Self::Refused | Self::NotAuthorized | Self::QuotaExceeded | Self::InvalidPayloadFormat)
+    }
+
+    pub(crate) fn is_invalid_packet(self) -> bool {
+        use Reason::{InvalidTopicAlias, InvalidTopicName, Malformed, PacketTooLarge, ProtocolError};
+        matches!(self, Malformed | ProtocolError | InvalidTopicName | InvalidTopicAlias | PacketTooLarge)
+    }
+}
+
+impl From<LogError> for Reason {
+    fn from(error: LogError) -> Self {
+        match error {
+            LogError::Deleted | LogError::Unavailable => Self::Unavailable,
+            LogError::TooLarge => Self::PacketTooLarge,
+            LogError::QuotaExceeded(_) => Self::QuotaExceeded,
+            LogError::Refused(_) => Self::Refused,
+        }
+    }
+}
+
+impl From<TopicError> for Reason {
+    fn from(error: TopicError) -> Self {
+        match error {
+            TopicError::Forbidden(_) | TopicError::NamespaceNotFound(_) => Self::NotAuthorized,
+            TopicError::QuotaExceeded(_) | TopicError::Limit(_) => Self::QuotaExceeded,
+            _ => Self::Unavailable,
+        }
+    }
+}
+
+impl From<AuthError> for Reason {
+    fn from(error: AuthError) -> Self {
+        match error {
+            AuthError::Refused(_) => Self::BadCredentials,
+            AuthError::Unavailable(_) => Self::Unavailable,
+        }
+    }
+}
+
+impl From<std::io::Error> for Reason {
+    fn from(_: std::io::Error) -> Self {
+        Self::Closed
+    }
+}

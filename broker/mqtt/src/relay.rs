@@ -1,0 +1,139 @@
+//! Relays a client to the broker that owns its session, because MQTT clients cannot be redirected.
+//!
+//! The client's broker sends a length (4 bytes, big endian) and a [`Hello`] as JSON. The owner answers with one
+//! byte, or closes the stream if it does not own the shard. The packets after CONNECT then follow unchanged. The
+//! credentials stay on the client's broker, which monitors them.
+
+use crate::connection::{self, Applicant};
+use crate::packet::{Connect, encode};
+use crate::reason::Reason;
+use crate::shard::{Access, Coordinator, Shards, group_link, shard_of};
+use crate::wire::{Output, Reader, Wire};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use geminga_broker_core::Core;
+use geminga_broker_core::namespace::ownership::Member;
+use geminga_broker_core::peers::{PeerStream, StreamHandler, StreamService};
+use geminga_broker_core::session::Caller;
+use geminga_common::names::NamespaceName;
+use serde::{Deserialize, Serialize};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::timeout;
+
+const HEADER: &[u8] = b"client";
+const HELLO_BYTES_MAX: usize = 1 << 20;
+/// How long the owner may take to read the last packets of a client that has left.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Serialize, Deserialize)]
+struct Hello {
+    caller: Caller,
+    namespace: NamespaceName,
+    address: String,
+    connect: Connect,
+}
+
+/// Opens a stream to the owner. `None` if it is unreachable or no longer the owner.
+pub(crate) async fn open(core: &Core, owner: &Member, applicant: &Applicant) -> Option<Wire> {
+    let Applicant { connect, access, address } = applicant;
+    let hello = Hello {
+        caller: Caller::of(&access.identity),
+        namespace: access.namespace.clone(),
+        address: address.clone(),
+        connect: connect.clone(),
+    };
+    let hello = serde_json::to_vec(&hello).ok()?;
+    let mut stream = core.streams().open(owner, StreamService::MqttClient, HEADER).await.ok()?;
+    stream.write_all(&[&(hello.len() as u32).to_be_bytes()[..], &hello].concat()).await.ok()?;
+    stream.flush().await.ok()?;
+    stream.read_u8().await.ok()?;
+    Some(Wire::new(stream))
+}
+
+/// Copies in both directions until one ends, and closes both. The owner checks the packets.
+pub(crate) async fn run(
+    client: &mut Wire,
+    owner: &mut Wire,
+    connect: &Connect,
+    login_lost: impl Future<Output = Reason>,
+) {
+    owner.reader.allow(usize::MAX, None);
+    let mut has_connack = false;
+    let reason = tokio::select! {
+        Err(reason) = copy_to_owner(&mut client.reader, &owner.output, connect) => reason,
+        Err(_) = copy_to_client(&mut owner.reader, &client.output, &mut has_connack) => Reason::Unavailable,
+        reason = login_lost => reason,
+        never = client.writer.run() => match never {},
+        never = owner.writer.run() => match never {},
+    };
+    // An owner that closes the stream has sent its own DISCONNECT, unless it crashed.
+    if reason != Reason::Unavailable && has_connack {
+        client.output.push(|out| encode::disconnect(out, connect.version, reason));
+    }
+    tokio::join!(client.close(), owner.close_within(DRAIN_TIMEOUT));
+}
+
+async fn copy_to_owner(client: &mut Reader, owner: &Output, connect: &Connect) -> Result<Infallible, Reason> {
+    // The owner enforces the keep-alive. This longer limit applies if the owner's close cannot be seen.
+    let silence_max = connect.silence_max().map_or(Duration::MAX, |limit| limit + DRAIN_TIMEOUT);
+    loop {
+        owner.ready().await;
+        let bytes = timeout(silence_max, client.chunk()).await.map_err(|_| Reason::KeepAliveTimeout)??;
+        owner.push(|out| out.extend_from_slice(&bytes));
+    }
+}
+
+/// Copies whole packets, so that a DISCONNECT can follow at any time.
+async fn copy_to_client(
+    owner: &mut Reader,
+    client: &Output,
+    has_connack: &mut bool,
+) -> Result<Infallible, Reason> {
+    loop {
+        client.ready().await;
+        let first = owner.next(None).await?;
+        *has_connack = true;
+        let rest = std::iter::from_fn(|| owner.buffered().ok()?);
+        client
+            .push(|out| std::iter::once(first).chain(rest).for_each(|packet| out.extend_from_slice(&packet)));
+    }
+}
+
+/// Serves the streams of relayed clients and of group members.
+pub(crate) struct Acceptor(pub(crate) Arc<Shards>);
+
+impl StreamHandler for Acceptor {
+    fn serve(self: Arc<Self>, header: Bytes, mut stream: PeerStream) -> BoxFuture<'static, ()> {
+        if header == group_link::HEADER {
+            return Box::pin(async move { group_link::serve(&self.0, stream).await });
+        }
+        Box::pin(async move {
+            let limit = self.0.deps.core.config().handshake_timeout();
+            if header == HEADER
+                && let Ok(Some((shard, applicant))) = timeout(limit, Box::pin(self.accept(&mut stream))).await
+            {
+                let mut wire = Wire::new(stream);
+                connection::serve(&self.0, &shard, &mut wire, applicant, std::future::pending()).await;
+                wire.close().await;
+            }
+        })
+    }
+}
+
+impl Acceptor {
+    async fn accept(&self, stream: &mut PeerStream) -> Option<(Arc<Coordinator>, Box<Applicant>)> {
+        let length =
+            Some(stream.read_u32().await.ok()? as usize).filter(|length| *length <= HELLO_BYTES_MAX)?;
+        let mut hello = vec![0; length];
+        stream.read_exact(&mut hello).await.ok()?;
+        let Hello { caller, namespace, address, connect } = serde_json::from_slice(&hello).ok()?;
+        let access = Access::new(caller.session(&self.0.deps.core).await.ok()?, namespace).ok()?;
+        let shard = self.0.table.local(&shard_of(&access.namespace, &connect.client_id)).await.ok()?;
+        stream.write_u8(1).await.ok()?;
+        stream.flush().await.ok()?;
+        Some((shard, Box::new(Applicant { connect, access, address })))
+    }
+}

@@ -1,0 +1,194 @@
+//! Reads a client's CONNECT, authenticates it, and passes it to the owner of its session.
+
+use crate::connection::{self, Applicant};
+use crate::login::Login;
+use crate::packet::{Connect, UserInfo, Version, decode_connect, encode, version_of};
+use crate::reason::Reason;
+use crate::relay::{self, Acceptor};
+use crate::shard::{Access, Coordinator, Shards, shard_of};
+use crate::wire::Wire;
+use futures::future::BoxFuture;
+use geminga_broker_core::peers::{StreamHandler, StreamService};
+use geminga_broker_core::topic::Client;
+use geminga_broker_core::{Core, TopicError};
+use geminga_common::connections::ConnectionPermit;
+use geminga_common::metadata::cluster_level::Level;
+use geminga_common::names::NamespaceName;
+use geminga_common::tls::{PeerCertificate, Stream};
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How long a client waits for its shard to have an owner before it is refused.
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(20);
+const ROUTE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A connection as the tenant's quota sees it.
+struct Peer {
+    id: u64,
+    address: String,
+}
+
+impl Client for Peer {
+    fn id(&self) -> u64 {
+        self.id
+    }
+
+    fn address(&self) -> &str {
+        &self.address
+    }
+
+    fn version(&self) -> &str {
+        "mqtt"
+    }
+
+    /// A server cannot ping, so a client counts as alive while it is connected.
+    fn probe(&self, _: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(true))
+    }
+}
+
+/// What is known about a connection before its first byte.
+struct Arrival<'a> {
+    address: SocketAddr,
+    certificate: Option<PeerCertificate>,
+    permit: &'a ConnectionPermit,
+    default_namespace: &'a NamespaceName,
+}
+
+enum Route {
+    Local(Arc<Coordinator>),
+    Relayed(Box<Wire>),
+}
+
+struct Admitted {
+    login: Login,
+    applicant: Box<Applicant>,
+    route: Route,
+    /// Counts against the tenant's connection quota.
+    _quota: Arc<dyn Client>,
+}
+
+/// Serves clients of the MQTT protocol. Cheap to clone.
+#[derive(Clone)]
+pub struct MqttServer {
+    shards: Arc<Shards>,
+    _acceptor: Arc<Acceptor>,
+}
+
+impl MqttServer {
+    /// Lets this broker own sessions and partitions, which every broker must do even without an MQTT port.
+    #[must_use]
+    pub fn start(core: &Arc<Core>) -> Self {
+        let shards = Shards::start(core);
+        let acceptor = Arc::new(Acceptor(shards.clone()));
+        core.streams()
+            .register(StreamService::MqttClient, Arc::downgrade(&acceptor) as Weak<dyn StreamHandler>);
+        Self { shards, _acceptor: acceptor }
+    }
+
+    /// Serves one connection until it ends. Dropping the future counts as a lost connection.
+    pub async fn serve(
+        &self,
+        stream: Stream,
+        address: SocketAddr,
+        permit: &ConnectionPermit,
+        default_namespace: &NamespaceName,
+    ) {
+        let (deps, mut version) = (&self.shards.deps, Version::V3);
+        let _open = deps.metrics.connections.enter();
+        let arrival = Arrival { address, certificate: stream.peer_certificate(), permit, default_namespace };
+        let mut wire = Wire::new(Box::new(stream));
+        match Box::pin(self.admit(&mut wire, &mut version, arrival)).await {
+            Ok(Admitted { mut login, applicant, route: Route::Local(shard), _quota }) => {
+                Box::pin(connection::serve(
+                    &self.shards,
+                    &shard,
+                    &mut wire,
+                    applicant,
+                    login.lost(&deps.core),
+                ))
+                .await;
+            }
+            Ok(Admitted { mut login, applicant, route: Route::Relayed(mut owner), _quota }) => {
+                let _relayed = deps.metrics.relayed.enter();
+                return Box::pin(relay::run(
+                    &mut wire,
+                    &mut owner,
+                    &applicant.connect,
+                    login.lost(&deps.core),
+                ))
+                .await;
+            }
+            Err(reason) => {
+                tracing::debug!(%address, ?reason, "an MQTT connection was refused");
+                deps.metrics.invalid_packets.add(reason.is_invalid_packet().into());
+                wire.output.push(|out| encode::refuse(out, version, reason));
+            }
+        }
+        wire.close().await;
+    }
+
+    /// Sets `version` as soon as it is known, for the refusal.
+    async fn admit(
+        &self,
+        wire: &mut Wire,
+        version: &mut Version,
+        arrival: Arrival<'_>,
+    ) -> Result<Admitted, Reason> {
+        let (deps, core, address) = (&self.shards.deps, &self.shards.deps.core, arrival.address.to_string());
+        let handshake = timeout(core.config().handshake_timeout(), read_connect(wire, version));
+        let (mut connect, user) = handshake.await.map_err(|_| Reason::Closed)??;
+        let login = Login::new(core, user, arrival.certificate, &address).await?;
+        let namespace = login.namespace.as_ref().unwrap_or(arrival.default_namespace);
+        let access = Access::new(login.identity.clone(), namespace.clone())?;
+        arrival.permit.set_active();
+        core.require_level(Level::QUEUES, "the MQTT protocol")
+            .await
+            .inspect_err(|error| deps.warn(namespace, error))?;
+        let peer: Arc<dyn Client> = Arc::new(Peer { id: core.next_id(), address: address.clone() });
+        let quota = deps.logs.admit(namespace, &peer).await?;
+        if connect.is_id_assigned {
+            connect.client_id = self.shards.assign_client_id(namespace);
+        }
+        let applicant = Box::new(Applicant { connect, access, address });
+        let route =
+            timeout(ROUTE_TIMEOUT, self.route(&applicant, wire)).await.map_err(|_| Reason::Unavailable)??;
+        Ok(Admitted { login, applicant, route, _quota: quota })
+    }
+
+    async fn route(&self, applicant: &Applicant, wire: &mut Wire) -> Result<Route, Reason> {
+        let (deps, id) =
+            (&self.shards.deps, shard_of(&applicant.access.namespace, &applicant.connect.client_id));
+        loop {
+            Reason::Unavailable.unless(!deps.core.is_draining())?;
+            match Box::pin(self.shards.locate(&id)).await {
+                Ok(shard) => return Ok(Route::Local(shard)),
+                Err(TopicError::NotOwner(owner)) => {
+                    if let Some(wire) = Box::pin(relay::open(&deps.core, &owner, applicant)).await {
+                        return Ok(Route::Relayed(Box::new(wire)));
+                    }
+                }
+                Err(error @ TopicError::NamespaceNotFound(_)) => {
+                    deps.warn(&id.namespace, &error);
+                    return Err(error.into());
+                }
+                Err(error) => tracing::debug!(?id, %error, "cannot load MQTT sessions"),
+            }
+            // An attempt that the client has abandoned must not take the session from its next attempt.
+            tokio::select! {
+                () = sleep(ROUTE_RETRY_INTERVAL) => {}
+                Err(reason) = wire.reader.peek(1) => return Err(reason),
+            }
+        }
+    }
+}
+
+async fn read_connect(wire: &mut Wire, version: &mut Version) -> Result<(Connect, UserInfo), Reason> {
+    const CONNECT: u8 = 0x10;
+    Reason::ProtocolError.unless(wire.negotiate().await? == CONNECT)?;
+    let packet = wire.reader.next(None).await;
+    *version = version_of(packet.as_deref().unwrap_or(wire.reader.unread()));
+    decode_connect(packet?)
+}

@@ -1,0 +1,154 @@
+//! A loaded shard: locks its state, and writes the rows that each change produces.
+
+use super::deps::Deps;
+use crate::log::{Log, LogError};
+use crate::names::has_wildcard;
+use crate::reason::Reason;
+use crate::state::{Fetched, ShardState, Wanted};
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, try_join_all};
+use geminga_broker_core::TopicError;
+use geminga_broker_core::table::Shard;
+use geminga_common::names::NamespaceName;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+
+/// The rows of one change. They are written even if this is dropped.
+pub(crate) struct Write(Option<BoxFuture<'static, Result<(), TopicError>>>);
+
+impl Write {
+    /// Waits until the rows are durable. Without rows, it does not wait for earlier changes.
+    pub(crate) async fn durable(self) -> Result<(), Reason> {
+        match self.0 {
+            Some(write) => Ok(write.await?),
+            None => Ok(()),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct TailStatus {
+    /// The number of [`TailGuard`]s.
+    pub(super) guards: usize,
+    /// The log that the shard holds and matches.
+    pub(super) log_id: Option<u64>,
+}
+
+/// Keeps the shard reading the log while a subscription is being added.
+pub(crate) struct TailGuard<'a>(&'a watch::Sender<TailStatus>);
+
+impl Drop for TailGuard<'_> {
+    fn drop(&mut self) {
+        self.0.send_if_modified(|status| {
+            status.guards -= 1;
+            false
+        });
+    }
+}
+
+pub(crate) struct Coordinator {
+    pub(crate) deps: Arc<Deps>,
+    pub(crate) shard: Arc<Shard>,
+    /// Cancelled when this broker has lost the shard.
+    pub(crate) ended: CancellationToken,
+    state: Mutex<ShardState>,
+    pub(super) tail: watch::Sender<TailStatus>,
+    pub(super) will_due: Notify,
+    pub(super) will_finished: Notify,
+}
+
+impl Coordinator {
+    pub(super) fn new(deps: Arc<Deps>, shard: Arc<Shard>, state: ShardState) -> Self {
+        Self {
+            deps,
+            shard,
+            ended: CancellationToken::new(),
+            state: Mutex::new(state),
+            tail: watch::Sender::default(),
+            will_due: Notify::new(),
+            will_finished: Notify::new(),
+        }
+    }
+
+    pub(crate) fn namespace(&self) -> &NamespaceName {
+        &self.shard.id().namespace
+    }
+
+    /// Changes the state. The rows are queued under the lock, so they are stored in the order of the changes.
+    pub(crate) fn write<T>(&self, change: impl FnOnce(&mut ShardState) -> T) -> (T, Write) {
+        let mut state = self.state.lock();
+        let result = change(&mut state);
+        if !state.wills.due.is_empty() {
+            self.will_due.notify_one();
+        }
+        let changes = std::mem::take(&mut state.changes.0);
+        (result, Write((!changes.is_empty()).then(|| self.shard.write(changes).boxed())))
+    }
+
+    /// Reads or changes the state without waiting for storage.
+    pub(crate) fn with<T>(&self, change: impl FnOnce(&mut ShardState) -> T) -> T {
+        self.write(change).0
+    }
+
+    /// Changes the state, and waits until the change is durable.
+    pub(crate) async fn commit<T>(&self, change: impl FnOnce(&mut ShardState) -> T) -> Result<T, Reason> {
+        let (result, write) = self.write(change);
+        write.durable().await.map(|()| result)
+    }
+
+    /// Waits until all changes so far are durable.
+    pub(super) async fn sync(&self) -> Result<(), Reason> {
+        Ok(self.shard.write(Vec::new()).await?)
+    }
+
+    /// Waits until the shard holds and matches this log.
+    pub(crate) async fn follow(&self, log: &Log) -> Result<TailGuard<'_>, Reason> {
+        self.tail.send_if_modified(|status| {
+            status.guards += 1;
+            status.guards == 1
+        });
+        let guard = TailGuard(&self.tail);
+        let log_id = self
+            .tail
+            .subscribe()
+            .wait_for(|status| status.log_id.is_some())
+            .await
+            .ok()
+            .and_then(|status| status.log_id);
+        Reason::Unavailable.unless(log_id == Some(log.id())).map(|()| guard)
+    }
+
+    /// Waits until the wills of a client's earlier connections are in the log, so that they cannot overwrite the
+    /// retained messages of its new connection.
+    pub(crate) async fn wills_published(&self, client_id: &str) {
+        loop {
+            let finished = self.will_finished.notified();
+            if !self.with(|state| state.wills.is_publishing(client_id)) {
+                return;
+            }
+            finished.await;
+        }
+    }
+}
+
+/// The end of each partition that one of the filters can match, and 0 for the others.
+pub(crate) async fn ends(log: &Log, filters: &[&str]) -> Result<Vec<u64>, LogError> {
+    let ends = (0..log.partitions()).map(|partition| async move {
+        let is_used =
+            filters.iter().any(|filter| has_wildcard(filter) || log.partition_of(filter) == partition);
+        if is_used { log.end(partition).await } else { Ok(0) }
+    });
+    try_join_all(ends).await
+}
+
+/// Runs the reads of a backlog.
+pub(crate) async fn fetch(log: &Log, wanted: Vec<Wanted>) -> Result<Vec<Fetched>, LogError> {
+    try_join_all(
+        wanted
+            .into_iter()
+            .map(|read| async move { log.fetch(read.0, &read.1).await.map(|batch| (read, batch)) }),
+    )
+    .await
+}

@@ -1,0 +1,60 @@
+//! The dependencies that all shards and connections of a broker share.
+
+use crate::log::{LogError, MessageLogs};
+use crate::metrics::Metrics;
+use crate::reason::Reason;
+use geminga_broker_core::Core;
+use geminga_common::budget::Budget;
+use geminga_common::log_limit::LogLimiter;
+use geminga_common::names::NamespaceName;
+use geminga_common::rng::Rng;
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+const LARGE_PACKETS_BYTES: u64 = 256 << 20;
+
+pub(crate) struct Deps {
+    pub(crate) core: Arc<Core>,
+    pub(crate) logs: Arc<MessageLogs>,
+    pub(crate) metrics: Metrics,
+    /// The memory for large packets that are still arriving.
+    pub(crate) large_packets: Budget,
+    rng: Mutex<Rng>,
+    warnings: LogLimiter,
+}
+
+impl Deps {
+    pub(super) fn new(core: &Arc<Core>) -> Self {
+        Self {
+            core: core.clone(),
+            logs: MessageLogs::start(core),
+            metrics: Metrics::default(),
+            large_packets: Budget::new(LARGE_PACKETS_BYTES),
+            rng: Mutex::new(Rng::from_system()),
+            warnings: LogLimiter::default(),
+        }
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.core.clock().wall_ms()
+    }
+
+    pub(crate) fn random(&self) -> u64 {
+        self.rng.lock().next_u64()
+    }
+
+    /// Logs an error at a limited rate, because clients see only its reason code.
+    pub(crate) fn warn(&self, namespace: &NamespaceName, error: &dyn std::fmt::Display) {
+        if let Some(suppressed) = self.warnings.admit(self.core.clock().mono()) {
+            tracing::warn!(%namespace, error = ?error.to_string(), suppressed, "an MQTT operation failed");
+        }
+    }
+
+    /// Logs an error of the log, and returns its reason code.
+    pub(crate) fn report(&self, namespace: &NamespaceName, error: LogError) -> Reason {
+        if !matches!(error, LogError::Unavailable | LogError::Deleted) {
+            self.warn(namespace, &error);
+        }
+        error.into()
+    }
+}

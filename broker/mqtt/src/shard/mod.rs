@@ -1,0 +1,25 @@
+//! Runs the [state](crate::state) of the shards that this broker owns.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `service` | loads shards and finds their owners |
+//! | `coordinator` | a loaded shard: its state, and the writing of its rows |
+//! | `tail` | reads and holds the log |
+//! | `timers` | expiry, wills and periodic writes |
+//! | `requests` | requests to shards on any broker, including the inventory |
+//! | `group_link` | the streams between a shared subscription and its members |
+//! | `deps`, `access` | dependencies and permission checks |
+
+mod access;
+mod coordinator;
+mod deps;
+pub(crate) mod group_link;
+mod requests;
+mod service;
+mod tail;
+mod timers;
+
+pub(crate) use access::Access;
+pub(crate) use coordinator::{Coordinator, ends, fetch};
+pub(crate) use requests::shard_of;
+pub(crate) use service::Shards;

@@ -1,0 +1,119 @@
+//! Requests to the shards on any broker, as JSON.
+
+use super::coordinator::Coordinator;
+use crate::state::{Member, ShardState};
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all, try_join_all};
+use geminga_broker_core::TopicError;
+use geminga_broker_core::inventory::{MqttSession, Page, Source};
+use geminga_broker_core::table::{self, ShardId, StateTable, Table};
+use geminga_common::names::NamespaceName;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const MEMBER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The shard of a client id, or of the full filter of a shared subscription.
+pub(crate) fn shard_of(namespace: &NamespaceName, name: &str) -> ShardId {
+    ShardId::of(namespace, Table::MqttSessions, name)
+}
+
+#[derive(Serialize, Deserialize)]
+enum Request {
+    List(Page),
+    Delete(String),
+    /// Asks which members of a shared subscription have unsubscribed or lost their sessions.
+    Ended {
+        filter: String,
+        members: Vec<Member>,
+    },
+}
+
+fn encode(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).expect("these types have only text keys").into()
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TopicError> {
+    serde_json::from_slice(bytes)
+        .map_err(|error| TopicError::NotAllowed(format!("invalid message between MQTT shards: {error}")))
+}
+
+fn answer(state: &mut ShardState, request: Request, now_ms: u64) -> Bytes {
+    state.expire(now_ms);
+    match request {
+        Request::List(page) => encode(&state.sessions.list(&page)),
+        Request::Delete(client_id) => encode(&state.delete(&client_id, now_ms)),
+        Request::Ended { filter, mut members } => {
+            members.retain(|member| {
+                let subscription =
+                    state.sessions.named(&member.client_id).and_then(|it| it.subscriptions.get(&filter));
+                subscription.is_none_or(|it| it.token != member.token)
+            });
+            encode(&members)
+        }
+    }
+}
+
+impl table::Coordinator for Coordinator {
+    fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
+        Box::pin(async move {
+            let request = decode(&request)?;
+            let answer = self.with(|state| answer(state, request, self.deps.now_ms()));
+            self.sync().await.map(|()| answer).map_err(|_| TopicError::NotReady)
+        })
+    }
+}
+
+/// Sends requests.
+pub(crate) struct Requests(pub(super) Arc<StateTable<Coordinator>>);
+
+impl Requests {
+    async fn call<T: DeserializeOwned>(&self, shard: ShardId, request: Request) -> Result<T, TopicError> {
+        decode(&self.0.call(&shard, encode(&request)).await?)
+    }
+
+    /// Removes the members of a group whose subscriptions have ended. A member stays if its shard does not answer.
+    pub(super) async fn check_members(&self, shard: &Coordinator, filter: &str) {
+        let mut by_shard = HashMap::<_, Vec<_>>::new();
+        for member in
+            shard.with(|state| Some(state.groups.named(filter)?.absent_members())).unwrap_or_default()
+        {
+            by_shard.entry(shard_of(shard.namespace(), &member.client_id)).or_default().push(member);
+        }
+        let calls = by_shard.into_iter().map(|(id, members)| {
+            let call = self.call::<Vec<Member>>(id, Request::Ended { filter: filter.to_owned(), members });
+            tokio::time::timeout(MEMBER_CHECK_TIMEOUT, call)
+        });
+        let ended: Vec<_> =
+            join_all(calls).await.into_iter().filter_map(|answer| answer.ok()?.ok()).flatten().collect();
+        shard.with(|state| state.groups.remove_members(filter, &ended, &mut state.changes));
+    }
+}
+
+impl Source<MqttSession> for Requests {
+    fn list<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
+        page: Page,
+    ) -> BoxFuture<'a, Result<Vec<MqttSession>, TopicError>> {
+        Box::pin(async move {
+            let calls = ShardId::all(namespace, Table::MqttSessions)
+                .map(|id| self.call::<Vec<MqttSession>>(id, Request::List(page.clone())));
+            let mut sessions: Vec<_> = try_join_all(calls).await?.into_iter().flatten().collect();
+            sessions.sort_by(|a, b| a.name.cmp(&b.name));
+            sessions.truncate(page.limit);
+            Ok(sessions)
+        })
+    }
+
+    fn delete<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<bool, TopicError>> {
+        Box::pin(self.call(shard_of(namespace, name), Request::Delete(name.to_owned())))
+    }
+}

@@ -1,0 +1,128 @@
+//! Loads shards and runs their tasks. Shards are loaded even without clients, because wills and expiry need them.
+
+use super::coordinator::Coordinator;
+use super::deps::Deps;
+use super::requests::{Requests, shard_of};
+use super::{tail, timers};
+use crate::state::ShardState;
+use futures::future::join_all;
+use geminga_broker_core::inventory::{MqttSession, Source};
+use geminga_broker_core::table::{Rows, Shard, ShardId, StateTable, Table};
+use geminga_broker_core::{Core, TopicError};
+use geminga_common::error::Code;
+use geminga_common::metrics::{self, Labels, Registration};
+use geminga_common::names::NamespaceName;
+use geminga_common::tasks::OnFailure;
+use std::convert::Infallible;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::sleep;
+
+const LOAD_INTERVAL: Duration = Duration::from_secs(2);
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How many random client ids are tried to find one whose shard is on this broker.
+const CLIENT_ID_ATTEMPTS: usize = 32;
+
+/// The session shards of all namespaces.
+pub(crate) struct Shards {
+    pub(crate) deps: Arc<Deps>,
+    pub(crate) table: Arc<StateTable<Coordinator>>,
+    pub(super) requests: Arc<Requests>,
+}
+
+fn start_shard(deps: &Arc<Deps>, shard: Arc<Shard>, rows: &Rows) -> Result<Arc<Coordinator>, TopicError> {
+    let corrupt =
+        || TopicError::Persistence(Code::RECORD_UNREADABLE, format!("{:?} has a corrupt row", shard.id()));
+    let state = ShardState::recover(rows, deps.now_ms()).ok_or_else(corrupt)?;
+    let coordinator = Arc::new(Coordinator::new(deps.clone(), shard, state));
+    let this = coordinator.clone();
+    deps.core.tasks().spawn("mqtt shard", OnFailure::Log, async move {
+        let _end = this.ended.clone().drop_guard();
+        tokio::select! {
+            () = this.shard.ended() => {}
+            () = timers::tick(&this) => {}
+            () = timers::publish_wills(&this) => {}
+            _ = tail::run(&this) => {}
+        }
+    });
+    Ok(coordinator)
+}
+
+impl Shards {
+    pub(crate) fn start(core: &Arc<Core>) -> Arc<Self> {
+        let deps = Arc::new(Deps::new(core));
+        let shared = deps.clone();
+        let table = StateTable::register(core, Table::MqttSessions, move |shard, rows| {
+            start_shard(&shared, shard, &rows)
+        });
+        let requests = Arc::new(Requests(table.clone()));
+        core.inventory().mqtt_sessions.register(Arc::downgrade(&requests) as Weak<dyn Source<MqttSession>>);
+        let shards = Arc::new(Self { deps, table, requests });
+        let (this, stop) = (shards.clone(), core.tasks().token());
+        core.tasks().spawn("mqtt shards", OnFailure::Log, async move {
+            tokio::select! {
+                () = stop.cancelled() => {}
+                _ = this.keep_loaded() => {}
+                _ = this.check_groups() => {}
+            }
+        });
+        shards
+    }
+
+    /// A new client id. If possible its shard is on this broker, so that the connection needs no relay.
+    pub(crate) fn assign_client_id(&self, namespace: &NamespaceName) -> String {
+        let random = || format!("auto-{:016x}{:016x}", self.deps.random(), self.deps.random());
+        let mut candidates = std::iter::repeat_with(random).take(CLIENT_ID_ATTEMPTS);
+        candidates.find(|id| self.table.is_owned(&shard_of(namespace, id))).unwrap_or_else(random)
+    }
+
+    async fn keep_loaded(self: &Arc<Self>) -> Infallible {
+        let (core, mut registration) = (&self.deps.core, None);
+        loop {
+            if !core.addresses().mqtt.is_empty() || !self.deps.logs.namespaces().is_empty() {
+                registration.get_or_insert_with(|| self.register_metrics());
+            }
+            sleep(LOAD_INTERVAL).await;
+            for namespace in self.deps.logs.namespaces() {
+                if !core.is_draining() {
+                    join_all(ShardId::all(&namespace, Table::MqttSessions).map(|id| self.load(id))).await;
+                }
+            }
+        }
+    }
+
+    async fn load(&self, id: ShardId) {
+        if let Err(error @ TopicError::Persistence(..)) = self.locate(&id).await {
+            self.deps.warn(&id.namespace, &error);
+        }
+    }
+
+    /// Loads a shard, or fails with [`TopicError::NotOwner`]. A bundle without an owner is assigned first.
+    pub(crate) async fn locate(&self, id: &ShardId) -> Result<Arc<Coordinator>, TopicError> {
+        let owner = self.table.owner(id).await?;
+        if !self.deps.core.streams().is_local(&owner) {
+            return Err(TopicError::NotOwner(Box::new(owner)));
+        }
+        self.table.local(id).await
+    }
+
+    async fn check_groups(&self) -> Infallible {
+        loop {
+            sleep(MEMBER_CHECK_INTERVAL).await;
+            for shard in self.table.loaded() {
+                for filter in shard.with(|state| state.groups.names()) {
+                    self.requests.check_members(&shard, &filter).await;
+                }
+            }
+        }
+    }
+
+    fn register_metrics(self: &Arc<Self>) -> Registration {
+        let this = self.clone();
+        metrics::register(move |page| {
+            let sessions =
+                this.table.loaded().iter().map(|shard| shard.with(|state| state.sessions.count())).sum();
+            this.deps.metrics.add_to(page, &Labels::cluster(&this.deps.core.config().cluster), sessions);
+        })
+    }
+}

@@ -1,0 +1,106 @@
+//! Reads and holds the log for as long as a shard has subscribers.
+
+use super::coordinator::Coordinator;
+use crate::log::{Hold, Log, LogError};
+use crate::state::ShardState;
+use futures::future::{select_all, try_join_all};
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+/// A large checkpoint delays the next one, so that checkpoints stay below this many bytes per second.
+const CHECKPOINT_RATE: usize = 256 << 10;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The most messages that are matched under one acquisition of the shard's lock.
+const MATCH_BATCH: usize = 128;
+
+pub(super) async fn run(shard: &Coordinator) -> Infallible {
+    let mut status = shard.tail.subscribe();
+    loop {
+        if !shard.with(|state| state.is_bound() || state.uses_log()) {
+            let _sender_exists = status.wait_for(|status| status.guards > 0).await.is_ok();
+        }
+        let Err(error) = Box::pin(follow(shard)).await else { continue };
+        shard.tail.send_modify(|status| status.log_id = None);
+        status.mark_unchanged();
+        if matches!(error, LogError::Deleted) {
+            shard.with(|state| state.disconnect_readers(shard.deps.now_ms()));
+        }
+        shard.deps.report(shard.namespace(), error);
+        let _retry_either_way = timeout(RETRY_INTERVAL, status.changed()).await;
+    }
+}
+
+/// Returns when the shard no longer needs the log.
+async fn follow(shard: &Coordinator) -> Result<(), LogError> {
+    let log = &*shard.deps.logs.existing(shard.namespace()).await?.ok_or(LogError::Deleted)?;
+    let hold_all = |hold| {
+        try_join_all((0..log.partitions()).map(move |partition| log.hold(partition, &shard.shard, hold)))
+    };
+    shard.with(|state| state.bind(log.id(), log.partitions(), shard.deps.now_ms()));
+    shard.sync().await.map_err(|_| LogError::Unavailable)?;
+    let ends = hold_all(Hold::End).await?;
+    let positions = shard.with(|state| state.start_matching(ends));
+    shard.tail.send_modify(|status| status.log_id = Some(log.id()));
+    let readers = (0..).zip(positions).map(|(partition, from)| Box::pin(read(shard, log, partition, from)));
+    tokio::select! {
+        (error, ..) = select_all(readers) => return Err(error),
+        result = checkpoints(shard, log) => result?,
+    }
+    hold_all(Hold::Release).await?;
+    shard.with(ShardState::unbind);
+    Ok(())
+}
+
+async fn read(shard: &Coordinator, log: &Log, partition: u32, mut from: u64) -> LogError {
+    loop {
+        match log.read(partition, from).await {
+            Ok(batch) => {
+                let mut rest = &batch.messages[..];
+                while from < batch.next {
+                    let part = rest.split_off(..rest.len().min(MATCH_BATCH)).unwrap_or_default();
+                    from = rest.first().map_or(batch.next, |stored| stored.index);
+                    shard.with(|state| state.offer(partition, part, from));
+                    tokio::task::yield_now().await;
+                }
+            }
+            Err(LogError::Deleted) => return LogError::Deleted,
+            Err(error) => {
+                shard.deps.report(shard.namespace(), error);
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// Writes checkpoints and raises the holds behind them. Returns when the shard no longer needs the log.
+async fn checkpoints(shard: &Coordinator, log: &Log) -> Result<(), LogError> {
+    let (mut held, mut bytes) = (vec![None; log.partitions() as usize], 0);
+    loop {
+        sleep(CHECKPOINT_INTERVAL.max(Duration::from_secs((bytes / CHECKPOINT_RATE) as u64))).await;
+        let (needed, is_idle) = shard.with(|state| {
+            let needed = state.checkpoint();
+            bytes = state.changes.0.iter().flat_map(|(_, value)| value).map(|value| value.len()).sum();
+            let stop =
+                || shard.tail.send_if_modified(|status| status.guards == 0 && status.log_id.take().is_some());
+            (needed, !state.uses_log() && stop())
+        });
+        let changed: Vec<_> = (0..)
+            .zip(needed)
+            .filter(|&(at, index): &(u32, u64)| held[at as usize].replace(index) != Some(index))
+            .collect();
+        if is_idle || !changed.is_empty() {
+            shard.sync().await.map_err(|_| LogError::Unavailable)?;
+        }
+        if is_idle {
+            return Ok(());
+        }
+        try_join_all(
+            changed
+                .into_iter()
+                .map(|(partition, index)| log.hold(partition, &shard.shard, Hold::From(index))),
+        )
+        .await?;
+    }
+}

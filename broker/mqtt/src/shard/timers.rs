@@ -1,0 +1,60 @@
+//! Expires sessions, stores acknowledgements, and publishes wills.
+
+use super::access::Access;
+use super::coordinator::Coordinator;
+use crate::log::Once;
+use crate::message::Message;
+use crate::reason::Reason;
+use crate::state::{ShardState, Will};
+use futures::StreamExt as _;
+use geminga_broker_core::session::Caller;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const TICK: Duration = Duration::from_millis(500);
+const TICKS_PER_FLUSH: usize = 2;
+const CONCURRENT_WILLS: usize = 256;
+
+/// Returns when the shard can no longer be written.
+pub(super) async fn tick(shard: &Coordinator) {
+    while shard.commit(ShardState::flush).await.is_ok() {
+        for _ in 0..TICKS_PER_FLUSH {
+            sleep(TICK).await;
+            shard.with(|state| state.expire(shard.deps.now_ms()));
+        }
+    }
+}
+
+/// Returns when the shard can no longer be written.
+pub(super) async fn publish_wills(shard: &Coordinator) {
+    let due = futures::stream::unfold((), |()| async {
+        shard.will_due.notified().await;
+        let wills = shard.with(|state| std::mem::take(&mut state.wills.due));
+        // This fails on a broker that has lost the shard, whose clients may already be connected elsewhere.
+        shard.sync().await.ok().map(|()| (futures::stream::iter(wills), ()))
+    });
+    due.flatten().boxed().for_each_concurrent(CONCURRENT_WILLS, |will| finish(shard, will)).await;
+}
+
+async fn finish(shard: &Coordinator, will: Will) {
+    loop {
+        match publish(shard, &will).await {
+            Err(Reason::Unavailable) => sleep(TICK).await,
+            Err(_) => break shard.deps.metrics.refused.add(1),
+            Ok(()) => break,
+        }
+    }
+    shard.with(|state| state.wills.finish(will, &mut state.changes));
+    shard.will_finished.notify_waiters();
+}
+
+async fn publish(shard: &Coordinator, will: &Will) -> Result<(), Reason> {
+    let (deps, namespace) = (&shard.deps, shard.namespace());
+    let caller: Caller = serde_json::from_slice(&will.caller).map_err(|_| Reason::Malformed)?;
+    Access::new(caller.session(&deps.core).await?, namespace.clone())?.check_publish()?;
+    let message = crate::format::decode(&will.message).ok_or(Reason::Malformed)?;
+    let message = Message { time_ms: deps.now_ms(), client_id: will.client_id.as_str().into(), ..message };
+    let log = deps.logs.existing(namespace).await?.ok_or(Reason::Refused)?;
+    let receipt = log.append(&message, Some(Once { producer: will.id, sequence: 0, settled: 0 })).await;
+    receipt.await.map_err(|error| deps.report(namespace, error))
+}

@@ -1,0 +1,269 @@
+//! The messages that wait for a session or a shared subscription.
+//!
+//! A partition's messages are in three consecutive tiers: loaded in memory, listed in a bitmap of indexes, and in
+//! an overflow range of the log that must be matched again. The state is therefore bounded, but the backlog is not.
+
+use super::rows::{BacklogRow, PartitionRow, index_of};
+use crate::log::{Batch, Stored};
+use crate::packet::encode::Envelope;
+use roaring::RoaringTreemap;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// New messages are kept in memory up to this size.
+const LOADED_BYTES_MAX: usize = 256 << 10;
+/// New messages are listed in the bitmaps up to this number.
+const LISTED_MAX: u64 = 4096;
+const FETCH_INDEXES_MAX: usize = 1024;
+const FETCH_PARTITIONS_MAX: usize = 4;
+
+/// A partition and an index.
+pub(crate) type Position = (u32, u64);
+/// A partition with ascending indexes to read.
+pub(crate) type Wanted = (u32, Vec<u64>);
+/// A read with its result.
+pub(crate) type Fetched = (Wanted, Batch);
+
+pub(super) struct Loaded {
+    pub(super) partition: u32,
+    pub(super) stored: Arc<Stored>,
+    pub(super) envelope: Envelope,
+}
+
+impl Loaded {
+    pub(super) fn position(&self) -> Position {
+        (self.partition, self.stored.index)
+    }
+}
+
+#[derive(Default)]
+struct Partition {
+    listed: RoaringTreemap,
+    overflow_from: Option<u64>,
+    /// The matches in the overflow range, for statistics only.
+    overflow_count: u64,
+    /// The index after the last match. It makes the replay after a recovery idempotent.
+    end: u64,
+    /// The index after the last message that has left the backlog.
+    sent: u64,
+}
+
+impl Partition {
+    fn unloaded(&self) -> impl Iterator<Item = u64> {
+        self.listed.iter().chain(self.overflow_from.unwrap_or(self.end)..self.end)
+    }
+
+    fn first_unloaded(&self) -> Option<u64> {
+        self.listed.min().or(self.overflow_from)
+    }
+
+    fn skip_overflow_to(&mut self, index: u64) {
+        self.overflow_from = self.overflow_from.map(|from| from.max(index)).filter(|from| *from < self.end);
+        if self.overflow_from.is_none() {
+            self.overflow_count = 0;
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Backlog {
+    partitions: Vec<Partition>,
+    loaded: VecDeque<Loaded>,
+    loaded_bytes: usize,
+    /// While a client is connected, the first indexes that it may receive with QoS 0.
+    live_from: Option<Vec<u64>>,
+    /// The partition at which the next fetch starts, so that all partitions make progress.
+    next_fetched: usize,
+}
+
+impl Backlog {
+    fn partition(&mut self, partition: u32) -> &mut Partition {
+        let at = partition as usize;
+        if at >= self.partitions.len() {
+            self.partitions.resize_with(at + 1, Partition::default);
+        }
+        &mut self.partitions[at]
+    }
+
+    pub(super) fn connect(&mut self, live_from: Vec<u64>) {
+        self.live_from.get_or_insert(live_from);
+    }
+
+    pub(super) fn disconnect(&mut self) {
+        self.live_from = None;
+        self.unload();
+    }
+
+    /// Frees the loaded messages. They are read and matched again when they are needed.
+    pub(super) fn unload(&mut self) {
+        self.loaded_bytes = 0;
+        for message in std::mem::take(&mut self.loaded) {
+            if self.wants(&message) {
+                self.requeue(message.position());
+            }
+        }
+    }
+
+    pub(super) fn requeue(&mut self, (partition, index): Position) {
+        self.partition(partition).listed.insert(index);
+    }
+
+    fn wants(&self, message: &Loaded) -> bool {
+        message.envelope.qos > 0
+            || self
+                .live_from
+                .as_ref()
+                .is_some_and(|from| message.stored.index >= index_of(from, message.partition))
+    }
+
+    /// Adds a message from the tail of the log, and returns whether the backlog has changed.
+    pub(super) fn offer(&mut self, message: Loaded) -> bool {
+        let (number, index) = message.position();
+        if !self.wants(&message) || index < self.partition(number).end {
+            return false;
+        }
+        self.partition(number).end = index + 1;
+        if self.live_from.is_some()
+            && self.loaded_bytes < LOADED_BYTES_MAX
+            && self.first_unloaded().next().is_none()
+        {
+            self.load(message);
+            return true;
+        }
+        let listed: u64 = self.partitions.iter().map(|it| it.listed.len()).sum();
+        let partition = self.partition(number);
+        if listed < LISTED_MAX && partition.overflow_from.is_none() {
+            partition.listed.insert(index);
+        } else {
+            partition.overflow_from.get_or_insert(index);
+            partition.overflow_count += 1;
+        }
+        true
+    }
+
+    fn load(&mut self, message: Loaded) {
+        self.loaded_bytes += message.stored.message.size();
+        self.loaded.push_back(message);
+    }
+
+    pub(super) fn front(&self) -> Option<&Loaded> {
+        self.loaded.front()
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Loaded> {
+        let message = self.loaded.pop_front()?;
+        self.loaded_bytes -= message.stored.message.size();
+        self.partition(message.partition).sent = message.stored.index + 1;
+        if self.loaded.is_empty() {
+            self.loaded.shrink_to(4);
+        }
+        Some(message)
+    }
+
+    fn first_unloaded(&self) -> impl Iterator<Item = Position> {
+        (0..).zip(&self.partitions).filter_map(|(number, it)| Some((number, it.first_unloaded()?)))
+    }
+
+    /// Positions that include the oldest message of each partition.
+    pub(super) fn oldest(&self) -> impl Iterator<Item = Position> {
+        self.loaded.iter().map(Loaded::position).chain(self.first_unloaded())
+    }
+
+    /// Whether the next message is below these indexes. If none is loaded, whether it may be.
+    pub(super) fn continues_below(&self, indexes: &[u64]) -> bool {
+        let is_below = |(partition, index)| index < index_of(indexes, partition);
+        self.front().map_or_else(|| self.first_unloaded().any(is_below), |next| is_below(next.position()))
+    }
+
+    pub(super) fn needs_fetch(&self) -> bool {
+        self.loaded.is_empty() && self.first_unloaded().next().is_some()
+    }
+
+    /// The reads whose results [`Self::fill`] needs next.
+    pub(super) fn wanted(&self) -> Option<Vec<Wanted>> {
+        let numbers = (self.next_fetched..self.partitions.len()).chain(0..self.next_fetched);
+        let reads =
+            numbers.map(|at| (at as u32, self.partitions[at].unloaded().take(FETCH_INDEXES_MAX).collect()));
+        self.needs_fetch()
+            .then(|| reads.filter(|read: &Wanted| !read.1.is_empty()).take(FETCH_PARTITIONS_MAX).collect())
+    }
+
+    /// Loads the fetched messages that still match. Partitions are interleaved by time of arrival.
+    pub(super) fn fill(&mut self, fetched: Vec<Fetched>, matcher: impl Fn(u32, &Stored) -> Option<Envelope>) {
+        let mut merged = Vec::new();
+        for ((number, indexes), batch) in fetched {
+            self.next_fetched = number as usize + 1;
+            let partition = self.partition(number);
+            // A requeue during the read can have put other indexes first.
+            let answered = partition
+                .unloaded()
+                .zip(indexes)
+                .take_while(|(now, asked)| now == asked && *asked < batch.next);
+            let Some((last, _)) = answered.last() else { continue };
+            let mut time_ms = 0;
+            for stored in batch.messages.into_iter().take_while(|stored| stored.index <= last) {
+                let Some(envelope) = matcher(number, &stored) else { continue };
+                if !partition.listed.contains(stored.index) {
+                    partition.overflow_count = partition.overflow_count.saturating_sub(1);
+                }
+                // The clocks of brokers differ, and must not reorder a partition.
+                time_ms = stored.message.time_ms.max(time_ms);
+                merged.push((time_ms, Loaded { partition: number, stored, envelope }));
+            }
+            partition.listed.remove_range(..=last);
+            partition.skip_overflow_to(last + 1);
+        }
+        merged.retain(|(_, message)| self.wants(message));
+        merged.sort_by_key(|(time_ms, _)| *time_ms);
+        merged.into_iter().for_each(|(_, message)| self.load(message));
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.loaded.len() as u64
+            + self.partitions.iter().map(|it| it.listed.len() + it.overflow_count).sum::<u64>()
+    }
+
+    pub(super) fn sent(&self) -> Vec<u64> {
+        self.partitions.iter().map(|it| it.sent).collect()
+    }
+
+    /// The stored form, in which the `unacked` messages are pending too.
+    pub(super) fn to_row(&self, unacked: impl IntoIterator<Item = Position>) -> BacklogRow {
+        let mut bitmaps: Vec<_> = self.partitions.iter().map(|it| it.listed.clone()).collect();
+        for (partition, index) in self.loaded.iter().map(Loaded::position).chain(unacked) {
+            bitmaps[partition as usize].insert(index);
+        }
+        let rows = self.partitions.iter().zip(bitmaps).map(|(partition, bitmap)| PartitionRow {
+            deltas: bitmap
+                .iter()
+                .scan(0, |last, index| Some(index - std::mem::replace(last, index)))
+                .collect(),
+            end: partition.end,
+            overflow_from: partition.overflow_from,
+            overflow_count: partition.overflow_count,
+        });
+        BacklogRow { partitions: rows.collect() }
+    }
+
+    pub(super) fn from_row(row: BacklogRow) -> Self {
+        let partitions =
+            row.partitions.into_iter().map(|PartitionRow { deltas, end, overflow_from, overflow_count }| {
+                let indexes = deltas.into_iter().scan(0_u64, |index, delta| {
+                    *index = index.checked_add(delta)?;
+                    Some(*index)
+                });
+                Partition { listed: indexes.collect(), overflow_from, overflow_count, end, sent: 0 }
+            });
+        Self { partitions: partitions.collect(), ..Self::default() }
+    }
+
+    /// Removes the messages that were sent after the row was written.
+    pub(super) fn restore_sent(&mut self, sent: &[u64]) {
+        for (number, &sent) in (0..).zip(sent) {
+            let partition = self.partition(number);
+            (partition.sent, partition.end) = (sent, partition.end.max(sent));
+            partition.listed.remove_range(..sent);
+            partition.skip_overflow_to(sent);
+        }
+    }
+}

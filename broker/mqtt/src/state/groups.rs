@@ -1,0 +1,268 @@
+//! Shared subscriptions. A group has one backlog, in the shard of its name; its members' sessions are in any shard.
+//!
+//! A connected member is a consumer. Messages go round-robin to the consumers that have room, and return to the
+//! backlog if their consumer leaves without acknowledging them. The group ends with its last member.
+
+use super::backlog::{Backlog, Fetched, Loaded, Position, Wanted};
+use super::rows::{self, Changes, GroupRow, Member, index_of};
+use super::session::Signal;
+use super::trie::Trie;
+use crate::log::Stored;
+use crate::names::matches;
+use crate::packet::encode::Envelope;
+use crate::packet::split_shared;
+use crate::reason::Reason;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+const MEMBERS_MAX: usize = 1000;
+/// The most unacknowledged messages of a consumer.
+const WINDOW_MAX: usize = 32;
+/// A consumer with this many unacknowledged bytes gets no further message.
+const WINDOW_BYTES: usize = 1 << 20;
+
+struct Consumer {
+    member: Member,
+    signal: Arc<Signal>,
+    window: usize,
+    /// The size and QoS of each assigned message.
+    unacked: BTreeMap<Position, (usize, u8)>,
+    unacked_bytes: usize,
+    unsent: Vec<(u32, Arc<Stored>)>,
+}
+
+#[derive(Default)]
+pub(crate) struct Group {
+    name: String,
+    from: Vec<u64>,
+    members: BTreeSet<Member>,
+    consumers: Vec<Consumer>,
+    next_consumer: usize,
+    pub(super) backlog: Backlog,
+    is_dirty: bool,
+}
+
+fn filter_of(name: &str) -> &str {
+    split_shared(name).map_or(name, |(_, filter)| filter)
+}
+
+fn envelope_of(stored: &Stored) -> Envelope {
+    Envelope { qos: stored.message.qos, ..Envelope::default() }
+}
+
+impl Group {
+    fn find(&self, signal: &Arc<Signal>) -> Option<usize> {
+        self.consumers.iter().position(|consumer| Arc::ptr_eq(&consumer.signal, signal))
+    }
+
+    fn dispatch(&mut self) {
+        self.is_dirty = true;
+        let count = self.consumers.len();
+        let has_room = |it: &Consumer| it.unacked.len() < it.window && it.unacked_bytes < WINDOW_BYTES;
+        while let Some(at) = (0..count)
+            .map(|step| (self.next_consumer + step) % count)
+            .find(|at| has_room(&self.consumers[*at]))
+            && let Some(message) = self.backlog.pop()
+        {
+            let (consumer, size) = (&mut self.consumers[at], message.stored.message.size());
+            consumer.unacked.insert(message.position(), (size, message.envelope.qos));
+            consumer.unacked_bytes += size;
+            consumer.unsent.push((message.partition, message.stored));
+            consumer.signal.work.notify_one();
+            self.next_consumer = at + 1;
+        }
+        if let Some(first) = self.consumers.first().filter(|_| self.backlog.needs_fetch()) {
+            first.signal.work.notify_one();
+        }
+    }
+
+    /// The messages to send to a consumer, with their partitions. The first consumer also reads for the group.
+    pub(crate) fn take(
+        &mut self,
+        signal: &Arc<Signal>,
+    ) -> Option<(Vec<(u32, Arc<Stored>)>, Option<Vec<Wanted>>)> {
+        let at = self.find(signal)?;
+        Some((
+            std::mem::take(&mut self.consumers[at].unsent),
+            if at == 0 { self.backlog.wanted() } else { None },
+        ))
+    }
+
+    pub(crate) fn fill(&mut self, signal: &Arc<Signal>, fetched: Vec<Fetched>) {
+        if self.find(signal).is_some() {
+            let filter = filter_of(&self.name);
+            self.backlog.fill(fetched, |_, stored| {
+                matches(filter, &stored.message.topic).then(|| envelope_of(stored))
+            });
+            self.dispatch();
+        }
+    }
+
+    pub(crate) fn acknowledge(&mut self, signal: &Arc<Signal>, positions: &[Position]) {
+        let Some(consumer) = self.find(signal).map(|at| &mut self.consumers[at]) else { return };
+        for position in positions {
+            consumer.unacked_bytes -= consumer.unacked.remove(position).map_or(0, |(size, _)| size);
+        }
+        self.dispatch();
+    }
+
+    pub(crate) fn disconnect(&mut self, signal: &Arc<Signal>) {
+        let Some(consumer) = self.find(signal).map(|at| self.consumers.remove(at)) else { return };
+        consumer.signal.work.notify_one();
+        for (position, _) in consumer.unacked.into_iter().filter(|(_, (_, qos))| *qos > 0) {
+            // The loaded messages are newer, so they must wait for this one.
+            self.backlog.unload();
+            self.backlog.requeue(position);
+        }
+        if self.consumers.is_empty() {
+            self.backlog.disconnect();
+        }
+        self.dispatch();
+    }
+
+    /// Whether a new member depends on the absent ones: the group may have ended, or may have no room.
+    pub(crate) fn needs_member_check(&self) -> bool {
+        self.consumers.is_empty() || self.members.len() >= MEMBERS_MAX
+    }
+
+    /// The members that are not connected. Their subscriptions may have ended.
+    pub(crate) fn absent_members(&self) -> Vec<Member> {
+        let connected: BTreeSet<_> = self.consumers.iter().map(|consumer| &consumer.member).collect();
+        self.members.iter().filter(|member| !connected.contains(member)).cloned().collect()
+    }
+
+    fn unacked(&self) -> impl Iterator<Item = Position> {
+        self.consumers.iter().flat_map(|consumer| consumer.unacked.keys().copied())
+    }
+
+    fn save(&self, changes: &mut Changes) {
+        changes.put(
+            rows::GROUP,
+            &self.name,
+            &GroupRow { from: self.from.clone(), members: self.members.iter().cloned().collect() },
+        );
+    }
+
+    /// Adds a consumer, which replaces an earlier consumer of the same member.
+    pub(super) fn join(
+        &mut self,
+        member: &Member,
+        receive_max: u16,
+        changes: &mut Changes,
+    ) -> Result<Arc<Signal>, Reason> {
+        Reason::QuotaExceeded.unless(self.members.len() < MEMBERS_MAX || self.members.contains(member))?;
+        self.members.insert(member.clone());
+        self.save(changes);
+        let earlier = self.consumers.iter().find(|it| it.member == *member).map(|it| it.signal.clone());
+        let (signal, window) = (Arc::<Signal>::default(), WINDOW_MAX.min(receive_max.into()));
+        self.consumers.push(Consumer {
+            member: member.clone(),
+            signal: signal.clone(),
+            window,
+            unacked: BTreeMap::new(),
+            unacked_bytes: 0,
+            unsent: Vec::new(),
+        });
+        match earlier {
+            Some(earlier) => self.disconnect(&earlier),
+            None => self.dispatch(),
+        }
+        Ok(signal)
+    }
+}
+
+/// The groups of a shard, by their full filter.
+#[derive(Default)]
+pub(crate) struct Groups {
+    by_key: HashMap<u64, Group>,
+    keys: HashMap<String, u64>,
+    last_key: u64,
+    trie: Trie<()>,
+}
+
+impl Groups {
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.keys.keys().cloned().collect()
+    }
+
+    pub(crate) fn named(&mut self, name: &str) -> Option<&mut Group> {
+        self.by_key.get_mut(self.keys.get(name)?)
+    }
+
+    pub(super) fn get_or_insert(&mut self, name: &str, row: GroupRow) -> &mut Group {
+        let key = *self.keys.entry(name.to_owned()).or_insert_with(|| {
+            self.last_key += 1;
+            self.trie.insert(filter_of(name), self.last_key, ());
+            self.last_key
+        });
+        self.by_key.entry(key).or_insert_with(|| Group {
+            name: name.to_owned(),
+            from: row.from,
+            members: row.members.into_iter().collect(),
+            ..Group::default()
+        })
+    }
+
+    /// Removes members whose subscriptions have ended.
+    pub(crate) fn remove_members(&mut self, name: &str, ended: &[Member], changes: &mut Changes) {
+        let Some(group) = self.named(name).filter(|_| !ended.is_empty()) else { return };
+        for member in group.absent_members().iter().filter(|member| ended.contains(member)) {
+            group.members.remove(member);
+        }
+        if !group.members.is_empty() {
+            group.save(changes);
+        } else if let Some(key) = self.keys.remove(name) {
+            self.by_key.remove(&key);
+            self.trie.remove(filter_of(name), key);
+            changes.delete(rows::GROUP, name);
+            changes.delete(rows::GROUP_BACKLOG, name);
+        }
+    }
+
+    pub(super) fn offer(&mut self, partition: u32, messages: &[Arc<Stored>]) {
+        if self.is_empty() {
+            return;
+        }
+        let mut found = Vec::new();
+        for stored in messages {
+            self.trie.find(&stored.message.topic, &mut found);
+            for (key, ()) in &found {
+                if let Some(group) = self.by_key.get_mut(key)
+                    && stored.index >= index_of(&group.from, partition)
+                    && group.backlog.offer(Loaded {
+                        partition,
+                        stored: stored.clone(),
+                        envelope: envelope_of(stored),
+                    })
+                {
+                    group.dispatch();
+                }
+            }
+        }
+    }
+
+    pub(super) fn oldest(&self) -> impl Iterator<Item = Position> {
+        self.by_key.values().flat_map(|group| group.backlog.oldest().chain(group.unacked()))
+    }
+
+    pub(super) fn save_backlogs(&mut self, changes: &mut Changes) {
+        for group in self.by_key.values_mut().filter(|group| group.is_dirty) {
+            group.is_dirty = false;
+            changes.put(rows::GROUP_BACKLOG, &group.name, &group.backlog.to_row(group.unacked()));
+        }
+    }
+
+    /// Forgets all indexes, because the log has started again from 0. The consumers must join again.
+    pub(super) fn restart(&mut self, changes: &mut Changes) {
+        for group in self.by_key.values_mut() {
+            group.consumers.drain(..).for_each(|consumer| consumer.signal.work.notify_one());
+            (group.from, group.backlog) = (Vec::new(), Backlog::default());
+            group.save(changes);
+            changes.delete(rows::GROUP_BACKLOG, &group.name);
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! The sessions, shared subscriptions and wills of one shard, as a state machine without I/O.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `shard`, `progress` | the whole state; matching, checkpoints and recovery |
+//! | `sessions`, `session` | the sessions by client id; one session |
+//! | `subscriptions`, `trie` | the filters of a session and of the shard |
+//! | `backlog`, `retained` | messages that wait to be sent |
+//! | `inbound`, `outbound` | packet ids in use, in each direction |
+//! | `groups` | shared subscriptions |
+//! | `wills` | will messages |
+//! | `rows` | the stored format |
+
+mod backlog;
+mod groups;
+mod inbound;
+mod outbound;
+mod progress;
+mod retained;
+mod rows;
+mod session;
+mod sessions;
+mod shard;
+mod subscriptions;
+#[cfg(test)]
+mod tests;
+mod trie;
+mod wills;
+
+pub(crate) use backlog::{Fetched, Position, Wanted};
+pub(crate) use inbound::Admission;
+pub(crate) use rows::{Flight, Member, Subscription, Will};
+pub(crate) use session::{Need, Session, Signal};
+pub(crate) use sessions::Handle;
+pub(crate) use shard::{Client, ShardState};
+pub(crate) use subscriptions::envelope;

@@ -1,0 +1,132 @@
+//! A shard's progress through the log: matching, checkpoints and recovery.
+//!
+//! A checkpoint writes flows, then backlogs, then the positions. A crash may keep any prefix of these rows. The
+//! next owner matches again from the stored positions, and each backlog ignores the messages that it has seen.
+
+use super::backlog::Backlog;
+use super::rows::{self, ProgressRow, SessionRow, Will, decode};
+use super::shard::ShardState;
+use crate::log::Stored;
+use crate::reason::Reason;
+use geminga_broker_core::table::Rows;
+use std::sync::Arc;
+
+impl ShardState {
+    /// Rebuilds the state. Clients that were connected count as disconnected from now. `None` if a row is corrupt.
+    pub(crate) fn recover(rows: &Rows, now_ms: u64) -> Option<Self> {
+        let mut state = Self::default();
+        for (key, value) in rows {
+            let (letter, name) = key.split_first()?;
+            state.restore(*letter, str::from_utf8(name).ok()?, value, now_ms)?;
+        }
+        state.saved_progress = state.progress.clone();
+        Some(state)
+    }
+
+    fn restore(&mut self, letter: u8, name: &str, value: &[u8], now_ms: u64) -> Option<()> {
+        match (letter, self.sessions.named(name), self.groups.named(name)) {
+            (rows::PROGRESS, ..) => self.progress = decode(value)?,
+            (rows::GROUP, ..) => _ = self.groups.get_or_insert(name, decode(value)?),
+            (rows::SESSION, ..) => {
+                let mut row: SessionRow = decode(value)?;
+                if row.disconnected_ms.is_none() {
+                    row.disconnected_ms = Some(now_ms);
+                    self.changes.put(letter, name, &row);
+                }
+                self.sessions.insert(name, row, true);
+            }
+            (rows::WILL, ..) => {
+                let will: Will = decode(value)?;
+                let expiry_secs =
+                    self.sessions.named(&will.client_id).map_or(0, |session| session.expiry_secs);
+                self.wills.restore(will, expiry_secs, now_ms, &mut self.changes);
+            }
+            (rows::BACKLOG, Some(session), _) => {
+                (session.backlog, session.has_backlog_row) = (Backlog::from_row(decode(value)?), true)
+            }
+            (rows::FLOWS, Some(session), _) => session.restore_flows(decode(value)?),
+            (rows::GROUP_BACKLOG, _, Some(group)) => group.backlog = Backlog::from_row(decode(value)?),
+            (rows::BACKLOG | rows::FLOWS | rows::GROUP_BACKLOG, ..) => self.changes.delete(letter, name),
+            _ => return None,
+        }
+        Some(())
+    }
+
+    pub(crate) fn uses_log(&self) -> bool {
+        !self.groups.is_empty() || self.sessions.uses_log()
+    }
+
+    /// Whether the shard may have a hold on the log.
+    pub(crate) fn is_bound(&self) -> bool {
+        !self.progress.positions.is_empty()
+    }
+
+    /// Records the log, before the shard takes a hold on it. The indexes of any other log are forgotten.
+    pub(crate) fn bind(&mut self, log_id: u64, partitions: u32, now_ms: u64) {
+        if self.progress.log_id != log_id {
+            self.disconnect_readers(now_ms);
+            self.sessions.restart(&mut self.changes);
+            self.groups.restart(&mut self.changes);
+            (self.progress, self.replay_end) = (ProgressRow { log_id, positions: Vec::new() }, Vec::new());
+        }
+        self.progress.positions.resize(partitions as usize, 0);
+        self.checkpoint();
+    }
+
+    /// Records that the shard has released its holds.
+    pub(crate) fn unbind(&mut self) {
+        self.progress.positions.clear();
+        self.checkpoint();
+    }
+
+    /// Disconnects the clients that read the log, because it was deleted.
+    pub(crate) fn disconnect_readers(&mut self, now_ms: u64) {
+        let readers: Vec<_> =
+            self.sessions.by_key.iter().filter(|it| it.1.uses_log()).map(|it| *it.0).collect();
+        readers.into_iter().for_each(|key| self.detach(key, Reason::AdministrativeAction, now_ms));
+    }
+
+    /// Returns the indexes from which the log must be passed to [`Self::offer`].
+    pub(crate) fn start_matching(&mut self, ends: Vec<u64>) -> Vec<u64> {
+        if !self.uses_log() {
+            self.progress.positions.clone_from(&ends);
+            self.checkpoint();
+        }
+        self.replay_end = ends;
+        self.progress.positions.clone()
+    }
+
+    /// Matches a partition's messages below `next`.
+    pub(crate) fn offer(&mut self, partition: u32, messages: &[Arc<Stored>], next: u64) {
+        self.sessions.offer(partition, messages);
+        self.groups.offer(partition, messages);
+        self.progress.positions[partition as usize] = next;
+    }
+
+    /// Writes the acknowledgements since the last call.
+    pub(crate) fn flush(&mut self) {
+        for key in std::mem::take(&mut self.sessions.dirty) {
+            self.sessions.by_key[&key].save_flows(&mut self.changes);
+        }
+        self.groups.save_backlogs(&mut self.changes);
+    }
+
+    /// Writes everything that has changed. Once that is durable, the log is needed only from the returned indexes.
+    pub(crate) fn checkpoint(&mut self) -> Vec<u64> {
+        self.flush();
+        self.sessions.by_key.values_mut().for_each(|session| session.save_backlog(&mut self.changes));
+        if self.progress != self.saved_progress {
+            self.saved_progress = self.progress.clone();
+            self.changes.put(rows::PROGRESS, "", &self.progress);
+        }
+        let mut needed = self.progress.positions.clone();
+        let sessions =
+            self.sessions.by_key.values().flat_map(|it| it.backlog.oldest().chain(it.outbound.positions()));
+        for (partition, index) in sessions.chain(self.groups.oldest()) {
+            if let Some(lowest) = needed.get_mut(partition as usize) {
+                *lowest = index.min(*lowest);
+            }
+        }
+        needed
+    }
+}

@@ -1,0 +1,72 @@
+//! Pages through the retained messages of a session's new subscriptions, one subscription at a time.
+
+use super::rows::{Scan, index_of};
+use crate::log::{RetainedPage, Stored};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+#[derive(Default)]
+pub(crate) struct Scans {
+    pub(super) queue: VecDeque<Scan>,
+    /// The unsent messages of the first scan's current page.
+    page: VecDeque<Arc<Stored>>,
+    /// Where the next page starts; `None` at the end of the partition.
+    resume: Option<String>,
+}
+
+/// The first partition from `start` on that can have messages.
+fn next_partition(below: &[u64], start: u32) -> Option<u32> {
+    (start..below.len() as u32).find(|partition| index_of(below, *partition) > 0)
+}
+
+impl Scans {
+    pub(super) fn start(&mut self, filter: &str, below: Vec<u64>) {
+        self.cancel(filter);
+        if let Some(partition) = next_partition(&below, 0) {
+            self.queue.push_back(Scan { filter: filter.to_owned(), below, partition, after: None });
+        }
+    }
+
+    pub(super) fn cancel(&mut self, filter: &str) {
+        if self.queue.front().is_some_and(|scan| scan.filter == filter) {
+            self.unload();
+        }
+        self.queue.retain(|scan| scan.filter != filter);
+    }
+
+    pub(super) fn unload(&mut self) {
+        self.page = VecDeque::new();
+    }
+
+    /// Takes the page that was read for `scan`, unless that scan was cancelled meanwhile.
+    pub(crate) fn fill(&mut self, scan: &Scan, page: RetainedPage) {
+        if self.queue.front() == Some(scan) {
+            let below = index_of(&scan.below, scan.partition);
+            self.page = page.messages.into_iter().filter(|stored| stored.index < below).collect();
+            self.resume = page.resume.map(|name| name.to_string());
+            if self.page.is_empty() {
+                self.advance();
+            }
+        }
+    }
+
+    pub(super) fn front(&self) -> Option<&Arc<Stored>> {
+        self.page.front()
+    }
+
+    /// Moves past the current message, and past the page if that was its last.
+    pub(super) fn advance(&mut self) {
+        let Some(scan) = self.queue.front_mut() else { return };
+        scan.after = self.page.pop_front().map(|stored| stored.message.topic.to_string());
+        if !self.page.is_empty() {
+            return;
+        }
+        (scan.after, self.page) = (self.resume.take(), VecDeque::new());
+        if scan.after.is_none() {
+            match next_partition(&scan.below, scan.partition + 1) {
+                Some(partition) => scan.partition = partition,
+                None => drop(self.queue.pop_front()),
+            }
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! A shard whose writes become durable only on request, and whose log is trimmed as early as the shard allows.
+
+use crate::log::{Batch, Stored};
+use crate::message::Message;
+use crate::packet::Connect;
+use crate::state::{Client, Fetched, Handle, ShardState, Subscription, Wanted};
+use geminga_broker_core::table::Rows;
+use std::sync::Arc;
+
+#[derive(Default)]
+pub(super) struct World {
+    pub(super) state: ShardState,
+    pub(super) rows: Rows,
+    pub(super) log: [Vec<Arc<Stored>>; 2],
+    held: Vec<u64>,
+    pub(super) now_ms: u64,
+}
+
+impl World {
+    pub(super) fn new() -> Self {
+        let mut world = Self { now_ms: 1000, held: vec![0, 0], ..Self::default() };
+        world.crash(0);
+        world
+    }
+
+    pub(super) fn ends(&self) -> Vec<u64> {
+        self.log.iter().map(|it| it.len() as u64).collect()
+    }
+
+    pub(super) fn sync(&mut self) {
+        for (key, value) in self.state.changes.0.drain(..) {
+            match value {
+                Some(value) => self.rows.insert(key, value),
+                None => self.rows.remove(&key),
+            };
+        }
+    }
+
+    /// Waits for storage only if the change writes a row, as a connection does.
+    pub(super) fn commit<T>(&mut self, change: impl FnOnce(&mut ShardState) -> T) -> T {
+        let before = self.state.changes.0.len();
+        let result = change(&mut self.state);
+        if self.state.changes.0.len() > before {
+            self.sync();
+        }
+        result
+    }
+
+    pub(super) fn checkpoint(&mut self) {
+        self.held = self.state.checkpoint();
+        self.sync();
+    }
+
+    /// Recovers with only the first `kept` of the queued changes.
+    pub(super) fn crash(&mut self, kept: usize) {
+        self.state.changes.0.truncate(kept);
+        self.sync();
+        self.state = ShardState::recover(&self.rows, self.now_ms).unwrap();
+        self.state.bind(7, 2, self.now_ms);
+        self.sync();
+        self.state.start_matching(self.ends());
+    }
+
+    pub(super) fn connect_as(&mut self, client: Client, expiry_secs: u32) -> (Handle, bool) {
+        let (connect, now_ms) = (
+            Connect { client_id: "c".into(), expiry_secs, receive_max: 5, ..Connect::default() },
+            self.now_ms,
+        );
+        self.commit(|state| state.connect(&connect, client, now_ms)).unwrap()
+    }
+
+    pub(super) fn connect(&mut self) -> Handle {
+        self.connect_as(Client::default(), 60).0
+    }
+
+    pub(super) fn subscribe(&mut self, handle: &Handle) {
+        let subscription =
+            Subscription { filter: "a/#".into(), qos: 2, from: self.ends(), ..Subscription::default() };
+        self.state.subscribe(handle, subscription, true).unwrap();
+        self.commit(|state| state.save_session(handle)).unwrap();
+    }
+
+    pub(super) fn append(&mut self, partition: usize, topic: &str, qos: u8) {
+        let message =
+            Message { topic: topic.into(), qos, payload: vec![partition as u8].into(), ..Message::default() };
+        self.log[partition].push(Arc::new(Stored { index: self.log[partition].len() as u64, message }));
+    }
+
+    pub(super) fn tail(&mut self, partition: usize, count: usize) {
+        let from = self.state.progress.positions[partition];
+        let next = self.ends()[partition].min(from + count as u64);
+        let messages: Vec<_> = (from..next).map(|index| self.read(partition as u32, index)).collect();
+        self.state.offer(partition as u32, &messages, next);
+    }
+
+    pub(super) fn read(&self, partition: u32, index: u64) -> Arc<Stored> {
+        assert!(index >= self.held[partition as usize], "message {index} was trimmed");
+        self.log[partition as usize][index as usize].clone()
+    }
+
+    pub(super) fn fetch(&self, wanted: Vec<Wanted>) -> Vec<Fetched> {
+        let answer = |read: Wanted| {
+            let messages: Vec<_> = read.1.iter().take(100).map(|index| self.read(read.0, *index)).collect();
+            (read, Batch { next: messages.last().unwrap().index + 1, messages })
+        };
+        wanted.into_iter().map(answer).collect()
+    }
+}

@@ -1,0 +1,5 @@
+//! Tests of the state machine, with a log and a table in memory.
+
+mod harness;
+mod life_cycle;
+mod simulation;

@@ -1,0 +1,122 @@
+//! Will messages, from CONNECT until they are cancelled or published.
+
+use super::rows::{self, Changes, Will};
+use std::collections::{BTreeSet, HashMap};
+
+/// The time that a client has to reconnect after its shard has moved, before its will is published.
+const RECOVERY_GRACE_MS: u64 = 5000;
+
+struct Armed {
+    will: Will,
+    /// Whether its connection ended because the shard moved.
+    is_recovered: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Wills {
+    /// The wills that can still be cancelled, by client id.
+    armed: HashMap<String, Armed>,
+    /// The due times and client ids of those whose client is disconnected.
+    timers: BTreeSet<(u64, String)>,
+    /// The client ids and will ids of those that are being published.
+    publishing: BTreeSet<(String, u64)>,
+    /// Wills for the driver to publish, once the changes so far are durable.
+    pub(crate) due: Vec<Will>,
+}
+
+fn save(will: &Will, changes: &mut Changes) {
+    changes.put(rows::WILL, &will.id.to_string(), will);
+}
+
+impl Wills {
+    fn insert(&mut self, will: Will, is_recovered: bool) {
+        self.timers.extend(will.due_ms.map(|at_ms| (at_ms, will.client_id.clone())));
+        self.armed.insert(will.client_id.clone(), Armed { will, is_recovered });
+    }
+
+    fn remove(&mut self, client_id: &str) -> Option<Will> {
+        let will = self.armed.remove(client_id)?.will;
+        if let Some(at_ms) = will.due_ms {
+            self.timers.remove(&(at_ms, client_id.to_owned()));
+        }
+        Some(will)
+    }
+
+    pub(super) fn arm(&mut self, will: Will, changes: &mut Changes) {
+        save(&will, changes);
+        self.insert(will, false);
+    }
+
+    /// `expiry_secs` is that of the client's session.
+    pub(super) fn restore(&mut self, mut will: Will, expiry_secs: u32, now_ms: u64, changes: &mut Changes) {
+        match will.due_ms {
+            Some(0) => self.publish(will, changes),
+            Some(_) => self.insert(will, false),
+            None => {
+                will.due_ms =
+                    Some(now_ms + RECOVERY_GRACE_MS.max(u64::from(will.delay_secs.min(expiry_secs)) * 1000));
+                save(&will, changes);
+                self.insert(will, true);
+            }
+        }
+    }
+
+    pub(super) fn cancel(&mut self, client_id: &str, changes: &mut Changes) {
+        if let Some(will) = self.remove(client_id) {
+            changes.delete(rows::WILL, &will.id.to_string());
+        }
+    }
+
+    /// Starts the will's delay, which ends with the session at the latest.
+    pub(super) fn disconnect(
+        &mut self,
+        client_id: &str,
+        expiry_secs: u32,
+        now_ms: u64,
+        changes: &mut Changes,
+    ) {
+        let Some(will) = self.remove(client_id) else { return };
+        match will.delay_secs.min(expiry_secs) {
+            0 => self.publish(will, changes),
+            secs => self.arm(Will { due_ms: Some(now_ms + u64::from(secs) * 1000), ..will }, changes),
+        }
+    }
+
+    /// Decides about the will of an earlier connection with the same client id.
+    pub(super) fn reconnect(&mut self, client_id: &str, role: &str, is_resumed: bool, changes: &mut Changes) {
+        if is_resumed || self.armed.get(client_id).is_some_and(|it| it.is_recovered && it.will.role == role) {
+            self.cancel(client_id, changes);
+        } else {
+            self.fire(client_id, changes);
+        }
+    }
+
+    pub(super) fn fire(&mut self, client_id: &str, changes: &mut Changes) {
+        if let Some(will) = self.remove(client_id) {
+            self.publish(will, changes);
+        }
+    }
+
+    pub(super) fn fire_due(&mut self, now_ms: u64, changes: &mut Changes) {
+        while let Some((_, client_id)) = self.timers.first().filter(|(at_ms, _)| *at_ms <= now_ms).cloned() {
+            self.fire(&client_id, changes);
+        }
+    }
+
+    fn publish(&mut self, mut will: Will, changes: &mut Changes) {
+        will.due_ms = Some(0);
+        save(&will, changes);
+        self.publishing.insert((will.client_id.clone(), will.id));
+        self.due.push(will);
+    }
+
+    pub(crate) fn is_publishing(&self, client_id: &str) -> bool {
+        self.publishing.range((client_id.to_owned(), 0)..).next().is_some_and(|(next, _)| next == client_id)
+    }
+
+    /// Deletes a will that was published or refused.
+    pub(crate) fn finish(&mut self, will: Will, changes: &mut Changes) {
+        changes.delete(rows::WILL, &will.id.to_string());
+        self.publishing.remove(&(will.client_id, will.id));
+    }
+}
