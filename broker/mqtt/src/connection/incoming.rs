@@ -96,7 +96,7 @@ async fn handle_flows(cx: &Context, flows: Vec<Flow>, confirms: &Confirms) -> Re
         cx.handle.signal.closed.get().map_or(Ok(()), |reason| Err(*reason))?;
         let confirm = match step? {
             Step::Append(publish, message, once) => {
-                Confirm::Appending(publish, cx.log.append(&message, once).await)
+                Confirm::Appending(publish, cx.log.append(&cx.shard.shard, &message, once).await)
             }
             Step::Confirm(confirm) => confirm,
             Step::Release(id, reason) => {

@@ -109,11 +109,17 @@ impl Log {
 
     /// Waits for room, then queues a message. Messages of one topic name are stored in the order in which they were
     /// queued. Each call stores its message once; all calls with the same `once` together store one.
-    pub(crate) async fn append(&self, message: &Message, once: Option<Once>) -> Receipt {
-        self.try_append(message, once).await.unwrap_or_else(Receipt::failed)
+    /// If the publisher's `shard` ends first, the message may or may not be stored.
+    pub(crate) async fn append(&self, shard: &Arc<Shard>, message: &Message, once: Option<Once>) -> Receipt {
+        self.try_append(shard, message, once).await.unwrap_or_else(Receipt::failed)
     }
 
-    async fn try_append(&self, message: &Message, once: Option<Once>) -> Result<Receipt, LogError> {
+    async fn try_append(
+        &self,
+        shard: &Arc<Shard>,
+        message: &Message,
+        once: Option<Once>,
+    ) -> Result<Receipt, LogError> {
         let is_copied = |rule: &&Rule| matches(&rule.filter, &message.topic);
         let targets: Vec<_> =
             self.copies.read().rules.iter().filter(is_copied).map(|it| it.topic.clone()).collect();
@@ -121,8 +127,9 @@ impl Log {
         for target in targets {
             copies.push(Box::pin(self.reserve_copy(target, message)).await?);
         }
-        let original = self.topic.writer(message).reserve(EntryBuilder::of(message)).await?.append(once);
-        Ok(Receipt { original, copies: copies.into_iter().map(|copy| copy.append(once)).collect() })
+        let original =
+            self.topic.writer(message).reserve(EntryBuilder::of(message)).await?.append(shard, once);
+        Ok(Receipt { original, copies: copies.into_iter().map(|copy| copy.append(shard, once)).collect() })
     }
 
     async fn reserve_copy(&self, target: TopicName, message: &Message) -> Result<Reserved, LogError> {

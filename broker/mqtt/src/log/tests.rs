@@ -4,14 +4,26 @@ use super::*;
 use crate::format::MqttFormat;
 use crate::message::Message;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use geminga_broker_core::format::EntryFormats;
+use geminga_broker_core::table::{Coordinator, Shard, ShardId, StateTable, Table};
 use geminga_broker_core::testing::{TestCluster, TestCore, topic};
+use geminga_broker_core::topic::snapshot::Snapshot;
 use geminga_broker_core::topic::{AdminRequest, TopicHandle};
-use geminga_broker_core::{Config, Core, Plugins};
-use geminga_common::names::NamespaceName;
+use geminga_broker_core::{Config, Core, Plugins, TopicError};
+use geminga_common::names::{NamespaceName, TopicName};
 use std::sync::Arc;
 
+struct Sessions(Arc<Shard>);
+
+impl Coordinator for Sessions {
+    fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
+        Box::pin(async { Ok(request) })
+    }
+}
+
 struct Fixture {
+    shard: Arc<Shard>,
     _cluster: TestCluster,
     broker: TestCore,
     logs: Arc<MessageLogs>,
@@ -29,7 +41,11 @@ impl Fixture {
         let logs = MessageLogs::start(&broker.core);
         let log = logs.open(&NamespaceName::public_default()).await.unwrap();
         assert_eq!(log.end(0).await, Ok(0));
-        Self { _cluster: cluster, broker, logs, log }
+        let table =
+            StateTable::register(&broker.core, Table::MqttSessions, |shard, _| Ok(Arc::new(Sessions(shard))));
+        let id = ShardId::of(&NamespaceName::public_default(), Table::MqttSessions, "client");
+        let shard = table.local(&id).await.unwrap().0.clone();
+        Self { shard, _cluster: cluster, broker, logs, log }
     }
 
     fn message(&self, name: &str, payload: impl Into<Bytes>) -> Message {
@@ -66,7 +82,7 @@ async fn appends_are_stored_once_and_in_order_across_crashes() {
     let sent: Vec<_> = (0..1000).map(|n| n.to_string()).collect();
     for (round, payloads) in sent.chunks(50).enumerate() {
         for payload in payloads {
-            receipts.push(it.log.append(&it.message("a", payload.clone()), None).await);
+            receipts.push(it.log.append(&it.shard, &it.message("a", payload.clone()), None).await);
         }
         // Each round is interrupted at a later point.
         for _ in 0..round {
@@ -88,7 +104,11 @@ async fn sequences_and_retained_messages_survive_crashes() {
         [(2, "a", "old"), (1, "a", "new"), (3, "b", "b"), (4, "b", ""), (2, "a", "old")]
     {
         let message = Message { retain: true, ..it.message(name, payload) };
-        it.log.append(&message, Some(Once { producer: 7, sequence, settled: 0 })).await.await.unwrap();
+        it.log
+            .append(&it.shard, &message, Some(Once { producer: 7, sequence, settled: 0 }))
+            .await
+            .await
+            .unwrap();
         it.partition().await.abandon().await;
     }
     assert_eq!(it.read_all().await, ["old", "new", "b", ""]);
@@ -99,12 +119,15 @@ async fn sequences_and_retained_messages_survive_crashes() {
 async fn neither_a_refused_message_nor_an_unreadable_entry_stops_the_log() {
     let it = Fixture::start().await;
     let huge = it.message("a", vec![0; 2 * it.broker.core.config().max_message()]);
-    assert_eq!(it.log.append(&huge, None).await.await, Err(LogError::TooLarge));
+    assert_eq!(it.log.append(&it.shard, &huge, None).await.await, Err(LogError::TooLarge));
     it.broker.publish(&topic("mqtt-partition-0"), vec!["no known format".into()]).await;
-    it.log.append(&it.message("a", "1"), None).await.await.unwrap();
+    it.log.append(&it.shard, &it.message("a", "1"), None).await.await.unwrap();
     assert_eq!(it.read_all().await, ["1"]);
     it.partition().await.admin(AdminRequest::Terminate).await.unwrap();
-    assert!(matches!(it.log.append(&it.message("a", "2"), None).await.await, Err(LogError::Refused(_))));
+    assert!(matches!(
+        it.log.append(&it.shard, &it.message("a", "2"), None).await.await,
+        Err(LogError::Refused(_))
+    ));
 }
 
 #[tokio::test]
@@ -131,12 +154,11 @@ async fn a_rule_copies_matching_messages() {
         .set_policies(|it| it.properties = rules.map(|(key, value)| (key.into(), value.into())).into())
         .await;
     for name in ["a/alarm", "a/other"] {
-        it.reopen().await.append(&it.message(name, name), None).await.await.unwrap();
+        it.reopen().await.append(&it.shard, &it.message(name, name), None).await.await.unwrap();
     }
     assert_eq!(it.read_all().await, ["a/alarm", "a/other"]);
     let mut copies = Vec::new();
-    let count = |name: &geminga_common::names::TopicName,
-                 stats: geminga_broker_core::topic::snapshot::Snapshot| {
+    let count = |name: &TopicName, stats: Snapshot| {
         copies.push((name.base_local().to_owned(), stats.publishing.messages_in));
     };
     it.broker.admin.snapshot_all(count).await;

@@ -17,7 +17,7 @@ pub(crate) enum LogError {
     /// The log must be opened again.
     #[error("the topic or its namespace does not exist")]
     Deleted,
-    /// An open log retries by itself, and returns this only when the broker stops.
+    /// An open log retries by itself, and returns this only when the broker stops or an append's shard has ended.
     #[error("the topic is not available; try again")]
     Unavailable,
     #[error("the message exceeds the size limit")]

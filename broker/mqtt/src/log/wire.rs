@@ -2,7 +2,7 @@
 //!
 //! | Stream | Frame to the owner | Frame from the owner |
 //! |---|---|---|
-//! | appends, pipelined | a number (8 bytes), the entry | the number, then a `LogError` in JSON if it was refused |
+//! | appends, pipelined | an [`Append`] | its number, then a `LogError` in JSON if it was refused |
 //! | requests, one at a time | a [`Request`] in JSON | a [`Response`] in Protocol Buffers |
 //!
 //! The owner closes the stream after an error that calls for a retry.
@@ -89,13 +89,27 @@ pub(super) fn to_json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("plain data is serializable")
 }
 
-pub(super) fn put_append(out: &mut BytesMut, number: u64, entry: &[u8]) {
-    out.put_u64(number);
-    out.put_slice(entry);
+/// One entry of a writer. Its frame has the fields in this order, big endian.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Append {
+    pub(super) number: u64,
+    /// The shard of the publisher's session, and the epoch of that shard's owner.
+    pub(super) shard: (u32, u64),
+    pub(super) entry: Bytes,
 }
 
-pub(super) fn parse_append(mut frame: Bytes) -> Option<(u64, Bytes)> {
-    Some((frame.try_get_u64().ok()?, frame))
+impl Append {
+    pub(super) fn put(&self, out: &mut BytesMut) {
+        out.put_u64(self.number);
+        out.put_u32(self.shard.0);
+        out.put_u64(self.shard.1);
+        out.put_slice(&self.entry);
+    }
+
+    pub(super) fn parse(mut frame: Bytes) -> Option<Self> {
+        let number = frame.try_get_u64().ok()?;
+        Some(Self { number, shard: (frame.try_get_u32().ok()?, frame.try_get_u64().ok()?), entry: frame })
+    }
 }
 
 pub(super) fn put_outcome(out: &mut BytesMut, number: u64, outcome: &Outcome) {
@@ -108,4 +122,23 @@ pub(super) fn put_outcome(out: &mut BytesMut, number: u64, outcome: &Outcome) {
 pub(super) fn parse_outcome(mut frame: Bytes) -> Option<(u64, Outcome)> {
     let number = frame.try_get_u64().ok()?;
     Some((number, if frame.is_empty() { Ok(()) } else { Err(serde_json::from_slice(&frame).ok()?) }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::types::LogError;
+
+    #[test]
+    fn frames_are_parsed_as_they_were_written() {
+        let (append, mut out) = (Append { number: 1, shard: (2, 3), entry: "e".into() }, BytesMut::new());
+        append.put(&mut out);
+        let frame = out.split().freeze();
+        assert!((0..20).all(|length| Append::parse(frame.slice(..length)).is_none()));
+        assert_eq!(Append::parse(frame), Some(append));
+        for outcome in [Ok(()), Err(LogError::Refused("why".to_owned()))] {
+            put_outcome(&mut out, 7, &outcome);
+            assert_eq!(parse_outcome(out.split().freeze()), Some((7, outcome)));
+        }
+    }
 }

@@ -1,12 +1,16 @@
 //! This broker's appends to one partition. They are pipelined, and after any failure all unanswered ones are sent
 //! again in order. Each carries a [`Once`], by which the owner drops the repeats.
+//!
+//! An append is abandoned when its session shard leaves this broker. The client repeats it through the next owner,
+//! and a late original could replace the retained message that the client has published since.
 
 use super::owner::Intake;
 use super::route::{Link, Route};
 use super::types::{LogError, Outcome};
-use super::wire::{self, Opening};
+use super::wire::{self, Append, Opening};
 use crate::format::{EntryBuilder, Once};
 use bytes::Bytes;
+use geminga_broker_core::table::Shard;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
@@ -22,7 +26,8 @@ const APPEND_BYTES_MIN: usize = WINDOW_BYTES / super::owner::SEQUENCES_MAX;
 /// A writer without appends closes its producer after this time.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
-struct Append {
+struct Pending {
+    shard: Arc<Shard>,
     entry: Bytes,
     /// `None` once it is answered.
     reply: Option<oneshot::Sender<Outcome>>,
@@ -31,10 +36,36 @@ struct Append {
 
 #[derive(Default)]
 struct Window {
-    appends: VecDeque<Append>,
+    appends: VecDeque<Pending>,
     /// The number of the first of `appends`.
     first: u64,
     has_task: bool,
+}
+
+impl Window {
+    fn unsent(&mut self, next: &mut u64) -> Vec<Append> {
+        let from = std::mem::replace(next, self.first + self.appends.len() as u64).max(self.first);
+        let (mut unsent, mut live) = (Vec::new(), None);
+        for (number, pending) in (from..).zip(self.appends.range_mut((from - self.first) as usize..)) {
+            let Pending { shard, entry, reply, .. } = pending;
+            // The check takes a lock, so consecutive appends of a shard share one.
+            if live == Some(Arc::as_ptr(shard)) || shard.is_live() {
+                live = Some(Arc::as_ptr(shard));
+                let shard = (shard.id().index, shard.epoch());
+                unsent.extend(reply.is_some().then(|| Append { number, shard, entry: entry.clone() }));
+            } else if let Some(reply) = reply.take() {
+                drop(reply.send(Err(LogError::Unavailable)));
+            }
+        }
+        self.remove_answered();
+        unsent
+    }
+
+    fn remove_answered(&mut self) {
+        while self.appends.pop_front_if(|append| append.reply.is_none()).is_some() {
+            self.first += 1;
+        }
+    }
 }
 
 pub(super) struct Writer {
@@ -53,12 +84,17 @@ pub(super) struct Reserved {
 }
 
 impl Reserved {
-    pub(super) fn append(self, once: Option<Once>) -> oneshot::Receiver<Outcome> {
+    pub(super) fn append(self, shard: &Arc<Shard>, once: Option<Once>) -> oneshot::Receiver<Outcome> {
         let (Self { writer, entry, room }, (reply, outcome)) = (self, oneshot::channel());
         let mut window = writer.window.lock();
         let sequence = window.first + window.appends.len() as u64;
         let once = once.unwrap_or(Once { producer: writer.producer, sequence, settled: window.first });
-        window.appends.push_back(Append { entry: entry.seal(Some(once)), reply: Some(reply), _room: room });
+        window.appends.push_back(Pending {
+            shard: shard.clone(),
+            entry: entry.seal(Some(once)),
+            reply: Some(reply),
+            _room: room,
+        });
         let has_task = std::mem::replace(&mut window.has_task, true);
         drop(window);
         if has_task {
@@ -108,8 +144,8 @@ impl Writer {
         let (mut intake, failed) = Intake::new(self.route.local.clone(), self.route.id.clone(), answer);
         let send = async {
             while let Some(entries) = self.unsent(&mut next).await {
-                for (number, entry) in entries {
-                    intake.append(number, entry).await;
+                for append in entries {
+                    intake.append(append).await;
                 }
             }
         };
@@ -123,8 +159,8 @@ impl Writer {
         let mut next = 0;
         let send = async {
             while let Some(entries) = self.unsent(&mut next).await {
-                for (number, entry) in entries {
-                    sender.send_with(|out| wire::put_append(out, number, &entry));
+                for append in entries {
+                    sender.send_with(|out| append.put(out));
                 }
             }
         };
@@ -140,18 +176,9 @@ impl Writer {
     }
 
     /// Waits for unanswered appends from the number `next` on, and advances it. After `None` the task must end.
-    async fn unsent(&self, next: &mut u64) -> Option<Vec<(u64, Bytes)>> {
+    async fn unsent(&self, next: &mut u64) -> Option<Vec<Append>> {
         loop {
-            let entries: Vec<_> = {
-                let window = self.window.lock();
-                let from =
-                    std::mem::replace(next, window.first + window.appends.len() as u64).max(window.first);
-                let appends = (from..).zip(window.appends.range((from - window.first) as usize..));
-                appends
-                    .filter(|(_, it)| it.reply.is_some())
-                    .map(|(number, it)| (number, it.entry.clone()))
-                    .collect()
-            };
+            let entries = self.window.lock().unsent(next);
             if !entries.is_empty() {
                 return Some(entries);
             }
@@ -174,9 +201,6 @@ impl Writer {
         if let Some(reply) = append.and_then(|append| append.reply.take()) {
             drop(reply.send(outcome));
         }
-        while window.appends.front().is_some_and(|append| append.reply.is_none()) {
-            window.appends.pop_front();
-            window.first += 1;
-        }
+        window.remove_answered();
     }
 }

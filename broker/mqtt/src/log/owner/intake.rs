@@ -9,7 +9,7 @@ use super::state::Admission;
 use crate::format::Summary;
 use crate::log::layout::PartitionId;
 use crate::log::types::{LogError, Outcome};
-use bytes::Bytes;
+use crate::log::wire::Append;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::session::Appender;
 use geminga_broker_core::topic::{Appended, BatchRefusal, NewBatch};
@@ -56,15 +56,16 @@ impl Intake {
     }
 
     /// Waits for the publish rates and the budget, but not for storage.
-    pub(in crate::log) async fn append(&mut self, number: u64, entry: Bytes) {
+    pub(in crate::log) async fn append(&mut self, append: Append) {
+        let number = append.number;
         if !self.answers.failed.is_cancelled()
-            && let Err(error) = self.try_append(number, entry).await
+            && let Err(error) = self.try_append(append).await
         {
             self.answers.answer(number, Err(error));
         }
     }
 
-    async fn try_append(&mut self, number: u64, entry: Bytes) -> Outcome {
+    async fn try_append(&mut self, Append { number, shard, entry }: Append) -> Outcome {
         let summary = Summary::of(&entry).ok_or_else(|| LogError::Refused("malformed entry".to_owned()))?;
         let partition = match &self.partition {
             Some(partition) => partition.clone(),
@@ -74,12 +75,15 @@ impl Intake {
         let (answers, appender) = (self.answers.clone(), self.prepare(&partition, entry.len()).await);
         loop {
             let settled = partition.settled.notified();
-            let admission = partition.state.lock().admit(&summary, &entry, appender.as_ref().err())?;
+            let admission = partition.state.lock().admit(shard, &summary, &entry, appender.as_ref().err())?;
             match admission {
                 Admission::New => break,
                 Admission::InProgress => settled.await,
-                Admission::Duplicate => {
-                    answers.answer(number, Ok(()));
+                Admission::Duplicate | Admission::Fenced => {
+                    (answers.send)(
+                        number,
+                        (admission == Admission::Duplicate).then_some(()).ok_or(LogError::Unavailable),
+                    );
                     return Ok(());
                 }
             }

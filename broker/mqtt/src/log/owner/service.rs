@@ -3,7 +3,7 @@
 use super::intake::Intake;
 use super::partitions::Partitions;
 use crate::log::layout::PartitionId;
-use crate::log::wire::{self, Opening};
+use crate::log::wire::{self, Append, Opening};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_core::peers::{FrameReader, FrameSender, PeerStream, StreamHandler, frames};
@@ -32,8 +32,8 @@ impl Service {
         let answer = move |number, outcome| sender.send_with(|out| wire::put_outcome(out, number, &outcome));
         let (mut intake, failed) = Intake::new(self.0.clone(), id, answer);
         let receive = async {
-            while let Some((number, entry)) = reader.next().await.and_then(wire::parse_append) {
-                intake.append(number, entry).await;
+            while let Some(append) = reader.next().await.and_then(Append::parse) {
+                intake.append(append).await;
             }
         };
         failed.run_until_cancelled(receive).await;

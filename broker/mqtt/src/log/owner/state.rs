@@ -43,6 +43,8 @@ pub(super) enum Admission {
     InProgress,
     /// The same message is durable.
     Duplicate,
+    /// A later owner of the publisher's shard has already appended.
+    Fenced,
 }
 
 #[derive(Default)]
@@ -52,6 +54,8 @@ pub(super) struct State {
     producers: Producers,
     /// The producer and sequence of each append in progress.
     in_progress: HashSet<(u64, u64)>,
+    /// The highest epoch of each shard among the appends since the load.
+    epochs: BTreeMap<u32, u64>,
     holds: BTreeMap<u32, ShardHold>,
     /// All entries below this index are applied.
     applied: u64,
@@ -90,10 +94,16 @@ impl State {
     /// Decides on an entry. If it is new and there is a `refusal`, that is returned.
     pub(super) fn admit(
         &mut self,
+        (shard, epoch): (u32, u64),
         summary: &Summary,
         entry: &Bytes,
         refusal: Option<&LogError>,
     ) -> Result<Admission, LogError> {
+        let highest = self.epochs.entry(shard).or_default();
+        *highest = epoch.max(*highest);
+        if epoch < *highest {
+            return Ok(Admission::Fenced);
+        }
         let id = (summary.once.producer, summary.once.sequence);
         if self.in_progress.contains(&id) {
             return Ok(Admission::InProgress);
@@ -199,7 +209,10 @@ mod tests {
         assert_eq!(state.checkpoint(0, 0), []);
 
         let mut state = State::restore(rows.into(), 20, true).unwrap();
-        assert_eq!((state.applied(), state.admit(&summary, &entry, None)), (9, Ok(Admission::Duplicate)));
+        assert_eq!(
+            (state.applied(), state.admit((0, 1), &summary, &entry, None)),
+            (9, Ok(Admission::Duplicate))
+        );
         assert_eq!(state.retained.page("#", None, 0).entries[0].index, 8);
         state.checkpoint(20, 0);
         assert_eq!(state.floor(), 4);
@@ -208,14 +221,25 @@ mod tests {
     #[test]
     fn a_repeat_is_confirmed_only_when_its_original_is_durable() {
         let (mut state, (summary, entry)) = (State::default(), entry(3));
-        assert_eq!(state.admit(&summary, &entry, None), Ok(Admission::New));
-        assert_eq!(state.admit(&summary, &entry, None), Ok(Admission::InProgress));
+        assert_eq!(state.admit((0, 1), &summary, &entry, None), Ok(Admission::New));
+        assert_eq!(state.admit((0, 1), &summary, &entry, None), Ok(Admission::InProgress));
         state.checkpoint(1, 0);
         assert_eq!(state.floor(), 0);
         state.settle(&summary, &entry, None);
-        assert_eq!(state.admit(&summary, &entry, None), Ok(Admission::New));
+        assert_eq!(state.admit((0, 1), &summary, &entry, None), Ok(Admission::New));
         state.settle(&summary, &entry, Some(1));
-        assert_eq!(state.admit(&summary, &entry, Some(&LogError::TooLarge)), Ok(Admission::Duplicate));
+        assert_eq!(
+            state.admit((0, 1), &summary, &entry, Some(&LogError::TooLarge)),
+            Ok(Admission::Duplicate)
+        );
+    }
+
+    #[test]
+    fn a_former_owner_of_a_shard_cannot_append() {
+        let (mut state, old, new) = (State::default(), entry(3), entry(4));
+        assert_eq!(state.admit((0, 2), &new.0, &new.1, None), Ok(Admission::New));
+        assert_eq!(state.admit((0, 1), &old.0, &old.1, None), Ok(Admission::Fenced));
+        assert_eq!(state.admit((1, 1), &old.0, &old.1, None), Ok(Admission::New));
     }
 
     #[test]
