@@ -19,6 +19,8 @@ GUIDES = Path(__file__).resolve().parents[2] / "docs" / "guides"
 TIMEOUT_S = 300
 # transactions.py and flink.py run these.
 JAVA_PROGRAMS = {"pipeline": "Pipeline.java", "flink": "flink/src/main/java/RunningCount.java"}
+# mqtt_protocol.py and amqp_protocol.py run these, with the clients that they need.
+PROTOCOL_PROGRAMS = {"telemetry.py", "task_queue.py"}
 
 
 def commands(binary: str, url: str, http: str, scratch: str) -> dict[str, list[str]]:
@@ -79,7 +81,9 @@ def main(binary: str) -> None:
         server = Server(binary, f"{scratch}/data").start(limit=TIMEOUT_S)
         try:
             programs = commands(binary, server.url, server.http, scratch)
-            problems += [f"{path.name} is not run" for path in GUIDES.glob("*.py") if path.name not in programs]
+            problems += [
+                f"{path.name} is not run" for path in GUIDES.glob("*.py") if path.name not in {*programs, *PROTOCOL_PROGRAMS}
+            ]
             with ThreadPoolExecutor(len(programs)) as pool:
                 for name, (status, output) in zip(programs, pool.map(run, programs, programs.values()), strict=True):
                     print(f"{name}\n{textwrap.indent(output, '    ')}", end="", flush=True)

@@ -54,16 +54,19 @@ func (s *subscription) start(size int) {
 	for _, consumer := range s.consumers {
 		go func() {
 			for delivery := range consumer.Chan() {
-				payload := delivery.Payload()
-				if len(payload) != size {
-					fail("subscription %s received %d bytes instead of %d", s.name, len(payload), size)
-				}
 				check(consumer.Ack(delivery.Message), "acknowledge")
-				s.sum.Add(binary.LittleEndian.Uint64(payload))
-				s.received.Add(1)
+				s.count(delivery.Payload(), size)
 			}
 		}()
 	}
+}
+
+func (s *subscription) count(payload []byte, size int) {
+	if len(payload) != size {
+		fail("subscription %s received %d bytes instead of %d", s.name, len(payload), size)
+	}
+	s.sum.Add(binary.LittleEndian.Uint64(payload))
+	s.received.Add(1)
 }
 
 // await returns the number of deliveries, once the expected messages have arrived.

@@ -1,4 +1,4 @@
-// Command load runs one workload through Pulsar's Go client or franz-go and prints the result as one line of JSON.
+// Command load runs one workload through Pulsar's Go client, franz-go or amqp091-go and prints the result as one line of JSON.
 // A failed send, or a delivery that is missing, repeated or of the wrong size, fails the run.
 package main
 
@@ -102,6 +102,8 @@ func main() {
 	o, run := parseOptions(), runPulsar
 	if o.isKafka() {
 		run = runKafka
+	} else if o.isAMQP() {
+		run = runAMQP
 	}
 	check(json.NewEncoder(os.Stdout).Encode(run(o)), "print the result")
 }

@@ -3,7 +3,7 @@
 A complete run against Pulsar also rewrites the tables and charts of docs/performance.md, which describes the method.
 A missed target does not fail the command; a workload that cannot be measured does.
 Needs Linux, Go, a JDK 17 or newer with Maven, and 25 GB free in TMPDIR.
-`tests/bench kafka BINARY` compares with Apache Kafka instead, and has its own --help.
+`tests/bench kafka|mqtt|amqp BINARY` measures another protocol instead, and has its own --help.
 """
 
 import argparse

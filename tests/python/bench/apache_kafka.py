@@ -8,8 +8,7 @@ from pathlib import Path
 from ports import free_port
 
 from . import tools
-from .machine import wait_until
-from .service import Service
+from .service import Service, await_log_line
 
 # The defaults of Kafka's start scripts.
 JVM_OPTIONS = [
@@ -45,12 +44,6 @@ def java(options: list[str] = SHORT_RUN_OPTIONS, classes: str = "") -> list[str]
     return [tools.java(), *options, *LOGGING, "-cp", f"{tools.kafka_jars()}/*:{classes}".rstrip(":")]
 
 
-def is_ready(log: Path, process: subprocess.Popen[bytes]) -> bool:
-    if process.poll() is not None:
-        raise RuntimeError(f"Kafka exited with {process.returncode} during startup: {log.read_text()[-2000:]}")
-    return "Kafka Server started" in log.read_text()
-
-
 @contextmanager
 def standalone(directory: Path, options: list[str] = SHORT_RUN_OPTIONS) -> Iterator[Service]:
     port, config, log = free_port(), directory / "server.properties", directory / "kafka.log"
@@ -59,7 +52,7 @@ def standalone(directory: Path, options: list[str] = SHORT_RUN_OPTIONS) -> Itera
     command = [*java(options), "kafka.Kafka", str(config)]
     with log.open("wb") as output, subprocess.Popen(command, cwd=directory, stdout=output, stderr=output) as process:
         try:
-            wait_until(lambda: is_ready(log, process), "Kafka to start")
+            await_log_line(process, log, "Kafka Server started")
             yield Service(f"kafka://127.0.0.1:{port}", "", [process.pid])
         finally:
             process.kill()

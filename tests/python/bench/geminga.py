@@ -13,13 +13,13 @@ from .service import Service
 
 
 @contextmanager
-def standalone(binary: Path, directory: Path, config: Path | None = None, kafka: bool = False) -> Iterator[Service]:
-    """With `kafka`, the URL of the service is that of a Kafka port."""
-    flags = ["--kafka-port", str(free_port())] if kafka else []
+def standalone(binary: Path, directory: Path, config: Path | None = None, protocol: str = "", port: int = 0) -> Iterator[Service]:
+    """With a `protocol` other than Pulsar's, the URL of the service is that of its port."""
+    flags = [f"--{protocol}-port", str(port or free_port())] if protocol else []
     server = Server(str(binary), str(directory / "data"), str(config) if config else None, flags=flags)
     try:
         server.start()
-        yield Service(f"kafka://127.0.0.1:{flags[1]}" if kafka else server.url, server.http, [server.process.pid])
+        yield Service(f"{protocol}://127.0.0.1:{flags[1]}" if protocol else server.url, server.http, [server.process.pid])
     finally:
         if server.process:
             server.stop(30)

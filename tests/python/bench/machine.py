@@ -2,6 +2,7 @@
 
 import os
 import platform
+import resource
 import shutil
 import time
 from collections.abc import Callable
@@ -71,6 +72,15 @@ def used_gb(directory: Path) -> float:
             with suppress(FileNotFoundError):
                 blocks += Path(parent, name).stat().st_blocks
     return blocks * 512 / 1e9
+
+
+def allow_connections(count: int) -> None:
+    """Raises the open-file limit of this process and its future children."""
+    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    needed = count * 3 // 2  # Geminga reserves over a quarter of the limit for storage and HTTP.
+    if limit < needed:
+        raise RuntimeError(f"the open-file limit is {limit}, but {needed} is needed. Raise `ulimit -Hn`.")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
 
 
 def require_space(directory: Path, gigabytes: float) -> None:

@@ -1,16 +1,29 @@
-"""A running Geminga or Pulsar, as the workloads see it."""
+"""A running server, as the workloads see it."""
 
 import json
+import subprocess
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
-from .machine import proc_megabytes
+from .machine import proc_megabytes, wait_until
 
 TOPICS = "/admin/v2/persistent/public/default"
 TOPIC_PREFIX = "load-"  # Also that of the names that the load program generates.
+
+
+def await_log_line(process: subprocess.Popen[bytes], log: Path, text: str) -> None:
+    """Waits until a starting server has logged `text`."""
+
+    def is_ready() -> bool:
+        if process.poll() is not None:
+            raise RuntimeError(f"{log.stem} exited with {process.returncode} during startup: {log.read_text()[-2000:]}")
+        return text in log.read_text()
+
+    wait_until(is_ready, f"{log.stem} to start")
 
 
 @dataclass(frozen=True)
@@ -20,6 +33,10 @@ class Service:
     pids: list[int]
     bookies: int = 1
     is_pulsar: bool = False
+
+    @property
+    def address(self) -> str:
+        return self.url.partition("://")[2]
 
     def request(self, method: str, path: str, body: object = None) -> str:
         data = None if body is None else json.dumps(body).encode()

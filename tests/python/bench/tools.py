@@ -11,6 +11,8 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "gemi
 TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
 PULSAR_VERSION = "4.2.4"
 KAFKA_VERSION = "4.4.0"
+MOSQUITTO_VERSION = "2.0.20"
+RABBITMQ_VERSION = "4.2.5"
 
 
 def output(*command: str | Path) -> str:
@@ -54,6 +56,24 @@ def pulsar_jars() -> Path:
 
 def kafka_jars() -> Path:
     return install_jars("kafka", KAFKA_VERSION, REPOSITORY / "tests/java-kafka/pom.xml")
+
+
+def mosquitto() -> Path:
+    return install_from_conda_forge("mosquitto", MOSQUITTO_VERSION)
+
+
+def rabbitmq() -> Path:
+    return install_from_conda_forge("rabbitmq-server", RABBITMQ_VERSION)
+
+
+def install_from_conda_forge(name: str, version: str) -> Path:
+    """Unlike Debian's packages, these start no service."""
+    prefix = CACHE / f"{name}-{version}"
+    if not (prefix / "complete").exists():
+        shutil.rmtree(prefix, ignore_errors=True)
+        output("micromamba", "create", "-q", "-y", "-p", prefix, "--override-channels", "-c", "conda-forge", f"{name}={version}")
+        (prefix / "complete").touch()
+    return prefix
 
 
 def install_jars(name: str, version: str, pom: Path) -> Path:

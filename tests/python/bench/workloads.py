@@ -1,6 +1,5 @@
 """The workloads. Each function takes one sample from a running server."""
 
-import resource
 import time
 from contextlib import ExitStack
 from urllib.parse import urlsplit
@@ -8,7 +7,7 @@ from urllib.parse import urlsplit
 import wire
 
 from . import load
-from .machine import settle
+from .machine import allow_connections, settle
 from .plan import Plan
 from .results import Sample
 from .service import TOPIC_PREFIX, Service
@@ -58,11 +57,7 @@ def memory(service: Service, _: Plan) -> Sample:
 
 
 def idle_connections(service: Service, plan: Plan) -> Sample:
-    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    needed = plan.connections * 3 // 2  # Geminga reserves over a quarter of the limit for storage and HTTP.
-    if limit < needed:
-        raise RuntimeError(f"the open-file limit is {limit}, but {needed} is needed. Raise `ulimit -Hn`.")
-    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
+    allow_connections(plan.connections)
     address = urlsplit(service.url)
     before = service.resident_mb()
     with ExitStack() as stack:

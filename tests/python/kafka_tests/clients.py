@@ -1,6 +1,5 @@
 """Blocking helpers around librdkafka and Pulsar's Python client. Keyword settings use `_` in place of Kafka's `.`."""
 
-import itertools
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -14,9 +13,8 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
+from protocols.common import TIMEOUT_S, unique, wait_until
 
-# The limit for anything that must happen. Only a failing case waits this long.
-TIMEOUT_S = 60
 NOW_MS = int(time.time() * 1000)
 COMMON = {
     "broker_address_family": "v4",
@@ -34,7 +32,6 @@ CONSUMER = {
     "fetch_error_backoff_ms": 50,
 }
 T = TypeVar("T")
-_numbers = itertools.count()
 
 
 class Record(NamedTuple):
@@ -54,17 +51,6 @@ def numbered(count: int, first: int = 0) -> list[Record]:
     """Returns distinct records that compress well."""
     numbers = range(first, first + count)
     return [Record(b"key-%d" % n, b"value-%d " % n * 20, (("number", b"%d" % n),), NOW_MS + n) for n in numbers]
-
-
-def unique(prefix: str) -> str:
-    return f"{prefix}-{next(_numbers):04}"
-
-
-def wait_until(condition: Callable[[], object], what: str, timeout: float = TIMEOUT_S) -> None:
-    deadline = time.monotonic() + timeout
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.02)
 
 
 def result(futures: dict[Any, Future[Any]]) -> Any:

@@ -10,10 +10,10 @@ from functools import partial
 from typing import Any
 
 from confluent_kafka import TopicPartition
+from protocols.servers import BROKERS, Cluster
 from scenario import package_records
 
 from .clients import NOW_MS, TIMEOUT_S, Kafka, Record, checked, commit, pulsar_read, record_of, retried, unique, wait_until
-from .servers import BROKERS, Cluster
 
 PARTITIONS = 6
 WINDOW = 400

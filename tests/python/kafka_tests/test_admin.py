@@ -3,9 +3,9 @@
 from confluent_kafka import TopicCollection, TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 from confluent_kafka.cimpl import NewPartitions, NewTopic
+from protocols.servers import TOPICS, Standalone
 
 from .clients import Kafka, commit, numbered, refused, result, unique, wait_until
-from .servers import TOPICS, Standalone
 
 WEEK_MS = 7 * 24 * 3600 * 1000
 

@@ -3,12 +3,11 @@
 from pathlib import Path
 
 import pytest
-from bench import tools
 from confluent_kafka import TopicPartition
+from protocols.servers import BROKERS, Cluster, cluster_up
 
 from .clients import TIMEOUT_S, Kafka, commit, numbered, pulsar_read, pulsar_write, receive, send, unique
 from .kill_scenario import KillScenario
-from .servers import BROKERS, Cluster
 
 
 def test_each_protocol_reads_the_other_across_brokers(cluster: Cluster) -> None:
@@ -24,22 +23,12 @@ def test_each_protocol_reads_the_other_across_brokers(cluster: Cluster) -> None:
 
 
 def test_groups_and_transactions_survive_moves_and_splits(cluster: Cluster) -> None:
-    def swap_all() -> None:
-        owned = {broker: cluster.owned_bundles(broker) for broker in BROKERS}
-        for source, destination in (BROKERS, BROKERS[::-1]):
-            for bundle in owned[source]:
-                cluster.move(bundle, source, destination)
-
-    def split_all() -> None:
-        for bundle in {bundle for broker in BROKERS for bundle in cluster.owned_bundles(broker)}:
-            cluster.split(bundle, BROKERS[0])
-
     with Kafka(cluster.bootstrap) as kafka:
         topic, producer = kafka.topic(), kafka.transactional(transaction_timeout_ms=300_000)
         members = {protocol: kafka.member(protocol, topic, protocol) for protocol in ("classic", "consumer")}
         member_ids: dict[str, list[str]] = {}
         coordinators: dict[str, set[int]] = {group: set() for group in members}
-        for number, event in enumerate([lambda: None, swap_all, split_all]):
+        for number, event in enumerate([lambda: None, cluster.swap_bundles, cluster.split_bundles]):
             producer.begin_transaction()
             send(producer, topic, numbered(5, 10 * number))
             event()
@@ -57,14 +46,9 @@ def test_groups_and_transactions_survive_moves_and_splits(cluster: Cluster) -> N
 
 
 def test_cluster_up_opens_a_kafka_port(binary: str, tmp_path: Path) -> None:
-    ports = [f"--{kind}-port=0" for kind in ("pulsar", "http", "kafka")]
-    try:
-        ready = tools.output(binary, "cluster", "up", "--dir", tmp_path, "--etcd", tools.etcd(), *ports)
-        with Kafka(ready.split("kafka://")[1].split()[0]) as kafka:
-            kafka.write("orders", numbered(3))
-            assert kafka.read("orders") == numbered(3)
-    finally:
-        tools.output(binary, "cluster", "down", "--dir", tmp_path)
+    with cluster_up(binary, tmp_path, "kafka") as address, Kafka(address) as kafka:
+        kafka.write("orders", numbered(3))
+        assert kafka.read("orders") == numbered(3)
 
 
 def test_package_index_with_two_kills(cluster: Cluster) -> None:

@@ -12,10 +12,10 @@ from bench.apache_kafka import java
 from bench.service import Service
 from confluent_kafka import TopicPartition
 from ports import free_port
+from protocols.servers import BROKERS, Cluster
 from scenario import package_records
 
 from .clients import Kafka, Record, record_of, send, wait_until
-from .servers import BROKERS, Cluster
 
 pytestmark = pytest.mark.long
 SOURCES = tools.REPOSITORY / "tests/java-kafka"

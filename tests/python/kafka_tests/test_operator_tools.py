@@ -4,9 +4,9 @@ import re
 from urllib.parse import urlencode
 
 from confluent_kafka import TopicPartition
+from protocols.servers import BROKERS, TOPICS, Cluster, get_text
 
 from .clients import Kafka, commit, numbered, receive, wait_until
-from .servers import BROKERS, TOPICS, Cluster, get_text, metric
 
 GROUP = '<img src=x> "billing"/1'
 NAMESPACE = "public/default"
@@ -27,7 +27,7 @@ def check_broker(cluster: Cluster, broker: str, topic: str, cause: str) -> None:
 
 def test_groups_and_lag_are_shown(cluster: Cluster) -> None:
     def exported(name: str) -> list[float]:
-        return [value for broker in BROKERS for value in metric(cluster.http_url(broker), f"geminga_group_{name}")]
+        return cluster.metric(f"geminga_group_{name}")
 
     with Kafka(cluster.bootstrap) as kafka:
         topic = kafka.topic()

@@ -4,6 +4,7 @@ import base64
 
 import pulsar
 from confluent_kafka.admin import OffsetSpec
+from protocols.servers import TOPICS, Standalone, metric
 
 from . import wire
 from .clients import (
@@ -18,7 +19,6 @@ from .clients import (
     unique,
     wait_until,
 )
-from .servers import TOPICS, Standalone, metric
 
 
 def ahead(count: int, first: int = 0) -> list[Record]:

@@ -3,9 +3,9 @@
 import time
 
 import pytest
+from protocols.servers import Standalone
 
 from .clients import Kafka, numbered, sasl_plain, unique
-from .servers import Standalone
 
 
 @pytest.mark.parametrize("quota", ["publishRateInMsgs", "dispatchRateInMsgs"])

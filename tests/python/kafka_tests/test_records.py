@@ -5,10 +5,10 @@ import time
 import pytest
 from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, TopicPartition
 from confluent_kafka.admin import OffsetSpec
+from protocols.servers import TOPICS, Standalone
 
 from . import wire
 from .clients import NOW_MS, Kafka, Record, numbered, poll, receive, refused, result, wait_until
-from .servers import TOPICS, Standalone
 
 
 @pytest.mark.parametrize("codec", ["none", "gzip", "snappy", "lz4", "zstd"])

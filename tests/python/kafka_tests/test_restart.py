@@ -4,14 +4,14 @@ from pathlib import Path
 
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import OffsetSpec
+from protocols.servers import start_standalone
 
 from . import wire
 from .clients import NOW_MS, TIMEOUT_S, Kafka, commit, numbered, result, send, wait_until
-from .servers import start_standalone
 
 
 def test_records_offsets_and_sequences(binary: str, tmp_path: Path) -> None:
-    with start_standalone(binary, tmp_path) as server, Kafka(server.address) as kafka:
+    with start_standalone(binary, tmp_path, "kafka") as server, Kafka(server.address) as kafka:
         topic = kafka.topic()
         with wire.Connection(server.address) as connection:
             early, late = connection.new_producer_id(), connection.new_producer_id()
@@ -34,7 +34,7 @@ def test_records_offsets_and_sequences(binary: str, tmp_path: Path) -> None:
 
 
 def test_committed_aborted_and_open_transactions(binary: str, tmp_path: Path) -> None:
-    with start_standalone(binary, tmp_path) as server, Kafka(server.address) as kafka:
+    with start_standalone(binary, tmp_path, "kafka") as server, Kafka(server.address) as kafka:
         topic, producer = kafka.topic(), kafka.transactional(batch_num_messages=1, transaction_timeout_ms=300_000)
         for first, end in [(0, producer.commit_transaction), (100, producer.abort_transaction)]:
             producer.begin_transaction()

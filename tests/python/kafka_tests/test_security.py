@@ -1,30 +1,20 @@
 """SASL, TLS, permissions, ACLs and the separation of tenants."""
 
 import time
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from confluent_kafka import KafkaError, TopicPartition
 from confluent_kafka.admin import AclBinding, AclBindingFilter, AclOperation, AclPermissionType, ResourcePatternType, ResourceType
 from confluent_kafka.cimpl import NewPartitions
+from protocols.servers import TOPICS, Standalone
 from secure_clients import token
 
 from . import wire
 from .clients import TIMEOUT_S, Kafka, commit, numbered, receive, refused, result, sasl_plain, send, unique, wait_until
-from .servers import TOPICS, Standalone, start_standalone
 from .test_admin import alter
 
-GRANTS = {"app": ["produce", "consume"], "writer": ["produce"], "reader": ["consume"]}
 TOPIC_DENIED, GROUP_DENIED = "TOPIC_AUTHORIZATION_FAILED", "GROUP_AUTHORIZATION_FAILED"
-
-
-@pytest.fixture(scope="module")
-def secure(binary: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Standalone]:
-    with start_standalone(binary, tmp_path_factory.mktemp("secure"), secure=True) as server:
-        for role, actions in GRANTS.items():
-            server.rest("POST", f"namespaces/public/default/permissions/{role}", actions)
-        yield server
 
 
 @pytest.fixture

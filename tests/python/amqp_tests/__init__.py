@@ -1,0 +1,1 @@
+"""The cases of amqp_protocol.py."""

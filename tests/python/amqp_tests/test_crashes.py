@@ -1,0 +1,69 @@
+"""What survives restarts, bundle moves and kills."""
+
+import pytest
+from protocols.common import payloads, wait_until
+from protocols.servers import Cluster, Standalone
+
+from . import kill_scenario
+from .clients import Amqp
+
+
+def test_durable_state_survives_a_kill(server: Standalone) -> None:
+    with Amqp(server.address) as amqp:
+        channel = amqp.channel()
+        exchange, dead = channel.exchange("topic"), channel.queue()
+        queue, deleted, exclusive = (
+            channel.bound(exchange, "a.*", x_max_priority=2),
+            channel.queue(),
+            channel.queue(exclusive=True),
+        )
+        channel.queue_delete(deleted)
+        channel.publish(queue, b"purged")
+        channel.queue_purge(queue)
+        channel.publish(queue, *payloads(25, 2))
+        channel.publish(queue, b"0", priority=2)
+        channel.get(queue)
+        channel.publish(channel.queue(x_message_ttl=1000, x_dead_letter_exchange="", x_dead_letter_routing_key=dead), b"x")
+        server.restart()
+        channel = amqp.channel()
+        channel.publish("a.b", b"1", exchange=exchange, priority=1)
+        first = channel.get(queue, auto_ack=True)
+        assert first.method.redelivered and [first.body, *channel.drain(queue)] == payloads(27)
+        assert not channel.exists(deleted)
+        wait_until(lambda: not channel.exists(exclusive), "the exclusive queue is deleted")
+        wait_until(lambda: channel.depth(dead), "the message of a queue that no client has used again expires")
+
+
+def test_acknowledgements_survive_a_shutdown(server: Standalone) -> None:
+    with Amqp(server.address) as amqp:
+        channel = amqp.channel()
+        queue = channel.queue()
+        channel.publish(queue, *payloads(30))
+        channel.consume(queue)
+        for delivery in channel.receive(30)[::2]:
+            channel.basic_ack(delivery.tag)
+        channel.connection.close()
+        server.stop(60)
+        server.start()
+        channel = amqp.channel()
+        assert (channel.depth(queue), channel.drain(queue)) == (15, payloads(30)[1::2])
+
+
+def test_clients_keep_their_queues_when_bundles_move(cluster: Cluster) -> None:
+    with Amqp(*cluster.addresses) as amqp:
+        channel, other = amqp.channel(), amqp.channel()
+        exchange = channel.exchange("fanout")
+        for durable, exclusive in ((True, False), (False, False), (False, True)):
+            channel.consume(channel.bound(exchange, durable=durable, exclusive=exclusive, auto_delete=True), auto_ack=True)
+        for payload in payloads(2):
+            cluster.swap_bundles()
+            other.publish("", payload, exchange=exchange)
+            for _ in range(3):
+                # A move may repeat the previous message.
+                assert payload in (channel.receive(1)[0].body for _ in range(2))
+
+
+@pytest.mark.parametrize("kills", [pytest.param(1, id="one_kill"), pytest.param(10, id="ten_kills", marks=pytest.mark.long)])
+def test_moves_and_kills(cluster: Cluster, kills: int) -> None:
+    with Amqp(*cluster.addresses) as amqp:
+        kill_scenario.run(cluster, amqp, kills)

@@ -1,0 +1,42 @@
+"""What survives restarts, bundle moves and kills."""
+
+import pytest
+from kafka_tests.clients import pulsar_client
+from protocols.common import TIMEOUT_S, payloads
+from protocols.servers import Cluster, Standalone
+
+from . import kill_scenario, wire
+from .clients import Mqtt, will
+
+
+def test_state_survives_a_restart(server: Standalone, topic: str) -> None:
+    with Mqtt(server.address) as mqtt:
+        mqtt.client("offline", persistent=True).subscribe(topic).close()
+        publisher = mqtt.client()
+        publisher.publish(topic, *payloads(50), retain=True)
+        publisher.publish(f"{topic}/deleted", b"x", b"", retain=True)
+        for flags in (0, wire.DUP):
+            interrupted = mqtt.raw("interrupted", persistent=True)
+            interrupted.publish(topic, b"50", 2, flags=flags)
+            interrupted.expect(wire.PUBREC)
+            server.restart()
+        assert [message.payload for message in mqtt.client("offline", persistent=True).drain(topic)] == payloads(51)
+        late = mqtt.client().subscribe(f"{topic}/#")
+        assert (late.receive(1), late.drain(f"{topic}/deleted")) == ([b"49"], [])
+
+
+def test_a_will_is_sent_after_a_crash_without_any_mqtt_client(server: Standalone, topic: str) -> None:
+    with Mqtt(server.address) as mqtt:
+        mqtt.client(will=will(topic))
+        with pulsar_client(server.url) as client:
+            client.subscribe("mqtt", "wills")
+        server.restart()
+        with pulsar_client(server.url) as client:
+            message = client.subscribe("mqtt", "wills").receive(TIMEOUT_S * 1000)
+        assert (message.partition_key(), message.data()) == (topic, b"will")
+
+
+@pytest.mark.parametrize("kills", [pytest.param(1, id="one_kill"), pytest.param(10, id="ten_kills", marks=pytest.mark.long)])
+def test_moves_and_kills(cluster: Cluster, kills: int) -> None:
+    with Mqtt(*cluster.addresses) as mqtt:
+        kill_scenario.run(cluster, mqtt, kills)

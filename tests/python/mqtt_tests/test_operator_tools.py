@@ -1,0 +1,40 @@
+"""Sessions in the REST API, the CLI, the console and the metrics, through each of two brokers."""
+
+from pathlib import Path
+
+from protocols.common import payloads, wait_until
+from protocols.servers import Cluster, cluster_up
+from protocols.views import MARKUP_NAME, assert_shown, delete, listed
+
+from . import wire
+from .clients import Mqtt
+
+
+def test_a_session_is_shown_and_deleted(stable_cluster: Cluster, mqtt: Mqtt, topic: str) -> None:
+    device = mqtt.raw(MARKUP_NAME, persistent=True)
+    device.subscribe(topic, 1)
+    session = listed(stable_cluster, "mqttSessions", MARKUP_NAME)
+    assert (session["address"], session["expirySeconds"]) == (f"127.0.0.1:{device.getsockname()[1]}", 86_400)
+    device.sendall(wire.packet(wire.DISCONNECT))
+    device.until_closed()
+    mqtt.client().publish(topic, *payloads(77))
+    wait_until(lambda: listed(stable_cluster, "mqttSessions", MARKUP_NAME)["pending"] == 77, "the messages are queued")
+    assert_shown(stable_cluster, "sessions", "77")
+    connected = mqtt.client(MARKUP_NAME, persistent=True)
+    delete(stable_cluster, "sessions")
+    connected.await_disconnect()
+    assert not listed(stable_cluster, "mqttSessions", MARKUP_NAME)
+    assert not mqtt.client(MARKUP_NAME, persistent=True).session_present
+
+
+def test_metrics(stable_cluster: Cluster, mqtt: Mqtt) -> None:
+    clients = [mqtt.client() for _ in range(4)]
+    wait_until(lambda: sum(stable_cluster.metric("geminga_mqtt_connections")) == 4, "each connection is counted once")
+    for client in clients:
+        client.crash()
+    wait_until(lambda: sum(stable_cluster.metric("geminga_mqtt_connections")) == 0, "no connection is counted")
+
+
+def test_cluster_up_opens_an_mqtt_port(binary: str, tmp_path: Path, topic: str) -> None:
+    with cluster_up(binary, tmp_path, "mqtt") as address, Mqtt(address) as mqtt:
+        assert mqtt.client().drain(topic) == []

@@ -1,0 +1,1 @@
+"""The parts that the tests of the Kafka, MQTT and AMQP protocols share."""
