@@ -8,7 +8,11 @@ use crate::shard::ends;
 use crate::state::{ShardState, Subscription};
 use bytestring::ByteString;
 use rmqtt_codec::v5::RetainHandling;
+use std::time::Duration;
+use tokio::time::timeout;
 
+/// Shorter than the time for which the log keeps messages without a hold.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(25);
 /// A group gives an unacknowledged message to another member, which QoS 2 forbids.
 const SHARED_QOS_MAX: u8 = 1;
 
@@ -31,8 +35,15 @@ pub(super) async fn subscribe(
     }
     let unshared: Vec<&str> =
         filters.iter().map(|it| &*it.0).filter(|it| split_shared(it).is_none()).collect();
-    let _following = if unshared.is_empty() { None } else { Some(cx.shard.follow(&cx.log).await?) };
-    let ends = ends(&cx.log, &unshared).await?;
+    // The ends are read first, because many applications send a request without waiting for SUBACK.
+    let prepare = async {
+        let ends = ends(&cx.log, &unshared).await?;
+        Ok::<_, Reason>((
+            ends,
+            if unshared.is_empty() { None } else { Some(cx.shard.follow(&cx.log).await?) },
+        ))
+    };
+    let (ends, _following) = timeout(PREPARE_TIMEOUT, prepare).await.map_err(|_| Reason::Unavailable)??;
     let _sending = cx.send_lock.lock().await;
     let mut reasons = Vec::new();
     for filter in filters {
@@ -48,7 +59,12 @@ pub(super) async fn subscribe(
     Ok(())
 }
 
-async fn add(cx: &Context, (filter, options): &Filter, id: u32, ends: &[u64]) -> Result<Reason, Reason> {
+async fn add(
+    cx: &Context,
+    (filter, options): &Filter,
+    id: u32,
+    ends: &[Option<u64>],
+) -> Result<Reason, Reason> {
     Reason::InvalidFilter.unless(is_valid(filter))?;
     cx.access.check_subscribe(filter)?;
     let is_shared = split_shared(filter).is_some();
@@ -58,11 +74,11 @@ async fn add(cx: &Context, (filter, options): &Filter, id: u32, ends: &[u64]) ->
         no_local: options.no_local,
         retain_as_published: options.retain_as_published,
         id,
-        from: ends.to_vec(),
+        from: Vec::new(),
         token: if is_shared { cx.shard.deps.random() } else { 0 },
     };
     let handling = if is_shared { RetainHandling::NoAtSubscribe } else { options.retain_handling };
-    let is_new = cx.shard.with(|state| insert(cx, state, subscription.clone(), handling))?;
+    let is_new = cx.shard.with(|state| insert(cx, state, subscription.clone(), ends, handling))?;
     if is_shared
         && is_new
         && let Err(reason) = cx.memberships.join(&subscription).await
@@ -78,6 +94,7 @@ fn insert(
     cx: &Context,
     state: &mut ShardState,
     subscription: Subscription,
+    ends: &[Option<u64>],
     handling: RetainHandling,
 ) -> Result<bool, Reason> {
     let session = state.sessions.attached(&cx.handle)?;
@@ -85,7 +102,7 @@ fn insert(
     Reason::QuotaExceeded.unless(!(is_new && session.is_durable && cx.shard.shard.is_full()))?;
     let sends_retained =
         handling == RetainHandling::AtSubscribe || (handling == RetainHandling::AtSubscribeNew && is_new);
-    state.subscribe(&cx.handle, subscription, sends_retained).map(|()| is_new)
+    state.subscribe(&cx.handle, subscription, ends, sends_retained).map(|()| is_new)
 }
 
 pub(super) async fn unsubscribe(cx: &Context, id: u16, filters: &[ByteString]) -> Result<(), Reason> {

@@ -133,12 +133,12 @@ impl Coordinator {
     }
 }
 
-/// The end of each partition that one of the filters can match, and 0 for the others.
-pub(crate) async fn ends(log: &Log, filters: &[&str]) -> Result<Vec<u64>, LogError> {
+/// The end of each partition that one of the filters can match.
+pub(crate) async fn ends(log: &Log, filters: &[&str]) -> Result<Vec<Option<u64>>, LogError> {
     let ends = (0..log.partitions()).map(|partition| async move {
         let is_used =
             filters.iter().any(|filter| has_wildcard(filter) || log.partition_of(filter) == partition);
-        if is_used { log.end(partition).await } else { Ok(0) }
+        if is_used { log.end(partition).await.map(Some) } else { Ok(None) }
     });
     try_join_all(ends).await
 }

@@ -8,6 +8,7 @@ use crate::log::{Batch, Stored};
 use crate::packet::encode::Envelope;
 use roaring::RoaringTreemap;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// New messages are kept in memory up to this size.
@@ -139,6 +140,18 @@ impl Backlog {
             partition.overflow_count += 1;
         }
         true
+    }
+
+    /// Adds a range that the shard has already matched, for a new subscription. Returns the index from which that
+    /// was possible without reordering.
+    pub(super) fn match_again(&mut self, partition: u32, range: Range<u64>) -> u64 {
+        let partition = self.partition(partition);
+        let start = range.start.max(partition.overflow_from.unwrap_or(partition.end));
+        if start < range.end {
+            partition.overflow_from.get_or_insert(start);
+            partition.end = partition.end.max(range.end);
+        }
+        start
     }
 
     fn load(&mut self, message: Loaded) {

@@ -7,7 +7,7 @@
 //! |---|---|---|---|
 //! | `S` | client id | [`SessionRow`] | before CONNACK, SUBACK and UNSUBACK; at disconnect |
 //! | `f` | client id | [`FlowsRow`] | before each step of QoS 2; otherwise every second |
-//! | `b` | client id | [`BacklogRow`] | at a checkpoint |
+//! | `b` | client id | [`BacklogRow`] | at a checkpoint; before SUBACK and UNSUBACK |
 //! | `G` | `$share/group/filter` | [`GroupRow`] | when the members change |
 //! | `g` | `$share/group/filter` | [`BacklogRow`] | every second |
 //! | `W` | the will's id, in decimal | [`Will`] | before CONNACK; at disconnect |

@@ -147,19 +147,28 @@ impl ShardState {
         Ok(result)
     }
 
-    /// Adds or replaces a subscription; [`Self::save_session`] must follow. `from` must be the end of the log, and
-    /// may be 0 for partitions that the filter cannot match.
+    /// Adds or replaces a subscription; [`Self::save_session`] must follow. A new subscription starts at `ends`, the
+    /// end of the log when SUBSCRIBE arrived, even if the shard has matched further since.
     pub(crate) fn subscribe(
         &mut self,
         handle: &Handle,
         mut new: Subscription,
+        ends: &[Option<u64>],
         sends_retained: bool,
     ) -> Result<(), Reason> {
-        new.from = self.not_before_positions(&new.from);
-        let (session, below) = (self.sessions.attached(handle)?, new.from.clone());
-        match session.subscriptions.get(&new.filter) {
-            Some(old) => (new.from, new.token) = (old.from.clone(), old.token),
-            None => session.subscriptions.check_room(&new)?,
+        new.from = self.start_after(ends);
+        let (session, mut below) = (self.sessions.attached(handle)?, new.from.clone());
+        if let Some(old) = session.subscriptions.get(&new.filter) {
+            (new.from, new.token) = (old.from.clone(), old.token);
+        } else {
+            session.subscriptions.check_room(&new)?;
+            for ((partition, from), end) in (0..).zip(&mut below).zip(ends) {
+                if let Some(end) = end.filter(|end| end < from && !new.is_shared()) {
+                    *from = session.backlog.match_again(partition, end..*from);
+                    session.is_backlog_dirty = true;
+                }
+            }
+            new.from.clone_from(&below);
         }
         if sends_retained {
             session.scans.start(&new.filter, below);
@@ -168,8 +177,15 @@ impl ShardState {
         Ok(())
     }
 
+    fn start_after(&self, ends: &[Option<u64>]) -> Vec<u64> {
+        self.not_before_positions(&ends.iter().map(|end| end.unwrap_or(0)).collect::<Vec<_>>())
+    }
+
     pub(crate) fn save_session(&mut self, handle: &Handle) -> Result<(), Reason> {
-        self.sessions.attached(handle).map(|session| session.save(&mut self.changes))
+        let session = self.sessions.attached(handle)?;
+        session.save(&mut self.changes);
+        session.save_backlog(&mut self.changes);
+        Ok(())
     }
 
     /// Connects a member to a shared subscription. A new group starts at `ends`.
@@ -178,10 +194,9 @@ impl ShardState {
         name: &str,
         member: &Member,
         receive_max: u16,
-        ends: &[u64],
+        ends: &[Option<u64>],
     ) -> Result<Arc<Signal>, Reason> {
-        let (from, live_from) =
-            (self.not_before_positions(ends), self.not_before_positions(&self.replay_end));
+        let (from, live_from) = (self.start_after(ends), self.not_before_positions(&self.replay_end));
         let group = self.groups.get_or_insert(name, GroupRow { from, members: Vec::new() });
         let signal = group.join(member, receive_max, &mut self.changes)?;
         group.backlog.connect(live_from);

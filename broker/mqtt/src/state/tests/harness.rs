@@ -74,9 +74,9 @@ impl World {
     }
 
     pub(super) fn subscribe(&mut self, handle: &Handle) {
-        let subscription =
-            Subscription { filter: "a/#".into(), qos: 2, from: self.ends(), ..Subscription::default() };
-        self.state.subscribe(handle, subscription, true).unwrap();
+        let subscription = Subscription { filter: "a/#".into(), qos: 2, ..Subscription::default() };
+        let ends: Vec<_> = self.ends().into_iter().map(Some).collect();
+        self.state.subscribe(handle, subscription, &ends, true).unwrap();
         self.commit(|state| state.save_session(handle)).unwrap();
     }
 

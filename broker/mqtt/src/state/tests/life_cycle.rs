@@ -2,7 +2,7 @@
 
 use super::harness::World;
 use crate::state::rows::*;
-use crate::state::{Admission, Client};
+use crate::state::{Admission, Client, Need};
 
 fn with_will(delay_secs: u32) -> Client {
     Client {
@@ -28,6 +28,22 @@ fn a_clean_session_writes_no_row() {
     world.state.with_flows(&handle, |session| session.take(0)).unwrap();
     world.checkpoint();
     assert_eq!(world.rows.keys().collect::<Vec<_>>(), ["P"]);
+}
+
+#[test]
+fn a_subscription_gets_the_messages_that_arrive_while_it_is_added() {
+    let mut world = World::new();
+    let handle = world.connect();
+    ["a", "a", "c", "b"].into_iter().for_each(|topic| world.append(0, topic, 1));
+    world.tail(0, 4);
+    for filter in ["a", "b"] {
+        let subscription = Subscription { filter: filter.into(), ..Subscription::default() };
+        world.state.subscribe(&handle, subscription, &[Some(1), None], false).unwrap();
+    }
+    let Need::Backlog(wanted) = world.state.sessions.named("c").unwrap().take(0).1 else { panic!("no read") };
+    let (fetched, session) = (world.fetch(wanted), world.state.sessions.named("c").unwrap());
+    session.fill(fetched);
+    assert!(session.take(0).0.iter().map(|it| it.0.index).eq([1, 3]));
 }
 
 #[test]
