@@ -165,3 +165,14 @@ async fn a_rule_copies_matching_messages() {
     copies.sort();
     assert_eq!(copies, [("alarms".to_owned(), 1), ("mqtt".to_owned(), 2)]);
 }
+
+#[tokio::test]
+async fn a_retained_message_is_not_trimmed_before_its_checkpoint() {
+    let it = Fixture::start().await;
+    it.log.append(&it.shard, &Message { retain: true, ..it.message("a", "1") }, None).await.await.unwrap();
+    for _ in 0..3 {
+        it.partition().await.unload().await;
+        it.partition().await.admin(AdminRequest::Truncate).await.unwrap();
+    }
+    assert_eq!(payloads(&it.log.retained(0, "a", None).await.unwrap().messages), ["1"]);
+}

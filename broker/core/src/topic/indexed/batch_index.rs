@@ -29,7 +29,7 @@ const RECOVERY_READ: ReadLimit = ReadLimit { entries: 10_000, bytes: 4 << 20 };
 struct Snapshot {
     #[prost(uint32, tag = "1")]
     version: u32,
-    /// The positions `applied`, `since` and `truncated`.
+    /// The positions `applied`, `since` and `truncated`, then `pinned` if it is set.
     #[prost(uint64, repeated, tag = "2")]
     positions: Vec<u64>,
     #[prost(uint64, tag = "3")]
@@ -59,7 +59,9 @@ pub(crate) struct BatchIndex {
     /// The value of `truncated` for the next snapshot.
     truncating: (u64, Position),
     /// The position of the durable snapshot.
-    pub(in crate::topic) hold: Position,
+    hold: Position,
+    /// A protocol recovers its own state from the entries from here on. The stored value may be lower.
+    pinned: Option<Position>,
     applied: Position,
     phase: Phase,
     /// The number of reads and writes in progress.
@@ -80,6 +82,7 @@ impl BatchIndex {
             truncated,
             truncating: truncated,
             hold: applied,
+            pinned: None,
             applied,
             phase,
             working: 0,
@@ -97,8 +100,9 @@ impl BatchIndex {
         let Some(bytes) = attachments.get(&AttachmentKey::BatchIndex) else { return Ok(None) };
         let unreadable =
             || TopicError::Persistence(Code::RECORD_UNREADABLE, "cannot decode the batch index".into());
-        let stored =
-            Snapshot::decode(&bytes[..]).ok().filter(|it| it.version == VERSION && it.positions.len() == 6);
+        let stored = Snapshot::decode(&bytes[..])
+            .ok()
+            .filter(|it| it.version == VERSION && matches!(it.positions.len(), 6 | 8));
         let Snapshot { positions, first_index, producers, has_forgotten, .. } =
             stored.ok_or_else(unreadable)?;
         let position =
@@ -106,12 +110,18 @@ impl BatchIndex {
         let mut this = Self::new(cursors.clone(), Phase::Recovering, position(0));
         (this.since, this.truncated) = (position(1), (first_index, position(2)));
         (this.producers, this.truncating) = (Producers::restore(producers, has_forgotten), this.truncated);
+        this.pinned = (positions.len() == 8).then(|| position(3));
         for (key, stored) in attachments {
             if let AttachmentKey::RecordTimes(ledger) = key {
                 this.times.restore(*ledger, stored);
             }
         }
         Ok(Some(this))
+    }
+
+    /// The first entry that a recovery needs.
+    pub(in crate::topic) fn trim_floor(&self) -> Position {
+        self.pinned.map_or(self.hold, |pinned| pinned.min(self.hold))
     }
 
     /// Records the highest time of entries that have become durable from `first` on.
@@ -222,6 +232,16 @@ pub(super) fn truncate(topic: &mut TopicState, to: (u64, Position), reply: Reply
     }
 }
 
+/// Keeps the entries from a position on, and replies when they would be kept after a crash. The index must be ready.
+pub(super) fn pin(topic: &mut TopicState, at: Position, reply: Reply<()>) {
+    let Some(index) = topic.batches.as_mut().filter(|_| !topic.closing) else { return };
+    topic.trim_due = true;
+    match index.pinned.replace(at) {
+        Some(old) if old <= at => reply.send(Ok(())),
+        _ => save(topic, Some(reply)),
+    }
+}
+
 fn save(topic: &mut TopicState, reply: Option<Reply<()>>) {
     let (end, now_ms, resume) = (topic.log.end(), topic.wall_ms(), topic.resume.clone());
     let Some(index) = &mut topic.batches else { return };
@@ -229,7 +249,11 @@ fn save(topic: &mut TopicState, reply: Option<Reply<()>>) {
     let truncated = index.truncating;
     let snapshot = Snapshot {
         version: VERSION,
-        positions: [end, index.since, truncated.1].iter().flat_map(|at| [at.ledger.0, at.entry.0]).collect(),
+        positions: [end, index.since, truncated.1]
+            .iter()
+            .chain(&index.pinned)
+            .flat_map(|at| [at.ledger.0, at.entry.0])
+            .collect(),
         first_index: truncated.0,
         producers: index.producers.snapshot(now_ms),
         has_forgotten: index.producers.has_forgotten,

@@ -1,6 +1,7 @@
 //! State that a protocol derives from a topic's log: rows that move and are deleted with the topic, and a
 //! subscription that keeps the entries which the protocol still needs.
 
+use super::batch_index;
 use super::read::locate;
 use crate::error::TopicError;
 use crate::reply::Reply;
@@ -56,6 +57,13 @@ impl DerivedState {
             subs.cursor_log().attach_all(topic.log.topic_id(), changes, Box::new(done));
         });
         written
+    }
+
+    /// Keeps the messages from `index` on whatever the policies are, because the rows do not reflect them yet.
+    pub async fn replay_from(&self, index: u64) -> Result<(), TopicError> {
+        let topic = self.handle.resume(Message::Reader);
+        let at = locate(&topic, index).await?;
+        topic.ask(move |topic, reply| batch_index::pin(topic, at, reply)).await
     }
 
     /// Keeps the messages from `index` on, subject to TTL and backlog quotas. The hold never moves backwards.

@@ -151,7 +151,8 @@ impl Retention {
 
     fn trim_limits(&self, topic: &TopicState, subs: &Subscriptions) -> (Option<Position>, ml::Retention) {
         let first_open = topic.transactions.as_ref().and_then(|buffer| buffer.first_open());
-        let holds = [topic.deduplication_hold, first_open, topic.batches.as_ref().map(|index| index.hold)];
+        let holds =
+            [topic.deduplication_hold, first_open, topic.batches.as_ref().map(|index| index.trim_floor())];
         let floor = holds.into_iter().flatten().chain(subs.trim_floor()).min();
         let truncated = self.truncated.max(topic.batches.as_ref().map(|index| index.truncated.1));
         // A ledger that received entries after the truncation follows retention, as do all later ledgers.

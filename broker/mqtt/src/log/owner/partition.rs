@@ -50,9 +50,10 @@ impl Partition {
             TopicError::NotReady
         })?;
         replay(&mut state, &mut reader, end).await?;
-        // The first checkpoint and the hold must be durable before the first append.
+        // The first checkpoint and the holds must be durable before the first append.
         rows.write(state.checkpoint(end, clock.wall_ms())).await?;
         if !is_copy {
+            rows.replay_from(end).await?;
             rows.hold_from(0).await?;
         }
         let (reads, state) = (Reads::new(log.clone(), clock.clone()), Mutex::new(state));
@@ -102,8 +103,16 @@ impl Partition {
         if !changes.is_empty() {
             self.rows.write(changes).await?;
         }
+        if self.is_copy {
+            return Ok(());
+        }
+        let saved = self.state.lock().saved();
+        if saved > trim.pinned {
+            self.rows.replay_from(saved).await?;
+            trim.pinned = saved;
+        }
         let floor = trim.aged(self.clock.mono(), bounds.stable).min(self.state.lock().floor());
-        if floor > trim.held && !self.is_copy {
+        if floor > trim.held {
             self.rows.hold_from(floor).await?;
             trim.held = floor;
         }
@@ -116,6 +125,7 @@ struct Trim {
     /// The readable end of the log at recent times, oldest first.
     ends: VecDeque<(Mono, u64)>,
     held: u64,
+    pinned: u64,
 }
 
 impl Trim {

@@ -91,6 +91,11 @@ impl State {
         self.applied
     }
 
+    /// The index from which the latest checkpoint needs the log.
+    pub(super) fn saved(&self) -> u64 {
+        self.saved.unwrap_or(0)
+    }
+
     /// Decides on an entry. If it is new and there is a `refusal`, that is returned.
     pub(super) fn admit(
         &mut self,
@@ -152,7 +157,7 @@ impl State {
 
     /// The lowest index that a shard or the next recovery needs.
     pub(super) fn floor(&self) -> u64 {
-        self.holds.values().filter_map(|hold| hold.from).fold(self.saved.unwrap_or(0), u64::min)
+        self.holds.values().filter_map(|hold| hold.from).fold(self.saved(), u64::min)
     }
 
     /// The rows that have changed. `end` is an end of the log from before this call.
