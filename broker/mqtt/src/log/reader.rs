@@ -49,7 +49,8 @@ impl Reader {
 
     pub(super) async fn ask(&self, request: Request) -> Result<Response, LogError> {
         let _turn = self.requests.acquire().await;
-        self.route.retry(|| self.ask_once(&request)).await
+        // The type is erased, because a connection's future would exceed the compiler's recursion limit.
+        self.route.retry(|| self.ask_once(&request)).boxed().await
     }
 
     async fn ask_once(&self, request: &Request) -> Result<Response, LogError> {
