@@ -2,8 +2,10 @@
 
 from pathlib import Path
 
+import pytest
+from pika.exceptions import ConnectionClosedByBroker
 from protocols.common import payloads, wait_until
-from protocols.servers import Cluster, cluster_up
+from protocols.servers import BROKERS, Cluster, cluster_up
 from protocols.views import MARKUP_NAME, assert_shown, delete, listed
 
 from .clients import Amqp, Channel
@@ -30,6 +32,18 @@ def test_an_exchange_is_shown_and_deleted(stable_cluster: Cluster, channel: Chan
     assert_shown(stable_cluster, "exchanges", queue)
     delete(stable_cluster, "exchanges")
     assert not channel.exists(MARKUP_NAME, "exchange")
+
+
+def test_a_deleted_namespace_starts_again_empty(stable_cluster: Cluster, amqp: Amqp) -> None:
+    path = "/admin/v2/namespaces/public/temporary"
+    for broker in (*BROKERS, BROKERS[0]):
+        stable_cluster.rest(broker, "PUT", path)
+        channel = amqp.channel(virtual_host="public/temporary")
+        assert not channel.exists("orders") and channel.depth(channel.queue("orders", durable=False)) == 0
+        channel.publish("orders", b"x")
+        stable_cluster.rest(broker, "DELETE", path)
+        with pytest.raises(ConnectionClosedByBroker):
+            channel.wait(lambda: False, "the connection is closed")
 
 
 def test_metrics(stable_cluster: Cluster, channel: Channel, other: Channel) -> None:

@@ -36,6 +36,20 @@ def test_a_will_is_sent_after_a_crash_without_any_mqtt_client(server: Standalone
         assert (message.partition_key(), message.data()) == (topic, b"will")
 
 
+def test_state_above_the_entry_size_limit_survives_a_move(cluster: Cluster, topic: str) -> None:
+    large, names = bytes(150_000), [f"{topic}/{number}" for number in range(12)]
+    with Mqtt(*cluster.addresses) as mqtt:
+        publisher, subscriber = mqtt.client(), mqtt.raw(topic, persistent=True)
+        for name in names:
+            publisher.publish(name, large, qos=2, retain=True)
+        subscriber.subscribe(f"{topic}/+", 2)
+        subscriber.delivery()
+        cluster.swap_bundles()
+        for client in (mqtt.client(topic, persistent=True), mqtt.client().subscribe(f"{topic}/+")):
+            messages = [client.message() for _ in names]
+            assert {message.topic for message in messages if message.payload == large} == set(names)
+
+
 @pytest.mark.parametrize("kills", [pytest.param(1, id="one_kill"), pytest.param(10, id="ten_kills", marks=pytest.mark.long)])
 def test_moves_and_kills(cluster: Cluster, kills: int) -> None:
     with Mqtt(*cluster.addresses) as mqtt:

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from protocols.common import payloads, wait_until
-from protocols.servers import Cluster, cluster_up
+from protocols.servers import BROKERS, Cluster, cluster_up
 from protocols.views import MARKUP_NAME, assert_shown, delete, listed
 
 from . import wire
@@ -25,6 +25,18 @@ def test_a_session_is_shown_and_deleted(stable_cluster: Cluster, mqtt: Mqtt, top
     connected.await_disconnect()
     assert not listed(stable_cluster, "mqttSessions", MARKUP_NAME)
     assert not mqtt.client(MARKUP_NAME, persistent=True).session_present
+
+
+def test_a_deleted_namespace_starts_again_empty(stable_cluster: Cluster, mqtt: Mqtt, topic: str) -> None:
+    path = "/admin/v2/namespaces/public/temporary"
+    for broker in BROKERS:
+        stable_cluster.rest(broker, "PUT", path)
+        client = mqtt.client("device", persistent=True, login=("public/temporary", "none"))
+        assert (client.session_present, client.subscribe(topic).drain(topic)) == (False, [])
+        client.publish(topic, b"x", retain=True)
+        stable_cluster.rest(broker, "DELETE", "/admin/v2/persistent/public/temporary/mqtt/partitions?force=true")
+        stable_cluster.rest(broker, "DELETE", path)
+        client.await_disconnect()
 
 
 def test_metrics(stable_cluster: Cluster, mqtt: Mqtt) -> None:
