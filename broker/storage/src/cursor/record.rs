@@ -49,6 +49,8 @@ use std::fmt;
 
 /// Maximum payload size of a cursor log entry, in bytes.
 pub const ENTRY_MAX: usize = 1 << 20;
+/// Maximum size of an entry with several records. Every bookie accepts it, whatever its `max_message_size` is.
+const PACKED_MAX: usize = 60 << 10;
 /// Cursor log records are split at about this many bytes, so that each fits into an entry.
 const CUT_AT: usize = 256 << 10;
 /// Maximum size of a cursor's properties, in bytes.
@@ -374,7 +376,7 @@ impl Packer {
     fn push_whole(&mut self, record: &Record) {
         self.body.clear();
         record.put_body(&mut self.body);
-        if self.open.len() + self.body.len() + 11 > ENTRY_MAX {
+        if self.open.len() + self.body.len() + 11 > PACKED_MAX {
             self.seal();
         }
         if self.open.is_empty() {

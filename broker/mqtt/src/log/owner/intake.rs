@@ -5,6 +5,7 @@
 
 use super::partition::Partition;
 use super::partitions::Partitions;
+use super::retained::row_size;
 use super::state::Admission;
 use crate::format::Summary;
 use crate::log::layout::PartitionId;
@@ -71,8 +72,9 @@ impl Intake {
             Some(partition) => partition.clone(),
             None => self.partition.insert(self.partitions.get(&self.id).await?).clone(),
         };
+        let size = if summary.message.retain { row_size(&entry) } else { entry.len() };
         // A duplicate is confirmed even if the topic now refuses new messages.
-        let (answers, appender) = (self.answers.clone(), self.prepare(&partition, entry.len()).await);
+        let (answers, appender) = (self.answers.clone(), self.prepare(&partition, size).await);
         loop {
             let settled = partition.settled.notified();
             let admission = partition.state.lock().admit(shard, &summary, &entry, appender.as_ref().err())?;

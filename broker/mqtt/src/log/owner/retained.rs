@@ -19,6 +19,11 @@ const OVERHEAD: usize = 128;
 /// The most names that one page examines. Confirmations of appends wait meanwhile.
 const PAGE_NAMES_MAX: usize = 1024;
 
+/// At least the size of the cursor log entry that holds the row of a retained entry.
+pub(super) fn row_size(entry: &Bytes) -> usize {
+    entry.len() + decode(entry).map_or(0, |message| message.topic.len()) + OVERHEAD
+}
+
 struct Item {
     stored: IndexedEntry,
     expires_ms: u64,

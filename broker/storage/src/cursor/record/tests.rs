@@ -271,3 +271,12 @@ fn attachments_survive_snapshots_and_splits_and_go_with_their_owners() {
         assert_eq!(cursors.attachments(topic).len(), left);
     }
 }
+
+#[test]
+fn small_records_never_make_an_entry_that_a_bookie_may_refuse() {
+    let mut packer = Packer::default();
+    (0..1000).for_each(|slot| {
+        packer.push(&Record::Attach(TopicId(1), AttachmentKey::Row(slot), vec![0; 1000].into()))
+    });
+    assert!(packer.finish().iter().all(|entry| (1000..=PACKED_MAX).contains(&entry.len())));
+}
