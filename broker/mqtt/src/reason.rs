@@ -90,7 +90,9 @@ impl From<TopicError> for Reason {
     fn from(error: TopicError) -> Self {
         match error {
             TopicError::Forbidden(_) | TopicError::NamespaceNotFound(_) => Self::NotAuthorized,
-            TopicError::QuotaExceeded(_) | TopicError::Limit(_) => Self::QuotaExceeded,
+            TopicError::QuotaExceeded(_) | TopicError::TenantLimit(_) | TopicError::Limit(_) => {
+                Self::QuotaExceeded
+            }
             _ => Self::Unavailable,
         }
     }

@@ -148,7 +148,7 @@ impl MqttServer {
             .await
             .inspect_err(|error| deps.warn(namespace, error))?;
         let peer: Arc<dyn Client> = Arc::new(Peer { id: core.next_id(), address: address.clone() });
-        let quota = deps.logs.admit(namespace, &peer).await.map_err(|_| Reason::QuotaExceeded)?;
+        let quota = deps.logs.admit(namespace, &peer).await?;
         if connect.is_id_assigned {
             connect.client_id = self.shards.assign_client_id(namespace);
         }

@@ -70,6 +70,7 @@ impl Context {
         let Applicant { connect, access, address } = applicant;
         let log =
             deps.logs.open(&access.namespace).await.map_err(|error| deps.report(&access.namespace, error))?;
+        shard.adopt(&log);
         let existing = shard.with(|state| {
             state
                 .sessions

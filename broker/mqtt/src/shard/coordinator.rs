@@ -103,6 +103,11 @@ impl Coordinator {
         Ok(self.shard.write(Vec::new()).await?)
     }
 
+    /// Ends the state of earlier logs. The log must have been opened just now.
+    pub(crate) fn adopt(&self, log: &Log) {
+        self.with(|state| state.adopt(log.id(), self.deps.now_ms()));
+    }
+
     /// Waits until the shard holds and matches this log.
     pub(crate) async fn follow(&self, log: &Log) -> Result<TailGuard<'_>, Reason> {
         self.tail.send_if_modified(|status| {

@@ -92,8 +92,10 @@ impl Shards {
     }
 
     async fn load(&self, id: ShardId) {
-        if let Err(error @ TopicError::Persistence(..)) = self.locate(&id).await {
-            self.deps.warn(&id.namespace, &error);
+        match (self.locate(&id).await, self.deps.logs.existing(&id.namespace).await) {
+            (Ok(shard), Ok(Some(log))) => shard.adopt(&log),
+            (Err(error @ TopicError::Persistence(..)), _) => self.deps.warn(&id.namespace, &error),
+            _ => {}
         }
     }
 

@@ -41,7 +41,8 @@ async fn follow(shard: &Coordinator) -> Result<(), LogError> {
     shard.with(|state| state.bind(log.id(), log.partitions(), shard.deps.now_ms()));
     shard.sync().await.map_err(|_| LogError::Unavailable)?;
     let ends = hold_all(Hold::End).await?;
-    let positions = shard.with(|state| state.start_matching(ends));
+    let positions =
+        shard.with(|state| state.is_bound().then(|| state.start_matching(ends))).ok_or(LogError::Deleted)?;
     shard.tail.send_modify(|status| status.log_id = Some(log.id()));
     let readers = (0..).zip(positions).map(|(partition, from)| Box::pin(read(shard, log, partition, from)));
     tokio::select! {

@@ -55,6 +55,8 @@ async fn publish(shard: &Coordinator, will: &Will) -> Result<(), Reason> {
     let message = crate::format::decode(&will.message).ok_or(Reason::Malformed)?;
     let message = Message { time_ms: deps.now_ms(), client_id: will.client_id.as_str().into(), ..message };
     let log = deps.logs.existing(namespace).await?.ok_or(Reason::Refused)?;
+    shard.adopt(&log);
+    Reason::Refused.unless(shard.with(|state| state.wills.is_wanted(will)))?;
     let receipt =
         log.append(&shard.shard, &message, Some(Once { producer: will.id, sequence: 0, settled: 0 })).await;
     receipt.await.map_err(|error| deps.report(namespace, error))

@@ -256,12 +256,10 @@ impl Groups {
         }
     }
 
-    /// Forgets all indexes, because the log has started again from 0. The consumers must join again.
-    pub(super) fn restart(&mut self, changes: &mut Changes) {
-        for group in self.by_key.values_mut() {
-            group.consumers.drain(..).for_each(|consumer| consumer.signal.work.notify_one());
-            (group.from, group.backlog) = (Vec::new(), Backlog::default());
-            group.save(changes);
+    pub(super) fn clear(&mut self, changes: &mut Changes) {
+        for group in std::mem::take(self).by_key.into_values() {
+            group.consumers.iter().for_each(|consumer| consumer.signal.work.notify_one());
+            changes.delete(rows::GROUP, &group.name);
             changes.delete(rows::GROUP_BACKLOG, &group.name);
         }
     }

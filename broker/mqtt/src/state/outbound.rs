@@ -154,13 +154,6 @@ impl Outbound {
             .map(|it| (it.partition, it.index))
     }
 
-    /// Forgets the messages of a deleted log. The client must be disconnected.
-    pub(super) fn forget_messages(&mut self) {
-        self.entries.retain(|entry| entry.flight.qos == 2);
-        self.entries.iter_mut().for_each(|entry| entry.flight.is_released = true);
-        self.weight = self.stored().map(Flight::weight).sum();
-    }
-
     pub(super) fn save(&self, row: &mut FlowsRow) {
         (row.flights, row.last_id) = (self.stored().cloned().collect(), self.last_id.into());
     }

@@ -61,14 +61,25 @@ impl ShardState {
         !self.progress.positions.is_empty()
     }
 
-    /// Records the log, before the shard takes a hold on it. The indexes of any other log are forgotten.
-    pub(crate) fn bind(&mut self, log_id: u64, partitions: u32, now_ms: u64) {
-        if self.progress.log_id != log_id {
-            self.disconnect_readers(now_ms);
-            self.sessions.restart(&mut self.changes);
-            self.groups.restart(&mut self.changes);
-            (self.progress, self.replay_end) = (ProgressRow { log_id, positions: Vec::new() }, Vec::new());
+    /// Records the namespace's current log. All state from the time of another log ends, because it may belong to
+    /// a deleted namespace of the same name.
+    pub(crate) fn adopt(&mut self, log_id: u64, now_ms: u64) {
+        if self.progress.log_id == log_id {
+            return;
         }
+        self.wills.clear(&mut self.changes);
+        self.groups.clear(&mut self.changes);
+        for key in self.sessions.by_key.keys().copied().collect::<Vec<_>>() {
+            self.detach(key, Reason::AdministrativeAction, now_ms);
+            self.sessions.remove(key, &mut self.changes);
+        }
+        (self.progress, self.replay_end) = (ProgressRow { log_id, positions: Vec::new() }, Vec::new());
+        self.checkpoint();
+    }
+
+    /// Records that the shard is about to hold the log.
+    pub(crate) fn bind(&mut self, log_id: u64, partitions: u32, now_ms: u64) {
+        self.adopt(log_id, now_ms);
         self.progress.positions.resize(partitions as usize, 0);
         self.checkpoint();
     }
@@ -98,9 +109,11 @@ impl ShardState {
 
     /// Matches a partition's messages below `next`.
     pub(crate) fn offer(&mut self, partition: u32, messages: &[Arc<Stored>], next: u64) {
+        // The reader of a replaced log may not have stopped yet.
+        let Some(position) = self.progress.positions.get_mut(partition as usize) else { return };
+        *position = next;
         self.sessions.offer(partition, messages);
         self.groups.offer(partition, messages);
-        self.progress.positions[partition as usize] = next;
     }
 
     /// Writes the acknowledgements since the last call.

@@ -1,7 +1,6 @@
 //! The sessions of a shard, indexed by client id, filter and expiry time.
 
-use super::backlog::{Backlog, Loaded};
-use super::retained::Scans;
+use super::backlog::Loaded;
 use super::rows::{self, Changes, SessionRow, Subscription};
 use super::session::{Session, Signal};
 use super::subscriptions::envelope;
@@ -139,26 +138,5 @@ impl Sessions {
 
     pub(super) fn uses_log(&self) -> bool {
         !self.trie.is_empty() || self.by_key.values().any(|session| session.uses_log())
-    }
-
-    /// Forgets all indexes, because the log has started again from 0. Sessions that use it must be disconnected.
-    pub(super) fn restart(&mut self, changes: &mut Changes) {
-        for (key, session) in &mut self.by_key {
-            (session.backlog, session.scans, session.is_backlog_dirty) =
-                (Backlog::default(), Scans::default(), true);
-            match session.attachment {
-                Some(_) => session.backlog.connect(Vec::new()),
-                None => session.outbound.forget_messages(),
-            }
-            let old: Vec<_> =
-                session.subscriptions.all().iter().filter(|it| !it.is_shared()).cloned().collect();
-            for old in old {
-                let new = Arc::new(Subscription { from: vec![0; old.from.len()], ..(*old).clone() });
-                self.trie.insert(&new.filter, *key, new.clone());
-                session.subscriptions.insert(new);
-            }
-            session.save(changes);
-            session.save_backlog(changes);
-        }
     }
 }

@@ -114,6 +114,19 @@ impl Wills {
         self.publishing.range((client_id.to_owned(), 0)..).next().is_some_and(|(next, _)| next == client_id)
     }
 
+    /// Whether a will from [`Self::due`] must still be published.
+    pub(crate) fn is_wanted(&self, will: &Will) -> bool {
+        self.publishing.contains(&(will.client_id.clone(), will.id))
+    }
+
+    /// Discards all wills.
+    pub(super) fn clear(&mut self, changes: &mut Changes) {
+        let Self { armed, publishing, .. } = std::mem::take(self);
+        for id in armed.values().map(|it| it.will.id).chain(publishing.iter().map(|it| it.1)) {
+            changes.delete(rows::WILL, &id.to_string());
+        }
+    }
+
     /// Deletes a will that was published or refused.
     pub(crate) fn finish(&mut self, will: Will, changes: &mut Changes) {
         changes.delete(rows::WILL, &will.id.to_string());

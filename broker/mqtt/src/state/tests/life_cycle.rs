@@ -122,16 +122,15 @@ fn a_group_keeps_unacknowledged_messages_until_its_last_member_ends() {
 }
 
 #[test]
-fn subscriptions_apply_to_a_log_that_was_created_again() {
+fn a_log_that_was_created_again_ends_all_state() {
     let mut world = World::new();
-    world.append(0, "a", 1);
-    let handle = world.connect();
+    let (handle, _) = world.connect_as(with_will(0), 60);
     world.subscribe(&handle);
-    world.state.bind(8, 2, 0);
-    assert!(handle.signal.closed.get().is_some());
-    assert_eq!(world.state.start_matching(world.ends()), [0, 0]);
-    world.tail(0, 1);
-    assert_eq!(world.state.sessions.named("c").unwrap().describe().pending, 1);
+    world.state.join("$share/g/a", &Member::default(), 1, &[]).unwrap();
+    world.state.adopt(8, 0);
+    world.state.offer(0, &[], 1);
+    assert!(handle.signal.closed.get().is_some() && !world.state.is_bound());
+    assert_eq!((wills_after(&mut world, 60_000), world.rows.len()), (0, 1));
 }
 
 fn golden<T: prost::Message + Default + PartialEq>(row: &T, hex: &str) {
