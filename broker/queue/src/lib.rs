@@ -1,1 +1,12 @@
-//! Work queues on topics, for protocols that acknowledge single messages.
+//! Work queues on topics, for protocols that acknowledge single messages. `README.md` lists the modules.
+
+mod client;
+mod link;
+mod mailbox;
+mod owner;
+mod protocol;
+mod types;
+
+pub use client::{Consumer, Delivery, Event, Inbox, QueueHandle, Queues, Receipt, Token};
+pub use protocol::{Attributes, DeathReason, Protocol};
+pub use types::{ConsumerOptions, DeleteIf, Outcome, Overflow, QueueError, QueueSpec, Settings, Stats};

@@ -5,6 +5,7 @@ mod caller;
 mod login;
 mod logs;
 mod producer_consumer;
+mod queue_rates;
 mod schemas;
 mod shared_logs;
 #[cfg(test)]
@@ -17,6 +18,7 @@ pub use caller::Caller;
 pub use login::{Login, LoginRequest};
 pub use logs::{Appender, Logs};
 pub use producer_consumer::{Consumer, Producer};
+pub use queue_rates::QueueRate;
 pub use shared_logs::{SharedLog, SharedLogs};
 pub use transaction_admin::TransactionAdmin;
 pub use transactions::Transactions;

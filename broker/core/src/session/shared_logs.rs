@@ -7,8 +7,8 @@ use crate::error::TopicError;
 use crate::namespace::Namespaces;
 use crate::namespace::ownership::{BundleOwner, Member};
 use crate::table::Rows;
-use crate::topic::{Attach, Client, DerivedState, LogReader, TopicHandle};
-use geminga_common::names::{TenantName, TopicName};
+use crate::topic::{AdminRequest, Attach, Client, DerivedState, LogReader, QueueCursor, SeekTarget, TopicHandle};
+use geminga_common::names::{SubscriptionName, TenantName, TopicName};
 use std::sync::Arc;
 
 /// A protocol's access to its own topics.
@@ -45,6 +45,15 @@ impl<'a> SharedLogs<'a> {
         self.0.topics.get(name).is_some()
     }
 
+    /// Loads a non-partitioned topic, which is created if its namespace allows that. Also returns whether it is new.
+    pub async fn open_or_create(self, name: &TopicName, client: Arc<dyn Client>) -> Result<(SharedLog, bool), TopicError> {
+        let (topic, is_new) = match self.0.topics.open(name, false).await {
+            Err(TopicError::NotFound(_)) => (self.0.topics.open_or_auto_create(name).await?, true),
+            opened => (opened?, false),
+        };
+        Ok((SharedLog { core: self.0.clone(), topic, client }, is_new))
+    }
+
     /// Loads a partition of an existing topic. `client` stands for the protocol in the stats.
     pub async fn open(self, partition: &TopicName, client: Arc<dyn Client>) -> Result<SharedLog, TopicError> {
         let topic = self.0.topics.open(partition, true).await?;
@@ -64,6 +73,16 @@ impl SharedLog {
     /// Loads the topic's rows.
     pub async fn state(&self) -> Result<(DerivedState, Rows), TopicError> {
         DerivedState::load(self.topic.clone()).await
+    }
+
+    /// Opens a durable subscription. A missing one is created at the end of the topic.
+    pub async fn cursor(&self, name: &SubscriptionName) -> Result<QueueCursor, TopicError> {
+        let create = |reply| AdminRequest::CreateSubscription(name.clone(), SeekTarget::Latest, [].into(), reply);
+        match self.topic.admin(create).await {
+            Ok(()) | Err(TopicError::Conflict(_)) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(QueueCursor { handle: self.topic.clone(), name: name.clone(), context: self.core.topics.context.clone() })
     }
 
     /// Opens a reader.

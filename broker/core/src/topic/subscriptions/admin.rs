@@ -18,7 +18,7 @@ use geminga_common::names::SubscriptionName;
 use std::collections::BTreeMap;
 
 /// The most that one [`read_backlog`] returns.
-const BACKLOG_READ: ReadLimit = ReadLimit { entries: 1000, bytes: 1 << 20 };
+pub(super) const BACKLOG_READ: ReadLimit = ReadLimit { entries: 1000, bytes: 1 << 20 };
 
 pub(super) fn not_found(name: &SubscriptionName) -> TopicError {
     TopicError::SubscriptionNotFound(name.to_string())
@@ -214,7 +214,7 @@ pub(in crate::topic) fn set_properties(
 }
 
 /// The next consecutive entries that the subscription can receive now.
-fn committed_run(
+pub(super) fn committed_run(
     sub: &Subscription,
     topic: &TopicState,
     from: Position,

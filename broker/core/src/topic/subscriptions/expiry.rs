@@ -10,7 +10,7 @@ use super::table::Subscriptions;
 use super::{attach, replication};
 use crate::replication::is_replicator;
 use crate::reply::Reply;
-use crate::topic::HOLD_SUBSCRIPTION;
+use crate::topic::{AMQP_SUBSCRIPTION, HOLD_SUBSCRIPTION};
 use crate::topic::context::Now;
 use crate::topic::continuation::Resume;
 use crate::topic::state::TopicState;
@@ -73,7 +73,7 @@ pub(crate) fn is_expiry_due(
 fn can_expire(name: &SubscriptionName, is_replicated: bool) -> bool {
     !is_replicated
         && !is_replicator(name.as_str())
-        && ![LOST_CURSORS, HOLD_SUBSCRIPTION].contains(&name.as_str())
+        && ![LOST_CURSORS, HOLD_SUBSCRIPTION, AMQP_SUBSCRIPTION].contains(&name.as_str())
 }
 
 /// Tracks the idle times of a topic's subscriptions.

@@ -38,6 +38,7 @@ mod expiry;
 mod filtering;
 mod persist;
 mod queries;
+pub(super) mod queue_cursor;
 mod read_backoff;
 mod redelivery_counts;
 pub(super) mod replication;

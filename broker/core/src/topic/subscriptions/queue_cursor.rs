@@ -1,0 +1,149 @@
+//! A durable subscription that a work queue reads and acknowledges itself, without the topic's dispatcher.
+
+use super::admin::{BACKLOG_READ, committed_run, not_found};
+use super::subscription::Subscription;
+use super::table::Subscriptions;
+use super::acks;
+use crate::conversion::{self, Origin};
+use crate::error::TopicError;
+use crate::reply::Reply;
+use crate::topic::context::TopicContext;
+use crate::topic::message::Message;
+use crate::topic::state::TopicState;
+use crate::topic::{AckedId, AdminRequest, TopicHandle};
+use bytes::Bytes;
+use geminga_bookie_client::entry::Kind;
+use geminga_bookie_client::rpc::ReadClass;
+use geminga_broker_storage::cursor::DurableFloor;
+use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit};
+use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The subscription of an AMQP queue. It never expires.
+pub const AMQP_SUBSCRIPTION: &str = "__amqp";
+
+/// An entry with unacknowledged messages.
+pub struct QueueEntry {
+    /// Its position.
+    pub position: Position,
+    /// The position at which to continue.
+    pub after: Position,
+    /// The indexes of its messages.
+    pub indexes: Range<u64>,
+    /// Its payload in the requested format.
+    pub payload: Bytes,
+    /// For a partly acknowledged batch, one bit for each unacknowledged message; otherwise empty.
+    pub ack_set: Vec<u64>,
+}
+
+/// The state of a [`QueueCursor`].
+#[derive(Clone, Copy)]
+pub struct CursorStatus {
+    /// All entries below are acknowledged.
+    pub floor: Position,
+    /// No entry above is acknowledged, even in part.
+    pub last_touched: Option<Position>,
+    /// Whether the topic has other subscriptions.
+    pub has_siblings: bool,
+}
+
+/// One subscription, for as long as its topic stays loaded. Requests take effect in the order of the calls.
+pub struct QueueCursor {
+    pub(crate) handle: TopicHandle,
+    pub(crate) name: SubscriptionName,
+    pub(crate) context: Arc<TopicContext>,
+}
+
+impl QueueCursor {
+    fn run<T: Send + 'static>(&self, reply: Reply<T>, request: impl FnOnce(&mut Subscription, &mut DurableFloor, &mut TopicState, Reply<T>) + Send + 'static) {
+        let name = self.name.clone();
+        self.handle.resume(Message::Subscriptions).run(move |subs: &mut Subscriptions, topic| match subs.by_name.get_mut(&name) {
+            Some(sub) if sub.fenced || topic.closing => {}
+            Some(sub) => request(sub, &mut subs.durable, topic, reply),
+            None => reply.send(Err(not_found(&name))),
+        });
+    }
+
+    /// The current state.
+    pub async fn status(&self) -> Result<CursorStatus, TopicError> {
+        let ((reply, status), name) = (Reply::channel(), self.name.clone());
+        self.handle.resume(Message::Subscriptions).run(move |subs, _| {
+            let has_siblings = subs.by_name.values().nth(1).is_some();
+            let acks = subs.get(&name).map(|sub| &sub.acks).ok_or_else(|| not_found(&name));
+            reply.send(acks.map(|it| CursorStatus { floor: it.floor(), last_touched: it.last_touched(), has_siblings }));
+        });
+        status.await
+    }
+
+    /// Reads some committed, unacknowledged entries at or after `from`. Empty if there are none.
+    pub async fn read(&self, from: Position, kind: Kind) -> Result<Vec<QueueEntry>, TopicError> {
+        let entries = loop {
+            let (reply, read) = Reply::channel();
+            self.run(reply, move |sub, durable, topic, reply| start_read(sub, durable, topic, from, reply));
+            match read.await? {
+                Err(ReadError::Lost(first, last)) => {
+                    self.run(Reply::<()>::new(drop), move |sub, durable, topic, _| acks::skip_lost(sub, durable, topic, first, last));
+                }
+                read => break read.map_err(|error| TopicError::read(&error))?,
+            }
+        };
+        let converted = conversion::convert(&self.context, entries, Origin::Log, kind).await;
+        let (entries, (reply, described)) = (converted.map_err(|error| TopicError::read(&error))?, Reply::channel());
+        self.run(reply, |sub, _, _, reply| {
+            let describe = |read: ReadEntry| QueueEntry {
+                position: read.position,
+                after: read.after(),
+                indexes: read.indexes(),
+                ack_set: sub.acks.remaining(read.position).unwrap_or_default().to_vec(),
+                payload: read.entry.payload,
+            };
+            reply.send(Ok(entries.into_iter().map(describe).collect()));
+        });
+        described.await
+    }
+
+    /// Acknowledges messages. With a receipt they are stored at once, otherwise within `cursor_write_ms`.
+    pub fn ack(&self, ids: Vec<AckedId>, receipt: Option<Reply<()>>) {
+        self.run(Reply::<()>::new(drop), move |sub, durable, topic, _| {
+            let old_floor = sub.acks.floor();
+            ids.iter().for_each(|id| acks::acknowledge_one(sub, topic, id));
+            sub.writes.receipts.extend(receipt);
+            acks::after_change(sub, durable, topic, old_floor, topic.now());
+        });
+    }
+
+    /// Acknowledges all committed entries, and completes when that is durable.
+    pub async fn skip_all(&self) -> Result<(), TopicError> {
+        let ((reply, skipped), name) = (Reply::channel(), self.name.clone());
+        let skip = move |subs: &mut _, topic: &mut TopicState| super::admin::skip_to(subs, topic, &name, topic.stable_end(), reply);
+        self.handle.resume(Message::Subscriptions).run(skip);
+        skipped.await
+    }
+
+    /// Deletes the subscription; with `and_topic` also the topic, unless it has other subscriptions or clients.
+    pub async fn delete(&self, and_topic: bool) -> Result<(), TopicError> {
+        if and_topic && !self.status().await?.has_siblings {
+            match self.handle.admin(|reply| AdminRequest::Delete(false, reply)).await {
+                Err(TopicError::Precondition(_)) => {}
+                result => return result,
+            }
+        }
+        self.handle.admin(|reply| AdminRequest::DeleteSubscription(self.name.clone(), true, reply)).await
+    }
+}
+
+fn start_read(sub: &mut Subscription, durable: &mut DurableFloor, topic: &mut TopicState, from: Position, reply: Reply<Result<Vec<ReadEntry>, ReadError>>) {
+    let (old_floor, from) = (sub.acks.floor(), from.max(sub.acks.floor()));
+    let run = committed_run(sub, topic, from, BACKLOG_READ.entries as u64);
+    let skipped_to = run.as_ref().map_or(topic.stable_end(), |run| run.first);
+    if topic.transactions.is_some() && from < skipped_to {
+        // Aborted entries must not hold the floor.
+        sub.acks.ack_range(from, skipped_to, &topic.log);
+        acks::after_change(sub, durable, topic, old_floor, topic.now());
+    }
+    let Some(run) = run else { return reply.send(Ok(Ok(Vec::new()))) };
+    let outcome = topic.log.read(run.first, ReadLimit { entries: run.entries as usize, ..BACKLOG_READ }, ReadClass::Tail);
+    topic.after_read(outcome, move |read| reply.send(Ok(read)));
+}

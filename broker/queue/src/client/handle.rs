@@ -1,0 +1,201 @@
+//! The interface of queues. The protocol must authorize its clients first.
+
+use super::driver;
+use super::state::{Attached, Delivery, Event, Shared, Unconfirmed};
+use crate::link::{Call, Command};
+use crate::mailbox::Mailbox;
+use crate::owner::Owners;
+use crate::protocol::Protocol;
+use crate::types::{ConsumerOptions, DeleteIf, QueueError, QueueSpec, Stats};
+use bytes::Bytes;
+use futures::FutureExt as _;
+use geminga_broker_core::Core;
+use geminga_common::names::TenantName;
+use geminga_common::tasks::OnFailure;
+use parking_lot::Mutex;
+use std::collections::{HashMap, VecDeque};
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
+use tokio::sync::{Semaphore, oneshot};
+use tokio_util::sync::DropGuard;
+
+/// The unconfirmed bytes of one handle, and of all handles of a tenant.
+const WINDOW_BYTES: [usize; 2] = [2 << 20, 64 << 20];
+/// Counted for each unconfirmed message in addition to its bytes.
+const MESSAGE_OVERHEAD: usize = 256;
+/// The bytes that may be on their way to one consumer.
+const CONSUMER_BYTES: i64 = 512 << 10;
+
+/// A broker's access to the queues of one protocol.
+pub struct Queues {
+    owners: Arc<Owners>,
+    tenant_windows: Mutex<HashMap<TenantName, Arc<Semaphore>>>,
+}
+
+impl Queues {
+    /// Lets this broker run queues.
+    #[must_use]
+    pub fn start(core: &Arc<Core>, protocol: Weak<dyn Protocol>) -> Arc<Self> {
+        Arc::new(Self { owners: Owners::start(core, protocol), tenant_windows: Mutex::default() })
+    }
+
+    /// Returns a handle without any I/O. Its first use creates the queue if necessary.
+    pub fn handle(&self, spec: QueueSpec) -> QueueHandle {
+        let mut tenants = self.tenant_windows.lock();
+        tenants.retain(|_, window| Arc::strong_count(window) > 1);
+        let [own, of_tenant] = WINDOW_BYTES.map(|bytes| Arc::new(Semaphore::new(bytes)));
+        let windows = [own, tenants.entry(spec.topic.tenant().clone()).or_insert(of_tenant).clone()];
+        let (owners, state, tasks) = (self.owners.clone(), Shared::default(), self.owners.core.tasks());
+        let stop = tasks.token().child_token();
+        let handle = QueueHandle(Arc::new(Inner { state: state.clone(), windows, _stop: stop.clone().drop_guard() }));
+        tasks.spawn("queue handle", OnFailure::Log, async move {
+            stop.run_until_cancelled(driver::run(&owners, &spec, &state)).await;
+        });
+        handle
+    }
+}
+
+struct Inner {
+    state: Shared,
+    windows: [Arc<Semaphore>; 2],
+    _stop: DropGuard,
+}
+
+/// Uses a queue from any broker. Methods wait while the queue moves, and each sees the messages that were published
+/// through this handle before it. Cheap to clone.
+#[derive(Clone)]
+pub struct QueueHandle(Arc<Inner>);
+
+/// Completes when a message is stored. Dropping it does not withdraw the message.
+pub struct Receipt {
+    result: oneshot::Receiver<Result<(), QueueError>>,
+    _queue: QueueHandle,
+}
+
+impl Future for Receipt {
+    type Output = Result<(), QueueError>;
+
+    fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Self::Output> {
+        let result = ready!(tokio::task::unconstrained(&mut self.result).poll_unpin(task));
+        Poll::Ready(result.unwrap_or(Err(QueueError::Unavailable)))
+    }
+}
+
+impl QueueHandle {
+    /// Waits for room in the publish windows, then queues a message. A crash of the queue's broker may store it twice.
+    pub async fn publish(&self, payload: Bytes) -> Receipt {
+        let size = payload.len() + MESSAGE_OVERHEAD;
+        let take = |nth: usize| {
+            let permit = self.0.windows[nth].clone().acquire_many_owned(size.min(WINDOW_BYTES[nth]) as u32);
+            tokio::task::unconstrained(permit).map(|it| it.expect("a window is never closed"))
+        };
+        let _window = [take(0).await, take(1).await];
+        let ((reply, result), mut state) = (oneshot::channel(), self.0.state.lock());
+        let id = state.next_id();
+        state.send(Command::Publish(id), payload.clone());
+        state.unconfirmed.insert(id, Unconfirmed { payload, reply, _window });
+        Receipt { result, _queue: self.clone() }
+    }
+
+    fn start(&self, call: Call, consumer: Option<Attached>) -> (u64, impl Future<Output = Result<(Stats, Option<Delivery>), QueueError>> + use<>) {
+        let ((reply, answer), mut state) = (oneshot::channel(), self.0.state.lock());
+        let id = state.next_id();
+        state.consumers.extend(consumer.map(|consumer| (id, consumer)));
+        state.calls.insert(id, (call, reply));
+        state.send_calls();
+        (id, answer.map(|answer| answer.unwrap_or(Err(QueueError::Unavailable))))
+    }
+
+    async fn call(&self, call: Call) -> Result<Stats, QueueError> {
+        Ok(self.start(call, None).1.await?.0)
+    }
+
+    /// The current counts.
+    pub async fn stats(&self) -> Result<Stats, QueueError> {
+        self.call(Call::Stats).await
+    }
+
+    /// Like [`Self::stats`], and restarts the queue's expiry time.
+    pub async fn touch(&self) -> Result<Stats, QueueError> {
+        self.call(Call::Touch).await
+    }
+
+    /// Removes the ready messages, and returns their number once that is durable.
+    pub async fn purge(&self) -> Result<u64, QueueError> {
+        Ok(self.call(Call::Purge).await?.ready)
+    }
+
+    /// Deletes the queue, and returns the number of its ready messages.
+    pub async fn delete(&self, condition: DeleteIf) -> Result<u64, QueueError> {
+        Ok(self.call(Call::Delete(condition)).await?.ready)
+    }
+
+    /// Takes the first message, and also returns how many remain.
+    pub async fn get(&self) -> Result<Option<(Delivery, u64)>, QueueError> {
+        let (stats, delivery) = self.start(Call::Get, None).1.await?;
+        Ok(delivery.map(|delivery| (delivery, stats.ready)))
+    }
+
+    /// Adds a consumer, whose events arrive in `inbox` under `key`.
+    pub async fn consume(&self, options: ConsumerOptions, inbox: &Inbox, key: u64) -> Result<Consumer, QueueError> {
+        let attached = Attached { options, bytes: CONSUMER_BYTES, inbox: inbox.mailbox.clone(), key };
+        let (id, answer) = self.start(Call::Consume(options, CONSUMER_BYTES), Some(attached));
+        let consumer = Consumer { queue: self.clone(), id };
+        answer.await.map(|_| consumer)
+    }
+
+    /// Loads the queue in the background, so that its timers run.
+    pub fn keep_loaded(&self) {
+        self.0.state.lock().next_id();
+    }
+}
+
+/// A consumer. Dropping it cancels it, and leaves its deliveries unsettled.
+pub struct Consumer {
+    queue: QueueHandle,
+    id: u64,
+}
+
+impl Consumer {
+    /// The consumer's queue.
+    #[must_use]
+    pub fn queue(&self) -> &QueueHandle {
+        &self.queue
+    }
+
+    /// Allows more deliveries. Return the size of each payload as `bytes` once it has left memory.
+    pub fn credit(&self, messages: u32, bytes: usize) {
+        let (mut state, bytes) = (self.queue.0.state.lock(), bytes as i64);
+        let Some(consumer) = state.consumers.get_mut(&self.id) else { return };
+        consumer.options.credit = consumer.options.credit.saturating_add(messages);
+        consumer.bytes += bytes;
+        state.send(Command::Credit { consumer: self.id, messages, bytes }, Bytes::new());
+    }
+}
+
+impl Drop for Consumer {
+    fn drop(&mut self) {
+        let mut state = self.queue.0.state.lock();
+        state.send(Command::Cancel(self.id), Bytes::new());
+        state.calls.remove(&self.id);
+        state.consumers.remove(&self.id);
+    }
+}
+
+/// Receives the events of any number of consumers.
+#[derive(Default)]
+pub struct Inbox {
+    mailbox: Mailbox<(u64, Event)>,
+    taken: VecDeque<(u64, Event)>,
+}
+
+impl Inbox {
+    /// The next event with its consumer's key.
+    pub fn poll(&mut self, task: &Context<'_>) -> Poll<(u64, Event)> {
+        if self.taken.is_empty() {
+            self.taken = ready!(self.mailbox.poll_all(task));
+        }
+        self.taken.pop_front().map_or(Poll::Pending, Poll::Ready)
+    }
+}

@@ -1,0 +1,116 @@
+//! Starts a queue when a handle attaches, and tells the handles when it has ended.
+
+use super::backlog::Backlog;
+use super::dispatch::Dispatch;
+use super::placement::remote_owner;
+use super::store::Store;
+use super::task::{Input, Links, Task};
+use super::writer::Writer;
+use crate::link::{Command, Notice, Sink, decode, remote_sink};
+use crate::mailbox::Mailbox;
+use crate::protocol::Protocol;
+use crate::types::{QueueError, QueueSpec};
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use geminga_broker_core::Core;
+use geminga_broker_core::peers::{PeerStream, StreamHandler, StreamService, frames};
+use geminga_common::budget::Budget;
+use geminga_common::tasks::OnFailure;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+
+/// The bytes of all of a broker's queues that are only in memory.
+const MEMORY_BYTES_MAX: u64 = 256 << 20;
+
+pub(crate) struct Owners {
+    pub(crate) core: Arc<Core>,
+    protocol: Weak<dyn Protocol>,
+    memory: Budget,
+    running: Mutex<HashMap<u64, Mailbox<Input>>>,
+}
+
+/// A handle's link to a queue. Dropping it cancels the link's consumers and requeues its messages.
+pub(crate) struct Attachment {
+    inputs: Mailbox<Input>,
+    link: u64,
+}
+
+impl Attachment {
+    pub(crate) fn sink(&self) -> Sink<Command> {
+        let (inputs, link) = (self.inputs.clone(), self.link);
+        Arc::new(move |command, payload| inputs.put(Input::Command(link, command, payload)))
+    }
+}
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        self.inputs.put(Input::Detach(self.link));
+    }
+}
+
+impl Owners {
+    pub(crate) fn start(core: &Arc<Core>, protocol: Weak<dyn Protocol>) -> Arc<Self> {
+        let memory = Budget::new(MEMORY_BYTES_MAX);
+        let owners = Arc::new(Self { core: core.clone(), protocol, memory, running: Mutex::default() });
+        core.streams().register(StreamService::Queue, Arc::<Self>::downgrade(&owners));
+        owners
+    }
+
+    pub(crate) fn attach(self: &Arc<Self>, spec: &QueueSpec, notices: Sink<Notice>) -> Attachment {
+        let (link, mut running) = (self.core.next_id(), self.running.lock());
+        let inputs = running.entry(spec.id).or_insert_with(|| {
+            let (inputs, stop) = (Mailbox::default(), self.core.tasks().token().child_token());
+            let queue = self.clone().run(spec.clone(), inputs.clone()).boxed();
+            self.core.tasks().spawn("queue", OnFailure::Log, stop.run_until_cancelled_owned(queue).map(drop));
+            inputs
+        });
+        inputs.put(Input::Attach(link, notices));
+        Attachment { inputs: inputs.clone(), link }
+    }
+
+    async fn run(self: Arc<Self>, spec: QueueSpec, inputs: Mailbox<Input>) {
+        let mut links = Links::new();
+        let Err(error) = self.serve_queue(&spec, &inputs, &mut links).await;
+        tracing::debug!(queue = ?spec.name, %error, "a queue has ended");
+        self.running.lock().remove(&spec.id);
+        if let Poll::Ready(unread) = inputs.poll_all(&Context::from_waker(Waker::noop())) {
+            links.extend(unread.iter().filter_map(Input::attached));
+        }
+        links.values().for_each(|link| link(Notice::Closed(error.clone()), Bytes::new()));
+    }
+
+    async fn serve_queue(&self, spec: &QueueSpec, inputs: &Mailbox<Input>, links: &mut Links) -> Result<Infallible, QueueError> {
+        let (core, protocol) = (&self.core, self.protocol.upgrade().ok_or(QueueError::Unavailable)?);
+        if remote_owner(core, spec).await?.is_some() {
+            return Err(QueueError::Unavailable);
+        }
+        if !protocol.is_declared(spec).await.ok_or(QueueError::Unavailable)? {
+            return Err(QueueError::Deleted);
+        }
+        let (log, store) = if spec.durable { Some(Store::open(core, spec).boxed().await?) } else { None }.unzip();
+        let writer = Writer::start(core, spec, protocol.kind(), log);
+        let backlog = Backlog::new(spec, &*protocol, store, self.memory.clone());
+        let result = Task::new(Dispatch::new(core, backlog), &writer, links).run(inputs).boxed().await;
+        // Handles send unconfirmed messages again, so they must first get the confirms that are still to come.
+        writer.close().await;
+        result
+    }
+}
+
+impl StreamHandler for Owners {
+    fn serve(self: Arc<Self>, header: Bytes, stream: PeerStream) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let Ok(spec) = serde_json::from_slice(&header) else { return };
+            let (sender, mut reader) = frames(self.core.tasks(), stream);
+            let attachment = self.attach(&spec, remote_sink(sender));
+            let commands = attachment.sink();
+            while let Some((command, payload)) = reader.next().await.and_then(decode) {
+                commands(command, payload);
+            }
+        })
+    }
+}

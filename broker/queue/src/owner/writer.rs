@@ -1,0 +1,146 @@
+//! Appends a queue's messages, one entry each, and confirms them. It also applies the publish rate.
+
+use crate::link::{Notice, Sink};
+use crate::mailbox::Mailbox;
+use crate::types::{QueueError, QueueSpec};
+use bytes::Bytes;
+use futures::FutureExt as _;
+use geminga_bookie_client::entry::Kind;
+use geminga_broker_core::session::{Appender, QueueRate, SharedLog};
+use geminga_broker_core::topic::NewBatch;
+use geminga_broker_core::{Core, Reply};
+use geminga_common::clock::Mono;
+use geminga_common::tasks::OnFailure;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+pub(super) struct Publish {
+    pub(super) id: u64,
+    pub(super) payload: Bytes,
+    pub(super) link: Sink<Notice>,
+}
+
+impl Publish {
+    pub(super) fn confirm(&self, result: Result<(), QueueError>) {
+        (self.link)(Notice::Confirm(self.id, result), Bytes::new());
+    }
+}
+
+enum Job {
+    Publish(Publish),
+    /// Dropped when the earlier jobs are done.
+    Flush(oneshot::Sender<()>),
+}
+
+pub(super) struct Writer {
+    jobs: Mailbox<Job>,
+    closing: CancellationToken,
+    /// Cancelled when the writer has stopped, also because the topic was unloaded.
+    pub(super) ended: CancellationToken,
+}
+
+impl Writer {
+    /// `log` is `None` for a queue in memory.
+    pub(super) fn start(core: &Arc<Core>, spec: &QueueSpec, kind: Kind, log: Option<SharedLog>) -> Self {
+        let (jobs, [closing, ended]) = (Mailbox::default(), [(); 2].map(|()| core.tasks().token().child_token()));
+        let task = Task { core: core.clone(), kind, log, appender: None, rate: QueueRate::publish(core, &spec.topic) };
+        let (run, end) = (task.run(jobs.clone(), closing.clone()).boxed(), ended.clone());
+        core.tasks().spawn("queue writer", OnFailure::Log, async move {
+            end.run_until_cancelled(run).await;
+            end.cancel();
+        });
+        Self { jobs, closing, ended }
+    }
+
+    pub(super) fn publish(&self, message: Publish) {
+        self.jobs.put(Job::Publish(message));
+    }
+
+    /// Waits until all earlier messages are confirmed.
+    pub(super) async fn flush(&self) {
+        let (done, flushed) = oneshot::channel();
+        self.jobs.put(Job::Flush(done));
+        self.ended.run_until_cancelled(flushed).await;
+    }
+
+    /// Waits for the appends in progress, and closes the producer.
+    pub(super) async fn close(&self) {
+        self.closing.cancel();
+        self.ended.cancelled().await;
+    }
+}
+
+struct Task {
+    core: Arc<Core>,
+    kind: Kind,
+    log: Option<SharedLog>,
+    appender: Option<Appender>,
+    /// Used only without a log, because a topic applies the rate itself.
+    rate: QueueRate,
+}
+
+impl Task {
+    async fn run(mut self, jobs: Mailbox<Job>, closing: CancellationToken) -> Option<()> {
+        loop {
+            let (mut messages, mut flushes) = (Vec::new(), Vec::new());
+            for job in closing.run_until_cancelled(jobs.take_all()).await? {
+                match job {
+                    Job::Publish(message) => messages.push(message),
+                    Job::Flush(done) => flushes.push(done),
+                }
+            }
+            // Only the newest appends can fail, so repeating them keeps the order.
+            while !messages.is_empty() {
+                let pause = self.write(&mut messages).await?.saturating_sub(self.core.clock().mono());
+                let pause = if messages.is_empty() { pause } else { pause.max(RETRY_INTERVAL) };
+                if !pause.is_zero() {
+                    closing.run_until_cancelled(tokio::time::sleep(pause)).await?;
+                }
+            }
+        }
+    }
+
+    /// Leaves the messages to repeat, and returns the end of the pause. `None` if the topic is unloaded.
+    async fn write(&mut self, messages: &mut Vec<Publish>) -> Option<Mono> {
+        let Some(log) = &self.log else {
+            let now = self.core.clock().mono();
+            messages.iter().for_each(|message| message.confirm(Ok(())));
+            return messages.drain(..).map(|message| self.rate.charge(message.payload.len(), now)).max();
+        };
+        let appender = match self.appender.take().filter(|appender| !appender.is_closed()) {
+            Some(appender) => appender,
+            None => match log.appender().boxed().await.map_err(QueueError::from) {
+                Ok(appender) => appender,
+                Err(error @ QueueError::Refused(_)) => {
+                    messages.drain(..).for_each(|message| message.confirm(Err(error.clone())));
+                    return Some(Mono::ZERO);
+                }
+                Err(_) => return None,
+            },
+        };
+        let (mut appends, max_time_ms) = (Vec::with_capacity(messages.len()), self.core.clock().wall_ms());
+        for message in messages.drain(..) {
+            if let Some(text) = self.core.size_limits().refusal(message.payload.len()) {
+                message.confirm(Err(QueueError::Refused(text)));
+                continue;
+            }
+            let ((reply, result), payload) = (Reply::channel(), message.payload.clone().into());
+            let batch = NewBatch { kind: self.kind, payload, messages: 1, max_time_ms, sequence: None, is_transactional: false };
+            appender.append(batch, reply).await;
+            appends.push((message, result));
+        }
+        for (message, result) in appends {
+            match tokio::task::unconstrained(result).await {
+                Ok(stored) => message.confirm(stored.map(drop).map_err(|it| QueueError::Refused(it.to_string()))),
+                Err(_) => messages.push(message),
+            }
+        }
+        let pause = appender.take_pause().unwrap_or_default();
+        self.appender = messages.is_empty().then_some(appender);
+        Some(pause)
+    }
+}

@@ -1,0 +1,53 @@
+//! What queues need from the protocol that declares them.
+
+use crate::types::QueueSpec;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use geminga_bookie_client::entry::Kind;
+
+/// What a queue needs to know about a message.
+#[derive(Clone, Copy, Debug)]
+pub struct Attributes {
+    /// When it was published, in milliseconds since 1970.
+    pub arrival_ms: u64,
+    /// Its own time to live.
+    pub ttl_ms: Option<u64>,
+    /// Higher priorities are delivered first.
+    pub priority: u8,
+    /// The bytes that count against the queue's limit.
+    pub size: u32,
+}
+
+/// Why a message is dead-lettered.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum DeathReason {
+    /// A consumer rejected it.
+    Rejected,
+    /// Its time to live has passed.
+    Expired,
+    /// The queue was full.
+    Overflow,
+    /// It was requeued too often.
+    DeliveryLimit,
+}
+
+/// The protocol's side of its queues. It is called on the broker that runs the queue.
+pub trait Protocol: Send + Sync {
+    /// The format of messages. Entries of other formats are converted to it.
+    fn kind(&self) -> Kind;
+
+    /// The messages of an entry with their indexes in it, or `None` if it is malformed.
+    fn split(&self, entry: &Bytes) -> Option<Vec<(u32, Bytes)>>;
+
+    /// Parses one message.
+    fn attributes(&self, message: &[u8]) -> Attributes;
+
+    /// Whether the declaration still exists, or `None` if that is unknown.
+    fn is_declared<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Option<bool>>;
+
+    /// Stores messages elsewhere. The queue removes them only after this has returned `true`.
+    fn dead_letter<'a>(&'a self, queue: &'a QueueSpec, messages: Vec<(Bytes, DeathReason)>) -> BoxFuture<'a, bool>;
+
+    /// Removes the declaration of a queue whose messages have been deleted.
+    fn deleted<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, ()>;
+}
