@@ -59,7 +59,7 @@ impl Broker {
         Ok(Arc::new(Self {
             kafka: KafkaServer::start(&core, catch_up.clone()),
             mqtt: MqttServer::start(&core),
-            amqp: AmqpServer::start(&core, catch_up.clone()),
+            amqp: AmqpServer::start(&core),
             core,
             catch_up,
             metadata_url,

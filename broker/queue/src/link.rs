@@ -26,7 +26,11 @@ pub(crate) enum Call {
 pub(crate) enum Command {
     Publish(u64),
     Call(u64, Call),
-    Credit { consumer: u64, messages: u32, bytes: i64 },
+    Credit {
+        consumer: u64,
+        messages: u32,
+        bytes: i64,
+    },
     Cancel(u64),
     /// With the message's index.
     Settle(u64, Outcome),

@@ -46,7 +46,11 @@ pub trait Protocol: Send + Sync {
     fn is_declared<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Option<bool>>;
 
     /// Stores messages elsewhere. The queue removes them only after this has returned `true`.
-    fn dead_letter<'a>(&'a self, queue: &'a QueueSpec, messages: Vec<(Bytes, DeathReason)>) -> BoxFuture<'a, bool>;
+    fn dead_letter<'a>(
+        &'a self,
+        queue: &'a QueueSpec,
+        messages: Vec<(Bytes, DeathReason)>,
+    ) -> BoxFuture<'a, bool>;
 
     /// Removes the declaration of a queue whose messages have been deleted.
     fn deleted<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, ()>;

@@ -140,7 +140,9 @@ impl From<TopicError> for QueueError {
             | TopicError::SubscriptionNotFound(_)
             | TopicError::Persistence(..)
             | TopicError::Metadata(..) => Self::Unavailable,
-            TopicError::NotFound(_) => Self::Refused(format!("{error}, and its namespace forbids auto-creation")),
+            TopicError::NotFound(_) => {
+                Self::Refused(format!("{error}, and its namespace forbids auto-creation"))
+            }
             _ => Self::Refused(error.to_string()),
         }
     }

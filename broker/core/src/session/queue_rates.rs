@@ -25,14 +25,27 @@ impl QueueRate {
     /// The limits on publishing.
     #[must_use]
     pub fn publish(core: &Arc<Core>, topic: &TopicName) -> Self {
-        let (direction, shared) = (Direction::Publish, core.topics.context.quotas.of_namespace(topic.namespace()));
-        Self { core: core.clone(), topic: topic.clone(), direction, subscription: None, own: [None, None], shared, refresh_at: Mono::ZERO }
+        let (direction, shared) =
+            (Direction::Publish, core.topics.context.quotas.of_namespace(topic.namespace()));
+        Self {
+            core: core.clone(),
+            topic: topic.clone(),
+            direction,
+            subscription: None,
+            own: [None, None],
+            shared,
+            refresh_at: Mono::ZERO,
+        }
     }
 
     /// The limits on delivery.
     #[must_use]
     pub fn dispatch(core: &Arc<Core>, topic: &TopicName, subscription: SubscriptionName) -> Self {
-        Self { direction: Direction::Dispatch, subscription: Some(subscription), ..Self::publish(core, topic) }
+        Self {
+            direction: Direction::Dispatch,
+            subscription: Some(subscription),
+            ..Self::publish(core, topic)
+        }
     }
 
     /// Counts one message, and returns the time before which the next must not pass.
@@ -45,7 +58,8 @@ impl QueueRate {
                 Some(name) => [policies.rates.dispatch, policies.rates.of_subscription(name)],
             };
             self.own.iter_mut().zip(rates).for_each(|(slot, rate)| RateLimiter::configure(slot, rate, now));
-            (self.shared, self.refresh_at) = (context.quotas.of_namespace(self.topic.namespace()), now + REFRESH_INTERVAL);
+            (self.shared, self.refresh_at) =
+                (context.quotas.of_namespace(self.topic.namespace()), now + REFRESH_INTERVAL);
         }
         let (amount, mut until) = (Amount { messages: 1, bytes: bytes as u64 }, Mono::ZERO);
         let mut charge = |limiter: &mut RateLimiter| {

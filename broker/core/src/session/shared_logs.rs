@@ -7,7 +7,9 @@ use crate::error::TopicError;
 use crate::namespace::Namespaces;
 use crate::namespace::ownership::{BundleOwner, Member};
 use crate::table::Rows;
-use crate::topic::{AdminRequest, Attach, Client, DerivedState, LogReader, QueueCursor, SeekTarget, TopicHandle};
+use crate::topic::{
+    AdminRequest, Attach, Client, DerivedState, LogReader, QueueCursor, SeekTarget, TopicHandle,
+};
 use geminga_common::names::{SubscriptionName, TenantName, TopicName};
 use std::sync::Arc;
 
@@ -46,7 +48,11 @@ impl<'a> SharedLogs<'a> {
     }
 
     /// Loads a non-partitioned topic, which is created if its namespace allows that. Also returns whether it is new.
-    pub async fn open_or_create(self, name: &TopicName, client: Arc<dyn Client>) -> Result<(SharedLog, bool), TopicError> {
+    pub async fn open_or_create(
+        self,
+        name: &TopicName,
+        client: Arc<dyn Client>,
+    ) -> Result<(SharedLog, bool), TopicError> {
         let (topic, is_new) = match self.0.topics.open(name, false).await {
             Err(TopicError::NotFound(_)) => (self.0.topics.open_or_auto_create(name).await?, true),
             opened => (opened?, false),
@@ -77,12 +83,17 @@ impl SharedLog {
 
     /// Opens a durable subscription. A missing one is created at the end of the topic.
     pub async fn cursor(&self, name: &SubscriptionName) -> Result<QueueCursor, TopicError> {
-        let create = |reply| AdminRequest::CreateSubscription(name.clone(), SeekTarget::Latest, [].into(), reply);
+        let create =
+            |reply| AdminRequest::CreateSubscription(name.clone(), SeekTarget::Latest, [].into(), reply);
         match self.topic.admin(create).await {
             Ok(()) | Err(TopicError::Conflict(_)) => {}
             Err(error) => return Err(error),
         }
-        Ok(QueueCursor { handle: self.topic.clone(), name: name.clone(), context: self.core.topics.context.clone() })
+        Ok(QueueCursor {
+            handle: self.topic.clone(),
+            name: name.clone(),
+            context: self.core.topics.context.clone(),
+        })
     }
 
     /// Opens a reader.

@@ -37,7 +37,8 @@ async fn follow(owners: &Arc<Owners>, spec: &QueueSpec, state: &Shared) -> Resul
     let core = &owners.core;
     if let Some(owner) = remote_owner(core, spec).await? {
         let header = serde_json::to_vec(spec).expect("a declaration is serializable");
-        let (sender, mut reader) = frames(core.tasks(), core.streams().open(&owner, StreamService::Queue, &header).await?);
+        let (sender, mut reader) =
+            frames(core.tasks(), core.streams().open(&owner, StreamService::Queue, &header).await?);
         let _close = CloseOnDrop(sender.clone());
         state.lock().connected(remote_sink(sender));
         loop {

@@ -48,7 +48,8 @@ impl Queues {
         let windows = [own, tenants.entry(spec.topic.tenant().clone()).or_insert(of_tenant).clone()];
         let (owners, state, tasks) = (self.owners.clone(), Shared::default(), self.owners.core.tasks());
         let stop = tasks.token().child_token();
-        let handle = QueueHandle(Arc::new(Inner { state: state.clone(), windows, _stop: stop.clone().drop_guard() }));
+        let handle =
+            QueueHandle(Arc::new(Inner { state: state.clone(), windows, _stop: stop.clone().drop_guard() }));
         tasks.spawn("queue handle", OnFailure::Log, async move {
             stop.run_until_cancelled(driver::run(&owners, &spec, &state)).await;
         });
@@ -98,7 +99,11 @@ impl QueueHandle {
         Receipt { result, _queue: self.clone() }
     }
 
-    fn start(&self, call: Call, consumer: Option<Attached>) -> (u64, impl Future<Output = Result<(Stats, Option<Delivery>), QueueError>> + use<>) {
+    fn start(
+        &self,
+        call: Call,
+        consumer: Option<Attached>,
+    ) -> (u64, impl Future<Output = Result<(Stats, Option<Delivery>), QueueError>> + use<>) {
         let ((reply, answer), mut state) = (oneshot::channel(), self.0.state.lock());
         let id = state.next_id();
         state.consumers.extend(consumer.map(|consumer| (id, consumer)));
@@ -138,7 +143,12 @@ impl QueueHandle {
     }
 
     /// Adds a consumer, whose events arrive in `inbox` under `key`.
-    pub async fn consume(&self, options: ConsumerOptions, inbox: &Inbox, key: u64) -> Result<Consumer, QueueError> {
+    pub async fn consume(
+        &self,
+        options: ConsumerOptions,
+        inbox: &Inbox,
+        key: u64,
+    ) -> Result<Consumer, QueueError> {
         let attached = Attached { options, bytes: CONSUMER_BYTES, inbox: inbox.mailbox.clone(), key };
         let (id, answer) = self.start(Call::Consume(options, CONSUMER_BYTES), Some(attached));
         let consumer = Consumer { queue: self.clone(), id };

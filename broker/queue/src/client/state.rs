@@ -104,7 +104,9 @@ impl State {
     /// A call waits for the earlier messages of the handle, so that it sees them.
     pub(super) fn send_calls(&mut self) {
         let barrier = self.unconfirmed.keys().next().copied().unwrap_or(u64::MAX);
-        while let Some((&id, &(call, _))) = self.calls.range(self.sent_call + 1..).next().filter(|it| *it.0 < barrier) {
+        while let Some((&id, &(call, _))) =
+            self.calls.range(self.sent_call + 1..).next().filter(|it| *it.0 < barrier)
+        {
             self.send(Command::Call(id, call), Bytes::new());
             self.sent_call = id;
         }
@@ -124,9 +126,15 @@ impl State {
     pub(super) fn disconnected(&mut self, error: &QueueError) {
         self.link = None;
         if *error != QueueError::Unavailable {
-            std::mem::take(&mut self.unconfirmed).into_values().for_each(|it| drop(it.reply.send(Err(error.clone()))));
-            std::mem::take(&mut self.calls).into_values().for_each(|(_, reply)| drop(reply.send(Err(error.clone()))));
-            std::mem::take(&mut self.consumers).into_values().for_each(|it| it.inbox.put((it.key, Event::Cancelled)));
+            std::mem::take(&mut self.unconfirmed)
+                .into_values()
+                .for_each(|it| drop(it.reply.send(Err(error.clone()))));
+            std::mem::take(&mut self.calls)
+                .into_values()
+                .for_each(|(_, reply)| drop(reply.send(Err(error.clone()))));
+            std::mem::take(&mut self.consumers)
+                .into_values()
+                .for_each(|it| it.inbox.put((it.key, Event::Cancelled)));
         } else if !(self.unconfirmed.is_empty() && self.calls.is_empty() && self.consumers.is_empty()) {
             self.demand.notify_one();
         }
@@ -135,8 +143,11 @@ impl State {
     /// Fails when the link is closed.
     pub(super) fn receive(&mut self, notice: Notice, payload: Bytes) -> Result<(), QueueError> {
         let link = self.link.as_ref().ok_or(QueueError::Unavailable)?;
-        let deliver = |Delivered { index, redelivered, count }| {
-            Delivery { payload, redelivered, count, token: Token { link: link.clone(), index, outcome: Outcome::Unsent } }
+        let deliver = |Delivered { index, redelivered, count }| Delivery {
+            payload,
+            redelivered,
+            count,
+            token: Token { link: link.clone(), index, outcome: Outcome::Unsent },
         };
         match notice {
             Notice::Confirm(id, result) => {
@@ -147,7 +158,9 @@ impl State {
                 let answer = answer.map(|(stats, delivered)| (stats, delivered.map(deliver)));
                 if let Some((_, reply)) = self.calls.remove(&id) {
                     let _may_be_unwanted = reply.send(answer);
-                } else if answer.is_err() && let Some(consumer) = self.consumers.remove(&id) {
+                } else if answer.is_err()
+                    && let Some(consumer) = self.consumers.remove(&id)
+                {
                     consumer.inbox.put((consumer.key, Event::Cancelled));
                 }
             }

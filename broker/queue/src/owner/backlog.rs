@@ -58,7 +58,12 @@ pub(super) struct Backlog<'a> {
 }
 
 impl<'a> Backlog<'a> {
-    pub(super) fn new(spec: &'a QueueSpec, protocol: &'a dyn Protocol, store: Option<Store>, memory: Budget) -> Self {
+    pub(super) fn new(
+        spec: &'a QueueSpec,
+        protocol: &'a dyn Protocol,
+        store: Option<Store>,
+        memory: Budget,
+    ) -> Self {
         let (lanes, cache) = Default::default();
         Self { spec, protocol, store, lanes, ready: (0, 0), cache, cached_bytes: 0, memory, next_index: 0 }
     }
@@ -115,7 +120,8 @@ impl<'a> Backlog<'a> {
         if self.store.is_some() && self.cache.len() > 1 {
             let head = self.first_ready().and_then(|(_, index)| self.cache.remove(&index));
             (self.cache, self.cached_bytes) = Default::default();
-            head.into_iter().for_each(|it| self.cache(Item { payload: Bytes::copy_from_slice(&it.payload), ..it }));
+            head.into_iter()
+                .for_each(|it| self.cache(Item { payload: Bytes::copy_from_slice(&it.payload), ..it }));
         }
     }
 
@@ -124,16 +130,19 @@ impl<'a> Backlog<'a> {
         if self.lanes.get_mut(&lane).is_some_and(|indexes| indexes.remove(index) && indexes.is_empty()) {
             self.lanes.remove(&lane);
         }
-        let item = self.cache.remove(&index).inspect(|item| self.cached_bytes -= item.payload.len() + OVERHEAD);
+        let item =
+            self.cache.remove(&index).inspect(|item| self.cached_bytes -= item.payload.len() + OVERHEAD);
         if let Lane::Ready(_) = lane {
             let size = item.as_ref().map_or(self.ready.1 / self.ready.0, |item| item.attributes.size.into());
-            self.ready = (self.ready.0 - 1, if self.ready.0 == 1 { 0 } else { self.ready.1.saturating_sub(size) });
+            self.ready =
+                (self.ready.0 - 1, if self.ready.0 == 1 { 0 } else { self.ready.1.saturating_sub(size) });
         }
         item
     }
 
     fn first_ready(&self) -> Option<(Lane, u64)> {
-        let (lane, indexes) = self.lanes.last_key_value().filter(|(lane, _)| matches!(lane, Lane::Ready(_)))?;
+        let (lane, indexes) =
+            self.lanes.last_key_value().filter(|(lane, _)| matches!(lane, Lane::Ready(_)))?;
         Some((*lane, indexes.min()?))
     }
 
@@ -193,13 +202,18 @@ impl<'a> Backlog<'a> {
     }
 
     /// Removes some of the messages that wait for dead-lettering.
-    pub(super) async fn take_dying(&mut self, taken: &mut Vec<(Item, DeathReason)>) -> Result<(), QueueError> {
+    pub(super) async fn take_dying(
+        &mut self,
+        taken: &mut Vec<(Item, DeathReason)>,
+    ) -> Result<(), QueueError> {
         let mut bytes = 0;
         while bytes < DEAD_LETTERS_BYTES_MAX
             && let Some((&lane @ Lane::Dying(reason), indexes)) = self.lanes.first_key_value()
             && let Some(index) = indexes.min()
         {
-            if self.load(lane, index).await? && let Some(item) = self.remove(lane, index) {
+            if self.load(lane, index).await?
+                && let Some(item) = self.remove(lane, index)
+            {
                 bytes += item.payload.len() + OVERHEAD;
                 taken.push((item, reason));
             }

@@ -51,7 +51,13 @@ impl Consumers {
         }
     }
 
-    pub(super) fn add(&mut self, key: Key, options: ConsumerOptions, bytes: i64, notices: Sink<Notice>) -> Result<(), QueueError> {
+    pub(super) fn add(
+        &mut self,
+        key: Key,
+        options: ConsumerOptions,
+        bytes: i64,
+        notices: Sink<Notice>,
+    ) -> Result<(), QueueError> {
         if self.all.values().next().is_some_and(|other| other.options.exclusive || options.exclusive) {
             return Err(QueueError::ExclusiveConsumer);
         }
@@ -63,7 +69,9 @@ impl Consumers {
     }
 
     pub(super) fn credit(&mut self, key: Key, messages: u32, bytes: i64) {
-        self.update(key, |it| (it.options.credit, it.bytes) = (it.options.credit.saturating_add(messages), it.bytes + bytes));
+        self.update(key, |it| {
+            (it.options.credit, it.bytes) = (it.options.credit.saturating_add(messages), it.bytes + bytes)
+        });
     }
 
     /// Returns whether the last consumer was among the removed.
@@ -80,7 +88,9 @@ impl Consumers {
     pub(super) fn serve(&mut self, bytes: usize) -> Option<(Key, &Sink<Notice>)> {
         self.now += 1;
         let (key, now) = (self.available.first()?.2, self.now);
-        self.update(key, |it| (it.options.credit, it.bytes, it.served) = (it.options.credit - 1, it.bytes - bytes as i64, now));
+        self.update(key, |it| {
+            (it.options.credit, it.bytes, it.served) = (it.options.credit - 1, it.bytes - bytes as i64, now)
+        });
         Some((key, &self.all.get(&key)?.notices))
     }
 }

@@ -59,7 +59,11 @@ impl<'a> Dispatch<'a> {
     }
 
     pub(super) fn stats(&self) -> Stats {
-        Stats { ready: self.backlog.len(), unacked: self.unacked.len() as u64, consumers: self.consumers.len() as u64 }
+        Stats {
+            ready: self.backlog.len(),
+            unacked: self.unacked.len() as u64,
+            consumers: self.consumers.len() as u64,
+        }
     }
 
     /// Delivers, expires and drops what it can. Returns after how long it must be called again.
@@ -67,7 +71,8 @@ impl<'a> Dispatch<'a> {
         let wait = self.take_from_head().await?;
         if self.dead_lettering.is_none() {
             self.backlog.take_dying(&mut self.dying).await?;
-            let refused = std::mem::take(&mut self.refused).0.into_iter().map(|it| (it, DeathReason::Overflow));
+            let refused =
+                std::mem::take(&mut self.refused).0.into_iter().map(|it| (it, DeathReason::Overflow));
             let dying = self.dying.iter_mut().map(|(item, reason)| (item.take_payload(), *reason));
             let messages = Some(dying.chain(refused).collect::<Vec<_>>()).filter(|it| !it.is_empty());
             self.dead_lettering = messages.map(|it| self.backlog.protocol.dead_letter(self.backlog.spec, it));
@@ -78,21 +83,28 @@ impl<'a> Dispatch<'a> {
     async fn take_from_head(&mut self) -> Result<Duration, QueueError> {
         let (now, now_ms) = (self.core.clock().mono(), self.core.clock().wall_ms());
         for _ in 0..STEPS_MAX {
-            let Some(&Item { index, attributes, .. }) = self.backlog.head().await? else { return Ok(Duration::MAX) };
+            let Some(&Item { index, attributes, .. }) = self.backlog.head().await? else {
+                return Ok(Duration::MAX);
+            };
             let can_deliver = self.consumers.has_credit() && now >= self.paused_until;
             // A time to live of 0 allows delivery to a consumer that is already waiting.
             let left_ms = match attributes.ttl_ms {
                 Some(0) => u64::from(can_deliver && !self.is_redelivered(index)),
-                ttl_ms => attributes.arrival_ms.saturating_add(ttl_ms.unwrap_or(u64::MAX)).saturating_sub(now_ms),
+                ttl_ms => {
+                    attributes.arrival_ms.saturating_add(ttl_ms.unwrap_or(u64::MAX)).saturating_sub(now_ms)
+                }
             };
             if left_ms == 0 {
                 self.backlog.pop().into_iter().for_each(|item| self.kill(item, DeathReason::Expired));
             } else if can_deliver {
                 self.deliver(now);
-            } else if self.backlog.spec.settings.overflow == Overflow::DropHead && self.backlog.exceeds_limit((0, 0)) {
+            } else if self.backlog.spec.settings.overflow == Overflow::DropHead
+                && self.backlog.exceeds_limit((0, 0))
+            {
                 self.backlog.pop().into_iter().for_each(|item| self.kill(item, DeathReason::Overflow));
             } else {
-                return Ok(Duration::from_millis(left_ms).min(self.paused_until.checked_sub(now).unwrap_or(Duration::MAX)));
+                return Ok(Duration::from_millis(left_ms)
+                    .min(self.paused_until.checked_sub(now).unwrap_or(Duration::MAX)));
             }
         }
         Ok(Duration::ZERO)
@@ -135,7 +147,8 @@ impl<'a> Dispatch<'a> {
             Outcome::Unsent => self.backlog.insert(item, None),
             Outcome::Requeue => {
                 if let Some(limit) = self.backlog.spec.settings.delivery_limit
-                    && *self.counts.entry(index).and_modify(|it| *it = it.saturating_add(1)).or_insert(1) > limit
+                    && *self.counts.entry(index).and_modify(|it| *it = it.saturating_add(1)).or_insert(1)
+                        > limit
                 {
                     return self.kill(item, DeathReason::DeliveryLimit);
                 }
@@ -158,7 +171,11 @@ impl<'a> Dispatch<'a> {
     }
 
     fn kill(&mut self, item: Item, reason: DeathReason) {
-        if self.backlog.spec.settings.dead_letters { self.backlog.insert(item, Some(reason)) } else { self.finish(&item) }
+        if self.backlog.spec.settings.dead_letters {
+            self.backlog.insert(item, Some(reason))
+        } else {
+            self.finish(&item)
+        }
     }
 
     /// Dead-letters a message that was not admitted.

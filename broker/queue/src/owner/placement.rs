@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 /// Returns `None` for this broker.
 pub(crate) async fn remote_owner(core: &Arc<Core>, spec: &QueueSpec) -> Result<Option<Member>, QueueError> {
-    if !spec.durable && let Some(home) = core.peers().all().iter().find(|peer| peer.process == spec.home) {
+    if !spec.durable
+        && let Some(home) = core.peers().all().iter().find(|peer| peer.process == spec.home)
+    {
         return Ok((!core.streams().is_local(&home.member)).then(|| home.member.clone()));
     }
     Ok(Box::pin(SharedLogs(core).remote_owner(&spec.topic)).await?)

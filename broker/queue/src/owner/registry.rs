@@ -83,7 +83,12 @@ impl Owners {
         links.values().for_each(|link| link(Notice::Closed(error.clone()), Bytes::new()));
     }
 
-    async fn serve_queue(&self, spec: &QueueSpec, inputs: &Mailbox<Input>, links: &mut Links) -> Result<Infallible, QueueError> {
+    async fn serve_queue(
+        &self,
+        spec: &QueueSpec,
+        inputs: &Mailbox<Input>,
+        links: &mut Links,
+    ) -> Result<Infallible, QueueError> {
         let (core, protocol) = (&self.core, self.protocol.upgrade().ok_or(QueueError::Unavailable)?);
         if remote_owner(core, spec).await?.is_some() {
             return Err(QueueError::Unavailable);
@@ -91,7 +96,8 @@ impl Owners {
         if !protocol.is_declared(spec).await.ok_or(QueueError::Unavailable)? {
             return Err(QueueError::Deleted);
         }
-        let (log, store) = if spec.durable { Some(Store::open(core, spec).boxed().await?) } else { None }.unzip();
+        let (log, store) =
+            if spec.durable { Some(Store::open(core, spec).boxed().await?) } else { None }.unzip();
         let writer = Writer::start(core, spec, protocol.kind(), log);
         let backlog = Backlog::new(spec, &*protocol, store, self.memory.clone());
         let result = Task::new(Dispatch::new(core, backlog), &writer, links).run(inputs).boxed().await;

@@ -72,14 +72,16 @@ pub(super) struct Store {
 
 impl Store {
     pub(super) async fn open(core: &Arc<Core>, spec: &QueueSpec) -> Result<(SharedLog, Self), TopicError> {
-        let (log, is_new) = SharedLogs(core).open_or_create(&spec.topic, Arc::new(QueueClient(core.next_id()))).await?;
+        let (log, is_new) =
+            SharedLogs(core).open_or_create(&spec.topic, Arc::new(QueueClient(core.next_id()))).await?;
         let (state, rows) = log.state().await?;
         if is_new {
             state.write(vec![(CREATED_KEY, Some(Bytes::new()))]).await?;
         }
         let (cursor, reader) = (log.cursor(&spec.subscription).await?, log.reader().await?);
         let (status, end) = (cursor.status().await?, reader.bounds().await?.stable);
-        let (is_own_topic, scanned) = (is_new || rows.contains_key(&CREATED_KEY), (reader.peek_bounds().first, status.floor));
+        let (is_own_topic, scanned) =
+            (is_new || rows.contains_key(&CREATED_KEY), (reader.peek_bounds().first, status.floor));
         let (marks, acks) = Default::default();
         Ok((log, Self { cursor, reader, is_own_topic, status, end, scanned, is_located: false, marks, acks }))
     }
@@ -127,12 +129,17 @@ impl Store {
         self.marks.range(..=index).next_back().map_or(self.status.floor, |(_, position)| *position)
     }
 
-    pub(super) async fn read(&mut self, from: Position, protocol: &dyn Protocol) -> Result<Chunk, QueueError> {
+    pub(super) async fn read(
+        &mut self,
+        from: Position,
+        protocol: &dyn Protocol,
+    ) -> Result<Chunk, QueueError> {
         self.flush();
-        let entries = Box::pin(self.cursor.read(from, protocol.kind())).await.map_err(|error| match error {
-            TopicError::Persistence(..) => QueueError::Refused(error.to_string()),
-            error => error.into(),
-        })?;
+        let entries =
+            Box::pin(self.cursor.read(from, protocol.kind())).await.map_err(|error| match error {
+                TopicError::Persistence(..) => QueueError::Refused(error.to_string()),
+                error => error.into(),
+            })?;
         let mut chunk = Chunk { messages: Vec::with_capacity(entries.len()), next: None };
         for entry in entries {
             let (position, batch_size) = (entry.position, (entry.indexes.end - entry.indexes.start) as u32);
@@ -141,10 +148,16 @@ impl Store {
             if messages.is_empty() {
                 self.acks.push(AckedId { position, ack_set: Vec::new(), batch_size });
             }
-            let is_set = |nth: u32| entry.ack_set.get(nth as usize / 64).is_some_and(|word| word >> (nth % 64) & 1 == 1);
+            let is_set = |nth: u32| {
+                entry.ack_set.get(nth as usize / 64).is_some_and(|word| word >> (nth % 64) & 1 == 1)
+            };
             for (nth, payload) in messages.into_iter().filter(|(nth, _)| *nth < batch_size) {
                 if entry.ack_set.is_empty() || is_set(nth) {
-                    chunk.messages.push((entry.indexes.start + u64::from(nth), Location { position, nth, batch_size }, payload));
+                    chunk.messages.push((
+                        entry.indexes.start + u64::from(nth),
+                        Location { position, nth, batch_size },
+                        payload,
+                    ));
                 }
             }
             chunk.next = Some((entry.indexes.end, entry.after));

@@ -52,9 +52,20 @@ pub(super) struct Task<'a> {
 
 impl<'a> Task<'a> {
     pub(super) fn new(dispatch: Dispatch<'a>, writer: &'a Writer, links: &'a mut Links) -> Self {
-        let (spec, maintain_at) = (dispatch.backlog.spec, dispatch.core.clock().mono() + MAINTENANCE_INTERVAL);
+        let (spec, maintain_at) =
+            (dispatch.backlog.spec, dispatch.core.clock().mono() + MAINTENANCE_INTERVAL);
         let (admitted, gets, stalled_until) = Default::default();
-        Self { spec, dispatch, writer, links, admitted, gets, delete_at: Mono::MAX, maintain_at, stalled_until }
+        Self {
+            spec,
+            dispatch,
+            writer,
+            links,
+            admitted,
+            gets,
+            delete_at: Mono::MAX,
+            maintain_at,
+            stalled_until,
+        }
     }
 
     fn now(&self) -> Mono {
@@ -66,14 +77,19 @@ impl<'a> Task<'a> {
     }
 
     fn restart_expiry(&mut self, grace: Duration) {
-        self.delete_at = self.spec.settings.expires_ms.map_or(Mono::MAX, |it| self.now() + grace + Duration::from_millis(it));
+        self.delete_at = self
+            .spec
+            .settings
+            .expires_ms
+            .map_or(Mono::MAX, |it| self.now() + grace + Duration::from_millis(it));
     }
 
     pub(super) async fn run(mut self, inputs: &Mailbox<Input>) -> Result<Infallible, QueueError> {
         self.restart_expiry(RECONNECT_GRACE);
         let mut wait = self.advance().await?.min(MAINTENANCE_INTERVAL);
         loop {
-            let appended = OptionFuture::from(self.dispatch.backlog.store.as_mut().map(|it| it.reader.changed()));
+            let appended =
+                OptionFuture::from(self.dispatch.backlog.store.as_mut().map(|it| it.reader.changed()));
             tokio::select! {
                 batch = inputs.take_all() => {
                     // These links must be closed even if an earlier input ends the queue.
@@ -150,9 +166,13 @@ impl<'a> Task<'a> {
             Input::Command(link, command, payload) => {
                 let Some(notices) = self.links.get(&link) else { return Ok(()) };
                 match command {
-                    Command::Publish(id) => self.publish(Publish { id, payload, link: notices.clone() }).await?,
+                    Command::Publish(id) => {
+                        self.publish(Publish { id, payload, link: notices.clone() }).await?
+                    }
                     Command::Call(id, call) => Box::pin(self.call((link, id), call, notices.clone())).await?,
-                    Command::Credit { consumer, messages, bytes } => self.dispatch.consumers.credit((link, consumer), messages, bytes),
+                    Command::Credit { consumer, messages, bytes } => {
+                        self.dispatch.consumers.credit((link, consumer), messages, bytes)
+                    }
                     Command::Settle(index, outcome) => self.dispatch.settle(link, index, outcome),
                     Command::Cancel(consumer) => {
                         self.remove_consumers(|key| *key == (link, consumer), Duration::ZERO);
@@ -179,7 +199,9 @@ impl<'a> Task<'a> {
             if overflow == Overflow::RejectAndDeadLetter {
                 self.dispatch.refuse(message.payload);
             }
-        } else if !self.spec.durable && let Err(error) = self.dispatch.backlog.push(message.payload.clone()) {
+        } else if !self.spec.durable
+            && let Err(error) = self.dispatch.backlog.push(message.payload.clone())
+        {
             message.confirm(Err(error));
         } else {
             self.writer.publish(message);
@@ -207,17 +229,25 @@ impl<'a> Task<'a> {
     async fn call(&mut self, key: (u64, u64), call: Call, notices: Sink<Notice>) -> Result<(), QueueError> {
         self.refresh().await?;
         let stats = self.dispatch.stats();
-        let answer = |result: Result<(), _>| notices(Notice::Answer(key.1, result.map(|()| (stats, None))), Bytes::new());
+        let answer = |result: Result<(), _>| {
+            notices(Notice::Answer(key.1, result.map(|()| (stats, None))), Bytes::new())
+        };
         if matches!(call, Call::Touch | Call::Get) {
             self.restart_expiry(Duration::ZERO);
         }
         match call {
             Call::Stats | Call::Touch => answer(Ok(())),
             Call::Get => self.gets.push_back(key),
-            Call::Consume(options, bytes) => answer(self.dispatch.consumers.add(key, options, bytes, notices.clone())),
+            Call::Consume(options, bytes) => {
+                answer(self.dispatch.consumers.add(key, options, bytes, notices.clone()))
+            }
             Call::Purge => answer(unless_ended(self.dispatch.purge().await)?),
-            Call::Delete(condition) if condition.unused && stats.consumers > 0 => answer(Err(QueueError::InUse)),
-            Call::Delete(condition) if condition.empty && stats.ready > 0 => answer(Err(QueueError::NotEmpty)),
+            Call::Delete(condition) if condition.unused && stats.consumers > 0 => {
+                answer(Err(QueueError::InUse))
+            }
+            Call::Delete(condition) if condition.empty && stats.ready > 0 => {
+                answer(Err(QueueError::NotEmpty))
+            }
             Call::Delete(_) => {
                 self.delete().await?;
                 answer(Ok(()));
@@ -234,7 +264,10 @@ impl<'a> Task<'a> {
             let Some(notices) = self.links.get(&link) else { continue };
             match unless_ended(self.dispatch.get(link).await)?.map(Option::unzip) {
                 Ok((delivered, payload)) => {
-                    notices(Notice::Answer(id, Ok((self.dispatch.stats(), delivered))), payload.unwrap_or_default());
+                    notices(
+                        Notice::Answer(id, Ok((self.dispatch.stats(), delivered))),
+                        payload.unwrap_or_default(),
+                    );
                 }
                 Err(error) => notices(Notice::Answer(id, Err(error)), Bytes::new()),
             }

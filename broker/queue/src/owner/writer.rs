@@ -46,8 +46,15 @@ pub(super) struct Writer {
 impl Writer {
     /// `log` is `None` for a queue in memory.
     pub(super) fn start(core: &Arc<Core>, spec: &QueueSpec, kind: Kind, log: Option<SharedLog>) -> Self {
-        let (jobs, [closing, ended]) = (Mailbox::default(), [(); 2].map(|()| core.tasks().token().child_token()));
-        let task = Task { core: core.clone(), kind, log, appender: None, rate: QueueRate::publish(core, &spec.topic) };
+        let (jobs, [closing, ended]) =
+            (Mailbox::default(), [(); 2].map(|()| core.tasks().token().child_token()));
+        let task = Task {
+            core: core.clone(),
+            kind,
+            log,
+            appender: None,
+            rate: QueueRate::publish(core, &spec.topic),
+        };
         let (run, end) = (task.run(jobs.clone(), closing.clone()).boxed(), ended.clone());
         core.tasks().spawn("queue writer", OnFailure::Log, async move {
             end.run_until_cancelled(run).await;
@@ -129,13 +136,22 @@ impl Task {
                 continue;
             }
             let ((reply, result), payload) = (Reply::channel(), message.payload.clone().into());
-            let batch = NewBatch { kind: self.kind, payload, messages: 1, max_time_ms, sequence: None, is_transactional: false };
+            let batch = NewBatch {
+                kind: self.kind,
+                payload,
+                messages: 1,
+                max_time_ms,
+                sequence: None,
+                is_transactional: false,
+            };
             appender.append(batch, reply).await;
             appends.push((message, result));
         }
         for (message, result) in appends {
             match tokio::task::unconstrained(result).await {
-                Ok(stored) => message.confirm(stored.map(drop).map_err(|it| QueueError::Refused(it.to_string()))),
+                Ok(stored) => {
+                    message.confirm(stored.map(drop).map_err(|it| QueueError::Refused(it.to_string())))
+                }
                 Err(_) => messages.push(message),
             }
         }

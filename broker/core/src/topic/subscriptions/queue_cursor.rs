@@ -1,9 +1,9 @@
 //! A durable subscription that a work queue reads and acknowledges itself, without the topic's dispatcher.
 
+use super::acks;
 use super::admin::{BACKLOG_READ, committed_run, not_found};
 use super::subscription::Subscription;
 use super::table::Subscriptions;
-use super::acks;
 use crate::conversion::{self, Origin};
 use crate::error::TopicError;
 use crate::reply::Reply;
@@ -57,12 +57,18 @@ pub struct QueueCursor {
 }
 
 impl QueueCursor {
-    fn run<T: Send + 'static>(&self, reply: Reply<T>, request: impl FnOnce(&mut Subscription, &mut DurableFloor, &mut TopicState, Reply<T>) + Send + 'static) {
+    fn run<T: Send + 'static>(
+        &self,
+        reply: Reply<T>,
+        request: impl FnOnce(&mut Subscription, &mut DurableFloor, &mut TopicState, Reply<T>) + Send + 'static,
+    ) {
         let name = self.name.clone();
-        self.handle.resume(Message::Subscriptions).run(move |subs: &mut Subscriptions, topic| match subs.by_name.get_mut(&name) {
-            Some(sub) if sub.fenced || topic.closing => {}
-            Some(sub) => request(sub, &mut subs.durable, topic, reply),
-            None => reply.send(Err(not_found(&name))),
+        self.handle.resume(Message::Subscriptions).run(move |subs: &mut Subscriptions, topic| {
+            match subs.by_name.get_mut(&name) {
+                Some(sub) if sub.fenced || topic.closing => {}
+                Some(sub) => request(sub, &mut subs.durable, topic, reply),
+                None => reply.send(Err(not_found(&name))),
+            }
         });
     }
 
@@ -72,7 +78,11 @@ impl QueueCursor {
         self.handle.resume(Message::Subscriptions).run(move |subs, _| {
             let has_siblings = subs.by_name.values().nth(1).is_some();
             let acks = subs.get(&name).map(|sub| &sub.acks).ok_or_else(|| not_found(&name));
-            reply.send(acks.map(|it| CursorStatus { floor: it.floor(), last_touched: it.last_touched(), has_siblings }));
+            reply.send(acks.map(|it| CursorStatus {
+                floor: it.floor(),
+                last_touched: it.last_touched(),
+                has_siblings,
+            }));
         });
         status.await
     }
@@ -84,13 +94,16 @@ impl QueueCursor {
             self.run(reply, move |sub, durable, topic, reply| start_read(sub, durable, topic, from, reply));
             match read.await? {
                 Err(ReadError::Lost(first, last)) => {
-                    self.run(Reply::<()>::new(drop), move |sub, durable, topic, _| acks::skip_lost(sub, durable, topic, first, last));
+                    self.run(Reply::<()>::new(drop), move |sub, durable, topic, _| {
+                        acks::skip_lost(sub, durable, topic, first, last)
+                    });
                 }
                 read => break read.map_err(|error| TopicError::read(&error))?,
             }
         };
         let converted = conversion::convert(&self.context, entries, Origin::Log, kind).await;
-        let (entries, (reply, described)) = (converted.map_err(|error| TopicError::read(&error))?, Reply::channel());
+        let (entries, (reply, described)) =
+            (converted.map_err(|error| TopicError::read(&error))?, Reply::channel());
         self.run(reply, |sub, _, _, reply| {
             let describe = |read: ReadEntry| QueueEntry {
                 position: read.position,
@@ -117,7 +130,9 @@ impl QueueCursor {
     /// Acknowledges all committed entries, and completes when that is durable.
     pub async fn skip_all(&self) -> Result<(), TopicError> {
         let ((reply, skipped), name) = (Reply::channel(), self.name.clone());
-        let skip = move |subs: &mut _, topic: &mut TopicState| super::admin::skip_to(subs, topic, &name, topic.stable_end(), reply);
+        let skip = move |subs: &mut _, topic: &mut TopicState| {
+            super::admin::skip_to(subs, topic, &name, topic.stable_end(), reply)
+        };
         self.handle.resume(Message::Subscriptions).run(skip);
         skipped.await
     }
@@ -134,7 +149,13 @@ impl QueueCursor {
     }
 }
 
-fn start_read(sub: &mut Subscription, durable: &mut DurableFloor, topic: &mut TopicState, from: Position, reply: Reply<Result<Vec<ReadEntry>, ReadError>>) {
+fn start_read(
+    sub: &mut Subscription,
+    durable: &mut DurableFloor,
+    topic: &mut TopicState,
+    from: Position,
+    reply: Reply<Result<Vec<ReadEntry>, ReadError>>,
+) {
     let (old_floor, from) = (sub.acks.floor(), from.max(sub.acks.floor()));
     let run = committed_run(sub, topic, from, BACKLOG_READ.entries as u64);
     let skipped_to = run.as_ref().map_or(topic.stable_end(), |run| run.first);
@@ -144,6 +165,10 @@ fn start_read(sub: &mut Subscription, durable: &mut DurableFloor, topic: &mut To
         acks::after_change(sub, durable, topic, old_floor, topic.now());
     }
     let Some(run) = run else { return reply.send(Ok(Ok(Vec::new()))) };
-    let outcome = topic.log.read(run.first, ReadLimit { entries: run.entries as usize, ..BACKLOG_READ }, ReadClass::Tail);
+    let outcome = topic.log.read(
+        run.first,
+        ReadLimit { entries: run.entries as usize, ..BACKLOG_READ },
+        ReadClass::Tail,
+    );
     topic.after_read(outcome, move |read| reply.send(Ok(read)));
 }

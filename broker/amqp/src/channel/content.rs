@@ -1,0 +1,141 @@
+//! Assembles a published message from its method, header and body frames, directly in its stored form.
+
+use super::context::Context;
+use crate::error::{Exception, ReplyCode};
+use crate::format::Message;
+use crate::names::REPLY_TO;
+use crate::topology::EXTRA_KEYS_MAX;
+use crate::wire::{FRAME_MAX, Properties, Property, Publish};
+use bytes::Bytes;
+use geminga_common::budget::Permit;
+
+/// Counted for each buffered message in addition to its bytes.
+const OVERHEAD: usize = 128;
+
+/// A complete message.
+pub(super) struct Published {
+    pub(super) payload: Bytes,
+    pub(super) mandatory: bool,
+    _memory: Permit,
+}
+
+#[derive(Default)]
+enum Expected {
+    #[default]
+    Method,
+    Header,
+    Body {
+        payload: Vec<u8>,
+        size: usize,
+        memory: Permit,
+    },
+}
+
+#[derive(Default)]
+pub(super) struct Content {
+    expected: Expected,
+    exchange: String,
+    routing_key: String,
+    mandatory: bool,
+}
+
+impl Content {
+    /// Fails while a message is incomplete.
+    pub(super) fn check_idle(&self) -> Result<(), Exception> {
+        match self.expected {
+            Expected::Method => Ok(()),
+            _ => Err(ReplyCode::UnexpectedFrame.with("expected content, not a method")),
+        }
+    }
+
+    pub(super) fn start(&mut self, publish: &Publish<'_>) -> Result<(), Exception> {
+        self.check_idle()?;
+        if publish.immediate {
+            return Err(ReplyCode::NotImplemented.with("immediate=true"));
+        }
+        publish.exchange.clone_into(&mut self.exchange);
+        publish.routing_key.clone_into(&mut self.routing_key);
+        (self.expected, self.mandatory) = (Expected::Header, publish.mandatory);
+        Ok(())
+    }
+
+    /// `reply_queue` stands behind the channel's consumer of direct replies.
+    pub(super) fn header(
+        &mut self,
+        cx: &Context<'_>,
+        body_size: u64,
+        properties: &[u8],
+        reply_queue: Option<&str>,
+    ) -> Result<Option<Published>, Exception> {
+        let Expected::Header = self.expected else {
+            return Err(ReplyCode::UnexpectedFrame.with("unexpected content header"));
+        };
+        let (mut parsed, mut rewritten) = (check_properties(properties, cx.access.user_id())?, None);
+        if parsed.get(Property::ReplyTo) == Some(REPLY_TO.as_bytes()) {
+            let name =
+                reply_queue.ok_or_else(|| Exception::precondition("fast reply consumer does not exist"))?;
+            parsed.set(Property::ReplyTo, Some(name.as_bytes()));
+            rewritten = Some(parsed.encode());
+        }
+        let head = Message {
+            arrival_ms: cx.core.clock().wall_ms(),
+            exchange: &self.exchange,
+            routing_key: &self.routing_key,
+            properties: rewritten.as_deref().unwrap_or(properties),
+            ..Message::default()
+        };
+        let size = usize::try_from(body_size).unwrap_or(usize::MAX).saturating_add(head.head_size());
+        if size > cx.message_max {
+            return Err(Exception::precondition(format!(
+                "message size {size} exceeds the limit of {}",
+                cx.message_max
+            )));
+        }
+        let memory = cx.buffered.try_take((size + OVERHEAD) as u64).ok_or_else(|| {
+            Exception::precondition(format!(
+                "incomplete and uncommitted messages exceed {} bytes",
+                cx.buffered.limit()
+            ))
+        })?;
+        let mut payload = Vec::with_capacity(size.min(FRAME_MAX));
+        head.put_head(&mut payload, body_size as usize);
+        self.expected = Expected::Body { payload, size, memory };
+        self.body(&[])
+    }
+
+    pub(super) fn body(&mut self, part: &[u8]) -> Result<Option<Published>, Exception> {
+        let Expected::Body { mut payload, size, memory } = std::mem::take(&mut self.expected) else {
+            return Err(ReplyCode::UnexpectedFrame.with("unexpected content body"));
+        };
+        if payload.len() + part.len() > size {
+            return Err(ReplyCode::FrameError.with("the body exceeds its declared size"));
+        }
+        if payload.len() + part.len() > payload.capacity() {
+            payload.reserve_exact(size - payload.len());
+        }
+        payload.extend_from_slice(part);
+        if payload.len() < size {
+            self.expected = Expected::Body { payload, size, memory };
+            return Ok(None);
+        }
+        Ok(Some(Published { payload: payload.into(), mandatory: self.mandatory, _memory: memory }))
+    }
+}
+
+fn check_properties<'a>(bytes: &'a [u8], user: &str) -> Result<Properties<'a>, Exception> {
+    let properties = Properties::parse(bytes).filter(|it| it.headers().is_valid());
+    let properties = properties.ok_or_else(|| ReplyCode::FrameError.with("malformed message properties"))?;
+    if properties.get(Property::Expiration).is_some() && properties.ttl_ms().is_none() {
+        return Err(Exception::precondition("invalid expiration: expected a number of milliseconds"));
+    }
+    if properties.get(Property::UserId).is_some_and(|id| id != user.as_bytes()) {
+        return Err(Exception::precondition(format!("user_id differs from the authenticated user '{user}'")));
+    }
+    let mut extra_keys = properties.headers().iter().filter(|(name, _)| matches!(*name, b"CC" | b"BCC"));
+    if extra_keys.any(|(_, keys)| keys.tag != b'A' || keys.items().count() > EXTRA_KEYS_MAX) {
+        return Err(Exception::precondition(format!(
+            "CC and BCC must be arrays of at most {EXTRA_KEYS_MAX} keys"
+        )));
+    }
+    Ok(properties)
+}

@@ -1,0 +1,153 @@
+//! What the channels of a connection share.
+
+use crate::access::Access;
+use crate::error::Exception;
+use crate::metrics::Metrics;
+use crate::topology::{Owner, Queue, QueueEntry, Request, Topology, plan};
+use crate::vhost::{Vhost, Vhosts};
+use crate::wire::Arguments;
+use crate::writer::Writer;
+use amq_protocol::types::FieldTable;
+use geminga_broker_core::Core;
+use geminga_broker_core::auth::TopicOperation;
+use geminga_broker_queue::{Inbox, Stats};
+use geminga_common::budget::Budget;
+use geminga_common::rng::Rng;
+use geminga_common::tasks::OnFailure;
+use std::sync::Arc;
+
+/// The bytes of a connection's incomplete and uncommitted messages, beyond one of the largest size.
+const BUFFERED_BYTES_MAX: usize = 64 << 20;
+const CONSUMERS_MAX: u64 = 4096;
+const ARGUMENTS_BYTES_MAX: usize = 8 << 10;
+
+pub(crate) struct Context<'a> {
+    pub(crate) core: &'a Arc<Core>,
+    pub(crate) metrics: &'a Metrics,
+    pub(crate) vhost: &'a Arc<Vhost>,
+    pub(crate) writer: &'a mut Writer,
+    pub(crate) access: Access,
+    /// Receives the deliveries of all consumers.
+    pub(crate) inbox: Inbox,
+    /// Whether the client understands `basic.cancel` from the server.
+    pub(crate) announces_cancel: bool,
+    pub(super) owner: Owner,
+    pub(super) buffered: Budget,
+    pub(super) consumers: Budget,
+    pub(super) message_max: usize,
+    has_exclusive_queues: bool,
+}
+
+pub(super) fn arguments(table: &FieldTable) -> Result<Arguments, Exception> {
+    let invalid =
+        || Exception::precondition(format!("arguments are invalid or exceed {ARGUMENTS_BYTES_MAX} bytes"));
+    Arguments::new(table).filter(|it| it.0.len() <= ARGUMENTS_BYTES_MAX).ok_or_else(invalid)
+}
+
+/// A message count as the protocol carries it.
+pub(super) fn count(number: u64) -> u32 {
+    number.try_into().unwrap_or(u32::MAX)
+}
+
+impl<'a> Context<'a> {
+    pub(crate) fn new(
+        vhosts: &'a Vhosts,
+        vhost: &'a Arc<Vhost>,
+        writer: &'a mut Writer,
+        access: Access,
+    ) -> Self {
+        let core = &vhosts.core;
+        let message_max = core.size_limits().announced(core.clock().mono());
+        Self {
+            core,
+            metrics: &vhosts.metrics,
+            vhost,
+            writer,
+            access,
+            inbox: Inbox::default(),
+            announces_cancel: false,
+            owner: Owner { process: vhost.process, connection: core.next_id() },
+            buffered: Budget::new((BUFFERED_BYTES_MAX + message_max) as u64),
+            consumers: Budget::new(CONSUMERS_MAX),
+            message_max,
+            has_exclusive_queues: false,
+        }
+    }
+
+    pub(super) async fn read<T>(
+        &mut self,
+        read: impl FnOnce(&Topology) -> Result<T, Exception>,
+    ) -> Result<T, Exception> {
+        self.writer.call(self.vhost.topology.read(read)).await
+    }
+
+    /// Finds a queue that this connection may use for an operation.
+    pub(super) async fn queue(
+        &mut self,
+        name: &str,
+        operation: TopicOperation,
+    ) -> Result<Arc<QueueEntry>, Exception> {
+        if !name.is_empty() {
+            self.access.check_queue(operation, name)?;
+        }
+        let user = Some(self.owner);
+        self.read(|topology| topology.queue(name, user).cloned()).await
+    }
+
+    /// Returns whether the role may make a change. Without that right it may still declare what already exists,
+    /// because client libraries do so before they publish.
+    async fn may_change(&mut self, request: &Request) -> Result<bool, Exception> {
+        if self.access.allows_change(request) {
+            return Ok(true);
+        }
+        if self.read(|topology| plan(topology, request)).await?.is_empty() {
+            return Ok(false);
+        }
+        self.access.check_change(request).map(|()| true)
+    }
+
+    pub(super) async fn change(&mut self, request: Request) -> Result<(), Exception> {
+        if self.may_change(&request).await? {
+            self.writer.call(self.vhost.topology.request(request)).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the queue a new id, which is used unless the queue exists.
+    pub(super) async fn declare(&mut self, mut queue: Queue) -> Result<(Arc<QueueEntry>, Stats), Exception> {
+        (queue.id, queue.home) = (Rng::from_system().next_u64(), self.owner.process);
+        if !self.may_change(&Request::DeclareQueue(queue.clone())).await? {
+            return self.declare_passively(&queue.name).await;
+        }
+        self.has_exclusive_queues |= queue.owner.is_some();
+        self.writer.call(self.vhost.declare(&queue)).await
+    }
+
+    pub(super) async fn declare_passively(
+        &mut self,
+        name: &str,
+    ) -> Result<(Arc<QueueEntry>, Stats), Exception> {
+        let entry = self.queue(name, TopicOperation::Lookup).await?;
+        let stats = self.writer.call(self.vhost.handle(&entry).touch()).await?;
+        Ok((entry, stats))
+    }
+
+    /// Deletes the exclusive queues, so that the client's next connection can declare them again.
+    pub(crate) async fn close(&mut self) {
+        if self.has_exclusive_queues {
+            let request = self.vhost.topology.request(Request::CloseConnection(self.owner));
+            self.has_exclusive_queues = self.writer.call(request).await.is_err();
+        }
+    }
+}
+
+impl Drop for Context<'_> {
+    fn drop(&mut self) {
+        if self.has_exclusive_queues {
+            let (vhost, request) = (self.vhost.clone(), Request::CloseConnection(self.owner));
+            self.core.tasks().spawn("amqp exclusive queues", OnFailure::Log, async move {
+                let _or_the_vhost_has_ended = vhost.topology.request(request).await;
+            });
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Routes a channel's messages, and passes them to their queues.
+
+use super::confirms::Confirms;
+use super::content::Published;
+use super::context::Context;
+use crate::error::{Exception, ReplyCode};
+use crate::format::Message;
+use crate::topology::{QueueEntry, route};
+use crate::wire::{Envelope, Property};
+use bytes::Bytes;
+use std::future::poll_fn;
+use std::sync::Arc;
+
+pub(super) struct Publisher {
+    channel: u16,
+    pub(super) confirms: Confirms,
+    /// Kept only for its capacity.
+    targets: Vec<Arc<QueueEntry>>,
+}
+
+fn without_bcc(message: &Message<'_>) -> Bytes {
+    let mut properties = message.parsed_properties();
+    let headers = properties.headers().without(&["BCC"]);
+    properties.set(Property::Headers, Some(&headers));
+    Message { properties: &properties.encode(), ..*message }.encode()
+}
+
+impl Publisher {
+    pub(super) fn new(channel: u16) -> Self {
+        Self { channel, confirms: Confirms::default(), targets: Vec::new() }
+    }
+
+    /// Finds the queues of a message, and checks that the client may write to all of them.
+    pub(super) async fn route(
+        &mut self,
+        cx: &mut Context<'_>,
+        published: &Published,
+    ) -> Result<(), Exception> {
+        let message = Message::decode(&published.payload).unwrap_or_default();
+        let (exchange, headers) = (message.exchange, message.parsed_properties().headers());
+        let routed = cx.read(|topology| {
+            if topology.exchange(exchange)?.declared.internal {
+                return Err(ReplyCode::AccessRefused
+                    .with(format!("cannot publish to internal exchange '{exchange}'")));
+            }
+            route(topology, exchange, message.routing_key, headers, &mut self.targets);
+            Ok(())
+        });
+        routed.await?;
+        self.targets.iter().try_for_each(|target| cx.access.check_publish(&target.declared))
+    }
+
+    pub(super) async fn publish(
+        &mut self,
+        cx: &mut Context<'_>,
+        published: Published,
+    ) -> Result<(), Exception> {
+        self.route(cx, &published).await?;
+        cx.metrics.received.increment();
+        let message = Message::decode(&published.payload).unwrap_or_default();
+        if self.targets.is_empty() {
+            cx.metrics.unroutable.increment();
+            if published.mandatory {
+                let out = &mut cx.writer.out;
+                out.envelope(
+                    self.channel,
+                    Envelope::Return(ReplyCode::NoRoute),
+                    message.exchange,
+                    message.routing_key,
+                );
+                out.content(self.channel, message.properties, message.body);
+            }
+        }
+        let has_bcc = message.parsed_properties().headers().get("BCC").is_some();
+        let payload = if has_bcc { without_bcc(&message) } else { published.payload };
+        for target in self.targets.drain(..) {
+            self.confirms
+                .add_copy(cx.writer.blocked(cx.vhost.handle(&target).publish(payload.clone())).await?);
+        }
+        self.confirms.end_message();
+        if self.confirms.is_full() {
+            cx.writer.blocked(poll_fn(|task| self.confirms.poll(task, cx.metrics))).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for all pending messages, and returns whether they were stored.
+    pub(super) async fn flush(&mut self, cx: &mut Context<'_>) -> Result<bool, Exception> {
+        cx.writer.call(poll_fn(|task| self.confirms.poll(task, cx.metrics).map(Ok::<(), Exception>))).await?;
+        Ok(self.confirms.report(self.channel, &mut cx.writer.out))
+    }
+}

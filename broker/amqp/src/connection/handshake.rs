@@ -1,0 +1,119 @@
+//! Negotiates a connection, from the protocol header to `connection.open`.
+
+use super::login::Login;
+use super::reader::Reader;
+use crate::error::{Exception, ReplyCode};
+use crate::wire::{FRAME_MAX, FRAME_MIN, PROTOCOL_HEADER};
+use crate::writer::Writer;
+use amq_protocol::protocol::connection::{AMQPMethod, Start, Tune, TuneOk};
+use amq_protocol::types::{AMQPValue, FieldTable};
+use geminga_broker_core::Core;
+use geminga_common::tls::PeerCertificate;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The largest frame before authentication. It has room for a long token.
+pub(super) const LOGIN_FRAME_MAX: usize = 16 << 10;
+const CHANNEL_MAX: u16 = 2047;
+const HEARTBEAT_SECONDS: u16 = 60;
+const CAPABILITIES: [&str; 9] = [
+    "authentication_failure_close",
+    "basic.nack",
+    "connection.blocked",
+    "consumer_cancel_notify",
+    "consumer_priorities",
+    "direct_reply_to",
+    "exchange_exchange_bindings",
+    "per_consumer_qos",
+    "publisher_confirms",
+];
+
+pub(super) struct Negotiated {
+    pub(super) login: Login,
+    pub(super) virtual_host: String,
+    pub(super) channel_max: u16,
+    pub(super) heartbeat: Option<Duration>,
+    /// Whether the client understands `basic.cancel` from the server.
+    pub(super) announces_cancel: bool,
+}
+
+fn start(core: &Core, has_certificate: bool) -> Start {
+    let (mut server_properties, mut capabilities) = (FieldTable::default(), FieldTable::default());
+    for name in CAPABILITIES {
+        capabilities.insert(name.into(), AMQPValue::Boolean(true));
+    }
+    server_properties.insert("capabilities".into(), AMQPValue::FieldTable(capabilities));
+    let (version, cluster) = (env!("CARGO_PKG_VERSION"), core.config().cluster.as_str());
+    for (name, text) in
+        [("product", "Geminga"), ("version", version), ("platform", "Rust"), ("cluster_name", cluster)]
+    {
+        server_properties.insert(name.into(), AMQPValue::LongString(text.into()));
+    }
+    let mechanisms = if has_certificate { "PLAIN AMQPLAIN EXTERNAL" } else { "PLAIN AMQPLAIN" }.into();
+    Start { version_major: 0, version_minor: 9, server_properties, mechanisms, locales: "en_US".into() }
+}
+
+fn has_capability(client_properties: &FieldTable, name: &str) -> bool {
+    let capabilities = client_properties.inner().get("capabilities").and_then(AMQPValue::as_field_table);
+    capabilities.and_then(|table| table.inner().get(name)) == Some(&AMQPValue::Boolean(true))
+}
+
+/// Returns the frame and channel limits. A client that sends 0 gets the server's.
+fn limits(tune: &TuneOk) -> Result<(usize, u16), Exception> {
+    let frame_max = if tune.frame_max == 0 { FRAME_MAX } else { tune.frame_max as usize };
+    let channel_max = if tune.channel_max == 0 { CHANNEL_MAX } else { tune.channel_max };
+    if !(FRAME_MIN..=FRAME_MAX).contains(&frame_max) || channel_max > CHANNEL_MAX {
+        let text =
+            format!("frame_max must be {FRAME_MIN} to {FRAME_MAX}, and channel_max at most {CHANNEL_MAX}");
+        return Err(ReplyCode::NotAllowed.with(text));
+    }
+    Ok((frame_max, channel_max))
+}
+
+/// Returns `None` if the client speaks another protocol. The supported header is then queued as the answer.
+pub(super) async fn negotiate(
+    core: &Arc<Core>,
+    reader: &mut Reader,
+    writer: &mut Writer,
+    certificate: Option<PeerCertificate>,
+    address: &str,
+) -> Result<Option<Negotiated>, Exception> {
+    let expected =
+        |method: &str| Err(ReplyCode::CommandInvalid.with(format!("expected connection.{method}")));
+    while reader.input.len() < PROTOCOL_HEADER.len() {
+        reader.fill().await?;
+    }
+    if reader.input.split_to(PROTOCOL_HEADER.len()) != PROTOCOL_HEADER[..] {
+        writer.out.bytes.extend_from_slice(PROTOCOL_HEADER);
+        return Ok(None);
+    }
+    writer.out.connection(AMQPMethod::Start(start(core, certificate.is_some())));
+    writer.flush().await?;
+    let Some(AMQPMethod::StartOk(mut hello)) = reader.next_method().await? else {
+        return expected("start-ok");
+    };
+    writer.announces_blocking = has_capability(&hello.client_properties, "connection.blocked");
+    let announces_cancel =
+        has_capability(&std::mem::take(&mut hello.client_properties), "consumer_cancel_notify");
+    let login =
+        Login::new(core, hello.mechanism.as_str(), hello.response.as_bytes(), certificate, address).await?;
+
+    let tune = Tune { channel_max: CHANNEL_MAX, frame_max: FRAME_MAX as u32, heartbeat: HEARTBEAT_SECONDS };
+    writer.out.connection(AMQPMethod::Tune(tune));
+    writer.flush().await?;
+    let Some(AMQPMethod::TuneOk(tune)) = reader.next_method().await? else { return expected("tune-ok") };
+    let (frame_max, channel_max) = limits(&tune)?;
+    (reader.frame_max, writer.out.frame_max) = (frame_max, frame_max);
+    let heartbeat = (tune.heartbeat > 0).then(|| Duration::from_secs(tune.heartbeat.into()));
+    if let Some(timeout) = heartbeat {
+        writer.start_heartbeats(timeout);
+    }
+    let Some(AMQPMethod::Open(open)) = reader.next_method().await? else { return expected("open") };
+    Ok(Some(Negotiated {
+        login,
+        virtual_host: open.virtual_host.into(),
+        channel_max,
+        heartbeat,
+        announces_cancel,
+    }))
+}

@@ -1,0 +1,208 @@
+//! Admits a client to its virtual host, and runs its event loop.
+
+use super::channels::{Channels, OUTPUT_FULL};
+use super::handshake::{LOGIN_FRAME_MAX, negotiate};
+use super::login::Login;
+use super::reader::Reader;
+use crate::access::Access;
+use crate::channel::Context;
+use crate::error::{Exception, ReplyCode};
+use crate::vhost::Vhosts;
+use crate::wire::{Frame, Payload};
+use crate::writer::{Writer, disconnected, ticks};
+use amq_protocol::protocol::AMQPClass;
+use amq_protocol::protocol::connection::{AMQPMethod, CloseOk, OpenOk, UpdateSecretOk};
+use bytes::Buf as _;
+use futures::future::BoxFuture;
+use geminga_broker_core::Core;
+use geminga_broker_core::session::SharedLogs;
+use geminga_broker_core::topic::Client;
+use geminga_common::connections::ConnectionPermit;
+use geminga_common::metadata::cluster_level::Level;
+use geminga_common::names::NamespaceName;
+use geminga_common::tls::Stream;
+use std::future::poll_fn;
+use std::ops::ControlFlow;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A client is disconnected after this many heartbeat intervals without a byte.
+const SILENT_TICKS_MAX: u8 = 2;
+
+/// A connection as the tenant's quota sees it.
+struct Peer(u64, String);
+
+impl Client for Peer {
+    fn id(&self) -> u64 {
+        self.0
+    }
+
+    fn address(&self) -> &str {
+        &self.1
+    }
+
+    fn version(&self) -> &str {
+        "amqp"
+    }
+
+    fn probe(&self, _: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(true))
+    }
+}
+
+/// Serves one connection until it ends.
+pub(crate) async fn serve(
+    vhosts: &Vhosts,
+    stream: Stream,
+    address: &str,
+    permit: &ConnectionPermit,
+    default_namespace: &NamespaceName,
+) {
+    let (core, certificate, counted) =
+        (&vhosts.core, stream.peer_certificate(), vhosts.metrics.connections.clone());
+    let (read_half, write_half) = stream.into_split();
+    let (mut reader, mut writer) = (Reader::new(read_half, LOGIN_FRAME_MAX), Writer::new(write_half));
+    let mut method = (0, 0);
+    let served: BoxFuture<'_, Result<(), Exception>> = Box::pin(async {
+        let handshake = timeout(
+            core.config().handshake_timeout(),
+            negotiate(core, &mut reader, &mut writer, certificate, address),
+        );
+        let Some(terms) = handshake.await.map_err(|_| disconnected())?? else { return Ok(()) };
+        let admitted = admit(core, &terms.login, &terms.virtual_host, default_namespace, address).await;
+        let (namespace, access, _quota) = admitted.map_err(|error| ReplyCode::NotAllowed.with(error.text))?;
+        permit.set_active();
+        writer.out.connection(AMQPMethod::OpenOk(OpenOk {}));
+        let vhost = vhosts.open(&namespace);
+        let mut cx = Context::new(vhosts, &vhost, &mut writer, access);
+        cx.announces_cancel = terms.announces_cancel;
+        let mut connection = Connection {
+            channels: Channels::new(terms.channel_max),
+            cx,
+            login: terms.login,
+            method: &mut method,
+        };
+        Box::pin(connection.run(&mut reader, terms.heartbeat)).await
+    });
+    let exception = served.await.err();
+    drop(counted);
+    if exception == Some(disconnected()) {
+        return;
+    }
+    let close = async {
+        if let Some(exception) = exception {
+            tracing::debug!(address, ?exception, "closing an AMQP connection");
+            vhosts.metrics.exceptions.increment();
+            writer.out.connection(exception.connection_close(method));
+            writer.flush().await?;
+            while !matches!(reader.next_method().await, Err(_) | Ok(Some(AMQPMethod::CloseOk(_)))) {}
+        }
+        // Closing a socket with unread input would reset it, and the client might lose the last frames.
+        writer.flush().await?;
+        while reader.fill().await.is_ok() {
+            reader.input.clear();
+        }
+        writer.shutdown().await
+    };
+    let _closed_either_way = timeout(CLOSE_TIMEOUT, close).await;
+}
+
+/// The returned client counts against the tenant's connection quota.
+async fn admit(
+    core: &Arc<Core>,
+    login: &Login,
+    virtual_host: &str,
+    default: &NamespaceName,
+    address: &str,
+) -> Result<(NamespaceName, Access, Arc<dyn Client>), Exception> {
+    let missing =
+        || ReplyCode::NotAllowed.with(format!("vhost '{virtual_host}' not found; use / or tenant/namespace"));
+    let namespace = match virtual_host.strip_prefix('/').unwrap_or(virtual_host) {
+        "" => default.clone(),
+        name => NamespaceName::parse(name).map_err(|_| missing())?,
+    };
+    let mut access = Access::new(login.session.clone(), namespace.clone(), login.user.clone());
+    access.refresh()?;
+    SharedLogs(core).namespaces().live_policies(&namespace).map_err(|_| missing())?;
+    core.require_level(Level::QUEUES, "the AMQP protocol").await?;
+    let peer: Arc<dyn Client> = Arc::new(Peer(core.next_id(), address.to_owned()));
+    let quota = SharedLogs(core).admit(namespace.tenant(), &peer).await?;
+    Ok((namespace, access, quota))
+}
+
+struct Connection<'a> {
+    channels: Channels,
+    cx: Context<'a>,
+    login: Login,
+    /// Receives the class and method that caused a connection exception.
+    method: &'a mut (u16, u16),
+}
+
+impl Connection<'_> {
+    async fn run(&mut self, reader: &mut Reader, heartbeat: Option<Duration>) -> Result<(), Exception> {
+        let (mut ticks, mut silent_ticks) = (ticks(heartbeat.unwrap_or(CLOSE_TIMEOUT)), 0);
+        let mut ended = pin!(self.cx.vhost.topology.ended());
+        // Deliveries alone do not reach this limit, so a client that writes before it reads is not deadlocked.
+        let output_max = 4 * OUTPUT_FULL + self.cx.core.config().max_entry();
+        loop {
+            while self.cx.writer.out.bytes.len() < output_max
+                && let Some(frame) = Frame::first(&reader.input, reader.frame_max)?
+            {
+                if self.frame(&frame).await.inspect_err(|_| *self.method = frame.method_id())?.is_break() {
+                    return Ok(());
+                }
+                reader.input.advance(frame.size());
+            }
+            let may_read = self.cx.writer.out.bytes.len() < output_max;
+            let write = poll_fn(|task| {
+                self.channels.poll_queues(&mut self.cx, task);
+                pin!(self.cx.writer.step()).poll(task)
+            });
+            tokio::select! {
+                written = write => {
+                    written?;
+                    silent_ticks *= u8::from(may_read);
+                }
+                read = reader.fill(), if may_read => silent_ticks = read.map(|()| 0)?,
+                _ = ticks.tick(), if heartbeat.is_some() => silent_ticks += 1,
+                () = self.login.changed() => {
+                    self.login.check().await?;
+                    self.cx.access.refresh().map_err(|error| ReplyCode::ConnectionForced.with(error.text))?;
+                    self.channels.check_access(&mut self.cx);
+                }
+                () = &mut ended => return Err(Exception::unavailable()),
+            }
+            if silent_ticks > SILENT_TICKS_MAX {
+                return Err(disconnected());
+            }
+        }
+    }
+
+    async fn frame(&mut self, frame: &Frame<'_>) -> Result<ControlFlow<()>, Exception> {
+        let cx = &mut self.cx;
+        match (frame.channel, frame.decode()?) {
+            (0, Payload::Heartbeat) => {}
+            (0, Payload::Method(AMQPClass::Connection(AMQPMethod::Close(_)))) => {
+                Box::pin(self.channels.close_all(cx)).await?;
+                Box::pin(cx.close()).await;
+                cx.writer.out.connection(AMQPMethod::CloseOk(CloseOk {}));
+                return Ok(ControlFlow::Break(()));
+            }
+            (0, Payload::Method(AMQPClass::Connection(AMQPMethod::UpdateSecret(update)))) => {
+                Box::pin(self.login.update_secret(update.new_secret.as_bytes())).await?;
+                cx.writer.out.connection(AMQPMethod::UpdateSecretOk(UpdateSecretOk {}));
+            }
+            (0, _) => return Err(ReplyCode::CommandInvalid.with("unexpected frame on channel 0")),
+            (id, payload) => match self.channels.handle(cx, id, payload).await {
+                Err(exception) if !exception.closes_connection() => {
+                    self.channels.fail(cx, id, &exception, frame.method_id())
+                }
+                result => result?,
+            },
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}

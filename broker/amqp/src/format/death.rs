@@ -1,0 +1,91 @@
+//! The `x-death` headers, which record where and why a message was dead-lettered.
+
+use super::entry::Message;
+use crate::wire::{Property, Table, Value};
+use bytes::Bytes;
+
+const DEATHS: &str = "x-death";
+const FIRST: [&str; 3] = ["x-first-death-queue", "x-first-death-reason", "x-first-death-exchange"];
+const LAST: [&str; 3] = ["x-last-death-queue", "x-last-death-reason", "x-last-death-exchange"];
+
+/// The removal of a message from a queue that has a dead-letter exchange.
+pub(crate) struct Death<'a> {
+    pub(crate) queue: &'a str,
+    pub(crate) reason: &'a str,
+    pub(crate) now_ms: u64,
+    /// The dead-letter exchange.
+    pub(crate) exchange: &'a str,
+    /// Replaces the message's routing keys.
+    pub(crate) routing_key: Option<&'a str>,
+}
+
+/// The most recent death comes first.
+fn deaths(headers: Table<'_>) -> impl Iterator<Item = Value<'_>> {
+    headers.get(DEATHS).into_iter().flat_map(Value::items)
+}
+
+/// The queues that a dead letter has left since a client last rejected it. Entering one again would be a loop.
+pub(crate) fn cycle_queues(headers: Table<'_>) -> impl Iterator<Item = &str> {
+    let automatic = deaths(headers).map(Value::table).take_while(|it| it.text("reason") != Some("rejected"));
+    automatic.filter_map(|death| death.text("queue"))
+}
+
+impl Death<'_> {
+    /// Returns the payload of the dead letter.
+    pub(crate) fn apply(&self, message: &Message<'_>) -> Bytes {
+        let mut properties = message.parsed_properties();
+        let old = properties.headers();
+        let replaced: Vec<_> =
+            LAST.into_iter().chain([DEATHS]).chain(self.routing_key.map(|_| "CC")).collect();
+        let mut headers = old.without(&replaced);
+        Value { tag: b'A', bytes: &self.history(message, old) }.put_named(&mut headers, DEATHS);
+        for (nth, text) in [self.queue, self.reason, message.exchange].into_iter().enumerate() {
+            if old.get(FIRST[nth]).is_none() {
+                Value::string(text).put_named(&mut headers, FIRST[nth]);
+            }
+            Value::string(text).put_named(&mut headers, LAST[nth]);
+        }
+        properties.set(Property::Headers, Some(&headers));
+        properties.set(Property::Expiration, None);
+        let dead_letter = Message {
+            nth: 0,
+            arrival_ms: self.now_ms,
+            exchange: self.exchange,
+            routing_key: self.routing_key.unwrap_or(message.routing_key),
+            properties: &properties.encode(),
+            body: message.body,
+        };
+        dead_letter.encode()
+    }
+
+    /// The history has one table for each pair of queue and reason.
+    fn history(&self, message: &Message<'_>, headers: Table<'_>) -> Vec<u8> {
+        let is_same = |death: &Value<'_>| {
+            death.table().text("queue") == Some(self.queue)
+                && death.table().text("reason") == Some(self.reason)
+        };
+        let earlier = deaths(headers).find(is_same).map(Value::table);
+        let count = earlier.and_then(|death| death.get("count")?.integer()).unwrap_or(0).saturating_add(1);
+        let mut latest = earlier.map_or_else(|| self.describe(message), |death| death.without(&["count"]));
+        Value { tag: b'l', bytes: &count.to_be_bytes() }.put_named(&mut latest, "count");
+        let mut history = Vec::new();
+        Value { tag: b'F', bytes: &latest }.put(&mut history);
+        deaths(headers).filter(|death| !is_same(death)).for_each(|death| death.put(&mut history));
+        history
+    }
+
+    fn describe(&self, message: &Message<'_>) -> Vec<u8> {
+        let (mut table, mut keys, properties) = (Vec::new(), Vec::new(), message.parsed_properties());
+        for (name, text) in [("queue", self.queue), ("reason", self.reason), ("exchange", message.exchange)] {
+            Value::string(text).put_named(&mut table, name);
+        }
+        Value { tag: b'T', bytes: &(self.now_ms / 1000).to_be_bytes() }.put_named(&mut table, "time");
+        Value::string(message.routing_key).put(&mut keys);
+        properties.headers().get("CC").into_iter().flat_map(Value::items).for_each(|key| key.put(&mut keys));
+        Value { tag: b'A', bytes: &keys }.put_named(&mut table, "routing-keys");
+        if let Some(bytes) = properties.get(Property::Expiration) {
+            Value { tag: b'S', bytes }.put_named(&mut table, "original-expiration");
+        }
+        table
+    }
+}

@@ -1,0 +1,79 @@
+//! The payload of an entry of kind `Amqp`: a sequence of messages. The entry's header has the checksum.
+//!
+//! | Bytes | Field of a message (big endian) |
+//! |---|---|
+//! | 1 | version: 1 |
+//! | 4 | index within the entry |
+//! | 8 | time of arrival, in milliseconds since 1970 |
+//! | 1 + n | exchange |
+//! | 1 + n | routing key |
+//! | 4 + n | property flags and values, as in a content header |
+//! | 4 + n | body |
+
+use crate::wire::{Fields, Properties, put_long, put_short};
+use bytes::{BufMut as _, Bytes};
+
+const VERSION: u8 = 1;
+const FIXED_BYTES: usize = 23;
+
+/// A stored message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Message<'a> {
+    pub(crate) nth: u32,
+    pub(crate) arrival_ms: u64,
+    pub(crate) exchange: &'a str,
+    pub(crate) routing_key: &'a str,
+    pub(crate) properties: &'a [u8],
+    pub(crate) body: &'a [u8],
+}
+
+impl<'a> Message<'a> {
+    pub(super) fn read(fields: &mut Fields<'a>) -> Option<Self> {
+        fields.u8().filter(|version| *version == VERSION)?;
+        Some(Self {
+            nth: fields.u32()?,
+            arrival_ms: fields.u64()?,
+            exchange: fields.text()?,
+            routing_key: fields.text()?,
+            properties: fields.long()?,
+            body: fields.long()?,
+        })
+    }
+
+    /// The first message of a payload.
+    pub(crate) fn decode(payload: &'a [u8]) -> Option<Self> {
+        Self::read(&mut Fields(payload))
+    }
+
+    pub(crate) fn parsed_properties(&self) -> Properties<'a> {
+        Properties::parse(self.properties).unwrap_or_default()
+    }
+
+    /// The encoded size without the body.
+    pub(crate) fn head_size(&self) -> usize {
+        FIXED_BYTES + self.exchange.len() + self.routing_key.len() + self.properties.len()
+    }
+
+    /// Writes everything but the body, which the caller appends.
+    pub(crate) fn put_head(&self, out: &mut Vec<u8>, body_size: usize) {
+        out.put_u8(VERSION);
+        out.put_u32(self.nth);
+        out.put_u64(self.arrival_ms);
+        put_short(out, self.exchange.as_bytes());
+        put_short(out, self.routing_key.as_bytes());
+        put_long(out, self.properties);
+        out.put_u32(body_size as u32);
+    }
+
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
+        out.reserve(self.head_size() + self.body.len());
+        self.put_head(out, self.body.len());
+        out.put_slice(self.body);
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        self.put(&mut out);
+        out.into()
+    }
+}

@@ -1,0 +1,82 @@
+//! Converts messages to and from the records that all protocols share.
+
+use super::entry::Message;
+use crate::wire::{Properties, Property, Value};
+use geminga_broker_core::format::Record;
+use std::borrow::Cow;
+
+const EXCHANGE: &str = "amqp.exchange";
+/// Holds a key that cannot be a routing key.
+const KEY: &str = "x-key";
+const PERSISTENT: u8 = 2;
+
+pub(super) fn to_record(message: &Message<'_>, visit: &mut dyn FnMut(&Record<'_>)) {
+    let properties = message.parsed_properties();
+    let table = properties.headers().iter();
+    let mut headers: Vec<_> =
+        table.map(|(name, value)| (String::from_utf8_lossy(name), value.untyped())).collect();
+    if !message.exchange.is_empty() {
+        headers.push((EXCHANGE.into(), Some(message.exchange.as_bytes().into())));
+    }
+    for (property, name) in Property::ALL {
+        let value: Cow<'_, [u8]> = match (property, properties.get(property)) {
+            (Property::Headers | Property::Timestamp, _) | (_, None) => continue,
+            (Property::DeliveryMode | Property::Priority, Some([number])) => {
+                number.to_string().into_bytes().into()
+            }
+            (_, Some(text)) => text.into(),
+        };
+        headers.push((name.into(), Some(value)));
+    }
+    visit(&Record {
+        nth: message.nth,
+        key: Some(message.routing_key.as_bytes()).filter(|key| !key.is_empty()),
+        value: Some(message.body),
+        headers: &headers.iter().map(|(name, value)| (&**name, value.as_deref())).collect::<Vec<_>>(),
+        time_ms: properties.timestamp_ms().or(Some(message.arrival_ms)),
+    });
+}
+
+fn short_text(bytes: &[u8]) -> Option<&str> {
+    str::from_utf8(bytes).ok().filter(|text| text.len() <= u8::MAX.into())
+}
+
+fn typed(bytes: &[u8]) -> Value<'_> {
+    str::from_utf8(bytes).map_or(Value { tag: b'x', bytes }, Value::string)
+}
+
+/// Appends a record to a payload. `amqp.user-id` stays a header, because consumers trust the property.
+pub(super) fn put_record(record: &Record<'_>, arrival_ms: u64, out: &mut Vec<u8>) {
+    let (mut properties, mut headers, mut exchange) = (Properties::default(), Vec::new(), "");
+    let (mut delivery_mode, mut priority) = (PERSISTENT, None);
+    for &(name, value) in record.headers {
+        let text = value.and_then(short_text);
+        let known = Property::ALL.iter().find(|(_, other)| *other == name).map(|(property, _)| *property);
+        match (known, text, text.and_then(|text| text.parse::<u8>().ok())) {
+            (None, Some(text), _) if name == EXCHANGE => exchange = text,
+            (Some(Property::DeliveryMode), _, Some(number)) => delivery_mode = number,
+            (Some(Property::Priority), _, Some(number)) => priority = Some(number),
+            (Some(property), Some(_), _) if is_free_text(property) => properties.set(property, value),
+            _ => value
+                .map_or(Value::VOID, typed)
+                .put_named(&mut headers, &name[..name.floor_char_boundary(255)]),
+        }
+    }
+    let key = record.key.unwrap_or_default();
+    let routing_key = short_text(key).unwrap_or_else(|| {
+        typed(key).put_named(&mut headers, KEY);
+        ""
+    });
+    let timestamp = (record.time_ms.unwrap_or(arrival_ms) / 1000).to_be_bytes();
+    properties.set(Property::Timestamp, Some(&timestamp));
+    properties.set(Property::DeliveryMode, Some(std::slice::from_ref(&delivery_mode)));
+    properties.set(Property::Priority, priority.as_ref().map(std::slice::from_ref));
+    properties.set(Property::Headers, Some(&headers[..]).filter(|headers| !headers.is_empty()));
+    let (properties, body) = (&properties.encode(), record.value.unwrap_or_default());
+    Message { nth: record.nth, arrival_ms, exchange, routing_key, properties, body }.put(out);
+}
+
+fn is_free_text(property: Property) -> bool {
+    use Property::{DeliveryMode, Headers, Priority, Timestamp, UserId};
+    !matches!(property, Headers | DeliveryMode | Priority | Timestamp | UserId)
+}

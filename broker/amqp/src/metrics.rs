@@ -1,0 +1,60 @@
+//! The counters of the AMQP protocol.
+
+use geminga_common::metrics::{Labels, Page};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+#[derive(Default)]
+pub(crate) struct Counter(AtomicU64);
+
+impl Counter {
+    pub(crate) fn increment(&self) {
+        self.0.fetch_add(1, Relaxed);
+    }
+}
+
+/// Counts its own clones.
+pub(crate) type Gauge = Arc<()>;
+
+#[derive(Default)]
+pub(crate) struct Metrics {
+    pub(crate) connections: Gauge,
+    pub(crate) channels: Gauge,
+    pub(crate) consumers: Gauge,
+    pub(crate) exceptions: Counter,
+    pub(crate) received: Counter,
+    pub(crate) unroutable: Counter,
+    pub(crate) refused: Counter,
+    pub(crate) sent: Counter,
+    pub(crate) dead_lettered: Counter,
+}
+
+impl Metrics {
+    pub(crate) fn add_to(&self, page: &mut Page, labels: &Labels) {
+        let mut gauge =
+            |name, help, gauge| page.gauge(name, help, labels, (Arc::strong_count(gauge) - 1) as f64);
+        gauge("geminga_amqp_connections", "Open AMQP connections.", &self.connections);
+        gauge("geminga_amqp_channels", "Open AMQP channels.", &self.channels);
+        gauge("geminga_amqp_consumers", "AMQP consumers connected to this broker.", &self.consumers);
+        let mut counter =
+            |name, help, it: &Counter| page.counter(name, help, labels, it.0.load(Relaxed) as f64);
+        counter(
+            "geminga_amqp_exceptions_total",
+            "AMQP channels and connections closed with an error.",
+            &self.exceptions,
+        );
+        counter("geminga_amqp_messages_received_total", "AMQP messages published.", &self.received);
+        counter(
+            "geminga_amqp_messages_unroutable_total",
+            "AMQP messages that matched no queue.",
+            &self.unroutable,
+        );
+        counter("geminga_amqp_messages_refused_total", "AMQP messages that a queue refused.", &self.refused);
+        counter("geminga_amqp_messages_sent_total", "AMQP messages delivered.", &self.sent);
+        counter(
+            "geminga_amqp_messages_dead_lettered_total",
+            "AMQP messages sent to a dead-letter exchange.",
+            &self.dead_lettered,
+        );
+    }
+}

@@ -1,0 +1,36 @@
+//! The entry point for the broker.
+
+use crate::connection;
+use crate::vhost::Vhosts;
+use geminga_broker_core::Core;
+use geminga_common::connections::ConnectionPermit;
+use geminga_common::names::NamespaceName;
+use geminga_common::tls::Stream;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// Serves clients of AMQP 0-9-1. Cheap to clone.
+#[derive(Clone)]
+pub struct AmqpServer(Arc<Vhosts>);
+
+impl AmqpServer {
+    /// Lets this broker own queues and topologies, which every broker must do even without an AMQP port.
+    #[must_use]
+    pub fn start(core: &Arc<Core>) -> Self {
+        let vhosts = Vhosts::start(core);
+        core.inventory().amqp_queues.register(Arc::<Vhosts>::downgrade(&vhosts));
+        core.inventory().amqp_exchanges.register(Arc::<Vhosts>::downgrade(&vhosts));
+        Self(vhosts)
+    }
+
+    /// Serves one connection until it ends. Dropping the future counts as a lost connection.
+    pub async fn serve(
+        &self,
+        stream: Stream,
+        address: SocketAddr,
+        permit: &ConnectionPermit,
+        default_namespace: &NamespaceName,
+    ) {
+        connection::serve(&self.0, stream, &address.to_string(), permit, default_namespace).await;
+    }
+}

@@ -1,0 +1,156 @@
+//! The declarations of a virtual host, indexed for routing and deletion.
+
+use super::matching::literal_prefix;
+use super::rows::{Binding, Change, Destination, Exchange, ExchangeKind, Owner, Queue, Row};
+use crate::error::{Exception, ReplyCode};
+use geminga_broker_queue::QueueHandle;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+
+const BUILT_IN: [(&str, ExchangeKind); 6] = [
+    ("", ExchangeKind::Direct),
+    ("amq.direct", ExchangeKind::Direct),
+    ("amq.fanout", ExchangeKind::Fanout),
+    ("amq.topic", ExchangeKind::Topic),
+    ("amq.headers", ExchangeKind::Headers),
+    ("amq.match", ExchangeKind::Headers),
+];
+
+/// Has no empty sets.
+type Index<K> = BTreeMap<K, BTreeSet<Arc<Binding>>>;
+
+fn remove_from<K: Ord>(index: &mut Index<K>, key: &K, binding: &Binding) {
+    if index.get_mut(key).is_some_and(|set| set.remove(binding) && set.is_empty()) {
+        index.remove(key);
+    }
+}
+
+pub(crate) struct ExchangeEntry {
+    pub(crate) declared: Exchange,
+    /// The bindings that start here, by the part of their key that must match literally.
+    pub(super) index: Index<String>,
+}
+
+impl ExchangeEntry {
+    fn index_key(&self, binding: &Binding) -> String {
+        match self.declared.kind {
+            ExchangeKind::Direct => binding.key.clone(),
+            ExchangeKind::Topic => literal_prefix(&binding.key).to_owned(),
+            ExchangeKind::Fanout | ExchangeKind::Headers => String::new(),
+        }
+    }
+
+    pub(crate) fn bindings(&self) -> impl Iterator<Item = &Arc<Binding>> {
+        self.index.values().flatten()
+    }
+}
+
+pub(crate) struct QueueEntry {
+    pub(crate) declared: Queue,
+    /// Opened at first use, and shared by the connections of this broker.
+    pub(crate) handle: OnceLock<QueueHandle>,
+}
+
+pub(crate) struct Topology {
+    pub(crate) exchanges: BTreeMap<String, ExchangeEntry>,
+    pub(crate) queues: BTreeMap<String, Arc<QueueEntry>>,
+    pub(crate) followers: BTreeSet<u64>,
+    by_destination: Index<Destination>,
+}
+
+impl Topology {
+    /// The rows may be in any order.
+    pub(crate) fn new(mut rows: Vec<Row>) -> Self {
+        let (exchanges, queues, followers, by_destination) = Default::default();
+        let mut topology = Self { exchanges, queues, followers, by_destination };
+        for (name, kind) in BUILT_IN {
+            topology.add(Row::Exchange(Exchange {
+                name: name.into(),
+                kind,
+                durable: true,
+                ..Exchange::default()
+            }));
+        }
+        rows.sort_by_key(|row| matches!(row, Row::Binding(_)));
+        rows.into_iter().for_each(|row| topology.add(row));
+        topology
+    }
+
+    pub(crate) fn snapshot(&self) -> Vec<Row> {
+        let exchanges = self.exchanges.values().map(|entry| Row::Exchange(entry.declared.clone()));
+        let queues = self.queues.values().map(|entry| Row::Queue(entry.declared.clone()));
+        exchanges.chain(queues).chain(self.by_destination.values().flatten().map(Row::from)).collect()
+    }
+
+    /// Replaces the contents. Queues that remain keep their handles, and so the order of messages in flight.
+    pub(crate) fn restore(&mut self, snapshot: Vec<Row>) {
+        for (name, old) in std::mem::replace(self, Self::new(snapshot)).queues {
+            if let Some(new) = self.queues.get_mut(&name).filter(|new| new.declared == old.declared) {
+                *new = old;
+            }
+        }
+    }
+
+    pub(crate) fn apply(&mut self, change: Change) {
+        match change {
+            Change::Add(row) => self.add(row),
+            Change::Remove(Row::Exchange(exchange)) => drop(self.exchanges.remove(&exchange.name)),
+            Change::Remove(Row::Queue(queue)) => drop(self.queues.remove(&queue.name)),
+            Change::Remove(Row::Follower(process)) => drop(self.followers.remove(&process)),
+            Change::Remove(Row::Binding(binding)) => {
+                remove_from(&mut self.by_destination, &binding.destination, &binding);
+                if let Some(source) = self.exchanges.get_mut(&binding.source) {
+                    let key = source.index_key(&binding);
+                    remove_from(&mut source.index, &key, &binding);
+                }
+            }
+        }
+    }
+
+    fn add(&mut self, row: Row) {
+        match row {
+            Row::Exchange(declared) => {
+                self.exchanges.insert(declared.name.clone(), ExchangeEntry { declared, index: Index::new() });
+            }
+            Row::Queue(declared) => {
+                self.queues.insert(
+                    declared.name.clone(),
+                    Arc::new(QueueEntry { declared, handle: OnceLock::new() }),
+                );
+            }
+            Row::Follower(process) => drop(self.followers.insert(process)),
+            Row::Binding(binding) => {
+                let Some(source) = self.exchanges.get_mut(&binding.source) else { return };
+                let (key, binding) = (source.index_key(&binding), Arc::new(binding));
+                source.index.entry(key).or_default().insert(binding.clone());
+                self.by_destination.entry(binding.destination.clone()).or_default().insert(binding);
+            }
+        }
+    }
+
+    pub(crate) fn exchange(&self, name: &str) -> Result<&ExchangeEntry, Exception> {
+        self.exchanges.get(name).ok_or_else(|| Exception::not_found("exchange", name))
+    }
+
+    /// Fails if the queue is exclusive to a connection other than `user`.
+    pub(crate) fn queue(&self, name: &str, user: Option<Owner>) -> Result<&Arc<QueueEntry>, Exception> {
+        let entry = self.queues.get(name).ok_or_else(|| Exception::not_found("queue", name))?;
+        if entry.declared.owner.is_some() && entry.declared.owner != user {
+            return Err(
+                ReplyCode::ResourceLocked.with(format!("queue '{name}' is exclusive to a connection"))
+            );
+        }
+        Ok(entry)
+    }
+
+    pub(crate) fn has_binding(&self, binding: &Binding) -> bool {
+        self.by_destination.get(&binding.destination).is_some_and(|set| set.contains(binding))
+    }
+
+    pub(super) fn bindings_to(
+        &self,
+        destination: &Destination,
+    ) -> impl Iterator<Item = &Arc<Binding>> + use<'_> {
+        self.by_destination.get(destination).into_iter().flatten()
+    }
+}

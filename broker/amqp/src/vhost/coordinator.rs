@@ -1,0 +1,249 @@
+//! The task that owns the topology of a virtual host: it stores changes, sends them to followers, and grants leases.
+
+use super::link::{Hello, LEASE, ToCoordinator, ToFollower, send, shard_of};
+use crate::error::Exception;
+use crate::topology::{Change, Request, Row, Topology, plan};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use geminga_broker_core::peers::{FrameSender, PeerStream, StreamHandler, frames};
+use geminga_broker_core::table::{Coordinator, Rows, Shard, StateTable, Table};
+use geminga_broker_core::{Core, TopicError};
+use geminga_common::clock::Mono;
+use geminga_common::error::Code;
+use geminga_common::rng::Rng;
+use geminga_common::tasks::OnFailure;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+const MAILBOX: usize = 256;
+const TICK: Duration = Duration::from_millis(500);
+/// How long a broker is both disconnected and unregistered before its exclusive queues are deleted.
+const ABSENCE_MAX: Duration = Duration::from_secs(3);
+/// A follower that is this many versions behind is disconnected, which bounds the frames queued for it.
+const LAG_MAX: u64 = 4096;
+/// No row has this key. Deleting it proves that this broker still owns the shard.
+const FENCE_KEY: Bytes = Bytes::from_static(b"-");
+
+struct Event {
+    process: u64,
+    sender: FrameSender,
+    /// `None` when the stream opens.
+    message: Option<ToCoordinator>,
+}
+
+pub(super) struct Mailbox(mpsc::Sender<Event>);
+
+impl Coordinator for Mailbox {
+    fn call(self: Arc<Self>, _: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
+        Box::pin(async {
+            Err(TopicError::NotAllowed("this table takes requests only on streams".to_owned()))
+        })
+    }
+}
+
+/// Loads topology shards, and serves the streams of their followers.
+pub(super) struct Coordinators {
+    pub(super) core: Arc<Core>,
+    pub(super) table: Arc<StateTable<Mailbox>>,
+    /// The process id of a broker that is not in the directory, such as a standalone server.
+    unregistered_process: u64,
+}
+
+impl Coordinators {
+    pub(super) fn new(core: &Arc<Core>) -> Self {
+        let shared = core.clone();
+        let table = StateTable::register(core, Table::AmqpTopology, move |shard, rows| {
+            Task::start(&shared, shard, &rows)
+        });
+        Self { core: core.clone(), table, unregistered_process: Rng::from_system().next_u64() }
+    }
+
+    pub(super) fn own_process(&self) -> u64 {
+        let peer = self.core.peers().get(&self.core.addresses().member().id);
+        peer.map_or(self.unregistered_process, |peer| peer.process)
+    }
+
+    async fn forward(&self, header: &[u8], stream: PeerStream) -> Option<()> {
+        let Hello { namespace, process } = serde_json::from_slice(header).ok()?;
+        let loaded = self.table.local(&shard_of(&namespace)).await;
+        let mailbox = loaded
+            .inspect_err(|error| tracing::debug!(%namespace, %error, "cannot load the AMQP topology"))
+            .ok()?;
+        let ((sender, mut reader), mut message) = (frames(self.core.tasks(), stream), None);
+        while mailbox.0.send(Event { process, sender: sender.clone(), message }).await.is_ok() {
+            let frame = tokio::select! {
+                frame = reader.next() => frame,
+                () = mailbox.0.closed() => None,
+            };
+            let Some(next) = frame.and_then(|frame| serde_json::from_slice(&frame).ok()) else { break };
+            message = Some(next);
+        }
+        sender.close();
+        Some(())
+    }
+}
+
+impl StreamHandler for Coordinators {
+    fn serve(self: Arc<Self>, header: Bytes, stream: PeerStream) -> BoxFuture<'static, ()> {
+        Box::pin(async move { self.forward(&header, stream).await.unwrap_or_default() })
+    }
+}
+
+#[derive(Default)]
+struct Follower {
+    sender: Option<FrameSender>,
+    applied: u64,
+    lease_until: Mono,
+    /// When the follower is removed, unless it is seen again.
+    remove_at: Mono,
+}
+
+struct Task {
+    core: Arc<Core>,
+    shard: Arc<Shard>,
+    topology: Topology,
+    version: u64,
+    is_settled: bool,
+    followers: BTreeMap<u64, Follower>,
+    /// Applied to `topology`, and not yet stored.
+    changes: Vec<Change>,
+    /// Each answer waits until its version is settled. Followers limit their requests in flight.
+    answers: VecDeque<(u64, FrameSender, Result<(), Exception>)>,
+}
+
+impl Task {
+    fn start(core: &Arc<Core>, shard: Arc<Shard>, rows: &Rows) -> Result<Arc<Mailbox>, TopicError> {
+        let corrupt = || {
+            TopicError::Persistence(Code::RECORD_UNREADABLE, format!("{:?} has a corrupt row", shard.id()))
+        };
+        let rows: Option<_> = rows.values().map(|value| Row::decode(value)).collect();
+        let (topology, now) = (Topology::new(rows.ok_or_else(corrupt)?), core.clock().mono());
+        // The previous owner may have granted leases just now, unless it was this standalone server.
+        let lease_until = if core.peers().all().is_empty() { Mono::ZERO } else { now + LEASE };
+        let follower = || Follower { lease_until, remove_at: lease_until, ..Follower::default() };
+        let mut task = Self {
+            core: core.clone(),
+            shard: shard.clone(),
+            followers: topology.followers.iter().map(|process| (*process, follower())).collect(),
+            topology,
+            version: 1,
+            is_settled: false,
+            changes: Vec::new(),
+            answers: VecDeque::new(),
+        };
+        let (mailbox, events) = mpsc::channel(MAILBOX);
+        core.tasks().spawn("amqp topology", OnFailure::Log, async move {
+            tokio::select! {
+                () = shard.ended() => {}
+                error = task.run(events) => tracing::debug!(%error, "cannot store the AMQP topology"),
+            }
+        });
+        Ok(Arc::new(Mailbox(mailbox)))
+    }
+
+    async fn run(&mut self, mut mailbox: mpsc::Receiver<Event>) -> TopicError {
+        loop {
+            let mut events = Vec::new();
+            if tokio::time::timeout(TICK, mailbox.recv_many(&mut events, MAILBOX)).await == Ok(0) {
+                return TopicError::NotReady;
+            }
+            if let Err(error) = self.step(events).await {
+                return error;
+            }
+        }
+    }
+
+    /// Handles events with one write. Followers learn nothing before that write is durable.
+    async fn step(&mut self, events: Vec<Event>) -> Result<(), TopicError> {
+        let (mut joined, mut renewed, mut answers) = (Vec::new(), Vec::new(), Vec::new());
+        for Event { process, sender, message } in events.into_iter().filter(|it| !it.sender.is_closed()) {
+            let follower = self.followers.entry(process).or_default();
+            follower.remove_at = self.core.clock().mono() + ABSENCE_MAX;
+            match message {
+                None => {
+                    follower.sender.replace(sender.clone()).inspect(FrameSender::close);
+                    self.change(Change::Add(Row::Follower(process)));
+                    joined.push(sender);
+                }
+                Some(ToCoordinator::Applied(version)) => follower.applied = version,
+                Some(ToCoordinator::Renew) => {
+                    follower.lease_until = self.core.clock().mono() + LEASE;
+                    renewed.push(sender);
+                }
+                Some(ToCoordinator::Request(request)) => answers.push((sender, self.execute(&request))),
+            }
+        }
+        self.remove_absent();
+        if !(self.changes.is_empty() && renewed.is_empty() && answers.is_empty()) {
+            self.shard
+                .write(self.changes.iter().map(Change::encode).chain([(FENCE_KEY, None)]).collect())
+                .await?;
+        }
+        if !self.changes.is_empty() {
+            (self.version, self.is_settled) = (self.version + 1, false);
+            let changes = ToFollower::Changes(self.version, std::mem::take(&mut self.changes));
+            self.broadcast(&changes);
+        }
+        joined.iter().for_each(|it| send(it, &ToFollower::Snapshot(self.version, self.topology.snapshot())));
+        renewed.iter().for_each(|it| send(it, &ToFollower::Lease));
+        self.answers.extend(answers.into_iter().map(|(sender, result)| (self.version, sender, result)));
+        self.settle();
+        Ok(())
+    }
+
+    fn change(&mut self, change: Change) {
+        self.topology.apply(change.clone());
+        self.changes.push(change);
+    }
+
+    fn execute(&mut self, request: &Request) -> Result<(), Exception> {
+        let changes = plan(&self.topology, request)?;
+        if matches!(changes.first(), Some(Change::Add(_))) && self.shard.is_full() {
+            return Err(Exception::precondition(
+                "the virtual host has too many exchanges, queues and bindings",
+            ));
+        }
+        changes.into_iter().for_each(|change| self.change(change));
+        Ok(())
+    }
+
+    fn broadcast(&self, message: &ToFollower) {
+        self.followers.values().filter_map(|it| it.sender.as_ref()).for_each(|sender| send(sender, message));
+    }
+
+    fn remove_absent(&mut self) {
+        let (now, mut absent) = (self.core.clock().mono(), Vec::new());
+        for (process, follower) in &mut self.followers {
+            let is_behind = follower.applied > 0 && follower.applied + LAG_MAX < self.version;
+            if let Some(sender) = follower.sender.take_if(|sender| sender.is_closed() || is_behind) {
+                sender.close();
+                follower.applied = 0;
+            }
+            if follower.sender.is_some()
+                || self.core.peers().all().iter().any(|peer| peer.process == *process)
+            {
+                follower.remove_at = now + ABSENCE_MAX;
+            } else if now >= follower.remove_at.max(follower.lease_until) {
+                absent.push(*process);
+            }
+        }
+        for process in absent {
+            self.followers.remove(&process);
+            let _never_refused = self.execute(&Request::RemoveFollower(process));
+        }
+    }
+
+    fn settle(&mut self) {
+        let now = self.core.clock().mono();
+        let leased = self.followers.values().filter(|follower| follower.lease_until > now);
+        let settled = leased.map(|follower| follower.applied).min().unwrap_or(self.version);
+        if settled == self.version && !std::mem::replace(&mut self.is_settled, true) {
+            self.broadcast(&ToFollower::Settled);
+        }
+        while let Some((_, sender, result)) = self.answers.pop_front_if(|answer| answer.0 <= settled) {
+            send(&sender, &ToFollower::Answer(result));
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! A virtual host on this broker: the operations that involve both the topology and the queues.
+
+use super::replica::Replica;
+use crate::error::{Exception, ReplyCode};
+use crate::format::{Death, Message, cycle_queues};
+use crate::names::{SUBSCRIPTION, topic_of};
+use crate::topology::{Queue, QueueArguments, QueueEntry, Request, route};
+use bytes::Bytes;
+use geminga_broker_queue::{DeathReason, DeleteIf, QueueError, QueueHandle, QueueSpec, Queues, Stats};
+use geminga_common::names::NamespaceName;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+const WAKE_INTERVAL: Duration = Duration::from_secs(2);
+const DEAD_LETTER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) struct Vhost {
+    pub(crate) namespace: NamespaceName,
+    /// The id under which this broker follows the topology.
+    pub(crate) process: u64,
+    pub(crate) topology: Replica,
+    pub(super) queues: Arc<Queues>,
+}
+
+impl Vhost {
+    pub(crate) fn handle<'a>(&self, entry: &'a QueueEntry) -> &'a QueueHandle {
+        let queue = &entry.declared;
+        entry.handle.get_or_init(|| {
+            self.queues.handle(QueueSpec {
+                name: queue.name.clone(),
+                id: queue.id,
+                topic: topic_of(&self.namespace, &queue.name),
+                subscription: SUBSCRIPTION.clone(),
+                durable: queue.is_stored(),
+                auto_delete: queue.auto_delete,
+                home: queue.home,
+                settings: QueueArguments::parse(queue.arguments.table()).unwrap_or_default().settings,
+            })
+        })
+    }
+
+    pub(crate) async fn find(&self, name: &str) -> Result<Option<Arc<QueueEntry>>, Exception> {
+        self.topology.read(|topology| Ok(topology.queues.get(name).cloned())).await
+    }
+
+    pub(super) async fn undeclare(&self, name: &str, id: u64) -> Result<(), Exception> {
+        self.topology.request(Request::DeleteQueue { name: name.to_owned(), id }).await
+    }
+
+    /// Stores the declaration, then creates the queue. After a crash in between, its first use creates it.
+    pub(crate) async fn declare(&self, queue: &Queue) -> Result<(Arc<QueueEntry>, Stats), Exception> {
+        loop {
+            let declared = self.topology.request(Request::DeclareQueue(queue.clone())).await;
+            let Some(entry) = self.find(&queue.name).await? else {
+                declared?;
+                continue;
+            };
+            match (self.handle(&entry).touch().await, entry.declared.id == queue.id) {
+                // An earlier queue of this name was just deleting itself.
+                (Err(QueueError::Deleted), false) => self.undeclare(&queue.name, entry.declared.id).await?,
+                (Err(error @ QueueError::Refused(_)), true) => {
+                    self.undeclare(&queue.name, queue.id).await?;
+                    return Err(error.into());
+                }
+                (stats, _) => return declared.and_then(|()| Ok((entry, stats?))),
+            }
+        }
+    }
+
+    /// Returns the number of messages that the queue had.
+    pub(crate) async fn delete(&self, entry: &QueueEntry, condition: DeleteIf) -> Result<u64, Exception> {
+        let count = match self.handle(entry).delete(condition).await {
+            Err(QueueError::Deleted) => 0,
+            result => result?,
+        };
+        self.undeclare(&entry.declared.name, entry.declared.id).await.map(|()| count)
+    }
+
+    /// Completes when each message is durable in its target queues, unless their length limits reject it.
+    pub(super) async fn dead_letter(
+        &self,
+        queue: &str,
+        messages: Vec<(Bytes, DeathReason)>,
+        now_ms: u64,
+    ) -> Result<(), Exception> {
+        let Some(source) = self.find(queue).await? else { return Ok(()) };
+        let arguments = QueueArguments::parse(source.declared.arguments.table())?;
+        let Some(exchange) = arguments.dead_letter_exchange else { return Ok(()) };
+        let (mut copies, mut targets) = (Vec::new(), Vec::new());
+        for (payload, reason) in messages {
+            let death = Death {
+                queue,
+                reason: reason_name(reason),
+                now_ms,
+                exchange,
+                routing_key: arguments.dead_letter_routing_key,
+            };
+            let payload = death.apply(
+                &Message::decode(&payload).ok_or_else(|| ReplyCode::InternalError.with("corrupt message"))?,
+            );
+            let message = Message::decode(&payload).unwrap_or_default();
+            let headers = message.parsed_properties().headers();
+            let routed = self.topology.read(|topology| {
+                route(topology, exchange, message.routing_key, headers, &mut targets);
+                Ok(())
+            });
+            routed.await?;
+            targets.retain(|target| cycle_queues(headers).all(|name| name != target.declared.name));
+            for target in targets.drain(..) {
+                copies.push((self.handle(&target).publish(payload.clone()).await, target, payload.clone()));
+            }
+        }
+        for (mut receipt, target, payload) in copies {
+            while let Err(QueueError::Refused(_) | QueueError::Unavailable) = receipt.await {
+                tokio::time::sleep(DEAD_LETTER_RETRY_INTERVAL).await;
+                receipt = self.handle(&target).publish(payload.clone()).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps the queues loaded that may have timers.
+    pub(super) async fn wake_queues(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(WAKE_INTERVAL).await;
+            for entry in self.topology.latest().queues.values() {
+                let arguments = entry.declared.arguments.table();
+                if ["x-expires", "x-message-ttl", "x-dead-letter-exchange"]
+                    .iter()
+                    .any(|it| arguments.get(it).is_some())
+                {
+                    self.handle(entry).keep_loaded();
+                }
+            }
+        }
+    }
+}
+
+fn reason_name(reason: DeathReason) -> &'static str {
+    match reason {
+        DeathReason::Rejected => "rejected",
+        DeathReason::Expired => "expired",
+        DeathReason::Overflow => "maxlen",
+        DeathReason::DeliveryLimit => "delivery_limit",
+    }
+}

@@ -1,0 +1,128 @@
+//! The virtual hosts that this broker has used, and what queues need to know about AMQP.
+
+use super::coordinator::Coordinators;
+use super::follower::Follower;
+use super::host::Vhost;
+use super::link::Hello;
+use super::replica::Replica;
+use crate::format::{self, Message};
+use crate::metrics::Metrics;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use geminga_bookie_client::entry::Kind;
+use geminga_broker_core::Core;
+use geminga_broker_core::peers::StreamService;
+use geminga_broker_core::session::SharedLogs;
+use geminga_broker_queue::{Attributes, DeathReason, Protocol, QueueSpec, Queues};
+use geminga_common::metrics::{self, Labels, Registration};
+use geminga_common::names::NamespaceName;
+use geminga_common::tasks::OnFailure;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock, Weak};
+
+pub(crate) struct Vhosts {
+    pub(crate) core: Arc<Core>,
+    pub(crate) metrics: Arc<Metrics>,
+    coordinators: Arc<Coordinators>,
+    queues: Arc<Queues>,
+    open: Arc<Mutex<HashMap<NamespaceName, Arc<Vhost>>>>,
+    registration: OnceLock<Registration>,
+}
+
+impl Vhosts {
+    pub(crate) fn start(core: &Arc<Core>) -> Arc<Self> {
+        let coordinators = Arc::new(Coordinators::new(core));
+        core.streams().register(StreamService::AmqpTopology, Arc::<Coordinators>::downgrade(&coordinators));
+        let vhosts = Arc::new_cyclic(|this: &Weak<Self>| Self {
+            core: core.clone(),
+            metrics: Arc::default(),
+            coordinators,
+            queues: Queues::start(core, this.clone()),
+            open: Arc::default(),
+            registration: OnceLock::new(),
+        });
+        if !core.addresses().amqp.is_empty() {
+            vhosts.register_metrics();
+        }
+        vhosts
+    }
+
+    fn register_metrics(&self) {
+        let (counters, labels) = (self.metrics.clone(), Labels::cluster(&self.core.config().cluster));
+        self.registration.get_or_init(|| metrics::register(move |page| counters.add_to(page, &labels)));
+    }
+
+    /// Follows the namespace's topology from now until the namespace is deleted.
+    pub(crate) fn open(&self, namespace: &NamespaceName) -> Arc<Vhost> {
+        self.open.lock().entry(namespace.clone()).or_insert_with(|| self.follow(namespace.clone())).clone()
+    }
+
+    fn follow(&self, namespace: NamespaceName) -> Arc<Vhost> {
+        let ((topology, calls), process) =
+            (Replica::new(self.core.clock().clone()), self.coordinators.own_process());
+        let vhost =
+            Arc::new(Vhost { namespace: namespace.clone(), process, topology, queues: self.queues.clone() });
+        let (this, coordinators, open) = (vhost.clone(), self.coordinators.clone(), self.open.clone());
+        self.core.tasks().spawn("amqp virtual host", OnFailure::Log, async move {
+            let core = &coordinators.core;
+            tokio::select! {
+                () = core.tasks().token().cancelled_owned() => {}
+                () = deleted(core, &this.namespace) => {}
+                () = Follower::new(&coordinators, &this.topology, calls).run(Hello { namespace, process }) => {}
+                _ = this.wake_queues() => {}
+            }
+            open.lock().remove(&this.namespace);
+        });
+        vhost
+    }
+}
+
+async fn deleted(core: &Arc<Core>, namespace: &NamespaceName) {
+    let namespaces = SharedLogs(core).namespaces();
+    let mut changes = namespaces.changes();
+    while namespaces.live_policies(namespace).is_ok() && changes.changed().await.is_ok() {}
+}
+
+impl Protocol for Vhosts {
+    fn kind(&self) -> Kind {
+        Kind::Amqp
+    }
+
+    fn split(&self, entry: &Bytes) -> Option<Vec<(u32, Bytes)>> {
+        format::split(entry)
+    }
+
+    fn attributes(&self, message: &[u8]) -> Attributes {
+        let message = Message::decode(message).unwrap_or_default();
+        let properties = message.parsed_properties();
+        Attributes {
+            arrival_ms: message.arrival_ms,
+            ttl_ms: properties.ttl_ms(),
+            priority: properties.priority().unwrap_or(0),
+            size: message.body.len() as u32,
+        }
+    }
+
+    fn is_declared<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Option<bool>> {
+        Box::pin(async {
+            let entry = self.open(queue.topic.namespace()).find(&queue.name).await.ok()?;
+            Some(entry.is_some_and(|entry| entry.declared.id == queue.id))
+        })
+    }
+
+    fn dead_letter<'a>(
+        &'a self,
+        queue: &'a QueueSpec,
+        messages: Vec<(Bytes, DeathReason)>,
+    ) -> BoxFuture<'a, bool> {
+        self.register_metrics();
+        messages.iter().for_each(|_| self.metrics.dead_lettered.increment());
+        let (vhost, now_ms) = (self.open(queue.topic.namespace()), self.core.clock().wall_ms());
+        Box::pin(async move { vhost.dead_letter(&queue.name, messages, now_ms).await.is_ok() })
+    }
+
+    fn deleted<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, ()> {
+        Box::pin(async { drop(self.open(queue.topic.namespace()).undeclare(&queue.name, queue.id).await) })
+    }
+}

@@ -1,0 +1,138 @@
+//! Writes frames and heartbeats to a client, also while its connection waits for a queue.
+
+use crate::error::{Exception, ReplyCode};
+use crate::wire::{FRAME_MIN, Output};
+use amq_protocol::protocol::connection::{AMQPMethod, Blocked, Unblocked};
+use futures::FutureExt as _;
+use geminga_common::tls::WriteHalf;
+use std::pin::{Pin, pin};
+use std::time::Duration;
+use tokio::io::AsyncWriteExt as _;
+use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
+
+/// How long a method waits for a queue or the topology to have an owner.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a publisher waits before it is sent `connection.blocked`.
+const BLOCKED_AFTER: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(crate) fn disconnected() -> Exception {
+    ReplyCode::ConnectionForced.with("the connection was lost")
+}
+
+pub(crate) fn ticks(period: Duration) -> Interval {
+    let mut ticks = interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks.reset();
+    ticks
+}
+
+pub(crate) struct Writer {
+    pub(crate) out: Output,
+    /// Whether the client understands `connection.blocked`.
+    pub(crate) announces_blocking: bool,
+    socket: WriteHalf,
+    ticks: Interval,
+    sends_heartbeats: bool,
+    needs_flush: bool,
+}
+
+impl Writer {
+    pub(crate) fn new(socket: WriteHalf) -> Self {
+        Self {
+            out: Output::new(FRAME_MIN),
+            announces_blocking: false,
+            socket,
+            ticks: ticks(IDLE_INTERVAL),
+            sends_heartbeats: false,
+            needs_flush: false,
+        }
+    }
+
+    pub(crate) fn start_heartbeats(&mut self, timeout: Duration) {
+        (self.ticks, self.sends_heartbeats) = (ticks(timeout / 2), true);
+    }
+
+    /// Writes some bytes, or waits until a heartbeat may be due. Cancel-safe.
+    pub(crate) async fn step(&mut self) -> Result<(), Exception> {
+        if !self.out.bytes.is_empty() {
+            let Ok(1..) = self.socket.write_buf(&mut self.out.bytes).await else {
+                return Err(disconnected());
+            };
+            self.needs_flush = true;
+        }
+        if self.needs_flush {
+            self.socket.flush().await.map_err(|_| disconnected())?;
+            self.needs_flush = false;
+            return Ok(());
+        }
+        self.ticks.tick().await;
+        // Frees the capacity that a burst has left.
+        self.out.bytes = bytes::BytesMut::new();
+        if self.sends_heartbeats {
+            self.out.heartbeat();
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn flush(&mut self) -> Result<(), Exception> {
+        while self.needs_flush || !self.out.bytes.is_empty() {
+            self.step().await?;
+        }
+        Ok(())
+    }
+
+    /// Ends the stream after the queued frames.
+    pub(crate) async fn shutdown(&mut self) -> Result<(), Exception> {
+        self.flush().await?;
+        self.socket.shutdown().await.map_err(|_| disconnected())
+    }
+
+    async fn write_during<T>(&mut self, mut future: Pin<&mut impl Future<Output = T>>) -> T {
+        // A client that has closed its socket may have sent more frames before, so a failed write ends nothing here.
+        tokio::select! {
+            biased;
+            value = &mut future => value,
+            () = async { while self.step().await.is_ok() {} } => future.await,
+        }
+    }
+
+    /// Waits for a call to a queue or to the topology.
+    pub(crate) async fn call<T, E: Into<Exception>>(
+        &mut self,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, Exception> {
+        let mut call = pin!(call);
+        if let Some(result) = call.as_mut().now_or_never() {
+            return result.map_err(Into::into);
+        }
+        let result = timeout(CALL_TIMEOUT, self.write_during(call)).await;
+        result.map_err(|_| Exception::unavailable())?.map_err(Into::into)
+    }
+
+    /// Waits under back-pressure for as long as the client stays connected.
+    pub(crate) async fn blocked<T>(&mut self, future: impl Future<Output = T>) -> Result<T, Exception> {
+        let mut future = pin!(future);
+        if let Some(value) = future.as_mut().now_or_never() {
+            return Ok(value);
+        }
+        if let Ok(value) = timeout(BLOCKED_AFTER, self.write_during(future.as_mut())).await {
+            return Ok(value);
+        }
+        self.announce(AMQPMethod::Blocked(Blocked { reason: "a queue cannot keep up".into() }));
+        let value = loop {
+            tokio::select! {
+                value = &mut future => break value,
+                written = self.step() => written?,
+            }
+        };
+        self.announce(AMQPMethod::Unblocked(Unblocked {}));
+        Ok(value)
+    }
+
+    fn announce(&mut self, method: AMQPMethod) {
+        if self.announces_blocking {
+            self.out.connection(method);
+        }
+    }
+}
