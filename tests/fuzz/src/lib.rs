@@ -5,6 +5,8 @@
 //! | [`frames`] | the frame splitter and all command decoders |
 //! | [`messages`] | message parts, metadata, batches and compressed payloads |
 //! | [`kafka`] | Kafka requests and record batches |
+//! | [`mqtt`] | MQTT packets, WebSocket frames and stored entries |
+//! | [`amqp`] | AMQP frames, field tables and stored entries |
 //! | [`names`] | tenants, namespaces, topics, subscriptions, bundles, percent-encoding and metadata keys |
 //! | [`session`] | connections with valid and invalid traffic to an in-process broker |
 //! | [`formats`] | the bookie's disk formats: journal batches, segments, footers, rows and identity |
@@ -17,10 +19,12 @@
 //! - [`seed`]: generates the seed corpora
 
 pub mod alloc;
+pub mod amqp;
 pub mod formats;
 pub mod frames;
 pub mod kafka;
 pub mod messages;
+pub mod mqtt;
 pub mod names;
 pub mod objects;
 pub mod records;

@@ -50,6 +50,8 @@ pub fn write(corpus: &Path) {
         ("frames", frames()),
         ("messages", messages()),
         ("kafka", crate::kafka::seeds()),
+        ("mqtt", crate::mqtt::seeds()),
+        ("amqp", crate::amqp::seeds()),
         ("names", names()),
         ("records", records()),
         ("formats", formats()),
