@@ -1,0 +1,53 @@
+//! The topology under random requests, and routing by extra keys.
+
+use crate::topology::{Binding, Destination, Exchange, Owner, Queue, Request, Row, Topology, plan, route};
+use crate::wire::{Arguments, Table};
+use geminga_common::rng::Rng;
+use std::collections::BTreeMap;
+
+fn random_request(rng: &mut Rng) -> Request {
+    let [name, other, key] = [(); 3].map(|()| rng.below(3).to_string());
+    let (flag, owner) = (rng.below(2) == 0, Owner { process: 1, connection: rng.below(2) });
+    let destination = if flag { Destination::Queue(other) } else { Destination::Exchange(other) };
+    let binding = Binding { source: name.clone(), destination, key, arguments: Arguments::default() };
+    match rng.below(14) {
+        0 | 1 => Request::DeclareExchange(Exchange { name, auto_delete: flag, ..Exchange::default() }),
+        2 | 3 => Request::DeclareQueue(Queue { name, owner: flag.then_some(owner), ..Queue::default() }),
+        4 => Request::DeleteExchange { name, if_unused: flag },
+        5 => Request::DeleteQueue { name, id: 0 },
+        6 => Request::CloseConnection(owner),
+        7 => Request::Unbind(binding),
+        _ => Request::Bind(binding),
+    }
+}
+
+#[test]
+fn requests_are_idempotent_and_every_prefix_of_their_changes_recovers() {
+    let (mut rng, mut topology, mut stored) = (Rng::seeded(1), Topology::new(Vec::new()), BTreeMap::new());
+    for _ in 0..3000 {
+        let request = random_request(&mut rng);
+        let Ok(changes) = plan(&topology, &request) else { continue };
+        for change in changes {
+            stored.extend([change.encode()]);
+            topology.apply(change);
+            let rows: Vec<_> = stored.values().flatten().map(|value| Row::decode(value).unwrap()).collect();
+            assert_eq!(Topology::new(rows.clone()).snapshot(), topology.snapshot());
+            for row in rows {
+                let Row::Binding(binding) = row else { continue };
+                assert_eq!(plan(&topology, &Request::Bind(binding)), Ok(Vec::new()), "a binding lacks an end");
+            }
+        }
+        assert_eq!(plan(&topology, &request), Ok(Vec::new()));
+    }
+}
+
+#[test]
+fn cc_and_bcc_add_one_copy_per_queue() {
+    let rows = ["a", "b", "c", "d"].map(|name| Row::Queue(Queue { name: name.into(), ..Queue::default() }));
+    let headers = Table(b"\x02CCA\0\0\0\x0cS\0\0\0\x01aS\0\0\0\x01b\x03BCCA\0\0\0\x06S\0\0\0\x01c");
+    let mut queues = Vec::new();
+    route(&Topology::new(rows.into()), "", "a", headers, &mut queues);
+    let mut names: Vec<_> = queues.iter().map(|queue| &queue.declared.name).collect();
+    names.sort();
+    assert_eq!(names, ["a", "b", "c"]);
+}
