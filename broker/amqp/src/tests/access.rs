@@ -16,7 +16,12 @@ async fn changes_that_redirect_messages_need_more_than_one_grant() {
     let core = secure_core(&cluster, Plugins::default()).await;
     let (queue, mut arguments) = (Queue { name: "q".into(), ..Queue::default() }, Arguments::default());
     let bind = |destination| {
-        Request::Bind(Binding { source: "x".into(), destination, key: String::new(), arguments: Arguments::default() })
+        Request::Bind(Binding {
+            source: "x".into(),
+            destination,
+            key: String::new(),
+            arguments: Arguments::default(),
+        })
     };
     Value::string("").put_named(&mut arguments.0, "x-dead-letter-exchange");
     let cases = [

@@ -18,7 +18,8 @@ fn properties() -> Vec<u8> {
 
 #[test]
 fn an_entry_matches_its_golden_bytes() {
-    let message = Message { nth: 2, arrival_ms: 3, exchange: "e", routing_key: "k", properties: &[0, 0], body: b"hi" };
+    let message =
+        Message { nth: 2, arrival_ms: 3, exchange: "e", routing_key: "k", properties: &[0, 0], body: b"hi" };
     let golden = b"\x01\0\0\0\x02\0\0\0\0\0\0\0\x03\x01e\x01k\0\0\0\x02\0\0\0\0\0\x02hi";
     assert_eq!((&message.encode()[..], Message::decode(golden)), (&golden[..], Some(message)));
     assert!((0..golden.len()).all(|length| Message::decode(&golden[..length]).is_none()));
@@ -34,12 +35,18 @@ fn rows_match_their_golden_bytes() {
         (
             Row::Exchange(Exchange { name: "x".into(), ..Exchange::default() }),
             "ex",
-            concat!(r#"{"Exchange":{"name":"x","kind":"Direct","durable":false,"auto_delete":false,"#, r#""internal":false,"alternate":null}}"#),
+            concat!(
+                r#"{"Exchange":{"name":"x","kind":"Direct","durable":false,"auto_delete":false,"#,
+                r#""internal":false,"alternate":null}}"#
+            ),
         ),
         (
             Row::Queue(Queue { name: "q".into(), owner, ..Queue::default() }),
             "qq",
-            concat!(r#"{"Queue":{"name":"q","id":0,"durable":false,"auto_delete":false,"home":0,"#, r#""owner":{"process":1,"connection":2},"arguments":""}}"#),
+            concat!(
+                r#"{"Queue":{"name":"q","id":0,"durable":false,"auto_delete":false,"home":0,"#,
+                r#""owner":{"process":1,"connection":2},"arguments":""}}"#
+            ),
         ),
         (
             Row::Binding(Binding { source: "x".into(), destination, key: "k".into(), arguments }),
@@ -56,7 +63,8 @@ fn rows_match_their_golden_bytes() {
 
 #[test]
 fn conversion_keeps_properties_but_cannot_set_the_user_id() {
-    let entry = Message { exchange: "e", routing_key: "k", properties: &properties(), ..Message::default() }.encode();
+    let entry =
+        Message { exchange: "e", routing_key: "k", properties: &properties(), ..Message::default() }.encode();
     let mut converted = bytes::Bytes::new();
     AmqpFormat.decode(&entry, 1, &mut |record| converted = from_record(record, 0)).unwrap();
     let message = Message::decode(&converted).unwrap();
@@ -70,7 +78,9 @@ fn conversion_keeps_properties_but_cannot_set_the_user_id() {
 #[test]
 fn a_rejection_ends_a_dead_letter_cycle() {
     let mut payload = Message { properties: &properties(), ..Message::default() }.encode();
-    for (queue, reason, cycle) in [("a", "expired", "a"), ("b", "maxlen", "ba"), ("c", "rejected", ""), ("a", "expired", "a")] {
+    for (queue, reason, cycle) in
+        [("a", "expired", "a"), ("b", "maxlen", "ba"), ("c", "rejected", ""), ("a", "expired", "a")]
+    {
         let death = Death { queue, reason, now_ms: 0, exchange: "", routing_key: None };
         payload = death.apply(&Message::decode(&payload).unwrap());
         let headers = Message::decode(&payload).unwrap().parsed_properties().headers();

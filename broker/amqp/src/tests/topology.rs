@@ -34,7 +34,11 @@ fn requests_are_idempotent_and_every_prefix_of_their_changes_recovers() {
             assert_eq!(Topology::new(rows.clone()).snapshot(), topology.snapshot());
             for row in rows {
                 let Row::Binding(binding) = row else { continue };
-                assert_eq!(plan(&topology, &Request::Bind(binding)), Ok(Vec::new()), "a binding lacks an end");
+                assert_eq!(
+                    plan(&topology, &Request::Bind(binding)),
+                    Ok(Vec::new()),
+                    "a binding lacks an end"
+                );
             }
         }
         assert_eq!(plan(&topology, &request), Ok(Vec::new()));

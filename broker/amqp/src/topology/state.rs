@@ -76,8 +76,11 @@ impl Topology {
         topology
     }
 
+    /// What clients have declared. Bindings come last.
     pub(crate) fn snapshot(&self) -> Vec<Row> {
-        let exchanges = self.exchanges.values().map(|entry| Row::Exchange(entry.declared.clone()));
+        let declared =
+            self.exchanges.values().filter(|it| BUILT_IN.iter().all(|(name, _)| *name != it.declared.name));
+        let exchanges = declared.map(|entry| Row::Exchange(entry.declared.clone()));
         let queues = self.queues.values().map(|entry| Row::Queue(entry.declared.clone()));
         exchanges.chain(queues).chain(self.by_destination.values().flatten().map(Row::from)).collect()
     }

@@ -1,5 +1,6 @@
 //! The task that owns the topology of a virtual host: it stores changes, sends them to followers, and grants leases.
 
+use super::lifetime::{deleted, is_absent};
 use super::link::{Hello, LEASE, ToCoordinator, ToFollower, send, shard_of};
 use crate::error::Exception;
 use crate::topology::{Change, Request, Row, Topology, plan};
@@ -144,14 +145,29 @@ impl Task {
     }
 
     async fn run(&mut self, mut mailbox: mpsc::Receiver<Event>) -> TopicError {
+        let mut is_cleared = false;
         loop {
             let mut events = Vec::new();
-            if tokio::time::timeout(TICK, mailbox.recv_many(&mut events, MAILBOX)).await == Ok(0) {
-                return TopicError::NotReady;
+            tokio::select! {
+                biased;
+                () = deleted(&self.core, &self.shard.id().namespace), if !is_cleared => {
+                    is_cleared = true;
+                    self.clear().await;
+                }
+                1.. = mailbox.recv_many(&mut events, MAILBOX) => is_cleared = false,
+                () = tokio::time::sleep(TICK) => {}
             }
             if let Err(error) = self.step(events).await {
                 return error;
             }
+        }
+    }
+
+    /// Removes the declarations of a deleted namespace. With durable queues at stake, the cache is not proof enough.
+    async fn clear(&mut self) {
+        let has_stored = self.topology.queues.values().any(|entry| entry.declared.is_stored());
+        if !has_stored || is_absent(&self.core, &self.shard.id().namespace).await {
+            self.topology.snapshot().into_iter().rev().for_each(|row| self.change(Change::Remove(row)));
         }
     }
 

@@ -3,6 +3,7 @@
 use super::coordinator::Coordinators;
 use super::follower::Follower;
 use super::host::Vhost;
+use super::lifetime::deleted;
 use super::link::Hello;
 use super::replica::Replica;
 use crate::format::{self, Message};
@@ -12,7 +13,6 @@ use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::Core;
 use geminga_broker_core::peers::StreamService;
-use geminga_broker_core::session::SharedLogs;
 use geminga_broker_queue::{Attributes, DeathReason, Protocol, QueueSpec, Queues};
 use geminga_common::metrics::{self, Labels, Registration};
 use geminga_common::names::NamespaceName;
@@ -76,12 +76,6 @@ impl Vhosts {
         });
         vhost
     }
-}
-
-async fn deleted(core: &Arc<Core>, namespace: &NamespaceName) {
-    let namespaces = SharedLogs(core).namespaces();
-    let mut changes = namespaces.changes();
-    while namespaces.live_policies(namespace).is_ok() && changes.changed().await.is_ok() {}
 }
 
 impl Protocol for Vhosts {
