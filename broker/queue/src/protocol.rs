@@ -45,7 +45,7 @@ pub trait Protocol: Send + Sync {
     /// Whether the declaration still exists, or `None` if that is unknown.
     fn is_declared<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Option<bool>>;
 
-    /// Stores messages elsewhere. The queue removes them only after this has returned `true`.
+    /// Stores messages elsewhere. The queue repeats the call until it returns `true`, and only then removes them.
     fn dead_letter<'a>(
         &'a self,
         queue: &'a QueueSpec,

@@ -133,8 +133,9 @@ pub enum QueueError {
 impl From<TopicError> for QueueError {
     fn from(error: TopicError) -> Self {
         match error {
-            TopicError::NamespaceNotFound(_) => Self::Deleted,
-            TopicError::NotReady
+            // A namespace is also missing during a deletion that then fails.
+            TopicError::NamespaceNotFound(_)
+            | TopicError::NotReady
             | TopicError::NotOwner(_)
             | TopicError::Deleting(_)
             | TopicError::SubscriptionNotFound(_)

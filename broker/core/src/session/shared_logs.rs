@@ -7,9 +7,7 @@ use crate::error::TopicError;
 use crate::namespace::Namespaces;
 use crate::namespace::ownership::{BundleOwner, Member};
 use crate::table::Rows;
-use crate::topic::{
-    AdminRequest, Attach, Client, DerivedState, LogReader, QueueCursor, SeekTarget, TopicHandle,
-};
+use crate::topic::{Attach, Client, DerivedState, LogReader, QueueCursor, TopicHandle};
 use geminga_common::names::{SubscriptionName, TenantName, TopicName};
 use std::sync::Arc;
 
@@ -81,19 +79,9 @@ impl SharedLog {
         DerivedState::load(self.topic.clone()).await
     }
 
-    /// Opens a durable subscription. A missing one is created at the end of the topic.
+    /// Opens a durable subscription. A missing one is created at the end of the topic, unless cursors were lost.
     pub async fn cursor(&self, name: &SubscriptionName) -> Result<QueueCursor, TopicError> {
-        let create =
-            |reply| AdminRequest::CreateSubscription(name.clone(), SeekTarget::Latest, [].into(), reply);
-        match self.topic.admin(create).await {
-            Ok(()) | Err(TopicError::Conflict(_)) => {}
-            Err(error) => return Err(error),
-        }
-        Ok(QueueCursor {
-            handle: self.topic.clone(),
-            name: name.clone(),
-            context: self.core.topics.context.clone(),
-        })
+        QueueCursor::open(self.topic.clone(), name.clone(), self.core.topics.context.clone()).await
     }
 
     /// Opens a reader.

@@ -3,11 +3,12 @@
 //! A durable queue scans its topic only as far as it must: to the first ready message, or to the end if it has
 //! priorities or a byte limit. Of a scanned message it keeps one bit, and the payload only while the cache has room.
 
+use super::memory::Memory;
 use super::store::{Location, Store};
 use crate::protocol::{Attributes, DeathReason, Protocol};
 use crate::types::{QueueError, QueueSpec};
 use bytes::Bytes;
-use geminga_common::budget::{Budget, Permit};
+use geminga_common::budget::Permit;
 use roaring::RoaringTreemap;
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ pub(super) struct Item {
     /// Empty while a durable message is with a consumer.
     payload: Bytes,
     location: Option<Location>,
-    _memory: Option<Permit>,
+    _memory: Option<(Permit, Permit)>,
 }
 
 impl Item {
@@ -53,7 +54,7 @@ pub(super) struct Backlog<'a> {
     ready: (u64, u64),
     cache: BTreeMap<u64, Item>,
     cached_bytes: usize,
-    memory: Budget,
+    memory: Memory,
     next_index: u64,
 }
 
@@ -62,7 +63,7 @@ impl<'a> Backlog<'a> {
         spec: &'a QueueSpec,
         protocol: &'a dyn Protocol,
         store: Option<Store>,
-        memory: Budget,
+        memory: Memory,
     ) -> Self {
         let (lanes, cache) = Default::default();
         Self { spec, protocol, store, lanes, ready: (0, 0), cache, cached_bytes: 0, memory, next_index: 0 }

@@ -3,9 +3,10 @@
 use super::backlog::{Backlog, Item};
 use super::consumers::Consumers;
 use crate::link::{Delivered, Notice};
-use crate::protocol::DeathReason;
-use crate::types::{Outcome, Overflow, QueueError, Stats};
+use crate::protocol::{DeathReason, Protocol};
+use crate::types::{Outcome, Overflow, QueueError, QueueSpec, Stats};
 use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
 use geminga_broker_core::session::QueueRate;
@@ -19,6 +20,13 @@ use std::time::Duration;
 const STEPS_MAX: usize = 8192;
 /// The bytes of refused messages that wait for dead-lettering. More are dropped, and their publishers know.
 const REFUSED_BYTES_MAX: usize = 8 << 20;
+const DEAD_LETTER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+async fn dead_letter(protocol: &dyn Protocol, spec: &QueueSpec, messages: Vec<(Bytes, DeathReason)>) {
+    while !protocol.dead_letter(spec, messages.clone()).await {
+        tokio::time::sleep(DEAD_LETTER_RETRY_INTERVAL).await;
+    }
+}
 
 pub(super) struct Dispatch<'a> {
     pub(super) core: &'a Arc<Core>,
@@ -36,7 +44,7 @@ pub(super) struct Dispatch<'a> {
     refused: (Vec<Bytes>, usize),
     /// The messages that `dead_lettering` is storing.
     dying: Vec<(Item, DeathReason)>,
-    pub(super) dead_lettering: Option<BoxFuture<'a, bool>>,
+    pub(super) dead_lettering: Option<BoxFuture<'a, ()>>,
 }
 
 impl<'a> Dispatch<'a> {
@@ -75,7 +83,8 @@ impl<'a> Dispatch<'a> {
                 std::mem::take(&mut self.refused).0.into_iter().map(|it| (it, DeathReason::Overflow));
             let dying = self.dying.iter_mut().map(|(item, reason)| (item.take_payload(), *reason));
             let messages = Some(dying.chain(refused).collect::<Vec<_>>()).filter(|it| !it.is_empty());
-            self.dead_lettering = messages.map(|it| self.backlog.protocol.dead_letter(self.backlog.spec, it));
+            self.dead_lettering =
+                messages.map(|it| dead_letter(self.backlog.protocol, self.backlog.spec, it).boxed());
         }
         Ok(wait)
     }

@@ -5,12 +5,13 @@
 //! | `registry`, `placement` | starts and ends queues; the broker on which a queue runs |
 //! | `task` | the event loop of a queue |
 //! | `dispatch`, `consumers` | delivery, expiry and dead letters; the choice of a consumer |
-//! | `backlog`, `store` | the ready messages; their topic |
+//! | `backlog`, `store`, `memory` | the ready messages; their topic; the limits of queues without a topic |
 //! | `writer` | appends and confirms |
 
 mod backlog;
 mod consumers;
 mod dispatch;
+mod memory;
 mod placement;
 mod registry;
 mod store;

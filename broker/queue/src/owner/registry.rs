@@ -2,6 +2,7 @@
 
 use super::backlog::Backlog;
 use super::dispatch::Dispatch;
+use super::memory::MemoryLimits;
 use super::placement::remote_owner;
 use super::store::Store;
 use super::task::{Input, Links, Task};
@@ -15,7 +16,6 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
 use geminga_broker_core::peers::{PeerStream, StreamHandler, StreamService, frames};
-use geminga_common::budget::Budget;
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -23,13 +23,10 @@ use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
-/// The bytes of all of a broker's queues that are only in memory.
-const MEMORY_BYTES_MAX: u64 = 256 << 20;
-
 pub(crate) struct Owners {
     pub(crate) core: Arc<Core>,
     protocol: Weak<dyn Protocol>,
-    memory: Budget,
+    memory: MemoryLimits,
     running: Mutex<HashMap<u64, Mailbox<Input>>>,
 }
 
@@ -54,7 +51,7 @@ impl Drop for Attachment {
 
 impl Owners {
     pub(crate) fn start(core: &Arc<Core>, protocol: Weak<dyn Protocol>) -> Arc<Self> {
-        let memory = Budget::new(MEMORY_BYTES_MAX);
+        let memory = MemoryLimits::new();
         let owners = Arc::new(Self { core: core.clone(), protocol, memory, running: Mutex::default() });
         core.streams().register(StreamService::Queue, Arc::<Self>::downgrade(&owners));
         owners
@@ -99,7 +96,7 @@ impl Owners {
         let (log, store) =
             if spec.durable { Some(Store::open(core, spec).boxed().await?) } else { None }.unzip();
         let writer = Writer::start(core, spec, protocol.kind(), log);
-        let backlog = Backlog::new(spec, &*protocol, store, self.memory.clone());
+        let backlog = Backlog::new(spec, &*protocol, store, self.memory.of(spec.topic.tenant()));
         let result = Task::new(Dispatch::new(core, backlog), &writer, links).run(inputs).boxed().await;
         // Handles send unconfirmed messages again, so they must first get the confirms that are still to come.
         writer.close().await;

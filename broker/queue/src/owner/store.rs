@@ -58,6 +58,8 @@ pub(super) struct Store {
     cursor: QueueCursor,
     pub(super) reader: LogReader,
     is_own_topic: bool,
+    /// Whether this load has created the topic.
+    pub(super) is_new: bool,
     pub(super) status: CursorStatus,
     /// The index after the last committed message.
     pub(super) end: u64,
@@ -83,7 +85,21 @@ impl Store {
         let (is_own_topic, scanned) =
             (is_new || rows.contains_key(&CREATED_KEY), (reader.peek_bounds().first, status.floor));
         let (marks, acks) = Default::default();
-        Ok((log, Self { cursor, reader, is_own_topic, status, end, scanned, is_located: false, marks, acks }))
+        Ok((
+            log,
+            Self {
+                cursor,
+                reader,
+                is_own_topic,
+                is_new,
+                status,
+                end,
+                scanned,
+                is_located: false,
+                marks,
+                acks,
+            },
+        ))
     }
 
     /// Takes the end that the topic has last announced.

@@ -9,6 +9,7 @@ use crate::mailbox::Mailbox;
 use crate::types::{Overflow, QueueError, QueueSpec};
 use bytes::Bytes;
 use futures::future::OptionFuture;
+use geminga_broker_core::session::SharedLogs;
 use geminga_common::clock::Mono;
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -45,6 +46,8 @@ pub(super) struct Task<'a> {
     gets: VecDeque<(u64, u64)>,
     /// When the queue is deleted unless it has a consumer.
     delete_at: Mono,
+    /// Consumers may be reconnecting, so the queue does not delete itself before this time.
+    keep_until: Mono,
     maintain_at: Mono,
     /// Reads have failed, and are not tried again before this time.
     stalled_until: Mono,
@@ -63,6 +66,7 @@ impl<'a> Task<'a> {
             admitted,
             gets,
             delete_at: Mono::MAX,
+            keep_until: Mono::ZERO,
             maintain_at,
             stalled_until,
         }
@@ -86,6 +90,9 @@ impl<'a> Task<'a> {
 
     pub(super) async fn run(mut self, inputs: &Mailbox<Input>) -> Result<Infallible, QueueError> {
         self.restart_expiry(RECONNECT_GRACE);
+        if self.store().is_some_and(|store| !store.is_new) {
+            self.keep_until = self.now() + RECONNECT_GRACE;
+        }
         let mut wait = self.advance().await?.min(MAINTENANCE_INTERVAL);
         loop {
             let appended =
@@ -98,8 +105,8 @@ impl<'a> Task<'a> {
                         self.handle(input).await?;
                     }
                 }
-                Some(is_stored) = OptionFuture::from(self.dispatch.dead_lettering.as_mut()) => {
-                    is_stored.then(|| self.dispatch.dead_lettered()).ok_or(QueueError::Unavailable)?;
+                Some(()) = OptionFuture::from(self.dispatch.dead_lettering.as_mut()) => {
+                    self.dispatch.dead_lettered();
                 }
                 Some(()) = appended => {}
                 () = self.writer.ended.cancelled() => return Err(QueueError::Unavailable),
@@ -117,7 +124,7 @@ impl<'a> Task<'a> {
     }
 
     fn next_timer(&self) -> Mono {
-        let deletion = (self.dispatch.consumers.len() == 0).then_some(self.delete_at);
+        let deletion = (self.dispatch.consumers.len() == 0).then_some(self.delete_at.max(self.keep_until));
         let get = self.gets.front().map(|_| self.dispatch.paused_until);
         deletion.into_iter().chain(get).fold(self.maintain_at, Mono::min)
     }
@@ -146,8 +153,15 @@ impl<'a> Task<'a> {
         self.maintain_at = self.now() + MAINTENANCE_INTERVAL;
         let backlog = &mut self.dispatch.backlog;
         backlog.shrink();
-        if self.links.is_empty() && backlog.protocol.is_declared(self.spec).await != Some(true) {
-            return Err(QueueError::Unavailable);
+        if self.links.is_empty() {
+            let has_namespace =
+                SharedLogs(self.dispatch.core).namespaces().policies(self.spec.topic.namespace()).is_some();
+            // A queue in memory cannot be loaded again, so it stays while its declaration is unknown.
+            let is_kept =
+                backlog.protocol.is_declared(self.spec).await.unwrap_or(!self.spec.durable && has_namespace);
+            if !is_kept {
+                return Err(QueueError::Unavailable);
+            }
         }
         if !self.spec.durable && matches!(remote_owner(self.dispatch.core, self.spec).await, Ok(Some(_))) {
             return Err(QueueError::Unavailable);
@@ -185,10 +199,14 @@ impl<'a> Task<'a> {
     }
 
     fn remove_consumers(&mut self, is_removed: impl Fn(&(u64, u64)) -> bool, grace: Duration) {
+        let before = self.dispatch.consumers.len();
         match self.dispatch.consumers.remove(is_removed) {
             true if self.spec.auto_delete => self.delete_at = self.now() + grace,
             true => self.restart_expiry(grace),
             false => {}
+        }
+        if self.dispatch.consumers.len() < before {
+            self.keep_until = self.keep_until.max(self.now() + grace);
         }
     }
 
@@ -276,7 +294,7 @@ impl<'a> Task<'a> {
     }
 
     async fn delete_if_due(&mut self) -> Result<(), QueueError> {
-        if self.dispatch.consumers.len() > 0 || self.now() < self.delete_at {
+        if self.dispatch.consumers.len() > 0 || self.now() < self.delete_at.max(self.keep_until) {
             return Ok(());
         }
         Box::pin(self.delete()).await.and(Err(QueueError::Deleted))

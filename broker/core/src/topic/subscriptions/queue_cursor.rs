@@ -10,11 +10,11 @@ use crate::reply::Reply;
 use crate::topic::context::TopicContext;
 use crate::topic::message::Message;
 use crate::topic::state::TopicState;
-use crate::topic::{AckedId, AdminRequest, TopicHandle};
+use crate::topic::{AckedId, AdminRequest, SeekTarget, TopicHandle};
 use bytes::Bytes;
 use geminga_bookie_client::entry::Kind;
 use geminga_bookie_client::rpc::ReadClass;
-use geminga_broker_storage::cursor::DurableFloor;
+use geminga_broker_storage::cursor::{DurableFloor, LOST_CURSORS};
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit};
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
@@ -51,12 +51,32 @@ pub struct CursorStatus {
 
 /// One subscription, for as long as its topic stays loaded. Requests take effect in the order of the calls.
 pub struct QueueCursor {
-    pub(crate) handle: TopicHandle,
-    pub(crate) name: SubscriptionName,
-    pub(crate) context: Arc<TopicContext>,
+    handle: TopicHandle,
+    name: SubscriptionName,
+    context: Arc<TopicContext>,
 }
 
 impl QueueCursor {
+    pub(crate) async fn open(
+        handle: TopicHandle,
+        name: SubscriptionName,
+        context: Arc<TopicContext>,
+    ) -> Result<Self, TopicError> {
+        let ((reply, created), new_name) = (Reply::channel(), name.clone());
+        handle.resume(Message::Subscriptions).run(move |subs: &mut Subscriptions, topic| {
+            // If this cursor was among the lost ones, starting at the end would skip its backlog.
+            let lost = subs.by_name.get(LOST_CURSORS);
+            let start = lost.map_or(SeekTarget::Latest, |it| SeekTarget::Entry(it.floor(topic), Vec::new()));
+            if !topic.closing {
+                super::admin::create(subs, topic, new_name, &start, [].into(), reply);
+            }
+        });
+        match created.await {
+            Ok(()) | Err(TopicError::Conflict(_)) => Ok(Self { handle, name, context }),
+            Err(error) => Err(error),
+        }
+    }
+
     fn run<T: Send + 'static>(
         &self,
         reply: Reply<T>,
