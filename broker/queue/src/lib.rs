@@ -5,6 +5,8 @@ mod link;
 mod mailbox;
 mod owner;
 mod protocol;
+#[cfg(test)]
+mod tests;
 mod types;
 
 pub use client::{Consumer, Delivery, Event, Inbox, QueueHandle, Queues, Receipt, Token};

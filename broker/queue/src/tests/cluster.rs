@@ -1,0 +1,179 @@
+//! Brokers on one thread in simulated time, which a test can crash and disconnect.
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, pending};
+use geminga_bookie_client::in_memory_bookies::MemoryBookies;
+use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
+use geminga_bookie_client::placement::StaticPlacement;
+use geminga_bookie_client::quorum::QuorumSpec;
+use geminga_broker_core::peers::{LinkError, Peer, PeerLink, PeerStream, StreamTransport};
+use geminga_broker_core::testing::TestCore;
+use geminga_broker_core::{Config, Core, Deps, Plugins};
+use geminga_common::clock::{Clock, Mono};
+use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::memory::MemoryStore;
+use geminga_common::metadata::{LeaseId, MetaError, MetadataStore, Op, Txn, TxnOutcome, cluster_level};
+use geminga_common::rng::Rng;
+use geminga_common::tasks::{OnFailure, TaskGroup};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// Small, so that a fault often finds frames in transit.
+const PIPE_BYTES: usize = 1024;
+
+/// Advances the simulated time, which happens only when all tasks are idle.
+pub(super) async fn elapse(ms: u64) {
+    tokio::time::sleep(Duration::from_millis(ms)).await;
+}
+
+struct SimulatedClock(Instant);
+
+impl Clock for SimulatedClock {
+    fn mono(&self) -> Mono {
+        self.0.elapsed()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        1_000_000 + self.mono().as_millis() as u64
+    }
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Network {
+    cores: Arc<Mutex<BTreeMap<String, Weak<Core>>>>,
+    streams: Arc<Mutex<Vec<CancellationToken>>>,
+}
+
+impl Network {
+    fn core(&self, address: &str) -> Result<Arc<Core>, LinkError> {
+        self.cores.lock().get(address).and_then(Weak::upgrade).ok_or(LinkError::Refused)
+    }
+
+    /// Breaks all streams, and returns how many were opened since the last call.
+    pub(super) fn cut_streams(&self) -> usize {
+        let streams = std::mem::take(&mut *self.streams.lock());
+        streams.iter().for_each(CancellationToken::cancel);
+        streams.len()
+    }
+}
+
+impl PeerLink for Network {
+    fn call<'a>(
+        &'a self,
+        address: &'a str,
+        request: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, LinkError>> {
+        Box::pin(async { Ok(self.core(address)?.handle_peer_request(request).await) })
+    }
+}
+
+impl StreamTransport for Network {
+    fn open<'a>(&'a self, address: &'a str, header: Bytes) -> BoxFuture<'a, Result<PeerStream, LinkError>> {
+        Box::pin(async move {
+            let core = self.core(address)?;
+            let [(client, mut near), (mut far, server)] = [PIPE_BYTES; 2].map(tokio::io::duplex);
+            let (serve, cut) =
+                (core.streams().serve(&header, Box::new(server)), core.tasks().token().child_token());
+            self.streams.lock().push(cut.clone());
+            core.tasks().spawn("stream", OnFailure::Log, serve.unwrap());
+            core.tasks().spawn("network", OnFailure::Log, async move {
+                cut.run_until_cancelled(tokio::io::copy_bidirectional(&mut near, &mut far)).await;
+            });
+            Ok(Box::new(client) as PeerStream)
+        })
+    }
+}
+
+/// A crashed broker cannot write metadata. Its topics still reach the bookies, so the next owner must fence them.
+struct BrokerStore {
+    store: Arc<MemoryStore>,
+    tasks: TaskGroup,
+}
+
+impl MetadataStore for BrokerStore {
+    geminga_common::delegate_store!(store: get list watch leases);
+
+    fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> {
+        if self.tasks.token().is_cancelled() { pending().boxed() } else { self.store.txn(txn) }
+    }
+}
+
+pub(super) struct Broker {
+    pub(super) id: String,
+    pub(super) process: u64,
+    pub(super) server: TestCore,
+    lease: LeaseId,
+}
+
+pub(super) struct Cluster {
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) network: Network,
+    store: Arc<MemoryStore>,
+    keys: Keys,
+    bookies: MemoryBookies,
+    last_process: u64,
+}
+
+impl Cluster {
+    pub(super) async fn new() -> Self {
+        let clock: Arc<dyn Clock> = Arc::new(SimulatedClock(Instant::now()));
+        let (store, keys) =
+            (Arc::new(MemoryStore::new(clock.clone())), Keys::new(&Config::default().cluster));
+        cluster_level::initialize(&*store, &keys).await.unwrap();
+        Self {
+            clock,
+            network: Network::default(),
+            store,
+            keys,
+            bookies: MemoryBookies::new(3),
+            last_process: 0,
+        }
+    }
+
+    pub(super) async fn add_broker(&mut self) -> Broker {
+        self.last_process += 1;
+        let (process, tasks) = (self.last_process, TaskGroup::new());
+        let store = Arc::new(BrokerStore { store: self.store.clone(), tasks: tasks.clone() });
+        let ledgers = LedgerClient::new(LedgerClientDeps {
+            rpc: Arc::new(self.bookies.clone()),
+            meta: store.clone(),
+            keys: self.keys.clone(),
+            placement: Arc::new(StaticPlacement::new(self.bookies.refs())),
+            quorum: QuorumSpec::new(3, 3, 2).unwrap(),
+            limits: Default::default(),
+            recovery: Default::default(),
+            rng: Rng::seeded(process),
+            tasks: tasks.clone(),
+        });
+        let id = format!("broker-{process}:1");
+        let alone = Deps::alone(store, Arc::new(ledgers), &tasks, &id).await;
+        let (peer, lease) =
+            (Peer::new(&alone.addresses, id.clone(), process), alone.session.held().unwrap().0);
+        let ops = vec![
+            Op::Put { key: self.keys.live_broker(&id), value: peer.member.encode(), lease: Some(lease) },
+            Op::Put { key: self.keys.broker_link(&id), value: peer.encode(), lease: Some(lease) },
+        ];
+        self.store.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
+        let link = Arc::new(self.network.clone());
+        let deps =
+            Deps { clock: self.clock.clone(), boot: process, in_cluster: true, link: Some(link), ..alone };
+        let core = Core::start(Config::default(), deps, Plugins::default()).await.unwrap();
+        core.streams().set_transport(Box::new(self.network.clone()));
+        self.network.cores.lock().insert(id.clone(), Arc::downgrade(&core));
+        elapse(1).await;
+        Broker { id, process, server: TestCore::new(core), lease }
+    }
+
+    /// Stops a broker, and revokes its lease as the failure detector would.
+    pub(super) async fn crash(&self, broker: &Broker) {
+        broker.server.core.tasks().stop();
+        self.network.cores.lock().remove(&broker.id);
+        self.store.lease_revoke(broker.lease).await.unwrap();
+    }
+}

@@ -1,0 +1,107 @@
+//! Time to live, length and delivery limits, and queues that delete themselves.
+
+use super::cluster::elapse;
+use super::fixture::{Fixture, Worker, credit, drain, get};
+use super::text_protocol::encode;
+use crate::{DeathReason, Outcome, Overflow, QueueError};
+
+conformance!(any:
+    the_shorter_time_to_live_applies,
+    a_time_to_live_of_zero_needs_a_waiting_consumer,
+    a_full_queue_drops_its_head,
+    a_full_queue_refuses_exactly_the_excess,
+    refused_messages_can_be_dead_lettered,
+    the_delivery_limit_ends_requeueing,
+    auto_delete_follows_the_last_consumer,
+    an_unused_queue_expires,
+);
+
+async fn the_shorter_time_to_live_applies(mut it: Fixture) {
+    it.spec.settings.message_ttl_ms = Some(1000);
+    let (queue, now_ms) = (it.handle(), it.cluster.clock.wall_ms());
+    for (ttl_ms, body) in [(Some(500), "a"), (Some(9000), "b"), (None, "c")] {
+        queue.publish(encode(now_ms, ttl_ms, 0, body)).await.await.unwrap();
+    }
+    for expected in ["", "a", "b c"] {
+        elapse(400).await;
+        assert_eq!(it.dead_letters(DeathReason::Expired).await, expected);
+    }
+    assert_eq!(drain(&queue).await, "");
+}
+
+async fn a_time_to_live_of_zero_needs_a_waiting_consumer(mut it: Fixture) {
+    it.spec.settings.message_ttl_ms = Some(0);
+    let queue = it.handle();
+    let mut worker = Worker::start(&queue, credit(1)).await.unwrap();
+    it.publish(&queue, "a b").await;
+    assert_eq!(worker.ack_all().await, "a");
+    assert_eq!(it.dead_letters(DeathReason::Expired).await, "b");
+}
+
+async fn a_full_queue_drops_its_head(mut it: Fixture) {
+    (it.spec.settings.max_length, it.spec.settings.max_bytes) = (Some(3), Some(5));
+    let queue = it.handle();
+    for (sent, dropped) in [("a b c d", "a"), ("long", "b c")] {
+        it.publish(&queue, sent).await;
+        assert_eq!(it.dead_letters(DeathReason::Overflow).await, dropped);
+    }
+    assert_eq!(drain(&queue).await, "d long");
+}
+
+async fn a_full_queue_refuses_exactly_the_excess(mut it: Fixture) {
+    (it.spec.settings.max_length, it.spec.settings.overflow) = (Some(2), Overflow::Reject);
+    let queue = it.handle();
+    for _ in 0..2 {
+        let receipts = [it.send(&queue, "a").await, it.send(&queue, "b").await, it.send(&queue, "c").await];
+        assert_eq!(futures::future::join_all(receipts).await, [Ok(()), Ok(()), Err(QueueError::Full)]);
+        assert_eq!(drain(&queue).await, "a b");
+    }
+    assert_eq!(it.dead_letters(DeathReason::Overflow).await, "");
+}
+
+async fn refused_messages_can_be_dead_lettered(mut it: Fixture) {
+    (it.spec.settings.max_bytes, it.spec.settings.overflow) = (Some(4), Overflow::RejectAndDeadLetter);
+    let queue = it.handle();
+    it.publish(&queue, "a").await;
+    assert_eq!(it.send(&queue, "long").await.await, Err(QueueError::Full));
+    assert_eq!(it.dead_letters(DeathReason::Overflow).await, "long");
+    assert_eq!(drain(&queue).await, "a");
+}
+
+async fn the_delivery_limit_ends_requeueing(mut it: Fixture) {
+    it.spec.settings.delivery_limit = Some(2);
+    let queue = it.handle();
+    it.publish(&queue, "a b").await;
+    for count in 0..=2 {
+        let delivery = get(&queue).await;
+        assert_eq!(delivery.count, count);
+        delivery.token.settle(Outcome::Requeue);
+    }
+    assert_eq!(it.dead_letters(DeathReason::DeliveryLimit).await, "a");
+    assert_eq!(drain(&queue).await, "b");
+}
+
+async fn auto_delete_follows_the_last_consumer(mut it: Fixture) {
+    it.spec.auto_delete = true;
+    let queue = it.handle();
+    queue.touch().await.unwrap();
+    assert!(!it.is_deleted_after(20_000).await);
+    for worker in [Worker::start(&queue, credit(1)).await, Worker::start(&queue, credit(1)).await] {
+        assert!(!it.is_deleted_after(20_000).await);
+        drop(worker.unwrap());
+    }
+    assert_eq!(queue.stats().await.err(), Some(QueueError::Deleted));
+}
+
+async fn an_unused_queue_expires(mut it: Fixture) {
+    it.spec.settings.expires_ms = Some(1000);
+    let queue = it.handle();
+    let worker = Worker::start(&queue, credit(1)).await.unwrap();
+    assert!(!it.is_deleted_after(20_000).await);
+    drop(worker);
+    assert!(!it.is_deleted_after(800).await);
+    queue.touch().await.unwrap();
+    assert!(!it.is_deleted_after(800).await);
+    it.publish(&queue, "a").await;
+    assert!(it.is_deleted_after(400).await);
+}
