@@ -112,7 +112,12 @@ impl Vhost {
             }
         }
         for (mut receipt, target, payload) in copies {
-            while let Err(QueueError::Refused(_) | QueueError::Unavailable) = receipt.await {
+            let mut is_logged = false;
+            while let Err(error @ (QueueError::Refused(_) | QueueError::Unavailable)) = receipt.await {
+                if !std::mem::replace(&mut is_logged, true) {
+                    let (namespace, to) = (&self.namespace, &target.declared.name);
+                    tracing::warn!(%namespace, from = ?queue, ?to, %error, "a dead letter was refused; retrying");
+                }
                 tokio::time::sleep(DEAD_LETTER_RETRY_INTERVAL).await;
                 receipt = self.handle(&target).publish(payload.clone()).await;
             }
