@@ -18,6 +18,8 @@ const CACHE_BYTES_MAX: usize = 2 << 20;
 const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// Counted for each message in memory in addition to its payload.
 const OVERHEAD: usize = 256;
+/// How many indexes are read beyond a message that was not cached.
+const READ_AHEAD: u64 = 1024;
 const DEAD_LETTERS_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct Item {
@@ -183,7 +185,12 @@ impl<'a> Backlog<'a> {
         if self.cached_bytes >= CACHE_BYTES_MAX {
             self.shrink();
         }
-        while let Some(((_, from), store)) = next.filter(|(at, _)| *at <= index).zip(self.store.as_mut()) {
+        // A read ends at the next acknowledged entry. Without reading ahead, each message would repeat the same reads.
+        let last =
+            self.lanes.get(&lane).and_then(RoaringTreemap::max).unwrap_or(index).min(index + READ_AHEAD);
+        while let Some(((at, from), store)) = next.zip(self.store.as_mut())
+            && (at <= index || (at <= last && self.cached_bytes < CACHE_BYTES_MAX))
+        {
             let chunk = store.read(from, self.protocol).await?;
             for (index, location, payload) in chunk.messages {
                 if self.lanes.get(&lane).is_some_and(|indexes| indexes.contains(index)) {

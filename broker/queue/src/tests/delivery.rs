@@ -23,7 +23,7 @@ conformance!(any:
     purge_keeps_unsettled_messages,
     deletion_checks_its_conditions,
 );
-conformance!(durable: batches_are_settled_message_by_message);
+conformance!(durable: batches_are_settled_message_by_message, requeued_messages_are_found_among_acknowledged_ones);
 
 async fn calls_see_earlier_messages(it: Fixture) {
     let queue = it.handle();
@@ -172,4 +172,16 @@ async fn batches_are_settled_message_by_message(mut it: Fixture) {
     assert_eq!(depth(&queue).await, (1, 1));
     it.move_bundle().await;
     assert_eq!(drain(&queue).await, "a c");
+}
+
+async fn requeued_messages_are_found_among_acknowledged_ones(it: Fixture) {
+    let (queue, numbers) = (it.handle(), Vec::from_iter((0..3000).map(|n| n.to_string())));
+    it.publish(&queue, &numbers.join(" ")).await;
+    let deliveries = Worker::start(&queue, credit(3000)).await.unwrap().receive().await;
+    for (delivery, outcome) in
+        deliveries.into_iter().zip([Outcome::Requeue, Outcome::Ack].into_iter().cycle())
+    {
+        delivery.token.settle(outcome);
+    }
+    assert!(drain(&queue).await.split(' ').eq(numbers.iter().step_by(2)));
 }
