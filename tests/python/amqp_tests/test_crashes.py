@@ -1,10 +1,13 @@
 """What survives restarts, bundle moves and kills."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
+from pika import spec
 from protocols.common import payloads, wait_until
 from protocols.servers import Cluster, Standalone
 
-from . import kill_scenario
+from . import kill_scenario, wire
 from .clients import Amqp
 
 
@@ -61,6 +64,18 @@ def test_clients_keep_their_queues_when_bundles_move(cluster: Cluster) -> None:
             for _ in range(3):
                 # A move may repeat the previous message.
                 assert payload in (channel.receive(1)[0].body for _ in range(2))
+
+
+def test_a_publisher_is_blocked_while_the_bookies_stall(cluster: Cluster) -> None:
+    with Amqp(*cluster.addresses) as amqp, ThreadPoolExecutor() as pool, wire.Connection(cluster.addresses[0]) as publisher:
+        channel, count = amqp.channel(), 3000
+        queue = channel.queue()
+        publisher.login(capabilities={"connection.blocked": True})
+        with cluster.suspended(*cluster.names("bookie")):
+            pool.submit(publisher.sendall, wire.message("", queue, bytes(6000)) * count)
+            publisher.expect(spec.Connection.Blocked)
+        publisher.expect(spec.Connection.Unblocked)
+        wait_until(lambda: channel.depth(queue) >= count, "all messages are stored")
 
 
 @pytest.mark.parametrize("kills", [pytest.param(1, id="one_kill"), pytest.param(10, id="ten_kills", marks=pytest.mark.long)])

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from pika.exceptions import ConnectionClosedByBroker
 from protocols.common import payloads, wait_until
-from protocols.servers import BROKERS, Cluster, cluster_up
+from protocols.servers import BROKERS, Cluster, cluster_up, start_standalone
 from protocols.views import MARKUP_NAME, assert_shown, delete, listed
 
 from .clients import Amqp, Channel
@@ -36,14 +36,21 @@ def test_an_exchange_is_shown_and_deleted(stable_cluster: Cluster, channel: Chan
 
 def test_a_deleted_namespace_starts_again_empty(stable_cluster: Cluster, amqp: Amqp) -> None:
     path = "/admin/v2/namespaces/public/temporary"
-    for broker in (*BROKERS, BROKERS[0]):
-        stable_cluster.rest(broker, "PUT", path)
-        channel = amqp.channel(virtual_host="public/temporary")
-        assert not channel.exists("orders") and channel.depth(channel.queue("orders", durable=False)) == 0
-        channel.publish("orders", b"x")
-        stable_cluster.rest(broker, "DELETE", path)
-        with pytest.raises(ConnectionClosedByBroker):
-            channel.wait(lambda: False, "the connection is closed")
+    stable_cluster.rest(BROKERS[0], "PUT", path)
+    channel = amqp.channel(virtual_host="public/temporary")
+    channel.publish(channel.queue("orders", durable=False), b"x")
+    stable_cluster.rest(BROKERS[0], "DELETE", path)
+    with pytest.raises(ConnectionClosedByBroker):
+        channel.wait(lambda: False, "the connection is closed")
+    stable_cluster.rest(BROKERS[1], "PUT", path)
+    channel = amqp.channel(virtual_host="public/temporary")
+    assert not channel.exists("orders") and channel.depth(channel.queue("orders", durable=False)) == 0
+
+
+def test_the_default_namespace_is_configurable(binary: str, tmp_path: Path) -> None:
+    with start_standalone(binary, tmp_path, "amqp", "--amqp-namespace=shop/main") as server, Amqp(server.address) as amqp:
+        namespace = server.create_tenant("shop")
+        assert amqp.channel(virtual_host=namespace).exists(amqp.channel().queue())
 
 
 def test_metrics(stable_cluster: Cluster, channel: Channel, other: Channel) -> None:

@@ -52,10 +52,10 @@ class Connection(Socket):
         self.sendall(PROTOCOL_HEADER)
         self.expect(spec.Connection.Start)
 
-    def login(self, heartbeat: int = 0) -> None:
+    def login(self, heartbeat: int = 0, capabilities: dict[str, bool] | None = None) -> None:
         """Also opens channel 1."""
         self.start()
-        self.call(spec.Connection.StartOk({}, "PLAIN", "\0guest\0guest"), 0)
+        self.call(spec.Connection.StartOk({"capabilities": capabilities or {}}, "PLAIN", "\0guest\0guest"), 0)
         self.sendall(method(spec.Connection.TuneOk(10, FRAME_MAX, heartbeat), 0))
         self.call(spec.Connection.Open("/"), 0)
         self.call(spec.Channel.Open())

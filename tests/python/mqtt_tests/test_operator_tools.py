@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from protocols.common import payloads, wait_until
-from protocols.servers import BROKERS, Cluster, cluster_up
+from protocols.servers import BROKERS, Cluster, cluster_up, start_standalone
 from protocols.views import MARKUP_NAME, assert_shown, delete, listed
 
 from . import wire
@@ -37,6 +37,12 @@ def test_a_deleted_namespace_starts_again_empty(stable_cluster: Cluster, mqtt: M
         stable_cluster.rest(broker, "DELETE", "/admin/v2/persistent/public/temporary/mqtt/partitions?force=true")
         stable_cluster.rest(broker, "DELETE", path)
         client.await_disconnect()
+
+
+def test_the_default_namespace_is_configurable(binary: str, tmp_path: Path) -> None:
+    with start_standalone(binary, tmp_path, "mqtt", "--mqtt-namespace=shop/main") as server, Mqtt(server.address) as mqtt:
+        namespace = server.create_tenant("shop")
+        assert mqtt.client(mqtt.client(persistent=True).name, persistent=True, login=(namespace, "none")).session_present
 
 
 def test_metrics(stable_cluster: Cluster, mqtt: Mqtt) -> None:

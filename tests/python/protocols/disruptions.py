@@ -93,3 +93,13 @@ class Disruptions(ExitStack):
                 self.settle()
             self.cluster.start_broker(victim)
             self.settle()
+        if kills > 1:
+            self.run_slow_faults()
+
+    def run_slow_faults(self) -> None:
+        self.cluster.spread_bundles()
+        self.under_load(partial(self.cluster.freeze, *BROKERS))
+        self.settle()
+        self.under_load(partial(self.cluster.kill, "bookie-0"))
+        self.cluster.start_bookie("bookie-0")
+        self.settle()

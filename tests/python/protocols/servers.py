@@ -1,10 +1,11 @@
 """A standalone server and a cluster of two brokers, with a port for one protocol that stays the same across restarts."""
 
 import re
+import signal
 import ssl
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from bench import tools
@@ -15,7 +16,7 @@ from ports import free_port
 from secure_clients import token, write_files
 from server import Server
 
-from .common import TIMEOUT_S, unique
+from .common import TIMEOUT_S, unique, wait_until
 
 TOPICS = "persistent/public/default"
 # Small enough that most cases cross ledger boundaries.
@@ -118,6 +119,20 @@ class Cluster(Nodes):
         for bundle in {bundle for broker in BROKERS for bundle in self.owned_bundles(broker)}:
             self.split(bundle, BROKERS[0])
 
+    @contextmanager
+    def suspended(self, *names: str) -> Iterator[None]:
+        with ExitStack() as stack:
+            for name in names:
+                self.running[name].send_signal(signal.SIGSTOP)
+                stack.callback(self.running[name].send_signal, signal.SIGCONT)
+            yield
+
+    def freeze(self, broker: str, other: str) -> None:
+        """Suspends a broker until its lease has expired and the other has taken one of its bundles."""
+        bundles = set(self.owned_bundles(broker))
+        with self.suspended(broker):
+            wait_until(lambda: bundles.intersection(self.owned_bundles(other)), "the other broker takes over")
+
     def metric(self, name: str) -> list[float]:
         return [value for broker in BROKERS for value in metric(self.http_url(broker), name)]
 
@@ -138,8 +153,9 @@ def assert_no_panic(root: Path) -> None:
 
 
 @contextmanager
-def start_standalone(binary: str, root: Path, protocol: str, secure: bool = False) -> Iterator[Standalone]:
+def start_standalone(binary: str, root: Path, protocol: str, *flags: str, secure: bool = False) -> Iterator[Standalone]:
     server = Standalone(binary, root, protocol, secure)
+    server.flags += flags
     try:
         yield server.start()
     finally:
