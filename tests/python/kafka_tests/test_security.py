@@ -109,6 +109,18 @@ def test_a_role_has_only_its_grants(secure: Standalone, topic: str) -> None:
         assert receive(reader.member(group, topic, "consumer"), 3) == numbered(3)
 
 
+def test_deleting_a_group_needs_access_to_its_topics(secure: Standalone, topic: str) -> None:
+    group = unique("group")
+    with login(secure, "admin") as admin, login(secure, "neighbour") as neighbour:
+        secure.rest("POST", f"{TOPICS}/{admin.topic()}/permissions/neighbour", ["consume"])
+        commit(admin.consumer(group), TopicPartition(topic, 0, 0))
+        with refused(GROUP_DENIED):
+            result(neighbour.admin.delete_consumer_groups([group]))
+        assert admin.committed(group, topic) == 0
+        secure.rest("POST", f"{TOPICS}/{topic}/permissions/neighbour", ["consume"])
+        result(neighbour.admin.delete_consumer_groups([group]))
+
+
 def test_tenants_are_separate(secure: Standalone) -> None:
     shop_namespace, bank_namespace = secure.create_tenant("shop"), secure.create_tenant("bank")
     with login(secure, "shop-admin", shop_namespace) as shop, login(secure, "bank-admin", bank_namespace) as bank:

@@ -1,12 +1,14 @@
 //! ListGroups, DescribeGroups, ConsumerGroupDescribe and DeleteGroups.
 
 use super::access::{code, coordinator, lookup_error, text};
+use crate::catalog::topic_name;
 use crate::context::Context;
 use crate::groups::state::assignor::{Partitions, by_topic};
 use crate::groups::state::classic::Classic;
 use crate::groups::state::consumer::Consumer;
 use crate::groups::state::group::Membership;
 use crate::groups::state::step::GroupResult;
+use geminga_broker_core::auth::TopicOperation;
 use geminga_broker_core::groups::{Deletion, Detail, GroupQuery, GroupState};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::consumer_group_describe_response::{
@@ -204,7 +206,16 @@ pub(crate) async fn delete(cx: &Context, request: DeleteGroupsRequest) -> Delete
 }
 
 async fn delete_group(cx: &Context, name: &str) -> GroupResult {
-    match coordinator(cx, name).await?.run(name, |group, step| Ok(group.delete(step))).await? {
+    let coordinator = coordinator(cx, name).await?;
+    let deletion = coordinator.run(name, |group, step| {
+        let offsets = group.offsets.pending.values().chain([&group.offsets.committed]);
+        for topic in offsets.flatten().map(|((topic, _), _)| topic).collect::<BTreeSet<_>>() {
+            cx.check_topic(TopicOperation::Consume, &topic_name(&cx.namespace, topic)?)
+                .map_err(|_| ResponseError::GroupAuthorizationFailed)?;
+        }
+        Ok(group.delete(step))
+    });
+    match deletion.await? {
         Deletion::Deleted => Ok(()),
         Deletion::NotFound => Err(ResponseError::GroupIdNotFound),
         Deletion::HasMembers => Err(ResponseError::NonEmptyGroup),
