@@ -200,3 +200,22 @@ async fn a_threshold_starts_a_compaction_and_deletion_removes_the_view() {
         assert_eq!(bench.snapshot().await.compaction.view, None);
     }
 }
+
+#[tokio::test]
+async fn under_the_delete_policy_the_view_expires_with_the_next_entry() {
+    let bench = Workbench::for_compaction().await;
+    bench.publish(singles(&[("a", "1")])).await;
+    bench.compact().await;
+    bench.server.set_policies(|policies| policies.compaction_threshold = None).await;
+    let name = bench.topic().await.name().clone();
+    let updated = bench.server.admin.namespaces().update_topic_record(&name, |record| {
+        record.kafka_configs.insert("cleanup.policy".into(), "delete".into());
+        Ok(())
+    });
+    updated.await.unwrap();
+    bench.trimmed().await;
+    assert_eq!(bench.read_view().await, [pair("a", 1)]);
+    bench.publish(singles(&[("a", "2")])).await;
+    bench.trimmed().await;
+    eventually("the view is deleted", async || bench.snapshot().await.compaction.view.is_none()).await;
+}

@@ -125,4 +125,9 @@ impl TopicRecord {
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
+
+    /// Whether a Kafka client has asked that retention deletes all records, compacted or not.
+    pub(crate) fn has_delete_policy(&self) -> bool {
+        self.kafka_configs.get("cleanup.policy").is_some_and(|policy| policy.contains("delete"))
+    }
 }

@@ -189,6 +189,8 @@ pub(crate) struct TopicPolicies {
     pub(crate) deduplication: Option<DeduplicationRules>,
     /// The size in bytes of the entries after the compacted view at which a compaction starts.
     pub(crate) compaction_threshold: Option<u64>,
+    /// A compacted view holds no entries back, and is deleted once retention has removed a later entry.
+    pub(crate) view_expires: bool,
     /// The quorum of new ledgers, unless the broker's default applies.
     pub(crate) quorum: Option<QuorumSpec>,
 }

@@ -61,6 +61,8 @@ impl PolicyResolver {
             |n| n.auto_subscription_creation.as_ref().map(|own| own.allow_auto_subscription_creation),
         );
         let replication_targets = self.namespaces.clusters().targets(name);
+        let compaction_threshold =
+            positive(levels.first(|t| t.compaction_threshold, |n| n.compaction_threshold));
         TopicPolicies {
             limits: levels.limits(),
             encryption_required: levels.namespace.is_some_and(|n| n.encryption_required),
@@ -81,9 +83,9 @@ impl PolicyResolver {
             offload: levels.offload(self.offload_lag_ms, self.offload_together),
             schema: levels.schema(),
             deduplication: levels.deduplication().filter(|_| name.is_persistent()),
-            compaction_threshold: positive(
-                levels.first(|t| t.compaction_threshold, |n| n.compaction_threshold),
-            ),
+            compaction_threshold,
+            view_expires: compaction_threshold.is_none()
+                && records.topic.as_ref().is_some_and(|record| record.has_delete_policy()),
             quorum: levels.first(|t| t.persistence.as_ref()?.quorum(), |n| n.persistence.as_ref()?.quorum()),
         }
     }

@@ -122,7 +122,8 @@ impl TopicState {
     pub(super) fn compaction_hold(&self) -> Option<Position> {
         let is_planned =
             self.is_compacting || (self.policies.compaction_threshold.is_some() && self.stores_state());
-        self.compacted.as_ref().map(|view| view.summary.horizon).or(is_planned.then_some(START))
+        let view = self.compacted.as_ref().filter(|_| is_planned || !self.policies.view_expires);
+        view.map(|view| view.summary.horizon).or(is_planned.then_some(START))
     }
 
     /// The topic's positions, with or without those that only its compacted view still has.

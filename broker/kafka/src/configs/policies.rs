@@ -123,8 +123,12 @@ impl Inherited {
     }
 
     /// Replaces a topic's configs. A policy changes only if a config behind it does.
-    pub(crate) fn write(self, record: &mut TopicRecord, configs: Configs) -> Result<(), Refusal> {
+    pub(crate) fn write(self, record: &mut TopicRecord, mut configs: Configs) -> Result<(), Refusal> {
         let before = self.read(record);
+        if only_compacts(&before) {
+            // Only an explicit policy lets the compacted view expire.
+            configs.entry(CLEANUP_POLICY.to_owned()).or_insert_with(|| "delete".to_owned());
+        }
         let changed = |names: &[&str]| names.iter().any(|name| before.get(*name) != configs.get(*name));
         if changed(&[MESSAGE_BYTES]) {
             let (bytes, max) = (number(&configs, MESSAGE_BYTES), self.message_bytes);

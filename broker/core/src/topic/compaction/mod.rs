@@ -53,13 +53,24 @@ pub(super) struct Compactor {
     next_ms: u64,
     /// Entries below this position were deleted by a truncation, though they may not be trimmed yet.
     truncated: Position,
+    /// The first entry after a view that expires.
+    after_view: Option<Position>,
     resume: Resume<Self>,
 }
 
 impl Compactor {
     pub(super) fn new(resume: Resume<Self>) -> Self {
         let (stats, truncated) = (CompactionSnapshot::default(), START);
-        Self { phase: Phase::Idle, jobs: 0, stats, started_ms: 0, next_ms: 0, truncated, resume }
+        Self {
+            phase: Phase::Idle,
+            jobs: 0,
+            stats,
+            started_ms: 0,
+            next_ms: 0,
+            truncated,
+            after_view: None,
+            resume,
+        }
     }
 
     pub(super) fn snapshot(&self, topic: &TopicState) -> CompactionSnapshot {
@@ -81,8 +92,22 @@ impl Compactor {
         is_due.then_some(self.next_ms)
     }
 
-    /// Starts an automatic compaction if it is due.
+    /// Deletes a view that expires once a later entry is trimmed. Earlier entries prove nothing, because they may
+    /// have been trimmed under the short retention of a compacted log.
+    fn expire_view(&mut self, topic: &mut TopicState) {
+        if !(topic.policies.view_expires && topic.compacted.is_some() && matches!(self.phase, Phase::Idle)) {
+            self.after_view = None;
+        } else if self.after_view.is_none() {
+            self.after_view =
+                Some(topic.log.clamp(self.uncompacted(topic))).filter(|it| *it < topic.log.end());
+        } else if self.after_view.take_if(|it| *it < topic.log.first_position()).is_some() {
+            self.discard(topic, false, Reply::channel().0);
+        }
+    }
+
+    /// Starts an automatic compaction, or deletes the view, if that is due.
     pub(super) fn run(&mut self, topic: &mut TopicState) {
+        self.expire_view(topic);
         if self.wake_ms(topic).is_some_and(|at_ms| at_ms <= topic.wall_ms()) && self.start(topic).is_err() {
             self.next_ms = topic.wall_ms() + RETRY_MS;
         }
