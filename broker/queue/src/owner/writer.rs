@@ -11,12 +11,24 @@ use geminga_broker_core::topic::NewBatch;
 use geminga_broker_core::{Core, Reply};
 use geminga_common::clock::Mono;
 use geminga_common::tasks::OnFailure;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+const FIRST_BATCH_MESSAGES: usize = 16;
+
+/// The size limit of the next batch. A topic accepts a whole batch and caps the pause after it, so a publish rate
+/// holds only if batches are small compared to it.
+fn next_limit(limit: usize, written: usize, pause: Duration) -> usize {
+    match pause.as_millis() {
+        0..100 => limit.max(written * 2),
+        100..1000 => written.div_ceil(2),
+        _ => 1,
+    }
+}
 
 pub(super) struct Publish {
     pub(super) id: u64,
@@ -92,18 +104,23 @@ struct Task {
 
 impl Task {
     async fn run(mut self, jobs: Mailbox<Job>, closing: CancellationToken) -> Option<()> {
+        let mut limit = FIRST_BATCH_MESSAGES;
         loop {
-            let (mut messages, mut flushes) = (Vec::new(), Vec::new());
+            let (mut messages, mut flushes) = (VecDeque::new(), Vec::new());
             for job in closing.run_until_cancelled(jobs.take_all()).await? {
                 match job {
-                    Job::Publish(message) => messages.push(message),
+                    Job::Publish(message) => messages.push_back(message),
                     Job::Flush(done) => flushes.push(done),
                 }
             }
             // Only the newest appends can fail, so repeating them keeps the order.
             while !messages.is_empty() {
-                let pause = self.write(&mut messages).await?.saturating_sub(self.core.clock().mono());
-                let pause = if messages.is_empty() { pause } else { pause.max(RETRY_INTERVAL) };
+                let count = messages.len().min(limit);
+                let mut batch: Vec<_> = messages.drain(..count).collect();
+                let pause = self.write(&mut batch).await?.saturating_sub(self.core.clock().mono());
+                limit = next_limit(limit, count, pause);
+                let pause = if batch.is_empty() { pause } else { pause.max(RETRY_INTERVAL) };
+                batch.into_iter().rev().for_each(|failed| messages.push_front(failed));
                 if !pause.is_zero() {
                     closing.run_until_cancelled(tokio::time::sleep(pause)).await?;
                 }

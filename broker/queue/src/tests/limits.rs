@@ -1,9 +1,11 @@
-//! Time to live, length and delivery limits, and queues that delete themselves.
+//! Time to live, length, delivery and rate limits, and queues that delete themselves.
 
 use super::cluster::elapse;
 use super::fixture::{Fixture, Worker, credit, drain, get};
 use super::text_protocol::encode;
 use crate::{DeathReason, Outcome, Overflow, QueueError};
+use futures::FutureExt as _;
+use geminga_broker_core::namespace::PublishRate;
 
 conformance!(any:
     the_shorter_time_to_live_applies,
@@ -14,6 +16,7 @@ conformance!(any:
     the_delivery_limit_ends_requeueing,
     auto_delete_follows_the_last_consumer,
     an_unused_queue_expires,
+    a_pipelining_publisher_keeps_to_the_rate,
 );
 
 async fn the_shorter_time_to_live_applies(mut it: Fixture) {
@@ -104,4 +107,19 @@ async fn an_unused_queue_expires(mut it: Fixture) {
     assert!(!it.is_deleted_after(800).await);
     it.publish(&queue, "a").await;
     assert!(it.is_deleted_after(400).await);
+}
+
+async fn a_pipelining_publisher_keeps_to_the_rate(it: Fixture) {
+    let (owner, queue, mut receipts) = (&it.brokers[0].0.server, it.handle(), Vec::new());
+    let rate = (owner.core.config().cluster.clone(), PublishRate { messages: 10, bytes: -1 });
+    owner.set_policies(|policies| policies.publish_max_message_rate.extend([rate.clone()])).await;
+    for _ in 0..2000 {
+        receipts.push(it.send(&queue, "a").await);
+    }
+    elapse(45_000).await;
+    let confirmed = receipts.iter_mut().filter_map(|receipt| receipt.now_or_never()).count();
+    assert!((400..500).contains(&confirmed), "{confirmed}");
+    owner.set_policies(|policies| policies.publish_max_message_rate.clear()).await;
+    elapse(3000).await;
+    assert_eq!(receipts.pop().unwrap().now_or_never(), Some(Ok(())));
 }
