@@ -254,6 +254,12 @@ impl Core {
         }
     }
 
+    /// The id of this broker process, which changes with each start.
+    #[must_use]
+    pub fn process(&self) -> u64 {
+        self.topics.context.boot
+    }
+
     /// The broker's clock.
     #[must_use]
     pub fn clock(&self) -> &Arc<dyn Clock> {

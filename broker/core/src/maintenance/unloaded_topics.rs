@@ -8,7 +8,7 @@ use crate::error::TopicError;
 use crate::namespace::InactiveDeleteMode;
 use crate::namespace::ownership::orphans;
 use crate::policies::BacklogRules;
-use crate::topic::is_expiry_due;
+use crate::topic::{is_expiry_due, is_reserved};
 use crate::topics::Topics;
 use futures::StreamExt as _;
 use geminga_broker_storage::compacted::Summary;
@@ -103,6 +103,7 @@ async fn load_if_due(topics: &Arc<Topics>, found: &Candidate) -> Result<(), Topi
         let by_ms = topics.context.clock.wall_ms() + EVERY.as_millis() as u64;
         let expires = |ms| stored.iter().any(|(name, _, image)| is_expiry_due(name, image, ms, by_ms));
         let is_inactive = |mode| match mode {
+            _ if stored.iter().any(|(name, ..)| is_reserved(name)) => false,
             InactiveDeleteMode::DeleteWhenNoSubscriptions => stored.is_empty(),
             InactiveDeleteMode::DeleteWhenSubscriptionsCaughtUp => !found.last_entry.is_some_and(is_needed),
         };

@@ -35,6 +35,12 @@ impl TopicTask {
             {
                 self.compactor.discard(topic, false, reply);
             }
+            AdminRequest::DeleteSubscription(name, _, reply) | AdminRequest::Seek(name, _, reply)
+                if super::is_reserved(&name) =>
+            {
+                let text = format!("subscription {name} is reserved; delete its queue or sessions instead");
+                reply.send(Err(TopicError::Precondition(text)));
+            }
             AdminRequest::DeleteSubscription(name, force, reply) => {
                 admin::delete(subs, topic, name, force, reply)
             }

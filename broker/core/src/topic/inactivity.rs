@@ -43,6 +43,9 @@ fn is_inactive(
     if topic.batches.is_some() || topic.readers.is_some() {
         return false;
     }
+    if subs.has_queue() {
+        return false;
+    }
     let log = &topic.log;
     let has_entries_from = |position| log.settle(position) < log.end();
     let is_needed = subs.lowest_floor().is_some_and(|floor| match mode {

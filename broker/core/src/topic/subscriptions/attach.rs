@@ -43,7 +43,7 @@ pub(in crate::topic) fn subscribe(
         let text = "the compacted view can only be read by Exclusive and Failover subscriptions";
         return reply.send(Err(TopicError::NotAllowed(text.to_owned())));
     }
-    if spec.subscription.as_str() == crate::topic::HOLD_SUBSCRIPTION {
+    if crate::topic::is_reserved(&spec.subscription) {
         return reply
             .send(Err(TopicError::NotAllowed(format!("subscription {} is reserved", spec.subscription))));
     }

@@ -10,7 +10,7 @@ use crate::reply::Reply;
 use crate::topic::context::TopicContext;
 use crate::topic::message::Message;
 use crate::topic::state::TopicState;
-use crate::topic::{AckedId, AdminRequest, SeekTarget, TopicHandle};
+use crate::topic::{AckedId, AdminRequest, HOLD_SUBSCRIPTION, SeekTarget, TopicHandle};
 use bytes::Bytes;
 use geminga_bookie_client::entry::Kind;
 use geminga_bookie_client::rpc::ReadClass;
@@ -23,6 +23,11 @@ use std::sync::Arc;
 
 /// The subscription of an AMQP queue. It never expires.
 pub const AMQP_SUBSCRIPTION: &str = "__amqp";
+
+/// Whether MQTT or AMQP keeps its messages with this subscription, so that nobody else may use, move or delete it.
+pub(crate) fn is_reserved(name: &SubscriptionName) -> bool {
+    [AMQP_SUBSCRIPTION, HOLD_SUBSCRIPTION].contains(&name.as_str())
+}
 
 /// An entry with unacknowledged messages.
 pub struct QueueEntry {
@@ -45,8 +50,8 @@ pub struct CursorStatus {
     pub floor: Position,
     /// No entry above is acknowledged, even in part.
     pub last_touched: Option<Position>,
-    /// Whether the topic has other subscriptions.
-    pub has_siblings: bool,
+    /// Whether the topic has other subscriptions, or entries under a retention.
+    pub is_shared: bool,
 }
 
 /// One subscription, for as long as its topic stays loaded. Requests take effect in the order of the calls.
@@ -95,13 +100,14 @@ impl QueueCursor {
     /// The current state.
     pub async fn status(&self) -> Result<CursorStatus, TopicError> {
         let ((reply, status), name) = (Reply::channel(), self.name.clone());
-        self.handle.resume(Message::Subscriptions).run(move |subs, _| {
-            let has_siblings = subs.by_name.values().nth(1).is_some();
+        self.handle.resume(Message::Subscriptions).run(move |subs, topic| {
+            let is_retained = topic.policies.keeps_entries() && topic.log.first_position() < topic.log.end();
+            let is_shared = is_retained || subs.by_name.values().nth(1).is_some();
             let acks = subs.get(&name).map(|sub| &sub.acks).ok_or_else(|| not_found(&name));
             reply.send(acks.map(|it| CursorStatus {
                 floor: it.floor(),
                 last_touched: it.last_touched(),
-                has_siblings,
+                is_shared,
             }));
         });
         status.await
@@ -157,15 +163,21 @@ impl QueueCursor {
         skipped.await
     }
 
-    /// Deletes the subscription; with `and_topic` also the topic, unless it has other subscriptions or clients.
+    /// Deletes the subscription; with `and_topic` also the topic, unless it is shared or has other clients.
     pub async fn delete(&self, and_topic: bool) -> Result<(), TopicError> {
-        if and_topic && !self.status().await?.has_siblings {
+        if and_topic && !self.status().await?.is_shared {
             match self.handle.admin(|reply| AdminRequest::Delete(false, reply)).await {
                 Err(TopicError::Precondition(_)) => {}
                 result => return result,
             }
         }
-        self.handle.admin(|reply| AdminRequest::DeleteSubscription(self.name.clone(), true, reply)).await
+        let ((reply, deleted), name) = (Reply::channel(), self.name.clone());
+        self.handle.resume(Message::Subscriptions).run(move |subs: &mut Subscriptions, topic| {
+            if !topic.closing {
+                super::admin::delete(subs, topic, name, true, reply);
+            }
+        });
+        deleted.await
     }
 }
 

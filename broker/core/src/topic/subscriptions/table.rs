@@ -48,6 +48,11 @@ pub(in crate::topic) struct Subscriptions {
 }
 
 impl Subscriptions {
+    /// Whether an AMQP queue is declared on the topic.
+    pub(in crate::topic) fn has_queue(&self) -> bool {
+        self.by_name.get(crate::topic::AMQP_SUBSCRIPTION).is_some()
+    }
+
     pub(in crate::topic) fn new(
         topic: &TopicState,
         cursors: CursorLog,
