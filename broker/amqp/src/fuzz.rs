@@ -16,7 +16,8 @@ pub fn run(mut bytes: &[u8]) {
         {
             assert_eq!(parsed.encode(), properties);
             let death = Death { queue: "q", reason: "expired", now_ms: 0, exchange: "", routing_key: None };
-            let dead_letter = death.apply(&Message { properties, ..Message::default() });
+            let dead_letter =
+                death.apply(&Message { is_dead_letter: true, properties, ..Message::default() });
             let headers = Message::decode(&dead_letter).unwrap_or_default().parsed_properties().headers();
             assert_eq!(cycle_queues(headers).next(), Some("q"));
             convert(&dead_letter);

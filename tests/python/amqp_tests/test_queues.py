@@ -135,6 +135,14 @@ def test_a_dead_letter_cycle_without_a_rejection_is_dropped(channel: Channel, ot
         assert bodies(other.receive(1)) == [payload]
 
 
+def test_a_republished_dead_letter_is_no_cycle(channel: Channel) -> None:
+    queue = channel.queue()
+    delay = channel.queue(x_message_ttl=1, x_dead_letter_exchange="", x_dead_letter_routing_key=queue)
+    channel.consume(queue)
+    channel.publish(delay, b"retry", headers={"x-death": [{"queue": queue, "reason": "expired", "count": 1}]})
+    assert deaths(channel.receive(1)[0]) == [(delay, "expired", 1)]
+
+
 def test_delivery_limit(channel: Channel, other: Channel, dead_letters: dict[str, Any]) -> None:
     queue = channel.queue(x_queue_type="quorum", x_delivery_limit=2, **dead_letters)
     channel.publish(queue, b"poison")

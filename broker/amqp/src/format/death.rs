@@ -48,6 +48,7 @@ impl Death<'_> {
         properties.set(Property::Headers, Some(&headers));
         properties.set(Property::Expiration, None);
         let dead_letter = Message {
+            is_dead_letter: true,
             nth: 0,
             arrival_ms: self.now_ms,
             exchange: self.exchange,
@@ -58,19 +59,21 @@ impl Death<'_> {
         dead_letter.encode()
     }
 
-    /// The history has one table for each pair of queue and reason.
+    /// The history has one table for each pair of queue and reason. It starts again when a client publishes the
+    /// message, as in RabbitMQ 4.
     fn history(&self, message: &Message<'_>, headers: Table<'_>) -> Vec<u8> {
         let is_same = |death: &Value<'_>| {
             death.table().text("queue") == Some(self.queue)
                 && death.table().text("reason") == Some(self.reason)
         };
-        let earlier = deaths(headers).find(is_same).map(Value::table);
+        let history_so_far = || deaths(headers).filter(|_| message.is_dead_letter);
+        let earlier = history_so_far().find(is_same).map(Value::table);
         let count = earlier.and_then(|death| death.get("count")?.integer()).unwrap_or(0).saturating_add(1);
         let mut latest = earlier.map_or_else(|| self.describe(message), |death| death.without(&["count"]));
         Value { tag: b'l', bytes: &count.to_be_bytes() }.put_named(&mut latest, "count");
         let mut history = Vec::new();
         Value { tag: b'F', bytes: &latest }.put(&mut history);
-        deaths(headers).filter(|death| !is_same(death)).for_each(|death| death.put(&mut history));
+        history_so_far().filter(|death| !is_same(death)).for_each(|death| death.put(&mut history));
         history
     }
 

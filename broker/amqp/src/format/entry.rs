@@ -3,6 +3,7 @@
 //! | Bytes | Field of a message (big endian) |
 //! |---|---|
 //! | 1 | version: 1 |
+//! | 1 | 1 for a dead letter, else 0 |
 //! | 4 | index within the entry |
 //! | 8 | time of arrival, in milliseconds since 1970 |
 //! | 1 + n | exchange |
@@ -14,11 +15,13 @@ use crate::wire::{Fields, Properties, put_long, put_short};
 use bytes::{BufMut as _, Bytes};
 
 const VERSION: u8 = 1;
-const FIXED_BYTES: usize = 23;
+const FIXED_BYTES: usize = 24;
 
 /// A stored message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Message<'a> {
+    /// The broker wrote its `x-death` header.
+    pub(crate) is_dead_letter: bool,
     pub(crate) nth: u32,
     pub(crate) arrival_ms: u64,
     pub(crate) exchange: &'a str,
@@ -31,6 +34,7 @@ impl<'a> Message<'a> {
     pub(super) fn read(fields: &mut Fields<'a>) -> Option<Self> {
         fields.u8().filter(|version| *version == VERSION)?;
         Some(Self {
+            is_dead_letter: fields.u8().filter(|flag| *flag <= 1)? == 1,
             nth: fields.u32()?,
             arrival_ms: fields.u64()?,
             exchange: fields.text()?,
@@ -57,6 +61,7 @@ impl<'a> Message<'a> {
     /// Writes everything but the body, which the caller appends.
     pub(crate) fn put_head(&self, out: &mut Vec<u8>, body_size: usize) {
         out.put_u8(VERSION);
+        out.put_u8(self.is_dead_letter.into());
         out.put_u32(self.nth);
         out.put_u64(self.arrival_ms);
         put_short(out, self.exchange.as_bytes());

@@ -18,9 +18,16 @@ fn properties() -> Vec<u8> {
 
 #[test]
 fn an_entry_matches_its_golden_bytes() {
-    let message =
-        Message { nth: 2, arrival_ms: 3, exchange: "e", routing_key: "k", properties: &[0, 0], body: b"hi" };
-    let golden = b"\x01\0\0\0\x02\0\0\0\0\0\0\0\x03\x01e\x01k\0\0\0\x02\0\0\0\0\0\x02hi";
+    let message = Message {
+        is_dead_letter: true,
+        nth: 2,
+        arrival_ms: 3,
+        exchange: "e",
+        routing_key: "k",
+        properties: &[0, 0],
+        body: b"hi",
+    };
+    let golden = b"\x01\x01\0\0\0\x02\0\0\0\0\0\0\0\x03\x01e\x01k\0\0\0\x02\0\0\0\0\0\x02hi";
     assert_eq!((&message.encode()[..], Message::decode(golden)), (&golden[..], Some(message)));
     assert!((0..golden.len()).all(|length| Message::decode(&golden[..length]).is_none()));
     assert_eq!(split(&golden.repeat(2).into()), Some(vec![(2, message.encode()); 2]));

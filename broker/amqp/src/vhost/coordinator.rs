@@ -11,7 +11,6 @@ use geminga_broker_core::table::{Coordinator, Rows, Shard, StateTable, Table};
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::clock::Mono;
 use geminga_common::error::Code;
-use geminga_common::rng::Rng;
 use geminga_common::tasks::OnFailure;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -48,8 +47,6 @@ impl Coordinator for Mailbox {
 pub(super) struct Coordinators {
     pub(super) core: Arc<Core>,
     pub(super) table: Arc<StateTable<Mailbox>>,
-    /// The process id of a broker that is not in the directory, such as a standalone server.
-    unregistered_process: u64,
 }
 
 impl Coordinators {
@@ -58,12 +55,7 @@ impl Coordinators {
         let table = StateTable::register(core, Table::AmqpTopology, move |shard, rows| {
             Task::start(&shared, shard, &rows)
         });
-        Self { core: core.clone(), table, unregistered_process: Rng::from_system().next_u64() }
-    }
-
-    pub(super) fn own_process(&self) -> u64 {
-        let peer = self.core.peers().get(&self.core.addresses().member().id);
-        peer.map_or(self.unregistered_process, |peer| peer.process)
+        Self { core: core.clone(), table }
     }
 
     async fn forward(&self, header: &[u8], stream: PeerStream) -> Option<()> {

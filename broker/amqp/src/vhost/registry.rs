@@ -59,8 +59,7 @@ impl Vhosts {
     }
 
     fn follow(&self, namespace: NamespaceName) -> Arc<Vhost> {
-        let ((topology, calls), process) =
-            (Replica::new(self.core.clock().clone()), self.coordinators.own_process());
+        let ((topology, calls), process) = (Replica::new(self.core.clock().clone()), self.core.process());
         let vhost =
             Arc::new(Vhost { namespace: namespace.clone(), process, topology, queues: self.queues.clone() });
         let (this, coordinators, open) = (vhost.clone(), self.coordinators.clone(), self.open.clone());

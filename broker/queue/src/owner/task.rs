@@ -6,7 +6,7 @@ use super::store::Store;
 use super::writer::{Publish, Writer};
 use crate::link::{Call, Command, Notice, Sink};
 use crate::mailbox::Mailbox;
-use crate::types::{Overflow, QueueError, QueueSpec};
+use crate::types::{DeleteIf, Overflow, QueueError, QueueSpec};
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use geminga_broker_core::session::SharedLogs;
@@ -19,6 +19,8 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 const READ_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How long consumers have to return after a move or a lost link, before the queue may delete itself.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
+/// How long a requested deletion waits for the dead letters, whose target may keep refusing them.
+const DEAD_LETTER_WAIT: Duration = Duration::from_secs(10);
 
 pub(super) type Links = BTreeMap<u64, Sink<Notice>>;
 
@@ -44,6 +46,8 @@ pub(super) struct Task<'a> {
     admitted: (u64, u64),
     /// The links and ids of `get` calls that wait for the dispatch rate.
     gets: VecDeque<(u64, u64)>,
+    /// The `delete` calls that wait for dead letters, with their deadlines.
+    deletions: VecDeque<((u64, u64), DeleteIf, Mono)>,
     /// When the queue is deleted unless it has a consumer.
     delete_at: Mono,
     /// Consumers may be reconnecting, so the queue does not delete itself before this time.
@@ -65,6 +69,7 @@ impl<'a> Task<'a> {
             links,
             admitted,
             gets,
+            deletions: VecDeque::new(),
             delete_at: Mono::MAX,
             keep_until: Mono::ZERO,
             maintain_at,
@@ -93,6 +98,10 @@ impl<'a> Task<'a> {
         if self.store().is_some_and(|store| !store.is_new) {
             self.keep_until = self.now() + RECONNECT_GRACE;
         }
+        // Its broker has stopped, so its consumers are gone unless they reconnect from another one.
+        if self.spec.auto_delete && !self.spec.durable && self.spec.home != self.dispatch.core.process() {
+            self.delete_at = self.now() + RECONNECT_GRACE;
+        }
         let mut wait = self.advance().await?.min(MAINTENANCE_INTERVAL);
         loop {
             let appended =
@@ -117,6 +126,7 @@ impl<'a> Task<'a> {
                 Box::pin(self.maintain()).await?;
             }
             self.answer_gets().await?;
+            self.answer_deletions().await?;
             self.delete_if_due().await?;
             wait = self.advance().await?.min(self.next_timer().saturating_sub(self.now()));
             self.store().into_iter().for_each(Store::flush);
@@ -124,9 +134,14 @@ impl<'a> Task<'a> {
     }
 
     fn next_timer(&self) -> Mono {
-        let deletion = (self.dispatch.consumers.len() == 0).then_some(self.delete_at.max(self.keep_until));
+        let is_idle = self.dispatch.consumers.len() == 0 && self.dispatch.dead_lettering.is_none();
+        let deletion = is_idle.then_some(self.delete_at.max(self.keep_until));
         let get = self.gets.front().map(|_| self.dispatch.paused_until);
-        deletion.into_iter().chain(get).fold(self.maintain_at, Mono::min)
+        deletion
+            .into_iter()
+            .chain(get)
+            .chain(self.deletions.front().map(|it| it.2))
+            .fold(self.maintain_at, Mono::min)
     }
 
     /// A message that cannot be read stops deliveries, but not the queue.
@@ -260,17 +275,36 @@ impl<'a> Task<'a> {
                 answer(self.dispatch.consumers.add(key, options, bytes, notices.clone()))
             }
             Call::Purge => answer(unless_ended(self.dispatch.purge().await)?),
-            Call::Delete(condition) if condition.unused && stats.consumers > 0 => {
-                answer(Err(QueueError::InUse))
+            Call::Delete(condition) => {
+                self.deletions.push_back((key, condition, self.now() + DEAD_LETTER_WAIT));
+                self.answer_deletions().await?;
             }
-            Call::Delete(condition) if condition.empty && stats.ready > 0 => {
-                answer(Err(QueueError::NotEmpty))
+        }
+        Ok(())
+    }
+
+    async fn answer_deletions(&mut self) -> Result<(), QueueError> {
+        while let Some(&((link, id), condition, deadline)) = self.deletions.front() {
+            Box::pin(self.refresh()).await?;
+            let stats = self.dispatch.stats();
+            let result = if condition.unused && stats.consumers > 0 {
+                Err(QueueError::InUse)
+            } else if condition.empty && stats.ready > 0 {
+                Err(QueueError::NotEmpty)
+            } else if self.dispatch.dead_lettering.is_some() && self.now() < deadline {
+                break;
+            } else {
+                Box::pin(self.delete()).await?;
+                Ok((stats, None))
+            };
+            let is_deleted = result.is_ok();
+            if let Some(notices) = self.links.get(&link) {
+                notices(Notice::Answer(id, result), Bytes::new());
             }
-            Call::Delete(_) => {
-                self.delete().await?;
-                answer(Ok(()));
+            if is_deleted {
                 return Err(QueueError::Deleted);
             }
+            self.deletions.pop_front();
         }
         Ok(())
     }
@@ -295,6 +329,10 @@ impl<'a> Task<'a> {
 
     async fn delete_if_due(&mut self) -> Result<(), QueueError> {
         if self.dispatch.consumers.len() > 0 || self.now() < self.delete_at.max(self.keep_until) {
+            return Ok(());
+        }
+        Box::pin(self.advance()).await?;
+        if self.dispatch.dead_lettering.is_some() {
             return Ok(());
         }
         Box::pin(self.delete()).await.and(Err(QueueError::Deleted))

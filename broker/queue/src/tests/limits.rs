@@ -3,7 +3,7 @@
 use super::cluster::elapse;
 use super::fixture::{Fixture, Worker, credit, drain, get};
 use super::text_protocol::encode;
-use crate::{DeathReason, Outcome, Overflow, QueueError};
+use crate::{DeathReason, DeleteIf, Outcome, Overflow, QueueError};
 use futures::FutureExt as _;
 use geminga_broker_core::namespace::PublishRate;
 
@@ -16,6 +16,7 @@ conformance!(any:
     the_delivery_limit_ends_requeueing,
     auto_delete_follows_the_last_consumer,
     an_unused_queue_expires,
+    deletion_waits_for_dead_letters,
     a_pipelining_publisher_keeps_to_the_rate,
 );
 
@@ -122,4 +123,16 @@ async fn a_pipelining_publisher_keeps_to_the_rate(it: Fixture) {
     owner.set_policies(|policies| policies.publish_max_message_rate.clear()).await;
     elapse(3000).await;
     assert_eq!(receipts.pop().unwrap().now_or_never(), Some(Ok(())));
+}
+
+async fn deletion_waits_for_dead_letters(mut it: Fixture) {
+    it.spec.auto_delete = true;
+    let queue = it.handle();
+    it.publish(&queue, "a b").await;
+    let mut worker = Worker::start(&queue, credit(2)).await.unwrap();
+    *it.protocol.dead_letter_failures.lock() = 3;
+    worker.receive().await.into_iter().for_each(|delivery| delivery.token.settle(Outcome::Reject));
+    drop(worker);
+    queue.delete(DeleteIf::default()).await.unwrap();
+    assert_eq!(it.dead_letters(DeathReason::Rejected).await, "a b");
 }
