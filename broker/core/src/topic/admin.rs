@@ -1,18 +1,23 @@
 //! Administrative requests: the topic's task passes most of them to one of its components, such as the
 //! subscriptions or the offloader, and coordinates the rest itself.
 
-use super::compaction;
 use super::message::Message;
 use super::request::AdminRequest;
 use super::snapshot::{OldestBacklog, QuotaSnapshot, RulesSnapshot, Snapshot, SubscriptionSnapshot};
 use super::subscriptions::replication::flag;
 use super::subscriptions::{self, admin, browse, delayed_admin, replication};
 use super::task::{RecordChange, TopicTask};
+use super::{compaction, is_reserved};
 use crate::error::TopicError;
 use crate::reply::Reply;
 use geminga_broker_storage::cursor::WriteError;
 use geminga_broker_storage::managed_ledger::EntryTime;
 use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
+
+fn reserved(name: &SubscriptionName) -> TopicError {
+    TopicError::Precondition(format!("subscription {name} is reserved; delete its queue or sessions instead"))
+}
 
 impl TopicTask {
     pub(super) fn admin(&mut self, request: AdminRequest) {
@@ -30,20 +35,10 @@ impl TopicTask {
             AdminRequest::CreateSubscription(name, at, properties, reply) => {
                 admin::create(subs, topic, name, &at, properties, reply);
             }
-            AdminRequest::DeleteSubscription(name, _, reply)
-                if name.as_str() == compaction::SUBSCRIPTION && topic.compacted.is_some() =>
-            {
-                self.compactor.discard(topic, false, reply);
-            }
-            AdminRequest::DeleteSubscription(name, _, reply) | AdminRequest::Seek(name, _, reply)
-                if super::is_reserved(&name) =>
-            {
-                let text = format!("subscription {name} is reserved; delete its queue or sessions instead");
-                reply.send(Err(TopicError::Precondition(text)));
-            }
             AdminRequest::DeleteSubscription(name, force, reply) => {
-                admin::delete(subs, topic, name, force, reply)
+                self.delete_subscription(name, force, reply)
             }
+            AdminRequest::Seek(name, _, reply) if is_reserved(&name) => reply.send(Err(reserved(&name))),
             AdminRequest::Seek(name, to, reply) => subscriptions::seek(subs, topic, name, None, to, reply),
             AdminRequest::UnackedRuns(name, range, reply) => {
                 reply.send(subscriptions::unacked_runs::list(subs, topic, &name, range))
@@ -88,6 +83,16 @@ impl TopicTask {
             AdminRequest::OffloadStatus(reply) => reply.send(Ok(self.offloader.status(topic))),
             AdminRequest::Unload(reply) => self.unload(Some(reply)),
             AdminRequest::Delete(force, reply) => self.delete(force, reply),
+        }
+    }
+
+    fn delete_subscription(&mut self, name: SubscriptionName, force: bool, reply: Reply<()>) {
+        if name.as_str() == compaction::SUBSCRIPTION && self.topic.compacted.is_some() {
+            self.compactor.discard(&mut self.topic, false, reply);
+        } else if is_reserved(&name) {
+            reply.send(Err(reserved(&name)));
+        } else {
+            admin::delete(&mut self.subscriptions, &self.topic, name, force, reply);
         }
     }
 
