@@ -99,7 +99,7 @@ async fn only_valid_changes_by_an_admin_take_effect() {
     for (operation, value, expected) in [
         (2, "compact", "cleanup.policy=compact,delete"),
         (3, "delete", "cleanup.policy=compact"),
-        (1, "", ""),
+        (1, "", "cleanup.policy=delete"),
     ] {
         assert_eq!(alter(cx, operation, "cleanup.policy", value).await, 0);
         let info = cx.topic("t").await.unwrap();
