@@ -1,4 +1,4 @@
-"""The parts that the benchmarks of the Kafka, MQTT and AMQP protocols share."""
+"""The parts that the benchmarks of the protocols other than Pulsar's share."""
 
 import argparse
 import signal

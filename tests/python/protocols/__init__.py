@@ -1,1 +1,1 @@
-"""The parts that the tests of the Kafka, MQTT and AMQP protocols share."""
+"""The parts that the tests of the protocols other than Pulsar's share."""

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 # The limit for anything that must happen. Only a failing case waits this long.
 TIMEOUT_S = int(os.environ.get("GEMINGA_TEST_TIMEOUT_S", 60))
-# Given in place of the binary, this selects Apache Kafka, Mosquitto or RabbitMQ.
+# Given in place of the binary, this selects the protocol's original server, such as Apache Kafka.
 REFERENCE = "reference"
 _numbers = itertools.count()
 

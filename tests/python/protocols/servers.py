@@ -1,4 +1,7 @@
-"""A standalone server and a cluster of two brokers, with a port for one protocol that stays the same across restarts."""
+"""A standalone server and a cluster of two brokers, with a protocol's ports, which stay the same across restarts.
+
+`protocol` names one protocol, or several with spaces between them. `address` and `addresses` are those of the first.
+"""
 
 import re
 import signal
@@ -36,22 +39,37 @@ auth = {{ token_secret_key_file = "{root}/secret.key", super_users = ["admin"] }
 BROKERS = ["broker-0", "broker-1"]
 # The cases place the bundles themselves.
 NO_BALANCING = {f"GEMINGA_BROKER_SERVICE_BALANCER_AUTO_{action}": "false" for action in ("MOVE", "SPLIT")}
+# The NAME in each flag `--NAME-port` of a protocol that has several ports.
+PORTS = {"nsq": ["nsq", "nsq-http"]}
+# The same for TLS, unless it is `PROTOCOL-tls`. NSQ and RocketMQ accept TLS on their main port.
+TLS_PORTS = {"nsq": ["nsq", "nsq-https"], "rocketmq": ["rocketmq"]}
+
+
+def port_names(protocol: str) -> list[str]:
+    return [name for each in protocol.split() for name in PORTS.get(each, [each])]
+
+
+def tls_port_names(protocol: str) -> list[str]:
+    return [name for each in protocol.split() for name in TLS_PORTS.get(each, [f"{each}-tls"])]
 
 
 class Standalone(Server):
     """With `secure`, it has authentication and a TLS port, and `root` holds the files of secure_clients.py."""
 
     def __init__(self, binary: str, root: Path, protocol: str, secure: bool) -> None:
-        port, tls_port = free_port(), free_port()
-        self.root, self.address, self.tls_address = root, f"127.0.0.1:{port}", f"localhost:{tls_port}"
-        flags = [f"--{protocol}-port", str(port)]
+        plain, tls = port_names(protocol), tls_port_names(protocol)
+        self.root, self.port_of = root, {name: free_port() for name in {*plain, *tls}}
+        self.address, self.tls_address = self.address_of(plain[0]), f"localhost:{self.port_of[tls[0]]}"
+        flags = [f"--{name}-port={port}" for name, port in self.port_of.items() if secure or name in plain]
         if secure:
             write_files(root)
-            flags += [f"--{protocol}-tls-port", str(tls_port)]
         (root / "bucket").mkdir()
         (root / "geminga.toml").write_text((SECURE_CONFIG if secure else CONFIG).format(root=root))
         super().__init__(binary, str(root / "data"), str(root / "geminga.toml"), flags=flags)
         self.rest = Admin(f"http://127.0.0.1:{self.ports[1]}", token("admin") if secure else "")
+
+    def address_of(self, port_name: str) -> str:
+        return f"127.0.0.1:{self.port_of[port_name]}"
 
     def restart(self) -> None:
         """Kills the server with SIGKILL and starts it again."""
@@ -84,8 +102,8 @@ class Cluster(Nodes):
 
     def __init__(self, binary: str, root: Path, protocol: str, lease_ms: int) -> None:
         super().__init__(binary, root, SETTINGS | NO_BALANCING | {"GEMINGA_BROKER_LEASE_MS": str(lease_ms)})
-        self.protocols = {"pulsar", "http", "kafka", protocol}
-        self.addresses = [self.address(name, protocol) for name in BROKERS]
+        self.protocols = {"pulsar", "http", "kafka", *port_names(protocol)}
+        self.addresses = [self.address(name, port_names(protocol)[0]) for name in BROKERS]
 
     @property
     def bootstrap(self) -> str:
@@ -167,10 +185,10 @@ def start_standalone(binary: str, root: Path, protocol: str, *flags: str, secure
 @contextmanager
 def cluster_up(binary: str, root: Path, protocol: str) -> Iterator[str]:
     """Runs `geminga cluster up`, and yields the protocol's address from its ready line."""
-    ports = [f"--{kind}-port=0" for kind in ("pulsar", "http", protocol)]
+    ports = [f"--{kind}-port=0" for kind in ("pulsar", "http", *port_names(protocol))]
     try:
         ready = tools.output(binary, "cluster", "up", "--dir", root, "--etcd", tools.etcd(), *ports)
-        yield ready.split(f"{protocol}://")[1].split()[0]
+        yield ready.split(f"{port_names(protocol)[0]}://")[1].split()[0]
     finally:
         tools.output(binary, "cluster", "down", "--dir", root)
 
