@@ -118,8 +118,11 @@ pub trait EntryFormat: Send + Sync {
     /// Parses a payload; `None` if it is malformed. It runs on the topic's task, so it must not decompress or copy.
     fn inspect(&self, payload: &Bytes, hash_key: bool) -> Option<EntryInfo>;
 
-    /// The name of the producer, and the highest sequence id in the entry; `None` if it is malformed.
-    fn origin(&self, payload: &Bytes) -> Option<(String, i64)>;
+    /// The name of the producer, and the highest sequence id in the entry; `None` if it is malformed or the
+    /// protocol's producers have no names.
+    fn origin(&self, _payload: &Bytes) -> Option<(String, i64)> {
+        None
+    }
 
     /// The transaction in which the entry was written. An entry that is published in one must name it.
     fn transaction(&self, _payload: &Bytes) -> Option<TransactionId> {
@@ -155,7 +158,9 @@ pub trait EntryFormat: Send + Sync {
         payload: &Bytes,
         count: u32,
         visit: &mut dyn FnMut(u32, &dyn Message),
-    ) -> Result<(), Opaque>;
+    ) -> Result<(), Opaque> {
+        self.decode(payload, count, &mut |record| visit(record.nth, record))
+    }
 
     /// Builds a batch with only some of its `count` messages.
     fn repack(

@@ -5,7 +5,7 @@ use crate::batch::header::{BatchHeader, CODEC, HEADER_LEN, TRANSACTIONAL};
 use crate::batch::records;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Header, Kind};
-use geminga_broker_core::format::{EntryEncoder, EntryFormat, EntryInfo, Message, Opaque, Record, Removal};
+use geminga_broker_core::format::{EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal};
 use geminga_broker_core::topic::BatchSequence;
 use geminga_broker_core::transaction::ProducerTransaction;
 use geminga_common::ids::TransactionId;
@@ -48,11 +48,6 @@ impl EntryFormat for KafkaFormat {
         })
     }
 
-    /// Kafka's producers have no names. [`Self::sequence`] deduplicates them.
-    fn origin(&self, _payload: &Bytes) -> Option<(String, i64)> {
-        None
-    }
-
     fn transaction(&self, payload: &Bytes) -> Option<TransactionId> {
         let header = BatchHeader::parse(payload).ok().filter(|header| header.has(TRANSACTIONAL))?;
         Some(ProducerTransaction::any_of(header.sequence()?.producer))
@@ -69,15 +64,6 @@ impl EntryFormat for KafkaFormat {
     fn encoder(&self, header: &Header) -> Box<dyn EntryEncoder> {
         let header = BatchHeader { last_delta: header.messages.saturating_sub(1), ..BatchHeader::EMPTY };
         Box::new(Encoder { header, body: Vec::new() })
-    }
-
-    fn unpack(
-        &self,
-        payload: &Bytes,
-        count: u32,
-        visit: &mut dyn FnMut(u32, &dyn Message),
-    ) -> Result<(), Opaque> {
-        self.decode(payload, count, &mut |record| visit(record.nth, record))
     }
 
     /// Records carry their own offsets, so removed ones need no placeholders.

@@ -102,24 +102,11 @@ impl MqttServer {
         let mut wire = Wire::new(Box::new(stream));
         match Box::pin(self.admit(&mut wire, &mut version, arrival)).await {
             Ok(Admitted { mut login, applicant, route: Route::Local(shard), _quota }) => {
-                Box::pin(connection::serve(
-                    &self.shards,
-                    &shard,
-                    &mut wire,
-                    applicant,
-                    login.lost(&deps.core),
-                ))
-                .await;
+                Box::pin(connection::serve(&self.shards, &shard, &mut wire, applicant, login.lost())).await;
             }
             Ok(Admitted { mut login, applicant, route: Route::Relayed(mut owner), _quota }) => {
                 let _relayed = deps.metrics.relayed.enter();
-                return Box::pin(relay::run(
-                    &mut wire,
-                    &mut owner,
-                    &applicant.connect,
-                    login.lost(&deps.core),
-                ))
-                .await;
+                return Box::pin(relay::run(&mut wire, &mut owner, &applicant.connect, login.lost())).await;
             }
             Err(reason) => {
                 tracing::debug!(%address, ?reason, "an MQTT connection was refused");
@@ -142,7 +129,7 @@ impl MqttServer {
         let (mut connect, user) = handshake.await.map_err(|_| Reason::Closed)??;
         let login = Login::new(core, user, arrival.certificate, &address).await?;
         let namespace = login.namespace.as_ref().unwrap_or(arrival.default_namespace);
-        let access = Access::new(login.identity.clone(), namespace.clone())?;
+        let access = Access::new(login.watched.session().clone(), namespace.clone())?;
         arrival.permit.set_active();
         core.require_level(Level::QUEUES, "the MQTT protocol")
             .await

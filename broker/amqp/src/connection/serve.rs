@@ -124,7 +124,7 @@ async fn admit(
         "" => default.clone(),
         name => NamespaceName::parse(name).map_err(|_| missing())?,
     };
-    let mut access = Access::new(login.session.clone(), namespace.clone(), login.user.clone());
+    let mut access = Access::new(login.watched.session().clone(), namespace.clone(), login.user.clone());
     access.refresh()?;
     SharedLogs(core).namespaces().live_policies(&namespace).map_err(|_| missing())?;
     core.require_level(Level::QUEUES, "the AMQP protocol").await?;
@@ -168,7 +168,7 @@ impl Connection<'_> {
                 }
                 read = reader.fill(), if may_read => silent_ticks = read.map(|()| 0)?,
                 _ = ticks.tick(), if heartbeat.is_some() => silent_ticks += 1,
-                () = self.login.changed() => {
+                () = self.login.watched.changed() => {
                     self.login.check().await?;
                     self.cx.access.refresh().map_err(|error| ReplyCode::ConnectionForced.with(error.text))?;
                     self.channels.check_access(&mut self.cx);

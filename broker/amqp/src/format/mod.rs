@@ -11,7 +11,7 @@ pub(crate) use entry::Message;
 use crate::wire::Fields;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Header, Kind};
-use geminga_broker_core::format::{self, EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal};
+use geminga_broker_core::format::{EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal};
 
 /// Parses entries that AMQP clients have published.
 pub struct AmqpFormat;
@@ -51,26 +51,12 @@ impl EntryFormat for AmqpFormat {
         Some(EntryInfo { publish_ms, unpacked_bytes: payload.len() as u32, ..EntryInfo::default() })
     }
 
-    /// AMQP has no producer names or sequence ids.
-    fn origin(&self, _payload: &Bytes) -> Option<(String, i64)> {
-        None
-    }
-
     fn decode(&self, payload: &Bytes, _count: u32, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {
         for_each(payload, |message| records::to_record(&message, visit))
     }
 
     fn encoder(&self, header: &Header) -> Box<dyn EntryEncoder> {
         Box::new(Encoder { payload: Vec::new(), arrival_ms: header.timestamp_ms })
-    }
-
-    fn unpack(
-        &self,
-        payload: &Bytes,
-        count: u32,
-        visit: &mut dyn FnMut(u32, &dyn format::Message),
-    ) -> Result<(), Opaque> {
-        self.decode(payload, count, &mut |record| visit(record.nth, record))
     }
 
     /// Messages carry their own indexes, so removed ones need no placeholders.

@@ -20,6 +20,21 @@ pub enum Credentials {
     Malformed(&'static str),
 }
 
+impl Credentials {
+    /// For protocols that have one field for tokens and passwords. The secret is a token if it has the form of a
+    /// JWT, with or without the prefix `token:`, or if `user` is empty.
+    #[must_use]
+    pub fn from_secret(user: &str, secret: &[u8]) -> Self {
+        let token = secret.strip_prefix(b"token:").unwrap_or(secret);
+        let is_jwt = token.starts_with(b"ey") && token.split(|byte| *byte == b'.').count() == 3;
+        if is_jwt || user.is_empty() {
+            Self::Token(token.into())
+        } else {
+            Self::Password([user.as_bytes(), b":", secret].concat())
+        }
+    }
+}
+
 /// The result of a successful authentication.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {

@@ -12,6 +12,7 @@ mod shared_logs;
 mod tests;
 mod transaction_admin;
 mod transactions;
+mod watched_login;
 
 pub use admin::Admin;
 pub use caller::Caller;
@@ -22,6 +23,7 @@ pub use queue_rates::QueueRate;
 pub use shared_logs::{SharedLog, SharedLogs};
 pub use transaction_admin::TransactionAdmin;
 pub use transactions::Transactions;
+pub use watched_login::{LoginEnded, WatchedLogin};
 
 use crate::addresses::TlsUrls;
 use crate::auth::{AuditedChange, NamespaceOperation, Permission, Principal, Resource, TopicOperation};

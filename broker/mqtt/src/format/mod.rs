@@ -9,7 +9,7 @@ pub(crate) use entry::{EntryBuilder, Once, Summary, decode, decode_all, encode};
 
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Header, Kind};
-use geminga_broker_core::format::{EntryEncoder, EntryFormat, EntryInfo, Message, Opaque, Record, Removal};
+use geminga_broker_core::format::{EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal};
 
 /// Parses entries that MQTT clients have published.
 pub struct MqttFormat;
@@ -29,11 +29,6 @@ impl EntryFormat for MqttFormat {
         Some(EntryInfo { publish_ms, unpacked_bytes: payload.len() as u32, ..EntryInfo::default() })
     }
 
-    /// The partition's owner deduplicates these entries before they reach the topic.
-    fn origin(&self, _payload: &Bytes) -> Option<(String, i64)> {
-        None
-    }
-
     fn decode(&self, payload: &Bytes, _count: u32, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {
         for (nth, message) in decode_all(payload).ok_or_else(malformed)? {
             records::to_record(nth, &message, visit);
@@ -43,15 +38,6 @@ impl EntryFormat for MqttFormat {
 
     fn encoder(&self, header: &Header) -> Box<dyn EntryEncoder> {
         Box::new(Encoder { entry: EntryBuilder::empty(), time_ms: header.timestamp_ms })
-    }
-
-    fn unpack(
-        &self,
-        payload: &Bytes,
-        count: u32,
-        visit: &mut dyn FnMut(u32, &dyn Message),
-    ) -> Result<(), Opaque> {
-        self.decode(payload, count, &mut |record| visit(record.nth, record))
     }
 
     /// Messages carry their own indexes, so removed ones need no placeholders.
