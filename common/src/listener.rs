@@ -20,7 +20,7 @@ impl Listener {
     /// A port that uses TLS if `tls` is given.
     #[must_use]
     pub fn new(socket: TcpListener, tls: Option<Acceptor>) -> Self {
-        Self { socket, transport: Transport { tls, failure_log: Arc::default() } }
+        Self { socket, transport: Transport::new(tls) }
     }
 }
 
@@ -38,6 +38,12 @@ pub struct Transport {
 }
 
 impl Transport {
+    /// Uses TLS if `tls` is given.
+    #[must_use]
+    pub fn new(tls: Option<Acceptor>) -> Self {
+        Self { tls, failure_log: Arc::default() }
+    }
+
     /// Performs the TLS handshake, if the port has one. Logs a failure and returns `None`. Call this in the
     /// connection's own task, so that a slow client does not delay others.
     pub async fn open(&self, socket: TcpStream, address: SocketAddr, clock: &dyn Clock) -> Option<Stream> {

@@ -51,6 +51,11 @@ impl File {
         }
     }
 
+    /// Contents that are only in memory. `name` replaces the path in errors.
+    pub(crate) fn generated(name: &str, text: String) -> Self {
+        Self { path: name.into(), bytes: text.into_bytes() }
+    }
+
     /// An error about this file.
     pub fn invalid(&self, reason: impl ToString) -> FileError {
         FileError { path: self.path.clone(), reason: reason.to_string() }

@@ -23,6 +23,12 @@ pub struct Addresses {
     pub mqtt: Vec<String>,
     /// The URLs of the AMQP ports.
     pub amqp: Vec<String>,
+    /// The URL of NSQ's TCP port.
+    pub nsq: Vec<String>,
+    /// The URLs of NSQ's HTTP ports.
+    pub nsq_http: Vec<String>,
+    /// The URL of the RocketMQ port.
+    pub rocketmq: Vec<String>,
     /// The broker listens on a loopback address.
     pub loopback: bool,
     /// Lookups tell clients to stay on the address by which they came.

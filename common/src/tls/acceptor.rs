@@ -1,5 +1,6 @@
 //! The server side of a TLS connection.
 
+use super::generate::Issued;
 use super::{KeyPairFiles, Stream, pem, provider, within_handshake_timeout};
 use crate::watched_files::{File, FileError, Watched};
 use rustls::ServerConfig;
@@ -21,7 +22,10 @@ pub enum ClientAuth {
 
 /// Performs the server's TLS handshake with the current certificate. Cheap to clone.
 #[derive(Clone)]
-pub struct Acceptor(Arc<Watched<ServerConfig>>);
+pub struct Acceptor {
+    config: Arc<Watched<ServerConfig>>,
+    alpn: &'static [&'static str],
+}
 
 impl Acceptor {
     /// Loads the certificates. `alpn` lists the application protocols to offer, and may be empty.
@@ -35,13 +39,32 @@ impl Acceptor {
             paths.push(ca.clone());
         }
         let required = matches!(clients, ClientAuth::Required(_));
-        let build = move |files: &[File]| server_config(&files[0], &files[1], files.get(2), required, alpn);
-        Ok(Self(Arc::new(Watched::load(paths, build)?)))
+        let build = move |files: &[File]| server_config(&files[0], &files[1], files.get(2), required);
+        Ok(Self { config: Arc::new(Watched::load(paths, build)?), alpn })
+    }
+
+    /// Uses a certificate that is only in memory, and asks clients for none.
+    pub fn generated(own: Issued) -> Result<Self, FileError> {
+        let cert = File::generated("the generated certificate", own.cert);
+        let key = File::generated("the generated key", own.key);
+        let config = Watched::load(Vec::new(), move |_| server_config(&cert, &key, None, false))?;
+        Ok(Self { config: Arc::new(config), alpn: &[] })
+    }
+
+    /// Uses the same certificates, and offers other application protocols.
+    #[must_use]
+    pub fn with_alpn(&self, alpn: &'static [&'static str]) -> Self {
+        Self { config: self.config.clone(), alpn }
     }
 
     /// Performs the handshake, within [`super::HANDSHAKE_TIMEOUT`].
     pub async fn accept(&self, socket: TcpStream) -> std::io::Result<Stream> {
-        let handshake = tokio_rustls::TlsAcceptor::from(self.0.get()).accept(socket);
+        let mut config = self.config.get();
+        if !self.alpn.is_empty() {
+            Arc::make_mut(&mut config).alpn_protocols =
+                self.alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
+        }
+        let handshake = tokio_rustls::TlsAcceptor::from(config).accept(socket);
         Ok(Stream::Tls(Box::new(within_handshake_timeout(handshake).await?.into())))
     }
 }
@@ -51,7 +74,6 @@ fn server_config(
     key: &File,
     ca: Option<&File>,
     required: bool,
-    alpn: &[&str],
 ) -> Result<ServerConfig, FileError> {
     let verifier = match ca {
         None => WebPkiClientVerifier::no_client_auth(),
@@ -67,7 +89,6 @@ fn server_config(
         .with_client_cert_verifier(verifier)
         .with_single_cert(pem::certificates(cert)?, pem::private_key(key)?)
         .map_err(|error| pem::unusable_pair(cert, &error))?;
-    config.alpn_protocols = alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
     config.ignore_client_order = true;
     // A resumed session would skip the verification of a client certificate that has since expired.
     config.session_storage = Arc::new(NoServerSessionStorage {});

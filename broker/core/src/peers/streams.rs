@@ -34,6 +34,12 @@ pub enum StreamService {
     AmqpTopology = 3,
     /// Requests to a queue.
     Queue = 4,
+    /// Publishing to a partition, and leases of its messages.
+    Lease = 5,
+    /// Requests between the NSQ servers of two brokers.
+    Nsq = 6,
+    /// Requests between the RocketMQ servers of two brokers.
+    RocketMq = 7,
 }
 
 /// Serves the streams of one service. They come from authenticated brokers.

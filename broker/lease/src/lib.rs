@@ -1,0 +1,1 @@
+//! Publishing and leased delivery from any broker, for protocols with acknowledgement deadlines.

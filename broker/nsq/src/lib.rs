@@ -1,0 +1,1 @@
+//! The NSQ protocol: TCP, HTTP publishing and lookup.
