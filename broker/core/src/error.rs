@@ -119,7 +119,9 @@ impl TopicError {
         Self::Metadata(error.code(), error.to_string())
     }
 
-    pub(crate) fn namespace(name: &TopicName, error: NamespaceError) -> Self {
+    /// Converts the error of an operation on a topic's metadata.
+    #[must_use]
+    pub fn namespace(name: &TopicName, error: NamespaceError) -> Self {
         match error {
             NamespaceError::NamespaceNotFound(_)
             | NamespaceError::TenantNotFound(_)

@@ -50,7 +50,7 @@ mod health;
 pub mod inventory;
 pub mod iso_time;
 mod level;
-mod mailbox;
+pub mod mailbox;
 mod maintenance;
 mod meter;
 mod metrics;
@@ -64,6 +64,8 @@ pub mod replication;
 mod reply;
 pub mod schema;
 pub mod session;
+#[cfg(any(test, feature = "test-util"))]
+pub mod simulated_cluster;
 mod size_limits;
 mod storage;
 pub mod table;

@@ -20,10 +20,10 @@ struct Queue<T> {
 }
 
 /// The sending end of the queue. Cloning is cheap.
-pub(crate) struct Mailbox<T>(Arc<Shared<T>>);
+pub struct Mailbox<T>(Arc<Shared<T>>);
 
 /// The receiving end of the queue.
-pub(crate) struct Inbox<T>(Arc<Shared<T>>);
+pub struct Inbox<T>(Arc<Shared<T>>);
 
 impl<T> Clone for Mailbox<T> {
     fn clone(&self) -> Self {
@@ -32,7 +32,8 @@ impl<T> Clone for Mailbox<T> {
 }
 
 /// Creates a queue and returns its sending and receiving ends.
-pub(crate) fn mailbox<T>() -> (Mailbox<T>, Inbox<T>) {
+#[must_use]
+pub fn mailbox<T>() -> (Mailbox<T>, Inbox<T>) {
     let shared = Arc::new(Shared {
         queue: Mutex::new(Queue { messages: Vec::new(), closed: false }),
         filled: Notify::new(),
@@ -47,7 +48,7 @@ impl<T> Mailbox<T> {
     }
 
     /// Queues a message for the inbox, or drops it if the inbox is gone.
-    pub(crate) fn put(&self, message: T) {
+    pub fn put(&self, message: T) {
         let first = {
             let mut queue = self.0.queue.lock();
             if queue.closed {
@@ -65,7 +66,7 @@ impl<T> Mailbox<T> {
 
 impl<T> Inbox<T> {
     /// Waits for messages and swaps them into `batch`, which must be empty (its memory is reused).
-    pub(crate) async fn take(&self, batch: &mut Vec<T>) {
+    pub async fn take(&self, batch: &mut Vec<T>) {
         debug_assert!(batch.is_empty(), "the last batch is handled before the next is taken");
         loop {
             {

@@ -195,7 +195,7 @@ async fn check(cx: &Context, bytes: Bytes, rules: Rules) -> Result<NewBatch, Fai
 fn answer(result: Result<Appended, Failure>, append_time: Option<i64>) -> PartitionProduceResponse {
     let response = PartitionProduceResponse::default();
     match result {
-        Ok(Appended { index, first }) => response
+        Ok(Appended { index, first, .. }) => response
             .with_base_offset(index as i64)
             .with_log_start_offset(first as i64)
             .with_log_append_time_ms(append_time.unwrap_or(-1)),

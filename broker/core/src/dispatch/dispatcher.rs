@@ -299,7 +299,8 @@ impl Dispatcher {
         }
     }
 
-    /// Records that part of a batch is acknowledged. `left` messages remain, at least one.
+    /// Records that part of a batch is acknowledged. `left` messages still count as unacknowledged. Even with 0,
+    /// the consumer keeps the entry.
     pub fn acked_partially(&mut self, position: Position, left: u32) -> Option<Released> {
         match &mut self.0 {
             Kind::SingleActive(_) => None,

@@ -40,7 +40,8 @@ impl Logs<'_> {
         self.open(TopicOperation::Produce, name).await?;
         let (session, name) = (self.0.clone(), name.clone());
         let add = |spec| async move { session.producer(&name, spec, None).await };
-        Appender::open(self.0.core.tasks(), client, self.role(), add).await
+        let appender = Appender::open(self.0.core.tasks(), client, self.role(), add).await?;
+        appender.index_batches().await.map(|()| appender)
     }
 
     /// Opens a reader. The caller must check the permission to consume again before each read.
@@ -83,9 +84,12 @@ impl Appender {
         tasks.spawn("add producer", OnFailure::Log, async move {
             reply.send(adding.await.map(|producer| Self { producer, role, events }));
         });
-        let appender: Self = added.await?;
-        appender.producer.topic.index_batches().await?;
-        Ok(appender)
+        added.await
+    }
+
+    /// Prepares the topic for batches with a sequence. From then on it is never deleted for inactivity.
+    pub async fn index_batches(&self) -> Result<(), TopicError> {
+        self.producer.topic.index_batches().await
     }
 
     /// The name of the producer's topic.

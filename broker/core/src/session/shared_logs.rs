@@ -7,7 +7,7 @@ use crate::error::TopicError;
 use crate::namespace::Namespaces;
 use crate::namespace::ownership::{BundleOwner, Member};
 use crate::table::Rows;
-use crate::topic::{Attach, Client, DerivedState, LogReader, QueueCursor, TopicHandle};
+use crate::topic::{Attach, Client, DerivedState, LeasedTopic, LogReader, QueueCursor, TopicHandle};
 use geminga_common::names::{SubscriptionName, TenantName, TopicName};
 use std::sync::Arc;
 
@@ -58,6 +58,23 @@ impl<'a> SharedLogs<'a> {
         Ok((SharedLog { core: self.0.clone(), topic, client }, is_new))
     }
 
+    /// Loads a topic or partition. With `create`, a missing topic is created regardless of the namespace's policy.
+    pub async fn load(
+        self,
+        name: &TopicName,
+        create: bool,
+        client: Arc<dyn Client>,
+    ) -> Result<SharedLog, TopicError> {
+        // A partition exists before its first use.
+        let is_partition =
+            name.partition_index().is_some() && self.namespaces().partition_count(&name.base()).is_some();
+        Ok(SharedLog {
+            core: self.0.clone(),
+            topic: self.0.topics.open(name, create || is_partition).await?,
+            client,
+        })
+    }
+
     /// Loads a partition of an existing topic. `client` stands for the protocol in the stats.
     pub async fn open(self, partition: &TopicName, client: Arc<dyn Client>) -> Result<SharedLog, TopicError> {
         let topic = self.0.topics.open(partition, true).await?;
@@ -74,6 +91,12 @@ pub struct SharedLog {
 }
 
 impl SharedLog {
+    /// The topic's subscriptions.
+    #[must_use]
+    pub fn leased(&self) -> LeasedTopic {
+        LeasedTopic(self.topic.clone())
+    }
+
     /// Loads the topic's rows.
     pub async fn state(&self) -> Result<(DerivedState, Rows), TopicError> {
         DerivedState::load(self.topic.clone()).await
@@ -91,6 +114,12 @@ impl SharedLog {
 
     /// Adds a producer. It does not count as a connection of the tenant.
     pub async fn appender(&self) -> Result<Appender, TopicError> {
+        let appender = self.unindexed_appender().await?;
+        appender.index_batches().await.map(|()| appender)
+    }
+
+    /// Like [`Self::appender`], but a batch with a sequence needs [`Appender::index_batches`] first.
+    pub async fn unindexed_appender(&self) -> Result<Appender, TopicError> {
         let (context, name) = (&self.core.topics.context, self.topic.name());
         let backoff =
             context.disk_full.lock().remaining(name, context.clock.mono(), &*self.core.is_disk_full);

@@ -1,12 +1,12 @@
 //! Publishing, consumers, settlement, purge and deletion.
 
-use super::cluster::elapse;
 use super::fixture::{Fixture, Route, Worker, credit, depth, drain, get, settle};
 use super::text_protocol::encode;
 use crate::{ConsumerOptions, DeleteIf, Outcome, QueueError};
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::Reply;
 use geminga_broker_core::session::Logs;
+use geminga_broker_core::simulated_cluster::elapse;
 use geminga_broker_core::testing::Recorder;
 use geminga_broker_core::topic::NewBatch;
 

@@ -1,11 +1,11 @@
 //! Bundle moves, crashes and broken streams.
 
-use super::cluster::elapse;
 use super::fixture::{Fixture, Route, SETTLE_MS, Worker, credit, depth, drain, get, settle};
 use super::text_protocol::body;
 use crate::{DeathReason, Outcome, QueueHandle, Receipt};
 use futures::FutureExt as _;
 use futures::future::try_join_all;
+use geminga_broker_core::simulated_cluster::elapse;
 use geminga_broker_core::topic::{AdminRequest, SeekTarget};
 use geminga_common::names::SubscriptionName;
 use geminga_common::rng::Rng;

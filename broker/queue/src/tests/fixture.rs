@@ -1,6 +1,5 @@
 //! One queue on two brokers, and clients of it.
 
-use super::cluster::{Broker, Cluster, elapse};
 use super::text_protocol::{TextProtocol, body, encode};
 use crate::{
     Consumer, ConsumerOptions, DeathReason, Delivery, Event, Inbox, Outcome, QueueError, QueueHandle,
@@ -8,6 +7,7 @@ use crate::{
 };
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
+use geminga_broker_core::simulated_cluster::{Broker, Cluster, elapse};
 use geminga_broker_core::testing::topic;
 use geminga_common::names::SubscriptionName;
 use std::sync::Arc;

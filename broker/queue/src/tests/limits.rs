@@ -1,11 +1,11 @@
 //! Time to live, length, delivery and rate limits, and queues that delete themselves.
 
-use super::cluster::elapse;
 use super::fixture::{Fixture, Worker, credit, drain, get};
 use super::text_protocol::encode;
 use crate::{DeathReason, DeleteIf, Outcome, Overflow, QueueError};
 use futures::FutureExt as _;
 use geminga_broker_core::namespace::PublishRate;
+use geminga_broker_core::simulated_cluster::elapse;
 
 conformance!(any:
     the_shorter_time_to_live_applies,

@@ -22,7 +22,6 @@ macro_rules! conformance {
     };
 }
 
-mod cluster;
 mod delivery;
 mod failures;
 mod fixture;

@@ -5,6 +5,7 @@
 
 use super::producers::{Producer, Producers};
 use super::record_times::RecordTimes;
+use super::types::BatchSequence;
 use crate::error::TopicError;
 use crate::reply::Reply;
 use crate::topic::log::TopicLog;
@@ -192,7 +193,10 @@ fn replay(topic: &mut TopicState, read: Result<Vec<ReadEntry>, ReadError>) {
             for read in entries {
                 let (at, header) = (read.position, &read.entry.header);
                 index.times.add(at, formats.highest_time(&read), |from| log.size_between(from, at));
-                if let Some(batch) = formats.sequence(&read) {
+                // A copy from another cluster is not part of any sequence here.
+                let is_original = |_: &_| formats.source(header.kind, &read.entry.payload).is_none();
+                let native = || BatchSequence::of_native(formats.origin(&read)?).filter(is_original);
+                if let Some(batch) = formats.sequence(&read).or_else(native) {
                     index.producers.store(batch, header.messages, header.first_index.0, header.timestamp_ms);
                 }
                 index.applied = read.after();

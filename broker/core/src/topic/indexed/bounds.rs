@@ -45,7 +45,7 @@ pub(in crate::topic) fn known(topic: &mut TopicState) -> Bounds {
 }
 
 /// Finds the index of the first message at or after a position.
-pub(super) fn index_of(topic: &mut TopicState, at: Position, reply: Reply<u64>) {
+pub(in crate::topic) fn index_of(topic: &mut TopicState, at: Position, reply: Reply<u64>) {
     let end = known(topic).end;
     let outcome = topic.log.read(at, ReadLimit { entries: 1, bytes: 0 }, ReadClass::Tail);
     topic.after_read(outcome, move |read| {

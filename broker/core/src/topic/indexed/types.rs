@@ -2,6 +2,7 @@
 
 use geminga_bookie_client::entry::{Kind, Payload};
 use geminga_broker_storage::managed_ledger::ReadEntry;
+use geminga_common::ids::Position;
 use serde::{Deserialize, Serialize};
 
 /// The message indexes of a topic.
@@ -32,6 +33,21 @@ pub struct BatchSequence {
     pub epoch: u16,
     /// The sequence number of the first message. It wraps at 2^31.
     pub first: u32,
+}
+
+impl BatchSequence {
+    const NAME_PREFIX: &str = "geminga-sequenced-";
+
+    /// The producer name with which a native entry declares this producer at epoch 0. Its sequence id is `first`.
+    #[must_use]
+    pub fn producer_name(&self) -> String {
+        format!("{}{}", Self::NAME_PREFIX, self.producer)
+    }
+
+    pub(super) fn of_native((name, sequence_id): (String, i64)) -> Option<Self> {
+        let producer = name.strip_prefix(Self::NAME_PREFIX)?.parse().ok()?;
+        Some(Self { producer, epoch: 0, first: sequence_id.try_into().ok()? })
+    }
 }
 
 /// A batch to append as one entry.
@@ -65,6 +81,9 @@ pub enum BatchRefusal {
     /// The batch exceeds the topic's limit, which is given in bytes.
     #[error("the batch exceeds the topic's limit of {0} bytes")]
     TooLarge(u64),
+    /// The delivery delay exceeds the topic's limit, which is given in milliseconds.
+    #[error("the delivery delay exceeds the topic's limit of {0} ms")]
+    DelayTooLong(u64),
 }
 
 /// Where a batch is stored.
@@ -72,6 +91,8 @@ pub enum BatchRefusal {
 pub struct Appended {
     /// The index of its first message. For a duplicate, that of the original.
     pub index: u64,
+    /// Its entry; `None` for a duplicate.
+    pub position: Option<Position>,
     /// The topic's first index.
     pub first: u64,
 }

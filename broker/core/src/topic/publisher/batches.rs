@@ -1,8 +1,9 @@
 //! Appends batches that are answered with their message index, and keeps the topic's batch index up to date.
 
 use super::Publisher;
-use super::pending_sends::{PendingSends, Run};
+use super::pending_sends::{DelayedSend, PendingSends, Run};
 use crate::error::TopicError;
+use crate::format::NATIVE;
 use crate::quota::{Amount, PublishPermit};
 use crate::reply::Reply;
 use crate::topic::indexed::{Appended, BatchRefusal, BatchSequence, NewBatch, bounds};
@@ -29,6 +30,7 @@ pub(in crate::topic) struct Append {
 pub(super) struct PendingBatch {
     /// Known in advance, because only the newest appends can fail.
     index: u64,
+    pub(super) position: Option<Position>,
     messages: u32,
     max_time_ms: u64,
     /// `None` for a duplicate too.
@@ -38,7 +40,11 @@ pub(super) struct PendingBatch {
 
 impl PendingBatch {
     pub(super) fn confirm(self, topic: &mut TopicState) {
-        self.reply.send(Ok(Ok(Appended { index: self.index, first: bounds::known(topic).first })));
+        self.reply.send(Ok(Ok(Appended {
+            index: self.index,
+            position: self.position,
+            first: bounds::known(topic).first,
+        })));
     }
 }
 
@@ -49,7 +55,8 @@ pub(in crate::topic) fn append_batch(publisher: &mut Publisher, topic: &mut Topi
         // The client learns the reason when it is added again.
         return publisher.close(key, &TopicError::NotReady);
     }
-    let (transaction, original) = match check(topic, &batch, &role) {
+    let delayed = delay_of(topic, &batch);
+    let (transaction, original) = match check(topic, &batch, &role, delayed.as_ref()) {
         Ok(checked) => checked,
         Err(refusal) => return reply.send(Ok(Err(refusal))),
     };
@@ -64,6 +71,7 @@ pub(in crate::topic) fn append_batch(publisher: &mut Publisher, topic: &mut Topi
         producer.pending += 1;
         run.sends.push(SequenceIds { first: index, highest: None });
         run.transaction = transaction;
+        run.delayed.extend(delayed);
         publisher.appends_messages += amount.messages;
         publisher.appends.push(ml::Append { kind, payload, messages, publish_ms: max_time_ms });
     }
@@ -72,9 +80,14 @@ pub(in crate::topic) fn append_batch(publisher: &mut Publisher, topic: &mut Topi
     }
     publisher.count(topic, &*run.sink, amount, now);
     (run.batch, run.permit) =
-        (Some(PendingBatch { index, messages, max_time_ms, sequence, reply }), Some(permit));
+        (Some(PendingBatch { index, position: None, messages, max_time_ms, sequence, reply }), Some(permit));
     publisher.pending.push(run, topic);
     publisher.finish_answered_runs(topic);
+}
+
+fn delay_of(topic: &TopicState, batch: &NewBatch) -> Option<DelayedSend> {
+    let info = (batch.kind == NATIVE).then(|| topic.context.formats.inspect_new(&batch.payload))??;
+    Some(DelayedSend { index: 0, due_ms: info.deliver_at_ms?, key_hash: info.key_hash })
 }
 
 /// Returns the batch's transaction, and the index of its original if it is a duplicate.
@@ -82,9 +95,15 @@ fn check(
     topic: &TopicState,
     batch: &NewBatch,
     role: &str,
+    delayed: Option<&DelayedSend>,
 ) -> Result<(Option<TransactionId>, Option<u64>), BatchRefusal> {
     if let Some(max) = topic.policies.message_size_max.filter(|max| batch.payload.len() as u64 > *max) {
         return Err(BatchRefusal::TooLarge(max));
+    }
+    if let Some((delayed, max_ms)) = delayed.zip(topic.policies.delay_max_ms)
+        && delayed.due_ms.saturating_sub(batch.max_time_ms) > max_ms
+    {
+        return Err(BatchRefusal::DelayTooLong(max_ms));
     }
     let open = || {
         let (buffer, sequence) = (topic.transactions.as_ref()?, batch.sequence?);

@@ -129,6 +129,7 @@ impl PendingSends {
         let indexes = run.answered..run.answered + count.min(run.unanswered().len());
         run.sink.receipts(first, &run.sends[indexes.clone()]);
         run.answered = indexes.end;
+        run.batch.iter_mut().for_each(|batch| batch.position = Some(first));
         if let (Some(id), Some(buffer)) = (run.transaction, &mut topic.transactions) {
             buffer.written(id, first, indexes.len() as u64);
         }

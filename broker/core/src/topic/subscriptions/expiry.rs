@@ -12,8 +12,8 @@ use crate::replication::is_replicator;
 use crate::reply::Reply;
 use crate::topic::context::Now;
 use crate::topic::continuation::Resume;
+use crate::topic::is_reserved;
 use crate::topic::state::TopicState;
-use crate::topic::{AMQP_SUBSCRIPTION, HOLD_SUBSCRIPTION};
 use geminga_broker_storage::cursor::{CursorImage, CursorLog, LOST_CURSORS};
 use geminga_common::clock::Mono;
 use geminga_common::names::SubscriptionName;
@@ -71,9 +71,7 @@ pub(crate) fn is_expiry_due(
 
 /// Replicators and replicated subscriptions never expire, as in Pulsar. Neither do the broker's own.
 fn can_expire(name: &SubscriptionName, is_replicated: bool) -> bool {
-    !is_replicated
-        && !is_replicator(name.as_str())
-        && ![LOST_CURSORS, HOLD_SUBSCRIPTION, AMQP_SUBSCRIPTION].contains(&name.as_str())
+    !is_replicated && !is_replicator(name.as_str()) && name.as_str() != LOST_CURSORS && !is_reserved(name)
 }
 
 /// Tracks the idle times of a topic's subscriptions.

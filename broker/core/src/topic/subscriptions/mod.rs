@@ -20,6 +20,7 @@
 //! | `expiry` | deleting subscriptions that have had no consumer for too long |
 //! | `replication` | replicators and replicated subscriptions |
 //! | `seek` | moving a subscription |
+//! | `leased` | operations for protocols that lease single messages |
 //! | `browse` | reading and acknowledging without a consumer |
 //! | `admin`, `delayed_admin`, `queries` | administrative changes; delayed messages; stats and the last message id |
 
@@ -36,6 +37,7 @@ mod delivery;
 mod drops;
 mod expiry;
 mod filtering;
+pub(super) mod leased;
 mod persist;
 mod queries;
 pub(super) mod queue_cursor;

@@ -23,10 +23,12 @@ use std::sync::Arc;
 
 /// The subscription of an AMQP queue. It never expires.
 pub const AMQP_SUBSCRIPTION: &str = "__amqp";
+/// The subscription of RocketMQ's undecided half messages. It never expires.
+pub const ROCKETMQ_SUBSCRIPTION: &str = "__rocketmq";
 
-/// Whether MQTT or AMQP keeps its messages with this subscription, so that nobody else may use, move or delete it.
+/// Whether a protocol keeps its messages with this subscription, so that nobody else may use, move or delete it.
 pub(crate) fn is_reserved(name: &SubscriptionName) -> bool {
-    [AMQP_SUBSCRIPTION, HOLD_SUBSCRIPTION].contains(&name.as_str())
+    [AMQP_SUBSCRIPTION, HOLD_SUBSCRIPTION, ROCKETMQ_SUBSCRIPTION].contains(&name.as_str())
 }
 
 /// An entry with unacknowledged messages.

@@ -361,7 +361,14 @@ impl Subscription {
         }
         let unacked = self.dispatcher.unacked_messages();
         self.dispatcher.redeliver(key, positions, self.floor(topic));
-        if self.dispatcher.unacked_messages() < unacked && self.is_durable() && topic.stores_state() {
+        if self.dispatcher.unacked_messages() < unacked {
+            self.redelivery_counts_changed(topic);
+        }
+    }
+
+    /// Schedules a write of the redelivery counts.
+    pub(super) fn redelivery_counts_changed(&mut self, topic: &TopicState) {
+        if self.is_durable() && topic.stores_state() {
             self.writes.counts_changed = true;
             self.writes.dirty_since.get_or_insert(topic.mono());
         }

@@ -1,5 +1,12 @@
 //! Brokers on one thread in simulated time, which a test can crash and disconnect.
+#![allow(clippy::unwrap_used, missing_docs)] // test support
 
+use crate::config::Config;
+use crate::core::Core;
+use crate::deps::{Deps, Plugins};
+use crate::format::EntryFormats;
+use crate::peers::{LinkError, Peer, PeerLink, PeerStream, StreamTransport};
+use crate::testing::TestCore;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, pending};
@@ -7,9 +14,6 @@ use geminga_bookie_client::in_memory_bookies::MemoryBookies;
 use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
-use geminga_broker_core::peers::{LinkError, Peer, PeerLink, PeerStream, StreamTransport};
-use geminga_broker_core::testing::TestCore;
-use geminga_broker_core::{Config, Core, Deps, Plugins};
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
@@ -27,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 const PIPE_BYTES: usize = 1024;
 
 /// Advances the simulated time, which happens only when all tasks are idle.
-pub(super) async fn elapse(ms: u64) {
+pub async fn elapse(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
 }
 
@@ -44,7 +48,7 @@ impl Clock for SimulatedClock {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Network {
+pub struct Network {
     cores: Arc<Mutex<BTreeMap<String, Weak<Core>>>>,
     streams: Arc<Mutex<Vec<CancellationToken>>>,
 }
@@ -55,7 +59,7 @@ impl Network {
     }
 
     /// Breaks all streams, and returns how many were opened since the last call.
-    pub(super) fn cut_streams(&self) -> usize {
+    pub fn cut_streams(&self) -> usize {
         let streams = std::mem::take(&mut *self.streams.lock());
         streams.iter().for_each(CancellationToken::cancel);
         streams.len()
@@ -104,16 +108,17 @@ impl MetadataStore for BrokerStore {
     }
 }
 
-pub(super) struct Broker {
-    pub(super) id: String,
-    pub(super) process: u64,
-    pub(super) server: TestCore,
+pub struct Broker {
+    pub id: String,
+    pub process: u64,
+    pub server: TestCore,
     lease: LeaseId,
 }
 
-pub(super) struct Cluster {
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) network: Network,
+pub struct Cluster {
+    pub clock: Arc<dyn Clock>,
+    pub network: Network,
+    pub formats: EntryFormats,
     store: Arc<MemoryStore>,
     keys: Keys,
     bookies: MemoryBookies,
@@ -121,7 +126,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) async fn new() -> Self {
+    pub async fn new() -> Self {
         let clock: Arc<dyn Clock> = Arc::new(SimulatedClock(Instant::now()));
         let (store, keys) =
             (Arc::new(MemoryStore::new(clock.clone())), Keys::new(&Config::default().cluster));
@@ -129,6 +134,7 @@ impl Cluster {
         Self {
             clock,
             network: Network::default(),
+            formats: EntryFormats::default(),
             store,
             keys,
             bookies: MemoryBookies::new(3),
@@ -136,7 +142,7 @@ impl Cluster {
         }
     }
 
-    pub(super) async fn add_broker(&mut self) -> Broker {
+    pub async fn add_broker(&mut self) -> Broker {
         self.last_process += 1;
         let (process, tasks) = (self.last_process, TaskGroup::new());
         let store = Arc::new(BrokerStore { store: self.store.clone(), tasks: tasks.clone() });
@@ -163,7 +169,8 @@ impl Cluster {
         let link = Arc::new(self.network.clone());
         let deps =
             Deps { clock: self.clock.clone(), boot: process, in_cluster: true, link: Some(link), ..alone };
-        let core = Core::start(Config::default(), deps, Plugins::default()).await.unwrap();
+        let plugins = Plugins { formats: self.formats.clone(), ..Plugins::default() };
+        let core = Core::start(Config::default(), deps, plugins).await.unwrap();
         core.streams().set_transport(Box::new(self.network.clone()));
         self.network.cores.lock().insert(id.clone(), Arc::downgrade(&core));
         elapse(1).await;
@@ -171,7 +178,7 @@ impl Cluster {
     }
 
     /// Stops a broker, and revokes its lease as the failure detector would.
-    pub(super) async fn crash(&self, broker: &Broker) {
+    pub async fn crash(&self, broker: &Broker) {
         broker.server.core.tasks().stop();
         self.network.cores.lock().remove(&broker.id);
         self.store.lease_revoke(broker.lease).await.unwrap();

@@ -1,0 +1,50 @@
+//! Publishes to all partitions of a topic.
+
+use super::channel::Call;
+use super::partitions::Handle;
+use crate::entry::Entry;
+use crate::error::{LeaseError, Result};
+use crate::link::{Request, Response};
+use crate::types::{Message, PublishOptions, Published};
+use geminga_common::error::Code;
+use geminga_proto::murmur::key_hash;
+
+/// An entry may exceed `max_message_size` by this much, so that a body of exactly that size fits.
+const METADATA_ALLOWANCE: usize = 1024;
+
+/// A producer on each partition that it has published to.
+pub struct Publisher(pub(super) Handle);
+
+impl Publisher {
+    /// Queues messages as one entry, so that all or none are stored. The future ends when the entry is durable.
+    ///
+    /// A partition stores entries in the order of the calls. After a crash it may store an entry twice, unless that
+    /// has a sequence. The caller must limit its unanswered publishes; a publish rate limit delays the answers.
+    pub fn publish(
+        &self,
+        messages: &[Message],
+        options: PublishOptions,
+    ) -> impl Future<Output = Result<Published>> + Send + Sync + use<> {
+        let call = self.queue(messages, options);
+        async {
+            let Response::Published(published) = call?.await? else { return Err(LeaseError::not_ready()) };
+            Ok(published)
+        }
+    }
+
+    fn queue(&self, messages: &[Message], options: PublishOptions) -> Result<Call> {
+        let core = &self.0.owners.core;
+        let entry = Entry::new(messages, options, core.clock().wall_ms())?;
+        let (bytes, limit) = (entry.bytes.len(), core.config().max_message());
+        let too_large = || format!("{}: {bytes} bytes exceed the limit of {limit}", Code::MESSAGE_TOO_LARGE);
+        let refusal = (bytes > limit + METADATA_ALLOWANCE).then(too_large);
+        if let Some(reason) = refusal.or_else(|| core.size_limits().refusal(bytes)) {
+            return Err(LeaseError::TooLarge(reason));
+        }
+        let mut partitions = self.0.authorized()?;
+        let hashed = || Some(key_hash(messages.first()?.key.as_ref()?.as_bytes()));
+        let index =
+            options.partition.or_else(hashed).unwrap_or_else(|| partitions.next_turn()) % partitions.count();
+        Ok(partitions.get(index).channel.call(Request::Publish(entry)))
+    }
+}

@@ -1,0 +1,298 @@
+//! The entry point: opens publishers and subscriptions, and administers topics.
+
+use super::channel::Call;
+use super::partitions::{Access, Handle, Partitions};
+use super::publisher::Publisher;
+use super::receiver::Receiver;
+use super::subscription::Subscription;
+use crate::error::{LeaseError, Result};
+use crate::link::{AdminCall, Consume, Creation, Open, Origin, Request, Response, Role};
+use crate::owner::{Owners, STATUS_AGE_MAX};
+use crate::types::{Properties, SubscribeOptions, TopicStats, is_paused, set_paused, topic_properties};
+use futures::{FutureExt as _, StreamExt as _};
+use geminga_broker_core::auth::{NamespaceOperation, Permission, Resource, TopicOperation};
+use geminga_broker_core::namespace::{DomainMode, NamespaceError};
+use geminga_broker_core::session::SharedLogs;
+use geminga_broker_core::topic::{Client, Start, UNCLAIMED_SUBSCRIPTION};
+use geminga_broker_core::{Core, Session, TopicError};
+use geminga_common::ids::Position;
+use geminga_common::low_priority::LowPriorityPool;
+use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The most partitions that an administrative request reaches at a time.
+const CALLS_MAX: usize = 16;
+
+/// A broker's service for leases. Every broker needs one, because it serves the clients of the others.
+pub struct Leases(Arc<Owners>);
+
+impl Leases {
+    /// Starts to accept links. `background` decompresses large entries.
+    #[must_use]
+    pub fn start(core: &Arc<Core>, background: LowPriorityPool) -> Arc<Self> {
+        Arc::new(Self(Owners::start(core, background)))
+    }
+
+    /// Describes a new connection, for stats and the tenant's connection quota.
+    #[must_use]
+    pub fn client(&self, address: &str, version: &str) -> Arc<dyn Client> {
+        Arc::new(Origin {
+            id: self.0.core.next_id(),
+            address: address.to_owned(),
+            version: version.to_owned(),
+        })
+    }
+
+    /// A session's access to a persistent topic, which need not exist.
+    #[must_use]
+    pub fn topic(&self, session: &Session, name: &TopicName) -> Topic {
+        Topic { owners: self.0.clone(), session: session.clone(), name: name.clone() }
+    }
+
+    /// The persistent topics of a namespace, sorted and without their partitions.
+    pub async fn topics(&self, session: &Session, namespace: &NamespaceName) -> Result<Vec<TopicName>> {
+        let names =
+            session.topics(namespace, DomainMode::Persistent).await?.map_err(|error| match error {
+                NamespaceError::NamespaceNotFound(_) => LeaseError::TopicNotFound(error.to_string()),
+                _ => LeaseError::Unavailable(error.to_string()),
+            })?;
+        Ok(names.iter().map(TopicName::base).collect::<BTreeSet<_>>().into_iter().collect())
+    }
+}
+
+/// A plain or partitioned topic. Every method checks the session's permission. Cheap to clone.
+#[derive(Clone)]
+pub struct Topic {
+    owners: Arc<Owners>,
+    session: Session,
+    name: TopicName,
+}
+
+impl Topic {
+    fn authorize(
+        &self,
+        operation: TopicOperation,
+        subscription: Option<&SubscriptionName>,
+    ) -> Result<Access> {
+        let resource = match subscription {
+            Some(subscription) => Resource::Subscription(self.name.clone(), subscription.clone()),
+            None => Resource::Topic(self.name.clone()),
+        };
+        let access = Access { session: self.session.clone(), operation, resource };
+        access.check().map(|()| access)
+    }
+
+    /// The number of partitions, or 0 for a plain topic. With `may_create`, auto-creation applies.
+    pub async fn partitions(&self, may_create: bool) -> Result<u32> {
+        if !self.name.is_persistent() {
+            return Err(LeaseError::Refused(format!("topic {} is not persistent", self.name)));
+        }
+        Ok(self.session.partitions(&self.name, may_create).boxed().await?)
+    }
+
+    async fn handle(&self, client: &Arc<dyn Client>, access: Access, role: Role) -> Result<Handle> {
+        let _admission = SharedLogs(&self.owners.core).admit(self.name.tenant(), client).boxed().await?;
+        let origin =
+            Origin { id: 0, address: client.address().to_owned(), version: client.version().to_owned() };
+        let open =
+            Open { topic: self.name.clone(), partition: 0, origin, creation: Creation::ByPolicy, role };
+        let partitions = Partitions::new(&self.owners, open, self.partitions(true).await?).into();
+        Ok(Handle { owners: self.owners.clone(), access, partitions, _admission })
+    }
+
+    /// Opens a publisher. With `keeps_unclaimed`, a topic without subscriptions keeps the messages for its first.
+    pub async fn publisher(&self, client: &Arc<dyn Client>, keeps_unclaimed: bool) -> Result<Publisher> {
+        let access = self.authorize(TopicOperation::Produce, None)?;
+        self.handle(client, access, Role::Publish { keeps_unclaimed }).await.map(Publisher)
+    }
+
+    async fn subscribe(
+        &self,
+        client: &Arc<dyn Client>,
+        options: SubscribeOptions,
+        is_standing: bool,
+    ) -> Result<Subscription> {
+        let access = self.authorize(TopicOperation::Consume, Some(&options.name))?;
+        let role = Role::Consume(Consume { options, is_standing, resume_at: None });
+        let subscription = Subscription(self.handle(client, access, role).await?);
+        subscription.ping().await.map(|()| subscription)
+    }
+
+    /// Opens a subscription for long polls. The topic and the subscription are created if the policies allow that.
+    pub async fn subscription(
+        &self,
+        client: &Arc<dyn Client>,
+        options: SubscribeOptions,
+    ) -> Result<Subscription> {
+        let is_standing = !options.durable;
+        self.subscribe(client, options, is_standing).await
+    }
+
+    /// Like [`Self::subscription`], as a stream that ends when the subscription is deleted.
+    pub async fn receiver(
+        &self,
+        client: &Arc<dyn Client>,
+        options: SubscribeOptions,
+        lease: Duration,
+    ) -> Result<Receiver> {
+        Ok(Receiver::new(self.subscribe(client, options, true).await?, lease))
+    }
+
+    fn call(&self, (partition, count): (u32, u32), creation: Creation, request: Request) -> Call {
+        let (topic, origin) = (self.name.clone(), Origin::default());
+        let open = Open { topic, partition, origin, creation, role: Role::Administer };
+        Partitions::new(&self.owners, open, count).get(partition).channel.call(request)
+    }
+
+    /// Calls every partition. A subscription counts as missing only if no partition has it.
+    async fn call_all(&self, call: AdminCall) -> Result<Vec<Response>> {
+        let count = self.partitions(false).await?;
+        let call = |index| self.call((index, count), Creation::Never, Request::Admin(call.clone()));
+        let mut answers: Vec<_> =
+            futures::stream::iter(0..count.max(1)).map(call).buffered(CALLS_MAX).collect().await;
+        let is_found =
+            |answer: &Result<Response>| !matches!(answer, Err(LeaseError::SubscriptionNotFound(_)));
+        if answers.iter().any(is_found) {
+            answers.retain(is_found);
+        }
+        answers.into_iter().collect()
+    }
+
+    /// Creates the topic unless it exists. Without auto-creation, that needs the permission to create topics.
+    pub async fn create(&self) -> Result<()> {
+        let (count, creation) = match self.partitions(true).await {
+            Err(LeaseError::TopicNotFound(_)) => {
+                let namespace = Resource::Namespace(self.name.namespace().clone());
+                self.session.check(Permission::Namespace(NamespaceOperation::CreateTopic), &namespace)?;
+                (0, Creation::Always)
+            }
+            count => (count?, Creation::ByPolicy),
+        };
+        self.call((0, count), creation, Request::Ping).await.map(drop)
+    }
+
+    /// The topic's properties, from the metadata cache.
+    pub fn properties(&self) -> Result<Properties> {
+        self.authorize(TopicOperation::GetMetadata, None)
+            .map(|_| topic_properties(&self.owners.core, &self.name))
+    }
+
+    /// The counters of the topic and its subscriptions.
+    pub async fn stats(&self) -> Result<TopicStats> {
+        self.authorize(TopicOperation::GetStats, None)?;
+        let mut total = TopicStats { paused: is_paused(&self.properties()?), ..TopicStats::default() };
+        for response in self.call_all(AdminCall::Stats).await? {
+            if let Response::Stats(partition) = response {
+                add(&mut total, partition);
+            }
+        }
+        Ok(total)
+    }
+
+    /// Creates a durable subscription unless it exists.
+    pub async fn create_subscription(&self, name: &SubscriptionName, start: Start) -> Result<()> {
+        self.authorize(TopicOperation::Subscribe, Some(name))?;
+        self.call_all(AdminCall::Create(name.clone(), start)).await.map(drop)
+    }
+
+    /// Deletes a subscription, even if it is in use.
+    pub async fn delete_subscription(&self, name: &SubscriptionName) -> Result<()> {
+        self.authorize(TopicOperation::Unsubscribe, Some(name))?;
+        self.call_all(AdminCall::Delete(name.clone())).await.map(drop)
+    }
+
+    /// The properties of a subscription on the first partition; `None` if it or the topic does not exist.
+    pub async fn subscription_properties(&self, name: &SubscriptionName) -> Result<Option<Properties>> {
+        self.authorize(TopicOperation::Consume, Some(name))?;
+        let count =
+            SharedLogs(&self.owners.core).namespaces().partitioned(&self.name).map_or(0, |it| it.partitions);
+        match self
+            .call((0, count), Creation::Never, Request::Admin(AdminCall::Properties(name.clone())))
+            .await
+        {
+            Ok(Response::Properties(properties)) => Ok(Some(properties)),
+            Ok(_) | Err(LeaseError::SubscriptionNotFound(_) | LeaseError::TopicNotFound(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Acknowledges all messages of a subscription, or with `None` those that wait for the first subscription.
+    pub async fn empty(&self, name: Option<&SubscriptionName>) -> Result<()> {
+        self.authorize(TopicOperation::Skip, name)?;
+        match self.call_all(AdminCall::Empty(name.unwrap_or(&UNCLAIMED_SUBSCRIPTION).clone())).await {
+            Err(LeaseError::SubscriptionNotFound(_)) if name.is_none() => {}
+            result => drop(result?),
+        }
+        await_owners().await;
+        Ok(())
+    }
+
+    /// Stops or resumes leases on a subscription, or with `None` on the whole topic. The setting is stored.
+    pub async fn set_paused(&self, name: Option<&SubscriptionName>, paused: bool) -> Result<()> {
+        if let Some(name) = name {
+            self.authorize(TopicOperation::Subscribe, Some(name))?;
+            self.call_all(AdminCall::SetPaused(name.clone(), paused)).await?;
+        } else {
+            self.authorize(TopicOperation::UpdateMetadata, None)?;
+            self.partitions(false).await?;
+            let (namespaces, topic) = (SharedLogs(&self.owners.core).namespaces(), self.name.base());
+            let changed = if namespaces.partitioned(&topic).is_some() {
+                namespaces.change_partitioned_properties(&topic, |it| set_paused(it, paused)).boxed()
+            } else {
+                let update = namespaces.update_topic_record(&topic, |record| {
+                    set_paused(&mut record.properties, paused);
+                    Ok(())
+                });
+                update.boxed()
+            };
+            changed.await.map_err(|error| TopicError::namespace(&topic, error))?;
+        }
+        await_owners().await;
+        Ok(())
+    }
+
+    /// Acknowledges a message on all subscriptions if it has the given property and its delivery time has not come.
+    /// Returns whether that changed any subscription. It needs the permission to produce.
+    pub async fn cancel_delayed(
+        &self,
+        partition: u32,
+        position: Position,
+        property: (&str, &str),
+    ) -> Result<bool> {
+        self.authorize(TopicOperation::Produce, None)?;
+        let count = self.partitions(false).await?;
+        if partition >= count.max(1) {
+            return Ok(false);
+        }
+        let request =
+            Request::Admin(AdminCall::CancelDelayed(position, (property.0.into(), property.1.into())));
+        Ok(matches!(
+            self.call((partition, count), Creation::Never, request).await?,
+            Response::Cancelled(true)
+        ))
+    }
+}
+
+/// Waits until no owner delivers by a status from before the call, with a margin for its metadata cache.
+async fn await_owners() {
+    tokio::time::sleep(STATUS_AGE_MAX * 3 / 2).await;
+}
+
+fn add(total: &mut TopicStats, partition: TopicStats) {
+    total.messages += partition.messages;
+    total.bytes += partition.bytes;
+    total.unclaimed += partition.unclaimed;
+    for (name, part) in partition.subscriptions {
+        let sum = total.subscriptions.entry(name).or_default();
+        sum.depth += part.depth;
+        sum.in_flight += part.in_flight;
+        sum.deferred += part.deferred;
+        sum.messages += part.messages;
+        sum.released += part.released;
+        sum.expired += part.expired;
+        sum.receivers = sum.receivers.max(part.receivers);
+        sum.paused |= part.paused;
+    }
+}
