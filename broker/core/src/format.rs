@@ -39,6 +39,11 @@ pub trait Message {
         self.key().map(str::as_bytes)
     }
 
+    /// The time that the application has set, in milliseconds since 1970.
+    fn event_time_ms(&self) -> Option<u64> {
+        None
+    }
+
     /// Whether the message has no value, so that it deletes its key from a compacted view.
     fn is_tombstone(&self) -> bool;
 

@@ -17,11 +17,17 @@ struct PulsarMessage<'a> {
     key: Option<&'a str>,
     is_tombstone: bool,
     properties: PropertiesView<'a>,
+    /// Lazy, because it decodes all metadata of a batch's message.
+    event_time_ms: &'a dyn Fn() -> Option<u64>,
 }
 
 impl Message for PulsarMessage<'_> {
     fn key(&self) -> Option<&str> {
         self.key
+    }
+
+    fn event_time_ms(&self) -> Option<u64> {
+        (self.event_time_ms)()
     }
 
     fn is_tombstone(&self) -> bool {
@@ -85,18 +91,15 @@ pub(crate) fn unpack(
     if !view.is_batch() {
         let is_empty = is_empty(&parts, &view);
         let properties = PropertiesView::of_entry(parts.metadata());
-        visit(
-            0,
-            &PulsarMessage { key: view.partition_key, is_tombstone: view.null_value || is_empty, properties },
-        );
+        let (key, is_tombstone) = (view.partition_key, view.null_value || is_empty);
+        visit(0, &PulsarMessage { key, is_tombstone, properties, event_time_ms: &|| view.event_time });
         return Ok(());
     }
     for (nth, member) in members(&open(&parts, &view, count)?, count) {
         let MemberView { key, properties, .. } = member;
-        visit(
-            nth,
-            &PulsarMessage { key, is_tombstone: member.null_value || member.payload_size == 0, properties },
-        );
+        let is_tombstone = member.null_value || member.payload_size == 0;
+        let event_time_ms = &|| metadata_of(&member)?.event_time;
+        visit(nth, &PulsarMessage { key, is_tombstone, properties, event_time_ms });
     }
     Ok(())
 }
@@ -110,9 +113,12 @@ pub(crate) fn undeclared_last_id(payload: &Bytes, count: u32) -> Option<i64> {
     }
     let plain = open(&parts, &view, count).ok()?;
     let (_, last) = members(&plain, count).last()?;
+    metadata_of(&last)?.sequence_id.map(|id| id as i64)
+}
+
+fn metadata_of(member: &MemberView<'_>) -> Option<SingleMessageMetadata> {
     // A message is the size of its metadata in four bytes, the metadata and the payload.
-    let metadata = last.encoded.get(4..last.encoded.len() - last.payload_size)?;
-    SingleMessageMetadata::decode(metadata).ok()?.sequence_id.map(|id| id as i64)
+    SingleMessageMetadata::decode(member.encoded.get(4..member.encoded.len() - member.payload_size)?).ok()
 }
 
 /// Implements [`geminga_broker_core::format::EntryFormat::repack`].

@@ -14,6 +14,7 @@ mod indexed;
 mod publish_order;
 mod rates;
 mod replication;
+mod selectors;
 mod stats;
 mod transactions;
 mod unloaded_topics;

@@ -2,7 +2,7 @@
 
 use super::client::{self, GO, JAVA, frame_in};
 use super::workbench::{Subscriber, Workbench, entry, pair, unpack};
-use super::{Server, eventually};
+use super::{Server, eventually, selectors};
 use geminga_broker_core::dispatch::SubscriptionType::{Exclusive, Failover, KeyShared, Shared};
 use geminga_broker_core::dispatch::WaitReason;
 use geminga_broker_core::session::{Session, Transactions};
@@ -231,4 +231,38 @@ async fn an_accumulated_bit_set_does_not_acknowledge_the_message_of_an_aborted_t
     }
     end(&bench, id, Commit).await;
     assert_eq!(bench.snapshot().await.subscriptions[0].backlog, 0);
+}
+
+#[tokio::test]
+async fn a_non_durable_subscription_takes_part_without_storing_its_claims() {
+    let bench = start().await;
+    let subscribe = async || bench.subscribe("s", Shared, |spec| spec.durable = false).await.unwrap();
+    let subscriber = subscribe().await;
+    let position = send(&bench, None, "a").await.unwrap();
+    ack(&bench, &subscriber, begin(&bench.server.session).await, position).await.unwrap();
+    bench.crash().await;
+    let subscriber = subscribe().await;
+    for (outcome, backlog) in [(Abort, 1), (Commit, 0)] {
+        assert_eq!(subscriber.next().await.0, position);
+        let id = begin(&bench.server.session).await;
+        ack(&bench, &subscriber, id, position).await.unwrap();
+        end(&bench, id, outcome).await;
+        assert_eq!(bench.snapshot().await.subscriptions[0].backlog, backlog);
+    }
+}
+
+#[tokio::test]
+async fn an_abort_returns_only_its_part_of_a_batch_even_after_a_crash() {
+    let bench = start().await;
+    let first = selectors::consumer(&bench, "a").await;
+    let (batch, id) = (selectors::publish(&bench, "ab").await, begin(&bench.server.session).await);
+    assert_eq!(selectors::next(&first).await, "a");
+    ack(&bench, &first, id, batch).await.unwrap();
+    bench.crash().await;
+    let (first, second) = (selectors::consumer(&bench, "a").await, selectors::consumer(&bench, "b").await);
+    assert_eq!(selectors::next(&second).await, "b");
+    assert!(received(&bench, &first).await.is_empty());
+    end(&bench, id, Abort).await;
+    assert_eq!(selectors::next(&first).await, "a");
+    assert!(received(&bench, &second).await.is_empty());
 }

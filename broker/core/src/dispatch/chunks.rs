@@ -57,8 +57,9 @@ impl Chunks {
         self.bound.contains(position)
     }
 
-    pub(super) fn is_started(&self, chunk: &ChunkRef) -> bool {
-        self.groups.contains_key(&chunk.uuid_hash)
+    /// The consumer that has received earlier chunks of the message.
+    pub(super) fn consumer_of(&self, chunk: &ChunkRef) -> Option<Slot> {
+        self.groups.get(&chunk.uuid_hash).map(|group| group.slot)
     }
 
     /// Decides which consumer gets a chunk. `forward` means that the chunk was read at the read position, not

@@ -243,10 +243,11 @@ impl Consumers {
     }
 
     /// Selects the consumer for the next entry, round-robin within the highest priority level that has an
-    /// available consumer.
-    pub(super) fn pick(&mut self) -> Option<Slot> {
+    /// available consumer which `accepts` the entry.
+    pub(super) fn pick(&mut self, accepts: impl Fn(Slot, ConsumerKey) -> bool) -> Option<Slot> {
+        let can_take = |slot| self.is_available(slot) && accepts(slot, self.at(slot).spec.key);
         if let Some((slot, left @ 1..)) = self.turn
-            && self.is_available(slot)
+            && can_take(slot)
         {
             self.turn = Some((slot, left - 1));
             return Some(slot);
@@ -254,12 +255,11 @@ impl Consumers {
         if self.available == 0 {
             return None;
         }
-        let first = self.order.iter().position(|slot| self.is_available(*slot))?;
+        let first = self.order.iter().position(|slot| can_take(*slot))?;
         let priority = self.at(self.order[first]).spec.priority;
         let end = self.order.partition_point(|slot| self.at(*slot).spec.priority <= priority);
         let after = self.last.wrapping_add(1);
-        let next =
-            (after..end).find(|at| *at >= first && self.is_available(self.order[*at])).unwrap_or(first);
+        let next = (after..end).find(|at| *at >= first && can_take(self.order[*at])).unwrap_or(first);
         self.last = next;
         let slot = self.order[next];
         self.turn = Some((slot, self.turn_entries - 1));

@@ -9,6 +9,7 @@ use geminga_common::ids::Position;
 use super::key_shared::KeyShared;
 use super::multi_consumer::MultiConsumer;
 use super::reader::Reader;
+use super::selective::{Share, Shares};
 use super::shared::Shared;
 use super::single_active::SingleActive;
 use super::types::{
@@ -268,11 +269,24 @@ impl Dispatcher {
         now_ms: u64,
         out: &mut Vec<Delivery>,
     ) -> Offered {
+        self.offer_shares(read, entries, None, next, now_ms, out)
+    }
+
+    /// Like [`Self::offer`], for Shared consumers that may accept only some messages.
+    pub(crate) fn offer_shares(
+        &mut self,
+        read: ReadId,
+        entries: &[EntryMeta],
+        shares: Option<Shares<'_>>,
+        next: Position,
+        now_ms: u64,
+        out: &mut Vec<Delivery>,
+    ) -> Offered {
         debug_assert!(entries.windows(2).all(|pair| pair[0].position < pair[1].position), "entries ascend");
         debug_assert!(entries.last().is_none_or(|last| last.position < next), "next is past the last entry");
         match &mut self.0 {
             Kind::SingleActive(single) => single.offer(read, entries, next, out),
-            Kind::Shared(shared) => shared.offer(read, entries, next, now_ms, out),
+            Kind::Shared(shared) => shared.offer(read, entries, shares, next, now_ms, out),
             Kind::KeyShared(keys) => keys.offer(read, entries, next, now_ms, out),
         }
     }
@@ -307,6 +321,21 @@ impl Dispatcher {
             Kind::Shared(Shared { core, .. }) | Kind::KeyShared(KeyShared { core, .. }) => {
                 core.acked_partially(position, left)
             }
+        }
+    }
+
+    /// Records which messages of a batch are unacknowledged, for Shared consumers that hold parts of it.
+    pub(crate) fn acked_members(&mut self, position: Position, remaining: &[u64]) {
+        if let Kind::Shared(shared) = &mut self.0 {
+            shared.acked_members(position, remaining);
+        }
+    }
+
+    /// What a Shared consumer holds of an entry.
+    pub(crate) fn held(&self, key: ConsumerKey, position: Position) -> Share {
+        match &self.0 {
+            Kind::Shared(shared) => shared.held(key, position),
+            Kind::SingleActive(_) | Kind::KeyShared(_) => Share::Nothing,
         }
     }
 

@@ -321,7 +321,7 @@ impl KeyShared {
                 });
                 self.offer_replay(entries, &redelivered_hashes, now_ms, out);
             }
-            Some(ReadKind::Forward) => {
+            Some(ReadKind::Forward | ReadKind::CatchUp(_)) => {
                 let reached = self.offer_forward(entries, next, now_ms, out);
                 self.core.reader.advance(reached);
             }

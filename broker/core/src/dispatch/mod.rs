@@ -7,6 +7,7 @@
 //! | `dispatcher` | [`Dispatcher`], the common interface of all subscription types |
 //! | `single_active` | Exclusive and Failover |
 //! | `shared`, `chunks` | Shared, and its routing of chunked messages |
+//! | `selective`, `members` | Shared with consumers that accept only some messages; parts of batches |
 //! | `key_shared`, `selector`, `hash_states` | Key_Shared, its hash assignment and its per-hash state |
 //! | `multi_consumer` | state common to Shared and Key_Shared: pending acks, redelivery counts |
 //! | `consumers`, `delayed` | their permits and round robin; their delayed-message tracker |
@@ -21,15 +22,19 @@ mod dispatcher;
 mod hash_states;
 pub mod hashing;
 mod key_shared;
+mod members;
 mod multi_consumer;
 mod position_map;
 mod reader;
+mod selective;
 mod selector;
 mod shared;
 mod single_active;
 mod types;
 
 pub use dispatcher::Dispatcher;
+pub(crate) use members::Members;
+pub(crate) use selective::{Share, Shares};
 pub use types::*;
 
 #[cfg(test)]

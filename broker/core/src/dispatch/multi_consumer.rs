@@ -3,7 +3,8 @@
 //! redelivery is requested, or the consumer leaves.
 //!
 //! Invariants: a position is in `pending` exactly while one consumer holds it, and it is then in no replay
-//! set. The messages in `pending` add up to the sum of the consumers' unacknowledged counts.
+//! set. The messages in `pending`, and in the parts of batches that `selective` tracks, add up to the sum of the
+//! consumers' unacknowledged counts.
 
 use std::collections::BTreeMap;
 
@@ -129,6 +130,11 @@ impl MultiConsumer {
         let held = PendingAck { slot, messages: entry.messages, hash: entry.sticky_hash };
         let before = self.pending.insert(entry.position, held);
         debug_assert!(before.is_none(), "{} has one holder", entry.position);
+        self.send(slot, index, entry, out);
+    }
+
+    /// Adds a delivery to `out` and counts it, without recording its holder.
+    pub(super) fn send(&mut self, slot: Slot, index: usize, entry: &EntryMeta, out: &mut Vec<Delivery>) {
         let redelivery_count = self.redelivery_counts.get(entry.position).unwrap_or(0);
         self.consumers.sent(slot, entry, redelivery_count);
         self.reader.record_batch_size(entry.messages);
@@ -214,10 +220,14 @@ impl MultiConsumer {
         };
         for &(position, held) in &taken {
             self.release(slot, held.messages);
-            let count = self.redelivery_counts.get(position).unwrap_or(0);
-            self.redelivery_counts.insert(position, count.saturating_add(1));
+            self.count_redelivery(position);
         }
         taken
+    }
+
+    pub(super) fn count_redelivery(&mut self, position: Position) {
+        let count = self.redelivery_counts.get(position).unwrap_or(0);
+        self.redelivery_counts.insert(position, count.saturating_add(1));
     }
 
     /// Removes a consumer and returns the entries it held, without increasing their redelivery counts.

@@ -12,6 +12,8 @@ use super::types::{Decision, DispatchConfig, ReadId};
 pub(super) enum ReadKind {
     /// A read of new entries, from the read position on.
     Forward,
+    /// A read from this earlier position on, for Shared consumers that are behind.
+    CatchUp(Position),
     /// A repeated read of these earlier positions, in ascending order.
     Replay(Vec<Position>),
 }
@@ -68,10 +70,19 @@ impl Reader {
 
     /// Starts a read of at most `entries_max` new entries, from the read position on.
     pub(super) fn forward(&mut self, permits: u64, entries_max: u32) -> Decision {
-        let read = self.start(ReadKind::Forward);
+        self.read(ReadKind::Forward, self.position, permits, entries_max)
+    }
+
+    /// Starts a read at an earlier position, which leaves the read position where it is.
+    pub(super) fn catch_up(&mut self, from: Position, permits: u64) -> Decision {
+        self.read(ReadKind::CatchUp(from), from, permits, u32::MAX)
+    }
+
+    fn read(&mut self, kind: ReadKind, from: Position, permits: u64, entries_max: u32) -> Decision {
+        let read = self.start(kind);
         Decision::Read {
             read,
-            from: self.position,
+            from,
             entries: self.entries_for(permits).min(entries_max.max(1)),
             messages: u32::try_from(permits).unwrap_or(u32::MAX),
             bytes: self.bytes_max,

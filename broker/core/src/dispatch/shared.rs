@@ -3,7 +3,7 @@
 //! Every entry before the read position is in exactly one state: acknowledged, held by one consumer
 //! (`core.pending`), waiting for redelivery (`replay`), waiting for the consumer of its chunked message
 //! (`chunks`), or delayed (`core.delayed`). If no consumer can receive an entry, the read position stops at
-//! that entry, so the replay set does not grow.
+//! that entry, so the replay set does not grow. `selective` adds the states that consumers with selectors need.
 
 use geminga_common::ids::Position;
 
@@ -11,6 +11,7 @@ use super::chunks::{Chunks, Route};
 use super::multi_consumer::{MultiConsumer, for_each_missing};
 use super::position_map::PositionMap;
 use super::reader::ReadKind;
+use super::selective::{Candidate, Selective, Share, Shares};
 use super::types::{
     AddError, ConsumerKey, ConsumerSpec, Decision, Delivery, DispatchConfig, DispatcherStats, EntryMeta,
     LogView, Offered, ReadId, Released, WaitReason,
@@ -20,6 +21,7 @@ pub(super) struct Shared {
     pub(super) core: MultiConsumer,
     replay: PositionMap<()>,
     chunks: Chunks,
+    selective: Selective,
 }
 
 enum Placed {
@@ -29,15 +31,24 @@ enum Placed {
 
 impl Shared {
     pub(super) fn new(config: DispatchConfig, floor: Position) -> Self {
-        Self { core: MultiConsumer::new(config, floor), replay: PositionMap::new(), chunks: Chunks::new() }
+        Self {
+            core: MultiConsumer::new(config, floor),
+            replay: PositionMap::new(),
+            chunks: Chunks::new(),
+            selective: Selective::default(),
+        }
     }
 
     pub(super) fn add_consumer(&mut self, spec: ConsumerSpec) -> Result<(), AddError> {
-        self.core.add(spec).map(|_| ())
+        self.core.add(spec).map(|slot| self.selective.join(slot))
     }
 
     pub(super) fn remove_consumer(&mut self, key: ConsumerKey) {
         let Some(slot) = self.core.consumers.slot_of(key) else { return };
+        self.selective.leave(slot);
+        for position in self.selective.take(&mut self.core, slot, None) {
+            self.replay.insert(position, ());
+        }
         for (position, _) in self.core.remove_consumer(slot) {
             self.replay.insert(position, ());
         }
@@ -65,7 +76,8 @@ impl Shared {
             }
         }
         let forward = self.core.reader.position() < log.end;
-        if !forward && self.replay.is_empty() && self.chunks.len() == 0 {
+        let has_unread = self.selective.has_unread(self.core.reader.position(), log);
+        if !forward && !has_unread && self.replay.is_empty() && self.chunks.len() == 0 {
             return Decision::Wait(self.core.idle_reason());
         }
         if let Some(reason) = self.core.no_capacity_reason() {
@@ -77,13 +89,17 @@ impl Shared {
             return self.core.reader.replay(positions);
         }
         let look_ahead = u64::from(self.core.config.look_ahead_total);
-        if !forward || (look_ahead > 0 && self.chunks.len() >= look_ahead) {
-            return Decision::Wait(WaitReason::KeysBlocked);
-        }
-        if let Some(reason) = self.core.delayed_full() {
-            return Decision::Wait(reason);
-        }
-        self.core.reader.forward(permits, u32::MAX)
+        let obstacle = if !forward && self.chunks.len() == 0 {
+            Some(self.core.consumers.unavailable_reason())
+        } else if !forward || (look_ahead > 0 && self.chunks.len() >= look_ahead) {
+            Some(WaitReason::KeysBlocked)
+        } else {
+            self.core.delayed_full()
+        };
+        let catch_up = self.selective.catch_up(&mut self.core, log.end, obstacle.is_none());
+        catch_up
+            .or(obstacle.map(Decision::Wait))
+            .unwrap_or_else(|| self.core.reader.forward(permits, u32::MAX))
     }
 
     /// The first `max` waiting entries that can be read again and sent now, in ascending order.
@@ -102,6 +118,7 @@ impl Shared {
         &mut self,
         read: ReadId,
         entries: &[EntryMeta],
+        shares: Option<Shares<'_>>,
         next: Position,
         now_ms: u64,
         out: &mut Vec<Delivery>,
@@ -109,9 +126,15 @@ impl Shared {
         self.core.consumers.end_turn();
         match self.core.reader.finish(read) {
             None => return Offered::Stale,
-            Some(ReadKind::Replay(asked)) => self.offer_replay(&asked, entries, next, now_ms, out),
+            Some(ReadKind::Replay(asked)) => self.offer_replay(&asked, entries, shares, next, now_ms, out),
+            Some(ReadKind::CatchUp(from)) => {
+                let next = next.min(self.core.reader.position());
+                let earlier = &entries[..entries.partition_point(|entry| entry.position < next)];
+                self.selective.covered(from, next);
+                self.offer_forward(earlier, shares.or(Some(&|_, _| Share::Whole)), next, now_ms, out);
+            }
             Some(ReadKind::Forward) => {
-                let reached = self.offer_forward(entries, next, now_ms, out);
+                let reached = self.offer_forward(entries, shares, next, now_ms, out);
                 self.core.reader.advance(reached);
             }
         }
@@ -122,6 +145,7 @@ impl Shared {
         &mut self,
         asked: &[Position],
         entries: &[EntryMeta],
+        shares: Option<Shares<'_>>,
         next: Position,
         now_ms: u64,
         out: &mut Vec<Delivery>,
@@ -139,7 +163,8 @@ impl Shared {
             if self.core.delay(entry, now_ms) {
                 self.replay.remove(entry.position);
                 self.chunks.remove(entry.position);
-            } else if matches!(self.place(index, entry, false, out), Placed::NoCapacity) {
+            } else if matches!(self.place(Candidate { index, entry, shares }, false, out), Placed::NoCapacity)
+            {
                 break;
             }
         }
@@ -149,6 +174,7 @@ impl Shared {
     fn offer_forward(
         &mut self,
         entries: &[EntryMeta],
+        shares: Option<Shares<'_>>,
         next: Position,
         now_ms: u64,
         out: &mut Vec<Delivery>,
@@ -161,7 +187,7 @@ impl Shared {
             if self.core.delay(entry, now_ms) {
                 continue;
             }
-            if matches!(self.place(index, entry, true, out), Placed::NoCapacity) {
+            if matches!(self.place(Candidate { index, entry, shares }, true, out), Placed::NoCapacity) {
                 return entry.position;
             }
         }
@@ -176,13 +202,22 @@ impl Shared {
             || self.chunks.is_bound(position)
     }
 
-    fn place(&mut self, index: usize, entry: &EntryMeta, forward: bool, out: &mut Vec<Delivery>) -> Placed {
-        if self.core.is_blocked() {
+    /// With selectors, an entry that no consumer can take is passed over, so the result is always `Done`.
+    fn place(&mut self, candidate: Candidate<'_>, forward: bool, out: &mut Vec<Delivery>) -> Placed {
+        let Candidate { index, entry, shares } = candidate;
+        let is_selective = shares.is_some() || !self.selective.is_idle();
+        if self.core.is_blocked() && !is_selective {
             return Placed::NoCapacity;
         }
         let mut route = Route::Free;
         if let Some(chunk) = &entry.chunk {
-            if forward && chunk.chunk_id > 0 && !self.chunks.is_started(chunk) && !self.replay.is_empty() {
+            let consumer = self.chunks.consumer_of(chunk);
+            if forward && consumer.is_some_and(|slot| self.selective.is_behind(slot, entry.position)) {
+                // That consumer may still lack earlier chunks, and will read this one after them.
+                self.selective.record_passed(entry.position);
+                return Placed::Done;
+            }
+            if forward && chunk.chunk_id > 0 && consumer.is_none() && !self.replay.is_empty() {
                 // Earlier chunks of this message may wait for redelivery. Make this chunk wait with them, so
                 // that all are delivered in order.
                 self.replay.insert(entry.position, ());
@@ -196,16 +231,18 @@ impl Shared {
             }
         }
         let slot = match route {
-            Route::To(slot) => slot,
-            _ => match self.core.consumers.pick() {
-                Some(slot) => slot,
-                None => return Placed::NoCapacity,
-            },
+            Route::To(slot) => Some(slot),
+            _ if is_selective => self.selective.place(&mut self.core, candidate, out),
+            _ => self.core.consumers.pick(|_, _| true),
         };
+        if slot.is_none() && !is_selective {
+            return Placed::NoCapacity;
+        }
         if !forward {
             self.replay.remove(entry.position);
             self.chunks.remove(entry.position);
         }
+        let Some(slot) = slot else { return Placed::Done };
         if let Some(chunk) = &entry.chunk {
             self.chunks.delivered(chunk, slot);
         }
@@ -213,7 +250,24 @@ impl Shared {
         Placed::Done
     }
 
+    pub(super) fn held(&self, key: ConsumerKey, position: Position) -> Share {
+        match self.core.consumers.slot_of(key) {
+            Some(slot) if self.core.pending.get(position).is_some_and(|held| held.slot == slot) => {
+                Share::Whole
+            }
+            Some(slot) => self.selective.held(slot, position),
+            None => Share::Nothing,
+        }
+    }
+
+    pub(super) fn acked_members(&mut self, position: Position, remaining: &[u64]) {
+        if self.selective.acked(&mut self.core, position, remaining) {
+            self.replay.insert(position, ());
+        }
+    }
+
     pub(super) fn acked(&mut self, position: Position) -> Option<Released> {
+        self.selective.acked(&mut self.core, position, &[]);
         self.replay.remove(position);
         self.chunks.remove(position);
         let held = self.core.take_acked(position)?;
@@ -223,16 +277,23 @@ impl Shared {
     pub(super) fn acked_below(&mut self, floor: Position) -> Vec<Released> {
         self.replay.drain_below(floor, |_, ()| {});
         self.chunks.drop_below(floor);
+        self.selective.acked_below(&mut self.core, floor);
         self.core.acked_below(floor, |_| {})
     }
 
     pub(super) fn redeliver(&mut self, key: ConsumerKey, positions: Option<&[Position]>) {
+        let Some(slot) = self.core.consumers.slot_of(key) else { return };
+        for position in self.selective.take(&mut self.core, slot, positions) {
+            self.core.count_redelivery(position);
+            self.replay.insert(position, ());
+        }
         for (position, _) in self.core.take_redelivered(key, positions) {
             self.replay.insert(position, ());
         }
     }
 
     pub(super) fn reset(&mut self, to: Position) {
+        self.selective.reset(&mut self.core);
         self.core.reset(to);
         self.replay.clear();
         self.chunks.clear();

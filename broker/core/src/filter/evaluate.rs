@@ -1,11 +1,17 @@
 //! Evaluates a selector with SQL's three-valued logic, in which `None` means unknown.
 //!
 //! Properties are text. Text is converted when it meets a number or a boolean, and is unknown if that fails.
+//! In a JMS selector properties have types, and a comparison of different types is false. The client evaluates
+//! batches again, so the results must be the same as its own.
 
+use super::NAMES_MAX;
 use std::cmp::Ordering;
 
-/// The value of each identifier of a filter, if the message has one.
-type Bindings<'a> = [Option<&'a str>];
+pub(super) struct Bindings<'a> {
+    /// The value of each identifier of a filter, if the message has one.
+    pub(super) values: [Option<Value<'a>>; NAMES_MAX],
+    pub(super) is_jms: bool,
+}
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) enum Number {
@@ -60,8 +66,10 @@ impl Number {
 }
 
 #[derive(Clone, Copy)]
-enum Value<'a> {
+pub(super) enum Value<'a> {
     Text(&'a str),
+    /// Text that is never converted.
+    String(&'a str),
     Number(Number),
     Boolean(bool),
 }
@@ -71,7 +79,7 @@ impl Value<'_> {
         match self {
             Self::Text(text) => Number::parse(text),
             Self::Number(number) => Some(number),
-            Self::Boolean(_) => None,
+            Self::String(_) | Self::Boolean(_) => None,
         }
     }
 
@@ -80,7 +88,7 @@ impl Value<'_> {
             Self::Text(text) if text.eq_ignore_ascii_case("true") => Some(true),
             Self::Text(text) if text.eq_ignore_ascii_case("false") => Some(false),
             Self::Boolean(value) => Some(value),
-            Self::Text(_) | Self::Number(_) => None,
+            Self::Text(_) | Self::String(_) | Self::Number(_) => None,
         }
     }
 
@@ -96,7 +104,7 @@ impl Value<'_> {
     fn compare(self, other: Self) -> Option<Ordering> {
         match (self.number().zip(other.number()), self, other) {
             (Some((a, b)), ..) => a.compare(b),
-            (None, Self::Text(a), Self::Text(b)) => Some(a.cmp(b)),
+            (None, Self::Text(a) | Self::String(a), Self::Text(b) | Self::String(b)) => Some(a.cmp(b)),
             _ => None,
         }
     }
@@ -111,9 +119,14 @@ pub(super) enum Expression {
     Name(usize),
     /// A value, and operators with their right operands, applied from left to right.
     Arithmetic(Box<Self>, Vec<(&'static str, Self)>),
-    /// Whether comparing the first value with the second gives this ordering.
-    Ordered(Box<Self>, Box<Self>, Ordering),
-    Between(Box<Self>, Box<[Self; 2]>),
+    Equal(Box<Self>, Box<Self>),
+    /// Whether the ordering of the first value relative to the second passes the test.
+    Ordered(Box<Self>, Box<Self>, fn(Ordering) -> bool),
+    Between {
+        value: Box<Self>,
+        bounds: Box<[Self; 2]>,
+        is_negated: bool,
+    },
     In(Box<Self>, Vec<Self>),
     Like(Box<Self>, regex::Regex),
     IsNull(Box<Self>),
@@ -133,30 +146,41 @@ impl Expression {
 
     fn value<'a>(&'a self, bindings: &Bindings<'a>) -> Option<Value<'a>> {
         let value_of = |operand: &'a Self| operand.value(bindings);
+        let mismatch = bindings.is_jms.then_some(false);
         let truth = match self {
+            Self::Text(text) if bindings.is_jms => return Some(Value::String(text)),
             Self::Text(text) => return Some(Value::Text(text)),
             Self::Number(number) => return Some(Value::Number(*number)),
-            Self::Name(index) => return bindings[*index].map(Value::Text),
+            Self::Name(index) => return bindings.values[*index],
             Self::Arithmetic(first, steps) => {
                 let step = |result: Number, (operator, operand): &'a (&str, Self)| {
+                    // The JMS client divides integers as floating-point numbers.
+                    let result = if bindings.is_jms && *operator == "/" {
+                        Number::Float(result.float())
+                    } else {
+                        result
+                    };
                     result.apply(operator, value_of(operand)?.number()?)
                 };
                 return steps.iter().try_fold(value_of(first)?.number()?, step).map(Value::Number);
             }
             Self::Boolean(value) => *value,
-            Self::Ordered(a, b, wanted) => value_of(a)?.compare(value_of(b)?)? == *wanted,
-            Self::Between(value, bounds) => {
-                let value = value_of(value)?;
-                let is_outside = |(bound, side)| Some(value.compare(value_of(bound)?)? == side);
-                !any(bounds.iter().zip([Ordering::Less, Ordering::Greater]).map(is_outside))?
+            Self::Equal(a, b) => value_of(a)?.equals(value_of(b)?).or(mismatch)?,
+            Self::Ordered(a, b, test) => value_of(a)?.compare(value_of(b)?).map(test).or(mismatch)?,
+            Self::Between { value, bounds, is_negated } => {
+                // After a mismatch, both BETWEEN and NOT BETWEEN are false.
+                let (value, mismatch) = (value_of(value)?, mismatch.map(|_| !is_negated));
+                let is_outside =
+                    |(bound, side)| value.compare(value_of(bound)?).map(|it| it == side).or(mismatch);
+                any(bounds.iter().zip([Ordering::Less, Ordering::Greater]).map(is_outside))? == *is_negated
             }
             Self::In(value, choices) => {
                 let value = value_of(value)?;
                 any(choices.iter().map(|choice| value.equals(value_of(choice)?)))?
             }
             Self::Like(value, pattern) => match value_of(value)? {
-                Value::Text(text) => pattern.is_match(text),
-                Value::Number(_) | Value::Boolean(_) => return None,
+                Value::Text(text) | Value::String(text) => pattern.is_match(text),
+                Value::Number(_) | Value::Boolean(_) => mismatch?,
             },
             Self::IsNull(value) => value_of(value).is_none(),
             Self::Not(operand) => !operand.truth(bindings)?,

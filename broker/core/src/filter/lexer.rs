@@ -19,11 +19,11 @@ pub(super) enum Token {
 }
 
 /// Returns the tokens with their byte offsets. The last one is [`Token::End`].
-pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, FilterError> {
+pub(super) fn tokens(text: &str, is_jms: bool) -> Result<Vec<(usize, Token)>, FilterError> {
     let (mut tokens, mut rest) = (Vec::new(), text.trim_start());
     while !rest.is_empty() {
         let offset = text.len() - rest.len();
-        let (token, length) = first_token(rest).map_err(|reason| FilterError { offset, reason })?;
+        let (token, length) = first_token(rest, is_jms).map_err(|reason| FilterError { offset, reason })?;
         tokens.push((offset, token));
         rest = rest[length..].trim_start();
     }
@@ -32,14 +32,14 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, FilterError> {
 }
 
 /// The token at the start of `text`, and its length.
-fn first_token(text: &str) -> Result<(Token, usize), &'static str> {
+fn first_token(text: &str, is_jms: bool) -> Result<(Token, usize), &'static str> {
     if let Some(symbol) = SYMBOLS.iter().find(|symbol| text.starts_with(**symbol)) {
         return Ok((Token::Fixed(symbol), symbol.len()));
     }
     match text.chars().next() {
         Some('\'') => quoted(text, '\'').map(|(value, length)| (Token::Text(value), length)),
         Some('"') => quoted(text, '"').map(|(value, length)| (Token::Name(value), length)),
-        Some('0'..='9' | '.') => number(text),
+        Some('0'..='9' | '.') => number(text, is_jms),
         Some(first) if first.is_alphabetic() || "_$".contains(first) => {
             let word =
                 text.split(|c: char| !c.is_alphanumeric() && !"_$.".contains(c)).next().unwrap_or(text);
@@ -62,7 +62,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, usize), &'static str> {
     Err("the closing quote is missing")
 }
 
-fn number(text: &str) -> Result<(Token, usize), &'static str> {
+fn number(text: &str, is_jms: bool) -> Result<(Token, usize), &'static str> {
     let mut previous = ' ';
     let is_end = |c: char| {
         let is_exponent_sign = "+-".contains(c) && "eE".contains(std::mem::replace(&mut previous, c));
@@ -70,5 +70,16 @@ fn number(text: &str) -> Result<(Token, usize), &'static str> {
         !(c.is_ascii_alphanumeric() || c == '.' || is_exponent_sign)
     };
     let length = text.find(is_end).unwrap_or(text.len());
-    Ok((Token::Number(Number::parse(&text[..length]).ok_or("invalid number")?), length))
+    let parse = if is_jms { java_literal } else { Number::parse };
+    Ok((Token::Number(parse(&text[..length]).ok_or("invalid number")?), length))
+}
+
+fn java_literal(text: &str) -> Option<Number> {
+    let digits = text.strip_suffix(['l', 'L']).unwrap_or(text);
+    let (digits, radix) = match digits.split_at_checked(2) {
+        Some(("0x" | "0X", rest)) => (rest, 16),
+        _ if digits.starts_with('0') => (digits, 8),
+        _ => (digits, 10),
+    };
+    i64::from_str_radix(digits, radix).ok().map(Number::Integer).or_else(|| Number::parse(text))
 }

@@ -1,16 +1,19 @@
 //! Subscription filters: SQL-92 selectors over a message's properties and key, as in JMS and RocketMQ.
 //!
-//! `docs/filters.md` describes the language. Matching allocates nothing.
+//! `docs/filters.md` describes the language. Matching allocates only for some JMS header fields.
 
 mod evaluate;
+mod jms;
 mod lexer;
 mod parser;
 #[cfg(test)]
 mod tests;
 
 use crate::format::Message;
-use evaluate::Expression;
+use evaluate::{Bindings, Expression, Value};
 use geminga_common::error::Code;
+pub use jms::jms_selector;
+pub(crate) use jms::{JMS_FILTERING, Location};
 
 /// The subscription property that holds the filter.
 pub const FILTER_PROPERTY: &str = "geminga.filter";
@@ -35,6 +38,7 @@ pub struct Filter {
     condition: Expression,
     /// The identifiers, which the expression refers to by index.
     names: Vec<String>,
+    is_jms: bool,
 }
 
 impl Filter {
@@ -43,29 +47,45 @@ impl Filter {
     /// # Errors
     /// The text is not a valid condition, or exceeds a limit.
     pub fn parse(text: &str) -> Result<Self, FilterError> {
+        Self::parse_dialect(text, false)
+    }
+
+    /// Parses a JMS selector, which has header fields and Java's literals, and never converts strings.
+    pub(crate) fn parse_jms(text: &str) -> Result<Self, FilterError> {
+        Self::parse_dialect(text, true)
+    }
+
+    fn parse_dialect(text: &str, is_jms: bool) -> Result<Self, FilterError> {
         if text.len() > LENGTH_MAX {
             return Err(FilterError {
                 offset: LENGTH_MAX,
                 reason: "the expression is longer than 8192 bytes",
             });
         }
-        parser::parse(text)
+        parser::parse(text, is_jms)
     }
 
     /// Whether the condition is true for the message. One that is unknown, as after a comparison with a
     /// missing property, is not.
     #[must_use]
     pub fn matches(&self, message: &dyn Message) -> bool {
+        self.matches_at(message, None)
+    }
+
+    pub(crate) fn matches_at(&self, message: &dyn Message, location: Option<Location>) -> bool {
+        if self.is_jms {
+            return jms::matches(&self.condition, &self.names, message, location);
+        }
         let index_of = |name: &str| self.names.iter().position(|known| known == name);
         let mut values = [None; NAMES_MAX];
         message.properties(&mut |name, value| {
             if let Some(index) = index_of(name) {
-                values[index] = Some(value);
+                values[index] = Some(Value::Text(value));
             }
         });
         if let Some(index) = index_of(KEY) {
-            values[index] = message.key();
+            values[index] = message.key().map(Value::Text);
         }
-        self.condition.truth(&values) == Some(true)
+        self.condition.truth(&Bindings { values, is_jms: false }) == Some(true)
     }
 }

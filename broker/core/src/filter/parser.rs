@@ -2,9 +2,9 @@
 
 use super::evaluate::{Expression, Number};
 use super::lexer::{Token, tokens};
-use super::{Filter, FilterError, NAMES_MAX};
+use super::{Filter, FilterError, NAMES_MAX, jms};
 use regex::RegexBuilder;
-use std::cmp::Ordering::{Greater, Less};
+use std::cmp::Ordering;
 
 /// The deepest nesting of parentheses, `NOT` and signs. It bounds the stack of parsing and of evaluation.
 const DEPTH_MAX: usize = 16;
@@ -20,16 +20,17 @@ struct Parser {
     names: Vec<String>,
     depth: usize,
     patterns: usize,
+    is_jms: bool,
 }
 
-pub(super) fn parse(text: &str) -> Parsed<Filter> {
-    let tokens = tokens(text)?.into_iter().rev().collect();
-    let mut parser = Parser { tokens, names: Vec::new(), depth: 0, patterns: 0 };
+pub(super) fn parse(text: &str, is_jms: bool) -> Parsed<Filter> {
+    let tokens = tokens(text, is_jms)?.into_iter().rev().collect();
+    let mut parser = Parser { tokens, names: Vec::new(), depth: 0, patterns: 0, is_jms };
     let condition = parser.or()?;
     if *parser.peek() != Token::End {
         return parser.fail("expected AND, OR or the end");
     }
-    Ok(Filter { condition: parser.condition(condition)?, names: parser.names })
+    Ok(Filter { condition: parser.condition(condition)?, names: parser.names, is_jms })
 }
 
 impl Parser {
@@ -118,12 +119,13 @@ impl Parser {
         let value = Box::new(self.sum()?);
         if let Some(operator) = self.accept_any(&["=", "<>", "!=", "<", "<=", ">", ">="]) {
             let other = Box::new(self.sum()?);
-            let (test, is_negated) = match operator {
-                "=" | "<>" | "!=" => (Expression::In(value, vec![*other]), operator != "="),
-                "<" | ">=" => (Expression::Ordered(value, other, Less), operator == ">="),
-                _ => (Expression::Ordered(value, other, Greater), operator == "<="),
-            };
-            return Ok(test.negated_if(is_negated));
+            return Ok(match operator {
+                "<" => Expression::Ordered(value, other, Ordering::is_lt),
+                "<=" => Expression::Ordered(value, other, Ordering::is_le),
+                ">" => Expression::Ordered(value, other, Ordering::is_gt),
+                ">=" => Expression::Ordered(value, other, Ordering::is_ge),
+                _ => Expression::Equal(value, other).negated_if(operator != "="),
+            });
         }
         if self.accept("IS") {
             let is_negated = self.accept("NOT");
@@ -135,7 +137,7 @@ impl Parser {
             Some("BETWEEN") => {
                 let low = self.sum()?;
                 self.expect("AND", "expected AND")?;
-                Expression::Between(value, Box::new([low, self.sum()?]))
+                return Ok(Expression::Between { value, bounds: Box::new([low, self.sum()?]), is_negated });
             }
             Some("IN") => Expression::In(value, self.list()?),
             Some(_) => Expression::Like(value, self.pattern()?),
@@ -228,6 +230,9 @@ impl Parser {
     fn name_index(&mut self, name: String) -> Parsed<usize> {
         if let Some(index) = self.names.iter().position(|known| *known == name) {
             return Ok(index);
+        }
+        if self.is_jms && jms::UNSUPPORTED.contains(&name.as_str()) {
+            return self.fail("a selector cannot use JMSDestination, JMSRedelivered or JMSXDeliveryCount");
         }
         if self.names.len() == NAMES_MAX {
             return self.fail("the expression names more than 32 properties");

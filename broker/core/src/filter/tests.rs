@@ -101,3 +101,25 @@ fn a_random_condition_and_its_negation_are_never_both_true() {
     }
     assert!(valid > 500, "{valid}");
 }
+
+#[test]
+fn a_jms_selector_has_types_and_header_fields() {
+    let properties = "text=7 n=7 n_jsmtype=int f_jsmtype=float f=1.1 b=true b_jsmtype=boolean bad=x bad_jsmtype=long \
+                      JMSCorrelationID=YWJj JMSDeliveryMode=1 JMSMessageId=ID:a";
+    let pairs = properties.split(' ').filter_map(|pair| pair.split_once('='));
+    let headers: Vec<_> = pairs.map(|(name, value)| (name, Some(value.as_bytes()))).collect();
+    let message = crate::format::Record { headers: &headers, key: Some(b"group"), ..Default::default() };
+    for text in [
+        "text = '7' AND n = 7 AND NOT text = 7 AND NOT n = '7' AND NOT text >= 7 AND NOT n LIKE '7'",
+        "NOT text BETWEEN 1 AND 9 AND NOT text NOT BETWEEN 1 AND 9 AND n NOT BETWEEN 8 AND 9",
+        "n / 2 = 3.5 AND n = 7L AND n + 8 = 0xF AND n + 1 = 010 AND n > 0.5",
+        "f > 1.1 AND b AND NOT b = 'true' AND bad IS NULL",
+        "JMSCorrelationID = 'abc' AND JMSDeliveryMode = 'NON_PERSISTENT' AND JMSMessageID = 'ID:a'",
+        "JMSPriority = 4 AND JMSTimestamp = 0 AND JMSExpiration = 0 AND JMSType IS NULL AND JMSXGroupID = 'group'",
+    ] {
+        assert!(Filter::parse_jms(text).unwrap().matches(&message), "{text}");
+    }
+    for text in ["JMSRedelivered", "n = 0x", "n = 1LL"] {
+        assert!(Filter::parse_jms(text).is_err(), "{text}");
+    }
+}

@@ -9,10 +9,10 @@ use super::aborted::Aborted;
 use super::messages::{
     Answer, BufferCounts, BufferRequest, OpenTransaction, Outcome, Output, Response, TransactionError,
 };
-use super::pending_acks::{Claims, PendingAcks};
+use super::pending_acks::{Claims, Cursor, PendingAcks};
 use super::producer::ProducerTransaction;
 use geminga_broker_storage::cursor::transactions::{Key, Value};
-use geminga_broker_storage::cursor::{AckState, Batch, CursorId, Holes};
+use geminga_broker_storage::cursor::{AckState, Batch, Holes};
 use geminga_common::ids::{LedgerId, Position, TransactionId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -27,7 +27,7 @@ pub(crate) enum Effect<R> {
     /// Find the entries of transactions in this range of the log, then call [`Buffer::scanned`].
     Scan(Range<Position>),
     /// On commit, apply these acknowledgements and queue their write. On abort, redeliver their messages.
-    Acks(CursorId, Claims, Outcome),
+    Acks(Cursor, Claims, Outcome),
     /// These entries will never be delivered.
     Aborted(Holes),
 }
@@ -43,8 +43,8 @@ struct Open<R> {
     needs_scan: bool,
     /// Groups of sends whose results are not known yet.
     writing: usize,
-    /// The index and cursor of each stored acknowledgement request.
-    acks: Vec<(u64, CursorId)>,
+    /// The index and cursor of each acknowledgement request.
+    acks: Vec<(u64, Cursor)>,
     decision: Option<Outcome>,
     waiting: Vec<R>,
 }
@@ -55,7 +55,7 @@ pub(crate) struct Buffer<R> {
     holds: BTreeSet<(Position, TransactionId)>,
     aborted: Aborted,
     aborted_ids: VecDeque<TransactionId>,
-    pending_acks: BTreeMap<CursorId, PendingAcks>,
+    pending_acks: BTreeMap<Cursor, PendingAcks>,
     /// The end of the log when the topic was loaded, until a scan has started.
     unscanned_end: Option<Position>,
     incarnations: u64,
@@ -88,7 +88,7 @@ impl<R> Buffer<R> {
                     this.holds.extend(first.map(|first| (first, id)));
                 }
                 (Key::PendingAck(id, index, cursor), Value::PendingAck { is_cumulative, entries }) => {
-                    this.insert_acks(id, (index, cursor), is_cumulative, entries);
+                    this.insert_acks(id, (index, Cursor::Durable(cursor)), is_cumulative, entries);
                 }
                 (_, Value::Aborted(entries)) => this.aborted.entries.merge(&entries),
                 _ => {}
@@ -215,7 +215,7 @@ impl<R> Buffer<R> {
     pub(crate) fn acknowledge(
         &mut self,
         (id, owner): (TransactionId, &str),
-        (cursor, acks): (CursorId, &AckState),
+        (cursor, acks): (Cursor, &AckState),
         is_cumulative: bool,
         entries: Vec<(Position, Batch)>,
     ) -> Result<(), TransactionError> {
@@ -228,8 +228,10 @@ impl<R> Buffer<R> {
             return Err(TransactionError::Conflict(*position));
         }
         if !entries.is_empty() {
-            let value = Value::PendingAck { is_cumulative, entries: entries.clone() };
-            self.output.changes.push((Key::PendingAck(id, index, cursor), Some(value)));
+            if let Cursor::Durable(cursor) = cursor {
+                let value = Value::PendingAck { is_cumulative, entries: entries.clone() };
+                self.output.changes.push((Key::PendingAck(id, index, cursor), Some(value)));
+            }
             self.insert_acks(id, (index, cursor), is_cumulative, entries);
         }
         Ok(())
@@ -238,7 +240,7 @@ impl<R> Buffer<R> {
     fn insert_acks(
         &mut self,
         id: TransactionId,
-        key: (u64, CursorId),
+        key: (u64, Cursor),
         is_cumulative: bool,
         entries: Vec<(Position, Batch)>,
     ) {
@@ -292,7 +294,9 @@ impl<R> Buffer<R> {
             }
         }
         for (index, cursor) in open.acks {
-            self.output.changes.push((Key::PendingAck(id, index, cursor), None));
+            if let Cursor::Durable(cursor) = cursor {
+                self.output.changes.push((Key::PendingAck(id, index, cursor), None));
+            }
             let Some(pending) = self.pending_acks.get_mut(&cursor) else { continue };
             self.output.now.extend(pending.remove(id).map(|claims| Effect::Acks(cursor, claims, outcome)));
             if pending.by_transaction.is_empty() {
@@ -332,7 +336,7 @@ impl<R> Buffer<R> {
         self.aborted_ids.contains(&id)
     }
 
-    pub(crate) fn pending_acks(&self, cursor: CursorId) -> Option<&PendingAcks> {
+    pub(crate) fn pending_acks(&self, cursor: Cursor) -> Option<&PendingAcks> {
         self.pending_acks.get(&cursor)
     }
 

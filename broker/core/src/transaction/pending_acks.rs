@@ -3,9 +3,17 @@
 //! As on the wire, a bit set has a set bit for each message of a batch that stays unacknowledged, and missing
 //! words count as acknowledged. An empty set therefore stands for the whole entry.
 
-use geminga_broker_storage::cursor::{AckState, Batch};
+use geminga_broker_storage::cursor::{AckState, Batch, CursorId};
 use geminga_common::ids::{Position, TransactionId};
 use std::collections::BTreeMap;
+
+/// Identifies a subscription.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Cursor {
+    Durable(CursorId),
+    /// The incarnation of a subscription that ends with the topic's task, so that its claims are not stored.
+    NonDurable(u64),
+}
 
 /// What one transaction has acknowledged on one subscription.
 #[derive(Default, Debug)]

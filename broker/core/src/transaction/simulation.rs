@@ -6,6 +6,7 @@
 use super::buffer::{self, Buffer};
 use super::coordinator::{self, Coordinator};
 use super::messages::*;
+use super::pending_acks::Cursor;
 use geminga_broker_storage::cursor::transactions::{Change, Key, Value};
 use geminga_broker_storage::cursor::{AckState, Acked, Batch, CursorId, Holes};
 use geminga_common::ids::{EntryId, LedgerId, Position, TransactionId};
@@ -190,7 +191,12 @@ impl World {
                 let topic = &mut self.topics[0];
                 let acks = AckState::new(Acked { holes: topic.acked.clone(), ..Acked::below(at(0)) });
                 let entries = vec![(at(index / 2), Batch { size: 0, remaining: [].into() })];
-                let result = topic.buffer.acknowledge((id, &owner), (CursorId(0), &acks), false, entries);
+                let result = topic.buffer.acknowledge(
+                    (id, &owner),
+                    (Cursor::Durable(CursorId(0)), &acks),
+                    false,
+                    entries,
+                );
                 topic
                     .buffer
                     .output

@@ -3,7 +3,7 @@
 use super::facts::{Facts, finding};
 use crate::human::{count, duration, number, shell_word, size};
 use geminga_broker_core::dispatch::{ConsumerStats, SubscriptionType, WaitReason};
-use geminga_broker_core::filter::FILTER_PROPERTY;
+use geminga_broker_core::filter::{FILTER_PROPERTY, jms_selector};
 use geminga_broker_core::quota::RateScope;
 use geminga_broker_core::topic::snapshot::SubscriptionSnapshot;
 use geminga_proto::admin::Finding;
@@ -25,6 +25,7 @@ pub(super) fn explain(facts: &Facts, sub: &SubscriptionSnapshot) -> Vec<Finding>
         .blocked()
         .or_else(|| rules.in_transaction())
         .or_else(|| rules.limited())
+        .or_else(|| rules.unselected())
         .unwrap_or_else(|| rules.flowing());
     let remarks = [rules.filtered(), rules.standby(), rules.expired(), rules.lost()];
     let on_subscription = |finding| Finding { subscription: Some(sub.name.to_string()), ..finding };
@@ -262,8 +263,28 @@ impl Rules<'_> {
         }
     }
 
+    fn filter(&self) -> Option<&str> {
+        let properties = &self.sub.properties;
+        let of_consumers = || jms_selector(&self.sub.consumers.first()?.metadata);
+        properties
+            .get(FILTER_PROPERTY)
+            .map(String::as_str)
+            .or_else(|| jms_selector(properties))
+            .or_else(of_consumers)
+    }
+
+    fn unselected(&self) -> Option<Finding> {
+        let sub = self.sub;
+        let is_unselected = sub.mode?.kind == SubscriptionType::Shared
+            && sub.wait_reason == Some(WaitReason::CaughtUp)
+            && sub.backlog > sub.dispatcher.unacked_messages
+            && sub.consumers.iter().all(|consumer| jms_selector(&consumer.metadata).is_some());
+        let text = format!("has messages that the JMS selector of no consumer matches.{}", self.oldest());
+        is_unselected.then(|| self.say("no_matching_selector", Warning, &text, self.command("peek", "")))
+    }
+
     fn filtered(&self) -> Option<Finding> {
-        let ([accepted, rejected], filter) = (self.sub.filtered, self.sub.properties.get(FILTER_PROPERTY)?);
+        let ([accepted, rejected], filter) = (self.sub.filtered, self.filter()?);
         let text = format!(
             "has the filter \"{filter}\", which has rejected {} and accepted none.",
             count(rejected, "message")

@@ -3,3 +3,4 @@
 mod model;
 mod random;
 mod scenarios;
+mod selective;

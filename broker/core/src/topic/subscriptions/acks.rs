@@ -1,5 +1,6 @@
 //! Applies acknowledgements in memory: those of consumers, and those that the broker makes itself.
 
+use super::filtering;
 use super::subscription::Subscription;
 use super::table::Subscriptions;
 use crate::dispatch::{ConsumerKey, SubscriptionType};
@@ -12,11 +13,19 @@ use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, Position};
 
 pub(super) fn acknowledge(subs: &mut Subscriptions, topic: &TopicState, key: ConsumerKey, ack: Ack) {
-    let Ack { cumulative, ids, properties, receipt } = ack;
+    let Ack { cumulative, mut ids, properties, mut receipt } = ack;
     // If the consumer is unknown, the receipt is dropped, which fails it with `NotReady`.
     let Some(sub) = subs.by_consumer.get(&key).and_then(|name| subs.by_name.get_mut(name)) else { return };
     let (old_floor, old_unacked) = (sub.acks.floor(), sub.dispatcher.unacked_messages());
     if !cumulative {
+        if let Err(position) = filtering::translate_acks(sub, topic, key, &mut ids)
+            && let Some(receipt) = receipt.take()
+        {
+            let text = format!(
+                "the acknowledgement of {position} may refer to an earlier delivery, so it was not applied"
+            );
+            receipt.send(Err(TopicError::Precondition(text)));
+        }
         ids.iter().for_each(|id| acknowledge_one(sub, topic, id));
     } else if matches!(sub.kind, SubscriptionType::Shared | SubscriptionType::KeyShared) {
         // Refuse a cumulative acknowledgement: it would cover messages that other consumers hold.
@@ -57,6 +66,7 @@ pub(super) fn acknowledge_one(sub: &mut Subscription, topic: &TopicState, id: &A
             sub.dispatcher.acked(position);
         }
         cursor::Ack::Part => {
+            sub.dispatcher.acked_members(position, sub.acks.remaining(position).unwrap_or_default());
             sub.dispatcher.acked_partially(position, sub.acks.unacked_in_batch(position).unwrap_or(0));
         }
         cursor::Ack::Duplicate | cursor::Ack::NotFound => {}

@@ -5,7 +5,6 @@ use super::subscription::Subscription;
 use super::table::Subscriptions;
 use super::{acks, attach, persist, replication};
 use crate::error::TopicError;
-use crate::filter::FILTER_PROPERTY;
 use crate::reply::Reply;
 use crate::topic::request::{ExpireLimit, SeekTarget};
 use crate::topic::state::TopicState;
@@ -184,7 +183,7 @@ pub(in crate::topic) fn set_properties(
         return reply.send(Err(error));
     }
     let Some(sub) = subs.by_name.get_mut(&name) else { return reply.send(Err(not_found(&name))) };
-    let changes_filter = properties.get(FILTER_PROPERTY) != sub.properties.get(FILTER_PROPERTY);
+    let changes_filter = filtering::texts(&properties) != filtering::texts(&sub.properties);
     if changes_filter
         && let Err(error) = Filtering::of(&properties).and_then(|_| filtering::check_change(sub))
     {

@@ -1,7 +1,7 @@
 //! Creating and deleting subscriptions, and adding and removing consumers. A change to a durable subscription is
 //! answered only after it is in the cursor log.
 
-use super::filtering::{self, Filtering};
+use super::filtering;
 use super::replication;
 use super::subscription::{ConsumerIdentity, Subscription};
 use super::table::{Creating, Subscriptions};
@@ -47,7 +47,7 @@ pub(in crate::topic) fn subscribe(
         return reply
             .send(Err(TopicError::NotAllowed(format!("subscription {} is reserved", spec.subscription))));
     }
-    if let Err(error) = replication::check_name(&spec.subscription).and(Filtering::of(&spec.properties)) {
+    if let Err(error) = replication::check_name(&spec.subscription).and(filtering::check_syntax(&spec)) {
         return reply.send(Err(error));
     }
     let name = &spec.subscription;
@@ -151,7 +151,7 @@ fn join(
     if topic.closing || sub.fenced {
         return Err(TopicError::NotReady);
     }
-    filtering::check_consumer(sub, &spec)?;
+    let selector = filtering::check_consumer(sub, &spec)?;
     if limits.consumers.is_some_and(|max| consumers as u64 >= max) {
         return Err(TopicError::ConsumerBusy("Topic reached max consumers limit"));
     }
@@ -161,6 +161,7 @@ fn join(
     let starts_replication = spec.replicated && !sub.replicated && topic.stores_state();
     let attached = sub.add_consumer(topic, spec)?;
     if let Attach::Done(key) = attached {
+        filtering::add_consumer(sub, key, selector);
         if starts_replication {
             replication::flag::set(subs, topic, &name, true, Reply::new(drop));
         }
@@ -179,6 +180,7 @@ pub(super) fn remove_consumer(subs: &mut Subscriptions, topic: &TopicState, key:
     }
     let mut effects = sub.dispatcher.remove_consumer(key, topic.wall_ms());
     sub.consumers.remove(&key);
+    sub.filtering.iter_mut().for_each(|filtering| filtering.queue.remove(key));
     sub.notify(&mut effects);
     if sub.is_abandoned() {
         subs.by_name.remove(&name);

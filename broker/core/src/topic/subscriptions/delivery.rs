@@ -7,8 +7,10 @@ use super::table::Subscriptions;
 use super::throttle::{OuterLimits, Throttle};
 use super::{acks, backpressure, compacted_reader, delay_reader, filtering, transactional};
 use crate::conversion;
-use crate::dispatch::{self, Decision, Effect, EntryMeta, LogView, Offered, ReadId, SubscriptionType};
-use crate::format::NATIVE;
+use crate::dispatch::{
+    self, Decision, Effect, EntryMeta, LogView, Offered, ReadId, Share, Shares, SubscriptionType,
+};
+use crate::format::{NATIVE, Removal};
 use crate::mailbox::Mailbox;
 use crate::meter::Meter;
 use crate::quota::{Amount, Direction, RateLimiter};
@@ -22,7 +24,7 @@ use geminga_broker_storage::cursor::{DurableFloor, Run};
 use geminga_broker_storage::delay_run::Delayed;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit, ReadOutcome, Token};
 use geminga_common::clock::Mono;
-use geminga_common::error::Coded as _;
+use geminga_common::error::{Code, Coded as _};
 use geminga_common::ids::{EntryId, Position};
 use geminga_common::names::SubscriptionName;
 use std::borrow::Cow;
@@ -70,6 +72,8 @@ pub(in crate::topic) struct Delivery {
     origins: Vec<u32>,
     /// The messages to deliver from batches that open transactions have partly acknowledged.
     ack_sets: BTreeMap<Position, Vec<u64>>,
+    /// The bit sets to send with parts of batches, by index in `metas`.
+    part_ack_sets: BTreeMap<u32, Vec<u64>>,
     assignments: Vec<dispatch::Delivery>,
     effects: Vec<Effect>,
 }
@@ -87,6 +91,7 @@ impl Delivery {
             metas: Vec::new(),
             origins: Vec::new(),
             ack_sets: BTreeMap::new(),
+            part_ack_sets: BTreeMap::new(),
             assignments: Vec::new(),
             effects: Vec::new(),
         };
@@ -133,6 +138,39 @@ impl Delivery {
             topic.mono(),
         );
         throttle.held_until()
+    }
+
+    /// Adds an entry for each assigned part of a batch, and makes its assignment refer to that.
+    fn pack_parts<'a>(
+        &mut self,
+        topic: &TopicState,
+        entries: &'a [ReadEntry],
+        shares: Shares<'_>,
+    ) -> Cow<'a, [ReadEntry]> {
+        let mut entries = Cow::Borrowed(entries);
+        self.assignments.retain_mut(|assigned| {
+            let index = assigned.index as usize;
+            let Share::Part(members, messages) = shares(index, assigned.consumer) else { return true };
+            let mut part = entries[self.origins[index] as usize].clone();
+            match topic.context.formats.repack(&part, &|nth| members.contains(nth), Removal::Omit) {
+                Ok(payload) => (part.entry.payload, part.entry.header.messages) = (payload, members.count()),
+                Err(reason) => {
+                    tracing::warn!(
+                        code = %Code::MESSAGE_UNREADABLE, topic = %topic.name, position = %part.position, %reason,
+                        "cannot split a batch for a selector; its messages stay unacknowledged"
+                    );
+                    return false;
+                }
+            }
+            assigned.index = self.metas.len() as u32;
+            let ack_set = self.ack_sets.get(&part.position).map(|set| members.narrow(set));
+            self.part_ack_sets.insert(assigned.index, ack_set.unwrap_or_default());
+            self.metas.push(EntryMeta { messages, size_bytes: part.entry.payload.len() as u32, ..self.metas[index] });
+            self.origins.push(entries.len() as u32);
+            entries.to_mut().push(part);
+            true
+        });
+        entries
     }
 
     /// Whether the token belongs to a read for a subscription.
@@ -424,6 +462,7 @@ impl Dispatch<'_> {
         shared.metas.clear();
         shared.origins.clear();
         shared.ack_sets.clear();
+        shared.part_ack_sets.clear();
         shared.assignments.clear();
         let inspects = matches!(sub.kind, SubscriptionType::Shared | SubscriptionType::KeyShared)
             || sub.consumers.values().any(|consumer| consumer.spec.has_ranges());
@@ -468,15 +507,33 @@ impl Dispatch<'_> {
             });
             shared.origins.push(index as u32);
         }
+        self.distribute(read, entries, next, now_ms);
+    }
+
+    /// Lets the dispatcher assign the entries in `metas`, and queues them.
+    fn distribute(&mut self, read: ReadId, entries: &[ReadEntry], mut next: Position, now_ms: u64) {
+        let Self { shared, sub, topic, .. } = self;
+        let offered = shared.origins.iter().map(|origin| &entries[*origin as usize]);
+        if let Some(deferred) = filtering::evaluate_selectors(sub, topic, offered, &shared.ack_sets) {
+            next = shared.metas[deferred].position;
+            shared.metas.truncate(deferred);
+            shared.origins.truncate(deferred);
+        }
         if !shared.metas.is_empty() {
             backpressure::pause_overfull(self.resume, sub, &shared.metas);
         }
-        if sub.dispatcher.offer(read, &shared.metas, next, now_ms, &mut shared.assignments) == Offered::Taken
+        let selectors = sub.filtering.as_ref().map(|it| &it.queue).filter(|it| !it.is_empty());
+        let share = selectors.map(|selectors| |index, key| selectors.share(index, key));
+        let shares = share.as_ref().map(|share| share as Shares<'_>);
+        if sub.dispatcher.offer_shares(read, &shared.metas, shares, next, now_ms, &mut shared.assignments)
+            == Offered::Stale
         {
-            let delivered = self.queue(entries, now_ms);
-            if delivered.messages > 0 {
-                self.charge(delivered);
-            }
+            return;
+        }
+        let entries = shares.map_or(entries.into(), |shares| shared.pack_parts(topic, entries, shares));
+        let delivered = self.queue(&entries, now_ms);
+        if delivered.messages > 0 {
+            self.charge(delivered);
         }
     }
 
@@ -498,7 +555,8 @@ impl Dispatch<'_> {
             let Some(consumer) = sub.consumers.get_mut(&key) else { continue };
             let mut delivered = run.iter().map(|assigned| {
                 let entry = entry_of(assigned);
-                let unclaimed = shared.ack_sets.get(&entry.position).map(Vec::as_slice);
+                let of_part = shared.part_ack_sets.get(&assigned.index);
+                let unclaimed = of_part.or_else(|| shared.ack_sets.get(&entry.position)).map(Vec::as_slice);
                 DeliveredEntry {
                     position: entry.position,
                     payload: &entry.entry.payload,

@@ -3,25 +3,33 @@
 //! An entry without a matching message is acknowledged. A batch of which only some messages match is packed
 //! again with just those, because most clients would never acknowledge an entry with messages that they skip.
 //! Batch-index acknowledgements then count the matching messages, so the filter must not change while any are
-//! stored.
+//! stored. The exception is the selector of a JMS topic's consumers: JMS discards the backlog when that changes.
 
+use super::selectors::{self, QueueSelectors};
 use super::subscription::Subscription;
+use crate::dispatch::{ConsumerKey, SubscriptionType};
 use crate::error::TopicError;
-use crate::filter::{FILTER_PROPERTY, Filter};
-use crate::format::{EntryFormats, Opaque, Removal};
-use crate::topic::request::ConsumerSpec;
+use crate::filter::{FILTER_PROPERTY, Filter, jms_selector};
+use crate::format::{Opaque, Removal};
+use crate::topic::request::{AckedId, ConsumerSpec};
 use crate::topic::state::TopicState;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::error::Code;
 use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
 use std::collections::BTreeMap;
 
 /// The bytes that one subscription may unpack before the topic's task goes on to other work.
 const TURN_BYTES: usize = 1 << 20;
 
-/// A subscription's filter and its counters since the topic was loaded.
+/// A subscription's filters and their counters since the topic was loaded.
+#[derive(Default)]
 pub(super) struct Filtering {
-    filter: Filter,
+    /// The filters in the subscription's properties.
+    stored: Vec<Filter>,
+    /// The selector that the connected consumers of a JMS topic have in common.
+    of_subscribers: Option<Filter>,
+    pub(super) queue: QueueSelectors,
     /// Which messages of the current entry match.
     matches: Vec<bool>,
     /// The bytes that were unpacked since the topic's task last woke.
@@ -32,18 +40,31 @@ pub(super) struct Filtering {
 }
 
 impl Filtering {
-    /// The filter that these subscription properties set, if any.
-    pub(super) fn of(properties: &BTreeMap<String, String>) -> Result<Option<Box<Self>>, TopicError> {
-        let Some(text) = properties.get(FILTER_PROPERTY) else { return Ok(None) };
-        let filter = Filter::parse(text).map_err(TopicError::InvalidFilter)?;
-        Ok(Some(Box::new(Self {
-            filter,
-            matches: Vec::new(),
-            turn_bytes: 0,
-            has_warned: false,
-            accepted: 0,
-            rejected: 0,
-        })))
+    /// The filters that these subscription properties set.
+    pub(super) fn of(properties: &BTreeMap<String, String>) -> Result<Vec<Filter>, TopicError> {
+        parse(properties).collect()
+    }
+
+    /// Replaces the stored filters. One that cannot be parsed can only come from a release that did not know its
+    /// property, and is ignored.
+    pub(super) fn configure(this: &mut Option<Box<Self>>, properties: &BTreeMap<String, String>) {
+        let stored: Vec<_> = parse(properties).flatten().collect();
+        if this.is_some() || !stored.is_empty() {
+            this.get_or_insert_default().stored = stored;
+        }
+    }
+
+    fn drops_messages(&self) -> bool {
+        !self.stored.is_empty() || self.of_subscribers.is_some()
+    }
+
+    fn warn_once(&mut self, topic: &TopicState, name: &SubscriptionName, first: Position, reason: &Opaque) {
+        if !std::mem::replace(&mut self.has_warned, true) {
+            tracing::warn!(
+                code = %Code::MESSAGE_UNREADABLE, topic = %topic.name, subscription = %name,
+                %first, %reason, "entries that the filter cannot unpack are delivered whole"
+            );
+        }
     }
 
     pub(super) fn is_exhausted(&self) -> bool {
@@ -51,10 +72,14 @@ impl Filtering {
     }
 
     /// The entry with only its matching messages; `None` if there are none.
-    fn select(&mut self, formats: &EntryFormats, read: &ReadEntry) -> Result<Option<ReadEntry>, Opaque> {
-        self.turn_bytes += formats.inspect(read, false).map_or(0, |info| info.unpacked_bytes as usize);
+    fn select(&mut self, topic: &TopicState, read: &ReadEntry) -> Result<Option<ReadEntry>, Opaque> {
+        let (formats, (location, bytes)) = (&topic.context.formats, selectors::inspect(topic, read));
+        self.turn_bytes += bytes;
         self.matches.clear();
-        formats.unpack(read, &mut |_, message| self.matches.push(self.filter.matches(message)))?;
+        formats.unpack(read, &mut |_, message| {
+            let mut filters = self.stored.iter().chain(&self.of_subscribers);
+            self.matches.push(filters.all(|filter| filter.matches_at(message, location)));
+        })?;
         let count = self.matches.iter().filter(|matches| **matches).count();
         let mut selected = (count > 0).then(|| read.clone());
         if let Some(selected) = selected.as_mut().filter(|_| count < self.matches.len()) {
@@ -68,18 +93,110 @@ impl Filtering {
     }
 }
 
-/// Refuses a consumer that expects another filter than its subscription has.
-pub(super) fn check_consumer(sub: &Subscription, spec: &ConsumerSpec) -> Result<(), TopicError> {
-    let wanted = spec.properties.get(FILTER_PROPERTY);
-    let problem = if wanted.is_some() && wanted != sub.properties.get(FILTER_PROPERTY) {
+/// The texts of the filter and of the JMS selector in subscription properties.
+pub(super) fn texts(properties: &BTreeMap<String, String>) -> [Option<&str>; 2] {
+    [properties.get(FILTER_PROPERTY).map(String::as_str), jms_selector(properties)]
+}
+
+fn parse(properties: &BTreeMap<String, String>) -> impl Iterator<Item = Result<Filter, TopicError>> {
+    let [filter, selector] = texts(properties);
+    let parsed = [filter.map(Filter::parse), selector.map(Filter::parse_jms)];
+    parsed.into_iter().flatten().map(|parsed| parsed.map_err(TopicError::InvalidFilter))
+}
+
+/// Refuses a consumer with an invalid filter or selector, before its subscription is created.
+pub(super) fn check_syntax(spec: &ConsumerSpec) -> Result<(), TopicError> {
+    Filtering::of(&spec.properties).and(selectors::parse(spec)).map(drop)
+}
+
+/// Refuses a consumer that expects another filter than its subscription has. Returns the consumer's selector.
+pub(super) fn check_consumer(sub: &Subscription, spec: &ConsumerSpec) -> Result<Option<Filter>, TopicError> {
+    let (stored, selector) = (texts(&sub.properties), selectors::of_subscriber(spec));
+    let peer = sub.consumers.values().next().filter(|_| spec.kind != SubscriptionType::Exclusive);
+    let is_filtered = selector.is_some() || sub.filtering.as_ref().is_some_and(|it| !it.stored.is_empty());
+    let problem = if texts(&spec.properties)
+        .into_iter()
+        .zip(stored)
+        .any(|(wanted, has)| wanted.is_some() && wanted != has)
+    {
         "the subscription exists with another filter, or without one. Change its properties through the admin \
          API, or use another subscription name"
-    } else if spec.reads_compacted && sub.filtering.is_some() {
+    } else if peer.is_some_and(|peer| selectors::of_subscriber(&peer.spec) != selector) {
+        "the subscription's consumers have another selector. Use the same one, or another subscription name"
+    } else if spec.reads_compacted && is_filtered {
         "a subscription with a filter cannot read the compacted view"
     } else {
-        return Ok(());
+        return selectors::parse(spec);
     };
     Err(TopicError::NotAllowed(format!("{}: {problem}", Code::INVALID_FILTER)))
+}
+
+/// Applies the selector of a consumer that has joined.
+pub(super) fn add_consumer(sub: &mut Subscription, key: ConsumerKey, selector: Option<Filter>) {
+    let Some(spec) = sub.consumers.get(&key).map(|consumer| &consumer.spec) else { return };
+    if let Some(filtering) = sub.filtering.as_mut().filter(|_| sub.consumers.len() == 1) {
+        (filtering.of_subscribers, filtering.queue) = Default::default();
+    }
+    if selectors::is_queue_consumer(spec) {
+        sub.filtering.get_or_insert_default().queue.add(key, jms_selector(&spec.metadata), selector);
+    } else if selector.is_some() {
+        sub.filtering.get_or_insert_default().of_subscribers = selector;
+    }
+}
+
+/// Translates the acknowledgements of a consumer that may have received parts of batches. Removes those that
+/// cannot be translated, and fails with the position of one of them.
+pub(super) fn translate_acks(
+    sub: &Subscription,
+    topic: &TopicState,
+    key: ConsumerKey,
+    ids: &mut Vec<AckedId>,
+) -> Result<(), Position> {
+    let mut result = Ok(());
+    if sub.filtering.is_some()
+        && let Some(consumer) = sub.consumers.get(&key).filter(|it| selectors::is_queue_consumer(&it.spec))
+    {
+        ids.retain_mut(|id| {
+            let held = sub.dispatcher.held(key, id.position);
+            let is_known =
+                sub.acks.is_acked(id.position) || selectors::translate(id, &held, &consumer.spec, topic);
+            if !is_known {
+                result = Err(id.position);
+            }
+            is_known
+        });
+    }
+    result
+}
+
+/// Evaluates the selectors of a queue's consumers on the entries of a read. Returns the index of the first entry
+/// that must wait for the next turn, if any. `unclaimed` covers the batches that open transactions affect.
+pub(super) fn evaluate_selectors<'a>(
+    sub: &mut Subscription,
+    topic: &TopicState,
+    entries: impl Iterator<Item = &'a ReadEntry>,
+    unclaimed: &BTreeMap<Position, Vec<u64>>,
+) -> Option<usize> {
+    let filtering = sub.filtering.as_mut().filter(|it| !it.queue.is_empty())?;
+    let limit = filtering.turn_bytes + TURN_BYTES;
+    filtering.queue.start_read();
+    for (index, read) in entries.enumerate() {
+        if filtering.turn_bytes >= limit {
+            return Some(index);
+        }
+        let unclaimed = unclaimed.get(&read.position).map(Vec::as_slice);
+        if unclaimed.is_some() {
+            // The claimed messages may have no holder, so an abort must read the entry again.
+            sub.withheld.insert(read.position);
+        }
+        let (bytes, result) =
+            filtering.queue.evaluate(topic, read, sub.acks.remaining(read.position), unclaimed);
+        filtering.turn_bytes += bytes;
+        if let Err(opaque) = result {
+            filtering.warn_once(topic, &sub.name, read.position, &opaque);
+        }
+    }
+    None
 }
 
 /// Checks that the subscription's filter may change now.
@@ -104,13 +221,13 @@ pub(super) fn apply(
     entries: &[ReadEntry],
     next: Position,
 ) -> Option<(Vec<ReadEntry>, Position)> {
-    let filtering = sub.filtering.as_mut()?;
+    let filtering = sub.filtering.as_mut().filter(|it| it.drops_messages())?;
     let mut selected = Vec::new();
     for (index, read) in entries.iter().enumerate() {
         if index > 0 && filtering.is_exhausted() {
             return Some((selected, read.position));
         }
-        match filtering.select(&topic.context.formats, read) {
+        match filtering.select(topic, read) {
             Ok(Some(entry)) => selected.push(entry),
             Ok(None) => {
                 sub.acks.ack(read.position, &topic.log);
@@ -118,12 +235,7 @@ pub(super) fn apply(
             }
             // The entry may hold a matching message, so it must not be dropped.
             Err(opaque) => {
-                if !std::mem::replace(&mut filtering.has_warned, true) {
-                    tracing::warn!(
-                        code = %Code::MESSAGE_UNREADABLE, topic = %topic.name, subscription = %sub.name,
-                        first = %read.position, reason = %opaque, "entries that the filter cannot unpack are delivered whole"
-                    );
-                }
+                filtering.warn_once(topic, &sub.name, read.position, &opaque);
                 selected.push(read.clone());
             }
         }

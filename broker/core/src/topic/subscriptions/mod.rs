@@ -9,7 +9,7 @@
 //! | `delivery` | reading entries and passing them to consumers |
 //! | `compacted_reader`, `delay_reader` | reading the topic's compacted view and its delay index |
 //! | `converter` | waiting for the conversion of another protocol's entries |
-//! | `filtering` | applying a subscription's filter |
+//! | `filtering`, `selectors` | applying a subscription's filter, and the JMS selectors of its consumers |
 //! | `transactional` | pending acknowledgements and aborted entries |
 //! | `drops` | messages of a non-persistent topic that no consumer could take |
 //! | `backpressure` | consumers whose connection is full |
@@ -45,6 +45,7 @@ mod read_backoff;
 mod redelivery_counts;
 pub(super) mod replication;
 mod seek;
+mod selectors;
 mod subscribe_rate;
 mod subscription;
 mod table;

@@ -374,10 +374,9 @@ impl Subscription {
         }
     }
 
-    /// Replaces the properties, and the filter that they set. One that cannot be parsed can only come from a
-    /// release without filters, and is an ordinary property.
+    /// Replaces the properties, and the filters that they set.
     pub(super) fn set_properties(&mut self, properties: BTreeMap<String, String>) {
-        self.filtering = Filtering::of(&properties).ok().flatten();
+        Filtering::configure(&mut self.filtering, &properties);
         self.properties = properties;
     }
 

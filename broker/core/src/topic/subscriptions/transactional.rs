@@ -2,18 +2,18 @@
 
 use super::subscription::Subscription;
 use super::table::Subscriptions;
-use super::{acks, admin, persist};
-use crate::dispatch::{ConsumerKey, SubscriptionType};
+use super::{acks, admin, filtering, persist};
+use crate::dispatch::{ConsumerKey, Share, SubscriptionType};
 use crate::error::TopicError;
 use crate::reply::Reply;
 use crate::topic::request::{Ack, AckedId, InTransaction};
 use crate::topic::state::TopicState;
 use crate::transaction::buffer::Effect;
-use crate::transaction::pending_acks::{Claims, PendingAcks};
+use crate::transaction::pending_acks::{Claims, Cursor, PendingAcks};
 use crate::transaction::{AckStatus, BufferStats, OpenTransaction, Response, TransactionError};
 use geminga_broker_storage::cursor::record::ATTACHMENT_MAX;
 use geminga_broker_storage::cursor::state::{BATCH_WORDS_MAX, bits_in_use};
-use geminga_broker_storage::cursor::{Batch, CursorId, Holes, Log as _, WriteError};
+use geminga_broker_storage::cursor::{Batch, Holes, Log as _, WriteError};
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::{EntryId, Position, TransactionId};
 use geminga_common::names::SubscriptionName;
@@ -26,8 +26,12 @@ fn is_shared(sub: &Subscription) -> bool {
     matches!(sub.kind, SubscriptionType::Shared | SubscriptionType::KeyShared)
 }
 
+fn cursor_of(sub: &Subscription) -> Cursor {
+    sub.cursor.map_or(Cursor::NonDurable(sub.incarnation), Cursor::Durable)
+}
+
 pub(super) fn pending_acks<'a>(sub: &Subscription, topic: &'a TopicState) -> Option<&'a PendingAcks> {
-    topic.transactions.as_ref()?.pending_acks(sub.cursor?)
+    topic.transactions.as_ref()?.pending_acks(cursor_of(sub))
 }
 
 /// Records acknowledgements that take effect when their transaction commits, and answers once they are durable.
@@ -36,11 +40,13 @@ pub(super) fn acknowledge(
     topic: &mut TopicState,
     key: ConsumerKey,
     within: &InTransaction,
-    ack: Ack,
+    mut ack: Ack,
 ) {
     let Some(sub) = subs.of_consumer(key) else { return };
     let count = ack.ids.len() as u64;
-    let result = claim(sub, topic, within, ack.cumulative, ack.ids);
+    let result = filtering::translate_acks(sub, topic, key, &mut ack.ids)
+        .map_err(TransactionError::Conflict)
+        .and_then(|()| claim(sub, topic, within, ack.cumulative, ack.ids));
     if result.is_ok() {
         sub.count_acks(key, count, topic.now());
     }
@@ -62,8 +68,6 @@ fn claim(
     ids: Vec<AckedId>,
 ) -> Result<(), TransactionError> {
     let refusal = |text: &str| TransactionError::NotAllowed(text.to_owned());
-    let cursor =
-        sub.cursor.ok_or_else(|| refusal("only a durable subscription can take part in a transaction"))?;
     if is_cumulative && (is_shared(sub) || ids.len() != 1) {
         return Err(refusal(
             "a cumulative acknowledgement needs one message id and an Exclusive or Failover subscription",
@@ -86,7 +90,7 @@ fn claim(
         entries.push((position, Batch { size: batch_size, remaining: ack_set.into() }));
     }
     let buffer = topic.transactions.as_mut().ok_or(TransactionError::NotFound(within.id))?;
-    buffer.acknowledge((within.id, &within.owner), (cursor, &sub.acks), is_cumulative, entries)
+    buffer.acknowledge((within.id, &within.owner), (cursor_of(sub), &sub.acks), is_cumulative, entries)
 }
 
 /// The Go client, which states no batch size, acknowledges one message at a time and repeats the earlier ones of
@@ -98,13 +102,8 @@ fn is_stale(sub: &Subscription, topic: &TopicState, position: Position, ack_set:
 }
 
 /// Applies the acknowledgements of a committed transaction, unless their subscription was deleted.
-pub(in crate::topic) fn commit(
-    subs: &mut Subscriptions,
-    topic: &TopicState,
-    cursor: CursorId,
-    claims: Claims,
-) {
-    let Some(sub) = subs.by_name.values_mut().find(|sub| sub.cursor == Some(cursor)) else { return };
+pub(in crate::topic) fn commit(subs: &mut Subscriptions, topic: &TopicState, cursor: Cursor, claims: Claims) {
+    let Some(sub) = subs.by_name.values_mut().find(|sub| cursor_of(sub) == cursor) else { return };
     let old_floor = sub.acks.floor();
     if let Some((last, _)) = &claims.cumulative {
         sub.acks.advance_floor(*last, &sub.log(topic));
@@ -116,7 +115,7 @@ pub(in crate::topic) fn commit(
             &AckedId { position, batch_size: batch.size, ack_set: batch.remaining.into() },
         );
     }
-    sub.writes.has_commit = true;
+    sub.writes.has_commit = sub.is_durable();
     sub.withheld.remove_below(sub.acks.floor());
     acks::after_change(sub, &mut subs.durable, topic, old_floor, topic.now());
 }
@@ -138,13 +137,8 @@ pub(in crate::topic) fn persist_commits(
 
 /// Redelivers the messages that an aborted transaction had acknowledged individually. After a cumulative
 /// acknowledgement the client must ask for that, as with Pulsar, because only then does it clear its queue.
-pub(in crate::topic) fn abort(
-    subs: &mut Subscriptions,
-    topic: &TopicState,
-    cursor: CursorId,
-    claims: &Claims,
-) {
-    let Some(sub) = subs.by_name.values_mut().find(|sub| sub.cursor == Some(cursor)) else { return };
+pub(in crate::topic) fn abort(subs: &mut Subscriptions, topic: &TopicState, cursor: Cursor, claims: &Claims) {
+    let Some(sub) = subs.by_name.values_mut().find(|sub| cursor_of(sub) == cursor) else { return };
     let positions: Vec<_> = claims.individual.keys().copied().filter(|at| !sub.acks.is_acked(*at)).collect();
     sub.aborted_batches.retain(|at, _| !sub.acks.is_acked(*at));
     for (at, batch) in claims.individual.iter().filter(|(_, it)| it.size == 0 && !it.remaining.is_empty()) {
@@ -153,14 +147,25 @@ pub(in crate::topic) fn abort(
     }
     if is_shared(sub) {
         for key in sub.consumers.keys().copied().collect::<Vec<_>>() {
-            sub.redeliver(key, Some(&positions), None, topic);
+            // Consumers keep the parts of a batch that the transaction has not touched.
+            let is_affected = |at: &Position| match sub.dispatcher.held(key, *at) {
+                Share::Part(members, _) => {
+                    members.count_in(&claims.individual[at].remaining) < members.count()
+                }
+                Share::Nothing | Share::Whole => true,
+            };
+            let affected: Vec<_> = positions.iter().copied().filter(is_affected).collect();
+            sub.redeliver(key, Some(&affected), None, topic);
         }
     }
     let unheld = positions.iter().find(|at| !is_shared(sub) || sub.withheld.contains(**at));
     if let Some(first) = unheld.filter(|first| **first < sub.dispatcher.read_position()) {
         sub.dispatcher.rewind(*first);
     }
-    positions.iter().for_each(|at| sub.withheld.remove(*at));
+    // Other transactions may still have claims on a batch.
+    let pending = pending_acks(sub, topic);
+    let released = positions.iter().filter(|at| pending.is_none_or(|it| it.holder(**at, None).is_none()));
+    released.for_each(|at| sub.withheld.remove(*at));
 }
 
 /// Acknowledges aborted entries on all subscriptions, so that they count in no backlog.

@@ -1,0 +1,191 @@
+//! The selectors of a JMS queue's consumers: which consumer accepts which messages of an entry.
+//!
+//! A consumer that accepts only some messages of a batch receives them as a smaller batch, because its client
+//! would reject the others again and again. Its acknowledgements are translated back. One that cannot be
+//! translated is not applied, which can repeat a message but not lose one.
+
+use crate::dispatch::{ConsumerKey, Members, Share, SubscriptionType};
+use crate::error::TopicError;
+use crate::filter::{Filter, JMS_FILTERING, Location, jms_selector};
+use crate::format::Opaque;
+use crate::topic::request::{AckedId, ConsumerSpec};
+use crate::topic::state::TopicState;
+use geminga_broker_storage::cursor::state::bits_in_use;
+use geminga_broker_storage::managed_ledger::ReadEntry;
+use geminga_common::error::Code;
+use std::collections::BTreeMap;
+
+/// Whether the messages that the consumer rejects are acknowledged, as on a JMS topic.
+fn drops_rejected(spec: &ConsumerSpec) -> bool {
+    spec.metadata.get("jms.selector.reject.action").is_some_and(|action| action == "drop")
+}
+
+/// The selector of a consumer of a JMS topic, which applies to its whole subscription.
+pub(super) fn of_subscriber(spec: &ConsumerSpec) -> Option<&str> {
+    jms_selector(&spec.metadata).filter(|_| drops_rejected(spec))
+}
+
+/// Whether this is a queue's consumer that relies on the broker for selectors, even if it has none itself.
+pub(super) fn is_queue_consumer(spec: &ConsumerSpec) -> bool {
+    let is_on = jms_selector(&spec.metadata).is_some()
+        || spec.metadata.get(JMS_FILTERING).is_some_and(|value| value == "true");
+    is_on && spec.kind == SubscriptionType::Shared && !drops_rejected(spec)
+}
+
+/// Parses the consumer's selector.
+pub(super) fn parse(spec: &ConsumerSpec) -> Result<Option<Filter>, TopicError> {
+    let Some(text) = jms_selector(&spec.metadata) else { return Ok(None) };
+    if !drops_rejected(spec) && !is_queue_consumer(spec) {
+        return Err(TopicError::NotAllowed(format!(
+            "{}: only a Shared subscription can keep the messages that a selector rejects. Set the consumer \
+             property jms.selector.reject.action to drop",
+            Code::INVALID_FILTER
+        )));
+    }
+    Filter::parse_jms(text).map(Some).map_err(TopicError::InvalidFilter)
+}
+
+/// The location of an entry's only message, and about how many bytes a filter reads in the entry.
+pub(super) fn inspect(topic: &TopicState, read: &ReadEntry) -> (Option<Location>, usize) {
+    let info = topic.context.formats.inspect(read, false).unwrap_or_default();
+    let location = Location { position: read.position, partition: topic.name.partition_index() };
+    ((info.batch_size == 0 && info.chunk.is_none()).then_some(location), info.unpacked_bytes as usize)
+}
+
+/// Consumers with the same selector, or without one.
+struct Group {
+    text: Option<String>,
+    filter: Option<Filter>,
+}
+
+#[derive(Default)]
+pub(super) struct QueueSelectors {
+    groups: Vec<Group>,
+    group_of: BTreeMap<ConsumerKey, usize>,
+    /// For each entry of the current read, the share of each group.
+    shares: Vec<Share>,
+}
+
+impl QueueSelectors {
+    pub(super) fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    pub(super) fn add(&mut self, key: ConsumerKey, text: Option<&str>, filter: Option<Filter>) {
+        let group =
+            self.groups.iter().position(|group| group.text.as_deref() == text).unwrap_or(self.groups.len());
+        if group == self.groups.len() {
+            self.groups.push(Group { text: text.map(str::to_owned), filter });
+        }
+        self.group_of.insert(key, group);
+    }
+
+    pub(super) fn remove(&mut self, key: ConsumerKey) {
+        let Some(group) = self.group_of.remove(&key) else { return };
+        if !self.group_of.values().any(|other| *other == group) {
+            self.groups.remove(group);
+            self.group_of.values_mut().filter(|other| **other > group).for_each(|other| *other -= 1);
+        }
+    }
+
+    pub(super) fn start_read(&mut self) {
+        self.shares.clear();
+    }
+
+    /// Computes the shares of the read's next entry, and returns the bytes that this has processed. `remaining`
+    /// has the unacknowledged messages, and `unclaimed` those that no open transaction has acknowledged either.
+    /// After an error, every consumer accepts the whole entry.
+    pub(super) fn evaluate(
+        &mut self,
+        topic: &TopicState,
+        read: &ReadEntry,
+        remaining: Option<&[u64]>,
+        unclaimed: Option<&[u64]>,
+    ) -> (usize, Result<(), Opaque>) {
+        let (first, size) = (self.shares.len(), read.entry.header.messages);
+        self.shares.resize(first + self.groups.len(), Share::Whole);
+        if remaining.is_none() && self.groups.iter().all(|group| group.filter.is_none()) {
+            return (0, Ok(()));
+        }
+        let (location, bytes) = inspect(topic, read);
+        // For each 64 messages, one word for each group.
+        let (mut matches, groups) = (Vec::<u64>::new(), self.groups.len());
+        let unpacked = topic.context.formats.unpack(read, &mut |nth, message| {
+            let row = nth as usize / 64 * groups;
+            matches.resize(row + groups, 0);
+            for (word, group) in matches[row..].iter_mut().zip(&self.groups) {
+                *word |= u64::from(group.filter.as_ref().is_none_or(|it| it.matches_at(message, location)))
+                    << (nth % 64);
+            }
+        });
+        if unpacked.is_ok() {
+            for (group, share) in self.shares[first..].iter_mut().enumerate() {
+                let is_match = |nth: u32| {
+                    matches
+                        .get(nth as usize / 64 * groups + group)
+                        .is_some_and(|word| word >> (nth % 64) & 1 == 1)
+                };
+                *share = share_of(size, is_match, remaining, unclaimed);
+            }
+        }
+        (bytes * groups, unpacked)
+    }
+
+    /// What a consumer accepts of the read's entry with this index.
+    pub(super) fn share(&self, index: usize, key: ConsumerKey) -> Share {
+        self.group_of
+            .get(&key)
+            .map_or(Share::Whole, |group| self.shares[index * self.groups.len() + group].clone())
+    }
+}
+
+fn share_of(
+    size: u32,
+    is_match: impl Fn(u32) -> bool,
+    remaining: Option<&[u64]>,
+    unclaimed: Option<&[u64]>,
+) -> Share {
+    if !(0..size).any(&is_match) {
+        return Share::Nothing;
+    }
+    if remaining.is_none() && (0..size).all(&is_match) {
+        return Share::Whole;
+    }
+    let members = Members::new(size, is_match, remaining);
+    match unclaimed.map_or(members.count(), |set| members.count_in(set)) {
+        0 => Share::Nothing,
+        deliverable => Share::Part(members, deliverable),
+    }
+}
+
+/// Rewrites an acknowledgement of a queue's consumer in terms of the stored batch. `held` is what the consumer
+/// holds of the entry. Returns `false` if it is not known which messages the client means.
+pub(super) fn translate(id: &mut AckedId, held: &Share, spec: &ConsumerSpec, topic: &TopicState) -> bool {
+    match held {
+        Share::Whole => true,
+        Share::Nothing => {
+            id.ack_set.is_empty()
+                && (jms_selector(&spec.metadata).is_none()
+                    || topic.log.cached_batch_size(id.position) == Some(1))
+        }
+        Share::Part(members, _) => {
+            let is_known = is_about(id, members, spec);
+            (id.ack_set, id.batch_size) = (members.widen(&id.ack_set), members.batch_size);
+            is_known
+        }
+    }
+}
+
+/// Whether an acknowledgement numbers the messages as the latest delivery does. It may belong to an earlier
+/// delivery, which had the same messages or more, so the size tells them apart.
+fn is_about(id: &AckedId, members: &Members, spec: &ConsumerSpec) -> bool {
+    if id.batch_size > 0 {
+        return id.batch_size == members.count();
+    }
+    // A client that acknowledges in order shows the size by the last unacknowledged message.
+    let is_in_order = !spec.metadata.contains_key("jms.priority")
+        && spec.metadata.get("jms.acknowledgeMode").is_some_and(|mode| mode != "INDIVIDUAL_ACKNOWLEDGE");
+    id.ack_set.is_empty()
+        || !members.is_reduced
+        || (is_in_order && bits_in_use(&id.ack_set) == members.count())
+}
