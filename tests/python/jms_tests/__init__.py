@@ -1,0 +1,1 @@
+"""Runs the JMS program in tests/java-jms."""
