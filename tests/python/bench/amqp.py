@@ -8,10 +8,9 @@ A missed target does not fail the command. Needs Linux, Go, micromamba, and 10 G
 
 from dataclasses import replace
 from pathlib import Path
-from statistics import median
 
 from . import geminga, rabbitmq, tools
-from .comparison import METRICS, Contender, Flags, alternate, header, main, row
+from .comparison import Contender, Flags, alternate, main, table
 from .plan import SHORT, Plan
 
 PLAN = replace(SHORT, rounds=3, seconds=3, backlog_messages=5_000_000, disk_gb=10)
@@ -21,17 +20,6 @@ WORKLOADS: dict[str, Flags] = {
     "1 KiB, with a consumer": {"subscriptions": 1},
     "100 B, with a consumer": {"size": 100, "subscriptions": 1},
 }
-
-
-def table(pair: list[Contender], target_key: str, target: float) -> str:
-    rows = [header(pair)]
-    for workload in pair[0].samples:
-        for key in ("per_cpu_second", "per_second"):
-            ours, theirs = ([sample[key] for sample in contender.samples[workload]] for contender in pair)
-            verdict = (f"≥ {target}", median(ours) >= target * median(theirs)) if key == target_key else ("", True)
-            rows.append(row(workload, METRICS[key], ours, theirs, *verdict))
-    ours, theirs = ([contender.service.peak_resident_mb()] for contender in pair)
-    return "\n".join([*rows, row("All", "peak resident memory, MB", ours, theirs)])
 
 
 def beside_rabbitmq(binary: Path, plan: Plan, root: Path) -> str:

@@ -62,6 +62,17 @@ def row(workload: str, metric: str, ours: list[float], theirs: list[float], targ
     return f"| {' | '.join(cells)} | {target}{'' if met else ', missed'} |"
 
 
+def table(pair: list[Contender], target_key: str, target: float) -> str:
+    rows = [header(pair)]
+    for workload in pair[0].samples:
+        for key in ("per_cpu_second", "per_second"):
+            ours, theirs = ([sample[key] for sample in contender.samples[workload]] for contender in pair)
+            verdict = (f"≥ {target}", median(ours) >= target * median(theirs)) if key == target_key else ("", True)
+            rows.append(row(workload, METRICS[key], ours, theirs, *verdict))
+    ours, theirs = ([contender.service.peak_resident_mb()] for contender in pair)
+    return "\n".join([*rows, row("All", "peak resident memory, MB", ours, theirs)])
+
+
 def main(protocol: str, description: str, full: Plan, compare: Callable[[Path, Plan, Path], str]) -> None:
     """`compare` gets the binary, the plan and an empty directory, and returns the report."""
     parser = argparse.ArgumentParser(

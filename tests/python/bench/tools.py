@@ -13,6 +13,8 @@ PULSAR_VERSION = "4.2.4"
 KAFKA_VERSION = "4.4.0"
 MOSQUITTO_VERSION = "2.0.20"
 RABBITMQ_VERSION = "4.2.5"
+ROCKETMQ_VERSION = "5.5.0"
+ROCKETMQ_CLIENT_VERSION = "5.2.2"
 
 
 def output(*command: str | Path) -> str:
@@ -56,6 +58,14 @@ def pulsar_jars() -> Path:
 
 def kafka_jars() -> Path:
     return install_jars("kafka", KAFKA_VERSION, REPOSITORY / "tests/java-kafka/pom.xml")
+
+
+def rocketmq_jars() -> Path:
+    return install_jars("rocketmq", ROCKETMQ_VERSION, REPOSITORY / "tests/java-rocketmq/server.pom.xml")
+
+
+def rocketmq_client_jars() -> Path:
+    return install_jars("rocketmq-client", ROCKETMQ_CLIENT_VERSION, REPOSITORY / "tests/java-rocketmq/pom.xml")
 
 
 def mosquitto() -> Path:

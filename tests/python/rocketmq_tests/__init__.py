@@ -1,0 +1,1 @@
+"""The end-to-end tests of the RocketMQ protocol. Run them with rocketmq_protocol.py."""
