@@ -1,0 +1,12 @@
+//! The handlers of the protocol's calls.
+
+mod check_back;
+mod consume;
+mod dispatch;
+mod produce;
+mod routes;
+mod telemetry;
+mod transactions;
+
+pub(crate) use check_back::CheckBack;
+pub(crate) use dispatch::Call;

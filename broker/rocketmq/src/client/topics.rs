@@ -1,0 +1,116 @@
+//! The publisher and the groups that a client has open on a topic, so that calls need no set-up.
+
+use crate::names;
+use crate::settings::{GroupSettings, TopicSettings};
+use crate::wire::{Resource, Status};
+use geminga_broker_core::topic::Client;
+use geminga_broker_lease::{
+    LeaseError, Message, PublishOptions, Published, Publisher, Start, SubscribeOptions, Subscription, Topic,
+};
+use geminga_common::checksum::crc32c;
+use geminga_common::names::{SubscriptionName, TopicName};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::{Mutex, OnceCell};
+use tokio::time::{Instant, timeout};
+
+/// How long a group's settings are cached.
+const SETTINGS_TTL: Duration = Duration::from_secs(2);
+/// The first partition has the settings. While it moves, the cached ones stay in use for the other partitions.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
+const GROUPS_MAX: usize = 16;
+
+/// A consumer group on one topic.
+pub(crate) struct Group {
+    pub(crate) name: SubscriptionName,
+    pub(crate) subscription: Arc<Subscription>,
+    pub(crate) settings: GroupSettings,
+    /// Identifies the topic and the group in receipt handles.
+    pub(crate) scope: u32,
+    expires: Instant,
+}
+
+pub(crate) struct OpenTopic {
+    /// The topic as the client names it.
+    pub(crate) resource: Resource,
+    pub(crate) name: TopicName,
+    pub(crate) handle: Topic,
+    connection: Arc<dyn Client>,
+    publisher: OnceCell<Publisher>,
+    /// Most recently refreshed first.
+    groups: Mutex<Vec<Arc<Group>>>,
+    is_stale: AtomicBool,
+}
+
+impl OpenTopic {
+    pub(super) fn new(
+        resource: Resource,
+        name: TopicName,
+        handle: Topic,
+        connection: Arc<dyn Client>,
+    ) -> Self {
+        let (publisher, groups, is_stale) = Default::default();
+        Self { resource, name, handle, connection, publisher, groups, is_stale }
+    }
+
+    pub(super) fn is_stale(&self) -> bool {
+        self.is_stale.load(Relaxed)
+    }
+
+    /// Converts the error of a publisher or subscription. After a final one, the next call opens the topic again.
+    pub(crate) fn failed(&self, error: LeaseError) -> Status {
+        use LeaseError::{Forbidden, Refused, SubscriptionNotFound, TopicNotFound};
+        if matches!(error, Forbidden(_) | Refused(_) | SubscriptionNotFound(_) | TopicNotFound(_)) {
+            self.is_stale.store(true, Relaxed);
+        }
+        error.into()
+    }
+
+    pub(crate) fn settings(&self) -> Result<TopicSettings, Status> {
+        TopicSettings::parse(self.handle.properties()?)
+    }
+
+    pub(crate) async fn publisher(&self) -> Result<&Publisher, LeaseError> {
+        self.publisher.get_or_try_init(|| Box::pin(self.handle.publisher(&self.connection, true))).await
+    }
+
+    pub(crate) async fn publish(&self, messages: &[Message]) -> Result<Published, Status> {
+        let published = self.publisher().await?.publish(messages, PublishOptions::default());
+        published.await.map_err(|error| self.failed(error))
+    }
+
+    pub(super) async fn group(&self, name: &str) -> Result<Arc<Group>, Status> {
+        let mut groups = self.groups.lock().await;
+        let old = match groups.iter().position(|it| it.name.as_str() == name) {
+            Some(at) if Instant::now() < groups[at].expires => return Ok(groups[at].clone()),
+            at => at.map(|at| groups.remove(at)),
+        };
+        let group = Arc::new(Box::pin(self.open_group(names::group(name)?, old)).await?);
+        groups.insert(0, group.clone());
+        groups.truncate(GROUPS_MAX);
+        Ok(group)
+    }
+
+    async fn open_group(&self, name: SubscriptionName, old: Option<Arc<Group>>) -> Result<Group, Status> {
+        let time_limit = if old.is_some() { REFRESH_TIMEOUT } else { Duration::MAX };
+        let settings = match timeout(time_limit, self.handle.subscription_properties(&name)).await {
+            Ok(properties) => self.settings()?.group(&properties?.unwrap_or_default())?,
+            Err(_) => old.as_ref().map(|old| old.settings.clone()).unwrap_or_default(),
+        };
+        let subscription = match old.filter(|old| old.settings.is_fifo == settings.is_fifo) {
+            Some(old) => old.subscription.clone(),
+            None => {
+                let options = SubscribeOptions {
+                    name: name.clone(),
+                    durable: true,
+                    fifo: settings.is_fifo,
+                    start: Start::Earliest,
+                };
+                Arc::new(self.handle.subscription(&self.connection, options).await?)
+            }
+        };
+        let scope = crc32c(format!("{} {name}", self.name).as_bytes());
+        Ok(Group { name, subscription, settings, scope, expires: Instant::now() + SETTINGS_TTL })
+    }
+}

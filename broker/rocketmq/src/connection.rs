@@ -1,0 +1,186 @@
+//! An HTTP/2 connection. All its calls run in its task, so responses that are ready together share one write.
+
+use crate::calls::{Call, CheckBack};
+use crate::client::{Client, Deps};
+use crate::grpc::Budgets;
+use crate::wire::{Code, Status};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use geminga_broker_core::auth::Credentials;
+use geminga_broker_core::session::WatchedLogin;
+use geminga_broker_core::topic;
+use geminga_common::connections::ConnectionPermit;
+use geminga_common::metadata::cluster_level::Level;
+use geminga_common::names::NamespaceName;
+use geminga_common::tls::{PeerCertificate, Stream};
+use hyper::HeaderMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+const STREAMS_MAX: u32 = 1024;
+/// Higher than [`STREAMS_MAX`], because a call may continue after its client has reset the stream.
+const CALLS_MAX: usize = 4096;
+const HEADER_BYTES_MAX: u32 = 16 << 10;
+const STREAM_WINDOW: u32 = 1 << 20;
+/// Until a client has authenticated, the window is HTTP/2's default of 64 KiB.
+const CONNECTION_WINDOW: u32 = 4 << 20;
+/// A connection has several clients if credentials are rotated, or if it comes from an HTTP/2 proxy.
+const CLIENTS_MAX: usize = 64;
+/// The connection is closed after this many refused calls in a row.
+const REFUSALS_MAX: u32 = 32;
+/// Clients send a heartbeat every 10 s. A connection is closed after a whole interval without a call.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+
+type Tasks<'a> = FuturesUnordered<BoxFuture<'a, ()>>;
+
+pub(crate) struct Connection<'a> {
+    pub(crate) deps: &'a Arc<Deps>,
+    pub(crate) check_back: &'a Arc<CheckBack>,
+    pub(crate) budgets: Budgets,
+    /// The connection as stats and the tenant's quota see it.
+    pub(crate) peer: Arc<dyn topic::Client>,
+    pub(crate) certificate: Option<PeerCertificate>,
+    pub(crate) namespace: &'a NamespaceName,
+}
+
+impl Connection<'_> {
+    pub(crate) async fn serve(&self, stream: Stream, permit: &ConnectionPermit) {
+        let handshake = h2::server::Builder::new()
+            .max_concurrent_streams(STREAMS_MAX)
+            .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+            .max_header_list_size(HEADER_BYTES_MAX)
+            .initial_window_size(STREAM_WINDOW)
+            .handshake::<_, Bytes>(stream);
+        let login_time = self.deps.core.config().handshake_timeout();
+        let mut idle = pin!(sleep(login_time));
+        let Ok(Ok(mut http)) = timeout(login_time, handshake).await else { return };
+        let (mut tasks, mut clients) = (Tasks::new(), Vec::new());
+        let (mut is_active, mut refusals) = (false, 0);
+        while refusals < REFUSALS_MAX {
+            let (request, mut respond) = tokio::select! {
+                biased;
+                Some(()) = tasks.next() => continue,
+                () = &mut idle => {
+                    if !std::mem::take(&mut is_active) {
+                        return;
+                    }
+                    idle.as_mut().reset(Instant::now() + IDLE_INTERVAL);
+                    continue;
+                }
+                accepted = http.accept() => match accepted {
+                    Some(Ok(call)) => call,
+                    _ => return,
+                },
+            };
+            if tasks.len() >= CALLS_MAX {
+                respond.send_reset(h2::Reason::REFUSED_STREAM);
+                continue;
+            }
+            let identity = identity(request.headers());
+            let is_same = |(known, client): &&([String; 3], Arc<Client>)| {
+                *known == identity && !client.ended.is_cancelled()
+            };
+            let client = match clients.iter().rfind(is_same) {
+                Some((_, client)) => Ok(client.clone()),
+                None => beside(&mut tasks, self.log_in(identity, &mut clients).boxed()).await.map(
+                    |(client, task)| {
+                        tasks.push(task);
+                        permit.set_active();
+                        http.set_target_window_size(CONNECTION_WINDOW);
+                        client
+                    },
+                ),
+            };
+            (is_active, refusals) = if client.is_ok() { (true, 0) } else { (is_active, refusals + 1) };
+            tasks.push(Box::pin(Call::new(request, respond, &self.budgets).run(
+                client,
+                self.check_back,
+                &self.deps.metrics,
+            )));
+        }
+    }
+
+    /// Adds a client. Also returns the task that maintains it and watches its credentials.
+    async fn log_in(
+        &self,
+        identity: [&str; 3],
+        clients: &mut Vec<([String; 3], Arc<Client>)>,
+    ) -> Result<(Arc<Client>, BoxFuture<'static, ()>), Status> {
+        let ([id, access_key, token], core) = (identity, &self.deps.core);
+        let credentials = match (access_key, token) {
+            ("", "") => self.certificate.clone().map_or(Credentials::None, Credentials::Certificate),
+            (_, "") => {
+                let (user, secret) = access_key.split_once(':').unwrap_or(("", access_key));
+                Credentials::from_secret(user, secret.as_bytes())
+            }
+            _ => Credentials::from_secret(access_key, token.as_bytes()),
+        };
+        let mut login = WatchedLogin::new(core, credentials, self.peer.address()).await?;
+        Code::ClientIdRequired.unless(!id.is_empty(), "the header x-mq-client-id is missing")?;
+        core.require_level(Level::QUEUES, "the RocketMQ protocol").await?;
+        clients.retain(|(_, client)| !client.ended.is_cancelled());
+        if clients.len() >= CLIENTS_MAX {
+            // A client without calls is held only by this list and by its task.
+            let unused =
+                clients.iter().position(|(_, it)| Arc::strong_count(it) <= 2 && it.renewals.is_empty());
+            let unused =
+                unused.ok_or_else(|| Code::TooManyRequests.with("a connection may have 64 clients"))?;
+            clients.remove(unused).1.ended.cancel();
+        }
+        let client = Arc::new(Client::new(
+            self.deps.clone(),
+            login.session().clone(),
+            self.peer.clone(),
+            self.namespace.clone(),
+        ));
+        clients.push((identity.map(str::to_owned), client.clone()));
+        let watched = client.clone();
+        let task = async move {
+            tokio::select! {
+                _ = login.ended() => watched.ended.cancel(),
+                _ = watched.ended.run_until_cancelled(watched.maintain()) => {}
+            }
+            watched.terminate();
+        };
+        Ok((client, Box::pin(task)))
+    }
+}
+
+/// Keeps the calls running during a slow login, because they may hold locks that other connections need.
+async fn beside<T>(tasks: &mut Tasks<'_>, mut work: BoxFuture<'_, T>) -> T {
+    loop {
+        tokio::select! {
+            result = &mut work => return result,
+            Some(()) = tasks.next() => {}
+        }
+    }
+}
+
+/// The client id, the access key and the security token of a call. Missing ones are empty.
+fn identity(headers: &HeaderMap) -> [&str; 3] {
+    let header =
+        |name| headers.get(name).and_then(|value| str::from_utf8(value.as_bytes()).ok()).unwrap_or_default();
+    let credential = header("authorization").split_once("Credential=").map_or("", |(_, rest)| rest);
+    // Some clients append `/region/service` to the access key.
+    let access_key = credential.split([',', '/']).next().unwrap_or_default();
+    [header("x-mq-client-id"), access_key, header("x-mq-session-token")]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_access_key_is_taken_from_the_signature_header() {
+        for credential in ["ey.a.b", "ey.a.b//Rocketmq"] {
+            let value =
+                format!("MQv2-HMAC-SHA1 Credential={credential}, SignedHeaders=x-mq-date-time, Signature=00");
+            let headers = HeaderMap::from_iter([(hyper::header::AUTHORIZATION, value.try_into().unwrap())]);
+            assert_eq!(identity(&headers), ["", "ey.a.b", ""]);
+        }
+    }
+}

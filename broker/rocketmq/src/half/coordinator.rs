@@ -1,0 +1,188 @@
+//! Keeps a [`Table`] durable for one load of a namespace's half-message topic.
+//!
+//! A request first changes the table, and is answered when its write is durable. A repeated request repeats the write,
+//! so any request may be cancelled.
+
+use super::record::{HEADER_PROPERTY, Header, Sequence, decode_entry, row_key};
+use super::requests::{Operation, Request, Response};
+use super::table::{State, Table, unknown};
+use crate::message::to_stored;
+use crate::metrics::{Counter, Metrics};
+use crate::wire::{Code, Status};
+use bytes::Bytes;
+use geminga_bookie_client::entry::Kind;
+use geminga_broker_core::session::{Appender, SharedLog};
+use geminga_broker_core::table::Rows;
+use geminga_broker_core::topic::{
+    AckedId, Appended, BatchRefusal, DerivedState, LogReader, QueueCursor, QueueEntry, ROCKETMQ_SUBSCRIPTION,
+};
+use geminga_broker_core::{Reply, TopicError};
+use geminga_broker_lease::{LeaseError, PublishOptions};
+use geminga_common::clock::Clock;
+use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+pub(super) struct Coordinator {
+    log: SharedLog,
+    cursor: QueueCursor,
+    decisions: DerivedState,
+    /// Only tells whether the topic is still loaded.
+    reader: Mutex<LogReader>,
+    appender: tokio::sync::Mutex<Option<Appender>>,
+    table: Mutex<Table>,
+    /// The entries of the last read, which usually include those that are committed next.
+    read_ahead: Mutex<Vec<QueueEntry>>,
+    clock: Arc<dyn Clock>,
+    metrics: Arc<Metrics>,
+}
+
+impl Coordinator {
+    pub(super) async fn load(
+        log: SharedLog,
+        clock: Arc<dyn Clock>,
+        metrics: Arc<Metrics>,
+    ) -> Result<Self, Status> {
+        let name = SubscriptionName::parse(ROCKETMQ_SUBSCRIPTION).expect("a valid subscription name");
+        let (cursor, reader) = (log.cursor(&name).await?, Mutex::new(log.reader().await?));
+        let (decisions, rows) = log.state().await?;
+        let (appender, table, read_ahead) = Default::default();
+        let this = Self { log, cursor, decisions, reader, appender, table, read_ahead, clock, metrics };
+        this.replay(rows).await.map(|()| this)
+    }
+
+    async fn replay(&self, mut rows: Rows) -> Result<(), Status> {
+        let mut from = self.cursor.status().await?.floor;
+        loop {
+            let entries = self.cursor.read(from, Kind::Messages).await?;
+            let Some(last) = entries.last() else { break };
+            from = last.after;
+            for entry in entries {
+                let Some((header, _)) = decode_entry(&entry.payload) else {
+                    // A client of another protocol has published to the topic.
+                    self.ack(&[entry.position], None);
+                    continue;
+                };
+                let state = match rows.remove(&row_key(header.id)).map(|row| Sequence::parse(&row)) {
+                    None => State::Undecided,
+                    Some(Some(sequence)) => State::Committing(sequence),
+                    Some(None) => return Err(Code::InternalServerError.with("a commit decision is corrupt")),
+                };
+                self.table.lock().insert(header, entry.position, state);
+            }
+        }
+        if !rows.is_empty() {
+            self.decisions.write(rows.into_keys().map(|finished| (finished, None)).collect()).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
+        self.reader.lock().recent_bounds().is_some()
+    }
+
+    pub(super) async fn handle(self: &Arc<Self>, request: &Request) -> Result<Response, Status> {
+        let (key, mut response) = (&request.header, Response::default());
+        match request.operation() {
+            Operation::Prepare => self.prepare(request).await?,
+            Operation::Read => response.entry = self.read(key).await?.ok_or_else(unknown)?,
+            Operation::Commit => {
+                let entry = self.read(key).await?;
+                response.sequence = self.table.lock().commit(key, request.sequence)?;
+                if let Some(sequence) = response.sequence {
+                    // Without an entry, a concurrent request is finishing the commit.
+                    response.entry = entry.ok_or(TopicError::NotReady)?;
+                    self.decisions.write(vec![(row_key(key.id), Some(sequence.to_row()))]).await?;
+                }
+            }
+            Operation::Finish => {
+                self.ack_durably(key).await?;
+                self.metrics
+                    .count(Counter::Committed, self.table.lock().finish(key, request.sequence).into());
+                drop(self.decisions.write(vec![(row_key(key.id), None)]));
+            }
+            Operation::RollBack => {
+                self.metrics.count(Counter::RolledBack, self.table.lock().roll_back(key)?.into());
+                self.ack_durably(key).await?;
+            }
+            Operation::ListDue => {
+                let now_ms = self.clock.wall_ms();
+                self.expire(now_ms);
+                response.due = self.table.lock().list_due(&request.topics, request.broker, now_ms);
+            }
+        }
+        Ok(response)
+    }
+
+    async fn prepare(self: &Arc<Self>, request: &Request) -> Result<(), Status> {
+        Code::TooManyRequests
+            .unless(!self.table.lock().is_full(), "the namespace has 100000 open transactions")?;
+        let mut message = to_stored(*request.message.clone().unwrap_or_default());
+        message.properties.push((HEADER_PROPERTY.to_owned(), request.header.to_text()));
+        let options = PublishOptions { is_local: true, ..PublishOptions::default() };
+        let batch = geminga_broker_lease::encode(&[message], options, self.clock.wall_ms())?;
+        let (this, header, (reply, stored)) = (self.clone(), request.header.clone(), Reply::channel());
+        let insert = Reply::new(move |result: Result<Result<Appended, BatchRefusal>, TopicError>| {
+            if let Ok(Ok(Appended { position: Some(position), .. })) = result
+                && !this.table.lock().insert(header, position, State::Undecided)
+            {
+                this.ack(&[position], None);
+            }
+            reply.send(result);
+        });
+        let mut slot = self.appender.lock().await;
+        let appender = match &mut *slot {
+            Some(appender) if !appender.is_closed() => appender,
+            closed => closed.insert(self.log.appender().await?),
+        };
+        if let Some(until) = appender.take_pause() {
+            tokio::time::sleep(until.saturating_sub(self.clock.mono())).await;
+        }
+        appender.append(batch, insert).await;
+        drop(slot);
+        Ok(stored.await?.map(drop).map_err(LeaseError::from)?)
+    }
+
+    /// The transaction's entry. If a TTL or a backlog quota has removed it, an undecided transaction is rolled back.
+    async fn read(&self, key: &Header) -> Result<Option<Bytes>, Status> {
+        let position = self.table.lock().get(key)?.positions[0];
+        let find = |entries: &[QueueEntry]| {
+            entries.iter().find(|it| it.position == position).map(|it| it.payload.clone())
+        };
+        if let Some(payload) = find(&self.read_ahead.lock()) {
+            return Ok(Some(payload));
+        }
+        let entries = self.cursor.read(position, Kind::Messages).await?;
+        let payload = find(&entries);
+        *self.read_ahead.lock() = entries;
+        if payload.is_none() && self.table.lock().roll_back(key) == Ok(true) {
+            self.metrics.count(Counter::RolledBack, 1);
+        }
+        Ok(payload)
+    }
+
+    fn expire(&self, now_ms: u64) {
+        let expired = self.table.lock().expire(now_ms);
+        if !expired.is_empty() {
+            let (topic, count) = (self.reader.lock().topic().clone(), expired.len());
+            tracing::warn!(%topic, count, "rolled back RocketMQ transactions that no producer has ended");
+            self.metrics.count(Counter::RolledBack, count);
+        }
+        for (id, positions) in expired {
+            self.ack(&positions, Some(Reply::new(drop)));
+            drop(self.decisions.write(vec![(row_key(id), None)]));
+        }
+    }
+
+    fn ack(&self, positions: &[Position], receipt: Option<Reply<()>>) {
+        let whole = |&position| AckedId { position, batch_size: 0, ack_set: Vec::new() };
+        self.cursor.ack(positions.iter().map(whole).collect(), receipt);
+    }
+
+    async fn ack_durably(&self, key: &Header) -> Result<(), Status> {
+        let (receipt, durable) = Reply::channel();
+        self.ack(&self.table.lock().get(key)?.positions, Some(receipt));
+        Ok(durable.await?)
+    }
+}

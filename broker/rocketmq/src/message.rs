@@ -1,0 +1,161 @@
+//! Converts between RocketMQ's messages and stored ones. The property names here are a stored format.
+
+use crate::wire::{self, Digest, DigestType, Encoding, MessageType, Resource, SystemProperties, Time};
+use geminga_broker_lease::{Delivery, Message};
+use md5::{Digest as _, Md5};
+
+pub(crate) const PREFIX: &str = "rocketmq.";
+pub(crate) const ID: &str = "rocketmq.message-id";
+pub(crate) const TAG: &str = "rocketmq.tag";
+/// Separated by spaces.
+const KEYS: &str = "rocketmq.keys";
+/// Absent for `NORMAL`. With `FIFO`, the key is the message group.
+const TYPE: &str = "rocketmq.type";
+const BORN_HOST: &str = "rocketmq.born-host";
+const TRACE_CONTEXT: &str = "rocketmq.trace-context";
+/// `GZIP` if the producer compressed the body.
+const ENCODING: &str = "rocketmq.encoding";
+/// The topic from which a dead letter came.
+const ORIGIN_TOPIC: &str = "rocketmq.origin-topic";
+
+/// As in RocketMQ, only `TRANSACTION` is taken as declared. The other types follow from the fields.
+pub(crate) fn message_type(system: &SystemProperties) -> MessageType {
+    match system.message_type() {
+        MessageType::Transaction => MessageType::Transaction,
+        _ if system.delivery_timestamp.is_some() => MessageType::Delay,
+        _ if !system.message_group().is_empty() => MessageType::Fifo,
+        _ => MessageType::Normal,
+    }
+}
+
+pub(crate) fn to_stored(message: wire::Message) -> Message {
+    let system = message.system_properties.unwrap_or_default();
+    let (kind, is_gzip) = (message_type(&system), system.body_encoding() == Encoding::Gzip);
+    let fields = [
+        (ID, system.message_id),
+        (TAG, system.tag.unwrap_or_default()),
+        (KEYS, system.keys.join(" ")),
+        (TYPE, if kind == MessageType::Normal { "" } else { kind.as_str_name() }.to_owned()),
+        (BORN_HOST, system.born_host),
+        (TRACE_CONTEXT, system.trace_context.unwrap_or_default()),
+        (ENCODING, if is_gzip { Encoding::Gzip.as_str_name() } else { "" }.to_owned()),
+    ];
+    let set = fields.into_iter().filter(|(_, value)| !value.is_empty());
+    Message {
+        key: system.message_group.into_iter().chain(system.keys).find(|key| !key.is_empty()),
+        properties: set
+            .map(|(name, value)| (name.to_owned(), value))
+            .chain(message.user_properties)
+            .collect(),
+        event_ms: system.born_timestamp.and_then(Time::ms),
+        deliver_at_ms: system.delivery_timestamp.and_then(Time::ms),
+        payload: message.body,
+    }
+}
+
+/// `system` has the fields that depend on the delivery.
+pub(crate) fn to_wire(stored: Message, topic: Resource, mut system: SystemProperties) -> wire::Message {
+    let mut message = wire::Message { topic: Some(topic), body: stored.payload, ..Default::default() };
+    let mut origin = None;
+    system.set_body_encoding(Encoding::Identity);
+    for (name, value) in stored.properties {
+        match name.as_str() {
+            ID => system.message_id = value,
+            TAG => system.tag = Some(value),
+            KEYS => system.keys = value.split(' ').map(str::to_owned).collect(),
+            TYPE => system.set_message_type(MessageType::from_str_name(&value).unwrap_or_default()),
+            BORN_HOST => system.born_host = value,
+            TRACE_CONTEXT => system.trace_context = Some(value),
+            ENCODING if value == Encoding::Gzip.as_str_name() => system.set_body_encoding(Encoding::Gzip),
+            ORIGIN_TOPIC => origin = Some(value),
+            _ => drop(message.user_properties.insert(name, value)),
+        }
+    }
+    if system.message_type() == MessageType::Fifo {
+        system.message_group = stored.key;
+    } else if system.keys.is_empty() {
+        system.keys.extend(stored.key);
+    }
+    system.dead_letter_queue =
+        origin.map(|topic| wire::DeadLetterQueue { topic, message_id: system.message_id.clone() });
+    system.born_timestamp = stored.event_ms.map(timestamp).or(system.store_timestamp);
+    system.delivery_timestamp = stored.deliver_at_ms.map(timestamp);
+    system.set_message_type(message_type(&system));
+    // RocketMQ also sends MD5, so every client has been tested with its text form.
+    let checksum = format!("{:032X}", u128::from_be_bytes(Md5::digest(&message.body).into()));
+    system.body_digest = Some(Digest { r#type: DigestType::Md5.into(), checksum });
+    message.system_properties = Some(system);
+    message
+}
+
+/// The Java client fails a whole response for a time after the year 9999, which other protocols can store.
+fn timestamp(ms: u64) -> Time {
+    Time::from_ms(ms.min(253_402_300_799_999))
+}
+
+/// The message of a delivery. One from another protocol gets an id made of its ledger, entry and batch index.
+pub(crate) fn identified(delivery: Delivery) -> Message {
+    let mut message = delivery.message;
+    if message.properties.iter().all(|(name, _)| name != ID) {
+        let digits = delivery.receipt.to_bytes().into_iter().take(20).flat_map(|byte| [byte >> 4, byte & 15]);
+        let id = digits.map(|digit| char::from(b"0123456789ABCDEF"[usize::from(digit)])).collect();
+        message.properties.push((ID.to_owned(), id));
+    }
+    message
+}
+
+pub(crate) fn dead_letter(mut message: Message, origin: &str) -> Message {
+    message.properties.retain(|(name, _)| name != ORIGIN_TOPIC);
+    message.properties.push((ORIGIN_TOPIC.to_owned(), origin.to_owned()));
+    Message { deliver_at_ms: None, ..message }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_matches_its_golden_properties_and_converts_back() {
+        let checksum = "0CC175B9C0F1B6A831C399E269772661".to_owned();
+        let system = SystemProperties {
+            message_id: "id".into(),
+            tag: Some("t".into()),
+            keys: vec!["k1".into(), "k2".into()],
+            message_group: Some("g".into()),
+            message_type: MessageType::Fifo.into(),
+            body_encoding: Encoding::Gzip.into(),
+            body_digest: Some(Digest { r#type: DigestType::Md5.into(), checksum }),
+            born_host: "h".into(),
+            born_timestamp: Some(Time::from_ms(1234)),
+            trace_context: Some("c".into()),
+            ..Default::default()
+        };
+        let sent = wire::Message {
+            topic: Some(Resource::default()),
+            user_properties: [("a".into(), "b".into())].into(),
+            system_properties: Some(system),
+            body: "a".into(),
+        };
+        let stored = to_stored(sent.clone());
+        assert_eq!((stored.key.as_deref(), stored.event_ms), (Some("g"), Some(1234)));
+        assert_eq!(to_wire(stored.clone(), Resource::default(), SystemProperties::default()), sent);
+        let pairs: Vec<_> = dead_letter(stored, "o")
+            .properties
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
+        assert_eq!(
+            pairs.join(","),
+            "rocketmq.message-id=id,rocketmq.tag=t,rocketmq.keys=k1 k2,rocketmq.type=FIFO,rocketmq.born-host=h,\
+             rocketmq.trace-context=c,rocketmq.encoding=GZIP,a=b,rocketmq.origin-topic=o"
+        );
+    }
+
+    #[test]
+    fn a_foreign_message_keeps_its_key_and_gets_a_valid_time() {
+        let stored = Message { key: Some("a b".into()), event_ms: Some(u64::MAX), ..Default::default() };
+        let system = to_wire(stored, Resource::default(), Default::default()).system_properties.unwrap();
+        assert_eq!(system.keys, ["a b"]);
+        assert_eq!(system.born_timestamp.unwrap().seconds, 253_402_300_799);
+    }
+}

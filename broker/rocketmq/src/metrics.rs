@@ -1,0 +1,48 @@
+//! The counters of the RocketMQ protocol.
+
+use geminga_common::metrics::{Labels, Page};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// An index into [`COUNTERS`].
+#[derive(Clone, Copy)]
+pub(crate) enum Counter {
+    Errors,
+    Received,
+    Sent,
+    DeadLettered,
+    Committed,
+    RolledBack,
+    Checks,
+}
+
+const COUNTERS: [(&str, &str); 7] = [
+    ("geminga_rocketmq_errors_total", "RocketMQ calls that failed."),
+    ("geminga_rocketmq_messages_received_total", "RocketMQ messages stored, including half messages."),
+    ("geminga_rocketmq_messages_sent_total", "RocketMQ messages delivered."),
+    ("geminga_rocketmq_messages_dead_lettered_total", "RocketMQ messages moved to a dead-letter topic."),
+    ("geminga_rocketmq_transactions_committed_total", "RocketMQ half messages committed."),
+    ("geminga_rocketmq_transactions_rolled_back_total", "RocketMQ half messages rolled back or expired."),
+    ("geminga_rocketmq_transaction_checks_total", "Check-backs sent to RocketMQ producers."),
+];
+
+#[derive(Default)]
+pub(crate) struct Metrics {
+    /// Each connection holds a clone.
+    pub(crate) connections: Arc<()>,
+    counters: [AtomicU64; COUNTERS.len()],
+}
+
+impl Metrics {
+    pub(crate) fn count(&self, counter: Counter, amount: usize) {
+        self.counters[counter as usize].fetch_add(amount as u64, Relaxed);
+    }
+
+    pub(crate) fn add_to(&self, page: &mut Page, labels: &Labels) {
+        let connections = Arc::strong_count(&self.connections) - 1;
+        page.gauge("geminga_rocketmq_connections", "Open RocketMQ connections.", labels, connections as f64);
+        for ((name, help), value) in COUNTERS.into_iter().zip(&self.counters) {
+            page.counter(name, help, labels, value.load(Relaxed) as f64);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The settings of topics and groups, read from topic and subscription properties.
+
+use crate::wire::{Code, MessageType, Status};
+use std::collections::BTreeMap;
+
+pub(crate) type Properties = BTreeMap<String, String>;
+
+/// The longest invisible time and retry delay.
+pub(crate) const INVISIBLE_MS_MAX: u64 = 12 * 3600 * 1000;
+const SERVED_TYPES: [MessageType; 4] =
+    [MessageType::Normal, MessageType::Fifo, MessageType::Delay, MessageType::Transaction];
+/// RocketMQ's default.
+const RETRY_DELAYS_SECONDS: [u64; 18] =
+    [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200];
+
+/// Parses the first value that `layers` have for a name.
+fn read<T>(layers: &[&Properties], name: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, Status> {
+    let invalid =
+        || Code::BadRequest.with(format!("the property {name} has an invalid value; correct or remove it"));
+    layers.iter().find_map(|it| it.get(name)).map(|text| parse(text).ok_or_else(invalid)).transpose()
+}
+
+fn positive(text: &str) -> Option<u32> {
+    text.trim().parse().ok().filter(|number| (1..=i32::MAX as u32).contains(number))
+}
+
+fn delays(text: &str) -> Option<Vec<u64>> {
+    text.split(',').map(|it| positive(it).map(u64::from).filter(|ms| *ms <= INVISIBLE_MS_MAX)).collect()
+}
+
+pub(crate) struct TopicSettings {
+    /// `None` accepts all types.
+    message_type: Option<MessageType>,
+    pub(crate) check_delay_ms: u32,
+    pub(crate) check_interval_ms: u32,
+    pub(crate) max_checks: u32,
+    /// The defaults of the topic's groups.
+    properties: Properties,
+}
+
+impl TopicSettings {
+    pub(crate) fn parse(mut properties: Properties) -> Result<Self, Status> {
+        properties.retain(|name, _| name.starts_with("rocketmq."));
+        let layers = [&properties];
+        let served = |text: &str| MessageType::from_str_name(text).filter(|it| SERVED_TYPES.contains(it));
+        Ok(Self {
+            message_type: read(&layers, "rocketmq.message-type", served)?,
+            check_delay_ms: read(&layers, "rocketmq.check-delay-ms", positive)?.unwrap_or(6000),
+            check_interval_ms: read(&layers, "rocketmq.check-interval-ms", positive)?.unwrap_or(30_000),
+            max_checks: read(&layers, "rocketmq.max-checks", positive)?.unwrap_or(15),
+            properties,
+        })
+    }
+
+    pub(crate) fn accepted_types(&self) -> &[MessageType] {
+        self.message_type.as_ref().map_or(&SERVED_TYPES, std::slice::from_ref)
+    }
+
+    /// The settings of a group whose subscription has these properties.
+    pub(crate) fn group(&self, subscription: &Properties) -> Result<GroupSettings, Status> {
+        let (layers, default) = ([subscription, &self.properties], GroupSettings::default());
+        Ok(GroupSettings {
+            is_fifo: read(&layers, "rocketmq.fifo", |text| text.parse().ok())?
+                .unwrap_or(self.message_type == Some(MessageType::Fifo)),
+            max_attempts: read(&layers, "rocketmq.max-attempts", positive)?.unwrap_or(default.max_attempts),
+            retry_delays_ms: read(&layers, "rocketmq.retry-delays-ms", delays)?
+                .unwrap_or(default.retry_delays_ms),
+        })
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct GroupSettings {
+    pub(crate) is_fifo: bool,
+    /// Includes the first delivery.
+    pub(crate) max_attempts: u32,
+    pub(crate) retry_delays_ms: Vec<u64>,
+}
+
+impl Default for GroupSettings {
+    fn default() -> Self {
+        Self {
+            is_fifo: false,
+            max_attempts: 17,
+            retry_delays_ms: RETRY_DELAYS_SECONDS.map(|it| it * 1000).into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn properties(pairs: &[(&str, &str)]) -> Properties {
+        pairs.iter().map(|(name, value)| (format!("rocketmq.{name}"), (*value).to_owned())).collect()
+    }
+
+    #[test]
+    fn a_group_overrides_the_defaults_of_its_topic() {
+        let topic =
+            properties(&[("message-type", "FIFO"), ("max-attempts", "5"), ("retry-delays-ms", "1, 2")]);
+        let topic = TopicSettings::parse(topic).unwrap();
+        assert_eq!(topic.accepted_types(), [MessageType::Fifo]);
+        let group = topic.group(&properties(&[("max-attempts", "3")])).unwrap();
+        assert_eq!(group, GroupSettings { is_fifo: true, max_attempts: 3, retry_delays_ms: vec![1, 2] });
+    }
+
+    #[test]
+    fn an_invalid_value_is_refused_by_name() {
+        for pair in [("message-type", "LITE"), ("max-checks", "0"), ("fifo", "yes"), ("retry-delays-ms", "")]
+        {
+            let group = TopicSettings::parse(properties(&[pair])).and_then(|it| it.group(&Properties::new()));
+            assert!(group.unwrap_err().message.contains(pair.0));
+        }
+    }
+}
