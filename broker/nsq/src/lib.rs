@@ -1,1 +1,16 @@
-//! The NSQ protocol: TCP, HTTP publishing and lookup.
+//! The NSQ protocol: nsqd's TCP protocol, and the HTTP routes of nsqd and nsqlookupd. The README lists the modules.
+
+mod context;
+mod error;
+pub mod fuzz;
+mod http;
+mod metrics;
+mod names;
+mod nodes;
+mod publishers;
+mod server;
+mod tcp;
+mod wire;
+
+pub use http::TopicDeleter;
+pub use server::NsqServer;

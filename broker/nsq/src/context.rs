@@ -1,0 +1,63 @@
+//! The dependencies of a TCP or HTTP connection.
+
+use crate::metrics::Metrics;
+use crate::names::Name;
+use crate::nodes::Nodes;
+use geminga_broker_core::{Core, Session};
+use geminga_broker_lease::{LeaseError, Leases, Topic};
+use geminga_common::connections::ConnectionPermit;
+use geminga_common::metadata::cluster_level::Level;
+use geminga_common::metrics::{self, Labels, Registration};
+use geminga_common::names::NamespaceName;
+use std::sync::Arc;
+
+/// The state that all connections share.
+pub(crate) struct Shared {
+    pub(crate) core: Arc<Core>,
+    pub(crate) leases: Arc<Leases>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) metrics: Arc<Metrics>,
+    /// In seconds since 1970.
+    pub(crate) start_time: u64,
+    _registration: Option<Registration>,
+}
+
+impl Shared {
+    pub(crate) fn new(core: &Arc<Core>, leases: &Arc<Leases>) -> Self {
+        let (metrics, addresses) = (Arc::<Metrics>::default(), core.addresses());
+        let (counters, labels) = (metrics.clone(), Labels::cluster(&core.config().cluster));
+        let has_port = !addresses.nsq.is_empty() || !addresses.nsq_http.is_empty();
+        Self {
+            core: core.clone(),
+            leases: leases.clone(),
+            nodes: Nodes::start(core),
+            metrics,
+            start_time: core.clock().wall_ms() / 1000,
+            _registration: has_port.then(|| metrics::register(move |page| counters.add_to(page, &labels))),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Context<'a> {
+    pub(crate) shared: &'a Shared,
+    /// The client's address.
+    pub(crate) address: &'a str,
+    pub(crate) permit: &'a ConnectionPermit,
+    pub(crate) namespace: &'a NamespaceName,
+}
+
+impl<'a> Context<'a> {
+    pub(crate) fn core(self) -> &'a Arc<Core> {
+        &self.shared.core
+    }
+
+    pub(crate) fn requires_authentication(self) -> bool {
+        self.core().access_changes().is_some()
+    }
+
+    pub(crate) async fn topic(self, session: &Session, name: &Name) -> Result<Topic, LeaseError> {
+        self.core().require_level(Level::QUEUES, "the NSQ protocol").await?;
+        Ok(self.shared.leases.topic(session, &name.topic(self.namespace)))
+    }
+}

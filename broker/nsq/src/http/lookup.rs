@@ -1,0 +1,54 @@
+//! The routes of nsqlookupd: `/lookup`, `/topics`, `/channels` and `/nodes`.
+
+use super::call::{Call, Reply};
+use crate::error::HttpError;
+use crate::names::Name;
+use geminga_broker_lease::{LeaseError, Topic};
+use serde_json::json;
+
+/// Names the owners of a topic's partitions. Any broker would do, but an owner saves a hop.
+pub(super) async fn lookup(call: Call<'_>) -> Result<Reply, HttpError> {
+    let name = call.topic()?;
+    let (topic, base) = (call.cx.topic(call.session, &name).await?, name.topic(call.cx.namespace));
+    let (partitions, mut owners) = (topic.partitions(false).await?, Vec::new());
+    for index in 0..partitions.max(1) {
+        let partition = if partitions == 0 { base.clone() } else { base.partition(index) };
+        let owner = call.session.lookup(&partition).await?.member;
+        if !owners.contains(&owner) {
+            owners.push(owner);
+        }
+    }
+    let (channels, producers) = (channels_of(&topic).await?, call.cx.shared.nodes.among(&owners).await);
+    Ok(Reply::Json(json!({"channels": channels, "producers": producers})))
+}
+
+pub(super) async fn topics(call: Call<'_>) -> Result<Reply, HttpError> {
+    let topics = call.all_topics().await?;
+    Ok(Reply::Json(json!({"topics": topics})))
+}
+
+pub(super) async fn channels(call: Call<'_>) -> Result<Reply, HttpError> {
+    let channels = channels_of(&call.cx.topic(call.session, &call.topic()?).await?).await?;
+    Ok(Reply::Json(json!({"channels": channels})))
+}
+
+/// Every broker serves every topic.
+pub(super) async fn nodes(call: Call<'_>) -> Result<Reply, HttpError> {
+    let topics = call.all_topics().await?;
+    let members: Vec<_> = call.cx.core().peers().all().iter().map(|peer| peer.member.clone()).collect();
+    let mut producers = Vec::new();
+    for node in call.cx.shared.nodes.among(&members).await {
+        let mut producer = json!(node);
+        producer["topics"] = json!(topics);
+        producer["tombstones"] = json!(vec![false; topics.len()]);
+        producers.push(producer);
+    }
+    Ok(Reply::Json(json!({"producers": producers})))
+}
+
+async fn channels_of(topic: &Topic) -> Result<Vec<Name>, LeaseError> {
+    match topic.stats().await {
+        Err(LeaseError::TopicNotFound(_)) => Ok(Vec::new()),
+        stats => Ok(stats?.subscriptions.keys().filter_map(|name| Name::parse(name.as_bytes())).collect()),
+    }
+}

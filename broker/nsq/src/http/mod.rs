@@ -1,0 +1,11 @@
+//! The HTTP routes of nsqd and nsqlookupd, on one port.
+
+mod admin;
+mod call;
+mod connection;
+mod lookup;
+mod publish;
+mod stats;
+
+pub use admin::TopicDeleter;
+pub(crate) use connection::serve;

@@ -1,0 +1,84 @@
+//! The NSQ addresses of the brokers. A broker answers a stream of [`StreamService::Nsq`] with its own, as JSON.
+
+use crate::wire::VERSION;
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use geminga_broker_core::namespace::ownership::Member;
+use geminga_broker_core::peers::{PeerStream, StreamHandler, StreamService};
+use geminga_broker_core::{Addresses, Core, authority};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+/// Clients give up a lookup after about two seconds.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const ANSWER_BYTES_MAX: u64 = 4096;
+
+/// A broker, as nsqlookupd describes an nsqd. A port that is not open is 0.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Node {
+    remote_address: String,
+    hostname: String,
+    broadcast_address: String,
+    tcp_port: u16,
+    http_port: u16,
+    version: String,
+}
+
+fn host_and_port(urls: &[String]) -> Option<(&str, u16)> {
+    let (host, port) = authority(urls.first()?).rsplit_once(':')?;
+    Some((host.trim_matches(['[', ']']), port.parse().ok()?))
+}
+
+impl Node {
+    pub(crate) fn of(addresses: &Addresses) -> Self {
+        let (tcp, http) = (host_and_port(&addresses.nsq), host_and_port(&addresses.nsq_http));
+        let (host, _) = tcp.or(http).unwrap_or_default();
+        Self {
+            remote_address: addresses.member().id,
+            hostname: host.to_owned(),
+            broadcast_address: host.to_owned(),
+            tcp_port: tcp.unwrap_or_default().1,
+            http_port: http.unwrap_or_default().1,
+            version: VERSION.to_owned(),
+        }
+    }
+}
+
+pub(crate) struct Nodes(Arc<Core>);
+
+impl Nodes {
+    pub(crate) fn start(core: &Arc<Core>) -> Arc<Self> {
+        let nodes = Arc::new(Self(core.clone()));
+        core.streams().register(StreamService::Nsq, Arc::<Self>::downgrade(&nodes));
+        nodes
+    }
+
+    /// The members that answer and have a TCP port. Without any, this broker stands in, as it serves every topic.
+    pub(crate) async fn among(&self, members: &[Member]) -> Vec<Node> {
+        let answers = members.iter().map(|member| tokio::time::timeout(ANSWER_TIMEOUT, self.ask(member)));
+        let mut nodes: Vec<_> = join_all(answers).await.into_iter().flatten().flatten().collect();
+        if nodes.iter().all(|node| node.tcp_port == 0) {
+            nodes.push(Node::of(self.0.addresses()));
+        }
+        nodes.retain(|node| node.tcp_port != 0);
+        nodes
+    }
+
+    async fn ask(&self, member: &Member) -> Option<Node> {
+        let stream = self.0.streams().open(member, StreamService::Nsq, &[]).await.ok()?;
+        let mut answer = Vec::new();
+        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await.ok()?;
+        serde_json::from_slice(&answer).ok()
+    }
+}
+
+impl StreamHandler for Nodes {
+    fn serve(self: Arc<Self>, _: Bytes, mut stream: PeerStream) -> BoxFuture<'static, ()> {
+        let answer = serde_json::json!(Node::of(self.0.addresses())).to_string();
+        Box::pin(async move {
+            let _peer_may_have_left = (stream.write_all(answer.as_bytes()).await, stream.shutdown().await);
+        })
+    }
+}

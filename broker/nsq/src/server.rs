@@ -1,0 +1,53 @@
+//! The entry point for the broker.
+
+use crate::context::{Context, Shared};
+use crate::http::{self, TopicDeleter};
+use crate::tcp;
+use geminga_broker_core::Core;
+use geminga_broker_lease::Leases;
+use geminga_common::connections::ConnectionPermit;
+use geminga_common::names::NamespaceName;
+use geminga_common::tls::{Acceptor, Stream};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::net::TcpStream;
+
+/// Serves NSQ clients. Cheap to clone.
+#[derive(Clone)]
+pub struct NsqServer(Arc<Shared>);
+
+impl NsqServer {
+    /// Lets other brokers ask for this broker's NSQ ports.
+    #[must_use]
+    pub fn start(core: &Arc<Core>, leases: &Arc<Leases>) -> Self {
+        Self(Arc::new(Shared::new(core, leases)))
+    }
+
+    /// Serves one connection of the TCP protocol until it ends. With `tls`, the client may ask for TLS in
+    /// `IDENTIFY`. Dropping the future requeues the messages in flight.
+    pub async fn serve(
+        &self,
+        socket: TcpStream,
+        tls: Option<&Acceptor>,
+        tls_required: bool,
+        address: SocketAddr,
+        permit: &ConnectionPermit,
+        namespace: &NamespaceName,
+    ) {
+        let cx = Context { shared: &self.0, address: &address.to_string(), permit, namespace };
+        Box::pin(tcp::serve(cx, socket, tls, tls_required)).await;
+    }
+
+    /// Serves one HTTP connection until it ends.
+    pub async fn serve_http(
+        &self,
+        stream: Stream,
+        address: SocketAddr,
+        permit: &ConnectionPermit,
+        namespace: &NamespaceName,
+        deleter: &dyn TopicDeleter,
+    ) {
+        let cx = Context { shared: &self.0, address: &address.to_string(), permit, namespace };
+        Box::pin(http::serve(cx, stream, deleter)).await;
+    }
+}

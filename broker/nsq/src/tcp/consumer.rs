@@ -1,0 +1,155 @@
+//! A connection's subscription to a channel, and its messages in flight.
+
+use super::handshake::Handshake;
+use crate::context::Context;
+use crate::error::{Code, ProtocolError};
+use crate::names::Name;
+use crate::wire::{Frames, MESSAGE_TIMEOUT_MAX, MessageId, Verdict};
+use geminga_broker_lease::{Delivery, Event, LeaseError, Receipt, Receiver, Start, SubscribeOptions};
+use geminga_common::clock::Mono;
+use geminga_common::rng::Rng;
+use std::collections::HashMap;
+use std::time::Duration;
+
+/// No more messages are encoded while this many bytes wait to be written.
+pub(super) const OUTPUT_FULL: usize = 128 << 10;
+
+pub(super) struct Consumer<'a> {
+    cx: Context<'a>,
+    receiver: Receiver,
+    /// With the time of each delivery. `RDY` bounds both maps.
+    in_flight: HashMap<MessageId, (Receipt, Mono)>,
+    ids: HashMap<Receipt, MessageId>,
+    timeout: Duration,
+    /// The percentage of messages to deliver.
+    sample: Option<(u64, Rng)>,
+    is_closing: bool,
+}
+
+fn failed(cause: LeaseError) -> ProtocolError {
+    Code::SUB_FAILED.because(cause)
+}
+
+impl<'a> Consumer<'a> {
+    pub(super) async fn subscribe(
+        cx: Context<'a>,
+        handshake: &mut Handshake<'_>,
+        topic: &Name,
+        channel: &Name,
+    ) -> Result<Self, ProtocolError> {
+        if handshake.settings.heartbeat.is_none() {
+            return Err(Code::INVALID.with("SUB needs heartbeats"));
+        }
+        let (timeout, durable) = (handshake.settings.message_timeout, !channel.is_ephemeral());
+        let options =
+            SubscribeOptions { name: channel.subscription(), durable, fifo: false, start: Start::Unclaimed };
+        let (session, client) = handshake.identity().await?;
+        let topic = cx.topic(session, topic).await.map_err(failed)?;
+        let receiver = topic.receiver(client, options, timeout).await.map_err(failed)?;
+        let sample = handshake.settings.sample_rate.map(|percent| (percent, Rng::from_system()));
+        Ok(Self {
+            cx,
+            receiver,
+            in_flight: HashMap::new(),
+            ids: HashMap::new(),
+            timeout,
+            sample,
+            is_closing: false,
+        })
+    }
+
+    pub(super) fn check_permission(&mut self) -> Result<(), ProtocolError> {
+        self.receiver.check().map_err(failed)
+    }
+
+    pub(super) fn set_ready(&mut self, count: u32) {
+        if !self.is_closing {
+            self.receiver.set_ceiling(count);
+        }
+    }
+
+    /// Stops deliveries. The client may still answer the messages in flight.
+    pub(super) fn close(&mut self) -> Result<(), ProtocolError> {
+        if std::mem::replace(&mut self.is_closing, true) {
+            return Err(Code::INVALID.with("CLS is allowed only once"));
+        }
+        self.receiver.set_ceiling(0);
+        Ok(())
+    }
+
+    /// Waits for an event, or forever without a consumer. Cancel-safe.
+    pub(super) async fn next(consumer: Option<&mut Self>) -> Result<Event, ProtocolError> {
+        let Some(consumer) = consumer else { return std::future::pending().await };
+        consumer.receiver.recv().await.map_err(failed)
+    }
+
+    /// Handles `first`, and the events that are ready behind it until the output is full.
+    pub(super) fn handle(&mut self, first: Event, out: &mut Frames) {
+        let (mut next, now) = (Some(first), self.cx.core().clock().mono());
+        while let Some(event) = next {
+            match event {
+                Event::Delivery(delivery) => self.deliver(&delivery, now, out),
+                Event::Expired(receipt) => {
+                    self.cx.shared.metrics.timed_out.increment();
+                    self.forget(receipt);
+                }
+            }
+            next = if out.0.len() < OUTPUT_FULL { self.receiver.try_recv() } else { None };
+        }
+    }
+
+    fn deliver(&mut self, delivery: &Delivery, now: Mono, out: &mut Frames) {
+        let receipt = delivery.receipt;
+        // As in nsqd, the channel loses the messages outside the sample.
+        if self.sample.as_mut().is_some_and(|(percent, rng)| rng.below(100) >= *percent) {
+            self.receiver.ack(receipt);
+            return;
+        }
+        let id = MessageId::new(receipt.partition, delivery.index);
+        if let Some((replaced, _)) = self.in_flight.insert(id, (receipt, now)) {
+            self.ids.remove(&replaced);
+        }
+        self.ids.insert(receipt, id);
+        self.cx.shared.metrics.sent.increment();
+        out.message(id, delivery.publish_ms, receipt.attempt, &delivery.message.payload);
+    }
+
+    fn forget(&mut self, receipt: Receipt) {
+        if let Some(id) = self.ids.remove(&receipt) {
+            self.in_flight.remove(&id);
+        }
+    }
+
+    /// Applies `FIN`, `REQ` or `TOUCH`. Their failures are the only errors that leave the connection open.
+    pub(super) fn answer(&mut self, id: MessageId, verdict: Verdict, out: &mut Frames) {
+        if self.apply(id, verdict) {
+            return;
+        }
+        let code = match verdict {
+            Verdict::Finish => Code::FIN_FAILED,
+            Verdict::Requeue(_) => Code::REQ_FAILED,
+            Verdict::Touch => Code::TOUCH_FAILED,
+        };
+        self.cx.shared.metrics.errors.increment();
+        out.error(&code.with(format!("message {} is not in flight on this connection", id.0.escape_ascii())));
+    }
+
+    fn apply(&mut self, id: MessageId, verdict: Verdict) -> bool {
+        let Some(&(receipt, delivered)) = self.in_flight.get(&id) else { return false };
+        match verdict {
+            Verdict::Finish => {
+                self.forget(receipt);
+                self.receiver.ack(receipt)
+            }
+            Verdict::Requeue(delay) => {
+                self.forget(receipt);
+                self.cx.shared.metrics.requeued.increment();
+                self.receiver.release(receipt, delay)
+            }
+            Verdict::Touch => {
+                let left = (delivered + MESSAGE_TIMEOUT_MAX).saturating_sub(self.cx.core().clock().mono());
+                self.receiver.extend(receipt, self.timeout.min(left))
+            }
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The socket with its buffers, and its upgrades to TLS and compression.
+
+use crate::error::Closed;
+use crate::wire::{Codec, Compression, Frames};
+use bytes::BytesMut;
+use geminga_common::tls::{Acceptor, PeerCertificate, Stream};
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+const READ_MIN: usize = 1 << 10;
+const READ_MAX: usize = 128 << 10;
+
+pub(super) enum Progress {
+    Read,
+    Written,
+}
+
+pub(super) struct Transport {
+    /// Decompressed bytes that are not parsed yet.
+    pub(super) input: BytesMut,
+    pub(super) out: Frames,
+    stream: Stream,
+    codec: Option<Codec>,
+    compressed_input: BytesMut,
+    last_read: usize,
+    /// The output that is being written, after compression. It is cleared when it has been flushed.
+    sending: Vec<u8>,
+    sent: usize,
+}
+
+impl Transport {
+    pub(super) fn new(socket: TcpStream) -> Self {
+        Self {
+            input: BytesMut::new(),
+            out: Frames::default(),
+            stream: Stream::Plain(socket),
+            codec: None,
+            compressed_input: BytesMut::new(),
+            last_read: 0,
+            sending: Vec::new(),
+            sent: 0,
+        }
+    }
+
+    pub(super) fn certificate(&self) -> Option<PeerCertificate> {
+        self.stream.peer_certificate()
+    }
+
+    /// The bytes that wait to be written.
+    pub(super) fn backlog(&self) -> usize {
+        self.out.0.len() + self.sending.len() - self.sent
+    }
+
+    /// Sends the pending output unchanged, and confirms each upgrade inside the new layer.
+    pub(super) async fn upgrade(
+        mut self,
+        tls: Option<&Acceptor>,
+        compression: Option<Compression>,
+    ) -> io::Result<Self> {
+        self.flush().await?;
+        if let Some(acceptor) = tls {
+            // Bytes that arrived in plain text must not count as protected.
+            let (Stream::Plain(socket), true) = (self.stream, self.input.is_empty()) else {
+                return Err(io::Error::other("the client sent data before the TLS handshake"));
+            };
+            self.stream = acceptor.accept(socket).await?;
+            self.out.ok();
+            self.flush().await?;
+        }
+        if let Some(compression) = compression {
+            self.codec = Some(Codec::new(compression));
+            self.compressed_input = std::mem::take(&mut self.input);
+            self.out.ok();
+        }
+        Ok(self)
+    }
+
+    /// Writes and reads until either makes progress. Cancel-safe.
+    pub(super) async fn exchange(&mut self, may_read: bool) -> Result<Progress, Closed> {
+        poll_fn(|task| {
+            let backlog = self.backlog();
+            let _is_flushed = self.poll_flush(task)?;
+            if may_read && self.poll_fill(task)?.is_ready() {
+                return Poll::Ready(Ok(Progress::Read));
+            }
+            if self.backlog() < backlog { Poll::Ready(Ok(Progress::Written)) } else { Poll::Pending }
+        })
+        .await
+    }
+
+    /// Frees the buffers that are empty.
+    pub(super) fn shrink(&mut self) {
+        for buffer in [&mut self.input, &mut self.compressed_input] {
+            if buffer.is_empty() {
+                *buffer = BytesMut::new();
+            }
+        }
+        self.last_read = 0;
+        self.out.0.shrink_to_fit();
+        self.sending.shrink_to_fit();
+    }
+
+    /// Sends the remaining output. Input is discarded until its end, because a reset could destroy that output.
+    pub(super) async fn close(&mut self) -> io::Result<()> {
+        self.flush().await?;
+        self.stream.shutdown().await?;
+        tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await.map(drop)
+    }
+
+    async fn flush(&mut self) -> io::Result<()> {
+        poll_fn(|task| self.poll_flush(task)).await
+    }
+
+    fn poll_flush(&mut self, task: &mut Context<'_>) -> Poll<io::Result<()>> {
+        loop {
+            if self.sending.is_empty() {
+                match &mut self.codec {
+                    _ if self.out.0.is_empty() => return Poll::Ready(Ok(())),
+                    Some(codec) => codec.encode(&self.out.0, &mut self.sending)?,
+                    None => std::mem::swap(&mut self.out.0, &mut self.sending),
+                }
+                self.out.0.clear();
+            }
+            while self.sent < self.sending.len() {
+                match ready!(Pin::new(&mut self.stream).poll_write(task, &self.sending[self.sent..]))? {
+                    0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                    count => self.sent += count,
+                }
+            }
+            ready!(Pin::new(&mut self.stream).poll_flush(task))?;
+            self.sending.clear();
+            self.sent = 0;
+        }
+    }
+
+    fn poll_fill(&mut self, task: &mut Context<'_>) -> Poll<Result<(), Closed>> {
+        if let Some(codec) = &mut self.codec
+            && codec.decode(&mut self.compressed_input, &mut self.input)?
+        {
+            return Poll::Ready(Ok(()));
+        }
+        let buffer = if self.codec.is_some() { &mut self.compressed_input } else { &mut self.input };
+        buffer.reserve((2 * self.last_read).clamp(READ_MIN, READ_MAX));
+        self.last_read = ready!(pin!(self.stream.read_buf(buffer)).poll(task))?;
+        Poll::Ready(if self.last_read == 0 { Err(Closed::ByClient) } else { Ok(()) })
+    }
+}
