@@ -19,7 +19,7 @@ from importlib.metadata import version
 from pathlib import Path
 from xml.etree import ElementTree
 
-from bench import apache_kafka, geminga, mosquitto, rabbitmq, tools
+from bench import apache_kafka, geminga, mosquitto, nsqd, rabbitmq, tools
 from bench.service import Service
 from protocols.common import REFERENCE
 
@@ -30,7 +30,13 @@ TIMEOUT_S = 900
 # The newest Kafka release that kafka-python's tests know.
 KAFKA_VERSION = "4.2.0"
 # A test of franz-go sets this limit on its topic. Unlike in Kafka, a topic cannot exceed the broker's limit.
-CONFIG = '[standalone.broker]\nmax_message_size = "10MiB"\n'
+KAFKA_CONFIG = '[standalone.broker]\nmax_message_size = "10MiB"\n'
+NSQ_HTTP_PORT = 4151
+NSQ_CONFIG = """
+[standalone]
+nsq_http_port = {port}
+tls = {{ cert_file = "{root}/test/server.pem", key_file = "{root}/test/server.key" }}
+"""
 # kafka-python's tests assume `num.partitions=4`.
 AUTO_CREATION = {"allowAutoTopicCreation": True, "topicType": "partitioned", "defaultNumPartitions": 4}
 # The source distribution lacks this module, which only matters for brokers that the tests start themselves.
@@ -45,6 +51,8 @@ class Suite(ABC):
     command: list[str]
     # The port that the tests hard-code, if any.
     port = 0
+    # The configuration file of the server.
+    config = ""
 
     def __init__(self, root: Path, only: str) -> None:
         self.root, self.only = root, only
@@ -109,7 +117,7 @@ class PythonSuite(Suite):
 class FranzGo(GoSuite):
     """The version is that of tests/go/go.mod."""
 
-    protocol = "kafka"
+    protocol, config = "kafka", KAFKA_CONFIG
 
     def prepare(self) -> None:
         package = "github.com/twmb/franz-go/pkg/kgo"
@@ -121,7 +129,7 @@ class FranzGo(GoSuite):
 
 
 class KafkaPython(PythonSuite):
-    protocol = "kafka"
+    protocol, config = "kafka", KAFKA_CONFIG
 
     def prepare(self) -> None:
         self.unpack("kafka-python", "test/integration")
@@ -174,12 +182,30 @@ class PyAmqp(PythonSuite):
         return {"RABBITMQ_HOST": "127.0.0.1", "RABBITMQ_5672_TCP": address.split(":")[1]}
 
 
+class GoNsq(GoSuite):
+    protocol, port = "nsq", 4150
+
+    def prepare(self) -> None:
+        self.copy_module("github.com/nsqio/go-nsq@v1.1.0")
+        source = self.directory / "consumer_test.go"
+        # The tests dial an address that must fail. The original one is a public address.
+        source.write_text(source.read_text().replace("1.2.3.4:4150", "127.0.0.1:1"))
+        self.build(self.directory, tests=self.tests_in(source.name, "producer_test.go"))
+        # This test uses a mock instead of the server.
+        self.command.append("-test.skip=LookupdAuthorization")
+        self.config = NSQ_CONFIG.format(port=NSQ_HTTP_PORT, root=self.directory)
+
+    def environment(self, address: str) -> dict[str, str]:
+        return {}
+
+
 SUITES: dict[str, type[Suite]] = {
     "franz-go": FranzGo,
     "kafka-python": KafkaPython,
     "paho-go": PahoGo,
     "amqp091-go": AmqpGo,
     "py-amqp": PyAmqp,
+    "go-nsq": GoNsq,
 }
 
 
@@ -187,7 +213,7 @@ def install_server(suite: Suite, binary: str) -> AbstractContextManager[Service]
     """Entering the result starts the server."""
     if binary != REFERENCE:
         config = suite.root / "geminga.toml"
-        config.write_text(CONFIG if suite.protocol == "kafka" else "")
+        config.write_text(suite.config)
         return geminga.standalone(Path(binary), suite.root, config, suite.protocol, suite.port)
     if suite.protocol == "kafka":
         tools.kafka_jars()
@@ -195,6 +221,10 @@ def install_server(suite: Suite, binary: str) -> AbstractContextManager[Service]
     if suite.protocol == "mqtt":
         tools.mosquitto()
         return mosquitto.standalone(suite.root, suite.port)
+    if suite.protocol == "nsq":
+        nsqd.program("nsqd")
+        tls = [f"--tls-cert={suite.directory}/test/server.pem", f"--tls-key={suite.directory}/test/server.key"]
+        return nsqd.standalone(suite.root, *tls, port=suite.port, http_port=NSQ_HTTP_PORT)
     tools.rabbitmq()
     return rabbitmq.standalone(suite.root)
 
@@ -212,7 +242,7 @@ def run(suite: Suite, binary: str) -> dict[str, str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("binary", help=f"the geminga binary, or `{REFERENCE}` for Apache Kafka, Mosquitto or RabbitMQ")
+    parser.add_argument("binary", help=f"the geminga binary, or `{REFERENCE}` for Apache Kafka, Mosquitto, RabbitMQ or nsqd")
     parser.add_argument("suite", choices=SUITES)
     parser.add_argument("--only", default="", metavar="PATTERN", help="the value of `go test -run` or `pytest -k`")
     args = parser.parse_args()

@@ -92,17 +92,7 @@ func runAMQP(o *options) result {
 	if o.mode == "publish" && o.subscriptions > 0 {
 		consumer = consumeAMQP(o)
 	}
-	r := result{Topic: o.topic, SetupSeconds: time.Since(began).Seconds()}
-	prepareHeap(o.heapMB)
-	schedule := newSchedule(o)
-	awaitStart(o)
-
-	meter := startMeter(o.pids)
-	r.Published = schedule.run(publisher)
-	if consumer != nil {
-		r.Delivered = consumer.await(r.Published)
-	}
-	r.usage = meter.stop()
+	r := measure(o, began, publisher, consumer)
 	if found, expected := publisher.declare(), depth+r.Published-r.Delivered; found != expected {
 		fail("the queue holds %d messages instead of %d", found, expected)
 	}
@@ -110,5 +100,5 @@ func runAMQP(o *options) result {
 		_, err := publisher.channel.QueueDelete(o.topic, false, false, false)
 		check(err, "delete the queue")
 	}
-	return r.withRates(o, schedule.samples)
+	return r
 }

@@ -1,4 +1,4 @@
-// Command load runs one workload through Pulsar's Go client, franz-go or amqp091-go and prints the result as one line of JSON.
+// Command load runs one workload through Pulsar's Go client, franz-go, amqp091-go or go-nsq and prints one line of JSON.
 // A failed send, or a delivery that is missing, repeated or of the wrong size, fails the run.
 package main
 
@@ -77,6 +77,22 @@ func runPulsar(o *options) result {
 	return r.withRates(o, schedule.samples)
 }
 
+// measure runs the workload of one publisher and an optional consumer, whose setup started at began.
+func measure(o *options, began time.Time, publisher sender, consumer *subscription) result {
+	r := result{Topic: o.topic, SetupSeconds: time.Since(began).Seconds()}
+	prepareHeap(o.heapMB)
+	schedule := newSchedule(o)
+	awaitStart(o)
+
+	meter := startMeter(o.pids)
+	r.Published = schedule.run(publisher)
+	if consumer != nil {
+		r.Delivered = consumer.await(r.Published)
+	}
+	r.usage = meter.stop()
+	return r.withRates(o, schedule.samples)
+}
+
 func awaitStart(o *options) {
 	if o.wait {
 		fmt.Println("ready")
@@ -104,6 +120,8 @@ func main() {
 		run = runKafka
 	} else if o.isAMQP() {
 		run = runAMQP
+	} else if o.isNSQ() {
+		run = runNSQ
 	}
 	check(json.NewEncoder(os.Stdout).Encode(run(o)), "print the result")
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-const help = `Runs one workload through Pulsar's Go client, franz-go or amqp091-go and prints one line of JSON.
+const help = `Runs one workload through Pulsar's Go client, franz-go, amqp091-go or go-nsq and prints one line of JSON.
 
   load -batch -pids 123                           1 KiB batched, as fast as possible
   load -size 100                                  100 B unbatched, as fast as possible
@@ -20,6 +20,7 @@ const help = `Runs one workload through Pulsar's Go client, franz-go or amqp091-
   load -mode drain -topic t -messages 1000        consume it
   load -url kafka://127.0.0.1:9092 -topics 100    Kafka protocol: one topic with 100 partitions
   load -url amqp://127.0.0.1:5672                 AMQP: a quorum queue, deleted at the end unless -mode is fill
+  load -url nsq://127.0.0.1:4150 -batch           NSQ: MPUB commands of 100 messages
 
 Rates count deliveries, or receipts if there are no consumers. Rates and CPU times exclude the
 creation of producers and consumers. Latency is counted from the intended send time.
@@ -97,6 +98,8 @@ func (o *options) validate() {
 		fail("a Kafka URL takes no -mode, -consumers or -keys, and at most one subscription")
 	case o.isAMQP() && (o.mode == "drain" || o.batch || o.topics > 1 || o.subscriptions > 1 || o.consumers > 1 || o.keys > 0):
 		fail("an AMQP URL takes no -mode drain, -batch, -topics, -consumers or -keys, and at most one subscription")
+	case o.isNSQ() && (o.mode != "publish" || o.batch && o.rate > 0 || o.topics > 1 || o.subscriptions > 1 || o.consumers > 1 || o.keys > 0):
+		fail("an NSQ URL takes no -mode, -batch with -rate, -topics, -consumers or -keys, and at most one subscription")
 	}
 }
 
@@ -106,6 +109,10 @@ func (o *options) isKafka() bool {
 
 func (o *options) isAMQP() bool {
 	return strings.HasPrefix(o.url, amqpScheme)
+}
+
+func (o *options) isNSQ() bool {
+	return strings.HasPrefix(o.url, nsqScheme)
 }
 
 // window returns the limit of messages without a receipt.

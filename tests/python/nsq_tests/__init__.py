@@ -1,0 +1,1 @@
+"""The cases of nsq_protocol.py."""
