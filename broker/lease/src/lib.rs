@@ -13,6 +13,10 @@ mod entry;
 mod error;
 mod link;
 mod owner;
+#[cfg(any(test, feature = "test-util"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
 mod types;
 
 pub use client::{Event, Leases, Publisher, Receiver, Subscription, Topic};

@@ -177,7 +177,7 @@ pub struct TopicStats {
     pub unclaimed: u64,
     /// Whether the whole topic is paused.
     pub paused: bool,
-    /// The subscriptions by name, without internal ones.
+    /// The subscriptions by name, without replicators and the placeholder for the first one.
     pub subscriptions: BTreeMap<String, SubscriptionStats>,
 }
 

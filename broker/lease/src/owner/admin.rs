@@ -97,7 +97,7 @@ async fn stats(topic: &LeasedTopic, running: &Running) -> Result<TopicStats> {
     let snapshot = topic.0.admin(AdminRequest::Snapshot).await?;
     let (messages, bytes) = (snapshot.publishing.messages_in, snapshot.publishing.bytes_in);
     let mut stats = TopicStats { messages, bytes, ..TopicStats::default() };
-    for sub in snapshot.user_subscriptions().filter(|sub| !sub.name.as_str().starts_with("__")) {
+    for sub in snapshot.user_subscriptions() {
         let counts = complete(topic, sub, held.remove(&sub.name).unwrap_or_default()).await?;
         if sub.name == *UNCLAIMED_SUBSCRIPTION {
             stats.unclaimed = counts.depth + counts.deferred;

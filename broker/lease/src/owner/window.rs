@@ -3,6 +3,7 @@
 //! A message keeps its content only until its first delivery, so leases and delays cost little memory.
 
 use crate::types::{Delivery, MessageId, Receipt, SubscriptionStats};
+use bytes::Bytes;
 use geminga_common::clock::Mono;
 use geminga_common::ids::Position;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -97,14 +98,20 @@ impl Window {
     }
 
     /// Adds a message whose receipt has the number of earlier attempts.
-    pub(super) fn insert(&mut self, delivery: Delivery) {
+    pub(super) fn insert(&mut self, mut delivery: Delivery) {
         let (Receipt { id, attempt, .. }, size) = (delivery.receipt, delivery.message.size());
         if self.slots.contains_key(&id) {
             return;
         }
         let hash = |key| BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
         let key = delivery.message.key.as_ref().filter(|_| self.is_fifo).map(hash);
-        key.into_iter().for_each(|key| self.keys.entry(key).or_default().push_back(id));
+        if let Some(queue) = key.map(|key| self.keys.entry(key).or_default()) {
+            if !queue.is_empty() {
+                // A slice would keep its whole batch or read allocated while the key is blocked.
+                delivery.message.payload = Bytes::copy_from_slice(&delivery.message.payload);
+            }
+            queue.push_back(id);
+        }
         self.content_bytes += size;
         let content = Some(Box::new(delivery));
         self.slots
