@@ -7,6 +7,7 @@
 //! | [`kafka`] | Kafka requests and record batches |
 //! | [`mqtt`] | MQTT packets, WebSocket frames and stored entries |
 //! | [`amqp`] | AMQP frames, field tables and stored entries |
+//! | [`nsq`] | NSQ commands and their bodies |
 //! | [`names`] | tenants, namespaces, topics, subscriptions, bundles, percent-encoding and metadata keys |
 //! | [`session`] | connections with valid and invalid traffic to an in-process broker |
 //! | [`formats`] | the bookie's disk formats: journal batches, segments, footers, rows and identity |
@@ -26,6 +27,7 @@ pub mod kafka;
 pub mod messages;
 pub mod mqtt;
 pub mod names;
+pub mod nsq;
 pub mod objects;
 pub mod records;
 pub mod rpc;

@@ -6,8 +6,8 @@
 
 use crate::alloc::bounded;
 use bytes::Bytes;
-use geminga_bookie_client::grpc::convert;
 use geminga_bookie_client::grpc::batch_encoding::{pack_adds, pack_entries, unpack_adds, unpack_entries};
+use geminga_bookie_client::grpc::convert;
 use geminga_common::checksum::crc32c;
 use geminga_common::ids::LedgerId;
 use geminga_proto::bookie as wire;

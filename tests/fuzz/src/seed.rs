@@ -52,6 +52,7 @@ pub fn write(corpus: &Path) {
         ("kafka", crate::kafka::seeds()),
         ("mqtt", crate::mqtt::seeds()),
         ("amqp", crate::amqp::seeds()),
+        ("nsq", crate::nsq::seeds()),
         ("names", names()),
         ("records", records()),
         ("formats", formats()),

@@ -1,7 +1,7 @@
 //! A broker with in-memory bookies and metadata.
 
-use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::in_memory_bookies::MemoryBookies;
+use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_broker::{Broker, Config, Deps};
@@ -67,7 +67,10 @@ impl Running {
         let address = pulsar.local_addr().expect("it is bound");
         let deps = Deps::alone(metadata, ledgers, &tasks, &address.to_string()).await;
         let broker = Broker::start(config, deps).await.expect("metadata in memory answers");
-        broker.serve(geminga_broker::Listeners::plain(pulsar, http), geminga_common::connections::ConnectionLimits::NONE);
+        broker.serve(
+            geminga_broker::Listeners::plain(pulsar, http),
+            geminga_common::connections::ConnectionLimits::NONE,
+        );
         Self { address, broker, tasks }
     }
 
