@@ -1,8 +1,12 @@
 //! Accepts the clients of the protocols that any broker serves, and completes their TLS handshakes.
 
+use crate::optional_tls::OptionalTls;
+use futures::FutureExt as _;
 use geminga_broker_amqp::AmqpServer;
 use geminga_broker_core::Core;
 use geminga_broker_mqtt::MqttServer;
+use geminga_broker_nsq::NsqServer;
+use geminga_broker_rocketmq::RocketMqServer;
 use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};
 use geminga_common::listener::Listener;
 use geminga_common::names::NamespaceName;
@@ -15,12 +19,17 @@ use tokio::net::TcpStream;
 pub(crate) enum Server {
     Mqtt(MqttServer),
     Amqp(AmqpServer),
+    Nsq(NsqServer),
+    NsqHttp(NsqServer),
+    RocketMq(RocketMqServer),
 }
 
 pub(crate) struct Port {
     pub(crate) core: Arc<Core>,
     pub(crate) server: Server,
     pub(crate) listener: Listener,
+    /// For the protocols that have one port.
+    pub(crate) tls: Arc<OptionalTls>,
     /// The namespace of clients that name none.
     pub(crate) namespace: NamespaceName,
 }
@@ -38,19 +47,34 @@ impl Port {
                     biased;
                     () = stop.cancelled() => {}
                     () = permit.evicted() => {}
-                    () = serving.serve(socket, address, &permit) => {}
+                    _ = serving.serve(socket, address, &permit) => {}
                 }
             });
         }
     }
 
     /// Each stage is boxed, so that a connection holds the memory of only the current one.
-    async fn serve(&self, socket: TcpStream, address: SocketAddr, permit: &ConnectionPermit) {
-        let opened = Box::pin(self.listener.transport.open(socket, address, &**self.core.clock())).await;
-        let Some(stream) = opened else { return };
-        match &self.server {
-            Server::Mqtt(server) => Box::pin(server.serve(stream, address, permit, &self.namespace)).await,
-            Server::Amqp(server) => Box::pin(server.serve(stream, address, permit, &self.namespace)).await,
-        }
+    /// Returns `None` if the TLS handshake fails.
+    async fn serve(&self, socket: TcpStream, address: SocketAddr, permit: &ConnectionPermit) -> Option<()> {
+        let (clock, namespace) = (&**self.core.clock(), &self.namespace);
+        let open = |socket| Box::pin(self.listener.transport.open(socket, address, clock));
+        let _works_without = socket.set_nodelay(true);
+        let serving = match &self.server {
+            Server::Mqtt(server) => server.serve(open(socket).await?, address, permit, namespace).boxed(),
+            Server::Amqp(server) => server.serve(open(socket).await?, address, permit, namespace).boxed(),
+            Server::NsqHttp(server) => {
+                server.serve_http(open(socket).await?, address, permit, namespace).boxed()
+            }
+            Server::Nsq(server) => {
+                let OptionalTls { acceptor, is_required, .. } = &*self.tls;
+                server.serve(socket, acceptor.as_ref(), *is_required, address, permit, namespace).boxed()
+            }
+            Server::RocketMq(server) => {
+                let stream = Box::pin(self.tls.open_http2(socket, address, clock)).await?;
+                server.serve(stream, address, permit, namespace).boxed()
+            }
+        };
+        serving.await;
+        Some(())
     }
 }

@@ -7,6 +7,7 @@ use crate::accept::{Port, Server};
 use crate::kafka_topic_changes::RestTopicChanges;
 use crate::link_handler::LinkHandler;
 use crate::listeners::Listeners;
+use crate::optional_tls::OptionalTls;
 use crate::peer_streams::LinkStreams;
 use crate::protocol_ports::{Protocol, ProtocolPorts};
 use geminga_bookie_client::registry::Registry;
@@ -18,13 +19,15 @@ use geminga_broker_core::quota::QuotaExchange;
 use geminga_broker_core::{Config, Core, Deps, Plugins};
 use geminga_broker_http::{HttpServer, RemoteClients};
 use geminga_broker_kafka::{KafkaFormat, KafkaListeners, KafkaServer};
+use geminga_broker_lease::Leases;
 use geminga_broker_link::Service;
 use geminga_broker_mqtt::{MqttFormat, MqttServer};
+use geminga_broker_nsq::NsqServer;
 use geminga_broker_pulsar::{PulsarFormat, PulsarServer, PulsarTransport};
+use geminga_broker_rocketmq::RocketMqServer;
 use geminga_common::connections::{ConnectionLimiter, ConnectionLimits, PortLimiters};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::OnFailure;
-use geminga_common::tls::Acceptor;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +37,8 @@ pub struct Broker {
     kafka: KafkaServer,
     mqtt: MqttServer,
     amqp: AmqpServer,
+    nsq: NsqServer,
+    rocketmq: RocketMqServer,
     catch_up: LowPriorityPool,
     metadata_url: String,
 }
@@ -56,10 +61,13 @@ impl Broker {
             replication: Some(transport),
         };
         let core = Core::start(config, deps, plugins).await?;
+        let leases = Leases::start(&core, catch_up.clone());
         Ok(Arc::new(Self {
             kafka: KafkaServer::start(&core, catch_up.clone()),
             mqtt: MqttServer::start(&core),
             amqp: AmqpServer::start(&core),
+            nsq: NsqServer::start(&core, &leases),
+            rocketmq: RocketMqServer::start(&core, &leases),
             core,
             catch_up,
             metadata_url,
@@ -96,8 +104,10 @@ impl Broker {
             });
             geminga_broker_link::serve(&link, port, handler, limits.http, core.clock().clone(), tasks);
         }
+        let acceptor = listeners.tls.as_ref().map(|(_, acceptor)| acceptor.clone());
+        let tls = Arc::new(OptionalTls::new(acceptor, listeners.plain.is_none()));
         for ports in std::mem::take(&mut listeners.optional) {
-            self.serve_optional(ports, listeners.tls.as_ref().map(|(_, tls)| tls), &limiters.pulsar, &http);
+            self.serve_optional(ports, &tls, &limiters.pulsar, &http);
         }
         core.start_maintenance();
         let (pulsar_ports, http_ports) = listeners.by_protocol();
@@ -108,11 +118,11 @@ impl Broker {
     fn serve_optional(
         &self,
         mut ports: ProtocolPorts,
-        tls: Option<&Acceptor>,
+        tls: &Arc<OptionalTls>,
         limiter: &Arc<ConnectionLimiter>,
         http: &HttpServer,
     ) {
-        let sockets = ports.take_listeners(tls);
+        let sockets = ports.take_listeners(tls.acceptor.as_ref());
         let ProtocolPorts { protocol, endpoints, namespace, .. } = ports;
         let server = match protocol {
             Protocol::Kafka => {
@@ -124,12 +134,16 @@ impl Broker {
             }
             Protocol::Mqtt => Server::Mqtt(self.mqtt.clone()),
             Protocol::Amqp => Server::Amqp(self.amqp.clone()),
+            Protocol::Nsq => Server::Nsq(self.nsq.clone()),
+            Protocol::NsqHttp => Server::NsqHttp(self.nsq.clone()),
+            Protocol::RocketMq => Server::RocketMq(self.rocketmq.clone()),
         };
         for listener in sockets {
             let port = Port {
                 core: self.core.clone(),
                 server: server.clone(),
                 listener,
+                tls: tls.clone(),
                 namespace: namespace.clone(),
             };
             let name = protocol.name();

@@ -6,6 +6,7 @@ mod broker;
 mod kafka_topic_changes;
 mod link_handler;
 mod listeners;
+mod optional_tls;
 mod peer_streams;
 mod protocol_ports;
 #[cfg(test)]

@@ -51,7 +51,7 @@ impl Listeners {
         let (pulsar, http, ip) =
             plain.or_else(|| tls.clone()).ok_or_else(|| io::Error::other("no port is open"))?;
         let tls = tls.map(|(pulsar, http, _)| TlsUrls { pulsar, http });
-        let [kafka, mqtt, amqp] = Protocol::ALL.map(|protocol| {
+        let [kafka, mqtt, amqp, nsq, nsq_http, rocketmq] = Protocol::ALL.map(|protocol| {
             self.optional.iter().filter(|it| it.protocol == protocol).flat_map(ProtocolPorts::urls).collect()
         });
         Ok(Addresses {
@@ -61,6 +61,9 @@ impl Listeners {
             kafka,
             mqtt,
             amqp,
+            nsq,
+            nsq_http,
+            rocketmq,
             loopback: ip.is_loopback(),
             ..Addresses::default()
         })

@@ -16,16 +16,47 @@ pub enum Protocol {
     Mqtt,
     /// AMQP 0-9-1.
     Amqp,
+    /// NSQ's TCP protocol.
+    Nsq,
+    /// NSQ's HTTP routes.
+    NsqHttp,
+    /// RocketMQ 5.
+    RocketMq,
 }
 
 impl Protocol {
     /// All of them, in the order of the ready line.
-    pub const ALL: [Self; 3] = [Self::Kafka, Self::Mqtt, Self::Amqp];
+    pub const ALL: [Self; 6] =
+        [Self::Kafka, Self::Mqtt, Self::Amqp, Self::Nsq, Self::NsqHttp, Self::RocketMq];
 
     /// Its name in flags and configuration keys.
     #[must_use]
     pub fn name(self) -> &'static str {
-        self.scheme(false)
+        if self == Self::NsqHttp { "nsq" } else { self.scheme(false) }
+    }
+
+    /// Whether one port serves clients with and without TLS.
+    #[must_use]
+    pub fn has_one_port(self) -> bool {
+        matches!(self, Self::Nsq | Self::RocketMq)
+    }
+
+    /// The configuration key of the port for clients with or without TLS.
+    #[must_use]
+    pub fn port_key(self, has_tls: bool) -> String {
+        let kind = match (self, has_tls) {
+            (Self::NsqHttp, false) => "_http",
+            (Self::NsqHttp, true) => "_https",
+            (_, true) if !self.has_one_port() => "_tls",
+            _ => "",
+        };
+        format!("{}{kind}_port", self.name())
+    }
+
+    /// The flag that sets [`Self::port_key`].
+    #[must_use]
+    pub fn port_flag(self, has_tls: bool) -> String {
+        format!("--{}", self.port_key(has_tls).replace('_', "-"))
     }
 
     /// The scheme of its URLs.
@@ -35,6 +66,9 @@ impl Protocol {
             Self::Kafka => ("kafka", "kafka+ssl"),
             Self::Mqtt => ("mqtt", "mqtts"),
             Self::Amqp => ("amqp", "amqps"),
+            Self::Nsq => ("nsq", "nsq"),
+            Self::NsqHttp => ("nsq+http", "nsq+https"),
+            Self::RocketMq => ("rocketmq", "rocketmq"),
         };
         if has_tls { tls } else { plain }
     }
@@ -43,6 +77,7 @@ impl Protocol {
 /// The bound ports of one protocol.
 pub struct ProtocolPorts {
     pub(crate) protocol: Protocol,
+    /// Also serves TLS if the protocol has one port.
     plain: Option<TcpListener>,
     tls: Option<TcpListener>,
     pub(crate) endpoints: Endpoints,

@@ -51,6 +51,8 @@ OPTIONS = {
     "kafka": {"enabled": True},
     "mqtt": {"enabled": True},
     "amqp": {"enabled": True},
+    "nsq": {"enabled": True},
+    "rocketmq": {"enabled": True},
     "auth": {"tokenKeyType": "public"},
     "tls": {"clientCaSecretName": "clients"},
     "etcd": {"bundled": False},

@@ -10,7 +10,7 @@ use crate::cli::BrokerArgs;
 use crate::client_ports::{self, ClientPorts};
 use crate::log_format::LogFormat;
 use crate::memory::MemoryLimit;
-use crate::optional_ports::{OptionalPorts, PORT_OFF};
+use crate::optional_ports::{self, PORT_OFF};
 use crate::{cluster_level, compaction, failure, metadata, process, telemetry};
 use anyhow::Context as _;
 use geminga_bookie_client::grpc::link::MutualTls;
@@ -25,7 +25,7 @@ use geminga_bookie_client::rpc::BookieRpc;
 use geminga_bookie_client::writer::state::Limits;
 use geminga_broker::link::Service;
 use geminga_broker::peers::Peer;
-use geminga_broker::{Addresses, AdvertisedListeners, Broker, GatedStore, Protocol};
+use geminga_broker::{Addresses, AdvertisedListeners, Broker, GatedStore};
 use geminga_common::clock::{Clock, SystemClock};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::metadata::MeasuredStore;
@@ -83,6 +83,20 @@ pub(crate) struct Config {
     amqp_tls_port: i32,
     /// The namespace of AMQP clients that name none, as `tenant/namespace`.
     amqp_namespace: String,
+    /// Port of the NSQ protocol, usually 4150. 0 picks a free port, and -1 opens none. Without `plain_ports`, its
+    /// clients must use TLS.
+    nsq_port: i32,
+    /// Port of NSQ's HTTP routes, usually 4151. 0 picks a free port, and -1 opens none. It needs `plain_ports`.
+    nsq_http_port: i32,
+    /// Port of NSQ's HTTP routes over TLS. 0 picks a free port, and -1 opens none. It needs `tls.cert_file`.
+    nsq_https_port: i32,
+    /// The namespace of NSQ clients that name none, as `tenant/namespace`.
+    nsq_namespace: String,
+    /// Port of the RocketMQ 5 protocol, usually 8081. 0 picks a free port, and -1 opens none. Without
+    /// `plain_ports`, its clients must use TLS.
+    rocketmq_port: i32,
+    /// The namespace of RocketMQ clients that name none, as `tenant/namespace`.
+    rocketmq_namespace: String,
     /// Port for other brokers. It uses mutual TLS if `tls.cluster_ca_file` is set. 0 picks a free port.
     link_port: u16,
     /// Tell clients to stay on the address by which they came, such as a load balancer. Their connections and
@@ -152,6 +166,12 @@ impl Default for Config {
             amqp_port: PORT_OFF,
             amqp_tls_port: PORT_OFF,
             amqp_namespace: "public/default".to_owned(),
+            nsq_port: PORT_OFF,
+            nsq_http_port: PORT_OFF,
+            nsq_https_port: PORT_OFF,
+            nsq_namespace: "public/default".to_owned(),
+            rocketmq_port: PORT_OFF,
+            rocketmq_namespace: "public/default".to_owned(),
             link_port: 0,
             relay: false,
             advertised_listeners: Vec::new(),
@@ -183,16 +203,7 @@ impl Config {
             insecure: self.insecure,
             plain: self.plain_ports.then_some([self.pulsar_port, self.http_port]),
             secure: [self.pulsar_tls_port, self.https_port],
-            optional: [
-                OptionalPorts::new(
-                    Protocol::Kafka,
-                    self.kafka_port,
-                    self.kafka_tls_port,
-                    &self.kafka_namespace,
-                ),
-                OptionalPorts::new(Protocol::Mqtt, self.mqtt_port, self.mqtt_tls_port, &self.mqtt_namespace),
-                OptionalPorts::new(Protocol::Amqp, self.amqp_port, self.amqp_tls_port, &self.amqp_namespace),
-            ],
+            optional: optional_ports::all_of!(self),
             tls: &self.tls,
             auth: &self.auth,
         }

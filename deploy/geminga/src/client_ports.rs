@@ -2,7 +2,7 @@
 
 use crate::optional_ports::OptionalPorts;
 use crate::{failure, process};
-use geminga_broker::{Addresses, Listeners, PortPair, Security};
+use geminga_broker::{Addresses, Listeners, PortPair, Protocol, Security};
 use geminga_common::clock::Clock;
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::tls::{self, Acceptor, ClientAuth};
@@ -40,7 +40,7 @@ pub(crate) struct ClientPorts<'a> {
     pub(crate) plain: Option<[u16; 2]>,
     /// The Pulsar and HTTP ports with TLS.
     pub(crate) secure: [u16; 2],
-    pub(crate) optional: [OptionalPorts<'a>; 3],
+    pub(crate) optional: [OptionalPorts<'a>; Protocol::ALL.len()],
     pub(crate) tls: &'a tls::Settings,
     pub(crate) auth: &'a geminga_broker::auth::Config,
 }
@@ -124,12 +124,12 @@ impl ClientPorts<'_> {
 /// The ready line: the Pulsar and HTTP URLs, their TLS URLs if both kinds of port are open, `storage`, and the
 /// URLs of the other protocols.
 pub(crate) fn ready_line(addresses: &Addresses, storage: std::fmt::Arguments<'_>) -> String {
-    let Addresses { pulsar, http, tls, kafka, mqtt, amqp, .. } = addresses;
+    let Addresses { pulsar, http, tls, kafka, mqtt, amqp, nsq, nsq_http, rocketmq, .. } = addresses;
     let urls = match tls {
         Some(tls) if tls.pulsar != *pulsar => format!("{pulsar} {http} {} {}", tls.pulsar, tls.http),
         _ => format!("{pulsar} {http}"),
     };
-    [kafka, mqtt, amqp]
+    [kafka, mqtt, amqp, nsq, nsq_http, rocketmq]
         .into_iter()
         .flatten()
         .fold(format!("{urls} {storage}"), |line, url| format!("{line} {url}"))

@@ -60,6 +60,18 @@ amqp:
   # The namespace of the virtual host "/".
   namespace: public/default
 
+# NSQ: port 4150 with or without TLS, and HTTP on port 4151, or 4152 with TLS.
+nsq:
+  enabled: false
+  # The namespace of clients that name none.
+  namespace: public/default
+
+# RocketMQ 5: port 8081 with or without TLS.
+rocketmq:
+  enabled: false
+  # The namespace of clients that name none.
+  namespace: public/default
+
 broker:
   # Used if autoscaling is disabled.
   replicas: 2

@@ -100,6 +100,15 @@ pub(crate) struct UpArgs {
     /// Serve the AMQP protocol on this port, like `--kafka-port`. Default: off.
     #[arg(long)]
     amqp_port: Option<u16>,
+    /// Serve the NSQ protocol on this port, like `--kafka-port`. Default: off.
+    #[arg(long)]
+    nsq_port: Option<u16>,
+    /// Serve NSQ's HTTP routes on this port, like `--kafka-port`. Default: off.
+    #[arg(long)]
+    nsq_http_port: Option<u16>,
+    /// Serve the RocketMQ 5 protocol on this port, like `--kafka-port`. Default: off.
+    #[arg(long)]
+    rocketmq_port: Option<u16>,
     /// Use TLS on all ports, mutual TLS between the processes, and tokens for clients. Certificates and a
     /// token for the super user `admin` are generated in `DIR/security`. It is remembered for later starts.
     #[arg(long)]

@@ -169,8 +169,7 @@ fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> 
             command.args(["broker", "--cluster", CLUSTER, "--metadata", &metadata]);
             command.args([pulsar_flag, &port, http_flag, &http]);
             for (protocol, port) in process.optional.iter() {
-                let tls = if cluster.secure { "-tls" } else { "" };
-                command.args([format!("--{}{tls}-port", protocol.name()), port.to_string()]);
+                command.args([protocol.port_flag(cluster.secure), port.to_string()]);
             }
             let has_tls = settings::configured(&settings::shared(cluster)?, "broker.tls.cert_file").is_some();
             if has_tls && !cluster.secure && process.name != cluster.of(Kind::Broker).name {

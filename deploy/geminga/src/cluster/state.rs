@@ -63,6 +63,12 @@ pub(super) struct OptionalPorts {
     mqtt_port: Option<u16>,
     #[serde(skip_serializing_if = "Option::is_none")]
     amqp_port: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nsq_port: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nsq_http_port: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rocketmq_port: Option<u16>,
 }
 
 impl OptionalPorts {
@@ -71,6 +77,9 @@ impl OptionalPorts {
             Protocol::Kafka => &mut self.kafka_port,
             Protocol::Mqtt => &mut self.mqtt_port,
             Protocol::Amqp => &mut self.amqp_port,
+            Protocol::Nsq => &mut self.nsq_port,
+            Protocol::NsqHttp => &mut self.nsq_http_port,
+            Protocol::RocketMq => &mut self.rocketmq_port,
         }
     }
 
@@ -215,9 +224,9 @@ impl Cluster {
         };
         anyhow::ensure!(
             !runs,
-            "GM-6004: --{}-port cannot change while brokers are running. Stop them first with `geminga \
+            "GM-6004: {} cannot change while brokers are running. Stop them first with `geminga \
              cluster down --dir {}`",
-            protocol.name(),
+            protocol.port_flag(false),
             dir.display()
         );
         let broker = self.processes.iter_mut().find(|p| p.kind == Kind::Broker);

@@ -163,7 +163,15 @@ fn apply_flags(cluster: &mut Cluster, dir: &Path, args: &UpArgs, poller: &mut Po
         }
         cluster.config = Some(found);
     }
-    for (protocol, port) in Protocol::ALL.into_iter().zip([args.kafka_port, args.mqtt_port, args.amqp_port]) {
+    let ports = [
+        args.kafka_port,
+        args.mqtt_port,
+        args.amqp_port,
+        args.nsq_port,
+        args.nsq_http_port,
+        args.rocketmq_port,
+    ];
+    for (protocol, port) in Protocol::ALL.into_iter().zip(ports) {
         let Some(port) = port else { continue };
         let runs =
             cluster.processes.iter().any(|p| p.kind == Kind::Broker && process::status_of(p) != Status::Down);

@@ -72,9 +72,10 @@ pulsar_tls_port: {{ get $ports "pulsar-tls" }}
 https_port: {{ get $ports "https" }}
 plain_ports: {{ hasKey $ports "pulsar" }}
 {{- $optional := merge (include "geminga.kafkaPorts" . | fromYaml) (include "geminga.forwardingPorts" . | fromYaml) }}
-{{- range $name := list "kafka" "mqtt" "amqp" }}
-{{ $name }}_port: {{ get $optional $name }}
-{{ $name }}_tls_port: {{ get $optional (print $name "-tls") }}
+{{- range $name := list "kafka" "kafka-tls" "mqtt" "mqtt-tls" "amqp" "amqp-tls" "nsq" "nsq-http" "nsq-https" "rocketmq" }}
+{{ replace "-" "_" $name }}_port: {{ get $optional $name }}
+{{- end }}
+{{- range $name := list "kafka" "mqtt" "amqp" "nsq" "rocketmq" }}
 {{ $name }}_namespace: {{ if (get $v $name).enabled }}{{ quote (get $v $name).namespace }}{{ end }}
 {{- end }}
 link_port: 6670

@@ -75,7 +75,7 @@ kafka-tls: 9093
 {{- end }}
 {{- end }}
 
-{{/* The brokers' MQTT and AMQP ports, as a YAML map from name to number. Any broker serves any of their clients. */}}
+{{/* The ports on which any broker serves any client, as a YAML map from name to number. */}}
 {{- define "geminga.forwardingPorts" -}}
 {{- range $name, $ports := dict "mqtt" (list 1883 8883) "amqp" (list 5672 5671) }}
 {{- $enabled := (get $.Values $name).enabled }}
@@ -85,5 +85,17 @@ kafka-tls: 9093
 {{- if and $enabled $.Values.tls.secretName }}
 {{ $name }}-tls: {{ last $ports }}
 {{- end }}
+{{- end }}
+{{- if .Values.nsq.enabled }}
+nsq: 4150
+{{- if or (not .Values.tls.secretName) .Values.tls.plainPorts }}
+nsq-http: 4151
+{{- end }}
+{{- if .Values.tls.secretName }}
+nsq-https: 4152
+{{- end }}
+{{- end }}
+{{- if .Values.rocketmq.enabled }}
+rocketmq: 8081
 {{- end }}
 {{- end }}
