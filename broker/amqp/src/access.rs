@@ -1,7 +1,7 @@
 //! The permissions that AMQP methods need. A queue has the permissions of its topic, even if it is only in memory.
 
-use crate::error::Exception;
-use crate::names::{REPLY_QUEUE_PREFIX, SUBSCRIPTION, topic_of};
+use crate::error::{Exception, ReplyCode};
+use crate::names::{REPLY_QUEUE_PREFIX, SUBSCRIPTION, partition_of, topic_of};
 use crate::topology::{Destination, Queue, Request};
 use geminga_broker_core::Session;
 use geminga_broker_core::auth::NamespaceOperation::{ConsumeAny, ProduceAny};
@@ -60,6 +60,25 @@ impl Access {
             return Ok(());
         }
         Ok(self.session.check(Permission::Topic(operation), &self.queue(queue))?)
+    }
+
+    /// A client may give a new queue the prefix `amq.` only to attach it to an existing partition.
+    pub(crate) async fn check_reserved_name(&self, queue: &Queue) -> Result<(), Exception> {
+        let name = &queue.name;
+        let Some(partition) = partition_of(&self.namespace, name) else {
+            return Err(
+                ReplyCode::AccessRefused.with(format!("queue name '{name}' has the reserved prefix 'amq.'"))
+            );
+        };
+        if !queue.is_stored() {
+            return Err(Exception::precondition(
+                "the queue of a partition must be durable and not exclusive",
+            ));
+        }
+        if partition.partition_index() >= Some(self.session.partitions(&partition.base(), false).await?) {
+            return Err(Exception::not_found("partition", partition.local()));
+        }
+        Ok(())
     }
 
     pub(crate) fn check_publish(&mut self, queue: &Queue) -> Result<(), Exception> {

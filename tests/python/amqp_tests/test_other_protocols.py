@@ -2,10 +2,10 @@
 
 import pulsar
 from kafka_tests.clients import Kafka, numbered, pulsar_client, send
-from protocols.common import TIMEOUT_S, payloads
+from protocols.common import TIMEOUT_S, payloads, unique
 from protocols.servers import BROKERS, Cluster
 
-from .clients import Channel
+from .clients import ACCESS_REFUSED, NOT_FOUND, PRECONDITION_FAILED, Channel
 
 
 def test_kafka_and_pulsar_read_a_queue(stable_cluster: Cluster, channel: Channel) -> None:
@@ -50,3 +50,22 @@ def test_only_committed_records_are_delivered(stable_cluster: Cluster, channel: 
             end(TIMEOUT_S)
     assert channel.receive(1)[0].body == records[1].value
     channel.await_depth(queue, 0)
+
+
+def test_a_queue_attaches_to_an_existing_partition(stable_cluster: Cluster, channel: Channel) -> None:
+    topic = unique("partitioned")
+    path, queue = f"/admin/v2/persistent/public/default/{topic}", f"amq.{topic}-partition-1"
+    with channel.refused(NOT_FOUND):
+        channel.queue(queue)
+    stable_cluster.rest(BROKERS[0], "PUT", f"{path}/partitions", 2)
+    with channel.refused(NOT_FOUND):
+        channel.queue(f"amq.{topic}-partition-2")
+    with channel.refused(ACCESS_REFUSED):
+        channel.queue(f"amq.{topic}")
+    with channel.refused(PRECONDITION_FAILED):
+        channel.queue(queue, exclusive=True)
+    channel.publish(channel.queue(queue), *payloads(3))
+    assert channel.drain(queue) == payloads(3)
+    channel.queue_delete(queue)
+    stats = stable_cluster.rest(BROKERS[0], "GET", f"{path}-partition-1/stats")
+    assert (stats["msgInCounter"], stats["subscriptions"]) == (3, {})

@@ -152,11 +152,6 @@ async fn declare_queue(
     if declare.passive || name.starts_with(REPLY_QUEUE_PREFIX) {
         return Ok(cx.declare_passively(name).await?.1);
     }
-    if declare.queue.as_str().starts_with("amq.") && !exists {
-        return Err(
-            ReplyCode::AccessRefused.with(format!("queue name '{name}' has the reserved prefix 'amq.'"))
-        );
-    }
     if name.contains('\0') {
         return Err(Exception::precondition("a queue name cannot contain NUL"));
     }
@@ -168,6 +163,9 @@ async fn declare_queue(
         arguments: arguments(&declare.arguments)?,
         ..Queue::default()
     };
+    if declare.queue.as_str().starts_with("amq.") && !exists {
+        cx.access.check_reserved_name(&queue).await?;
+    }
     if QueueArguments::parse(queue.arguments.table())?.is_quorum && !queue.is_stored() {
         return Err(Exception::precondition("a quorum queue must be durable and not exclusive"));
     }

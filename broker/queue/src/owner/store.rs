@@ -76,14 +76,17 @@ impl Store {
     pub(super) async fn open(core: &Arc<Core>, spec: &QueueSpec) -> Result<(SharedLog, Self), TopicError> {
         let (log, is_new) =
             SharedLogs(core).open_or_create(&spec.topic, Arc::new(QueueClient(core.next_id()))).await?;
-        let (state, rows) = log.state().await?;
-        if is_new {
-            state.write(vec![(CREATED_KEY, Some(Bytes::new()))]).await?;
-        }
+        // A partition belongs to its partitioned topic, and its rows may belong to MQTT.
+        let is_own_topic = spec.topic.partition_index().is_none() && {
+            let (state, rows) = log.state().await?;
+            if is_new {
+                state.write(vec![(CREATED_KEY, Some(Bytes::new()))]).await?;
+            }
+            is_new || rows.contains_key(&CREATED_KEY)
+        };
         let (cursor, reader) = (log.cursor(&spec.subscription).await?, log.reader().await?);
         let (status, end) = (cursor.status().await?, reader.bounds().await?.stable);
-        let (is_own_topic, scanned) =
-            (is_new || rows.contains_key(&CREATED_KEY), (reader.peek_bounds().first, status.floor));
+        let scanned = (reader.peek_bounds().first, status.floor);
         let (marks, acks) = Default::default();
         Ok((
             log,
