@@ -7,6 +7,8 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use geminga_broker_core::format::Record;
 
+/// The topic name of records without a key. Filters that start with a wildcard do not match it.
+const NO_KEY: &[u8] = b"$no-key";
 const QOS: &str = "mqtt.qos";
 const RETAIN: &str = "mqtt.retain";
 const CLIENT_ID: &str = "mqtt.client-id";
@@ -46,7 +48,7 @@ pub(super) fn to_record(nth: u32, message: &Message, visit: &mut dyn FnMut(&Reco
 
 /// `None` if the key is not a topic name. Headers that MQTT cannot carry are left out.
 pub(super) fn from_record(record: &Record<'_>, time_ms: u64) -> Option<Message> {
-    let topic = str::from_utf8(record.key?).ok().filter(|key| is_valid_name(key))?.into();
+    let topic = str::from_utf8(record.key.unwrap_or(NO_KEY)).ok().filter(|key| is_valid_name(key))?.into();
     let payload = Bytes::copy_from_slice(record.value.unwrap_or_default());
     let mut message = Message { topic, payload, qos: 1, time_ms, ..Message::default() };
     for &(name, value) in record.headers {
