@@ -74,7 +74,8 @@ pub(crate) fn size(value: &Value) -> String {
 pub(crate) fn rate(value: &Value) -> String {
     let format =
         |rate: f64| if rate == 0.0 || rate >= 10.0 { format!("{rate:.0}/s") } else { format!("{rate:.1}/s") };
-    value.as_f64().map(format).unwrap_or_default()
+    // The sum of no rates is -0.
+    value.as_f64().map(f64::abs).map(format).unwrap_or_default()
 }
 
 /// A cell with bytes per second.
@@ -96,6 +97,11 @@ pub(crate) fn time(value: &Value) -> String {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+
+    #[test]
+    fn a_rate_of_zero_has_no_sign() {
+        assert_eq!(rate(&Value::from(-0.0)), "0/s");
+    }
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
 
