@@ -49,7 +49,7 @@ impl Client for Peer {
     }
 }
 
-/// What is known about a connection before its first byte.
+/// The details of a connection before its first byte.
 struct Arrival<'a> {
     address: SocketAddr,
     certificate: Option<PeerCertificate>,

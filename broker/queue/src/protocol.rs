@@ -1,11 +1,11 @@
-//! What queues need from the protocol that declares them.
+//! The interface between queues and the protocol that declares them.
 
 use crate::types::QueueSpec;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
 
-/// What a queue needs to know about a message.
+/// The attributes of a message that its queue uses.
 #[derive(Clone, Copy, Debug)]
 pub struct Attributes {
     /// When it was published, in milliseconds since 1970.

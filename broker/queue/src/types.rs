@@ -36,7 +36,7 @@ pub struct Settings {
     pub max_length: Option<u64>,
     /// The most bytes of ready messages.
     pub max_bytes: Option<u64>,
-    /// What happens at these two limits.
+    /// The behaviour at these two limits.
     pub overflow: Overflow,
     /// Higher priorities count as this one.
     pub max_priority: u8,
@@ -48,7 +48,7 @@ pub struct Settings {
     pub dead_letters: bool,
 }
 
-/// What a full queue does with a new message.
+/// How a full queue handles a new message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Overflow {
     /// Removes the message at the head.

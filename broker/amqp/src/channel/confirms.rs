@@ -40,7 +40,7 @@ impl Confirms {
     pub(super) fn poll(&mut self, task: &mut Context<'_>, metrics: &Metrics) -> Poll<()> {
         while let Some(first) = self.pending.front_mut() {
             if let Some(receipt) = first {
-                // A queue that was deleted meanwhile needs no copy.
+                // A queue that was deleted since then needs no copy.
                 let result = std::task::ready!(receipt.poll_unpin(task));
                 self.is_refused |= !matches!(result, Ok(()) | Err(QueueError::Deleted));
             } else {

@@ -1,4 +1,4 @@
-//! What the channels of a connection share.
+//! The state that the channels of a connection share.
 
 use crate::access::Access;
 use crate::error::Exception;

@@ -14,7 +14,7 @@ use geminga_broker_core::auth::TopicOperation;
 use geminga_broker_queue::{Event, Outcome};
 use std::task::Poll;
 
-/// What takes effect at the next commit.
+/// The operations that take effect at the next commit.
 #[derive(Default)]
 struct Transaction {
     messages: Vec<Published>,

@@ -76,7 +76,7 @@ impl Topology {
         topology
     }
 
-    /// What clients have declared. Bindings come last.
+    /// The declarations of clients. Bindings come last.
     pub(crate) fn snapshot(&self) -> Vec<Row> {
         let declared =
             self.exchanges.values().filter(|it| BUILT_IN.iter().all(|(name, _)| *name != it.declared.name));

@@ -142,7 +142,7 @@ impl FrameReader {
             if self.input.capacity() - self.input.len() < READ_BYTES / 16 {
                 self.input.reserve(READ_BYTES);
             }
-            // The read is polled first, so a reader that has paused finds the pings that arrived meanwhile.
+            // The read is polled first, so a reader that has paused finds the pings that arrived since.
             let read = tokio::task::unconstrained(self.reader.read_buf(&mut self.input));
             let Ok(Ok(1..)) = timeout_at(self.deadline, read).await else {
                 self.closed.cancel();

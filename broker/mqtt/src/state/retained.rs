@@ -38,7 +38,7 @@ impl Scans {
         self.page = VecDeque::new();
     }
 
-    /// Takes the page that was read for `scan`, unless that scan was cancelled meanwhile.
+    /// Takes the page that was read for `scan`, unless that scan has been cancelled.
     pub(crate) fn fill(&mut self, scan: &Scan, page: RetainedPage) {
         if self.queue.front() == Some(scan) {
             let below = index_of(&scan.below, scan.partition);

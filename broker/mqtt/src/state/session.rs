@@ -34,7 +34,7 @@ pub(super) struct Attachment {
 /// A message to send.
 pub(crate) type Delivery = (Arc<Stored>, Envelope);
 
-/// What a session needs before it can send more.
+/// The step that a session needs before it can send more.
 pub(crate) enum Need {
     Nothing,
     /// A new message or an acknowledgement.

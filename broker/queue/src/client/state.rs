@@ -49,7 +49,7 @@ pub struct Delivery {
     pub token: Token,
 }
 
-/// What happens to a consumer.
+/// An event of a consumer.
 pub enum Event {
     /// A message arrives.
     Delivery(Delivery),

@@ -16,7 +16,7 @@ const ENTRY_BYTES_MAX: usize = 640 << 10;
 const TABLE_BYTES_MAX: usize = 32 << 20;
 /// About the memory that a message takes beyond its entry.
 const OVERHEAD: usize = 128;
-/// The most names that one page examines. Confirmations of appends wait meanwhile.
+/// The most names that one page examines. A page delays the confirmations of appends.
 const PAGE_NAMES_MAX: usize = 1024;
 
 /// At least the size of the cursor log entry that holds the row of a retained entry.
