@@ -17,6 +17,7 @@ from server import Server
 
 TOPICS = 10_000
 IDLE_S = 30
+ALL_PORTS = [f"--{name}-port=0" for name in ("kafka", "mqtt", "amqp", "nsq", "nsq-http", "rocketmq")]
 
 
 def process_figure(server, file, name):
@@ -43,7 +44,7 @@ def main(binary):
         return subprocess.run([binary, "admin", *words, "--http", server.http], check=True, capture_output=True).stdout
 
     with tempfile.TemporaryDirectory() as directory:
-        server = Server(binary, f"{directory}/data").start()
+        server = Server(binary, f"{directory}/data", flags=ALL_PORTS).start()
         try:
             report_time("tenants list", lambda: admin("tenants", "list"))
             for path in ["/console/topics", "/console/live.json", "/metrics/"]:
