@@ -5,7 +5,7 @@ use futures::FutureExt as _;
 use geminga_broker_amqp::AmqpServer;
 use geminga_broker_core::Core;
 use geminga_broker_mqtt::MqttServer;
-use geminga_broker_nsq::NsqServer;
+use geminga_broker_nsq::{NsqServer, TopicDeleter};
 use geminga_broker_rocketmq::RocketMqServer;
 use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};
 use geminga_common::listener::Listener;
@@ -20,7 +20,7 @@ pub(crate) enum Server {
     Mqtt(MqttServer),
     Amqp(AmqpServer),
     Nsq(NsqServer),
-    NsqHttp(NsqServer),
+    NsqHttp(NsqServer, Arc<dyn TopicDeleter>),
     RocketMq(RocketMqServer),
 }
 
@@ -62,8 +62,8 @@ impl Port {
         let serving = match &self.server {
             Server::Mqtt(server) => server.serve(open(socket).await?, address, permit, namespace).boxed(),
             Server::Amqp(server) => server.serve(open(socket).await?, address, permit, namespace).boxed(),
-            Server::NsqHttp(server) => {
-                server.serve_http(open(socket).await?, address, permit, namespace).boxed()
+            Server::NsqHttp(server, deleter) => {
+                server.serve_http(open(socket).await?, address, permit, namespace, &**deleter).boxed()
             }
             Server::Nsq(server) => {
                 let OptionalTls { acceptor, is_required, .. } = &*self.tls;

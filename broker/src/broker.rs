@@ -4,12 +4,12 @@
 //! clients are still connected, and stopping the task group then ends the listeners and the connections.
 
 use crate::accept::{Port, Server};
-use crate::kafka_topic_changes::RestTopicChanges;
 use crate::link_handler::LinkHandler;
 use crate::listeners::Listeners;
 use crate::optional_tls::OptionalTls;
 use crate::peer_streams::LinkStreams;
 use crate::protocol_ports::{Protocol, ProtocolPorts};
+use crate::topic_changes::RestTopicChanges;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_broker_amqp::{AmqpFormat, AmqpServer};
@@ -135,7 +135,9 @@ impl Broker {
             Protocol::Mqtt => Server::Mqtt(self.mqtt.clone()),
             Protocol::Amqp => Server::Amqp(self.amqp.clone()),
             Protocol::Nsq => Server::Nsq(self.nsq.clone()),
-            Protocol::NsqHttp => Server::NsqHttp(self.nsq.clone()),
+            Protocol::NsqHttp => {
+                Server::NsqHttp(self.nsq.clone(), Arc::new(RestTopicChanges(http.topic_calls())))
+            }
             Protocol::RocketMq => Server::RocketMq(self.rocketmq.clone()),
         };
         for listener in sockets {

@@ -3,7 +3,6 @@
 
 mod accept;
 mod broker;
-mod kafka_topic_changes;
 mod link_handler;
 mod listeners;
 mod optional_tls;
@@ -11,6 +10,7 @@ mod peer_streams;
 mod protocol_ports;
 #[cfg(test)]
 mod scenarios;
+mod topic_changes;
 
 pub use broker::Broker;
 pub use geminga_broker_auth as auth;

@@ -22,7 +22,7 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-broker-amqp", "common proto bookie-client broker-core broker-queue"),
     ("geminga-broker-lease", "common proto bookie-client broker-core"),
     ("geminga-broker-nsq", "common proto broker-core broker-lease"),
-    ("geminga-broker-rocketmq", "common proto broker-core broker-lease"),
+    ("geminga-broker-rocketmq", "common proto bookie-client broker-core broker-lease"),
     ("geminga-broker-http", "common proto bookie-client offload broker-storage broker-core broker-link"),
     (
         "geminga-broker",

@@ -1,17 +1,8 @@
 //! The counters of the AMQP protocol.
 
+use geminga_broker_core::Counter;
 use geminga_common::metrics::{Labels, Page};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-
-#[derive(Default)]
-pub(crate) struct Counter(AtomicU64);
-
-impl Counter {
-    pub(crate) fn increment(&self) {
-        self.0.fetch_add(1, Relaxed);
-    }
-}
 
 /// Counts its own clones.
 pub(crate) type Gauge = Arc<()>;
@@ -36,8 +27,7 @@ impl Metrics {
         gauge("geminga_amqp_connections", "Open AMQP connections.", &self.connections);
         gauge("geminga_amqp_channels", "Open AMQP channels.", &self.channels);
         gauge("geminga_amqp_consumers", "AMQP consumers connected to this broker.", &self.consumers);
-        let mut counter =
-            |name, help, it: &Counter| page.counter(name, help, labels, it.0.load(Relaxed) as f64);
+        let mut counter = |name, help, it: &Counter| page.counter(name, help, labels, it.get() as f64);
         counter(
             "geminga_amqp_exceptions_total",
             "AMQP channels and connections closed with an error.",

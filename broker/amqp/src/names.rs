@@ -1,5 +1,6 @@
 //! Reserved names, and the topic of a queue.
 
+use geminga_broker_core::escaped_topic;
 use geminga_broker_core::topic::AMQP_SUBSCRIPTION;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName};
 use geminga_common::rng::Rng;
@@ -27,23 +28,13 @@ pub(crate) fn partition_of(namespace: &NamespaceName, queue: &str) -> Option<Top
     topic.partition_index().map(|_| topic)
 }
 
-/// Percent-escapes what topic names forbid, and what would denote a partition, a system topic or a relative path.
-/// The mapping is part of the stored format. `queue` has 1 to 255 bytes.
+/// The topic of a queue, whose name has 1 to 255 bytes.
 pub(crate) fn topic_of(namespace: &NamespaceName, queue: &str) -> TopicName {
-    if let Some(partition) = partition_of(namespace, queue) {
-        return partition;
+    if queue == "mqtt" {
+        // A queue needs a non-partitioned topic, and MQTT needs a partitioned one of this name.
+        return TopicName::new(Domain::Persistent, namespace.clone(), "%6Dqtt").expect("a valid name");
     }
-    let is_reserved = queue.starts_with("__") || matches!(queue, "." | ".." | "mqtt");
-    let mut local = String::with_capacity(queue.len());
-    for (at, character) in queue.char_indices() {
-        let is_forbidden = matches!(character, '%' | '/') || character.is_ascii_control();
-        if is_forbidden || (at == 0 && is_reserved) || queue[at..].starts_with("-partition-") {
-            local += &format!("%{:02X}", u32::from(character));
-        } else {
-            local.push(character);
-        }
-    }
-    TopicName::new(Domain::Persistent, namespace.clone(), &local).expect("an escaped name is valid")
+    partition_of(namespace, queue).unwrap_or_else(|| escaped_topic(namespace, queue))
 }
 
 #[cfg(test)]
@@ -59,6 +50,7 @@ mod tests {
             ("__change_events", "%5F_change_events"),
             ("amq.mqtt-partition-0", "mqtt-partition-0"),
             ("amq.__a-partition-0", "amq.__a%2Dpartition-0"),
+            ("mqtt", "%6Dqtt"),
             ("..", "%2E."),
         ];
         for (queue, local) in names {

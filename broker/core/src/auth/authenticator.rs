@@ -1,5 +1,7 @@
 //! The interface to the authentication methods.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
 use geminga_common::error::Code;
 use geminga_common::tls::PeerCertificate;
@@ -21,6 +23,21 @@ pub enum Credentials {
 }
 
 impl Credentials {
+    /// Parses the value of HTTP's `Authorization` header.
+    #[must_use]
+    pub fn from_authorization(value: &[u8]) -> Self {
+        let (scheme, data) =
+            value.split_at(value.iter().position(|byte| *byte == b' ').unwrap_or(value.len()));
+        if scheme.eq_ignore_ascii_case(b"bearer") {
+            return Self::Token(data.trim_ascii().to_vec());
+        }
+        if !scheme.eq_ignore_ascii_case(b"basic") {
+            return Self::Malformed("the Authorization header must use the scheme Bearer or Basic");
+        }
+        let decoded = STANDARD.decode(data.trim_ascii());
+        decoded.map_or(Self::Malformed("the Basic credentials are not valid base64"), Self::Password)
+    }
+
     /// For protocols that have one field for tokens and passwords. The secret is a token if it has the form of a
     /// JWT, with or without the prefix `token:`, or if `user` is empty.
     #[must_use]
@@ -63,4 +80,24 @@ pub trait Authenticator: Send + Sync {
 
     /// A number that changes when keys or passwords change. Open connections are then verified again.
     fn version(&self) -> u64;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn basic_credentials_round_trip_and_other_schemes_are_refused(bytes: Vec<u8>) {
+            let header = format!("bASic  {}", STANDARD.encode(&bytes));
+            let parsed = Credentials::from_authorization(header.as_bytes());
+            prop_assert!(matches!(parsed, Credentials::Password(decoded) if decoded == bytes));
+            let other = [b"Bearerx", &bytes[..]].concat();
+            prop_assert!(matches!(Credentials::from_authorization(&other), Credentials::Malformed(_)));
+        }
+    }
 }
