@@ -14,7 +14,11 @@ pub fn run(bytes: &[u8]) {
         let (mut codec, mut compressed) = (Codec::new(compression), Vec::new());
         let (head, tail) = bytes.split_at(bytes.len() / 8);
         assert!([head, tail].iter().all(|part| codec.encode(part, &mut compressed).is_ok()));
-        assert_eq!(decompress(compression, &compressed), bytes);
+        assert!(
+            decompress(compression, &compressed) == bytes,
+            "{compression:?} changed {} bytes",
+            bytes.len()
+        );
     }
 }
 

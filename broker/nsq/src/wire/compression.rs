@@ -4,10 +4,9 @@
 
 use crate::error::{Code, ProtocolError};
 use bytes::{Buf as _, BufMut as _, BytesMut};
-use flate2::write::DeflateEncoder;
-use flate2::{Decompress, FlushDecompress, Status};
+use flate2::{Compress, Decompress, FlushCompress, FlushDecompress, Status};
 use geminga_common::checksum::crc32c;
-use std::io::{self, Write as _};
+use std::io;
 
 const SNAPPY_START: &[u8] = b"\xff\x06\x00\x00sNaPpY";
 const SNAPPY_BLOCK_MAX: usize = 1 << 16;
@@ -29,7 +28,7 @@ pub(crate) enum Compression {
 /// The state of both directions.
 pub(crate) enum Codec {
     Snappy { encoder: Option<Box<snap::raw::Encoder>> },
-    Deflate { level: u32, inflater: Box<Decompress>, deflater: Option<Box<DeflateEncoder<Vec<u8>>>> },
+    Deflate { level: u32, inflater: Box<Decompress>, deflater: Option<Box<Compress>> },
 }
 
 impl Codec {
@@ -74,11 +73,7 @@ impl Codec {
             }
             Self::Deflate { level, deflater, .. } => {
                 let level = flate2::Compression::new(*level);
-                let deflater =
-                    deflater.get_or_insert_with(|| Box::new(DeflateEncoder::new(Vec::new(), level)));
-                deflater.write_all(plain)?;
-                deflater.flush()?;
-                out.extend(std::mem::take(deflater.get_mut()));
+                deflate(deflater.get_or_insert_with(|| Box::new(Compress::new(level, false))), plain, out)?;
             }
         }
         Ok(())
@@ -124,6 +119,18 @@ fn decode_snappy(input: &mut BytesMut, out: &mut BytesMut) -> Option<bool> {
     }
     input.advance(header.len() + size);
     Some(true)
+}
+
+/// flate2's writer is not used, because its flush can leave the end of a large write in the deflater.
+fn deflate(deflater: &mut Compress, plain: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
+    // More than the worst case of nine bits for a byte, so that one call does all the work.
+    out.reserve(plain.len() + plain.len() / 4 + 1024);
+    let end = deflater.total_in() + plain.len() as u64;
+    deflater.compress_vec(plain, out, FlushCompress::Sync)?;
+    if deflater.total_in() < end || out.len() == out.capacity() {
+        return Err(io::Error::other("the compressed output exceeds its bound"));
+    }
+    Ok(())
 }
 
 fn inflate(inflater: &mut Decompress, input: &mut BytesMut, out: &mut BytesMut) -> Option<bool> {
