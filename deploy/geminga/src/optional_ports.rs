@@ -47,7 +47,7 @@ pub(crate) struct ProtocolArgs {
     /// Serve NSQ's HTTP routes over TLS on this port; 0 picks a free port. Needs `tls.cert_file`. Default: off.
     #[arg(long)]
     nsq_https_port: Option<u16>,
-    /// The namespace of NSQ clients that name none. Default public/default.
+    /// The namespace of all NSQ clients. Default public/default.
     #[arg(long, value_name = "TENANT/NAMESPACE")]
     nsq_namespace: Option<String>,
     /// Serve the RocketMQ 5 protocol on this port, usually 8081; 0 picks a free port. It also serves TLS.

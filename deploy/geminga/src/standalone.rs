@@ -86,7 +86,7 @@ pub(crate) struct Config {
     nsq_http_port: i32,
     /// Port of NSQ's HTTP routes over TLS. 0 picks a free port, and -1 opens none. It needs `tls.cert_file`.
     nsq_https_port: i32,
-    /// The namespace of NSQ clients that name none, as `tenant/namespace`.
+    /// The namespace of all NSQ clients, as `tenant/namespace`.
     nsq_namespace: String,
     /// Port of the RocketMQ 5 protocol, usually 8081. 0 picks a free port, and -1 opens none. Without
     /// `plain_ports`, its clients must use TLS.

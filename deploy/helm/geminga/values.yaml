@@ -63,7 +63,7 @@ amqp:
 # NSQ: port 4150 with or without TLS, and HTTP on port 4151, or 4152 with TLS.
 nsq:
   enabled: false
-  # The namespace of clients that name none.
+  # The namespace of all NSQ clients.
   namespace: public/default
 
 # RocketMQ 5: port 8081 with or without TLS.

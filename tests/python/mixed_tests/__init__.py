@@ -1,0 +1,1 @@
+"""Cases in which the clients of all protocols share a server."""

@@ -1,0 +1,109 @@
+"""Each of the six protocols publishes to one topic, and each reads all messages. docs/protocols.md has the mapping."""
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+from typing import NamedTuple
+
+import pytest
+from amqp_tests.clients import Amqp
+from kafka_tests.clients import Kafka, Record, pulsar_read, pulsar_write
+from mqtt_tests.clients import Mqtt
+from nsq_tests.client import Nsq
+from protocols.servers import BROKERS, TOPICS, Cluster
+from rocketmq_tests.clients import Client, timestamp
+
+PROTOCOLS = ["pulsar", "kafka", "mqtt", "amqp", "nsq", "rocketmq"]
+# MQTT clients use no other topic.
+TOPIC = "mqtt"
+TIME_S = 1_700_000_000
+
+
+class Message(NamedTuple):
+    body: bytes
+    key: str = ""
+    origin: str = ""
+    """The header `origin`."""
+    has_producer_time: bool = False
+
+
+def body_of(writer: str) -> bytes:
+    return b"\x00\xff\n" + writer.encode()
+
+
+def expected(writer: str, reader: str) -> Message:
+    if "nsq" in (writer, reader):
+        return Message(body_of(writer), "$no-key" if reader == "mqtt" else "")
+    return Message(body_of(writer), f"key/{writer}", writer, "mqtt" not in (writer, reader))
+
+
+def from_record(record: Record) -> Message:
+    key, origin = record.key or b"", dict(record.headers).get("origin") or b""
+    return Message(record.value or b"", key.decode(), origin.decode(), record.timestamp == TIME_S * 1000)
+
+
+class Clients(ExitStack):
+    """A subscribed client of each protocol."""
+
+    def __init__(self, cluster: Cluster, broker: str) -> None:
+        super().__init__()
+        self.url = cluster.service_url(broker)
+        self.kafka = self.enter_context(Kafka(cluster.bootstrap))
+        self.mqtt = self.enter_context(Mqtt(cluster.address(broker, "mqtt"))).client().subscribe("#").subscribe("$no-key")
+        self.amqp = self.enter_context(Amqp(cluster.address(broker, "amqp"))).channel()
+        self.amqp.consume(self.amqp.bound("amq.fanout", name=f"amq.{TOPIC}-partition-0"), auto_ack=True)
+        self.nsq = self.enter_context(Nsq(cluster.address(broker, "nsq"))).subscribe(TOPIC)
+        self.rocketmq = self.enter_context(Client(cluster.address(broker, "rocketmq"))).consumer(TOPIC, "group")
+        assert not self.rocketmq.poll()
+
+    def write(self, protocol: str) -> None:
+        body, key, headers = body_of(protocol), f"key/{protocol}", {"origin": protocol}
+        record = Record(key.encode(), body, (("origin", protocol.encode()),), TIME_S * 1000)
+        match protocol:
+            case "pulsar":
+                pulsar_write(self.url, TOPIC, [record], batching_enabled=True)
+            case "kafka":
+                self.kafka.write(TOPIC, [record])
+            case "mqtt":
+                self.mqtt.publish(key, body, UserProperty=list(headers.items()))
+            case "amqp":
+                self.amqp.publish(key, body, exchange="amq.fanout", headers=headers, timestamp=TIME_S)
+            case "nsq":
+                self.nsq.publish(TOPIC, body)
+            case "rocketmq":
+                self.rocketmq.client.send(TOPIC, body, headers, keys=[key], born_timestamp=timestamp(TIME_S))
+
+    def read(self, protocol: str, count: int) -> Iterator[Message]:
+        match protocol:
+            case "pulsar":
+                yield from map(from_record, pulsar_read(self.url, TOPIC))
+            case "kafka":
+                yield from map(from_record, self.kafka.read(TOPIC))
+            case "mqtt":
+                for message in (self.mqtt.message() for _ in range(count)):
+                    headers = dict(getattr(message.properties, "UserProperty", []))
+                    yield Message(message.payload, message.topic, headers.get("origin", ""))
+            case "amqp":
+                for method, fields, body in self.amqp.receive(count):
+                    yield Message(body, method.routing_key, (fields.headers or {}).get("origin", ""), fields.timestamp == TIME_S)
+            case "nsq":
+                yield from map(Message, self.nsq.take(count))
+            case "rocketmq":
+                for message in self.rocketmq.consume(count):
+                    system, origin = message.system_properties, message.user_properties.get("origin", "")
+                    yield Message(message.body, "".join(system.keys), origin, system.born_timestamp.seconds == TIME_S)
+
+
+@pytest.fixture(scope="session")
+def protocol_under_test() -> str:
+    return " ".join(PROTOCOLS[1:])
+
+
+def test_each_protocol_reads_the_messages_of_all(stable_cluster: Cluster) -> None:
+    owner, other = BROKERS
+    stable_cluster.rest(owner, "PUT", f"/admin/v2/{TOPICS}/{TOPIC}/partitions", 1)
+    stable_cluster.place(f"{TOPIC}-partition-0", owner)
+    with Clients(stable_cluster, other) as clients:
+        for writer in PROTOCOLS:
+            clients.write(writer)
+        for reader in PROTOCOLS:
+            assert list(clients.read(reader, len(PROTOCOLS))) == [expected(writer, reader) for writer in PROTOCOLS], reader
