@@ -19,9 +19,11 @@ import java.util.regex.Pattern;
 import org.apache.rocketmq.client.apis.ClientException;
 import org.apache.rocketmq.client.apis.consumer.FilterExpression;
 import org.apache.rocketmq.client.apis.consumer.SimpleConsumer;
+import org.apache.rocketmq.client.apis.message.Message;
 import org.apache.rocketmq.client.apis.message.MessageBuilder;
 import org.apache.rocketmq.client.apis.message.MessageView;
 import org.apache.rocketmq.client.apis.producer.Producer;
+import org.apache.rocketmq.client.apis.producer.TransactionResolution;
 
 /** One case of {@link Scenario}, with its topic and its results. */
 final class Case {
@@ -72,11 +74,16 @@ final class Case {
     }
 
     Producer producer() throws ClientException {
-        return clients.producer(topic).build();
+        return clients.producer(topic).setTransactionChecker(half -> TransactionResolution.UNKNOWN).build();
     }
 
     MessageBuilder message(String body) {
         return Clients.message(topic, body);
+    }
+
+    /** Returns a message with a tag, a key and a property. */
+    Message labelled(String body) {
+        return message(body).setTag("t").setKeys("k").addProperty("shop", "7").build();
     }
 
     void report(String label, Object value) {

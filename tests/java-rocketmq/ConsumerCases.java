@@ -18,7 +18,7 @@ final class ConsumerCases {
 
     static void invisibleTime(Case test) throws Exception {
         SimpleConsumer consumer = test.consumer();
-        test.producer().send(test.message("job").setTag("t").setKeys("k").addProperty("shop", "7").build());
+        test.producer().send(test.labelled("job"));
         long began = System.currentTimeMillis();
         MessageView first = Case.next(consumer, SECOND);
         MessageView second = Case.next(consumer, Clients.LONG);
@@ -39,7 +39,7 @@ final class ConsumerCases {
     static void simpleRetries(Case test) throws Exception {
         SimpleConsumer consumer = test.consumer();
         SimpleConsumer deadLetters = test.deadLetters(consumer.getConsumerGroup());
-        SendReceipt receipt = test.producer().send(test.message("poison").setTag("t").setKeys("k").addProperty("shop", "7").build());
+        SendReceipt receipt = test.producer().send(test.labelled("poison"));
         for (int attempt = 0; attempt < 3; attempt++) {
             test.report("delivered", Case.attempt(Case.next(consumer, SECOND)));
         }

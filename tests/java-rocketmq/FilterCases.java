@@ -25,6 +25,7 @@ final class FilterCases {
             Map.entry("region IS NULL", 2),
             Map.entry("NOT (region = 'eu')", 2),
             Map.entry("region CONTAINS 'si' OR region STARTSWITH 'u'", 2),
+            Map.entry("region NOT ENDSWITH 'u'", 2),
             Map.entry("TAGS IS NOT NULL AND TAGS IN ('blue', 'green')", 2));
 
     private FilterCases() {}

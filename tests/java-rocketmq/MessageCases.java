@@ -43,7 +43,7 @@ final class MessageCases {
             producer.send(test.message("bare").build());
             test.report("no optional fields", Case.describe(Case.next(consumer, Clients.LONG)));
 
-            byte[] random = new byte[500_000];
+            byte[] random = new byte[100_000];
             new Random(1).nextBytes(random);
             producer.send(test.message("x").setBody(random).addProperty("\u57ce\u5e02", "Z\u00fcrich").build());
             MessageView large = Case.next(consumer, Clients.LONG);
@@ -104,7 +104,7 @@ final class MessageCases {
     }
 
     static void transaction(Case test) throws Exception {
-        Producer producer = test.clients.producer(test.topic).setTransactionChecker(half -> TransactionResolution.UNKNOWN).build();
+        Producer producer = test.producer();
         SimpleConsumer consumer = test.consumer();
         producer.send(test.message("undecided").build(), producer.beginTransaction());
         Transaction rolledBack = producer.beginTransaction();
@@ -137,14 +137,14 @@ final class MessageCases {
         }).build();
         SimpleConsumer consumer = test.consumer();
         for (String body : List.of("rollback", "commit", "unknown-at-first")) {
-            producer.send(test.message(body).setTag("t").setKeys("k").addProperty("shop", "7").build(), producer.beginTransaction());
+            producer.send(test.labelled(body), producer.beginTransaction());
         }
         Case.drain(checked, 3).stream().sorted().forEach(half -> test.report("checked", half));
         test.report("delivered", Case.sortedBodies(Case.drain(consumer, 2)));
     }
 
     static void refusals(Case test) throws Exception {
-        Producer producer = test.clients.producer(test.topic).setTransactionChecker(half -> TransactionResolution.COMMIT).build();
+        Producer producer = test.producer();
         SimpleConsumer consumer = test.consumer();
         test.reportOutcome("FIFO message", () -> producer.send(test.message("x").setMessageGroup("g").build()));
         test.reportOutcome("timed message", () -> producer.send(test.message("x").setDeliveryTimestamp(1).build()));

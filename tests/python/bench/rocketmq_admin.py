@@ -33,7 +33,7 @@ class GemingaAdmin:
 
     def configure(self, topic: str, group: str = "", **settings: object) -> None:
         properties = {f"rocketmq.{name.replace('_', '-')}": str(value) for name, value in settings.items()}
-        self.put(topic, f"/{group}/properties" if group else "/properties", properties)
+        self.put(topic, f"/subscription/{group}/properties" if group else "/properties", properties)
 
     def topic(self, name: str, kind: str = "NORMAL", queues: int = 1) -> str:
         if queues > 1:

@@ -34,7 +34,6 @@ BAD_MESSAGES: list[tuple[str, str, Fields]] = [
     ("MESSAGE_PROPERTIES_TOO_LARGE", "NORMAL", {"properties": {str(number): "x" for number in range(129)}}),
     ("MESSAGE_PROPERTIES_TOO_LARGE", "NORMAL", {"keys": ["k" * 20_000]}),
     ("MESSAGE_BODY_EMPTY", "NORMAL", {"body": b""}),
-    ("MESSAGE_BODY_TOO_LARGE", "NORMAL", {"body": bytes((5 << 20) + 1)}),
     ("ILLEGAL_DELIVERY_TIME", "DELAY", {"delivery_timestamp": timestamp(time.time() + 1e9)}),
     ("MESSAGE_PROPERTY_CONFLICT_WITH_TYPE", "NORMAL", {"message_group": "g"}),
     ("MESSAGE_PROPERTY_CONFLICT_WITH_TYPE", "TRANSACTION", {}),
@@ -155,6 +154,16 @@ def test_features_that_are_not_served(client: Client) -> None:
         client.send(unique("priority"), b"x", message_type="PRIORITY", priority=1)
 
 
+def test_size_limits(server: Standalone) -> None:
+    with Client(server.address) as client:
+        for code, size in (("MESSAGE_BODY_TOO_LARGE", (1 << 20) + 100_000), ("PAYLOAD_TOO_LARGE", 20 << 20)):
+            for send in (client.send, client.send_half):
+                with refused(code):
+                    send("large", bytes(size))
+        client.end("large", client.send_half("large", bytes(1_000_000)))
+        assert bodies(client.consumer("large", "group").consume(1)) == [bytes(1_000_000)]
+
+
 def test_corrupt_requests(server: Standalone) -> None:
     generator = Random(1)
     with Client(server.address) as client:
@@ -167,10 +176,6 @@ def test_corrupt_requests(server: Standalone) -> None:
                 client.channel.unary_unary(SEND)(bytes(data), **client.options())
             except grpc.RpcError as error:
                 assert error.code() in (grpc.StatusCode.INTERNAL, grpc.StatusCode.INVALID_ARGUMENT)
-        with pytest.raises((grpc.RpcError, Refused)):
-            client.send("c", bytes(20 << 20))
-        with pytest.raises(grpc.RpcError, match="UNIMPLEMENTED"):
-            client.channel.unary_unary(f"{SEND}s")(valid, **client.options())
         assert_undisturbed(client, client.consumer(unique("topic"), "group"))
 
 

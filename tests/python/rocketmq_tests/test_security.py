@@ -33,7 +33,7 @@ def topic(secure: Standalone) -> str:
     """A topic for all message types."""
     admin, name = GemingaAdmin(secure.rest), unique("topic")
     admin.put(name, "")
-    admin.configure(name, check_delay_ms=0, check_interval_ms=1000)
+    admin.configure(name, check_delay_ms=1, check_interval_ms=1000)
     return name
 
 
@@ -130,6 +130,15 @@ def test_a_grant_on_one_topic_is_enough_for_transactions(secure: Standalone, log
         narrow.end(topic, next(check_backs))
     assert leaked.exception(), "a role without a grant received a half message"
     assert bodies(login("reader").consumer(topic, "group").consume(2)) == [b"x", b"half"]
+
+
+def test_half_messages_cannot_be_read_or_forged(login: Login, topic: str) -> None:
+    client = login("app")
+    client.send_half(topic, b"x")
+    with refused("ILLEGAL_TOPIC"):
+        client.send("__rocketmq-half", b"x")
+    with refused("ILLEGAL_TOPIC"):
+        Consumer(client, topic, "group").poll(message_queue={"topic": {"name": "__rocketmq-half"}})
 
 
 def test_a_revocation_stops_open_connections(secure: Standalone, login: Login, topic: str) -> None:
