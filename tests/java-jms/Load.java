@@ -9,6 +9,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.locks.LockSupport;
 import java.util.stream.IntStream;
 
 /**
@@ -58,6 +59,7 @@ public final class Load {
                     job.run(connection.createSession(mode), this);
                 } catch (Exception error) {
                     System.err.println("reconnecting after " + error);
+                    LockSupport.parkNanos(500_000_000);
                 }
             }
         }

@@ -1,4 +1,4 @@
-"""Tests JMS end to end. The cases are in tests/java-jms and jms_tests/; further arguments go to pytest, such as `-k Selectors`."""
+"""Tests JMS end to end. The cases are in tests/java-jms and jms_tests/; further arguments go to pytest, such as `-k browser`."""
 
 from protocols.runner import main
 

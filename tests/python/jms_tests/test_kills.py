@@ -2,6 +2,7 @@
 
 import pytest
 from java_program import JavaProgram
+from protocols.common import wait_until
 from protocols.servers import BROKERS, Cluster, Standalone
 
 from .program import Jms
@@ -23,17 +24,24 @@ def test_kills_of_a_standalone_server(classpath: str, server: Standalone) -> Non
         print(f"figure: {KILLS} kills of a standalone server: {jms.run('Load.verify')}")
 
 
+def await_takeover(cluster: Cluster, survivor: str) -> None:
+    wait_until(lambda: len(cluster.rest(survivor, "GET", "/admin/v2/brokers")) == 1, "the killed broker's lease has expired")
+
+
 def test_kills_of_brokers_and_bundle_moves(classpath: str, cluster: Cluster) -> None:
     cluster.rest(BROKERS[0], "POST", f"/admin/v2/{DEDUPLICATION}", True)
     with JavaProgram(classpath, "Main") as program:
         jms = Jms.on_cluster(program, cluster)
         jms.run("Load.start")
         for kill in range(KILLS):
-            victim = BROKERS[kill % 2]
+            victim, survivor = BROKERS[kill % 2], BROKERS[1 - kill % 2]
             cluster.spread_bundles()
             jms.run("Load.awaitProgress")
             cluster.kill(victim)
             if kill % 3 == 0:
-                jms.run("Load.awaitProgress")
+                # A new client with transactions fails to start if its service URL names a broker that is down.
+                await_takeover(cluster, survivor)
+                alone = Jms(program, cluster.service_url(survivor), cluster.http_url(survivor), (f"description=after-{kill}",))
+                alone.run("Transactions.receiveAndSendAreAtomic")
             cluster.start_broker(victim)
         print(f"figure: {KILLS} kills of brokers: {jms.run('Load.verify')}")

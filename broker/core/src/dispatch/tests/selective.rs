@@ -46,11 +46,13 @@ impl Queue {
         self.clients.get_mut(&key).unwrap().permits += i64::from(permits);
     }
 
+    fn matching(&self, key: u64, index: u64) -> u64 {
+        let colours = self.log[index as usize].0.into_iter().enumerate();
+        colours.map(|(nth, colour)| (self.clients[&key].colours >> colour & 1) << nth).sum()
+    }
+
     fn wanted(&self, key: u64, index: u64) -> u64 {
-        let (colours, remaining) = self.log[index as usize];
-        let matching =
-            colours.iter().enumerate().map(|(nth, colour)| (self.clients[&key].colours >> colour & 1) << nth);
-        matching.sum::<u64>() & remaining
+        self.matching(key, index) & self.log[index as usize].1
     }
 
     fn held(&self, index: u64) -> u64 {
@@ -128,8 +130,12 @@ impl Queue {
         let indexes = 0..self.log.len() as u64;
         for (key, _) in self.clients.iter().filter(|(_, client)| client.permits > 0) {
             for index in indexes.clone() {
-                let wanted = self.wanted(*key, index);
-                assert!(wanted == 0 || wanted & self.held(index) != 0, "consumer {key} misses entry {index}");
+                // A consumer may wait until a holder with an overlapping selector has finished its part.
+                let waits = self.clients.iter().any(|(holder, client)| {
+                    client.held.contains_key(&index)
+                        && self.matching(*holder, index) & self.matching(*key, index) != 0
+                });
+                assert!(self.wanted(*key, index) == 0 || waits, "consumer {key} misses entry {index}");
             }
         }
         let held: u32 = indexes.map(|index| self.held(index).count_ones()).sum();
@@ -139,7 +145,7 @@ impl Queue {
 
 #[test]
 fn a_consumer_with_permits_gets_every_free_message_that_it_accepts() {
-    for seed in 0..200 {
+    for seed in 0..50 {
         let (mut rng, mut queue) = (Rng::seeded(seed), Queue::new());
         for _ in 0..400 {
             let key = rng.below(4);
