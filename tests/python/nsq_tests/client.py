@@ -149,13 +149,6 @@ class Nsq(AbstractContextManager["Nsq"]):
         """Receives and finishes messages, and returns their bodies."""
         return [self.finish(self.message()) for _ in range(count)]
 
-    def sync(self) -> None:
-        """Waits until the server has read the earlier commands of a consumer."""
-        try:
-            self.call(f"TOUCH {'x' * 16}")
-        except NsqError as error:
-            assert "x" * 16 in str(error), error
-
     def until_closed(self) -> list[bytes]:
         """Returns the first word of each remaining frame, and answers no heartbeat."""
         words = []

@@ -6,7 +6,7 @@ import pytest
 from protocols.servers import Standalone
 from protocols.sockets import Socket
 
-from .client import MAGIC, Connections, Nsq, batch, command
+from .client import MAGIC, Connections, Http, Nsq, NsqError, batch, command
 
 HUGE, NEGATIVE = b"\x7f\xff\xff\xff", b"\xff" * 4
 
@@ -78,3 +78,24 @@ def test_corrupted_sessions(server: Standalone, topic: str) -> None:
                 client.send_corrupted(valid, Random(seed))
         bystander.publish(topic, b"x")
         assert bystander.take(1) == [b"x"]
+
+
+@pytest.mark.parametrize("channel", ["__amqp", "__rocketmq", "pulsar.repl.west"])
+def test_internal_subscriptions_are_not_channels(server: Standalone, topic: str, channel: str) -> None:
+    with Nsq(server.address) as client, pytest.raises(NsqError, match="^E_SUB_FAILED"):
+        client.subscribe(topic, channel)
+    with pytest.raises(NsqError, match="^400"):
+        Http(server.address_of("nsq-http")).post("/channel/create", topic=topic, channel=channel)
+
+
+@pytest.mark.long
+def test_more_topics_than_a_connection_keeps_open(server: Standalone, topic: str) -> None:
+    topics = [f"{topic}-{number}" for number in range(1030)]
+    with Nsq(server.address) as client:
+        client.write(b"".join(command(f"PUB {each}", body) for body in (b"1", b"2") for each in topics))
+        client.expect_ok(2 * len(topics))
+    for each in topics[::20]:
+        with Nsq(server.address) as client:
+            assert client.subscribe(each).take(2) == [b"1", b"2"]
+    with pytest.raises(NsqError, match="^400 MISSING_ARG_TOPIC"):
+        Http(server.address_of("nsq-http")).get("/stats")

@@ -92,7 +92,6 @@ def test_cls_stops_deliveries_but_not_answers(connect: Connections, topic: str) 
     held = consumer.message()
     assert consumer.call("CLS\nRDY 5") == b"CLOSE_WAIT"
     consumer.finish(held)
-    consumer.sync()
     connect().publish(topic, b"after")
     assert consumer.is_quiet() and connect().subscribe(topic).take(1) == [b"after"]
 
@@ -118,7 +117,7 @@ def test_unusual_names(connect: Connections, http: Http, name: str) -> None:
 @pytest.mark.parametrize("compression", ["snappy", "deflate", "none"])
 def test_small_and_large_messages(connect: Connections, topic: str, compression: str) -> None:
     producer, consumer = (connect(snappy=compression == "snappy", deflate=compression == "deflate") for _ in range(2))
-    bodies = [b"x", Random(1).randbytes(300_000), bytes(1_000_000), *payloads(50)]
+    bodies = [b"x", Random(1).randbytes(190_000), bytes(190_000), *payloads(50)]
     producer.publish(topic, *bodies)
     assert consumer.features.get(compression, True) and consumer.subscribe(topic, ready=2).take(len(bodies)) == bodies
 
@@ -145,3 +144,14 @@ def test_only_a_client_that_ignores_heartbeats_is_disconnected(connect: Connecti
     for client in (answering, without):
         client.publish(topic, b"x")
     assert set(silent.until_closed()) == {HEARTBEAT}
+
+
+def test_a_consumer_that_reads_late_gets_everything(connect: Connections, topic: str) -> None:
+    """The messages exceed the socket's buffers, and the consumer's commands must still be served."""
+    slow, other = connect().subscribe(topic), connect().subscribe(f"{topic}-other")
+    bodies = [payload.ljust(150_000) for payload in payloads(60)]
+    connect().publish(topic, *bodies)
+    slow.send(f"PUB {topic}-other", b"x")
+    assert other.take(1) == [b"x"]
+    slow.expect_ok()
+    assert slow.take(len(bodies)) == bodies

@@ -59,10 +59,10 @@ def test_nsq_tools(addresses: list[str], topic: str, lookup: bool) -> None:
     def run(program: str, *flags: str, lines: bytes = b"") -> bytes:
         return subprocess.check_output([nsqd.program(program), f"--topic={topic}", *flags], input=lines, timeout=TIMEOUT_S)
 
-    run("to_nsq", f"--nsqd-tcp-address={addresses[1]}", lines=b"\n".join(payloads(50)))
+    run("to_nsq", f"--nsqd-tcp-address={addresses[1]}", lines=b"\n".join(payloads(50)) + b"\n")
     source = f"--lookupd-http-address={addresses[0]}" if lookup else f"--nsqd-tcp-address={addresses[2]}"
     assert run("nsq_tail", source, "-n=50").split() == payloads(50)
     Http(addresses[0]).post("/channel/create", topic=topic, channel="main")
-    run("to_nsq", f"--nsqd-tcp-address={addresses[2]}", lines=b"\n".join(payloads(37)))
+    run("to_nsq", f"--nsqd-tcp-address={addresses[2]}", lines=b"\n".join(payloads(37)) + b"\n")
     source = f"--{'lookupd' if lookup else 'nsqd'}-http-address={addresses[0]}"
     assert b" 37 " in run("nsq_stat", source, "--channel=main", "--count=1", "--interval=1s")

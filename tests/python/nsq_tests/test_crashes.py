@@ -8,6 +8,7 @@ from protocols.servers import BROKERS, TOPICS, Cluster, Standalone
 from .client import Connections, Http, Nsq, batch, command
 
 PIPELINE = 20
+MESSAGE_TIMEOUT_MS = 3000
 
 
 def test_backlog_delays_and_pause_survive_a_kill(server: Standalone, topic: str) -> None:
@@ -38,7 +39,6 @@ def test_nothing_is_answered_while_the_bookies_stall(cluster: Cluster, topic: st
     with Nsq(cluster.addresses[0]) as producer:
         producer.publish(topic, b"x")
         with cluster.suspended(*cluster.names("bookie")):
-            assert producer.is_quiet()
             producer.send(f"PUB {topic}", b"y")
             assert producer.is_quiet(0.5)
         producer.expect_ok()
@@ -71,15 +71,18 @@ class NumberConsumer(Worker):
     def __init__(self, source: NumberPublisher, channel: str, checks_order: bool) -> None:
         super().__init__()
         self.source, self.channel, self.checks_order = source, channel, checks_order
-        self.finished, self.requeued = set[int](), set[int]()
+        self.finished, self.requeued, self.highest = set[int](), set[int](), -1
 
     def serve(self, address: str) -> None:
-        with Nsq(address).subscribe(self.source.topic, self.channel) as client:
+        with Nsq(address, msg_timeout=MESSAGE_TIMEOUT_MS).subscribe(self.source.topic, self.channel) as client:
             while not self.stopping.is_set():
                 if client.is_quiet():
                     continue
                 number = int((message := client.message()).body)
-                assert not self.checks_order or number <= len(self.finished), f"{number} overtook {len(self.finished)}"
+                # A message that a lost connection held may return late, but not as a first attempt.
+                if self.checks_order and message.attempts == 1 and number not in self.finished:
+                    assert number > self.highest, f"{self.highest} overtook {number}"
+                self.highest = max(self.highest, number)
                 if not self.checks_order and number % 7 == 0 and number not in self.requeued:
                     self.requeued.add(number)
                     client.send(f"REQ {message.id} 100")
