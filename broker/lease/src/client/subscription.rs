@@ -15,7 +15,8 @@ const WAIT_MIN: Duration = Duration::from_millis(50);
 /// A poll ends this long after its wait even if no owner has answered.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A client's access to a subscription. Leases outlive it, and any handle of the subscription takes their receipts.
+/// A client's access to a subscription. Any handle of the subscription takes its receipts, and on a durable
+/// subscription its leases outlive it.
 pub struct Subscription(pub(super) Handle);
 
 impl Subscription {

@@ -75,7 +75,7 @@ impl Backlog {
     }
 
     /// Leases messages for a poll. The result is empty only if none can be delivered now.
-    pub(super) async fn take(&mut self, poll: &Poll, until: Mono) -> Result<Vec<Delivery>> {
+    pub(super) async fn take(&mut self, link: u64, poll: &Poll, until: Mono) -> Result<Vec<Delivery>> {
         if self.filter.as_ref().map(|(text, _)| text) != poll.filter.as_ref() {
             let parsed =
                 poll.filter.as_deref().map(Filter::parse).transpose().map_err(TopicError::InvalidFilter)?;
@@ -86,7 +86,7 @@ impl Backlog {
         let mut deliveries = Vec::new();
         while room.messages > 0 {
             let decoded = self.decode(room.messages).await;
-            let mut leases = self.window.lease(room, until);
+            let mut leases = self.window.lease(link, room, until);
             if leases.is_empty() {
                 return if deliveries.is_empty() { decoded.map(|()| deliveries) } else { Ok(deliveries) };
             }

@@ -21,6 +21,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A poll with another FIFO setting restarts a task of this age. Links that disagree thus still make progress.
 const MODE_AGE_MIN: Duration = Duration::from_secs(2);
+/// The leases of a standing link end this long after it, so that a handle can reconnect and repeat its requests.
+const DETACH_GRACE: Duration = Duration::from_secs(2);
 /// The longest lease, delay and wait.
 const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
@@ -166,7 +168,9 @@ impl Task {
                 self.links.insert(id, link);
             }
             Input::Detach(id) => {
-                self.links.remove(&id);
+                if self.links.remove(&id).is_some_and(|link| link.consume.is_standing) {
+                    self.backlog.window.shorten(id, self.after(DETACH_GRACE));
+                }
                 self.polls.retain(|waiting| waiting.link != id);
             }
             Input::Command(link, (id, Request::Lease(request))) => self.request(link, id, request).await?,
@@ -212,7 +216,7 @@ impl Task {
                 self.backlog.ack_for((outlet.clone(), id), receipt, durably)
             }
             LeaseRequest::Extend(receipt, lease) => {
-                done(self.backlog.window.extend(receipt, self.after(lease)))
+                done(self.backlog.window.extend(link, receipt, self.after(lease)))
             }
             LeaseRequest::Release(receipt, delay) => {
                 done(self.backlog.window.release(receipt, self.after(delay)))
@@ -238,7 +242,7 @@ impl Task {
             && self.backlog.has_candidates()
             && let Some(waiting) = self.polls.front()
         {
-            match self.backlog.take(&waiting.poll, self.after(waiting.poll.lease)).await {
+            match self.backlog.take(waiting.link, &waiting.poll, self.after(waiting.poll.lease)).await {
                 Ok(deliveries) if deliveries.is_empty() => break,
                 Err(error) if error.is_temporary() => return Err(error),
                 result => waiting.answer(result),

@@ -28,6 +28,8 @@ struct Slot {
     /// The number of deliveries so far.
     attempts: u32,
     size: u32,
+    /// The link that last leased the message or extended its lease.
+    holder: u64,
     /// With FIFO, the hash of the message's key.
     key: Option<u64>,
     content: Option<Box<Delivery>>,
@@ -114,8 +116,10 @@ impl Window {
         }
         self.content_bytes += size;
         let content = Some(Box::new(delivery));
-        self.slots
-            .insert(id, Slot { state: State::Blocked, attempts: attempt, size: size as u32, key, content });
+        self.slots.insert(
+            id,
+            Slot { state: State::Blocked, attempts: attempt, size: size as u32, holder: 0, key, content },
+        );
         self.set(id, State::Ready);
     }
 
@@ -142,12 +146,12 @@ impl Window {
     }
 
     /// Leases the first ready messages, each with the messages that only it blocks.
-    pub(super) fn lease(&mut self, mut room: Room, until: Mono) -> Vec<Lease> {
+    pub(super) fn lease(&mut self, holder: u64, mut room: Room, until: Mono) -> Vec<Lease> {
         let (mut leases, mut follower) = (Vec::new(), None);
         while let Some((id, rank)) = follower.or_else(|| Some((*self.ready.first()?, 0)))
             && let Some(slot) = self.slots.get_mut(&id).filter(|slot| room.take(slot.size as usize))
         {
-            slot.attempts = slot.attempts.saturating_add(1);
+            (slot.attempts, slot.holder) = (slot.attempts.saturating_add(1), holder);
             self.content_bytes -= slot.content.as_ref().map_or(0, |_| slot.size as usize);
             leases.push(Lease { id, attempt: slot.attempts, content: slot.content.take() });
             let next = slot.key.and_then(|key| self.keys.get(&key)?.get(rank + 1).copied());
@@ -182,10 +186,19 @@ impl Window {
     }
 
     /// Moves the end of a lease. Returns `false` if it has ended.
-    pub(super) fn extend(&mut self, receipt: Receipt, until: Mono) -> bool {
+    pub(super) fn extend(&mut self, holder: u64, receipt: Receipt, until: Mono) -> bool {
         let Some(State::Leased(_)) = self.state(receipt) else { return false };
+        self.slots.entry(receipt.id).and_modify(|slot| slot.holder = holder);
         self.set(receipt.id, State::Leased(until));
         true
+    }
+
+    /// Makes the leases of a link end at `until` at the latest.
+    pub(super) fn shorten(&mut self, holder: u64, until: Mono) {
+        let is_longer =
+            |slot: &Slot| slot.holder == holder && matches!(slot.state, State::Leased(end) if end > until);
+        let ids: Vec<_> = self.slots.iter().filter(|(_, slot)| is_longer(slot)).map(|(id, _)| *id).collect();
+        ids.into_iter().for_each(|id| self.set(id, State::Leased(until)));
     }
 
     /// Sets the time of the next delivery. Returns `false` if that has happened, or the message is acknowledged.

@@ -13,6 +13,17 @@ conformance!(any:
     sequences_and_acknowledgements_survive_a_crash,
 );
 conformance!(@ faults_under_load_lose_nothing: forwarded 1 0, partitioned 1 3);
+conformance!(@ only_the_leases_of_receivers_end_with_their_broker: forwarded 1 0, partitioned 1 3);
+
+async fn only_the_leases_of_receivers_end_with_their_broker(mut it: Fixture) {
+    it.publish("k:received k:polled").await;
+    let (mut receiver, group) = (it.receiver(shared(), 1).await, it.subscription(shared()).await);
+    assert_eq!(words(&receive(&mut receiver).await), "k:received");
+    assert_eq!(words(&poll_all(&group, up_to(1)).await), "k:polled");
+    it.crash_other().await;
+    elapse(3000).await;
+    assert_eq!(drain(&it.subscription(shared()).await).await, "k:received#2");
+}
 
 async fn moves_neither_repeat_nor_reorder_publishes(mut it: Fixture) {
     let (publisher, mut answers) = (it.publisher().await, Vec::new());

@@ -75,6 +75,12 @@ impl Fixture {
         self.assign_and_add_broker().await;
     }
 
+    /// Stops the broker that owns nothing. Later clients use the owner.
+    pub(super) async fn crash_other(&mut self) {
+        self.cluster.crash(&self.brokers[1].0).await;
+        self.route = 0;
+    }
+
     pub(super) fn topic(&self) -> Topic {
         let (broker, leases) = &self.brokers[self.route];
         leases.topic(&broker.server.session, &topic("t"))
