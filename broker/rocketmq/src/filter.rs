@@ -7,7 +7,7 @@ use geminga_broker_core::filter::Filter;
 /// The selector for a filter, or `None` if every message matches.
 pub(crate) fn selector(filter: &FilterExpression) -> Result<Option<String>, Status> {
     let selector = match (filter.r#type(), filter.expression.trim()) {
-        (FilterType::Sql, text) => rename_tags(text),
+        (FilterType::Sql, text) => translate_sql(text),
         (_, "" | "*") => return Ok(None),
         (_, text) => {
             let tags = text.split("||").map(str::trim).filter(|tag| !tag.is_empty());
@@ -19,21 +19,43 @@ pub(crate) fn selector(filter: &FilterExpression) -> Result<Option<String>, Stat
     Ok(Some(selector))
 }
 
-/// Replaces the identifier `TAGS` outside quotes with the property that stores the tag.
-fn rename_tags(text: &str) -> String {
-    let is_separator = |c: char| !c.is_alphanumeric() && !"_$.".contains(c);
-    let (mut renamed, mut open_quote) = (String::new(), None);
-    for piece in text.split_inclusive(is_separator) {
-        let (word, separator) = piece.split_at(piece.find(is_separator).unwrap_or(piece.len()));
-        renamed.push_str(if word == "TAGS" && open_quote.is_none() { TAG } else { word });
-        renamed.push_str(separator);
-        match open_quote {
-            None if matches!(separator, "'" | "\"") => open_quote = Some(separator),
-            Some(quote) if quote == separator => open_quote = None,
-            _ => {}
-        }
+/// Renames `TAGS` to the property that stores the tag, and writes RocketMQ's text operators with `LIKE`.
+fn translate_sql(mut rest: &str) -> String {
+    let mut selector = String::new();
+    while !rest.is_empty() {
+        let (token, after) = first_token(rest);
+        let (text, remaining) = as_like(token, after)
+            .unwrap_or_else(|| (if token == "TAGS" { TAG } else { token }.to_owned(), after));
+        selector.push_str(&text);
+        rest = remaining;
     }
-    renamed
+    selector
+}
+
+/// Translates a text operator and the literal at the start of `rest`. Also returns the text after that literal.
+fn as_like<'a>(operator: &str, rest: &'a str) -> Option<(String, &'a str)> {
+    let operators = [("CONTAINS", "%", "%"), ("STARTSWITH", "", "%"), ("ENDSWITH", "%", "")];
+    let (_, before, after) = operators.into_iter().find(|it| it.0.eq_ignore_ascii_case(operator))?;
+    let (literal, rest) = first_token(rest.trim_start());
+    let text = literal.strip_prefix('\'')?.strip_suffix('\'')?;
+    let escaped = text.replace('!', "!!").replace('%', "!%").replace('_', "!_");
+    Some((format!("LIKE '{before}{escaped}{after}' ESCAPE '!'"), rest))
+}
+
+/// Splits off a word, a quoted text or one other character.
+fn first_token(text: &str) -> (&str, &str) {
+    let is_word = |c: char| c.is_alphanumeric() || "_$.".contains(c);
+    let mut is_open = false;
+    let end = match text.chars().next() {
+        // A doubled quote closes the text and opens it again.
+        Some(quote @ ('\'' | '"')) => text.find(|c| {
+            is_open ^= c == quote;
+            !is_open && c != quote
+        }),
+        Some(first) if !is_word(first) => Some(first.len_utf8()),
+        _ => text.find(|c| !is_word(c)),
+    };
+    text.split_at(end.unwrap_or(text.len()))
 }
 
 #[cfg(test)]
@@ -51,6 +73,22 @@ mod tests {
         assert_eq!(translate(Tag, " * ").unwrap(), "");
         assert_eq!(translate(Tag, "a || b') OR ('").unwrap(), "rocketmq.tag IN ('a', 'b'') OR (''')");
         assert_eq!(translate(Tag, "||"), Err(Code::IllegalFilterExpression));
+    }
+
+    #[test]
+    fn text_operators_become_escaped_patterns() {
+        assert_eq!(translate(Sql, "a NOT contains '5%''!'").unwrap(), "a NOT LIKE '%5!%''!!%' ESCAPE '!'");
+        assert_eq!(translate(Sql, "(contains ENDSWITH '_')").unwrap(), "(contains LIKE '%!_' ESCAPE '!')");
+    }
+
+    #[test]
+    fn any_other_text_is_unchanged() {
+        let (mut rng, pieces) =
+            (geminga_common::rng::Rng::seeded(3), ["'", "\"", "é", "€", " ", "a", "%", "xTAGS"]);
+        for _ in 0..1000 {
+            let text: String = (0..8).map(|_| pieces[rng.below(8) as usize]).collect();
+            assert_eq!(translate_sql(&text), text);
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use crate::wire::{Code, Status};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use geminga_broker_lease::Receipt;
+use geminga_common::checksum::crc32c;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 
 /// The deadline of a message whose lease the broker renews.
@@ -27,17 +28,35 @@ pub(crate) fn parse_receipt(handle: &str, scope: u32, now_ms: u64) -> Result<Rec
     Ok(receipt)
 }
 
-/// Applications store these until the message is due, so the text starts with a version.
-pub(crate) fn recall_handle(partition: u32, position: Position, message_id: &str) -> String {
-    format!("1:{partition}:{}:{}:{message_id}", position.ledger.0, position.entry.0)
+/// Identifies a timed message.
+#[derive(PartialEq, Debug)]
+pub(crate) struct Recall<'a> {
+    pub(crate) partition: u32,
+    pub(crate) position: Position,
+    pub(crate) due_ms: u64,
+    pub(crate) message_id: &'a str,
 }
 
-/// The arguments of [`recall_handle`].
-pub(crate) fn parse_recall(handle: &str) -> Option<(u32, Position, &str)> {
-    let mut fields = handle.strip_prefix("1:")?.splitn(4, ':');
-    let mut number = || fields.next()?.parse::<u64>().ok();
-    let (partition, position) = (number()?, Position::new(LedgerId(number()?), EntryId(number()?)));
-    Some((partition.try_into().ok()?, position, fields.next()?))
+impl<'a> Recall<'a> {
+    /// Applications store this until the message is due, so it starts with a version. The second field is a checksum
+    /// of the topic and the other fields.
+    pub(crate) fn handle(&self, topic: &str) -> String {
+        let Self { partition, position, due_ms, message_id } = self;
+        let fields = format!("{partition}:{}:{}:{due_ms}:{message_id}", position.ledger.0, position.entry.0);
+        format!("1:{:08x}:{fields}", crc32c([topic, &fields].concat().as_bytes()))
+    }
+
+    pub(crate) fn parse(handle: &'a str, topic: &str) -> Option<Self> {
+        let mut fields = handle.splitn(7, ':').skip(2);
+        let mut number = || fields.next()?.parse::<u64>().ok();
+        let recall = Self {
+            partition: number()?.try_into().ok()?,
+            position: Position::new(LedgerId(number()?), EntryId(number()?)),
+            due_ms: number()?,
+            message_id: fields.next()?,
+        };
+        (recall.handle(topic) == handle).then_some(recall)
+    }
 }
 
 #[cfg(test)]
@@ -58,8 +77,10 @@ mod tests {
     #[test]
     fn a_recall_handle_matches_its_golden_text() {
         let position = Position::new(LedgerId(3), EntryId(4));
-        assert_eq!(recall_handle(2, position, "a:b"), "1:2:3:4:a:b");
-        assert_eq!(parse_recall("1:2:3:4:a:b"), Some((2, position, "a:b")));
-        assert_eq!(parse_recall("1:2:3:4"), None);
+        let (recall, golden) =
+            (Recall { partition: 2, position, due_ms: 5, message_id: "a:b" }, "1:cd46d6a2:2:3:4:5:a:b");
+        assert_eq!(recall.handle("t"), golden);
+        assert_eq!(["t", "other"].map(|topic| Recall::parse(golden, topic)), [Some(recall), None]);
+        assert!((0..golden.len()).all(|length| Recall::parse(&golden[..length], "t").is_none()));
     }
 }

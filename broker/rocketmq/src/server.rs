@@ -25,7 +25,7 @@ const BROKER_FACTOR: u64 = 4;
 #[derive(Clone)]
 pub struct RocketMqServer {
     pub(crate) deps: Arc<Deps>,
-    check_back: Arc<CheckBack>,
+    pub(crate) check_back: Arc<CheckBack>,
     budget: Budget,
     _metrics: Option<Arc<Registration>>,
 }

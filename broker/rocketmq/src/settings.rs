@@ -13,19 +13,25 @@ const SERVED_TYPES: [MessageType; 4] =
 const RETRY_DELAYS_SECONDS: [u64; 18] =
     [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200];
 
+/// A description of the valid values, and their parser.
+type Syntax<T> = (&'static str, fn(&str) -> Option<T>);
+
+const BOOLEAN: Syntax<bool> = ("true or false", |text| text.parse().ok());
+const NUMBER: Syntax<u32> = ("a number from 0 to 4294967295", |text| text.parse().ok());
+const POSITIVE: Syntax<u32> = ("a number from 1 to 2147483647", |text| {
+    text.parse().ok().filter(|it| (1..=i32::MAX as u32).contains(it))
+});
+const DELAYS: Syntax<Vec<u64>> = ("numbers up to 43200000, separated by commas", |text| {
+    text.split(',').map(|it| it.trim().parse().ok().filter(|ms| *ms <= INVISIBLE_MS_MAX)).collect()
+});
+const TYPE: Syntax<MessageType> = ("NORMAL, FIFO, DELAY or TRANSACTION", |text| {
+    MessageType::from_str_name(text).filter(|it| SERVED_TYPES.contains(it))
+});
+
 /// Parses the first value that `layers` have for a name.
-fn read<T>(layers: &[&Properties], name: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, Status> {
-    let invalid =
-        || Code::BadRequest.with(format!("the property {name} has an invalid value; correct or remove it"));
+fn read<T>(layers: &[&Properties], name: &str, (valid, parse): Syntax<T>) -> Result<Option<T>, Status> {
+    let invalid = || Code::BadRequest.with(format!("the property {name} must be {valid}"));
     layers.iter().find_map(|it| it.get(name)).map(|text| parse(text).ok_or_else(invalid)).transpose()
-}
-
-fn positive(text: &str) -> Option<u32> {
-    text.trim().parse().ok().filter(|number| (1..=i32::MAX as u32).contains(number))
-}
-
-fn delays(text: &str) -> Option<Vec<u64>> {
-    text.split(',').map(|it| positive(it).map(u64::from).filter(|ms| *ms <= INVISIBLE_MS_MAX)).collect()
 }
 
 pub(crate) struct TopicSettings {
@@ -42,12 +48,11 @@ impl TopicSettings {
     pub(crate) fn parse(mut properties: Properties) -> Result<Self, Status> {
         properties.retain(|name, _| name.starts_with("rocketmq."));
         let layers = [&properties];
-        let served = |text: &str| MessageType::from_str_name(text).filter(|it| SERVED_TYPES.contains(it));
         Ok(Self {
-            message_type: read(&layers, "rocketmq.message-type", served)?,
-            check_delay_ms: read(&layers, "rocketmq.check-delay-ms", positive)?.unwrap_or(6000),
-            check_interval_ms: read(&layers, "rocketmq.check-interval-ms", positive)?.unwrap_or(30_000),
-            max_checks: read(&layers, "rocketmq.max-checks", positive)?.unwrap_or(15),
+            message_type: read(&layers, "rocketmq.message-type", TYPE)?,
+            check_delay_ms: read(&layers, "rocketmq.check-delay-ms", NUMBER)?.unwrap_or(6000),
+            check_interval_ms: read(&layers, "rocketmq.check-interval-ms", POSITIVE)?.unwrap_or(30_000),
+            max_checks: read(&layers, "rocketmq.max-checks", POSITIVE)?.unwrap_or(15),
             properties,
         })
     }
@@ -60,10 +65,10 @@ impl TopicSettings {
     pub(crate) fn group(&self, subscription: &Properties) -> Result<GroupSettings, Status> {
         let (layers, default) = ([subscription, &self.properties], GroupSettings::default());
         Ok(GroupSettings {
-            is_fifo: read(&layers, "rocketmq.fifo", |text| text.parse().ok())?
+            is_fifo: read(&layers, "rocketmq.fifo", BOOLEAN)?
                 .unwrap_or(self.message_type == Some(MessageType::Fifo)),
-            max_attempts: read(&layers, "rocketmq.max-attempts", positive)?.unwrap_or(default.max_attempts),
-            retry_delays_ms: read(&layers, "rocketmq.retry-delays-ms", delays)?
+            max_attempts: read(&layers, "rocketmq.max-attempts", POSITIVE)?.unwrap_or(default.max_attempts),
+            retry_delays_ms: read(&layers, "rocketmq.retry-delays-ms", DELAYS)?
                 .unwrap_or(default.retry_delays_ms),
         })
     }

@@ -6,6 +6,8 @@ mod dispatch;
 mod produce;
 mod routes;
 mod telemetry;
+#[cfg(test)]
+mod tests;
 mod transactions;
 
 pub(crate) use check_back::CheckBack;

@@ -4,7 +4,7 @@ use super::check_back::CheckBack;
 use super::transactions;
 use crate::client::Client;
 use crate::grpc::{Output, decode};
-use crate::handles::{parse_recall, recall_handle};
+use crate::handles::Recall;
 use crate::message::{ID, to_stored};
 use crate::metrics::Counter;
 use crate::validation::decode_batch;
@@ -39,8 +39,14 @@ pub(super) async fn send(client: &Client, check_back: &CheckBack, request: Bytes
         let stored: Vec<_> = messages.into_iter().map(to_stored).collect();
         let published = topic.publish(&stored).await?;
         entries.iter_mut().zip(published.index..).for_each(|(entry, index)| entry.offset = index as i64);
-        if let Some(position) = published.position.filter(|_| kind == MessageType::Delay) {
-            entries[0].recall_handle = recall_handle(published.partition, position, &entries[0].message_id);
+        if let Some((position, due_ms)) = published.position.zip(stored[0].deliver_at_ms) {
+            let recall = Recall {
+                partition: published.partition,
+                position,
+                due_ms,
+                message_id: &entries[0].message_id,
+            };
+            entries[0].recall_handle = recall.handle(topic.name.as_str());
         }
     }
     client.deps.metrics.count(Counter::Received, entries.len());
@@ -50,9 +56,11 @@ pub(super) async fn send(client: &Client, check_back: &CheckBack, request: Bytes
 pub(super) async fn recall(client: &Client, request: Bytes) -> Result<Output, Status> {
     let request: RecallMessageRequest = decode(request)?;
     let topic = client.topic(request.topic.as_ref())?;
-    let (partition, position, id) =
-        parse_recall(&request.recall_handle).ok_or_else(|| Code::BadRequest.with("invalid recall handle"))?;
-    let is_recalled = topic.handle.cancel_delayed(partition, position, (ID, id)).await?;
-    Code::BadRequest.unless(is_recalled, "the message is already due, or is not in this topic")?;
-    Ok(Output::of(&RecallMessageResponse { status: ok(), message_id: id.to_owned() }))
+    let Recall { partition, position, due_ms, message_id } =
+        Recall::parse(&request.recall_handle, topic.name.as_str())
+            .ok_or_else(|| Code::BadRequest.with("not a recall handle of this topic"))?;
+    let is_cancelled = topic.handle.cancel_delayed(partition, position, (ID, message_id)).await?;
+    // A repeated recall cancels nothing, and succeeds as in RocketMQ.
+    Code::BadRequest.unless(is_cancelled || client.now_ms() < due_ms, "the message is already due")?;
+    Ok(Output::of(&RecallMessageResponse { status: ok(), message_id: message_id.to_owned() }))
 }

@@ -87,21 +87,8 @@ impl Coordinator {
         match request.operation() {
             Operation::Prepare => self.prepare(request).await?,
             Operation::Read => response.entry = self.read(key).await?.ok_or_else(unknown)?,
-            Operation::Commit => {
-                let entry = self.read(key).await?;
-                response.sequence = self.table.lock().commit(key, request.sequence)?;
-                if let Some(sequence) = response.sequence {
-                    // Without an entry, a concurrent request is finishing the commit.
-                    response.entry = entry.ok_or(TopicError::NotReady)?;
-                    self.decisions.write(vec![(row_key(key.id), Some(sequence.to_row()))]).await?;
-                }
-            }
-            Operation::Finish => {
-                self.ack_durably(key).await?;
-                self.metrics
-                    .count(Counter::Committed, self.table.lock().finish(key, request.sequence).into());
-                drop(self.decisions.write(vec![(row_key(key.id), None)]));
-            }
+            Operation::Commit => return self.commit(key, request.sequence).await,
+            Operation::Finish => self.finish(key, request.sequence).await?,
             Operation::RollBack => {
                 self.metrics.count(Counter::RolledBack, self.table.lock().roll_back(key)?.into());
                 self.ack_durably(key).await?;
@@ -144,6 +131,42 @@ impl Coordinator {
         Ok(stored.await?.map(drop).map_err(LeaseError::from)?)
     }
 
+    async fn commit(&self, key: &Header, new: Sequence) -> Result<Response, Status> {
+        let entry = self.read(key).await?;
+        if entry.is_none() {
+            // A concurrent request may have acknowledged the entry. Its receipt arrives before this one.
+            self.ack_durably(key).await?;
+        }
+        let Some(sequence) = self.table.lock().commit(key, new)? else { return Ok(Response::default()) };
+        let Some(entry) = entry else {
+            self.table.lock().forget(key.id);
+            self.delete_decision(key.id);
+            return Err(unknown());
+        };
+        self.decisions.write(vec![(row_key(key.id), Some(sequence.to_row()))]).await?;
+        Ok(Response { entry, sequence: Some(sequence), ..Response::default() })
+    }
+
+    async fn finish(self: &Arc<Self>, key: &Header, sequence: Sequence) -> Result<(), Status> {
+        let positions = self.table.lock().get(key)?.positions.clone();
+        let (this, key, (reply, finished)) = (self.clone(), key.clone(), Reply::channel());
+        // The callback runs even if the request is cancelled.
+        let receipt = Reply::new(move |durable| {
+            if durable.is_ok() && this.table.lock().finish(&key, sequence) {
+                this.metrics.count(Counter::Committed, 1);
+                this.delete_decision(key.id);
+            }
+            reply.send(durable);
+        });
+        self.ack(&positions, Some(receipt));
+        Ok(finished.await?)
+    }
+
+    /// Does not wait: the next load deletes a decision that has no entry.
+    fn delete_decision(&self, id: u64) {
+        drop(self.decisions.write(vec![(row_key(id), None)]));
+    }
+
     /// The transaction's entry. If a TTL or a backlog quota has removed it, an undecided transaction is rolled back.
     async fn read(&self, key: &Header) -> Result<Option<Bytes>, Status> {
         let position = self.table.lock().get(key)?.positions[0];
@@ -171,7 +194,7 @@ impl Coordinator {
         }
         for (id, positions) in expired {
             self.ack(&positions, Some(Reply::new(drop)));
-            drop(self.decisions.write(vec![(row_key(id), None)]));
+            self.delete_decision(id);
         }
     }
 

@@ -59,14 +59,14 @@ impl Table {
         self.by_id.len() - self.ended.len() >= OPEN_MAX
     }
 
-    /// Adds a stored entry. Returns `false` if its transaction has ended, so that it must be acknowledged.
+    /// Adds a stored entry. Returns `false` if its transaction is already decided.
     pub(super) fn insert(&mut self, header: Header, position: Position, state: State) -> bool {
         let (id, next_check_ms) = (header.id, header.first_check_ms);
         let new =
             Transaction { header, positions: Vec::new(), state, checks: 0, next_check_ms, asked: Vec::new() };
         let transaction = self.by_id.entry(id).or_insert(new);
         transaction.positions.push(position);
-        transaction.is_open()
+        transaction.state == State::Undecided
     }
 
     /// The transaction with the id and topic of `key`.
@@ -113,6 +113,13 @@ impl Table {
             _ => return Err(Code::InvalidTransactionId.with("the transaction was committed")),
         }
         Ok(true)
+    }
+
+    /// Removes an unfinished commit whose entry has expired, so that its outcome is unknown.
+    pub(super) fn forget(&mut self, id: u64) {
+        if self.by_id.get(&id).is_some_and(Transaction::is_open) {
+            self.by_id.remove(&id);
+        }
     }
 
     fn end(&mut self, id: u64, state: State) {
