@@ -26,6 +26,8 @@ BROKER: Settings = {
     "flushDiskType": "SYNC_FLUSH",
     "enablePropertyFilter": "true",
     "recallMessageEnable": "true",
+    # Otherwise a request that waits for 200 ms on a busy machine fails.
+    "brokerFastFailureEnable": "false",
     # Smaller store files than the defaults.
     "mappedFileSizeCommitLog": 128 << 20,
     "maxHashSlotNum": 500_000,

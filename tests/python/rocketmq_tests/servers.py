@@ -14,7 +14,6 @@ BROKER: apache_rocketmq.Settings = {
     "transactionTimeOut": DELAY_MS,
     "transactionCheckInterval": 5 * DELAY_MS,  # It must exceed the 3 s for which RocketMQ buffers decisions.
     "transactionCheckMax": MAX_CHECKS,
-    "brokerFastFailureEnable": "false",
 }
 PROXY: apache_rocketmq.Settings = {"minInvisibleTimeMillsForRecv": 1000, "grpcClientConsumerMinLongPollingTimeoutMillis": 200}
 

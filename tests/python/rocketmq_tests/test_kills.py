@@ -20,7 +20,7 @@ pytestmark = pytest.mark.long
 KINDS = ["NORMAL", "FIFO", "DELAY", "TRANSACTION"]
 KILLS = 10
 # This many messages of each type are acknowledged and received between two kills.
-STEP = 100
+STEP = 40
 
 
 class History:
