@@ -8,7 +8,8 @@ from protocols.servers import BROKERS, TOPICS, Cluster, Standalone
 from .client import Connections, Http, Nsq, batch, command
 
 PIPELINE = 20
-MESSAGE_TIMEOUT_MS = 3000
+# Messages must return because their consumer is gone, not because they time out.
+MESSAGE_TIMEOUT_MS = 900_000
 
 
 def test_backlog_delays_and_pause_survive_a_kill(server: Standalone, topic: str) -> None:
