@@ -9,6 +9,7 @@ A missed target does not fail the command. Needs Linux, network namespaces, a JD
 
 import os
 import subprocess
+import sys
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -75,7 +76,8 @@ def compare(binary: Path, plan: Plan, root: Path) -> str:
         pair: list[Contender] = [JavaContender(*each, plan, client=client) for each in (("Geminga", ours), ("RocketMQ", theirs))]
         for contender in [pair[1]] * (1 if plan is SMOKE else WARM_UP_ROUNDS) + [pair[0]]:
             for flags in WORKLOADS.values():
-                contender.run(flags)
+                rate = contender.run(flags)["per_cpu_second"]
+                print(f"warm-up: {contender.name}: {rate:.0f} messages {flags['topic']} per CPU-second", file=sys.stderr)
         alternate(pair, WORKLOADS, plan.rounds)
         method = f"Apache RocketMQ {tools.ROCKETMQ_VERSION} with a heap of 2 GB. Medians of {plan.rounds} rounds."
         return f"{method} CPU time is the server's.\n\n{table(pair, 'per_cpu_second', CPU_TARGET_RATIO)}"
