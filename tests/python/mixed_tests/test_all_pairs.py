@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import NamedTuple
 
-import pytest
 from amqp_tests.clients import Amqp
 from kafka_tests.clients import Kafka, Record, pulsar_read, pulsar_write
 from mqtt_tests.clients import Mqtt
@@ -91,11 +90,6 @@ class Clients(ExitStack):
                 for message in self.rocketmq.consume(count):
                     system, origin = message.system_properties, message.user_properties.get("origin", "")
                     yield Message(message.body, "".join(system.keys), origin, system.born_timestamp.seconds == TIME_S)
-
-
-@pytest.fixture(scope="session")
-def protocol_under_test() -> str:
-    return " ".join(PROTOCOLS[1:])
 
 
 def test_each_protocol_reads_the_messages_of_all(stable_cluster: Cluster) -> None:

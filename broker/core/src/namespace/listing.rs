@@ -3,6 +3,15 @@
 use geminga_common::names::{Domain, TopicName};
 use regex::Regex;
 
+/// The topic in which a namespace's RocketMQ transactions wait for their commit.
+pub const HALF_MESSAGE_TOPIC: &str = "__rocketmq-half";
+
+/// Whether clients see a topic in their listings. Pattern consumers must not receive uncommitted messages.
+#[must_use]
+pub fn is_listed(topic: &TopicName) -> bool {
+    topic.local() != HALF_MESSAGE_TOPIC
+}
+
 /// Which topic domains a listing includes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DomainMode {

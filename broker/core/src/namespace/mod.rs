@@ -59,7 +59,9 @@ pub use cluster_records::{ClusterRecords, RemoteClusters};
 pub use codec::{DecodeError, decode, encode};
 pub use creation::{AutoCreation, Defaults, Metadata, ResolveError, check_load, resolve_metadata};
 pub use error::NamespaceError;
-pub use listing::{DomainMode, Pattern, PatternError, filter_topics, topics_hash};
+pub use listing::{
+    DomainMode, HALF_MESSAGE_TOPIC, Pattern, PatternError, filter_topics, is_listed, topics_hash,
+};
 pub(crate) use non_persistent::NonPersistentRecords;
 pub use partitioned::{PARTITIONS_MAX, PartitionedTopicMetadata};
 pub use placement_records::{IsolationPolicy, PlacementPolicies, PlacementRecords, whole_name_pattern};

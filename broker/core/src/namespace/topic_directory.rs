@@ -3,6 +3,7 @@
 //! Every broker caches the partitioned topics. A directory adds a watch on the namespace's stored topics, to know
 //! the non-partitioned ones too.
 
+use super::listing::is_listed;
 use super::registry::Namespaces;
 use super::topic_policies::TopicRecord;
 use crate::record_cache::RecordCache;
@@ -71,7 +72,7 @@ impl TopicDirectory {
     pub fn names(&self) -> Vec<TopicName> {
         let mut names = self.stored.collect_under("", |key, _| self.namespaces.keys().topic_of_key(key));
         names.extend(self.namespaces.partitioned_topics(&self.namespace).into_iter().map(|(name, _)| name));
-        names.retain(|name| name.is_persistent() && name.partition_index().is_none());
+        names.retain(|name| name.is_persistent() && name.partition_index().is_none() && is_listed(name));
         names.sort_unstable_by(|a, b| a.local().cmp(b.local()));
         names.dedup();
         names

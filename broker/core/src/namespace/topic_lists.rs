@@ -4,7 +4,7 @@
 //! watcher. Partitions are taken from the partition counts, because a partition has no record before its
 //! first use.
 
-use super::listing::{Pattern, topics_hash};
+use super::listing::{Pattern, is_listed, topics_hash};
 use super::registry::Namespaces;
 use geminga_common::metadata::{MetaError, WatchEvent, WatchStream, list_all};
 use geminga_common::names::{NamespaceName, TopicName};
@@ -85,14 +85,18 @@ struct Follower {
     namespaces: Namespaces,
     namespace: NamespaceName,
     cache_changes: watch::Receiver<u64>,
-    /// The topic records by key; `None` for that of a partition.
+    /// The topic records by key; `None` for that of a partition or an unlisted topic.
     stored: HashMap<String, Option<TopicName>>,
     partitioned: Vec<(TopicName, u32)>,
 }
 
 impl Follower {
     fn topic_of(&self, key: &str) -> Option<TopicName> {
-        self.namespaces.keys().topic_of_key(key).filter(|topic| topic.partition_index().is_none())
+        self.namespaces
+            .keys()
+            .topic_of_key(key)
+            .filter(|topic| topic.partition_index().is_none())
+            .filter(is_listed)
     }
 
     /// Opens the watch and then lists the records, so that no change is missed.

@@ -30,7 +30,7 @@ use crate::auth::{AuditedChange, NamespaceOperation, Permission, Principal, Reso
 use crate::core::Core;
 use crate::error::TopicError;
 use crate::namespace::ownership::{BundleOwner, Member};
-use crate::namespace::{DomainMode, NamespaceError, Pattern, TopicListWatcher};
+use crate::namespace::{DomainMode, NamespaceError, Pattern, TopicListWatcher, is_listed};
 use crate::replication::is_replicator;
 use crate::schema::{SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema};
 use crate::topic::{Attach, Client, ConsumerSpec, InTransaction, ProducerSpec, SeekTarget};
@@ -180,7 +180,8 @@ impl Session {
         mode: DomainMode,
     ) -> Result<Result<Vec<TopicName>, NamespaceError>, TopicError> {
         self.check_listing(namespace)?;
-        Ok(self.core.topics.bundles.namespaces.topics(namespace, mode).await)
+        let topics = self.core.topics.bundles.namespaces.topics(namespace, mode).await;
+        Ok(topics.map(|topics| topics.into_iter().filter(is_listed).collect()))
     }
 
     /// Watches the persistent topics of a namespace that match a pattern. The namespace need not exist yet.

@@ -309,6 +309,14 @@ impl<R> Buffer<R> {
             .extend(open.waiting.into_iter().map(|reply| Effect::Reply(reply, Ok(Response::Done))));
     }
 
+    /// Hides one entry like those of an aborted transaction, and answers when that is durable.
+    pub(crate) fn hide(&mut self, position: Position, reply: R) {
+        let mut entries = Holes::default();
+        entries.insert_range(position.ledger, position.entry.0..position.entry.0 + 1);
+        self.aborted.add(&entries, &mut self.output.changes);
+        self.output.when_durable.push(Effect::Reply(reply, Ok(Response::Done)));
+    }
+
     /// Forgets the aborted entries in ledgers before `first`.
     pub(crate) fn trim(&mut self, first: LedgerId) {
         self.aborted.trim(first, &mut self.output.changes);

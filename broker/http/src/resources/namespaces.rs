@@ -10,7 +10,7 @@ use crate::response::{Json, NoContent, RestError, RestResult, names};
 use crate::route::{ANY, DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{ALL_POLICIES, NamespaceOperation, Permission, PolicyOperation};
-use geminga_broker_core::namespace::{BundlesData, DomainMode, NamespaceError, Policies};
+use geminga_broker_core::namespace::{BundlesData, DomainMode, NamespaceError, Policies, is_listed};
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 const BUNDLES_MAX: i32 = 128;
 
 const FORCE: Query = Query::flag("force", "Forced deletion is refused with 405.");
+const INCLUDE_SYSTEM_TOPIC: Query = Query::flag("includeSystemTopic", "Also list `__rocketmq-half`.");
 const MODE: Query = Query::new(
     "mode",
     QueryKind::OneOf(&["PERSISTENT", "NON_PERSISTENT", "ALL"]),
@@ -40,7 +41,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(DELETE, at(""), TenantAdmin, delete).query(&[FORCE]).doc("Delete an empty namespace"),
         Route::other_methods::<NamespaceName>(at(""), TenantAdmin),
         Route::new(GET, at("/topics"), Namespace(NamespaceOperation::GetTopics), list_topics)
-            .query(&[MODE])
+            .query(&[MODE, INCLUDE_SYSTEM_TOPIC])
             .doc("List the topics of a namespace"),
         Route::unsupported::<NamespaceName>(POST, at("/migration"), SuperUser, "cluster migration"),
     ]
@@ -154,7 +155,11 @@ async fn list_topics(rest: &Rest, req: &Request, name: &NamespaceName) -> RestRe
             )));
         }
     };
-    Ok(names(all_topics(rest, name, mode).await?))
+    let mut topics = all_topics(rest, name, mode).await?;
+    if !req.flag(INCLUDE_SYSTEM_TOPIC) {
+        topics.retain(is_listed);
+    }
+    Ok(names(topics))
 }
 
 /// Lists a namespace's topics and partitions.

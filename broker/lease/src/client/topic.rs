@@ -253,8 +253,8 @@ impl Topic {
         Ok(())
     }
 
-    /// Acknowledges a message on all subscriptions if it has the given property and its delivery time has not come.
-    /// Returns whether that changed any subscription. It needs the permission to produce.
+    /// Cancels a message for all present and later subscriptions, if it has the given property and is not yet due.
+    /// Returns whether it did. It needs the permission to produce.
     pub async fn cancel_delayed(
         &self,
         partition: u32,

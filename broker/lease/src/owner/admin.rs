@@ -68,19 +68,24 @@ async fn cancel_delayed(
     let Some(read) = topic.0.admin(|reply| AdminRequest::Entry(position, reply)).await? else {
         return Ok(false);
     };
-    match decode_in(background, &read.entry.payload).await {
-        Ok(messages) if messages.iter().all(|it| it.properties.contains(property)) => {}
+    let due_ms = match decode_in(background, &read.entry.payload).await {
+        Ok(messages) if messages.iter().all(|it| it.properties.contains(property)) => {
+            messages.first().and_then(|it| it.deliver_at_ms).unwrap_or(0)
+        }
         Ok(_) | Err(LeaseError::Unreadable(_)) => return Ok(false),
         Err(error) => return Err(error),
+    };
+    if !topic.hide_delayed(position, due_ms).await? {
+        return Ok(false);
     }
-    let (snapshot, mut is_cancelled) = (topic.0.admin(AdminRequest::Snapshot).await?, false);
-    for sub in snapshot.user_subscriptions() {
+    // Otherwise the entry would count in the backlogs until it is due.
+    for sub in topic.0.admin(AdminRequest::Snapshot).await?.user_subscriptions() {
         match topic.0.admin(|reply| AdminRequest::CancelDelayed(sub.name.clone(), position, reply)).await {
-            Err(TopicError::SubscriptionNotFound(_)) => {}
-            result => is_cancelled |= result?,
+            Ok(_) | Err(TopicError::SubscriptionNotFound(_)) => {}
+            Err(error) => return Err(error.into()),
         }
     }
-    Ok(is_cancelled)
+    Ok(true)
 }
 
 async fn stats(topic: &LeasedTopic, running: &Running) -> Result<TopicStats> {

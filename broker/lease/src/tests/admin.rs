@@ -91,7 +91,9 @@ async fn a_cancelled_message_is_not_delivered(it: Fixture) {
     let group = it.subscription(SubscribeOptions { start: Start::Earliest, ..shared() }).await;
     assert_eq!((drain(&group).await, it.counts().await), (String::new(), (0, 0, 1)));
     elapse(10_000).await;
-    assert_eq!(drain(&group).await, "kept");
+    let later =
+        it.subscription(SubscribeOptions { name: name("later"), start: Start::Earliest, ..shared() }).await;
+    assert_eq!([drain(&group).await, drain(&later).await], ["kept"; 2]);
 }
 
 async fn an_idle_subscription_has_no_consumer(it: Fixture) {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use geminga_broker_core::namespace::HALF_MESSAGE_TOPIC;
 use geminga_broker_core::namespace::ownership::Member;
 use geminga_broker_core::peers::{FrameSender, PeerStream, StreamHandler, StreamService, frames};
 use geminga_broker_core::session::SharedLogs;
@@ -25,7 +26,6 @@ use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-const TOPIC: &str = "__rocketmq-half";
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Coordinators and streams end after this long without a request.
@@ -65,7 +65,8 @@ impl HalfMessages {
         mut request: Request,
     ) -> BoxFuture<'a, Result<Response, Status>> {
         Box::pin(async move {
-            let (topic, deadline) = (names::in_namespace(namespace, TOPIC)?, Instant::now() + CALL_TIMEOUT);
+            let (topic, deadline) =
+                (names::in_namespace(namespace, HALF_MESSAGE_TOPIC)?, Instant::now() + CALL_TIMEOUT);
             loop {
                 let result = timeout_at(deadline, self.attempt(&topic, &mut request)).await;
                 match result.map_err(|_| TopicError::NotReady)? {
@@ -141,7 +142,8 @@ impl HalfMessages {
     /// Answers a request of another broker. It is not forwarded again.
     async fn answer(self: &Arc<Self>, frame: Bytes) -> Option<Response> {
         let request = Request::decode(frame).ok()?;
-        let topic = names::in_namespace(&NamespaceName::parse(&request.namespace).ok()?, TOPIC).ok()?;
+        let topic =
+            names::in_namespace(&NamespaceName::parse(&request.namespace).ok()?, HALF_MESSAGE_TOPIC).ok()?;
         let result = timeout(CALL_TIMEOUT, self.handle(&topic, &request)).await.ok()?;
         let response = result.unwrap_or_else(|error| Response { error: Some(error), ..Response::default() });
         Some(Response { call: request.call, ..response })

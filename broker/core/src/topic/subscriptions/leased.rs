@@ -13,6 +13,7 @@ use crate::topic::log::TopicLog;
 use crate::topic::message::Message;
 use crate::topic::state::TopicState;
 use crate::topic::{Ack, AckedId, Attach, ConsumerRequest, ConsumerSpec, TopicHandle, is_reserved};
+use crate::transaction::buffer::Buffer;
 use bytes::Bytes;
 use geminga_bookie_client::entry::Header;
 use geminga_broker_storage::cursor::{CursorImage, LOST_CURSORS};
@@ -136,6 +137,20 @@ impl LeasedTopic {
             Attach::Done(key) => Ok(LeaseConsumer { topic: self.clone(), name, key }),
             Attach::HeldBy(_) => Err(TopicError::EXCLUSIVE_CONSUMER),
         }
+    }
+
+    /// Hides an entry from all readers of committed messages, including later subscriptions, unless its delivery
+    /// time has come. Returns whether it did.
+    pub async fn hide_delayed(&self, position: Position, due_ms: u64) -> Result<bool, TopicError> {
+        let hidden = self.ask(move |_, topic, reply| {
+            if due_ms <= topic.wall_ms() {
+                return reply.send(Ok(false));
+            }
+            let end = topic.log.end();
+            let buffer = topic.transactions.get_or_insert_with(|| Box::new(Buffer::recover(Vec::new(), end)));
+            buffer.hide(position, Reply::new(move |stored| reply.send(stored.map(|_| true))));
+        });
+        hidden.await
     }
 
     /// How many more messages than entries follow the last entry that a subscription has delivered or acknowledged.
