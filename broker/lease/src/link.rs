@@ -76,7 +76,7 @@ pub(crate) enum Role {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Consume {
     pub(crate) options: SubscribeOptions,
-    /// The link stays open without requests, and ends for good when the subscription is deleted.
+    /// The link stays open without requests, and ends permanently when the subscription is deleted.
     pub(crate) is_standing: bool,
     /// Where a non-durable subscription continues after a move.
     pub(crate) resume_at: Option<Position>,

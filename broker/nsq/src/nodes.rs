@@ -55,7 +55,7 @@ impl Nodes {
         nodes
     }
 
-    /// The members that answer and have a TCP port. Without any, this broker stands in, as it serves every topic.
+    /// The members that answer and have a TCP port. Without any, it lists this broker, which serves every topic.
     pub(crate) async fn among(&self, members: &[Member]) -> Vec<Node> {
         let answers = members.iter().map(|member| tokio::time::timeout(ANSWER_TIMEOUT, self.ask(member)));
         let mut nodes: Vec<_> = join_all(answers).await.into_iter().flatten().flatten().collect();
