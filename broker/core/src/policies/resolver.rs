@@ -7,8 +7,8 @@ use super::{
 use crate::config::Config;
 use crate::dispatch::DispatchConfig;
 use crate::namespace::{
-    self, BacklogQuotaType, BrokerSettings, InactiveDeleteMode, Namespaces, Policies, QuotaPolicy,
-    ReadPriority, SchemaAutoUpdate, SchemaCompatibility, SubscriptionTypeName,
+    self, BacklogQuotaType, BrokerSettings, HALF_MESSAGE_TOPIC, InactiveDeleteMode, Namespaces, Policies,
+    QuotaPolicy, ReadPriority, SchemaAutoUpdate, SchemaCompatibility, SubscriptionTypeName,
 };
 use crate::quota::Rate;
 use geminga_broker_storage::managed_ledger::Retention;
@@ -79,7 +79,13 @@ impl PolicyResolver {
             reads_object_store_first: levels.read_priority() == Some(ReadPriority::TieredStorageFirst),
             rates: levels.rates(&self.cluster),
             dispatch: levels.dispatch(self.dispatch.clone()),
-            backlog: levels.backlog(),
+            backlog: match levels.backlog() {
+                // One open transaction would use up the quota for all, and an expiry would make its commit fail.
+                rules if name.local() == HALF_MESSAGE_TOPIC => {
+                    BacklogRules { ttl_ms: None, size: None, age: None, ..rules }
+                }
+                rules => rules,
+            },
             offload: levels.offload(self.offload_lag_ms, self.offload_together),
             schema: levels.schema(),
             deduplication: levels.deduplication().filter(|_| name.is_persistent()),

@@ -39,6 +39,12 @@ impl<'a> SharedLogs<'a> {
         })
     }
 
+    /// The size limit that a topic's policies set for one entry.
+    #[must_use]
+    pub fn message_size_max(self, name: &TopicName) -> Option<u64> {
+        self.0.topics.context.policies.resolve(name).message_size_max
+    }
+
     /// Whether a topic is loaded on this broker.
     #[must_use]
     pub fn is_loaded(self, name: &TopicName) -> bool {

@@ -3,10 +3,12 @@
 use crate::client::{Client, OpenTopic};
 use crate::grpc::decode;
 use crate::half::{Header, Operation, Request, Sequence, decode_entry};
+use crate::message::to_stored;
 use crate::settings::TopicSettings;
 use crate::wire::{Code, EndTransactionRequest, Message, Status, TransactionResolution};
 use bytes::Bytes;
 use geminga_broker_core::auth::{Permission, Resource, TopicOperation};
+use geminga_broker_core::session::SharedLogs;
 use geminga_broker_lease::{LeaseError, PublishOptions};
 use geminga_common::rng::Rng;
 
@@ -26,6 +28,7 @@ pub(super) async fn prepare(
     client.session.check(PRODUCE, &Resource::Topic(topic.name.clone()))?;
     // A missing topic or an exceeded connection quota must fail now, before the application's own transaction.
     topic.publisher().await?;
+    check_size(client, topic, &message)?;
     let own_delay_ms =
         message.system_properties.as_ref().and_then(|it| it.orphaned_transaction_recovery_duration?.ms());
     let id = Rng::from_system().next_u64();
@@ -44,6 +47,21 @@ pub(super) async fn prepare(
     };
     client.deps.half_messages.call(topic.name.namespace(), request).await?;
     Ok(id_text(id))
+}
+
+/// Refuses a half message that its topic would refuse at the commit.
+fn check_size(client: &Client, topic: &OpenTopic, message: &Message) -> Result<(), Status> {
+    let Some(max) = SharedLogs(&client.deps.core).message_size_max(&topic.name) else { return Ok(()) };
+    // This sequence has the longest encoding.
+    let options =
+        PublishOptions { sequence: Some((u64::MAX >> 1, u32::MAX >> 1)), ..PublishOptions::default() };
+    let size =
+        geminga_broker_lease::encode(&[to_stored(message.clone())], options, client.now_ms())?.payload.len();
+    if size as u64 > max {
+        return Err(Code::MessageBodyTooLarge
+            .with(format!("the message has {size} bytes, but the topic allows {max}")));
+    }
+    Ok(())
 }
 
 pub(super) async fn end(client: &Client, request: Bytes) -> Result<(), Status> {

@@ -167,7 +167,7 @@ impl Coordinator {
         drop(self.decisions.write(vec![(row_key(id), None)]));
     }
 
-    /// The transaction's entry. If a TTL or a backlog quota has removed it, an undecided transaction is rolled back.
+    /// The transaction's entry. If an administrator has skipped it, an undecided transaction is rolled back.
     async fn read(&self, key: &Header) -> Result<Option<Bytes>, Status> {
         let position = self.table.lock().get(key)?.positions[0];
         let find = |entries: &[QueueEntry]| {
