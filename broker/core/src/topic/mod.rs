@@ -62,11 +62,12 @@ pub use indexed::{
 pub use request::*;
 pub use sink::*;
 pub(crate) use subscriptions::is_expiry_due;
-pub use subscriptions::leased::{LeaseConsumer, LeasedTopic, Start, UNCLAIMED_SUBSCRIPTION};
+pub use subscriptions::leased::{LeaseConsumer, LeasedTopic, Start};
 pub(crate) use subscriptions::queue_cursor::is_reserved;
 pub use subscriptions::queue_cursor::{
     AMQP_SUBSCRIPTION, CursorStatus, QueueCursor, QueueEntry, ROCKETMQ_SUBSCRIPTION,
 };
 pub use subscriptions::replication::{Attachment, Replicator};
 pub use subscriptions::unacked_runs::{BacklogRange, UnackedRuns};
+pub use subscriptions::unclaimed::UNCLAIMED_SUBSCRIPTION;
 pub(crate) use suspended::SuspendedClients;

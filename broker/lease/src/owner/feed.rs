@@ -158,7 +158,7 @@ impl Feed {
             topic.create(options.name.clone(), options.start, true).await?;
         }
         let consumer = topic.subscribe(spec).await?;
-        topic.claim(options.start).await?;
+        topic.claim().await?;
         let reader = Reader { topic, consumer, partition: open.partition, background };
         Ok(Self { reader, entries: VecDeque::new(), wake: None, sink, requested: 0 })
     }

@@ -39,7 +39,7 @@ async fn each_operation_needs_its_permission() {
             (Level::Producer, topic.cancel_delayed(0, position, ("", "")).await.err()),
             (Level::Subscriber, topic.subscription(&client, shared()).await.err()),
             (Level::Subscriber, topic.subscription_properties(&s).await.err()),
-            (Level::Subscriber, topic.create_subscription(&s, Start::Latest).await.err()),
+            (Level::Subscriber, topic.create_subscription(&s, Start::Unclaimed).await.err()),
             (Level::Subscriber, topic.delete_subscription(&s).await.err()),
             (Level::Subscriber, topic.set_paused(Some(&s), false).await.err()),
             (Level::Subscriber, topic.empty(Some(&s)).await.err()),

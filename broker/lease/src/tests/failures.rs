@@ -67,7 +67,7 @@ async fn a_receiver_gets_nothing_twice_after_a_move(mut it: Fixture) {
 
 async fn a_non_durable_subscription_follows_a_move(mut it: Fixture) {
     it.topic().create().await.unwrap();
-    it.topic().create_subscription(&name("other"), crate::Start::Latest).await.unwrap();
+    it.topic().create_subscription(&name("other"), crate::Start::Unclaimed).await.unwrap();
     let mut receiver = it.receiver(SubscribeOptions { durable: false, ..shared() }, 1).await;
     it.publish("k:a k:b").await;
     let first = receive(&mut receiver).await;

@@ -5,6 +5,7 @@ use super::filtering;
 use super::replication;
 use super::subscription::{ConsumerIdentity, Subscription};
 use super::table::{Creating, Subscriptions};
+use super::unclaimed::{self, UNCLAIMED_SUBSCRIPTION};
 use crate::dispatch::{ConsumerKey, SubscriptionType};
 use crate::error::TopicError;
 use crate::replication::is_replicator;
@@ -221,7 +222,7 @@ pub(super) fn create(
     subs: &mut Subscriptions,
     topic: &mut TopicState,
     name: SubscriptionName,
-    image: CursorImage,
+    mut image: CursorImage,
     reply: Reply<()>,
 ) {
     if let Some(creating) = subs.creating.get_mut(&name) {
@@ -229,12 +230,19 @@ pub(super) fn create(
     }
     let names =
         || subs.iter().filter(|sub| sub.is_durable()).map(|sub| &sub.name).chain(subs.creating.keys());
-    let count = || names().filter(|name| !is_replicator(name.as_str())).count();
+    let count =
+        || names().filter(|name| !is_replicator(name.as_str()) && **name != *UNCLAIMED_SUBSCRIPTION).count();
     if !is_replicator(name.as_str())
         && topic.policies.limits.subscriptions.is_some_and(|max| count() as u64 >= max)
     {
         let text = "Exceed the maximum number of subscriptions of the topic";
         return reply.send(Err(TopicError::NotAllowed(text.to_owned())));
+    }
+    if let Some(placeholder) = subs.get(&UNCLAIMED_SUBSCRIPTION)
+        && unclaimed::is_replaced_by(&name)
+        && image.acked.floor >= topic.log.end()
+    {
+        image.acked = placeholder.acks.acked().clone();
     }
     subs.creating.insert(name.clone(), Creating { start: image.acked.floor, replies: vec![reply] });
     topic.trim_due = true;
@@ -257,6 +265,9 @@ fn created(
     // log.
     let is_fatal = matches!(result, Err(WriteError::Failed(_)));
     let result = result.map_err(|error| TopicError::storage(&error)).map(|cursor| {
+        if subs.get(&UNCLAIMED_SUBSCRIPTION).is_some() && unclaimed::is_replaced_by(&name) && !topic.closing {
+            delete(subs, topic, UNCLAIMED_SUBSCRIPTION.clone(), None, Reply::new(drop));
+        }
         if subs.get(&name).is_none() {
             subs.insert_durable(topic, name, cursor, image);
         }

@@ -3,6 +3,7 @@
 use super::admin::{self, not_found};
 use super::subscription::Subscription;
 use super::table::Subscriptions;
+use super::unclaimed::UNCLAIMED_SUBSCRIPTION;
 use super::{acks, attach, filtering, replication};
 use crate::dispatch::ConsumerKey;
 use crate::error::TopicError;
@@ -22,11 +23,7 @@ use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
-/// The placeholder that keeps a topic's messages for its first subscription.
-pub static UNCLAIMED_SUBSCRIPTION: LazyLock<SubscriptionName> =
-    LazyLock::new(|| SubscriptionName::parse("geminga:unclaimed").expect("a valid subscription name"));
 /// The placeholder has this property if no entry precedes its start.
 const COMPLETE_PROPERTY: &str = "geminga.complete";
 const CONSUMER_NAME: &str = "geminga-leases";
@@ -36,8 +33,6 @@ const CONSUMER_NAME: &str = "geminga-leases";
 pub enum Start {
     /// At the first stored message. The subscription replaces [`UNCLAIMED_SUBSCRIPTION`].
     Earliest,
-    /// After the last message.
-    Latest,
     /// In the place of [`UNCLAIMED_SUBSCRIPTION`] if that exists, otherwise after the last message.
     Unclaimed,
 }
@@ -82,11 +77,8 @@ impl LeasedTopic {
         });
     }
 
-    /// Deletes the placeholder once a subscription with this start exists.
-    pub async fn claim(&self, start: Start) -> Result<(), TopicError> {
-        if start == Start::Latest {
-            return Ok(());
-        }
+    /// Deletes the placeholder once another subscription exists.
+    pub async fn claim(&self) -> Result<(), TopicError> {
         let name = UNCLAIMED_SUBSCRIPTION.clone();
         match self.ask(|subs, topic, reply| admin::delete(subs, topic, name, true, reply)).await {
             Err(TopicError::SubscriptionNotFound(_)) => Ok(()),
@@ -122,7 +114,7 @@ impl LeasedTopic {
             }
         });
         created.await?;
-        self.claim(start).await
+        self.claim().await
     }
 
     /// Adds a consumer. A durable subscription must exist.
@@ -188,7 +180,6 @@ fn new_cursor(subs: &Subscriptions, topic: &TopicState, start: Start) -> CursorI
             topic.log.first_position(),
             placeholder.filter(|it| it.properties.contains_key(COMPLETE_PROPERTY)),
         ),
-        Start::Latest => (topic.log.end(), None),
         Start::Unclaimed => (topic.log.end(), placeholder),
     };
     let mut image = attach::new_cursor(topic, position);

@@ -19,6 +19,7 @@
 //! | `redelivery_counts` | the stored form of redelivery counts |
 //! | `expiry` | deleting subscriptions that have had no consumer for too long |
 //! | `replication` | replicators and replicated subscriptions |
+//! | `unclaimed` | the placeholder that keeps messages for the first subscription |
 //! | `seek` | moving a subscription |
 //! | `leased` | operations for protocols that lease single messages |
 //! | `browse` | reading and acknowledging without a consumer |
@@ -53,6 +54,7 @@ mod throttle;
 mod tracked_map;
 pub(super) mod transactional;
 pub(super) mod unacked_runs;
+pub(super) mod unclaimed;
 
 pub(super) use acks::expire_all;
 pub(super) use attach::{create_initial, subscribe};

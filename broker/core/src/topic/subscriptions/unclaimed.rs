@@ -1,0 +1,16 @@
+//! The placeholder subscription of a topic that NSQ or RocketMQ clients write before anyone consumes it.
+
+use crate::replication::is_replicator;
+use crate::topic::AMQP_SUBSCRIPTION;
+use geminga_common::names::SubscriptionName;
+use std::sync::LazyLock;
+
+/// The placeholder that keeps a topic's messages for its first subscription.
+pub static UNCLAIMED_SUBSCRIPTION: LazyLock<SubscriptionName> =
+    LazyLock::new(|| SubscriptionName::parse("geminga:unclaimed").expect("a valid subscription name"));
+
+/// Whether a new durable subscription replaces the placeholder. The broker's internal subscriptions do not.
+pub(super) fn is_replaced_by(name: &SubscriptionName) -> bool {
+    let is_internal = name.as_str().starts_with("__") && name.as_str() != AMQP_SUBSCRIPTION;
+    !is_internal && !is_replicator(name.as_str()) && *name != *UNCLAIMED_SUBSCRIPTION
+}
