@@ -1,5 +1,6 @@
 """RocketMQ clients in the metrics, the topic stats and the console."""
 
+import time
 from pathlib import Path
 
 from bench.rocketmq_admin import GemingaAdmin
@@ -42,5 +43,7 @@ def test_a_group_is_a_subscription(stable_cluster: Cluster, client: Client, topi
     assert (stats["msgInCounter"], subscription["type"], subscription["msgBacklog"]) == (5, "Shared", 3)
     assert consumer.group in get_text(f"{stable_cluster.http_url(BROKERS[0])}/console/topic?topic={topic}")
     stable_cluster.rest(BROKERS[0], "POST", f"{path}/subscription/{consumer.group}/skip_all")
+    # A poll within 100 ms of a skip may still get prefetched messages.
+    time.sleep(0.2)
     client.send(topic, b"after clearing")
     assert bodies(consumer.consume(1)) == [b"after clearing"]

@@ -64,5 +64,6 @@ fn a_foreign_batch_keeps_its_indexes_and_drops_what_mqtt_cannot_carry() {
         encoder.push(&Record { nth, key, headers: &[("binary", Some(b"\0"))], ..Record::default() });
     }
     let expected = Message { topic: "a/b".into(), qos: 1, time_ms: 5, ..Message::default() };
-    assert_eq!(decode_all(&encoder.finish().unwrap().0), Some(vec![(3, expected)]));
+    let keyless = Message { topic: "$no-key".into(), ..expected.clone() };
+    assert_eq!(decode_all(&encoder.finish().unwrap().0), Some(vec![(0, keyless), (3, expected)]));
 }
