@@ -26,6 +26,8 @@ final class ConsumerCases {
         test.report("attempts", List.of(Case.attempt(first), Case.attempt(second)));
         test.report("redelivered", Case.describe(second));
         test.report("same id", first.getMessageId().equals(second.getMessageId()));
+        // A handle's time counts from the response, so it can still be valid just after the redelivery.
+        Thread.sleep(SECOND.toMillis());
         test.reportOutcome("acknowledgement with an expired handle", () -> consumer.ack(first));
         test.reportOutcome("change with an expired handle", () -> consumer.changeInvisibleDuration(first, SECOND));
         test.report("while invisible", Case.sortedBodies(Case.drain(consumer, 0)));
