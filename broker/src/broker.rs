@@ -12,19 +12,19 @@ use crate::protocol_ports::{Protocol, ProtocolPorts};
 use crate::topic_changes::RestTopicChanges;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
+use geminga_broker_admin::{HttpServer, RemoteClients};
 use geminga_broker_amqp::{AmqpFormat, AmqpServer};
 use geminga_broker_core::format::EntryFormats;
 use geminga_broker_core::namespace::NamespaceError;
 use geminga_broker_core::quota::QuotaExchange;
 use geminga_broker_core::{Config, Core, Deps, Plugins};
-use geminga_broker_http::{HttpServer, RemoteClients};
 use geminga_broker_kafka::{KafkaFormat, KafkaListeners, KafkaServer};
 use geminga_broker_lease::Leases;
-use geminga_broker_link::Service;
 use geminga_broker_mqtt::{MqttFormat, MqttServer};
 use geminga_broker_nsq::NsqServer;
 use geminga_broker_pulsar::{PulsarFormat, PulsarServer, PulsarTransport};
 use geminga_broker_rocketmq::RocketMqServer;
+use geminga_broker_rpc::Service;
 use geminga_common::connections::{ConnectionLimiter, ConnectionLimits, PortLimiters};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::OnFailure;
@@ -102,7 +102,7 @@ impl Broker {
                 streams,
                 pulsar: pulsar.clone(),
             });
-            geminga_broker_link::serve(&link, port, handler, limits.http, core.clock().clone(), tasks);
+            geminga_broker_rpc::serve(&link, port, handler, limits.http, core.clock().clone(), tasks);
         }
         let acceptor = listeners.tls.as_ref().map(|(_, acceptor)| acceptor.clone());
         let tls = Arc::new(OptionalTls::new(acceptor, listeners.plain.is_none()));

@@ -13,6 +13,7 @@ mod scenarios;
 mod topic_changes;
 
 pub use broker::Broker;
+pub use geminga_broker_admin as http;
 pub use geminga_broker_auth as auth;
 pub use geminga_broker_core::auth::{AUDIT_TARGET, Security};
 pub use geminga_broker_core::namespace::ownership::{GatedStore, Member};
@@ -20,9 +21,8 @@ pub use geminga_broker_core::{
     Addresses, AdvertisedListeners, Config, Deps, ENTRY_OVERHEAD_MAX, IsDiskFull, LowestEntryLimit,
     OutOfRange, namespace, peers,
 };
-pub use geminga_broker_http as http;
-pub use geminga_broker_link as link;
 pub use geminga_broker_pulsar::coalesce_wakeups;
+pub use geminga_broker_rpc as link;
 pub use geminga_broker_storage::{cursor, managed_ledger, repair};
 pub use listeners::{Listeners, PortPair, link_address};
 pub use protocol_ports::{Protocol, ProtocolPorts};

@@ -3,11 +3,11 @@
 use crate::peer_streams::LinkStreams;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use geminga_broker_admin::{ForwardedRequests, RemoteClients};
 use geminga_broker_core::Core;
 use geminga_broker_core::quota::QuotaExchange;
-use geminga_broker_http::{ForwardedRequests, RemoteClients};
-use geminga_broker_link::{Handler, Service};
 use geminga_broker_pulsar::PulsarServer;
+use geminga_broker_rpc::{Handler, Service};
 use geminga_common::tls::Stream;
 use std::sync::Arc;
 

@@ -2,7 +2,7 @@
 
 use crate::protocol_ports::{Protocol, ProtocolPorts};
 use geminga_broker_core::{Addresses, TlsUrls, authority};
-use geminga_broker_link::Link;
+use geminga_broker_rpc::Link;
 use geminga_common::listener::Listener;
 use geminga_common::tls::Acceptor;
 use std::io;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_core::peers::{LinkError, PeerStream, StreamTransport};
-use geminga_broker_link::{Link, Service};
+use geminga_broker_rpc::{Link, Service};
 use geminga_common::clock::Clock;
 use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};
 use geminga_common::tls::Stream;

@@ -1,8 +1,8 @@
 //! Lets the admin requests of Kafka and NSQ use the REST operations that reach partitions on other brokers.
 
 use futures::future::BoxFuture;
+use geminga_broker_admin::TopicCalls;
 use geminga_broker_core::Session;
-use geminga_broker_http::TopicCalls;
 use geminga_broker_kafka::{ChangeResult, TopicChanges};
 use geminga_broker_nsq::TopicDeleter;
 use geminga_common::names::TopicName;

@@ -3,7 +3,7 @@
 //!
 //! The catalogue records a Pulsar `ServerError`, an HTTP status and a gRPC status for each code. Only the
 //! bookie's gRPC service reads its status from here. The Pulsar and REST front ends map their own error
-//! types, in `broker/pulsar/src/wire_error.rs` and in `broker/http`.
+//! types, in `broker/protocols/pulsar/src/wire_error.rs` and in `broker/admin`.
 //!
 //! The first digit is the group: 1 names and requests, 2 topics and clients, 3 limits, 4 storage, 5 metadata
 //! and cluster, 6 start-up and configuration, 7 access, 9 internal errors.

@@ -40,7 +40,7 @@ def call(server: Server, method: str, path: str, traceparent: str = f"00-{TRACE}
 
 def exercise(directory: pathlib.Path, **environment: str) -> set[str]:
     """Sends some requests, stops the server, and returns the shapes of its log lines."""
-    server = start(directory, GEMINGA_STANDALONE_LOG="info,geminga_broker_http=debug", **environment)
+    server = start(directory, GEMINGA_STANDALONE_LOG="info,geminga_broker_admin=debug", **environment)
     try:
         assert call(server, "PUT", f"{TOPICS}/traced?token=secret") == 204
         assert call(server, "PUT", f"{TOPICS}/invalid-header", "00-xyz") == 204

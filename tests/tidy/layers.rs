@@ -21,7 +21,9 @@ pub(crate) fn sockets(sources: &[(String, String)]) -> Vec<String> {
 /// Types of the broker's crates with inherent `impl` blocks in too many files.
 pub(crate) fn scattered_types(sources: &[(String, String)]) -> Vec<String> {
     let mut files: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
-    let is_product = |name: &str| name.starts_with("broker/") && !name.contains("tests");
+    let is_product = |name: &str| {
+        name.starts_with("broker/") && !name.starts_with("broker/cli/") && !name.contains("tests")
+    };
     for (name, text) in sources.iter().filter(|(name, _)| is_product(name)) {
         let package = name.split("/src/").next().unwrap_or(name);
         for implemented in text.lines().filter_map(inherent_impl) {
@@ -53,7 +55,7 @@ fn violations_are_found() {
         file("broker/core/src/a.rs", "struct Big<T>(T);\nimpl<T> Big<T> {"),
         file("broker/core/src/b.rs", "use tokio::net::TcpStream;\nimpl<T> Big<T> {"),
         file("broker/core/src/c.rs", "impl Clone for Big<u8> {"),
-        file("broker/pulsar/src/a.rs", "use tokio::net::TcpStream;"),
+        file("broker/protocols/pulsar/src/a.rs", "use tokio::net::TcpStream;"),
     ];
     assert_eq!(sockets(&sources), ["broker/core/src/b.rs uses tokio::net"]);
     assert_eq!(scattered_types(&sources).len(), 0);

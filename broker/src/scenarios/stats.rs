@@ -1,8 +1,8 @@
 //! Stats and metrics of topics.
 
 use super::*;
+use geminga_broker_admin::ApiError;
 use geminga_broker_core::testing::{TestCluster, topic as named};
-use geminga_broker_http::ApiError;
 
 #[tokio::test(start_paused = true)]
 async fn a_stuck_topic_blocks_neither_metrics_nor_stats() {

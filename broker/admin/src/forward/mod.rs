@@ -1,0 +1,160 @@
+//! Sends an admin request to the broker that owns its topic.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `envelope` | requests and responses on the link between brokers |
+//! | `plain_http` | requests to brokers that have no link |
+
+pub(crate) mod envelope;
+mod plain_http;
+
+use crate::request::Request;
+use crate::response::{RestError, RestResult, Retry};
+use axum::http::{Method, Response, StatusCode};
+use bytes::Bytes;
+use geminga_broker_core::namespace::ownership::Member;
+use geminga_broker_core::session::Caller;
+use geminga_broker_core::{Core, Session};
+use geminga_broker_rpc::{CallError, Link, Service};
+use geminga_common::error::Code;
+use geminga_proto::admin::ErrorBody;
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The time that the owner has to answer. It may have to recover the topic first.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a request is retried. It covers a hand-over and the detection of a killed broker.
+const RETRY_WINDOW: Duration = Duration::from_secs(5);
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// A REST request for another broker. It has no credentials.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Call {
+    pub(crate) method: Method,
+    /// The path and query, percent-encoded.
+    pub(crate) target: String,
+    pub(crate) content_type: String,
+    pub(crate) body: Bytes,
+}
+
+impl Call {
+    pub(crate) fn new(method: Method, target: String, body: Option<&Value>) -> Self {
+        let body = body.map(Value::to_string).unwrap_or_default().into();
+        Self { method, target, content_type: "application/json".to_owned(), body }
+    }
+
+    pub(crate) fn of(method: &Method, req: &Request) -> Self {
+        Self {
+            method: method.clone(),
+            target: req.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
+            content_type: req.content_type().to_owned(),
+            body: req.body().clone(),
+        }
+    }
+}
+
+/// Reaches the owners of topics. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Forwarder {
+    pub(crate) core: Arc<Core>,
+    pub(crate) link: Option<Link>,
+}
+
+impl Forwarder {
+    pub(crate) fn new(core: Arc<Core>, link: Option<Link>) -> Self {
+        Self { core, link }
+    }
+
+    /// Whether clients may be unable to reach other brokers under their advertised host.
+    pub(crate) fn replaces_redirects(&self) -> bool {
+        let addresses = self.core.addresses();
+        addresses.relay || !addresses.listeners.is_empty()
+    }
+
+    pub(crate) fn backoff(&self) -> Backoff<'_> {
+        Backoff { core: &self.core, started: Instant::now() }
+    }
+
+    /// Sends a request once, as the session's principal, and returns the owner's final response of any status.
+    /// Fails with 503 if the owner cannot be reached, or no longer serves the topic.
+    pub(crate) async fn send(
+        &self,
+        owner: &Member,
+        session: &Session,
+        call: &Call,
+    ) -> RestResult<Response<Bytes>> {
+        let unreachable = |retry, reason: &str| {
+            let text = format!("{}: cannot reach broker {}: {reason}", Code::BROKER_UNREACHABLE, owner.id);
+            RestError::unavailable(retry, text)
+        };
+        let link = self.link.as_ref().ok_or_else(|| unreachable(Retry::Never, "this server has no link"))?;
+        let (response, retry) = match self.exchange(link, owner, session, call).await {
+            Ok(answer) => answer,
+            Err(CallError::NoAnswer(reason)) if call.method != Method::GET => {
+                return Err(unreachable(
+                    Retry::Never,
+                    &format!("{reason}. It may have executed the request"),
+                ));
+            }
+            Err(error) => return Err(unreachable(Retry::Always, &error.to_string())),
+        };
+        if response.status() == StatusCode::TEMPORARY_REDIRECT {
+            let text = format!("{}: the topic is moving to another broker; try again", Code::TOPIC_FENCED);
+            return Err(RestError::unavailable(Retry::Always, text));
+        }
+        match retry {
+            Retry::Never => Ok(response),
+            retry => Err(RestError::unavailable(retry, reason(&response))),
+        }
+    }
+
+    async fn exchange(
+        &self,
+        link: &Link,
+        owner: &Member,
+        session: &Session,
+        call: &Call,
+    ) -> Result<(Response<Bytes>, Retry), CallError> {
+        if let Some(peer) = self.core.peers().get(&owner.id) {
+            let request = envelope::encode_request(Caller::of(session), call);
+            let response = link.request(Service::Admin, &peer.link, &request, ANSWER_TIMEOUT).await?;
+            let malformed = || CallError::NoAnswer("its response is malformed".to_owned());
+            return envelope::decode_response(response).ok_or_else(malformed);
+        }
+        // A request on the HTTP port cannot carry the principal.
+        if self.core.access_changes().is_some() {
+            let reason = "it has stopped, or has no link and must be upgraded to work with authentication";
+            return Err(CallError::NotSent(reason.to_owned()));
+        }
+        let response = plain_http::send(&owner.http_url, call, ANSWER_TIMEOUT).await?;
+        let is_unavailable = response.status() == StatusCode::SERVICE_UNAVAILABLE;
+        Ok((response, if is_unavailable { Retry::IfIdempotent } else { Retry::Never }))
+    }
+}
+
+/// The text of an error response.
+pub(crate) fn reason(response: &Response<Bytes>) -> String {
+    let body = serde_json::from_slice::<ErrorBody>(response.body());
+    body.map_or_else(|_| format!("the topic's owner answered {}", response.status()), |body| body.reason)
+}
+
+/// Paces the attempts of one request.
+pub(crate) struct Backoff<'a> {
+    core: &'a Core,
+    started: Instant,
+}
+
+impl Backoff<'_> {
+    /// Waits before the next attempt. Returns `false` at once if no further attempt may be made.
+    pub(crate) async fn pause(&self) -> bool {
+        let elapsed = self.started.elapsed();
+        if elapsed >= RETRY_WINDOW || self.core.is_draining() {
+            return false;
+        }
+        tokio::time::sleep(elapsed.clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        true
+    }
+}

@@ -1,0 +1,88 @@
+//! The HTTP server of a broker.
+
+use crate::backend::Backend;
+use crate::browse::RunningRedrives;
+use crate::forward::Forwarder;
+use crate::routing::dispatch::{self, Dispatcher, MakeRest};
+use crate::state::Rest;
+use crate::topic_calls::TopicCalls;
+use bytes::Bytes;
+use geminga_broker_core::session::Admin;
+use geminga_broker_core::{Core, SERVER_VERSION, Session};
+use geminga_broker_rpc::Link;
+use geminga_common::connections::{ConnectionLimiter, PortLimiters};
+use geminga_common::http::{HEAD_TIMEOUT, serve};
+use geminga_common::listener::Listener;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// Serves the admin API, lookup, metrics and the console.
+pub struct HttpServer {
+    dispatcher: Arc<Dispatcher>,
+    limiter: Arc<ConnectionLimiter>,
+}
+
+/// Serves the admin requests that other brokers forward to this one.
+pub struct ForwardedRequests(Arc<Dispatcher>);
+
+impl ForwardedRequests {
+    /// Answers a request from the link between brokers, or returns `None` if it is malformed. The principal
+    /// in the request is believed.
+    pub async fn answer(&self, request: Bytes) -> Option<Bytes> {
+        dispatch::handle_forwarded(&self.0, request).await
+    }
+}
+
+impl HttpServer {
+    /// Creates the server. `metadata_url` is only reported by the admin API. `link` is `None` in a standalone
+    /// server.
+    #[must_use]
+    pub fn new(core: Arc<Core>, metadata_url: &str, limiters: PortLimiters, link: Option<Link>) -> Self {
+        let (clock, limiter) = (core.clock().clone(), limiters.http.clone());
+        let forwarder = Forwarder::new(core.clone(), link);
+        let (version, metadata_url): (Arc<str>, Arc<str>) = (SERVER_VERSION.into(), metadata_url.into());
+        let (metrics_level, redrives) = (core.config().metrics_level, RunningRedrives::default());
+        let make_rest = move |session: Session, admin: Admin| Rest {
+            session,
+            namespaces: admin.namespaces().clone(),
+            balancing: admin.balancing().clone(),
+            schemas: admin.schemas().clone(),
+            broker: Arc::new(Backend(admin.clone())),
+            backend: Backend(admin),
+            redrives: redrives.clone(),
+            forwarder: forwarder.clone(),
+            clock: clock.clone(),
+            version: version.clone(),
+            metadata_url: metadata_url.clone(),
+            metrics_level,
+            limiters: limiters.clone(),
+        };
+        Self::with_rest(core, Box::new(make_rest), limiter)
+    }
+
+    pub(crate) fn with_rest(core: Arc<Core>, make_rest: MakeRest, limiter: Arc<ConnectionLimiter>) -> Self {
+        Self { dispatcher: Dispatcher::new(core, make_rest), limiter }
+    }
+
+    /// The handler of the requests that arrive over the link between brokers.
+    #[must_use]
+    pub fn forwarded_requests(&self) -> ForwardedRequests {
+        ForwardedRequests(self.dispatcher.clone())
+    }
+
+    /// REST operations on topics, for the admin requests of other protocols.
+    #[must_use]
+    pub fn topic_calls(&self) -> TopicCalls {
+        TopicCalls(self.dispatcher.clone())
+    }
+
+    /// Serves on bound listeners until `stop` is cancelled, then finishes the requests in progress.
+    pub async fn serve(self, listeners: Vec<Listener>, stop: CancellationToken) {
+        let clock = self.dispatcher.core.clock().clone();
+        let router = dispatch::router(self.dispatcher.clone()).merge(crate::console::router(self.dispatcher));
+        let ports = listeners.into_iter().map(|listener| {
+            serve(listener, self.limiter.clone(), clock.clone(), router.clone(), HEAD_TIMEOUT, stop.clone())
+        });
+        futures::future::join_all(ports).await;
+    }
+}

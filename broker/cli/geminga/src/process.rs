@@ -1,0 +1,377 @@
+//! Start-up and shutdown steps that all server roles share: configuration, logging, runtime, listeners and
+//! signals.
+
+use crate::failure;
+use crate::log_format::{self, EscapedFields, LogFormat};
+use anyhow::Context as _;
+use geminga_broker::{AUDIT_TARGET, Broker};
+use geminga_common::config::{self, ConfigError};
+use geminga_common::connections::ConnectionLimits;
+use geminga_common::error::{Code, Coded as _};
+use geminga_common::low_priority::LowPriorityPool;
+use geminga_common::tasks::{OnFailure, TaskGroup};
+use geminga_common::trace;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde::{Serialize, de::DeserializeOwned};
+use std::io::{Read as _, Write as _};
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::runtime::Builder;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tracing_subscriber::filter::{FilterExt as _, filter_fn};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{Layer, Registry};
+
+/// How long topics may take to unload at shutdown.
+const DRAIN_DEADLINE: Duration = Duration::from_secs(3);
+/// How long background tasks may take to end at shutdown.
+const STOP_DEADLINE: Duration = Duration::from_secs(1);
+
+/// Makes a configured data directory absolute.
+pub(crate) fn absolute(dir: &Path) -> anyhow::Result<PathBuf> {
+    let refused = |error| {
+        let shown = dir.display();
+        failure::coded(
+            Code::CONFIG_INVALID,
+            format_args!("the data directory \"{shown}\" cannot be used ({error}). Pass --data-dir"),
+        )
+    };
+    std::path::absolute(dir).map_err(refused)
+}
+
+/// Loads a role's configuration. Precedence: flags, environment, the role's table in the file, defaults.
+pub(crate) fn load<T: Default + Serialize + DeserializeOwned>(
+    role: &str,
+    file: Option<&Path>,
+    flags: impl IntoIterator<Item = (&'static str, Option<toml::Value>)>,
+) -> anyhow::Result<T> {
+    let text = file.map(read_config).transpose()?;
+    let given = flags.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
+    let loaded = config::load(role, text.as_deref(), std::env::vars(), given.collect::<toml::Table>());
+    loaded.map_err(|error| match file.filter(|_| error.is_in_file()) {
+        Some(file) => failure::about(&error, "configuration file", file),
+        None => failure::coded(error.code(), error),
+    })
+}
+
+/// The environment variable of a key such as `broker.tls.cert_file`.
+pub(crate) fn variable_of(key: &str) -> String {
+    format!("GEMINGA_{}", key.replace('.', "_").to_uppercase())
+}
+
+/// Reads a configuration file and checks its tables and keys.
+pub(crate) fn read_config(file: &Path) -> anyhow::Result<String> {
+    let text = read_file(file)?;
+    check_file(&text).map_err(|error| failure::about(&error, "configuration file", file))?;
+    Ok(text)
+}
+
+/// Checks the configuration tables of all roles. Otherwise a typo would show only when its role starts.
+pub(crate) fn check_file(text: &str) -> Result<(), ConfigError> {
+    config::check_tables(text, &["standalone", "bookie", "broker"])?;
+    config::check::<crate::standalone::Config>("standalone", text)?;
+    config::check::<crate::bookie::Config>("bookie", text)?;
+    config::check::<crate::broker::Config>("broker", text)
+}
+
+#[allow(clippy::disallowed_methods)] // start-up only, never simulated
+fn read_file(path: &Path) -> anyhow::Result<String> {
+    let refused = |error: std::io::Error| {
+        let text = format!("configuration file {} cannot be read: {error}; correct --config", path.display());
+        failure::coded(Code::CONFIG_UNREADABLE, text)
+    };
+    let mut text = String::new();
+    let file = std::fs::File::open(path).map_err(refused)?;
+    let bytes = file.take(CONFIG_MAX + 1).read_to_string(&mut text).map_err(refused)?;
+    if bytes as u64 > CONFIG_MAX {
+        return Err(refused(std::io::Error::other(format!("it is longer than {CONFIG_MAX} bytes"))));
+    }
+    Ok(text)
+}
+
+/// Maximum size of a configuration file.
+const CONFIG_MAX: u64 = 1 << 20;
+
+/// Logs to standard error.
+pub(crate) fn start_log(directives: &str, format: LogFormat) -> anyhow::Result<()> {
+    start_log_with_spans(directives, format, None)
+}
+
+/// Logs to standard error, and passes the tracing spans to `spans`. Neither sees what is meant for the other.
+pub(crate) fn start_log_with_spans(
+    directives: &str,
+    format: LogFormat,
+    spans: Option<Box<dyn Layer<Registry> + Send + Sync>>,
+) -> anyhow::Result<()> {
+    log_format::IN_USE.get_or_init(|| format);
+    let filter = tracing_subscriber::EnvFilter::try_new(directives).map_err(|error| {
+        let help = "pass `info`, or directives such as `warn,geminga_broker=debug`";
+        failure::coded(
+            Code::CONFIG_INVALID,
+            format_args!("'log' is `{directives}`, which is not a valid log filter ({error}); {help}"),
+        )
+    })?;
+    // The audit log stays on at any log level, unless a directive names it.
+    let filter = match directives.contains(AUDIT_TARGET) {
+        true => filter,
+        false => filter.add_directive(format!("{AUDIT_TARGET}=info").parse()?),
+    };
+    // Keep serving if standard error is closed.
+    let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
+    let log = log.log_internal_errors(false);
+    let log = match format {
+        LogFormat::Text => log.fmt_fields(EscapedFields::default()).boxed(),
+        LogFormat::Json => log.json().boxed(),
+    };
+    match spans {
+        None => Registry::default().with(log).with(filter).init(),
+        Some(spans) => {
+            let is_span = filter_fn(|site| site.target() == trace::TARGET);
+            let log = log.with_filter(filter.and(filter_fn(|site| site.target() != trace::TARGET)));
+            let spans = spans.with_filter(is_span.with_max_level_hint(tracing::Level::INFO));
+            Registry::default().with(spans.and_then(log)).init();
+        }
+    }
+    for target in unknown_targets(directives) {
+        let own = LOG_CRATES.join(", ");
+        tracing::warn!(
+            target,
+            "'log' has a target that matches no Geminga crate. Unless it names a library, use one of {own}"
+        );
+    }
+    Ok(())
+}
+
+/// The crates that log. A log target starts with one of these names.
+const LOG_CRATES: &[&str] = &[
+    "geminga",
+    "geminga_bookie",
+    "geminga_bookie_client",
+    "geminga_broker",
+    "geminga_broker_auth",
+    "geminga_broker_core",
+    "geminga_broker_admin",
+    "geminga_broker_rpc",
+    "geminga_broker_pulsar",
+    "geminga_broker_storage",
+    "geminga_common",
+    "geminga_offload",
+];
+
+/// Returns the targets in `directives` that match none of Geminga's crates. They are misspelt or belong to a
+/// library. A target matches by prefix.
+fn unknown_targets(directives: &str) -> Vec<&str> {
+    let targets =
+        directives.split(',').map(str::trim).filter_map(|directive| match directive.find(['=', '[']) {
+            Some(end) => directive.get(..end),
+            // A directive without `=` or `[` is a log level if it parses as one, and otherwise a target.
+            None => directive.parse::<tracing::level_filters::LevelFilter>().is_err().then_some(directive),
+        });
+    let known = |target: &&str| {
+        LOG_CRATES.iter().any(|part| match target.strip_prefix(part) {
+            Some(rest) => rest.is_empty() || rest.starts_with("::"),
+            None => part.starts_with(*target),
+        })
+    };
+    targets.filter(|target| !known(target)).collect()
+}
+
+/// Raises the soft limit on open files to the hard limit. The usual soft limit of 1024 exists only for
+/// programs that use `select`.
+pub(crate) fn raise_open_files() {
+    let limit = getrlimit(Resource::Nofile);
+    if limit.current == limit.maximum {
+        return;
+    }
+    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    let shown = |limit: Option<u64>| limit.map_or("unlimited".to_owned(), |limit| limit.to_string());
+    let (from, to) = (shown(limit.current), shown(limit.maximum));
+    match setrlimit(Resource::Nofile, raised) {
+        Ok(()) => tracing::info!(%from, %to, "the limit on open files (`ulimit -n`) was raised"),
+        // Not fatal: the connection limits are derived from the limit in effect.
+        Err(error) => tracing::warn!(%from, %to, %error, "the limit on open files could not be raised"),
+    }
+}
+
+/// Derives the maximum numbers of client connections from the process's limit on open files.
+pub(crate) fn connection_limits() -> ConnectionLimits {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let limits = ConnectionLimits::of_open_files(limit);
+    tracing::debug!(limit, limits.pulsar, limits.http, "connection limits");
+    limits
+}
+
+/// Prints the `ready:` line that scripts wait for to standard output. The server keeps running if that fails.
+pub(crate) fn print_ready(line: std::fmt::Arguments<'_>) {
+    let mut out = std::io::stdout().lock();
+    if let Err(error) = writeln!(out, "ready: {line}").and_then(|()| out.flush()) {
+        tracing::warn!(%error, "cannot write the ready line to standard output; serving anyway: {line}");
+    }
+}
+
+/// Rejects advertising `0.0.0.0` or `::`, which would make peers connect to their own machine. `setting`
+/// names the key and flag for the error message.
+pub(crate) fn check_advertised(bind: IpAddr, advertised: &str, setting: &str) -> anyhow::Result<()> {
+    let address = match advertised {
+        "" => Some(bind),
+        // The address may have a port. Host names are not resolved here.
+        given => given.parse().or_else(|_| given.parse().map(|address: SocketAddr| address.ip())).ok(),
+    };
+    match address {
+        Some(address) if address.to_canonical().is_unspecified() => Err(failure::coded(
+            Code::CONFIG_INVALID,
+            format_args!(
+                "cannot advertise {address}, because other machines cannot connect to it. Set {setting}"
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Maximum number of worker threads.
+const THREADS_MAX: usize = 256;
+
+/// Builds a runtime with `threads` workers. 0 uses half of the cores, or of the cgroup's CPU limit.
+///
+/// # Errors
+/// If `threads` exceeds [`THREADS_MAX`], or the runtime cannot be created.
+pub(crate) fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    if threads > THREADS_MAX {
+        return Err(failure::coded(
+            Code::CONFIG_INVALID,
+            format_args!("'threads' is {threads}; the allowed range is 0 to {THREADS_MAX}"),
+        ));
+    }
+    let threads = if threads == 0 { cores.div_ceil(2) } else { threads };
+    // One thread needs no work stealing: cheaper wake-ups and less memory.
+    let mut builder = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+    let runtime =
+        builder.worker_threads(threads).on_thread_park(geminga_broker::coalesce_wakeups).enable_all().build();
+    runtime.context("starting the runtime")
+}
+
+/// Like [`runtime`], and starts the thread that returns freed memory. That thread ends with the process.
+pub(crate) fn server_runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
+    TaskGroup::new()
+        .thread("free-memory", OnFailure::StopProcess, || geminga_allocator::purge_periodically());
+    runtime(threads)
+}
+
+/// Starts the low-priority pool for catch-up reads, with one thread per four cores. `tasks` must stop after
+/// the broker's tasks, which use the pool until they end.
+///
+/// # Errors
+/// If the threads cannot be started.
+pub(crate) fn catch_up_pool(tasks: &TaskGroup) -> anyhow::Result<LowPriorityPool> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    LowPriorityPool::new(tasks, "catch-up", cores.div_ceil(4)).context("starting the catch-up read threads")
+}
+
+/// Binds a listener. Port 0 picks a free port.
+pub(crate) async fn listen(bind: IpAddr, port: u16) -> anyhow::Result<TcpListener> {
+    let address = SocketAddr::new(bind, port);
+    TcpListener::bind(address).await.map_err(|error| match error.kind() {
+        std::io::ErrorKind::AddrInUse => failure::coded(
+            Code::PORT_IN_USE,
+            format_args!(
+                "cannot listen on {address}: address in use by another server or an outgoing connection. \
+                 Stop that process, or choose another port (0 picks a free one)"
+            ),
+        ),
+        _ => failure::coded(
+            Code::CONFIG_INVALID,
+            format_args!("cannot listen on {address}: {error}; correct 'bind' and the port"),
+        ),
+    })
+}
+
+/// Listeners for SIGTERM and SIGINT, which ask a server to shut down.
+pub(crate) struct StopSignals(Signal, Signal);
+
+/// The signal that kills a process when a file exceeds `ulimit -f`. This is its number on Linux and BSD.
+const SIGXFSZ: i32 = 25;
+
+impl StopSignals {
+    pub(crate) fn listen() -> anyhow::Result<Self> {
+        // Handle SIGXFSZ, so that exceeding `ulimit -f` fails the write instead of killing the process, and
+        // the error can name the file. The handler stays installed after the drop.
+        drop(signal(SignalKind::from_raw(SIGXFSZ))?);
+        Ok(Self(signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))
+    }
+
+    /// Waits for SIGTERM or SIGINT.
+    pub(crate) async fn received(&mut self) {
+        tokio::select! {
+            _ = self.0.recv() => {}
+            _ = self.1.recv() => {}
+        }
+    }
+}
+
+/// Unloads topics, stops `tasks`, and then stops `base_tasks`, which they depend on. Each phase has a
+/// deadline, and tasks that miss it are logged.
+pub(crate) async fn stop(broker: &Arc<Broker>, tasks: &TaskGroup, base_tasks: &TaskGroup) {
+    tracing::info!("stopping: unloading topics");
+    if !broker.drain(DRAIN_DEADLINE).await {
+        tracing::warn!(
+            "topics took too long to unload; their ledgers will be recovered when they are next loaded"
+        );
+    }
+    for group in [tasks, base_tasks] {
+        group.stop();
+        for late in group.join(STOP_DEADLINE).await {
+            tracing::warn!(task = %late, "task is still running at the shutdown deadline");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unspecified_address_cannot_be_advertised() {
+        let check = |bind: &str, advertised| {
+            check_advertised(bind.parse().unwrap(), advertised, "'advertised' (--advertised)")
+        };
+        for (bind, advertised) in [
+            ("0.0.0.0", ""),
+            ("::", ""),
+            ("::ffff:0.0.0.0", ""),
+            ("0.0.0.0", "0.0.0.0"),
+            ("10.0.0.1", "0.0.0.0:3181"),
+            ("::", "[::]:3181"),
+        ] {
+            let message = check(bind, advertised).unwrap_err().to_string();
+            assert!(
+                message.starts_with("GM-6004: ") && message.contains("--advertised"),
+                "{bind} {advertised}: {message}"
+            );
+        }
+        for (bind, advertised) in [
+            ("127.0.0.1", ""),
+            ("10.0.0.1", ""),
+            ("0.0.0.0", "10.0.0.1"),
+            ("0.0.0.0", "bookie-0.example:3181"),
+            ("::", "[fd00::1]:3181"),
+        ] {
+            check(bind, advertised).unwrap();
+        }
+    }
+
+    #[test]
+    fn unknown_log_targets_are_found() {
+        assert_eq!(unknown_targets("info"), [""; 0]);
+        assert_eq!(unknown_targets("warn, geminga_broker=debug,geminga_bookie::engine=trace"), [""; 0]);
+        assert_eq!(unknown_targets("geminga=debug,geminga_b,[span]=info,debug"), [""; 0]);
+        assert_eq!(
+            unknown_targets("info,geminga_brokr=debug,h2,geminga_brokers::x"),
+            ["geminga_brokr", "h2", "geminga_brokers::x"]
+        );
+    }
+}

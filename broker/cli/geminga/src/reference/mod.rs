@@ -1,0 +1,101 @@
+//! Generates the reference pages of the manual, and the output of `geminga config print`.
+//!
+//! | Page | Source |
+//! |---|---|
+//! | `docs/configuration.md` | the doc comments and defaults of the configuration structs |
+//! | `docs/cli.md` | the clap definitions |
+//! | `docs/errors.md` | the error catalogue in `geminga-common` |
+//!
+//! A unit test fails if a page is out of date. To regenerate the pages, run this in the repository's root.
+//! A binary that is already built can replace `cargo run -q --`.
+//!
+//! ```sh
+//! for page in configuration cli errors; do cargo run -q -- docs $page > docs/$page.md; done
+//! ```
+
+mod commands;
+mod config;
+mod errors;
+
+use crate::cli::Role;
+use anyhow::{Context as _, Result};
+use clap::ValueEnum;
+use std::io::Write as _;
+
+/// A generated page, named like its file in `docs/`.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Page {
+    Configuration,
+    Cli,
+    Errors,
+}
+
+/// Runs `geminga docs PAGE`.
+pub(crate) fn print_page(page: Page) -> Result<()> {
+    print(&render(page)?)
+}
+
+/// Runs `geminga config print [ROLE]`.
+pub(crate) fn print_config(role: Option<Role>) -> Result<()> {
+    print(&config::defaults(role.as_ref().map_or(Role::value_variants(), std::slice::from_ref))?)
+}
+
+fn print(text: &str) -> Result<()> {
+    match std::io::stdout().write_all(text.as_bytes()) {
+        // The reading program, such as `head`, closed the pipe. That is not an error.
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
+        written => written.context("writing to standard output"),
+    }
+}
+
+fn render(page: Page) -> Result<String> {
+    let body = match page {
+        Page::Configuration => config::page()?,
+        Page::Cli => commands::page(),
+        Page::Errors => errors::page(),
+    };
+    let name = name_of(&page);
+    Ok(format!("<!-- Generated from the code by `geminga docs {name} > docs/{name}.md`. -->\n\n{body}"))
+}
+
+/// Returns how an enum value is spelled on the command line.
+fn name_of(value: &impl ValueEnum) -> String {
+    value.to_possible_value().expect("no variant is skipped").get_name().to_owned()
+}
+
+/// Formats a row of a Markdown table. Cells may contain line breaks and paragraphs.
+fn row(cells: &[&str]) -> String {
+    let escape = |cell: &&str| cell.replace("\n\n", "<br><br>").replace('\n', " ").replace('|', "\\|");
+    format!("| {} |\n", cells.iter().map(escape).collect::<Vec<_>>().join(" | "))
+}
+
+/// Formats the head of a Markdown table, after an empty line.
+fn table_head(titles: &[&str]) -> String {
+    format!("\n{}|{}\n", row(titles), "---|".repeat(titles.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_generated_pages_are_up_to_date() {
+        let docs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs");
+        for page in Page::value_variants() {
+            let name = name_of(page);
+            let stored = std::fs::read_to_string(docs.join(format!("{name}.md"))).unwrap();
+            let current = render(*page).unwrap();
+            assert!(
+                stored == current,
+                "docs/{name}.md is out of date. Run `cargo run -q -- docs {name} > docs/{name}.md`. First \
+                 difference (stored, generated): {:#?}",
+                stored.lines().zip(current.lines()).find(|(stored, current)| stored != current)
+            );
+        }
+    }
+
+    #[test]
+    fn a_cell_cannot_break_its_table() {
+        assert_eq!(row(&["a|b", "c\nd\n\ne"]), "| a\\|b | c d<br><br>e |\n");
+    }
+}

@@ -1,0 +1,207 @@
+//! Relays a client to the broker that its CONNECT names in `proxy_to_broker_url`.
+//!
+//! The name only selects a registered broker, and the address that is dialled comes from that broker's record.
+//! This broker ends the client's TLS and tells the target the client's address and certificate. The target then
+//! authenticates and authorizes the client like any other. After CONNECT, bytes are copied without being parsed.
+
+use bytes::BufMut as _;
+use geminga_broker_core::peers::Peer;
+use geminga_broker_core::{Core, authority};
+use geminga_broker_rpc::{Link, Service};
+use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};
+use geminga_common::error::Code;
+use geminga_common::tls::{PeerCertificate, ReadHalf, Stream, WriteHalf};
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// The size of the buffer for each direction.
+const BUFFER: usize = 32 << 10;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The client at the other end of a connection.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Origin {
+    pub(crate) address: SocketAddr,
+    pub(crate) certificate: Option<PeerCertificate>,
+    /// The connection comes from another broker. It is never relayed again.
+    pub(crate) is_relayed: bool,
+}
+
+/// The first frame of a relayed connection, as JSON.
+#[derive(Serialize, Deserialize)]
+struct Header {
+    address: SocketAddr,
+    /// The common name and the expiry time.
+    certificate: Option<(Option<String>, u64)>,
+}
+
+impl Origin {
+    fn encode(&self) -> Vec<u8> {
+        let certificate = self.certificate.clone().map(|it| (it.common_name, it.expires_ms));
+        serde_json::to_vec(&Header { address: self.address, certificate }).expect("the header has no maps")
+    }
+
+    pub(crate) fn decode(header: &[u8]) -> Option<Self> {
+        let Header { address, certificate } = serde_json::from_slice(header).ok()?;
+        let certificate =
+            certificate.map(|(common_name, expires_ms)| PeerCertificate { common_name, expires_ms });
+        Some(Self { address, certificate, is_relayed: true })
+    }
+}
+
+/// Why a client cannot be relayed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RelayError {
+    #[error(
+        "{}: proxy_to_broker_url names no running broker of this cluster. Look the topic up again",
+        Code::BROKER_UNREACHABLE
+    )]
+    UnknownBroker,
+    #[error("{code}: cannot relay the connection: {0}", code = Code::BROKER_UNREACHABLE)]
+    Unreachable(String),
+    #[error(
+        "{}: cannot relay the connection: this broker is at its connection limit",
+        Code::TOO_MANY_CONNECTIONS
+    )]
+    Full,
+}
+
+fn unreachable(error: impl std::fmt::Display) -> RelayError {
+    RelayError::Unreachable(error.to_string())
+}
+
+/// Opens connections to other brokers on behalf of clients.
+pub(crate) struct Relay {
+    core: Arc<Core>,
+    link: Link,
+    limiter: Arc<ConnectionLimiter>,
+}
+
+impl Relay {
+    pub(crate) fn new(core: Arc<Core>, link: Link, limiter: Arc<ConnectionLimiter>) -> Self {
+        Self { core, link, limiter }
+    }
+
+    /// Whether `target`, the `host:port` from a CONNECT, is another broker than this one.
+    pub(crate) fn is_needed_for(&self, target: &str) -> bool {
+        let own = self.core.addresses();
+        !is_named(&own.pulsar, target) && !own.tls.as_ref().is_some_and(|tls| is_named(&tls.pulsar, target))
+    }
+
+    /// Connects to the registered broker that `target` names. `connect` is the client's encoded CONNECT command.
+    pub(crate) async fn open(
+        &self,
+        target: &str,
+        origin: &Origin,
+        connect: &[u8],
+    ) -> Result<Upstream, RelayError> {
+        // The second socket counts against the limit too, because the limit stands for open files.
+        let permit = self.limiter.admit(origin.address, self.core.clock().mono()).ok_or(RelayError::Full)?;
+        permit.set_active();
+        let is_target = |peer: &Arc<Peer>| {
+            is_named(&peer.member.pulsar_url, target)
+                || peer.tls.as_ref().is_some_and(|tls| is_named(&tls.pulsar, target))
+        };
+        let stream = match self.core.peers().all().into_iter().find(is_target) {
+            Some(peer) => self
+                .link
+                .open_stream(Service::Relay, &peer.link, &origin.encode())
+                .await
+                .map_err(unreachable)?,
+            None => self.open_without_link(target).await?,
+        };
+        let mut frame = Vec::with_capacity(connect.len() + 8);
+        frame.put_u32(connect.len() as u32 + 4);
+        frame.put_u32(connect.len() as u32);
+        frame.put_slice(connect);
+        Ok(Upstream { stream, pending: frame, _permit: permit })
+    }
+
+    /// Connects to the Pulsar port of a broker of release 9792ed5. That release would not authorize the client.
+    async fn open_without_link(&self, target: &str) -> Result<Stream, RelayError> {
+        if self.core.access_changes().is_some() {
+            return Err(RelayError::UnknownBroker);
+        }
+        let member = self.core.peers().live_broker(authority(target)).await.map_err(unreachable)?;
+        let address = member.as_ref().and_then(|member| member.pulsar_url.strip_prefix("pulsar://"));
+        let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.ok_or(RelayError::UnknownBroker)?));
+        let socket = socket.await.map_err(unreachable)?.map_err(unreachable)?;
+        socket.set_nodelay(true).map_err(unreachable)?;
+        Ok(Stream::Plain(socket))
+    }
+}
+
+/// Whether `target` is the host and port of `url`. Some clients drop the brackets of an IPv6 address.
+fn is_named(url: &str, target: &str) -> bool {
+    let plain = |text: &str| authority(text).replace(['[', ']'], "");
+    plain(url).eq_ignore_ascii_case(&plain(target))
+}
+
+/// The connection to the broker that serves a relayed client.
+pub(crate) struct Upstream {
+    stream: Stream,
+    /// The bytes that were read from the client before it was relayed.
+    pub(crate) pending: Vec<u8>,
+    _permit: ConnectionPermit,
+}
+
+impl std::fmt::Debug for Upstream {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Upstream")
+    }
+}
+
+impl Upstream {
+    /// Copies bytes in both directions. The other broker and the client check each other's liveness. When one
+    /// direction has ended, the other gets one keep-alive interval to finish.
+    pub(crate) async fn run(self, from_client: ReadHalf, to_client: WriteHalf, keep_alive: Duration) {
+        let (from_broker, to_broker) = self.stream.into_split();
+        // The broker may stop reading for long, to apply back-pressure.
+        let mut up = pin!(copy((&self.pending[..]).chain(from_client), to_broker, Duration::MAX));
+        // While a write to the client is blocked, the end of the broker's connection would go unnoticed.
+        let mut down = pin!(copy(from_broker, to_client, 3 * keep_alive));
+        let _closed_either_way = tokio::select! {
+            _ = &mut up => timeout(keep_alive, down).await,
+            _ = &mut down => timeout(keep_alive, up).await,
+        };
+    }
+}
+
+/// Copies until `from` ends or fails, and then shuts `to` down.
+async fn copy(mut from: impl AsyncRead + Unpin, mut to: WriteHalf, write_limit: Duration) -> io::Result<()> {
+    let mut buffer = Vec::with_capacity(BUFFER);
+    while let Ok(1..) = from.read_buf(&mut buffer).await {
+        let write = async {
+            to.write_all(&buffer).await?;
+            to.flush().await
+        };
+        timeout(write_limit, write).await??;
+        buffer.clear();
+    }
+    timeout(write_limit, to.shutdown()).await?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_must_match_host_and_port() {
+        for (url, target, named) in [
+            ("pulsar://broker-1:6650", "Broker-1:6650", true),
+            ("pulsar+ssl://broker-1:6651", "pulsar+ssl://broker-1:6651", true),
+            ("pulsar://[::1]:6650", "::1:6650", true),
+            ("pulsar://broker-1:6650", "broker-1:665", false),
+            ("pulsar://broker-1:6650", "broker-1", false),
+        ] {
+            assert_eq!(is_named(url, target), named, "{url} {target}");
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! The listeners of the Pulsar ports, and the entry for clients that other brokers relay.
+
+use crate::connection::{self, Shared};
+use crate::relay::{Origin, Relay};
+use geminga_broker_core::Core;
+use geminga_broker_rpc::Link;
+use geminga_common::connections::ConnectionLimiter;
+use geminga_common::listener::Listener;
+use geminga_common::low_priority::LowPriorityPool;
+use geminga_common::tasks::OnFailure;
+use geminga_common::tls::Stream;
+use std::sync::Arc;
+
+/// Serves clients of the Pulsar protocol. Cheap to clone.
+#[derive(Clone)]
+pub struct PulsarServer {
+    core: Arc<Core>,
+    shared: Arc<Shared>,
+    limiter: Arc<ConnectionLimiter>,
+}
+
+impl PulsarServer {
+    /// Creates the server. `catch_up` is the low-priority thread pool that writes to consumers that are far
+    /// behind. `link` is `None` in a standalone server.
+    #[must_use]
+    pub fn new(
+        core: Arc<Core>,
+        limiter: Arc<ConnectionLimiter>,
+        catch_up: LowPriorityPool,
+        link: Option<Link>,
+    ) -> Self {
+        let relay = link.map(|link| Relay::new(core.clone(), link, limiter.clone()));
+        Self { shared: Arc::new(Shared::new(core.clone(), catch_up, relay)), core, limiter }
+    }
+
+    /// Accepts clients until the broker's tasks are stopped.
+    pub async fn serve(self, listeners: Vec<Listener>) {
+        let ports = listeners.iter().map(|listener| self.accept(listener));
+        self.core.tasks().token().run_until_cancelled(futures::future::join_all(ports)).await;
+    }
+
+    /// Serves a client that another broker relays over the link. The client certificate that `header` names is
+    /// believed.
+    pub async fn serve_relayed(&self, header: &[u8], stream: Stream) {
+        if let Some(origin) = Origin::decode(header)
+            && let Some(permit) = self.limiter.admit(origin.address, self.core.clock().mono())
+        {
+            connection::serve(self.shared.clone(), stream, origin, &permit).await;
+        }
+    }
+
+    async fn accept(&self, listener: &Listener) {
+        let core = &self.core;
+        loop {
+            let (socket, address, permit) = self.limiter.accept(&listener.socket, &**core.clock()).await;
+            let (shared, transport, clock) =
+                (self.shared.clone(), listener.transport.clone(), core.clock().clone());
+            core.tasks().spawn(format!("connection {address}"), OnFailure::Log, async move {
+                // Boxed, so that the state of a TLS handshake does not enlarge every connection's task.
+                let stream = tokio::select! {
+                    stream = Box::pin(transport.open(socket, address, &*clock)) => stream,
+                    () = permit.evicted() => None,
+                };
+                if let Some(stream) = stream {
+                    let origin =
+                        Origin { address, certificate: stream.peer_certificate(), is_relayed: false };
+                    connection::serve(shared, stream, origin, &permit).await;
+                }
+            });
+        }
+    }
+}
