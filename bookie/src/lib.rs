@@ -1,5 +1,5 @@
 //! The storage node. It stores entries durably; all quorum logic is in the client. See
-//! `docs/bookie-engine.md`.
+//! `docs/internals/bookie-engine.md`.
 //!
 //! | Module | Contents |
 //! |---|---|

@@ -14,7 +14,7 @@ tests:
           - exp_labels: {severity: critical, job: geminga, instance: i}
             exp_annotations:
               summary: i cannot be scraped.
-              description: Run `geminga admin doctor`, and see "A process does not start" in docs/recovery.md.
+              description: Run `geminga admin doctor`, and see "A process does not start" in docs/operations/recovery.md.
   - name: GemingaConnectionsNearLimit
     interval: 1m
     input_series:
@@ -28,7 +28,7 @@ tests:
           - exp_labels: {severity: warning, instance: i, port: http}
             exp_annotations:
               summary: i uses over 90% of its http connections.
-              description: Raise the limit on open files or add a broker. See "Open files" in docs/deployment.md.
+              description: Raise the limit on open files or add a broker. See "Open files" in docs/operations/deployment.md.
   - name: GemingaMetadataErrors
     interval: 1m
     input_series:
@@ -41,7 +41,7 @@ tests:
           - exp_labels: {severity: critical, cluster: c, instance: i}
             exp_annotations:
               summary: Metadata calls of i keep failing.
-              description: Run `geminga admin doctor`, and see docs/etcd.md.
+              description: Run `geminga admin doctor`, and see docs/operations/etcd.md.
   - name: GemingaMetadataSlow
     interval: 1m
     input_series:
@@ -56,7 +56,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
               summary: Over 1% of the metadata calls in c take more than 500 ms.
-              description: Check the sync latency of etcd's disks. See docs/etcd.md.
+              description: Check the sync latency of etcd's disks. See docs/operations/etcd.md.
   - name: GemingaPublishSlow
     interval: 1m
     input_series:
@@ -71,7 +71,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c, instance: i}
             exp_annotations:
               summary: Over 1% of the publishes on i take more than 500 ms.
-              description: Run `geminga admin doctor`, and see "Size a cluster" in docs/runbooks.md.
+              description: Run `geminga admin doctor`, and see "Size a cluster" in docs/operations/runbooks.md.
   - name: GemingaProducersRefused
     interval: 1m
     input_series:
@@ -154,7 +154,7 @@ tests:
           - exp_labels: {severity: critical, cluster: c, bookie: b}
             exp_annotations:
               summary: Bookie b has lost data.
-              description: See "A bookie lost data" in docs/recovery.md.
+              description: See "A bookie lost data" in docs/operations/recovery.md.
   - name: GemingaBookieCorruption
     interval: 1m
     input_series:
@@ -168,7 +168,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c, bookie: b}
             exp_annotations:
               summary: Bookie b has data with a checksum mismatch.
-              description: Check its disk. To replace it, see "Drain and remove a bookie" in docs/bookies.md.
+              description: Check its disk. To replace it, see "Drain and remove a bookie" in docs/operations/bookies.md.
   - name: GemingaBookieDiskNearlyFull
     interval: 1m
     input_series:
@@ -181,7 +181,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c, bookie: b}
             exp_annotations:
               summary: The disk of bookie b is nearly full.
-              description: See "A disk is full" in docs/recovery.md.
+              description: See "A disk is full" in docs/operations/recovery.md.
   - name: GemingaBookieReadOnly
     interval: 1m
     input_series:
@@ -194,7 +194,7 @@ tests:
           - exp_labels: {severity: critical, cluster: c, bookie: b}
             exp_annotations:
               summary: Bookie b accepts no messages.
-              description: Run `geminga admin doctor`, and see "A disk is full" in docs/recovery.md.
+              description: Run `geminga admin doctor`, and see "A disk is full" in docs/operations/recovery.md.
   - name: GemingaJournalSlow
     interval: 1m
     input_series:
@@ -209,7 +209,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c, bookie: b}
             exp_annotations:
               summary: Over 1% of the journal writes of bookie b take more than 100 ms.
-              description: Check its journal disk. See "Size a cluster" in docs/runbooks.md.
+              description: Check its journal disk. See "Size a cluster" in docs/operations/runbooks.md.
   - name: GemingaLedgersUnderReplicated
     interval: 1m
     input_series:
@@ -223,7 +223,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
               summary: Ledgers in c have lacked copies for 30 minutes.
-              description: Run `geminga admin doctor`, and see "Replace a lost bookie" in docs/recovery.md.
+              description: Run `geminga admin doctor`, and see "Replace a lost bookie" in docs/operations/recovery.md.
   - name: GemingaRepairStuck
     interval: 1m
     input_series:
@@ -236,7 +236,7 @@ tests:
           - exp_labels: {severity: critical, cluster: c}
             exp_annotations:
               summary: Ledgers in c cannot be repaired.
-              description: Run `geminga admin doctor`, and see "Wait for repair" in docs/recovery.md.
+              description: Run `geminga admin doctor`, and see "Wait for repair" in docs/operations/recovery.md.
   - name: GemingaNoRepairLeader
     interval: 1m
     input_series:
@@ -263,7 +263,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
               summary: Calls to the object store of c keep failing.
-              description: Run `geminga admin doctor`, and see "Errors" in docs/tiering.md.
+              description: Run `geminga admin doctor`, and see "Errors" in docs/operations/tiering.md.
   - name: GemingaOffloadWaiting
     interval: 1m
     input_series:
@@ -276,4 +276,4 @@ tests:
           - exp_labels: {severity: warning, cluster: c, namespace: "n"}
             exp_annotations:
               summary: Offloads in n have been waiting for an hour.
-              description: Run `geminga admin explain TOPIC`, and see "Errors" in docs/tiering.md.
+              description: Run `geminga admin explain TOPIC`, and see "Errors" in docs/operations/tiering.md.

@@ -42,9 +42,9 @@ def start_s3(sandbox: Sandbox, project: dict[str, Any]) -> Container:
 
 
 def check_standalone(sandbox: Sandbox) -> None:
-    """The `docker run` command of docs/install.md."""
+    """The `docker run` command of docs/guides/install.md."""
     (documented,) = re.findall(
-        r"^docker run -v \w+:(\S+) .* (\S+) \\\n(.*)", (ROOT / "docs/install.md").read_text(), re.MULTILINE
+        r"^docker run -v \w+:(\S+) .* (\S+) \\\n(.*)", (ROOT / "docs/guides/install.md").read_text(), re.MULTILINE
     )
     volume, name, arguments = documented
     base, volumes = image.find(sandbox, name), {volume: sandbox.directory("volumes/standalone")}

@@ -37,7 +37,7 @@ class BenchTest(unittest.TestCase):
         self.directory = Path(tempfile.mkdtemp(prefix="geminga-bench-check-"))
         self.addCleanup(shutil.rmtree, self.directory)
         self.saved = self.directory / "results.json"
-        self.page = Path(shutil.copy(REPOSITORY / "docs/performance.md", self.directory))
+        self.page = Path(shutil.copy(REPOSITORY / "docs/reference/performance.md", self.directory))
         self.original = self.page.read_text()
 
     def bench(self, *arguments: str | Path, status: int = 0) -> None:

@@ -1,7 +1,8 @@
 """Measures balancing, failover and the cost of topics, and prints a table of targets and results.
 
 Each part starts a new cluster of one etcd member and three bookies, with default settings. Use a release build on an idle
-machine. A missed target does not fail the script; a part that cannot be measured does. docs/performance.md has the method.
+machine. A missed target does not fail the script; a part that cannot be measured does.
+docs/internals/benchmarks.md has the method.
 
   share     share of the topics on the busier of two brokers, and on a third one after it joins
   steady    bundle moves on three brokers under steady load

@@ -1,7 +1,7 @@
 """Measures deduplication, compaction and delayed delivery on a standalone server, and prints a table of targets and results.
 
 Use a release build on an idle machine; Go is needed. A missed target does not fail the script; a wrong result does.
-docs/performance.md has the method.
+docs/internals/benchmarks.md has the method.
 
   deduplication  messages per CPU-second of the server, with deduplication on and off
   compaction     memory and time for compacting many distinct keys

@@ -21,6 +21,8 @@ TIMEOUT_S = 300
 JAVA_PROGRAMS = {"pipeline": "Pipeline.java", "flink": "flink/src/main/java/RunningCount.java"}
 # mqtt_protocol.py and amqp_protocol.py run these, with the clients that they need.
 PROTOCOL_PROGRAMS = {"telemetry.py", "task_queue.py"}
+# These pages show code, but have no program beside them.
+PAGES_WITHOUT_PROGRAM = {"filters", "getting-started", "non-persistent-topics", "transactions"}
 
 
 def commands(binary: str, url: str, http: str, scratch: str) -> dict[str, list[str]]:
@@ -53,6 +55,8 @@ def page_problems() -> list[str]:
     for page in sorted(GUIDES.glob("*.md")):
         if page.name != "README.md" and f"]({page.name})" not in index:
             problems.append(f"README.md does not link to {page.name}")
+        if page.stem in PAGES_WITHOUT_PROGRAM:
+            continue
         program = GUIDES / JAVA_PROGRAMS.get(page.stem, f"{page.stem.replace('-', '_')}.py")
         source = program.read_text() if program.exists() else ""
         snippets = re.findall(r"^```(?:python|java)\n(.*?)^```$", page.read_text(), re.DOTALL | re.MULTILINE)

@@ -1,4 +1,4 @@
-"""A real Prometheus scrapes a cluster under load. Checks the dashboards, the alert rules, docs/metrics.md and the spans.
+"""A real Prometheus scrapes a cluster under load. Checks dashboards, alert rules, docs/reference/metrics.md and spans.
 
 monitoring.py BINARY ETCD
 """
@@ -134,7 +134,7 @@ def check_alerts(prometheus: Prometheus) -> None:
 
 
 def check_pages(targets: list[str]) -> None:
-    documented = re.findall(r"`([\w*]+)`", (ROOT / "docs/metrics.md").read_text().split("## Left out")[0])
+    documented = re.findall(r"`([\w*]+)`", (ROOT / "docs/reference/metrics.md").read_text().split("## Left out")[0])
     patterns = [name for name in documented if name != "*"]
     names, series = set(), 0
     for target in targets:
@@ -148,7 +148,7 @@ def check_pages(targets: list[str]) -> None:
         series += len(samples)
     for name in names:
         forms = name, re.sub("_(count|sum)$", "", name)
-        assert any(fnmatch.filter(forms, pattern) for pattern in patterns), f"{name} is not in docs/metrics.md"
+        assert any(fnmatch.filter(forms, pattern) for pattern in patterns), f"{name} is not in docs/reference/metrics.md"
     print(f"figure: {len(targets)} processes export {series} series of {len(names)} metrics")
 
 

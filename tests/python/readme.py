@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the code samples of README.md and docs/getting-started.md as printed, against a server of its own.  readme.py BINARY
+"""Runs the samples of README.md and docs/guides/getting-started.md as printed, against a server of its own.  readme.py BINARY
 
 A block is run if the line before it is an HTML comment `<!-- run: NAME -->`. Python, Java and Go blocks are whole programs, the
 Rust one too. Addresses are the samples' own, so the server takes the default ports. A language whose tools are not there is
@@ -15,7 +15,7 @@ import tempfile
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BLOCK = re.compile(r"<!-- run: (\w+) -->\n```\w+\n(.*?)```", re.S)
 NEEDS = {"python": [], "java": ["java", "mvn"], "go": ["go"], "rust": ["cargo", "protoc"]}
-PAGES = {"README.md": ["python"], "docs/getting-started.md": list(NEEDS)}
+PAGES = {"README.md": ["python"], "docs/guides/getting-started.md": list(NEEDS)}
 CARGO = """[package]
 name = "quickstart"
 version = "0.0.0"

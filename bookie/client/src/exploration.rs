@@ -1,7 +1,7 @@
 //! The randomized explorer: a test that runs the real writer and recovery state machines against in-memory
 //! bookies, over a simulated network that delays, reorders and drops messages. It inspects the state of all
-//! of them to check invariants I1 to I4, I10, I15 and I20 of `docs/ledger-protocol.md`. A failing seed is
-//! printed and replays identically.
+//! of them to check invariants I1 to I4, I10, I15 and I20 of `docs/internals/ledger-protocol.md`. A failing
+//! seed is printed and replays identically.
 //!
 //! Adds from one sender to one bookie stay in order, as `BookieRpc` guarantees. All other messages may be
 //! reordered.
@@ -174,7 +174,7 @@ fn wiped_bookies_at_the_same_addresses_reject_the_old_writer() {
 }
 
 /// An entry that recovery writes back carries the LAC from which the recovery started, never the recovery's
-/// own progress (step R5 in `docs/ledger-protocol.md`).
+/// own progress (step R5 in `docs/internals/ledger-protocol.md`).
 #[test]
 fn a_crash_amid_write_backs_leaves_no_entry_below_its_quorum() {
     let mut w = World::new(QuorumSpec::new(3, 3, 2).unwrap(), 3);

@@ -1,5 +1,6 @@
 //! The ledger client: the replication protocol that stores ledgers on bookies without losing an acknowledged
-//! entry. `docs/ledger-protocol.md` specifies the protocol, its terms and its invariants (I1 to I20).
+//! entry. `docs/internals/ledger-protocol.md` specifies the protocol, its terms and its invariants (I1 to
+//! I20).
 //!
 //! | Module | Contents |
 //! |---|---|

@@ -78,7 +78,8 @@ impl BookieRpc for RollbackBookies {
                     tracing::warn!(
                         code = %Code::LEDGERS_MISSING, %ledger,
                         "ledger was deleted after the metadata backup and may be in the object store, so it \
-                         is not closed as empty and its topic stays unavailable; see docs/recovery.md"
+                         is not closed as empty and its topic stays unavailable; see \
+                         docs/operations/recovery.md"
                     );
                     Err(ControlError::Tombstoned)
                 }

@@ -1,5 +1,5 @@
 //! `network_sim`: the real bookie service and ledger client under turmoil, with simulated time and network. See
-//! `docs/simulation.md`.
+//! `docs/internals/simulation.md`.
 //!
 //! | Module | Contents |
 //! |---|---|

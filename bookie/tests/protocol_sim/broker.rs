@@ -356,7 +356,7 @@ impl Owner {
     }
 
     /// Closes the open ledger and opens the next in one transaction. Unacknowledged messages are resent only
-    /// after the close is known to be committed (invariant I11 in `docs/ledger-protocol.md`).
+    /// after the close is known to be committed (invariant I11 in `docs/internals/ledger-protocol.md`).
     async fn roll(&mut self, old: Option<Shell>) -> Option<()> {
         let keys = keys();
         let mut next = Topic { open: None, ..self.topic.clone() };

@@ -1,7 +1,7 @@
 //! Injects known bugs into `protocol_sim` and checks that each one violates an expected invariant.
 //!
-//! `GEMINGA_MUSEUM_RUNS=10` prints the table in `docs/simulation.md`: the median number of seeds needed, over
-//! ten base seeds. `GEMINGA_MUSEUM_CHECKPOINT=file` stores the completed runs.
+//! `GEMINGA_MUSEUM_RUNS=10` prints the table in `docs/internals/simulation.md`: the median number of seeds
+//! needed, over ten base seeds. `GEMINGA_MUSEUM_CHECKPOINT=file` stores the completed runs.
 
 use crate::checkpoint::replace;
 use crate::run;

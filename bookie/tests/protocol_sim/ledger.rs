@@ -1,5 +1,5 @@
 //! Drives the production state machines in simulated time, in place of the client's async code: commits with
-//! unknown outcomes, recovery (steps R0 to R7 in `docs/ledger-protocol.md`), reads and seals.
+//! unknown outcomes, recovery (steps R0 to R7 in `docs/internals/ledger-protocol.md`), reads and seals.
 
 use crate::calls::{Outcome, Req};
 use crate::damage::Planned;

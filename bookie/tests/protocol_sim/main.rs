@@ -1,5 +1,5 @@
 //! `protocol_sim`: a deterministic simulation of writers, recovery, bookies, metadata, disks and the network, using the
-//! production state machines and store. See `docs/simulation.md`.
+//! production state machines and store. See `docs/internals/simulation.md`.
 //!
 //! | Module | Contents |
 //! |---|---|
@@ -59,7 +59,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Number of seeds to run if `GEMINGA_PROTOCOL_SIM` is not set.
 const SHORT: u64 = 600;
 
-/// Regression seeds, included in the default run. `docs/simulation.md` lists what each one exposed.
+/// Regression seeds, included in the default run. `docs/internals/simulation.md` lists what each one exposed.
 const REGRESSIONS: [u64; 11] = [341, 380, 673, 2183, 2443, 11319, 16358, 31051, 37797, 104_580, 1_002_305];
 
 fn command(seed: u64) -> String {

@@ -1,5 +1,6 @@
 //! Metadata rollback. An operator restores an old backup by mistake and restarts everything, then restores
-//! the newest copy and restarts again. No bookie may serve in between (check S13 in `docs/simulation.md`).
+//! the newest copy and restarts again. No bookie may serve in between (check S13 in
+//! `docs/internals/simulation.md`).
 
 use crate::node::{Node, NodeEvent, data_dir};
 use crate::plan::{MS, SECOND, Us};

@@ -1,4 +1,4 @@
-//! The table `auth`. `docs/configuration.md` is generated from the doc comments of the fields.
+//! The table `auth`. `docs/reference/configuration.md` is generated from the doc comments of the fields.
 
 use crate::key_files;
 use crate::methods::Methods;

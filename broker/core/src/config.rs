@@ -1,4 +1,4 @@
-//! A broker's settings. `docs/configuration.md` is generated from the doc comments of the fields.
+//! A broker's settings. `docs/reference/configuration.md` is generated from the doc comments of the fields.
 
 use crate::dispatch::DispatchConfig;
 use crate::placement::BalancerConfig;

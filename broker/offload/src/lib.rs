@@ -1,8 +1,8 @@
 //! Tiered storage: uploads closed ledgers to an object store and reads them back.
 //!
 //! Each ledger becomes one immutable, self-describing object. Several small ledgers of a topic may share a
-//! *compound object*. `README.md` lists the invariants; `docs/object-format.md` has the protocol and the byte
-//! layouts.
+//! *compound object*. `README.md` lists the invariants; `docs/internals/object-format.md` has the protocol
+//! and the byte layouts.
 //!
 //! | Module | Purpose |
 //! |---|---|

@@ -1,7 +1,7 @@
-//! The catalogue of error codes. `docs/errors.md` is generated from it.
+//! The catalogue of error codes. `docs/reference/errors.md` is generated from it.
 //!
 //! Keep each code's number, summary and three protocol values on one line: the upgrade test reads them from
-//! this file. Advice is Markdown, and its links are relative to `docs/`.
+//! this file. Advice is Markdown, and its links are relative to `docs/reference/`.
 
 use super::{CatalogueEntry, Code};
 
@@ -106,18 +106,18 @@ codes! {
         retry false, advice "Abort the transaction. Its other messages are then delivered again.";
     2022 TRANSACTION_NOT_FOUND: "transaction not found", pulsar 24, http 404, grpc 5,
         retry false, advice "Open a new transaction, with a longer timeout if this one expired. See \
-        [Transactions](transactions.md#errors).";
+        [Transactions](../guides/transactions.md#errors).";
     2023 SCHEMA_NOT_FOUND: "schema not found", pulsar 11, http 404, grpc 5,
         retry false, advice "Check the topic name and the schema version.";
     2024 INVALID_FILTER: "invalid subscription filter", pulsar 22, http 400, grpc 3,
         retry false, advice "Correct the expression at the position that the message names. See \
-        [Subscription filters](filters.md).";
+        [Subscription filters](../guides/filters.md).";
     2025 MESSAGE_UNREADABLE: "the broker cannot unpack a stored message", pulsar 22, http 422, grpc 3,
         retry false, advice "Correct the producer: its batch or compressed payload is malformed, or exceeds \
         64 MiB uncompressed. Compaction keeps such a message, and filters deliver it.";
     2031 REPLICATION_STALLED: "messages cannot be replicated to another cluster", pulsar 6, http 503, grpc 14,
         retry true, advice "The broker keeps retrying, and the messages wait in a backlog. Look up the cause in \
-        [Geo-replication](geo-replication.md#when-replication-stalls).";
+        [Geo-replication](../operations/geo-replication.md#when-replication-stalls).";
     3001 TOO_MANY_REQUESTS: "too many pending requests", pulsar 14, http 429, grpc 8,
         retry true, advice "Retry with backoff, or send fewer requests at a time.";
     3002 QUOTA_EXCEEDED_HOLD: "backlog quota exceeded; producer held", pulsar 7, http 507, grpc 8,
@@ -140,15 +140,16 @@ codes! {
         write rate.";
     3010 TENANT_STORAGE_QUOTA: "the tenant has reached its storage quota", pulsar 8, http 507, grpc 8,
         retry false, advice "Consume or delete messages, shorten the retention, or raise `maxStorageBytes` \
-        in the [tenant's quota](quotas.md#tenant-quotas).";
+        in the [tenant's quota](../operations/quotas.md#tenant-quotas).";
     3011 TENANT_TOPIC_QUOTA: "the tenant has reached its topic quota", pulsar 22, http 409, grpc 8,
         retry false, advice "Delete unused topics, or raise `maxTopics` in the \
-        [tenant's quota](quotas.md#tenant-quotas).";
+        [tenant's quota](../operations/quotas.md#tenant-quotas).";
     3012 TENANT_CONNECTION_QUOTA: "the tenant has reached its connection quota", pulsar 22, http 409, grpc 8,
         retry false, advice "Close unused clients, or raise `maxConnections` in the \
-        [tenant's quota](quotas.md#tenant-quotas).";
+        [tenant's quota](../operations/quotas.md#tenant-quotas).";
     3013 SUBSCRIBE_RATE_EXCEEDED: "the consumer subscribes too often", pulsar 22, http 429, grpc 8,
-        retry true, advice "Retry after the period of the [`subscribeRate` policy](quotas.md#rate-policies), \
+        retry true, advice "Retry after the period of the \
+        [`subscribeRate` policy](../operations/quotas.md#rate-policies), \
         or raise the limit.";
     3020 BOOKIE_SLOW: "a bookie is much slower than the others", pulsar 1, http 503, grpc 14,
         retry true, advice "Check the disk, CPU load and network of the bookie that the message names.";
@@ -165,11 +166,12 @@ codes! {
     4005 DATA_LOSS: "stored data is missing or corrupt", pulsar 2, http 500, grpc 15,
         retry false, advice "On a standalone server, restore the file from a backup, or run `geminga admin \
         accept-loss`. In a cluster, repair restores a bookie's data from the other bookies. `geminga bookie \
-        inspect` shows the damage. See [Recovery](recovery.md).";
+        inspect` shows the damage. See [Recovery](../operations/recovery.md).";
     4006 LEDGER_FENCED: "another broker has fenced the ledger", pulsar 6, http 503, grpc 9,
         retry true, advice "No action is needed. Clients reconnect to the topic's new owner.";
     4007 NOT_ENOUGH_BOOKIES: "not enough bookies are available", pulsar 2, http 503, grpc 14,
-        retry true, advice "Start the bookies that are down. [The ledger protocol](ledger-protocol.md) says \
+        retry true, advice "Start the bookies that are down. \
+        [The ledger protocol](../internals/ledger-protocol.md) says \
         how many bookies each quorum needs for writes and for recovery.";
     4008 LEDGER_NOT_FOUND: "ledger not found", pulsar 1, http 404, grpc 5,
         retry false, advice "Check the ledger id. Retention may have deleted the ledger.";
@@ -178,7 +180,7 @@ codes! {
         resumes automatically.";
     4010 OBJECT_STORE_REFUSED: "the object store denied the request", pulsar 2, http 500, grpc 9,
         retry false, advice "Correct the credentials, bucket, region or permissions. Keys in environment \
-        variables need a restart. See [Tiered storage](tiering.md).";
+        variables need a restart. See [Tiered storage](../operations/tiering.md).";
     4011 OBJECT_MISSING: "the object of an offloaded ledger is missing", pulsar 2, http 500, grpc 15,
         retry false, advice "Restore the object from a version or backup of the bucket. If bookies still \
         have the ledger, it is uploaded again automatically.";
@@ -197,7 +199,7 @@ codes! {
         is corrupt: restore the metadata from a backup.";
     4017 LEDGERS_MISSING: "ledgers are missing from a topic", pulsar 0, http 500, grpc 15,
         retry false, advice "Restore the missing objects and rebuild again. Otherwise readers skip the gap. \
-        See [Recovery](recovery.md).";
+        See [Recovery](../operations/recovery.md).";
     4018 TOPIC_NOT_REBUILT: "a topic was not rebuilt from the object store", pulsar 0, http 500, grpc 9,
         retry false, advice "Pass `--name TOPIC-ID=NAME` if the objects hold no name. If a topic of that \
         name exists, delete it first.";
@@ -206,7 +208,7 @@ codes! {
         `lostEntries`. Publish the messages again if you can.";
     4020 ONLY_COPY_DAMAGED: "the only copy of an entry is corrupt", pulsar 2, http 500, grpc 15,
         retry false, advice "Stop the standalone server. Restore the file from a backup, or run `geminga \
-        admin accept-loss`. See [Recovery](recovery.md).";
+        admin accept-loss`. See [Recovery](../operations/recovery.md).";
     4025 OBJECT_STORE_SLOW_DOWN: "the object store is throttling requests", pulsar 2, http 503, grpc 14,
         retry true, advice "No action is needed unless it persists. In that case, lower \
         `offload.uploads_max` or `offload.read_in_flight_max`.";
@@ -222,7 +224,7 @@ codes! {
         store.";
     5001 METADATA_UNAVAILABLE: "the metadata store is unavailable", pulsar 1, http 503, grpc 14,
         retry true, advice "Check that etcd is running and has a leader, that `metadata.url` lists its \
-        client URLs, and that the user has the permissions in [Running etcd](etcd.md).";
+        client URLs, and that the user has the permissions in [Running etcd](../operations/etcd.md).";
     5002 METADATA_UNKNOWN: "the outcome of a metadata change is unknown", pulsar 1, http 503, grpc 14,
         retry true, advice "Read the current state, and repeat the change if it was not applied.";
     5003 SERVICE_NOT_READY: "the service is not ready", pulsar 6, http 503, grpc 14,
@@ -235,7 +237,7 @@ codes! {
         retry true, advice "Retry. A change may have been applied despite the timeout.";
     5007 METADATA_FULL: "etcd has reached its storage quota", pulsar 1, http 503, grpc 8,
         retry true, advice "Compact and defragment etcd, then disarm its NOSPACE alarm. See [Running \
-        etcd](etcd.md).";
+        etcd](../operations/etcd.md).";
     5008 BROKER_UNREACHABLE: "another broker cannot be reached", pulsar 6, http 503, grpc 14,
         retry true, advice "Retry. If the error persists, check that brokers can connect to each other's \
         `link_port`.";
@@ -245,7 +247,7 @@ codes! {
     5022 WRONG_BOOKIE: "another bookie answers at this address", pulsar 0, http 409, grpc 9,
         retry false, advice "Give each bookie its own advertised address.";
     5023 WRONG_PROTOCOL: "the peers share no protocol version", pulsar 0, http 409, grpc 9,
-        retry false, advice "Upgrade the older node. See [Upgrades](upgrades.md).";
+        retry false, advice "Upgrade the older node. See [Upgrades](../operations/upgrades.md).";
     5024 BOOKIE_NAME_TAKEN: "another running bookie has this name", pulsar 0, http 409, grpc 6,
         retry false, advice "Stop one of the two. If the other has crashed, start this one again after its \
         lease expires. A new bookie needs its own `--id` and an empty directory.";
@@ -254,7 +256,7 @@ codes! {
         cluster.";
     5026 METADATA_OLDER: "a bookie detected a metadata rollback", pulsar 0, http 409, grpc 9,
         retry false, advice "Restore the newest etcd data. If there is none, run `geminga admin \
-        accept-metadata`. See [Recovery](recovery.md).";
+        accept-metadata`. See [Recovery](../operations/recovery.md).";
     6001 DATA_DIRECTORY_LOCKED: "another process is using the data directory", pulsar 0, http 500, grpc 9,
         retry false, advice "Stop the other process, or pass another `--data-dir`. Offline tools such as \
         `geminga bookie inspect` need a stopped server.";
@@ -272,17 +274,18 @@ codes! {
     6006 PORT_IN_USE: "the port is in use", pulsar 0, http 500, grpc 9,
         retry false, advice "Stop the other process, or choose another port. Port 0 picks a free one.";
     6007 INSECURE_BIND: "a non-loopback address needs `--insecure`", pulsar 0, http 500, grpc 9,
-        retry false, advice "Turn on [TLS](tls.md) and [authentication](security.md) and close the plain \
+        retry false, advice "Turn on [TLS](../operations/tls.md) and \
+        [authentication](../operations/security.md) and close the plain \
         ports. Or pass `--insecure` on a trusted network, or bind to 127.0.0.1.";
     6008 DATA_DIRECTORY_FOREIGN: "the data directory does not match its metadata", pulsar 0, http 500, grpc 9,
         retry false, advice "Restore metadata and data directories that were in use together, with the same \
         cluster name, bookie id and order of directories. Or start with an empty `--data-dir`. See \
-        [Recovery](recovery.md).";
+        [Recovery](../operations/recovery.md).";
     6009 DATA_DIRECTORY_UNUSABLE: "the data directory cannot be read or written", pulsar 0, http 500, grpc 9,
         retry false, advice "Check the path, its owner, mode and attributes (`lsattr`), and the mount.";
     6010 OBJECT_STORE_FOREIGN: "the object store belongs to another cluster", pulsar 0, http 500, grpc 9,
         retry false, advice "Correct `offload.url`. If this cluster's metadata was lost, run `geminga admin \
-        storage rebuild`. See [Tiered storage](tiering.md).";
+        storage rebuild`. See [Tiered storage](../operations/tiering.md).";
     6011 OBJECT_STORE_EMPTY: "the object store lacks this cluster's identity", pulsar 0, http 500, grpc 9,
         retry false, advice "Correct `offload.url` and `offload.endpoint`, or mount the file system that \
         holds the store.";
@@ -293,17 +296,19 @@ codes! {
     6014 LOSS_NOT_ACCEPTED: "the loss of this store cannot be accepted", pulsar 0, http 500, grpc 9,
         retry false, advice "`geminga admin accept-loss` works only on a standalone server that still has \
         its metadata. A bookie of a cluster is repaired from the other bookies. See \
-        [Recovery](recovery.md).";
+        [Recovery](../operations/recovery.md).";
     6015 CLUSTER_LEVEL_UNSUPPORTED: "this build is too old for the cluster level", pulsar 0, http 500, grpc 9,
-        retry false, advice "Upgrade this node. See [Upgrades](upgrades.md).";
+        retry false, advice "Upgrade this node. See [Upgrades](../operations/upgrades.md).";
     7001 AUTHENTICATION: "authentication failed", pulsar 3, http 401, grpc 16,
-        retry false, advice "The message says what is wrong with the credentials. See [Security](security.md).";
+        retry false, advice "The message says what is wrong with the credentials. See \
+        [Security](../operations/security.md).";
     7002 AUTHORIZATION: "not authorized", pulsar 4, http 403, grpc 7,
         retry false, advice "Ask an administrator of the tenant for the grant. Behind a proxy, the proxy's role \
-        needs it too. See [Security](security.md).";
+        needs it too. See [Security](../operations/security.md).";
     7010 TLS_HANDSHAKE: "a TLS handshake failed", pulsar 3, http 401, grpc 16,
         retry false, advice "Check that both sides use TLS, that each trusts the CA of the other's \
-        certificate, and that the server's certificate names the host. See [TLS](tls.md#troubleshooting).";
+        certificate, and that the server's certificate names the host. See \
+        [TLS](../operations/tls.md#troubleshooting).";
     7011 TOKEN_UNUSABLE: "a token or its key cannot be read or created", pulsar 3, http 401, grpc 16,
         retry false, advice "Check the file that the message names. A secret key is at least 32 raw bytes, \
         and a private key is PKCS#8. `geminga token create-key` never overwrites a file.";

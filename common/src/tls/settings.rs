@@ -1,4 +1,5 @@
-//! The table `tls` of a role's configuration. `docs/configuration.md` is generated from the doc comments.
+//! The table `tls` of a role's configuration. `docs/reference/configuration.md` is generated from the doc
+//! comments.
 
 use super::{ClientAuth, KeyPairFiles, pem};
 use crate::watched_files::File;

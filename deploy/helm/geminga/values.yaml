@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains these values. The chart installs only with tls, clusterTls and auth, or with insecure.
+# docs/operations/kubernetes.md explains these values. The chart installs only with tls, clusterTls and auth, or with insecure.
 
 # Allows an installation without TLS, mutual TLS or authentication.
 insecure: false

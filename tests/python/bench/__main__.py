@@ -1,6 +1,6 @@
 """Compares Geminga with Apache Pulsar on this machine, and prints each result beside its target.
 
-A complete run against Pulsar also rewrites the tables and charts of docs/performance.md, which describes the method.
+A complete run against Pulsar also rewrites the tables and charts of docs/reference/performance.md.
 A missed target does not fail the command; a workload that cannot be measured does.
 Needs Linux, Go, a JDK 17 or newer with Maven, and 25 GB free in TMPDIR.
 `tests/bench kafka|mqtt|amqp BINARY` measures another protocol instead, and has its own --help.
@@ -44,7 +44,9 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--latency-seconds", type=float, metavar="SECONDS", help="duration of a run at a fixed rate")
     parser.add_argument("--output", type=Path, metavar="JSON", help="file for the results (default: a new one in target/bench)")
     parser.add_argument("--report", type=Path, metavar="JSON", help="render saved results without measuring")
-    parser.add_argument("--docs", type=Path, default=tools.REPOSITORY / "docs", metavar="DIR", help="directory of performance.md")
+    parser.add_argument(
+        "--docs", type=Path, default=tools.REPOSITORY / "docs/reference", metavar="DIR", help="directory of performance.md"
+    )
     parser.set_defaults(plan=FULL, only=WORKLOADS, output=tools.TARGET / time.strftime("bench/%Y%m%d-%H%M%S.json"))
     args = parser.parse_args()
     overrides = {name: vars(args)[name] for name in ("rounds", "seconds", "latency_seconds") if vars(args)[name] is not None}

@@ -11,7 +11,7 @@ from . import tools
 from .machine import wait_until
 from .service import Service
 
-# docs/performance.md lists the options and settings that affect speed.
+# docs/internals/benchmarks.md lists the options and settings that affect speed.
 JVM_OPTIONS = [
     *("-Xms2g", "-Xmx2g", "-XX:MaxDirectMemorySize=4g", "-XX:+UseZGC", "-XX:+AlwaysPreTouch", "-XX:+PerfDisableSharedMem"),
     *("-XX:+IgnoreUnrecognizedVMOptions", "-XX:+ZGenerational"),  # JDK 21 and newer.

@@ -1,4 +1,4 @@
-"""Each of the six protocols publishes to one topic, and each reads all messages. docs/protocols.md has the mapping."""
+"""Each of the six protocols publishes to one topic, and each reads all messages. docs/protocols/mixing.md has the mapping."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack

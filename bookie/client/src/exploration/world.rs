@@ -321,7 +321,7 @@ impl World {
     }
 
     /// Stops injecting faults and delivers all messages. The ledger must then close (invariant I20 of
-    /// `docs/ledger-protocol.md`).
+    /// `docs/internals/ledger-protocol.md`).
     pub(super) fn settle(&mut self, rng: &mut Rng) -> Result<(), String> {
         for _ in 0..6 {
             for _ in 0..10_000 {
@@ -602,8 +602,8 @@ impl World {
         }
     }
 
-    /// Checks invariant I15 of `docs/ledger-protocol.md`: each bookie that should hold the entry has it, is
-    /// listed for repair, or lost its data unnoticed by `by`, the process that closed the ledger.
+    /// Checks invariant I15 of `docs/internals/ledger-protocol.md`: each bookie that should hold the entry
+    /// has it, is listed for repair, or lost its data unnoticed by `by`, the process that closed the ledger.
     fn recorded_or_replicated(&self, id: EntryId, copies: usize, by: Caller) -> bool {
         let fragments = &self.record.fragments;
         let fragment = fragments.iter().rfind(|f| f.first <= id).expect("the first fragment begins at 0");

@@ -1,5 +1,5 @@
 //! Ledger recovery. [`state`] makes the decisions and `recover` performs the I/O. Steps R0 to R7 are
-//! specified in `docs/ledger-protocol.md`.
+//! specified in `docs/internals/ledger-protocol.md`.
 //!
 //! Recovering a healthy ledger takes one metadata write, one round trip to the bookies and a second metadata
 //! write. The future can be dropped at any point: the ledger stays `Recovering`, and the next recovery starts
@@ -79,7 +79,7 @@ enum Attempt {
     Superseded,
 }
 
-/// Recovers and closes a ledger (steps R0 to R7 in `docs/ledger-protocol.md`).
+/// Recovers and closes a ledger (steps R0 to R7 in `docs/internals/ledger-protocol.md`).
 pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered, RecoverError> {
     for round in 0..ROUNDS_MAX {
         if round > 0 {

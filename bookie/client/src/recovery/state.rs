@@ -1,5 +1,5 @@
-//! The recovery state machine for one ledger at one term (steps R2 to R6 in `docs/ledger-protocol.md`). It is
-//! pure; the parent module performs its effects.
+//! The recovery state machine for one ledger at one term (steps R2 to R6 in
+//! `docs/internals/ledger-protocol.md`). It is pure; the parent module performs its effects.
 //!
 //! It starts once the driver has set the record to `Recovering` at a new term (R1). It ends with a closed
 //! record to commit or with a [`Verdict`]. These rules keep it safe:
@@ -462,7 +462,7 @@ impl State {
     }
 
     /// Checks that enough bookies are fenced, then searches for the ledger's last entry, starting after the
-    /// last one known to be acknowledged (steps R2 to R4 in `docs/ledger-protocol.md`).
+    /// last one known to be acknowledged (steps R2 to R4 in `docs/internals/ledger-protocol.md`).
     fn decide(&mut self, out: &mut Vec<Effect>) {
         if self.phase != Phase::Deciding {
             return;
@@ -575,7 +575,8 @@ impl State {
         self.read_last(out);
     }
 
-    /// Writes each recovered entry to the bookies that lack it (step R5 in `docs/ledger-protocol.md`).
+    /// Writes each recovered entry to the bookies that lack it (step R5 in
+    /// `docs/internals/ledger-protocol.md`).
     fn write_back(&mut self, out: &mut Vec<Effect>) {
         let ensemble: Vec<Option<BookieRef>> = self.members.iter().map(|m| m.bookie.clone()).collect();
         let quorum = self.record.quorum;
@@ -646,7 +647,7 @@ impl State {
     }
 
     /// Builds the closed ledger record once all adds of recovered entries are answered (step R6 in
-    /// `docs/ledger-protocol.md`).
+    /// `docs/internals/ledger-protocol.md`).
     fn finish(&mut self, out: &mut Vec<Effect>) {
         let Phase::Writing(writing) = &self.phase else { return };
         if writing.outstanding.iter().any(|n| *n > 0) {

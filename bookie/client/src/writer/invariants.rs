@@ -18,8 +18,8 @@ pub fn pending_is_dense(s: &State) -> bool {
         && s.pending.iter().zip(s.full_end.0..).all(|(p, id)| p.entry.id == EntryId(id))
 }
 
-/// Invariant I1 of `docs/ledger-protocol.md`, for the writer: every acknowledged entry that it still buffers
-/// has an ack quorum, and all acks come from bookies that should store the entry.
+/// Invariant I1 of `docs/internals/ledger-protocol.md`, for the writer: every acknowledged entry that it
+/// still buffers has an ack quorum, and all acks come from bookies that should store the entry.
 #[must_use]
 pub fn acked_has_its_quorum(s: &State) -> bool {
     s.pending.iter().all(|p| {
@@ -28,8 +28,8 @@ pub fn acked_has_its_quorum(s: &State) -> bool {
     })
 }
 
-/// Invariant I10 of `docs/ledger-protocol.md`: the fragments' first entry ids increase from 0, and the last
-/// fragment starts at or before LAC + 1.
+/// Invariant I10 of `docs/internals/ledger-protocol.md`: the fragments' first entry ids increase from 0, and
+/// the last fragment starts at or before LAC + 1.
 #[must_use]
 pub fn fragments_ascend(s: &State) -> bool {
     let firsts: Vec<EntryId> = s.record.fragments.iter().map(|f| f.first).collect();
@@ -58,8 +58,8 @@ pub fn a_change_begins_at_the_lac(s: &State) -> bool {
     }
 }
 
-/// Invariant I15 of `docs/ledger-protocol.md`, for the writer: repair ranges that are not yet in the ledger's
-/// record cover only acknowledged entries of earlier fragments.
+/// Invariant I15 of `docs/internals/ledger-protocol.md`, for the writer: repair ranges that are not yet in
+/// the ledger's record cover only acknowledged entries of earlier fragments.
 #[must_use]
 pub fn unrecorded_losses_are_acknowledged(s: &State) -> bool {
     let ended = s.record.last_fragment().first;

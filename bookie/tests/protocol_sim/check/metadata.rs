@@ -161,8 +161,8 @@ impl Checker {
         }
     }
 
-    /// Checks invariant I10 of `docs/ledger-protocol.md`: a ledger's fragments (entry ranges with one
-    /// ensemble) are never removed, and only the last one may change its first entry id.
+    /// Checks invariant I10 of `docs/internals/ledger-protocol.md`: a ledger's fragments (entry ranges with
+    /// one ensemble) are never removed, and only the last one may change its first entry id.
     fn fragments_kept(&mut self, id: LedgerId, before: &[Fragment], after: &[Fragment]) {
         let kept = before.len() - 1;
         let firsts = |f: &[Fragment]| f.iter().take(kept).map(|f| f.first).collect::<Vec<_>>();
@@ -201,9 +201,9 @@ impl Checker {
         self.honest(&closed);
     }
 
-    /// Checks invariant I15 of `docs/ledger-protocol.md`: each bookie that should store an entry has it, is
-    /// recorded as needing repair for it, or has lost its data. Repair finds lost stores itself, but a writer
-    /// that learned of a loss must record it when it closes the ledger.
+    /// Checks invariant I15 of `docs/internals/ledger-protocol.md`: each bookie that should store an entry
+    /// has it, is recorded as needing repair for it, or has lost its data. Repair finds lost stores itself,
+    /// but a writer that learned of a loss must record it when it closes the ledger.
     fn honest(&mut self, closed: &ClosedLedger) {
         // A recovery closes at a higher term and does not know what the writer had learned.
         let by_writer = closed.term == Term(1);

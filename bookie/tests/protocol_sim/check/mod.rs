@@ -1,7 +1,7 @@
 //! The invariant checker. It sees every send, every durable response and every metadata commit.
 //!
-//! I1 to I20 are defined in `docs/ledger-protocol.md`, and the S numbers in `docs/simulation.md`. Only the
-//! first violation is kept.
+//! I1 to I20 are defined in `docs/internals/ledger-protocol.md`, and the S numbers in
+//! `docs/internals/simulation.md`. Only the first violation is kept.
 //!
 //! | Module | Checks |
 //! |---|---|

@@ -149,8 +149,8 @@ impl Checker {
         }
     }
 
-    /// Checks invariant I17 of `docs/ledger-protocol.md`: a serving store never rejects a fence or a deletion
-    /// for lack of disk space.
+    /// Checks invariant I17 of `docs/internals/ledger-protocol.md`: a serving store never rejects a fence or
+    /// a deletion for lack of disk space.
     pub(crate) fn control(&mut self, what: &str, result: &Result<(), ControlError>, serving: bool) {
         if serving && matches!(result, Err(ControlError::Unknown(_) | ControlError::Failed)) {
             self.broken(format!("I17: a working store refuses to {what}: {result:?}"));
@@ -171,7 +171,7 @@ impl Checker {
     }
 
     /// Checks that a healthy store still has its entries and fences after a restart (invariants I5, I7, I8
-    /// and I9 of `docs/ledger-protocol.md`).
+    /// and I9 of `docs/internals/ledger-protocol.md`).
     pub(crate) fn restarted(&mut self, me: &BookieRef, steps: &Steps) {
         self.seen.restarts += 1;
         let ledgers: BTreeSet<LedgerId> =

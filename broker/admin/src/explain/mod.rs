@@ -7,7 +7,7 @@
 //! | `groups` | the consumer groups of a topic |
 //! | `doctor` | the checks of the cluster |
 //!
-//! `docs/troubleshooting.md` lists the causes. Their names are part of the REST API.
+//! `docs/operations/troubleshooting.md` lists the causes. Their names are part of the REST API.
 
 pub(crate) mod doctor;
 mod facts;

@@ -1,4 +1,4 @@
-//! The command line. The doc comments here are the `--help` text and the source of `docs/cli.md`.
+//! The command line. The doc comments here are the `--help` text and the source of `docs/reference/cli.md`.
 
 use crate::log_format::LogFormat;
 use clap::{Args, Parser, Subcommand};

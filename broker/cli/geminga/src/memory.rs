@@ -1,5 +1,5 @@
 //! Sizes caches and budgets by the container's memory limit. A key that the configuration file or the
-//! environment sets is left alone. `docs/deployment.md` lists the shares.
+//! environment sets is left alone. `docs/operations/deployment.md` lists the shares.
 
 use crate::{cgroup, process};
 use geminga_common::config::ByteSize;

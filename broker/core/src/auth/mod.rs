@@ -1,4 +1,4 @@
-//! Authentication and authorization. `docs/security.md` describes the rules for users.
+//! Authentication and authorization. `docs/operations/security.md` describes the rules for users.
 //!
 //! An [`Authenticator`] turns [`Credentials`] into a role. [`crate::session::LoginRequest`] combines that role with
 //! a proxy's original principal into a [`Principal`], and every method of the session asks the authorizer

@@ -1,6 +1,6 @@
 //! Subscription filters: SQL-92 selectors over a message's properties and key, as in JMS and RocketMQ.
 //!
-//! `docs/filters.md` describes the language. Matching allocates only for some JMS header fields.
+//! `docs/guides/filters.md` describes the language. Matching allocates only for some JMS header fields.
 
 mod evaluate;
 mod jms;

@@ -1,4 +1,5 @@
-//! The balancer's settings. `docs/configuration.md` is generated from the doc comments of the fields.
+//! The balancer's settings. `docs/reference/configuration.md` is generated from the doc comments of the
+//! fields.
 
 use geminga_common::config::ByteSize;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,5 @@
-//! Limits that several topics share, and the usage of each tenant. `docs/quotas.md` describes the behaviour.
+//! Limits that several topics share, and the usage of each tenant. `docs/operations/quotas.md` describes the
+//! behaviour.
 //!
 //! | Module | Contents |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! The schema registry: the versioned schemas of each topic. `docs/schemas.md` describes the behaviour.
+//! The schema registry: the versioned schemas of each topic. `docs/guides/schemas.md` describes the
+//! behaviour.
 //!
 //! | Module | Contents |
 //! |---|---|

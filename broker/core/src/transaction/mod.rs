@@ -1,4 +1,4 @@
-//! The protocol of transactions, as state machines without I/O. `docs/transactions.md` describes it.
+//! The protocol of transactions, as state machines without I/O. `docs/guides/transactions.md` describes it.
 //!
 //! | Module | Contents |
 //! |---|---|

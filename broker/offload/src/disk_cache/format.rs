@@ -1,6 +1,6 @@
 //! The file format of the disk cache: a header page, then extents. An extent is a page-aligned group of
 //! blocks of one ledger that were fetched together. Blocks are stored unchanged, so the object's checksums
-//! cover them; the extent header only locates them. The byte table is in `docs/object-format.md`.
+//! cover them; the extent header only locates them. The byte table is in `docs/internals/object-format.md`.
 //!
 //! Files are append-only and never synced. After a crash, a torn extent fails its header or block checksums
 //! and the data is fetched from the store again.

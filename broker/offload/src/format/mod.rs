@@ -1,5 +1,5 @@
 //! The object format: one immutable, self-describing object per closed ledger. The byte tables are in
-//! `docs/object-format.md`.
+//! `docs/internals/object-format.md`.
 //!
 //! An object is `header, block…, footer, trailer`. The trailer is the last [`TRAILER_LEN`] bytes and locates
 //! the footer. Every section has a checksum, so truncated or misplaced sections are detected. Integers are

@@ -1,5 +1,5 @@
-//! Encodings of the store identity: the fixed-size object in the bucket (see `docs/object-format.md`) and the
-//! protobuf record in metadata.
+//! Encodings of the store identity: the fixed-size object in the bucket (see
+//! `docs/internals/object-format.md`) and the protobuf record in metadata.
 
 use super::StoreId;
 use crate::identity_error::IdentityDecodeError;

@@ -1,5 +1,5 @@
 //! The stored formats of the topic record, the tombstone and the topic id counter. The first two are protobuf
-//! messages whose field 1 is the version. `docs/broker-storage-formats.md` has the field tables.
+//! messages whose field 1 is the version. `docs/internals/broker-storage-formats.md` has the field tables.
 //!
 //! Decoding rejects an unknown version and an inconsistent list of ledgers.
 

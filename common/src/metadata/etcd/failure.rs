@@ -26,7 +26,7 @@ const STALE_TOKEN: [&str; 3] =
 
 /// The message for the operator when etcd has reached its quota.
 pub(super) const NO_SPACE: &str = "etcd has reached its storage quota (NOSPACE) and accepts no writes. Compact and \
-    defragment it, then run `etcdctl alarm disarm`; see docs/etcd.md";
+    defragment it, then run `etcdctl alarm disarm`; see docs/operations/etcd.md";
 
 /// Why a call failed.
 #[derive(Debug)]

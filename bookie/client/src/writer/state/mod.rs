@@ -1,5 +1,5 @@
 //! The writer state machine of an open ledger. It is pure: it takes events and returns ordered effects, which
-//! [`super::LedgerWriter`] performs. See `docs/ledger-protocol.md`.
+//! [`super::LedgerWriter`] performs. See `docs/internals/ledger-protocol.md`.
 //!
 //! Entry ids have no gaps. An entry is *complete* once Qa distinct slots have acked it, and complete entries
 //! are *acknowledged* in id order, which advances the LAC. An entry stays pending until all its slots have
@@ -304,7 +304,7 @@ impl State {
     }
 
     /// Returns whether the bytes that are acknowledged but not fully replicated are within the lag limit,
-    /// which bounds memory use (invariant I16 of `docs/ledger-protocol.md`).
+    /// which bounds memory use (invariant I16 of `docs/internals/ledger-protocol.md`).
     #[must_use]
     pub fn lag_is_bounded(&self) -> bool {
         self.bytes_lagging <= self.limits.lag_bytes_max

@@ -1,4 +1,4 @@
-//! Generates `docs/cli.md` from the clap definitions, so that it matches `--help`.
+//! Generates `docs/reference/cli.md` from the clap definitions, so that it matches `--help`.
 
 use super::{row, table_head};
 use clap::{Arg, Command, CommandFactory as _};
@@ -9,7 +9,8 @@ const INTRODUCTION: &str = "\
 Every command accepts `--help`, and `geminga --version` prints the version. The flags of `standalone`,
 `broker` and `bookie` override the keys in [Configuration](configuration.md). A command that fails prints one
 line to standard error, usually with an [error code](errors.md), and exits with a status other than 0.
-The flags of a command also apply to its subcommands in `admin`. [Using the command line](command-line.md) has
+The flags of a command also apply to its subcommands in `admin`.
+[Using the command line](../operations/command-line.md) has
 examples.
 ";
 

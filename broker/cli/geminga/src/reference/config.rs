@@ -1,4 +1,4 @@
-//! Describes the configuration keys, as a TOML file and as `docs/configuration.md`.
+//! Describes the configuration keys, as a TOML file and as `docs/reference/configuration.md`.
 //!
 //! Keys and defaults come from serialising each role's default configuration, as they do in the loader.
 //! Descriptions are the fields' doc comments, which `schemars` copies into a JSON schema.
@@ -32,7 +32,7 @@ Each key takes its value from the first of these that sets it:
 2. An environment variable.
 3. The file given with `--config`.
 4. The default. Under a cgroup memory limit, the defaults of caches and budgets
-   [follow that limit](deployment.md#memory).
+   [follow that limit](../operations/deployment.md#memory).
 
 An unknown key stops the server with `GM-6003`, and the message suggests the closest known key. An invalid
 value stops it with `GM-6004`. Key names and types are also checked in the file's tables for other roles.

@@ -1,4 +1,4 @@
-//! Generates `docs/errors.md` from the error catalogue.
+//! Generates `docs/reference/errors.md` from the error catalogue.
 
 use super::{row, table_head};
 use geminga_common::error::CATALOGUE;
@@ -13,7 +13,7 @@ Errors that Pulsar also has usually reach clients with Pulsar's status and witho
 reserved and are listed here too.
 ";
 
-/// The heading in `docs/errors.md` for the error codes that start with `digit`.
+/// The heading in `docs/reference/errors.md` for the error codes that start with `digit`.
 fn group_title(digit: u16) -> &'static str {
     match digit {
         1 => "Names and requests",

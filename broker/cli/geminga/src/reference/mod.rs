@@ -2,15 +2,15 @@
 //!
 //! | Page | Source |
 //! |---|---|
-//! | `docs/configuration.md` | the doc comments and defaults of the configuration structs |
-//! | `docs/cli.md` | the clap definitions |
-//! | `docs/errors.md` | the error catalogue in `geminga-common` |
+//! | `docs/reference/configuration.md` | the doc comments and defaults of the configuration structs |
+//! | `docs/reference/cli.md` | the clap definitions |
+//! | `docs/reference/errors.md` | the error catalogue in `geminga-common` |
 //!
 //! A unit test fails if a page is out of date. To regenerate the pages, run this in the repository's root.
 //! A binary that is already built can replace `cargo run -q --`.
 //!
 //! ```sh
-//! for page in configuration cli errors; do cargo run -q -- docs $page > docs/$page.md; done
+//! for page in configuration cli errors; do cargo run -q -- docs $page > docs/reference/$page.md; done
 //! ```
 
 mod commands;
@@ -22,7 +22,7 @@ use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 use std::io::Write as _;
 
-/// A generated page, named like its file in `docs/`.
+/// A generated page, named like its file in `docs/reference/`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Page {
     Configuration,
@@ -55,7 +55,9 @@ fn render(page: Page) -> Result<String> {
         Page::Errors => errors::page(),
     };
     let name = name_of(&page);
-    Ok(format!("<!-- Generated from the code by `geminga docs {name} > docs/{name}.md`. -->\n\n{body}"))
+    Ok(format!(
+        "<!-- Generated from the code by `geminga docs {name} > docs/reference/{name}.md`. -->\n\n{body}"
+    ))
 }
 
 /// Returns how an enum value is spelled on the command line.
@@ -80,15 +82,15 @@ mod tests {
 
     #[test]
     fn the_generated_pages_are_up_to_date() {
-        let docs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs");
+        let docs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference");
         for page in Page::value_variants() {
             let name = name_of(page);
             let stored = std::fs::read_to_string(docs.join(format!("{name}.md"))).unwrap();
             let current = render(*page).unwrap();
             assert!(
                 stored == current,
-                "docs/{name}.md is out of date. Run `cargo run -q -- docs {name} > docs/{name}.md`. First \
-                 difference (stored, generated): {:#?}",
+                "docs/reference/{name}.md is out of date. Run `cargo run -q -- docs {name} > \
+                 docs/reference/{name}.md`. First difference (stored, generated): {:#?}",
                 stored.lines().zip(current.lines()).find(|(stored, current)| stored != current)
             );
         }

@@ -1,4 +1,4 @@
-//! Maps Kafka ACLs onto the grants of a namespace. `docs/kafka.md` has the table.
+//! Maps Kafka ACLs onto the grants of a namespace. `docs/protocols/kafka.md` has the table.
 
 use super::{TOPIC_RESOURCE, invalid_request};
 use crate::catalog::topic_name;
