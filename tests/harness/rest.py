@@ -1,0 +1,81 @@
+"""HTTP clients for the REST API and the metrics."""
+
+import json
+import re
+import urllib.request
+from contextlib import closing
+from dataclasses import dataclass
+from http.client import HTTPConnection
+from ssl import SSLContext
+from typing import Any
+from urllib.parse import urlsplit
+
+from .waiting import TIMEOUT_S, wait_until
+
+JSON = {"Content-Type": "application/json"}
+
+
+def exchange(url: str, method: str, path: str, body: str | bytes | None, timeout: float) -> tuple[int, str, str]:
+    """Returns the status, the text and the `Location` header."""
+    with closing(HTTPConnection(url.removeprefix("http://"), timeout=timeout)) as connection:
+        connection.request(method, path, body, JSON)
+        response = connection.getresponse()
+        return response.status, response.read().decode(errors="replace"), response.headers.get("Location", "")
+
+
+def request(url: str, method: str, path: str, body: str | bytes | None = None) -> tuple[int, str]:
+    """Returns the status and the text of the response. Follows no redirect."""
+    return exchange(url, method, path, body, TIMEOUT_S)[:2]
+
+
+class TryAgain(Exception):
+    """The answer was 307 or 503."""
+
+
+def call(url: str, method: str, path: str, body: object = None, timeout: float = TIMEOUT_S) -> Any:
+    """Sends JSON and returns JSON. Follows redirects and retries after 503. The call must succeed."""
+    host, target = url, path
+
+    def attempt() -> str:
+        nonlocal host, target
+        status, text, location = exchange(host, method, target, None if body is None else json.dumps(body), timeout)
+        if status < 300:
+            return text or "null"
+        assert status in (307, 503), f"{method} {path}: {status} {text}"
+        parts = urlsplit(location)
+        host, target = (parts.netloc, f"{parts.path}?{parts.query}") if status == 307 else (url, path)
+        raise TryAgain(f"{status} {text}")
+
+    return json.loads(wait_until(attempt, f"{method} {path} succeeds", timeout, ignoring=(TryAgain,)))
+
+
+def get_text(url: str) -> str:
+    with urllib.request.urlopen(url, timeout=TIMEOUT_S) as response:
+        return str(response.read(), "utf-8")
+
+
+def metric(url: str, name: str) -> list[float]:
+    """Returns the values of all series of a metric."""
+    return [float(value) for value in re.findall(rf"\n{name}(?:{{.*}})? (\S+)", get_text(f"{url}/metrics"))]
+
+
+class NoRedirects(urllib.request.HTTPRedirectHandler):
+    def redirect_request(self, *_: Any) -> None:
+        return None
+
+
+@dataclass
+class Admin:
+    """A REST client for which a redirect is an error."""
+
+    url: str
+    token: str = ""
+    tls: SSLContext | None = None
+
+    def __call__(self, method: str, path: str, body: Any = None) -> Any:
+        headers = {"Content-Type": "application/json"} | ({"Authorization": f"Bearer {self.token}"} if self.token else {})
+        data = None if body is None else json.dumps(body).encode()
+        request = urllib.request.Request(f"{self.url}/admin/v2/{path}", data, headers, method=method)
+        opener = urllib.request.build_opener(NoRedirects, urllib.request.HTTPSHandler(context=self.tls))
+        with opener.open(request, timeout=TIMEOUT_S) as response:
+            return json.loads(response.read() or "null")

@@ -1,0 +1,29 @@
+"""The harness's own guarantees."""
+
+import random
+from pathlib import Path
+
+import pytest
+
+from .ports import free_port
+from .server import Server
+from .waiting import WaitTimeout, wait_until
+
+
+def test_a_port_that_is_not_bound_yet_is_picked_once() -> None:
+    state = random.getstate()
+    first = free_port()
+    random.setstate(state)
+    assert free_port() != first
+
+
+def test_a_timeout_names_the_last_ignored_error() -> None:
+    with pytest.raises(WaitTimeout, match="a number.*invalid literal"):
+        wait_until(lambda: int("x"), "a number", 0, ignoring=(ValueError,))
+    with pytest.raises(ValueError):
+        wait_until(lambda: int("x"), "a number")
+
+
+def test_a_refused_start_shows_the_log(binary: str, tmp_path: Path) -> None:
+    with pytest.raises(RuntimeError, match="(?s)exit status 2.*--no-such-flag"):
+        Server(binary, tmp_path / "data", flags=["--no-such-flag"]).start()
