@@ -62,6 +62,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     tier, features = config.getoption("tier"), set(config.getoption("feature"))
     wanted = [test for test in items if tier_of(test) in SELECTED[tier] and (not features or features & features_of(test))]
+    if config.getoption("pulsar"):
+        wanted = [test for test in wanted if not test.get_closest_marker("only_geminga")]
     config.hook.pytest_deselected(items=list(set(items) - set(wanted)))
     minutes: dict[str, float] = defaultdict(float)
     for test in wanted:

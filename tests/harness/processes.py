@@ -14,7 +14,7 @@ from pathlib import Path
 from .tools import REPOSITORY, TESTS
 
 
-def capture(*command: object, cwd: Path = REPOSITORY, environment: Mapping[str, str] | None = None) -> tuple[int, str]:
+def capture(*command: object, cwd: str | Path = REPOSITORY, environment: Mapping[str, str] | None = None) -> tuple[int, str]:
     """Returns the exit status and all output. The command's children end with it, also after a timeout or Ctrl-C."""
     variables = {**os.environ, "PYTHONPATH": str(TESTS), **(environment or {})}
     with tempfile.TemporaryFile("w+", errors="replace") as log:

@@ -9,7 +9,7 @@ import pytest
 
 NOT_POSSIBLE = "not possible here: "
 # Lines of a test's output that are shown although it passes.
-SHOWN = ("figure: ", NOT_POSSIBLE)
+SHOWN = ("figure: ", "left out: ", NOT_POSSIBLE)
 
 
 def unit_of(nodeid: str) -> str:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from .cargo import problem
 from .ports import free_port
 from .server import Server
 from .waiting import WaitTimeout, wait_until
@@ -27,3 +28,12 @@ def test_a_timeout_names_the_last_ignored_error() -> None:
 def test_a_refused_start_shows_the_log(binary: str, tmp_path: Path) -> None:
     with pytest.raises(RuntimeError, match="(?s)exit status 2.*--no-such-flag"):
         Server(binary, tmp_path / "data", flags=["--no-such-flag"]).start()
+
+
+def test_a_rust_binary_fails_unless_it_runs_all_its_tests() -> None:
+    passed = "test a ... ok\ntest result: ok. 1 passed; 0 failed; 0 ignored"
+    assert problem(0, passed, 1) == ""
+    assert problem(0, passed, 2) == "1 tests ran instead of 2"
+    assert problem(-6, "test a ... ok\nstack overflow", 2) == "aborted with signal 6\nstack overflow"
+    assert problem(0, "", 1) == "aborted with status 0"
+    assert problem(101, "test a ... FAILED\ntest result: FAILED. 0 passed; 1 failed; 0 ignored", 1).startswith("failed: a\n")

@@ -12,6 +12,7 @@ from pathlib import Path
 
 TESTS = Path(__file__).resolve().parents[1]
 REPOSITORY = TESTS.parent
+GUIDES = REPOSITORY / "docs/guides"
 CLIENTS = TESTS / "clients"
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "geminga-tests"
 TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")

@@ -1,0 +1,88 @@
+"""Starts and stops Apache Pulsar: the broker, the bookies and the metadata store in one JVM, on loopback."""
+
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from harness import tools
+from harness.ports import free_port
+from harness.waiting import wait_until
+
+from .service import Service
+
+# docs/internals/benchmarks.md lists the options and settings that affect speed.
+JVM_OPTIONS = [
+    *("-Xms2g", "-Xmx2g", "-XX:MaxDirectMemorySize=4g", "-XX:+UseZGC", "-XX:+AlwaysPreTouch", "-XX:+PerfDisableSharedMem"),
+    *("-XX:+IgnoreUnrecognizedVMOptions", "-XX:+ZGenerational"),  # JDK 21 and newer.
+    "-Dio.netty.tryReflectionSetAccessible=true",
+]
+OPENED_PACKAGES = {
+    "java.base": "java.io java.lang java.nio java.util.zip jdk.internal.misc jdk.internal.platform sun.net sun.nio.ch",
+    "java.management": "sun.management",
+    "jdk.management": "com.sun.management.internal",
+}
+SETTINGS = """
+clusterName=standalone
+bindAddress=127.0.0.1
+advertisedAddress=127.0.0.1
+listeningInterface=lo
+allowLoopback=true
+brokerServicePort={port}
+webServicePort={http_port}
+loadBalancerEnabled=false
+acknowledgmentAtBatchIndexLevelEnabled=true
+
+managedLedgerDefaultEnsembleSize={bookies}
+managedLedgerDefaultWriteQuorum={bookies}
+managedLedgerDefaultAckQuorum={ack_quorum}
+ledgerStorageClass=org.apache.bookkeeper.bookie.storage.ldb.DbLedgerStorage
+journalWriteData=true
+journalSyncData=true
+journalMaxGroupWaitMSec=1
+
+# These free the space of deleted topics soon enough for the benchmark's disk budget.
+gcWaitTime=10000
+journalMaxBackups=0
+journalMaxSizeMB=512
+logSizeLimit=536870912
+diskUsageWarnThreshold=0.98
+diskUsageThreshold=0.99
+"""
+# The period of the bookies' flush and garbage collection.
+BACKGROUND_PERIOD_SECONDS = 10
+
+
+def command(config: Path, bookies: int) -> list[str]:
+    opens = [f"--add-opens={module}/{name}=ALL-UNNAMED" for module, names in OPENED_PACKAGES.items() for name in names.split()]
+    logging = f"-Dlog4j2.configurationFile={Path(__file__).with_name('log4j2.properties')}"
+    main = ["-cp", f"{tools.pulsar_jars()}/*", "org.apache.pulsar.PulsarStandaloneStarter"]
+    options = ["--config", str(config), "--num-bookies", str(bookies), "--no-stream-storage", "--no-functions-worker"]
+    return [tools.java(), *JVM_OPTIONS, *opens, logging, *main, *options]
+
+
+def is_ready(service: Service, process: subprocess.Popen[bytes]) -> bool:
+    if process.poll() is not None:
+        raise RuntimeError(f"Pulsar exited with {process.returncode} during startup")
+    try:
+        return "public/default" in service.get("/admin/v2/namespaces/public")
+    except OSError:
+        return False
+
+
+@contextmanager
+def standalone(directory: Path, bookies: int) -> Iterator[Service]:
+    port, http_port = free_port(), free_port()
+    config = directory / "standalone.conf"
+    config.write_text(SETTINGS.format(port=port, http_port=http_port, bookies=bookies, ack_quorum=min(bookies, 2)))
+    with (
+        open(directory / "pulsar.log", "wb") as log,
+        subprocess.Popen(command(config, bookies), cwd=directory, stdout=log, stderr=log) as process,
+    ):
+        try:
+            service = Service(f"pulsar://127.0.0.1:{port}", f"http://127.0.0.1:{http_port}", [process.pid], bookies, True)
+            wait_until(lambda: is_ready(service, process), "Pulsar starts", 120)
+            yield service
+        finally:
+            process.kill()
+            process.wait()

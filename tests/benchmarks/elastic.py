@@ -1,0 +1,358 @@
+"""Measures balancing, failover and the cost of topics, and prints a table of targets and results.
+
+Each part starts a new cluster of one etcd member and three bookies, with default settings. Use a `dist` build on an idle
+machine. A missed target does not fail the script; a part that cannot be measured does.
+docs/internals/benchmarks.md has the method.
+
+  share     share of the topics on the busier of two brokers, and on a third one after it joins
+  steady    bundle moves on three brokers under steady load
+  kill      publish gap after kill -9 of a broker; freeze: after SIGSTOP; stop: at SIGTERM; move: at a planned move
+  failover  time from kill -9 until very many topics serve again
+  create    topics created per second
+  memory    memory per loaded topic, and the size of /metrics
+"""
+
+import argparse
+import asyncio
+import contextlib
+import functools
+import json
+import math
+import os
+import re
+import select
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+import traceback
+from collections import Counter
+from collections.abc import Awaitable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from harness import tools
+from harness.cluster import Cluster
+from harness.names import NAMESPACE
+from harness.rest import request
+
+from . import bulk_client
+
+LEASE_S = 10  # the default of `broker.lease_ms`
+GAPS = {
+    "kill": ("after kill -9 of a broker", 3),
+    "freeze": ("after SIGSTOP of a broker", LEASE_S + 3),
+    "stop": ("at SIGTERM", 0.3),
+    "move": ("at a planned move", 0.3),
+}
+# With its defaults, the client notices a silent broker only after 60 to 90 s, and its backoff then exceeds the lease.
+FREEZE_CLIENT = ["-keep-alive", "1s", "-max-backoff", "1s"]
+
+
+@dataclass
+class Row:
+    what: str
+    measured: str
+    target: str
+    met: bool
+    notes: str
+
+
+def at_most(what: str, value: float, limit: float, unit: str, notes: str) -> Row:
+    return Row(what, f"{value:.3g}{unit}", f"≤ {limit:g}{unit}", value <= limit, notes)
+
+
+def at_least(what: str, value: float, limit: float, unit: str, notes: str) -> Row:
+    return Row(what, f"{value:.0f}{unit}", f"≥ {limit:g}{unit}", value >= limit, notes)
+
+
+def log(text: str) -> None:
+    print(f"{time.strftime('%H:%M:%S', time.gmtime())} {text}", file=sys.stderr, flush=True)
+
+
+def percentile(values: list[float], fraction: float) -> float:
+    return sorted(values)[math.ceil(fraction * len(values)) - 1]
+
+
+def topic_names(count: int, prefix: str = "topic") -> list[str]:
+    return [f"{NAMESPACE}/{prefix}-{number}" for number in range(count)]
+
+
+def resident_bytes(nodes: Cluster, name: str) -> int:
+    return int(Path(f"/proc/{nodes.running[name].pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+
+def scrape(nodes: Cluster, broker: str) -> tuple[int, int]:
+    """Returns the number of loaded topics of the default namespace, and the size of /metrics."""
+    status, text = request(nodes.http_url(broker), "GET", "/metrics/")
+    assert status == 200, f"/metrics of {broker}: {status}"
+    counts = re.findall(rf'^pulsar_topics_count{{.*namespace="{NAMESPACE}".*}} (\d+)', text, re.MULTILINE)
+    return sum(map(int, counts)), len(text.encode())
+
+
+class SteadyLoad:
+    """A running tests/clients/go/steady."""
+
+    def __init__(self, process: subprocess.Popen[str], timeout: float) -> None:
+        self.process, self.timeout = process, timeout
+
+    def read_line(self) -> str:
+        assert self.process.stdout
+        assert select.select([self.process.stdout], [], [], self.timeout)[0], f"a topic did not serve within {self.timeout} s"
+        line = self.process.stdout.readline()
+        assert line, "the load generator has exited"
+        return line
+
+    def measure(self) -> tuple[list[float], int]:
+        """Waits until all topics serve. Returns their longest gaps since the last call, and how many changed their ledger."""
+        print(file=self.process.stdin, flush=True)
+        topics = json.loads(self.read_line())
+        return [topic["gap"] for topic in topics], sum(topic["new_ledgers"] > 0 for topic in topics)
+
+
+class Benchmark:
+    def __init__(self, args: argparse.Namespace, directory: Path) -> None:
+        self.args, self.directory = args, directory
+        # One loop for a whole part, so that the bulk client's producers stay connected between its steps.
+        self.loop = asyncio.new_event_loop()
+
+    @contextlib.contextmanager
+    def cluster(self, part: str, brokers: int) -> Iterator[Cluster]:
+        with Cluster(self.args.binary, self.directory / part, self.args.etcd) as nodes:
+            nodes.start(brokers=0)
+            for number in range(brokers):
+                self.start_broker(nodes, f"broker-{number}")
+            try:
+                yield nodes
+            finally:
+                if self.args.hold:
+                    input(f"{part}: the cluster is still running. Press Enter to stop it.\n")
+
+    def start_broker(self, nodes: Cluster, name: str) -> None:
+        nodes.start_broker(name)
+        log(f"{name} is ready: pid {nodes.running[name].pid}, {nodes.http_url(name)}")
+
+    @contextlib.contextmanager
+    def steady_load(self, url: str, *flags: str) -> Iterator[SteadyLoad]:
+        command = [str(tools.go_program("steady")), "-url", url, "-interval", f"{self.args.interval_ms}ms", *flags]
+        command += [f"persistent://{topic}" for topic in topic_names(self.args.topics)]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+            try:
+                load = SteadyLoad(process, self.args.timeout)
+                load.read_line()
+                yield load
+            finally:
+                process.kill()
+
+    def owners(self, nodes: Cluster) -> Counter[str]:
+        """Looks up each steady topic on the first broker, and counts the topics of each owner."""
+        return Counter(nodes.owner(topic.rsplit("/", 1)[1], "broker-0") for topic in topic_names(self.args.topics))
+
+    def share(self) -> Iterator[Row]:
+        topics, wait = self.args.topics, self.args.join_seconds
+        with self.cluster("share", brokers=2) as nodes, self.steady_load(nodes.service_url("broker-0")) as load:
+            time.sleep(self.args.warm_up)
+            load.measure()
+            owners = self.owners(nodes)
+            what = f"Share of {topics} topics on the busier of two brokers"
+            yield at_most(what, 100 * max(owners.values()) / topics, 65, " %", f"topics per broker: {sorted(owners.values())}")
+            self.start_broker(nodes, "broker-2")
+            time.sleep(wait)
+            owners = self.owners(nodes)
+            notes = f"topics per broker: {sorted(owners.values())}; longest publish gap {max(load.measure()[0]):.2f} s"
+            yield at_least(
+                f"Share on a third broker {wait:g} s after it joins", 100 * owners["broker-2"] / topics, 20, " %", notes
+            )
+
+    def steady(self) -> Iterator[Row]:
+        with self.cluster("steady", brokers=3) as nodes, self.steady_load(nodes.service_url("broker-0")) as load:
+
+            def assignments() -> set[tuple[str, str]]:
+                return {(bundle, broker) for broker in nodes.names("broker") for bundle in nodes.owned_bundles(broker)}
+
+            time.sleep(self.args.join_seconds)
+            load.measure()
+            moves, before, end = 0, assignments(), time.monotonic() + self.args.steady_seconds
+            assert before, "no broker reports a bundle"
+            while time.monotonic() < end:
+                time.sleep(1)
+                after = assignments()
+                moves, before = moves + len(after - before), after
+            # A bundle that leaves and returns between two polls still shows in the receipts.
+            reopened = load.measure()[1]
+            what = f"Bundle moves and splits in {self.args.steady_seconds:g} s of steady load"
+            notes = f"{len(before)} bundles; {reopened} topics changed their ledger"
+            yield Row(what, str(moves), "0", moves == reopened == 0, notes)
+
+    def gap(self, event: str) -> Iterator[Row]:
+        with self.cluster(event, brokers=2) as nodes:
+            (victim, _), *_ = self.owners(nodes).most_common()
+            (survivor,) = set(nodes.names("broker")) - {victim}
+            with self.steady_load(nodes.service_url(survivor), *(FREEZE_CLIENT if event == "freeze" else [])) as load:
+                time.sleep(self.args.warm_up / 2)
+                load.measure()
+                time.sleep(self.args.warm_up / 2)
+                baseline, _ = load.measure()
+                log(f"{event}: {victim}")
+                stayed = []
+                if event == "kill":
+                    nodes.kill(victim)
+                elif event == "freeze":
+                    nodes.running[victim].send_signal(signal.SIGSTOP)
+                elif event == "stop":
+                    nodes.terminate(victim)
+                else:
+                    for bundle in nodes.owned_bundles(victim):
+                        nodes.move(bundle, victim, survivor)
+                        stayed += [bundle] if bundle in nodes.owned_bundles(victim) else []
+                time.sleep(1)
+                gaps, reopened = load.measure()
+                assert reopened, "no topic changed its ledger"
+                notes = f"{reopened} of {len(gaps)} topics affected; longest {max(gaps):.2f} s"
+                notes += f"; p99 before the event {percentile(baseline, 0.99):.2f} s"
+                row = at_most(f"Publish gap {GAPS[event][0]}, p99", percentile(gaps, 0.99), GAPS[event][1], " s", notes)
+                if stayed:
+                    row.met, row.notes = False, f"{notes}; {len(stayed)} bundles did not move"
+                yield row
+
+    def finish(self, work: Awaitable[float]) -> float:
+        return self.loop.run_until_complete(asyncio.wait_for(work, self.args.timeout))
+
+    def publish_once(
+        self, client: bulk_client.Client, topics: list[str], concurrency: int, close: bool = False
+    ) -> tuple[float, str]:
+        """Publishes to each topic. Returns the seconds that this took, and notes on the client."""
+        cpu = time.process_time()
+        seconds = self.finish(client.publish_all(topics, concurrency, close))
+        retries = ", ".join(f"{count} {error}" for error, count in client.retries.most_common()) or "none"
+        return seconds, f"{concurrency} at a time; client CPU {time.process_time() - cpu:.1f} s; retries: {retries}"
+
+    def make_room(self, nodes: Cluster, topics: int) -> None:
+        """Recreates the namespace with the bundles that splits would reach. A split unloads topics that have no client."""
+        url, path = nodes.http_url("broker-0"), f"/admin/v2/namespaces/{NAMESPACE}"
+        bundles = max(4, 2 ** math.ceil(math.log2(topics / 850)))
+        for method, body in (("DELETE", None), ("PUT", json.dumps({"bundles": {"numBundles": bundles}}))):
+            status, answer = request(url, method, path, body)
+            assert status == 204, f"{method} {path}: {status} {answer}"
+
+    def failover(self) -> Iterator[Row]:
+        topics = topic_names(self.args.failover_topics)
+        with self.cluster("failover", brokers=1) as nodes:
+            self.make_room(nodes, len(topics))
+            self.publish_once(bulk_client.Client(nodes.service_url("broker-0")), topics, self.args.concurrency)
+            # The second broker starts late, so that the first still has all topics when it is killed.
+            self.start_broker(nodes, "broker-1")
+            time.sleep(3)
+            affected, _ = scrape(nodes, "broker-0")
+            client = bulk_client.Client(nodes.service_url("broker-1"))
+            log("kill: broker-0")
+            killed = time.monotonic()
+            nodes.kill("broker-0")
+            _, notes = self.publish_once(client, topics, self.args.failover_concurrency)
+            what = f"kill -9 until all of {len(topics)} topics serve again"
+            yield at_most(what, time.monotonic() - killed, 10, " s", f"{affected} were on the killed broker; {notes}")
+
+    def create(self) -> Iterator[Row]:
+        count, concurrency = self.args.create_topics, self.args.concurrency
+        with self.cluster("create", brokers=1) as nodes:
+            client = bulk_client.Client(nodes.service_url("broker-0"))
+            seconds, notes = self.publish_once(client, topic_names(count), concurrency)
+            what = "Topics created per second by producers, including the first receipt"
+            yield at_least(what, count / seconds, 1000, "", f"{count} topics, {notes}")
+            topics = topic_names(count, "rest")
+            seconds = self.finish(bulk_client.create_over_rest(nodes.address("broker-0", "http"), topics, concurrency))
+            yield at_least(
+                "Topics created per second over REST", count / seconds, 1000, "", f"{count} topics, {concurrency} at a time"
+            )
+
+    def memory(self) -> Iterator[Row]:
+        count = self.args.memory_topics
+        with self.cluster("memory", brokers=0) as nodes:
+            nodes.settings["GEMINGA_BROKER_SERVICE_METRICS_LEVEL"] = "namespace"
+            level = 'metrics_level = "namespace"'
+            try:
+                self.start_broker(nodes, "broker-0")
+            except RuntimeError as error:
+                if "metrics_level" not in str(error).lower():
+                    raise
+                nodes.settings, level = {}, "this release has no metrics_level"
+                self.start_broker(nodes, "broker-0")
+            self.make_room(nodes, count)
+            before = {name: resident_bytes(nodes, name) for name in ("broker-0", "bookie-0")}
+            client = bulk_client.Client(nodes.service_url("broker-0"))
+            seconds, _ = self.publish_once(client, topic_names(count), self.args.concurrency, close=True)
+            time.sleep(self.args.warm_up)
+            broker, bookie = ((resident_bytes(nodes, name) - size) / count / 1000 for name, size in before.items())
+            begun = time.monotonic()
+            loaded, size = scrape(nodes, "broker-0")
+            assert loaded == count, f"{loaded} of {count} topics are loaded"
+            notes = f"{bookie:.1f} KB on each bookie; loaded in {seconds:.0f} s"
+            yield at_most(f"Broker memory per topic, with {count} loaded", broker, 12, " KB", notes)
+            yield at_most(
+                "Size of `/metrics` with these topics", size / 1e6, 5, " MB", f"{level}; {time.monotonic() - begun:.1f} s"
+            )
+
+
+PARTS = {
+    "share": Benchmark.share,
+    **{event: functools.partial(Benchmark.gap, event=event) for event in GAPS},
+    "failover": Benchmark.failover,
+    "create": Benchmark.create,
+    "steady": Benchmark.steady,
+    "memory": Benchmark.memory,
+}
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binary")
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS), metavar="PART", help="default: all")
+    parser.add_argument("--etcd", help="the etcd binary; default: etcd 3.6 from tests/etcd")
+    for flag, default, text in [
+        ("--topics", 200, "topics under steady load"),
+        ("--interval-ms", 100, "time between two messages of such a topic; a gap includes up to one interval"),
+        ("--warm-up", 10, "seconds between starting a load and measuring"),
+        ("--join-seconds", 60, "time for the balancer after a broker joins, and before the steady part"),
+        ("--steady-seconds", 300, "length of the steady part"),
+        ("--failover-topics", 10_000, "topics in the failover part"),
+        ("--failover-concurrency", 1000, "topics that reconnect at a time"),
+        ("--create-topics", 10_000, "topics in each half of the create part"),
+        ("--memory-topics", 100_000, "topics in the memory part"),
+        ("--concurrency", 64, "topics that are created at a time"),
+        ("--timeout", 900, "seconds to wait for all topics to serve"),
+    ]:
+        parser.add_argument(flag, type=int, default=default, metavar="N", help=f"{text} (default {default})")
+    parser.add_argument("--keep", action="store_true", help="keep data and logs; they are always kept after a failure")
+    parser.add_argument("--hold", action="store_true", help="wait for Enter before stopping each cluster")
+    args = parser.parse_args()
+    return args
+
+
+def main() -> None:
+    args = parse_arguments()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    directory = Path(tempfile.mkdtemp(prefix="geminga-elastic."))
+    log(f"data and logs: {directory}")
+    rows, failed = [], False
+    for part in dict.fromkeys(args.parts):
+        log(f"part {part}")
+        try:
+            for row in PARTS[part](Benchmark(args, directory)):
+                log(f"{row.what}: {row.measured} ({row.notes})")
+                rows.append(row)
+        except Exception as error:
+            traceback.print_exc()
+            rows.append(Row(f"Part `{part}`", "failed", "", False, repr(error)[:200]))
+            failed = True
+    print("| | Measured | Target | Met | Notes |\n|---|---|---|---|---|")
+    for row in rows:
+        print(f"| {row.what} | {row.measured} | {row.target} | {'yes' if row.met else '**no**'} | {row.notes} |")
+    if not (args.keep or failed):
+        shutil.rmtree(directory)
+    sys.exit(int(failed))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,69 @@
+"""Compares Geminga's Kafka port with Apache Kafka on this machine, and prints a Markdown table.
+
+Both are single nodes that sync before every acknowledgement and keep all data. The client is franz-go: idempotent, with
+acks=all, without compression, and with batches of at most 128 KiB. "Batched" means a linger of 1 ms and 10 000 messages in
+flight; otherwise there is no linger and 1 000 are in flight. The servers alternate, after a warm-up with every workload.
+A missed target does not fail the command. Needs Linux, Go, a JDK 17 or newer with Maven, and 20 GB free in TMPDIR.
+"""
+
+import sys
+from dataclasses import replace
+from pathlib import Path
+from statistics import median
+
+from harness import tools
+
+from . import apache_kafka, geminga
+from .comparison import METRICS, Contender, Flags, alternate, header, main, row
+from .plan import SHORT, SMOKE, Plan
+
+PLAN = replace(SHORT, rounds=3, seconds=3, latency_seconds=8, disk_gb=20)
+# Compiling a method takes a number of calls, so the JVM gets more passes, and the fixed rate is raised.
+JVM_WARM_UP_PASSES, WARM_UP_RATE = 3, 5000
+MEMORY_TARGET_MB, CPU_TARGET_RATIO = 300, 2
+# The message counts bound the disk space.
+WORKLOADS: dict[str, Flags] = {
+    "1 000/s over 100 partitions": {"topic": "latency", "rate": 1000, "topics": 100},
+    "1 KiB batched": {"topic": "large", "batch": True, "messages": 750_000},
+    "1 KiB batched, with a consumer": {"topic": "consumed", "batch": True, "subscriptions": 1, "messages": 500_000},
+    "100 B batched": {"topic": "small", "batch": True, "size": 100, "messages": 3_000_000},
+    "100 B without linger": {"topic": "immediate", "size": 100, "messages": 1_500_000},
+}
+
+
+def warm_up(contender: Contender, passes: int) -> None:
+    print(f"{contender.name}: warm-up", file=sys.stderr)
+    for flags in [*WORKLOADS.values()] * passes:
+        contender.run(flags | {"rate": WARM_UP_RATE} if "rate" in flags else flags)
+
+
+def table(pair: list[Contender]) -> str:
+    rows = [header(pair)]
+    for workload, flags in WORKLOADS.items():
+        for key in ("p50_ms", "p99_ms", "per_cpu_second") if "rate" in flags else ("per_cpu_second", "per_second"):
+            ours, theirs = ([sample[key] for sample in contender.samples[workload]] for contender in pair)
+            ratio = median(ours) / median(theirs)
+            targets = {"per_cpu_second": (f"≥ {CPU_TARGET_RATIO}", ratio >= CPU_TARGET_RATIO), "p99_ms": ("< 1", ratio < 1)}
+            rows.append(row(workload, METRICS[key], ours, theirs, *targets.get(key, ("", True))))
+    ours, theirs = ([contender.service.peak_resident_mb()] for contender in pair)
+    rows.append(row("All", "peak resident memory, MB", ours, theirs, f"≤ {MEMORY_TARGET_MB} MB", ours[0] <= MEMORY_TARGET_MB))
+    return "\n".join(rows)
+
+
+def compare(binary: Path, plan: Plan, root: Path) -> str:
+    java = tools.output(tools.java(), "--version").split()[1]
+    tools.go_program("load")
+    with (
+        geminga.standalone(binary, root, protocol="kafka") as ours,
+        apache_kafka.standalone(root, apache_kafka.JVM_OPTIONS) as theirs,
+    ):
+        pair = [Contender("Geminga", ours, plan), Contender("Kafka", theirs, plan)]
+        warm_up(pair[1], 1 if plan is SMOKE else JVM_WARM_UP_PASSES)
+        warm_up(pair[0], 1)
+        alternate(pair, WORKLOADS, plan.rounds)
+        method = f"Apache Kafka {tools.KAFKA_VERSION} with `flush.messages=1` on Java {java}. Medians of {plan.rounds} rounds"
+        return f"{method}; CPU time is the server's.\n\n{table(pair)}"
+
+
+if __name__ == "__main__":
+    main("kafka", __doc__, PLAN, compare)

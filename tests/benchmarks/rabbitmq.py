@@ -1,0 +1,54 @@
+"""Starts and stops one RabbitMQ node with default settings and an Erlang port mapper of its own, on loopback."""
+
+import os
+import signal
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from harness import tools
+from harness.ports import free_port
+
+from .service import Service, await_log_line
+
+# By default idle Erlang schedulers spin, which would count as CPU time.
+ERLANG_FLAGS = "+sbwt none +sbwtdcpu none +sbwtdio none -kernel inet_dist_use_interface {127,0,0,1}"
+
+
+def environment(home: Path) -> dict[str, str]:
+    return os.environ | {
+        "PATH": f"{tools.rabbitmq()}/bin:{os.environ['PATH']}",
+        "HOME": str(home),
+        "ERL_EPMD_ADDRESS": "127.0.0.1",
+        "ERL_EPMD_PORT": str(free_port()),
+        "RABBITMQ_NODENAME": "rabbit@localhost",
+        "RABBITMQ_DIST_PORT": str(free_port()),
+        "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": ERLANG_FLAGS,
+        "RABBITMQ_CONFIG_FILE": f"{home}/rabbitmq.conf",
+        "RABBITMQ_ENABLED_PLUGINS_FILE": f"{home}/plugins",
+        "RABBITMQ_MNESIA_BASE": f"{home}/data",
+        "RABBITMQ_PID_FILE": f"{home}/pid",
+        "RABBITMQ_LOG_BASE": str(home),
+        "RABBITMQ_LOGS": "-",
+    }
+
+
+def kill_group(process: subprocess.Popen[bytes]) -> None:
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+
+
+@contextmanager
+def standalone(directory: Path) -> Iterator[Service]:
+    port, home, log = free_port(), directory / "rabbitmq", directory / "rabbitmq.log"
+    home.mkdir()
+    (home / "rabbitmq.conf").write_text(f"listeners.tcp.1 = 127.0.0.1:{port}\n")
+    variables = environment(home)
+    with log.open("wb") as output, ExitStack() as stack:
+        for program in ("epmd", "rabbitmq-server"):
+            process = subprocess.Popen([program], cwd=home, env=variables, stdout=output, stderr=output, start_new_session=True)
+            stack.callback(kill_group, process)
+        await_log_line(process, log, "Server startup complete")
+        yield Service(f"amqp://127.0.0.1:{port}", "", [int((home / "pid").read_text())])

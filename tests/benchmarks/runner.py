@@ -1,0 +1,182 @@
+"""Starts the servers of each stage, warms them up, and alternates between them."""
+
+import itertools
+import shutil
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+from harness.waiting import wait_until
+
+from . import apache_pulsar, geminga, machine, scaling, tiered
+from .catalog import Stage, Workload
+from .plan import WARM_UP
+from .results import Outcome, Results, Sample
+from .service import Service
+
+# The shared test modules report failures with sys.exit.
+FAILURES = (Exception, SystemExit)
+# A run starts only below this share of the disk budget. The rest is for the data that it writes.
+DISK_SHARE = 0.7
+
+
+@dataclass
+class Runner:
+    builds: list[Path]  # The build under test, and the baseline if there is one.
+    root: Path
+    results: Results
+    output: Path
+    began: float = field(default_factory=time.monotonic)
+
+    def run(self, selected: list[Workload]) -> None:
+        stages: dict[Stage, Callable[[list[Workload]], None]] = {
+            Stage.STANDALONE: partial(self.side_by_side, bookies=1),
+            Stage.CLUSTER: partial(self.side_by_side, bookies=3),
+            Stage.TIERED: self.tiered_stage,
+            Stage.SCALING: self.scaling_stage,
+        }
+        for stage, group in itertools.groupby(selected, lambda workload: workload.stage):
+            workloads = list(group)
+            self.log(stage.value)
+            try:
+                stages[stage](workloads)
+            except FAILURES as error:
+                self.log(f"FAILED: {error}")
+                # If all workloads finished, a server failed to stop.
+                for workload in [each for each in workloads if each.name not in self.results.outcomes] or workloads[-1:]:
+                    self.results.outcomes.setdefault(workload.name, Outcome()).error = repr(error)
+                self.results.save(self.output)
+
+    def side_by_side(self, workloads: list[Workload], bookies: int) -> None:
+        with self.servers(bookies) as services:
+            for before_warm_up, group in itertools.groupby(workloads, lambda workload: workload.before_warm_up):
+                if not before_warm_up:
+                    self.warm_up(services, [workload for workload in workloads if not workload.single_round])
+                for workload in group:
+                    self.alternate(workload, [partial(self.sample, workload, service) for service in services])
+
+    def tiered_stage(self, workloads: list[Workload]) -> None:
+        (workload,) = workloads
+
+        def cold_read(binary: Path, directory: Path, config: Path) -> Sample:
+            with geminga.standalone(binary, directory, config) as service:
+                return self.prepare_disk() | workload.measure(service, self.results.plan)
+
+        with ExitStack() as stack:
+            sides = []
+            for binary in self.builds:
+                directory = stack.enter_context(self.directory("tiered"))
+                config = stack.enter_context(tiered.offloaded_topic(binary, directory, self.results.plan))
+                sides.append(partial(cold_read, binary, directory, config))
+            self.alternate(workload, sides)
+
+    def scaling_stage(self, workloads: list[Workload]) -> None:
+        def on_new_server(workload: Workload, factor: int) -> Sample:
+            with self.directory(workload.name) as directory, geminga.standalone(self.builds[0], directory) as service:
+                return self.prepare_disk() | scaling.cost(workload.measure, service, self.results.plan, factor)
+
+        for workload in workloads:
+            self.alternate(workload, [partial(on_new_server, workload, factor) for factor in scaling.FACTORS])
+
+    @contextmanager
+    def servers(self, bookies: int) -> Iterator[list[Service]]:
+        with ExitStack() as stack:
+            services = []
+            for name, binary in zip(("geminga", "baseline"), self.builds, strict=False):
+                directory = stack.enter_context(self.directory(name))
+                server = geminga.standalone(binary, directory) if bookies == 1 else geminga.cluster(binary, directory, bookies)
+                services.append(stack.enter_context(server))
+            if len(services) == 1:
+                directory = stack.enter_context(self.directory("pulsar"))
+                services.append(stack.enter_context(apache_pulsar.standalone(directory, bookies)))
+            yield services
+
+    @contextmanager
+    def directory(self, name: str) -> Iterator[Path]:
+        """Yields a temporary directory for one server. Its logs are kept beside the results."""
+        with tempfile.TemporaryDirectory(prefix=f"{name}-", dir=self.root) as path:
+            directory, logs = Path(path), self.output.with_suffix(".logs")
+            try:
+                yield directory
+            finally:
+                logs.mkdir(parents=True, exist_ok=True)
+                for log in [*directory.glob("*.log"), *directory.glob("logs/*.log")]:
+                    shutil.copy(log, logs / f"{directory.name}-{log.name}")
+
+    def warm_up(self, services: list[Service], workloads: list[Workload]) -> None:
+        plan = self.results.plan
+        idle_at = 0.0
+        # Pulsar comes first, so that its cleanup overlaps Geminga's warm-up.
+        for service in reversed(services):
+            remaining = plan.pulsar_warm_up_seconds if service.is_pulsar else plan.geminga_warm_up_seconds
+            self.log(f"warming up {'Pulsar' if service.is_pulsar else 'Geminga'} for {remaining} s")
+            mix = list(workloads)
+            while mix and remaining > 0:
+                self.await_disk_space()
+                workload, began = mix.pop(0), time.monotonic()
+                try:
+                    workload.measure(service, WARM_UP)
+                    service.delete_topics()
+                except FAILURES as error:
+                    self.log(f"{workload.name} failed and is dropped from the warm-up: {error}")
+                    continue
+                mix.append(workload)
+                remaining -= time.monotonic() - began
+                if service.is_pulsar:
+                    idle_at = time.monotonic() + apache_pulsar.BACKGROUND_PERIOD_SECONDS
+            if workloads and not mix:
+                raise RuntimeError("every workload of the warm-up failed")
+        time.sleep(max(0, idle_at - time.monotonic()))
+
+    def alternate(self, workload: Workload, sides: Sequence[Callable[[], Sample]]) -> None:
+        """Measures the subject and the reference in the order AB, BA, AB and so on, and saves the outcome."""
+        outcome = Outcome()
+        names = ("large", "small") if workload.stage is Stage.SCALING else ("Geminga", self.results.reference)
+        order = list(zip(names, sides, (outcome.subject, outcome.reference), strict=False))
+        rounds = 1 if workload.single_round else self.results.plan.rounds
+        for name, measure, samples in (side for number in range(rounds) for side in order[:: -1 if number % 2 else 1]):
+            try:
+                sample = measure()
+                figures = " ".join(f"{metric.key}={sample[metric.key]:.2f}" for metric in workload.targets)
+            except FAILURES as error:
+                outcome.error = f"{name}: {error}"
+                self.log(f"{workload.name} FAILED on {outcome.error}")
+                break
+            samples.append(sample)
+            self.log(f"{workload.name}, {name}: {figures}")
+        self.results.outcomes[workload.name] = outcome
+        self.results.save(self.output)
+
+    def sample(self, workload: Workload, service: Service) -> Sample:
+        try:
+            return self.prepare_disk() | workload.measure(service, self.results.plan)
+        finally:
+            self.clean_up(service)
+            if service.is_pulsar and self.results.plan.form == "full":
+                time.sleep(apache_pulsar.BACKGROUND_PERIOD_SECONDS)
+
+    def clean_up(self, service: Service) -> None:
+        try:
+            service.delete_topics()
+        except OSError as error:
+            self.log(f"cannot delete topics; trying again after the next run: {error}")
+
+    def prepare_disk(self) -> Sample:
+        self.await_disk_space()
+        settled = machine.settle(self.results.plan.quiet_seconds)
+        if not settled:
+            self.log("the disk is still busy; measuring anyway")
+        return {"disk_settled": settled, "disk_used_gb": machine.used_gb(self.root)}
+
+    def await_disk_space(self) -> None:
+        limit = DISK_SHARE * self.results.plan.disk_gb
+        wait_until(lambda: machine.used_gb(self.root) < limit, f"the servers use less than {limit:.1f} GB of disk", 120)
+
+    def log(self, text: str) -> None:
+        minutes, seconds = divmod(int(time.monotonic() - self.began), 60)
+        print(f"{minutes:2}:{seconds:02} {text}", file=sys.stderr, flush=True)

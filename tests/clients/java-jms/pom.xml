@@ -1,0 +1,20 @@
+<!-- DataStax's JMS client for Pulsar. tests/e2e/jms/program.py sets pulsar-jms.version. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>geminga.test</groupId>
+  <artifactId>jms</artifactId>
+  <version>1</version>
+  <packaging>pom</packaging>
+  <dependencies>
+    <dependency>
+      <groupId>com.datastax.oss</groupId>
+      <artifactId>pulsar-jms-all</artifactId>
+      <version>${pulsar-jms.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>com.fasterxml.jackson.core</groupId>
+      <artifactId>jackson-annotations</artifactId>
+      <version>2.17.2</version>
+    </dependency>
+  </dependencies>
+</project>

@@ -1,0 +1,20 @@
+<!-- Apache RocketMQ's name server, broker and proxy. tests/benchmarks/tools.py sets rocketmq.version. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>geminga.test</groupId>
+  <artifactId>rocketmq</artifactId>
+  <version>1</version>
+  <packaging>pom</packaging>
+  <dependencies>
+    <dependency>
+      <groupId>org.apache.rocketmq</groupId>
+      <artifactId>rocketmq-proxy</artifactId>
+      <version>${rocketmq.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.rocketmq</groupId>
+      <artifactId>rocketmq-namesrv</artifactId>
+      <version>${rocketmq.version}</version>
+    </dependency>
+  </dependencies>
+</project>

@@ -1,0 +1,1 @@
+"""Offloading to emulators of Azure's and Google's stores."""

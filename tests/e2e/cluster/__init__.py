@@ -1,0 +1,1 @@
+"""A cluster under faults, and behind one address."""

@@ -1,0 +1,100 @@
+"""Runs the services of deploy/compose as `docker compose config` resolves them."""
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+
+from . import image
+from .clients import Client, offload
+from .sandbox import ROOT, Container, Sandbox, eventually, forward, run
+
+Service = dict[str, Any]
+
+
+def container(sandbox: Sandbox, project: dict[str, Any], name: str) -> Container:
+    service = project["services"][name]
+    base = image.find(sandbox, service["image"])
+    configs = {entry["target"]: Path(project["configs"][entry["source"]]["file"]) for entry in service.get("configs", [])}
+    volumes = {entry["target"]: sandbox.directory(f"volumes/{entry['source']}") for entry in service.get("volumes", [])}
+    if not service.get("read_only"):
+        volumes["/tmp"] = sandbox.directory(f"tmp/{name}")
+    command = [word.replace("$$", "$") for word in (service.get("entrypoint") or base.entrypoint) + service["command"]]
+    address = sandbox.address()
+    sandbox.publish(name, address)
+    return Container(name, address, command, base.files | configs, volumes, service.get("environment", {}), base.directory)
+
+
+def wait_until_healthy(sandbox: Sandbox, node: Container, service: Service) -> None:
+    form, *command = service["healthcheck"]["test"]
+    assert form == "CMD"
+    eventually(lambda: sandbox.execute(node, *(word.replace("127.0.0.1", node.address) for word in command)))
+
+
+def load() -> dict[str, Any]:
+    return json.loads(run("docker-compose", "-f", ROOT / "deploy/compose/compose.yaml", "config", "--format", "json"))
+
+
+def start_s3(sandbox: Sandbox, project: dict[str, Any]) -> Container:
+    """Starts the S3 server, and returns the container that creates its bucket."""
+    sandbox.start(container(sandbox, project, "s3"))
+    return container(sandbox, project, "s3-bucket")
+
+
+def check_standalone(sandbox: Sandbox) -> None:
+    """The `docker run` command of docs/guides/install.md."""
+    (documented,) = re.findall(
+        r"^docker run -v \w+:(\S+) .* (\S+) \\\n(.*)", (ROOT / "docs/guides/install.md").read_text(), re.MULTILINE
+    )
+    volume, name, arguments = documented
+    base, volumes = image.find(sandbox, name), {volume: sandbox.directory("volumes/standalone")}
+    server = Container("standalone", "127.0.0.1", base.entrypoint + arguments.split(), base.files, volumes, {}, base.directory)
+    process = sandbox.start_unchanged(server)
+    client = Client("pulsar://localhost:6650", "http://localhost:8080")
+    eventually(lambda: client.admin("brokers/health"))
+    client.round_trip("standalone")
+    process.stop()
+
+
+def check(sandbox: Sandbox) -> None:
+    image.check_dockerfile()
+    check_standalone(sandbox)
+    project = load()
+    services = project["services"]
+    build = services["bookie-1"]["build"]
+    assert Path(build["context"]) == ROOT and (ROOT / build["dockerfile"]).is_file()
+    nodes = {name: container(sandbox, project, name) for name in services if not name.startswith("s3")}
+    running = {"etcd": sandbox.start(nodes["etcd"])}
+    bucket = start_s3(sandbox, project)
+    # The second run stands for a restart of the project.
+    for _ in range(2):
+        sandbox.execute(bucket, *bucket.command)
+
+    for role in ("bookie", "broker"):
+        names = [name for name in services if name.startswith(role)]
+        first = sandbox.start_unchanged(nodes[names[0]])
+        wait_until_healthy(sandbox, nodes[names[0]], services[names[0]])
+        first.stop()
+        running |= {name: sandbox.start(nodes[name]) for name in names}
+        for name in names:
+            wait_until_healthy(sandbox, nodes[name], services[name])
+
+    for name, service in services.items():
+        for port in service.get("ports", []):
+            assert port["host_ip"] == "127.0.0.1", f"{name} publishes an unprotected port to the network"
+            forward((port["host_ip"], int(port["published"])), [(nodes[name].address, port["target"])])
+
+    # The host cannot resolve the services' names.
+    clients = [
+        Client("pulsar://localhost:6650", "http://localhost:8080"),
+        Client("pulsar://localhost:6660", "http://localhost:8090"),
+    ]
+    for number, client in enumerate(clients):
+        client.round_trip(f"host{number}")
+        assert len(json.loads(client.admin("brokers/compose"))) == 2
+        assert json.loads(client.admin("persistent/public/default/host0-0/stats"))["msgInCounter"] == 1
+    clients[0].admin("persistent/public/default/host0-0/unload", "PUT")
+    offload(sandbox, nodes["broker-1"], "host0-0", "--http=http://broker-1:8080")
+
+    for name in ("broker-1", "broker-2", "bookie-1", "bookie-2", "bookie-3"):
+        running[name].stop()

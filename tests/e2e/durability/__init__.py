@@ -1,0 +1,1 @@
+"""A standalone server under kills and power cuts."""

@@ -1,0 +1,1 @@
+"""Runs the JMS program in tests/clients/java-jms."""

@@ -1,0 +1,1 @@
+"""Operator tools, the console, traces, dashboards and alerts."""

@@ -1,0 +1,1 @@
+"""The Pulsar protocol with its official clients."""

@@ -1,0 +1,42 @@
+"""Each official client's basic features, and the comparison with Apache Pulsar's recorded behaviour."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from harness import tools
+from harness.processes import run, run_script
+from harness.server import Server
+
+pytestmark = pytest.mark.slow(1)
+HERE = Path(__file__).parent
+
+
+@pytest.fixture(scope="module")
+def server(binary: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """Has the default settings."""
+    with Server(binary, tmp_path_factory.mktemp("defaults") / "data") as started:
+        yield started
+
+
+def test_perf(server: Server) -> None:
+    run(server.binary, "perf", "produce", "--url", server.url, "--messages=10000", "--rate=0")
+
+
+def test_python(server: Server) -> None:
+    run_script("e2e.pulsar.smoke", server.url, server.http)
+
+
+@pytest.mark.full
+def test_go(server: Server) -> None:
+    run(tools.go_program("smoke"), server.url, server.http)
+
+
+def test_java(server: Server, classpath: str) -> None:
+    run("java", "-cp", classpath, "Smoke", server.url, server.http)
+
+
+def test_probe(server: Server) -> None:
+    files = ["--expect", HERE / "probe.pulsar.txt", "--differences", HERE / "probe.differences.md"]
+    run_script("e2e.pulsar.probe", "--url", server.url, "--http", server.http, *files)

@@ -1,0 +1,1 @@
+"""Geo-replication. Each test starts its own servers."""

@@ -1,0 +1,1 @@
+"""Offloading to a directory and to S3."""

@@ -1,0 +1,1 @@
+"""Deduplication, compaction, delayed delivery, dead letters and filters."""

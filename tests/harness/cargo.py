@@ -1,0 +1,89 @@
+"""Builds the workspace, lists the Rust tests, and reads their results."""
+
+import json
+import os
+import re
+import subprocess
+import time
+from collections import Counter
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from .tools import REPOSITORY, output
+
+# One selection for all calls, so that everything is built once. Only build scripts need the code generator.
+# The feature adds injected bugs, which stay off until a test turns one on.
+SELECTION = ["--workspace", "--exclude", "tonic-prost-build", "--locked", "--features", "geminga-tests/museum"]
+# The tests of the binaries with `harness = false`, which cannot list them. Such a binary always runs all its tests.
+UNLISTED = {"network_sim": ["no_schedule_breaks_a_promise", "injected_bugs::every_mutant_is_caught"]}
+LIST_VARIABLE = "GEMINGA_TEST_BINARIES"
+PROGRESS_INTERVAL_S = 30
+
+
+class Binary(NamedTuple):
+    name: str
+    executable: str
+    directory: str
+    has_unit_tests: bool
+    tests: list[str]
+
+
+def build(title: str, *arguments: str) -> list[Any]:
+    """Runs cargo, and returns its description of each artifact."""
+    command = ["cargo", *arguments, "--quiet", "--message-format=json-render-diagnostics"]
+    artifacts = []
+    begun = shown = time.monotonic()
+    print(f"      {title}", flush=True)
+    with subprocess.Popen(command, cwd=REPOSITORY, stdout=subprocess.PIPE, text=True) as process:
+        for message in (json.loads(line) for line in process.stdout or () if line.startswith("{")):
+            if message["reason"] == "compiler-artifact":
+                artifacts.append(message)
+                if time.monotonic() - shown > PROGRESS_INTERVAL_S:
+                    shown = time.monotonic()
+                    print(
+                        f"      {len(artifacts)} units built, the last is {message['target']['name']} ({shown - begun:.0f} s)",
+                        flush=True,
+                    )
+    if process.returncode:
+        raise RuntimeError(f"cargo exited with {process.returncode}")
+    print(f"ok    {title} ({time.monotonic() - begun:.0f} s)", flush=True)
+    return artifacts
+
+
+def describe(artifact: Any) -> Binary:
+    name, executable = artifact["target"]["name"], artifact["executable"]
+    tests = UNLISTED.get(name) or re.findall(r"^(.+): test$", output(executable, "--list"), re.MULTILINE)
+    return Binary(name, executable, os.path.dirname(artifact["manifest_path"]), artifact["target"]["kind"] != ["test"], tests)
+
+
+def build_tests(list_file: Path, only_unit_tests: bool) -> None:
+    """Afterwards `built_binaries` finds the test binaries, also in child processes."""
+    targets = ["test", "--no-run", "--lib", "--bins"] if only_unit_tests else ["build", "--bins", "--examples", "--tests"]
+    artifacts = build("build", *targets, *SELECTION)
+    binaries = sorted(describe(each) for each in artifacts if each["profile"]["test"] and each["executable"])
+    list_file.write_text(json.dumps(binaries))
+    os.environ[LIST_VARIABLE] = str(list_file)
+
+
+def built_binaries() -> list[Binary]:
+    list_file = os.environ.get(LIST_VARIABLE)
+    return [Binary(*row) for row in json.loads(Path(list_file).read_text())] if list_file else []
+
+
+def outcomes(log: str) -> Counter[str]:
+    """Counts the outcomes in a test binary's output. There are none if it was aborted."""
+    results = re.findall(r"^test result: \w+\. (\d+) passed; (\d+) failed; (\d+) ignored", log, re.MULTILINE)
+    return Counter(dict(zip(("passed", "failed", "skipped"), map(int, results[-1]), strict=True)) if results else {})
+
+
+def problem(status: int, log: str, expected: int) -> str:
+    """Describes why a run of `expected` tests has failed, or returns an empty string."""
+    counts = outcomes(log)
+    lines = [line[:600] for line in log.splitlines() if line and not re.fullmatch("test .* ok", line)]
+    if counts["failed"]:
+        names = re.findall(r"^test (\S+) .*FAILED$", log, re.MULTILINE)
+        details = lines[lines.index("failures:") :][:150] if "failures:" in lines else lines[-40:]
+        return "\n".join([f"failed: {', '.join(names)}", *details])
+    if status or not counts:
+        return "\n".join([f"aborted with {f'signal {-status}' if status < 0 else f'status {status}'}", *lines[-40:]])
+    return "" if counts.total() == expected else f"{counts.total()} tests ran instead of {expected}"

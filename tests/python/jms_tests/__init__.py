@@ -1,1 +1,0 @@
-"""Runs the JMS program in tests/java-jms."""

@@ -1,1 +1,0 @@
-"""The cases of mqtt_protocol.py."""

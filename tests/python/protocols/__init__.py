@@ -1,1 +1,0 @@
-"""The parts that the tests of the protocols other than Pulsar's share."""
