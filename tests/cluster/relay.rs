@@ -1,4 +1,4 @@
-//! Relayed connections, forwarded admin requests and named listeners. `tests/python/one_address.py` tests the
+//! Relayed connections, forwarded admin requests and named listeners. `test_one_address.py` tests the
 //! official client behind a load balancer.
 
 use super::fan_out::{call, http_url};

@@ -1,5 +1,5 @@
 //! A replicator's cursor, and copies and markers from another cluster. Nothing is sent here;
-//! `tests/python/replication.py` connects real servers.
+//! `tests/e2e/replication` connects real servers.
 
 use super::workbench::{Workbench, entry, pair, raw_entry};
 use geminga_broker_core::dispatch::SubscriptionType::Exclusive;

@@ -1,4 +1,4 @@
-//! Tests of stored formats, parsers, the topology and permissions. `tests/python/amqp_tests` has those with clients.
+//! Tests of stored formats, parsers, the topology and permissions. `tests/e2e/amqp` has those with clients.
 
 mod access;
 mod formats;

@@ -10,7 +10,7 @@ import org.apache.pulsar.client.api.PulsarClient;
 import org.apache.pulsar.client.api.PulsarClientException;
 import org.apache.pulsar.client.api.Schema;
 
-/** The official Java client over TLS, with a token and with a certificate. Run by secure_clients.py. */
+/** The official Java client over TLS, with a token and with a certificate. Run by test_tls.py. */
 public class SecureClient {
     static PulsarClient connect(String url, Path dir, Authentication authentication) throws Exception {
         return PulsarClient.builder().serviceUrl(url).authentication(authentication)

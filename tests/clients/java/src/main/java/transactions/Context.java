@@ -40,7 +40,7 @@ record Context(PulsarClient client, PulsarClient otherRole, PulsarAdmin admin, S
         });
     }
 
-    /** Prints a request for transactions.py, and waits until it has been carried out. */
+    /** Prints a request for test_transactions.py, and waits until it has been carried out. */
     static void askDriver(String request) {
         System.out.println(request);
         DRIVER.nextLine();

@@ -17,7 +17,7 @@ import org.apache.pulsar.client.api.SubscriptionType;
 import org.apache.pulsar.client.api.transaction.Transaction;
 
 /**
- * The load of transactions_benchmark.py. Messages of 1 KiB circulate between two topics, and each transaction moves one. The
+ * The load of benchmarks/transactions.py. Messages of 1 KiB circulate between two topics, and each transaction moves one. The
  * arguments are the service URL, a namespace and the number of concurrent transactions. It reads a number of seconds from
  * each line, runs that long, and prints the number of commits.
  */

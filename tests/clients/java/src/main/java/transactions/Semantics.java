@@ -16,7 +16,7 @@ import org.apache.pulsar.common.policies.data.AuthAction;
 import org.apache.pulsar.common.policies.data.RetentionPolicies;
 
 /**
- * Runs the short cases for transactions.py. The arguments are the service URL, the HTTP URL, a pattern for the names of the
+ * Runs the short cases for test_transactions.py. The arguments are the service URL, the HTTP URL, a pattern for the names of the
  * cases, and the tokens of a super user and of the roles ann and bob.
  */
 public final class Semantics {

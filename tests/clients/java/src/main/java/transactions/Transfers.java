@@ -37,7 +37,7 @@ import org.apache.pulsar.client.api.transaction.Transaction;
 
 /**
  * Turns each message of the topic transfers into a debit and a credit on the topic bookings, in one transaction, while
- * transactions.py kills servers. The argument is the service URL. It answers the line "progress" once new transfers were
+ * test_transactions.py kills servers. The argument is the service URL. It answers the line "progress" once new transfers were
  * booked, and any other line with the result of the audit.
  */
 public final class Transfers {
