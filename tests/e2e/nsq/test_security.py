@@ -125,7 +125,7 @@ def test_password_deadline_and_namespace(binary: str, tmp_path: Path, monkeypatc
 
 def test_a_secure_server_requires_tls(binary: str, tmp_path: Path) -> None:
     with Server(binary, tmp_path / "data", flags=["--secure"], ports=["nsq", *TLS_PORTS]) as server:
-        assert f" nsq://{server.address} " in server.ready_line
+        assert f"nsq://{server.address}" in server.ready_line.split()
         with pytest.raises(NsqError, match="^E_INVALID TLS is required"):
             Nsq(server.address, "secret", user_agent="plain")
 
