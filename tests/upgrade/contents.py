@@ -1,9 +1,12 @@
-"""Fills a server with what users store, and returns the description that `data.py` checks it against."""
+"""Writes the Pulsar topics that the fixtures of all releases have, and describes them for `test_data.py`."""
 
 import json
 
-import traffic
-from support import TIMEOUT, call, wire
+from clients import wire
+from harness.rest import call
+from harness.waiting import TIMEOUT_S
+
+from . import traffic
 
 NAMESPACE = "shop/orders"
 PLAIN, BATCHED, TYPED, PARTITIONED = (f"{NAMESPACE}/{name}" for name in ("plain", "batched", "typed", "partitioned"))
@@ -74,9 +77,9 @@ def acknowledge(url, topic, subscription, ids):
         unacknowledged = entries.get((ledger, entry), (1 << BATCH) - 1)
         entries[ledger, entry] = unacknowledged & ~(1 << index) if index >= 0 else 0
     positions = [(3, wire.message((1, ledger), (2, entry), (5, bits or None))) for (ledger, entry), bits in entries.items()]
-    with wire.Raw("127.0.0.1", int(url.rsplit(":", 1)[1])) as raw:
+    with traffic.raw(url) as raw:
         assert raw.subscribe(f"persistent://{topic}", subscription).name == "SUCCESS"
-        answer = raw.ask(wire.command("ACK", (1, 1), (2, 0), *positions, (8, raw.request())), TIMEOUT)
+        answer = raw.ask(wire.command("ACK", (1, 1), (2, 0), *positions, (8, raw.request())), TIMEOUT_S)
         assert str(answer) == "ACK_RESPONSE", answer
 
 
@@ -87,7 +90,7 @@ def payloads(topic, count):
 def fill(server, run):
     """Publishes and acknowledges the messages of run 0 or 1. Returns the description of everything stored so far."""
     topics = {}
-    with traffic.connect(server.pulsar) as client:
+    with traffic.connect(server.url) as client:
         for topic in TOPICS:
             sent = payloads(topic, (run + 1) * COUNT)
             schema = SCHEMAS[run] if topic == TYPED else None
@@ -97,7 +100,7 @@ def fill(server, run):
             pending = {}
             for subscription, acks in ACKS.items():
                 if acks[run]:
-                    acknowledge(server.pulsar, topic, subscription, [messages[index]["id"] for index in acks[run]])
+                    acknowledge(server.url, topic, subscription, [messages[index]["id"] for index in acks[run]])
                 pending[subscription] = [text for index, text in enumerate(sent) if not any(index in done for done in acks)]
             topics[topic] = {"schema": schema, "messages": messages, "pending": pending}
     return {"topics": topics, "rest": {path: call(server.http, "GET", path) for path in READ_BACK}}

@@ -2,7 +2,7 @@
 
 import base64
 
-from support import call
+from harness.rest import call
 
 ALL_KEYS = {"key": "AA==", "range_end": "AA=="}
 FILLER = base64.b64encode(b"upgrade-test-filler").decode()

@@ -1,42 +1,56 @@
-"""Writes the fixtures of a release: make_fixtures.py BINARY ETCD DIRECTORY"""
+"""Writes the fixtures of the newest release: tests/py upgrade.make_fixtures BINARY"""
 
 import base64
 import json
+import os
 import re
 import socket
 import sys
 import tarfile
+import time
 from pathlib import Path
 
-import contents
-import etcd_dump
-import traffic
-from processes import BOOKIES, Processes
-from support import HERE, scratch
+from harness.processes import scratch
+from harness.tools import REPOSITORY
+
+from . import clock, contents, deployment, etcd_dump, traffic
+from .releases import RELEASES
+from .state import FEATURES
 
 # Metadata records the URL at which a bucket was first used. This path is valid on every machine. The test later
 # opens the bucket at another path, which is allowed because its `geminga.id` identifies it.
 BUCKET = "/proc/self/cwd/bucket"
-MEMBERS = {"standalone": ["data"], "offload": ["data", "bucket"], "cluster": [*BOOKIES, "etcd.json"]}
+MEMBERS = {"standalone": ["data"], "cluster": [*deployment.BOOKIES, "etcd.json"]}
 
 
-def write(kind, binary, etcd, directory):
+def write_states(server, suffix):
+    return [(feature, f"{feature}-{suffix}", module.write(server, f"{feature}-{suffix}")) for feature, module in FEATURES.items()]
+
+
+def write(release, kind, binary, directory):
     """Runs the server twice. A clean stop leaves closed ledgers in segments; SIGKILL leaves open ledgers in the journal."""
-    with Processes(binary, directory, BUCKET) as processes:
-        if kind == "cluster":
-            processes.start_etcd(etcd)
-        processes.start(kind)
-        contents.create(processes.http)
-        contents.fill(processes, 0)
-        processes.stop()
-        processes.start(kind)
-        expected = contents.fill(processes, 1)
-        expected["offloaded"] = [contents.PLAIN, contents.BATCHED] if kind == "offload" else []
+    os.chdir(directory)
+    with deployment.prepare(binary, directory, kind, release.ports, BUCKET) as nodes:
+        begun = time.monotonic()
+        server = deployment.start(nodes, clock.environment(directory, clock.FIRST_RUN))
+        contents.create(server.http)
+        contents.fill(server, 0)
+        states = write_states(server, "stopped")
+        deployment.stop(nodes)
+        assert time.monotonic() - begun < clock.SECOND_RUN - clock.FIRST_RUN, "too slow: the clock would go backwards"
+
+        begun = time.monotonic()
+        server = deployment.start(nodes, clock.environment(directory, clock.SECOND_RUN))
+        states += write_states(server, "killed")
+        expected = contents.fill(server, 1) | {"states": states, "offloaded": [contents.PLAIN, contents.BATCHED]}
         for topic in expected["offloaded"]:
-            traffic.offload(processes.http, topic)
-        processes.kill(*processes.servers())
+            traffic.offload(server.http, topic)
+        # Several protocols do not confirm that an acknowledgement is stored.
+        time.sleep(3)
+        assert time.monotonic() - begun < clock.UPGRADE - clock.SECOND_RUN, "too slow: the clock would go backwards"
         if kind == "cluster":
-            (directory / "etcd.json").write_text(json.dumps(etcd_dump.dump(processes.etcd), indent=1))
+            nodes.kill("broker", *deployment.BOOKIES)
+            (directory / "etcd.json").write_text(json.dumps(etcd_dump.dump(nodes.etcd_url), indent=1))
     (directory / "expected.json").write_text(json.dumps(expected, indent=1))
 
 
@@ -59,18 +73,18 @@ def anonymous(member):
     return member
 
 
-def main(binary, etcd, target):
-    Path(target).mkdir(exist_ok=True)
-    for kind, members in MEMBERS.items():
-        archive = Path(target) / f"{kind}.tar.xz"
+def main(binary):
+    binary, release = os.path.abspath(binary), RELEASES[-1]
+    for kind in release.fixtures:
+        archive = release.directory / f"{kind}.tar.xz"
         with scratch() as directory:
-            write(kind, binary, etcd, directory)
+            write(release, kind, binary, directory)
             with tarfile.open(archive, "w:xz") as tar:
-                for name in [*members, "expected.json"]:
+                for name in [*MEMBERS[kind], "bucket", "expected.json"]:
                     tar.add(directory / name, name, filter=anonymous)
-            assert_portable(archive, [directory, Path.home(), HERE.parents[1]])
+            assert_portable(archive, [directory, Path.home(), REPOSITORY])
         print(f"{archive}: {archive.stat().st_size} bytes")
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:]) if len(sys.argv) == 4 else sys.exit(__doc__)
+    main(*sys.argv[1:]) if len(sys.argv) == 2 else sys.exit(__doc__)

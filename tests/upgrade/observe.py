@@ -1,14 +1,18 @@
 """Runs a binary in each role and lists its interface, in the format of a release's text files."""
 
 import json
-import os
 import re
 import subprocess
 
-import command_line
-import traffic
-from processes import Processes
-from support import TIMEOUT, Cluster, call, request, wait_for
+from harness import presets
+from harness.cluster import Cluster
+from harness.rest import call, request
+from harness.server import TLS_PORTS, Server
+from harness.waiting import TIMEOUT_S, wait_until
+
+from . import traffic
+from .deployment import SETTINGS, endpoints
+from .state import amqp, kafka, mqtt, transactions
 
 TOPIC, PARTITIONED, ARCHIVED = "public/default/stats", "public/default/stats-partitioned", "public/default/archived"
 STATS = {
@@ -17,10 +21,15 @@ STATS = {
     ARCHIVED: ["internalStats", "offload"],
 }
 UNAVAILABLE = ("501", "503")  # not implemented, or switched off
-
-
-def read_list(path):
-    return [line for line in path.read_text().splitlines() if line and not line.startswith("#")]
+SECURE_PORTS = [*TLS_PORTS, "kafka-tls", "mqtt-tls", "amqp-tls", "nsq", "nsq-https", "rocketmq"]
+# The documents, below /admin/, that show the state of `protocols`.
+VIEWS = [
+    *(f"v2/namespaces/public/default/{name}" for name in ("amqpExchanges", "amqpQueues", "mqttSessions", "groups/kafka")),
+    *(f"v2/{traffic.TOPICS}/transactions-in/{name}" for name in ("ledgers", "messages", "messageCount")),
+    "v3/transactions/coordinatorStats?coordinatorId=0",
+    "v3/transactions/transactionBufferStats/public/default/transactions-out",
+    "v3/transactions/pendingAckStats/public/default/transactions-in/app",
+]
 
 
 def error_codes(source):
@@ -31,14 +40,22 @@ def error_codes(source):
     ]
 
 
-def routes(http, lines, ledger=None):
+def routes(http, lines, broker="", ledger=None):
     """Sends the requests in order. Unavailable routes are skipped: one that starts to work would affect later requests."""
-    broker = call(http, "GET", "/admin/v2/brokers")[0]
     for line in lines:
         status, text = line.split(" ", 1)
         if status not in UNAVAILABLE:
             status, _ = request(http, *text.replace("BROKER", broker).replace("LEDGER", str(ledger)).split(" ", 2))
         yield f"{status} {text}"
+
+
+def operations(http):
+    """Yields each operation of the OpenAPI document with its permission, and with each of its query parameters."""
+    for path, methods in call(http, "GET", "/openapi.json")["paths"].items():
+        for method, operation in methods.items():
+            name = f"{method.upper()} {re.sub(r'{[^}]*}', '*', path)}"
+            yield f"{name} {json.dumps(operation['x-permission'], sort_keys=True)}"
+            yield from (f"{name} ?{item['name']}" for item in operation.get("parameters", []) if item["in"] == "query")
 
 
 def field_names(value, prefix):
@@ -62,14 +79,14 @@ def metric_names(http):
 def stats_and_metrics(server):
     """Lists both while a producer and a consumer are attached and an offloaded ledger has been read."""
     call(server.http, "PUT", f"{traffic.rest_path(PARTITIONED)}/partitions", 1)
-    with traffic.connect(server.pulsar) as client:
+    with traffic.connect(server.url) as client:
         attached = []
         for topic in STATS:
             consumer = client.subscribe(f"persistent://{topic}", "sub")
             producer = client.create_producer(f"persistent://{topic}")
             attached += [consumer, producer]
             producer.send(b"first")
-            consumer.receive(TIMEOUT * 1000)
+            consumer.receive(TIMEOUT_S * 1000)
             if topic == ARCHIVED:
                 consumer.close()
                 producer.close()
@@ -88,67 +105,115 @@ def refusals(server):
     """Yields the error codes of starts that must fail, beside a standalone server that is running."""
     files = {"unknown-key": "[standalone]\nno_such_key = 1", "invalid-value": '[standalone]\nthreads = "many"', "not-toml": "["}
     for name, text in files.items():
-        (server.directory / name).write_text(text)
+        (server.root / name).write_text(text)
     cases = {name: ["--config", name] for name in [*files, "missing-file"]}
     cases["directory-in-use"] = ["--data-dir", "data"]
     cases["port-in-use"] = ["--http-port", server.http.rsplit(":", 1)[1]]
     for name, (flag, value) in cases.items():
         flags = {"--config": server.config, "--data-dir": "refused", "--pulsar-port": "0", "--http-port": "0", flag: value}
         command = [server.binary, "standalone", *(word for pair in flags.items() for word in pair)]
-        done = subprocess.run(command, cwd=server.directory, capture_output=True, text=True, timeout=TIMEOUT)
+        done = subprocess.run(command, cwd=server.root, capture_output=True, text=True, timeout=TIMEOUT_S)
         codes = re.findall(r"GM-\d{4}", done.stderr.strip().rpartition("\n")[2])
         yield f"{name} exit {done.returncode} {' '.join(codes[:1])}"
 
 
 def environment(settings):
-    """Returns the variable of each setting that is not a list."""
-    pairs = ((key, json.loads(value)) for key, value in (line.split(" = ", 1) for line in settings))
-    return {
-        f"GEMINGA_{key.replace('.', '_').upper()}": value if isinstance(value, str) else json.dumps(value)
-        for key, value in pairs
-        if not isinstance(value, list)
-    }
+    """Returns the variable of each setting."""
+
+    def text(value):
+        return ",".join(value) if isinstance(value, list) else value if isinstance(value, str) else json.dumps(value)
+
+    pairs = (line.split(" = ", 1) for line in settings)
+    return {f"GEMINGA_{key.replace('.', '_').upper()}": text(json.loads(value)) for key, value in pairs}
 
 
-def run_standalone(server, settings, release, seen):
-    seen["ready"].append("standalone: " + server.start_server("standalone", environment=environment(settings)))
-    seen["fields"], seen["metrics"] = stats_and_metrics(server)
-    ledger = call(server.http, "GET", f"{traffic.rest_path(TOPIC)}/lastMessageId")["ledgerId"]
-    seen["routes-standalone"] = list(routes(server.http, read_list(release / "routes-standalone.txt"), ledger))
-    seen["refusals"] = list(refusals(server))
+def settings_of(release, directory):
+    return [line.replace("DIR", str(directory)) for line in release.lines("settings")]
 
 
-def run_cluster(cluster, release, seen):
-    try:
-        good, output = cluster.run(
-            "up", "--etcd", cluster.etcd, "--config", cluster.config, "--pulsar-port", "0", "--http-port", "0"
-        )
-        assert good, output
-        for role, text in [("cluster", output), ("bookie", cluster.log("bookie-1")), ("broker", cluster.log("broker"))]:
-            line = re.search(r"^ready:.*", text, re.MULTILINE)
-            assert line, f"{role} printed no ready line: {text}"
-            seen["ready"].append(f"{role}: {line.group()}")
-        http = line.group().split()[2]
-        wait_for("the repair leader", lambda: call(http, "GET", "/admin/v2/bookies/repair").get("leader"))
-        seen["routes-cluster"] = list(routes(http, read_list(release / "routes-cluster.txt")))
-        for name in ("repair", "all"):
-            seen["fields"].update(field_names(call(http, "GET", f"/admin/v2/bookies/{name}"), f"bookies/{name}"))
-        seen["metrics"].update(metric_names(http))
-    finally:
-        cluster.down()
+def ready(role, output, directory, port_of=None):
+    """Returns the ready line with placeholders. A port in `port_of` is replaced with its name."""
+    line = re.search(r"^ready:.*", output.replace(str(directory), "DIR"), re.MULTILINE)
+    assert line, f"{role} printed no ready line: {output}"
+    names = {f":{port}": f":{name.upper()}" for name, port in (port_of or {}).items()}
+    return f"{role}: " + re.sub(r":\d+", lambda port: names.get(port.group(), ":PORT"), line.group())
 
 
-def observe(binary, etcd, source, release, directory):
-    """Returns the lines of each list. Every role starts with all settings of the release, so an unknown key fails here."""
-    seen = {"commands": list(command_line.listed(binary)), "errors": error_codes(source), "ready": []}
-    settings = [line.replace("DIR", str(directory)) for line in read_list(release / "settings.txt")]
-    with Processes(binary, directory) as server:
-        server.config.write_text("\n".join(settings))
-        run_standalone(server, settings, release, seen)
-    cluster = Cluster(server.binary, str(directory / "cluster"), os.path.abspath(etcd), settings=environment(settings))
-    # `cluster up` refuses directories that its bookies would share. The standalone server has checked those keys.
-    cluster.config = directory / "cluster.toml"
-    cluster.config.write_text("\n".join(line for line in settings if "_dirs = " not in line))
-    run_cluster(cluster, release, seen)
-    seen["ready"] = [re.sub(r":\d+", ":PORT", line.replace(str(directory), "DIR")) for line in seen["ready"]]
-    return seen
+def ready_lines(nodes, directory):
+    outputs = {"cluster": nodes.ready_line, "bookie": nodes.log("bookie-1"), "broker": nodes.log("broker")}
+    return [ready(role, output, directory) for role, output in outputs.items()]
+
+
+def standalone(binary, release, directory):
+    """Starts with all settings of the release, so an unknown key fails here. The settings open the ports."""
+    settings = settings_of(release, directory)
+    config = presets.write_config(directory, "\n".join(settings))
+    with Server(binary, directory / "data", config, ports=(), environment=environment(settings)) as server:
+        fields, metrics = stats_and_metrics(server)
+        (broker,), ledger = server.rest("GET", "brokers"), server.rest("GET", f"persistent/{TOPIC}/lastMessageId")["ledgerId"]
+        return {
+            "ready-standalone": [ready("standalone", server.ready_line, directory)],
+            "fields-standalone": fields,
+            "metrics-standalone": metrics,
+            "routes-standalone": list(routes(server.http, release.lines("routes-standalone"), broker, ledger)),
+            "refusals": list(refusals(server)),
+        }
+
+
+def protocols(binary, release, directory):
+    """Lists the routes, fields and metrics that need a transaction or the clients of other protocols."""
+    with Server(binary, directory / "data", presets.write_config(directory, SETTINGS), ports=release.ports) as started:
+        server = endpoints(started.ready_line)
+        for name, module in {"amqp": amqp, "kafka": kafka, "mqtt": mqtt, "transactions": transactions}.items():
+            module.write(server, name)
+        documents = {path: call(server.http, "GET", f"/admin/{path}") for path in VIEWS}
+        return {
+            "operations": set(operations(server.http)),
+            "fields-protocols": {name for path, value in documents.items() for name in field_names(value, path)},
+            "metrics-protocols": {name for name in metric_names(server.http) if name.startswith(("geminga_group", "pulsar_txn"))},
+            "routes-protocols": list(routes(server.http, release.lines("routes-protocols"), server.addresses["http"])),
+            "routes-nsq": list(routes(server.addresses["nsq+http"], release.lines("routes-nsq"))),
+        }
+
+
+def standalone_with_tls(binary, release, directory):
+    lines, config = [], presets.write_config(directory, SETTINGS)
+    for plain, ports in {"false": SECURE_PORTS, "true": [*SECURE_PORTS, *release.ports]}.items():
+        variables = presets.variables("standalone", plain_ports=plain)
+        with Server(binary, directory / "data", config, flags=["--secure"], ports=ports, environment=variables) as server:
+            lines.append(ready(f"plain_ports={plain}", server.ready_line, directory, server.port_of))
+    return {"ready-standalone-tls": lines}
+
+
+def cluster(binary, release, directory):
+    # `cluster up` refuses directories that its bookies would share. The standalone server checks those keys.
+    settings = [line for line in settings_of(release, directory) if "_dirs = " not in line]
+    config, variables = presets.write_config(directory, "\n".join(settings)), environment(settings)
+    with Cluster(binary, directory / "cluster", settings=variables, config=config, broker_ports=release.ports) as nodes:
+        nodes.up()
+        wait_until(lambda: nodes.get("/admin/v2/bookies/repair").get("leader"), "there is a repair leader")
+        (broker,) = nodes.get("/admin/v2/brokers")
+        return {
+            "ready-cluster": ready_lines(nodes, directory),
+            "routes-cluster": list(routes(nodes.http, release.lines("routes-cluster"), broker)),
+            "fields-cluster": {
+                name for path in ("bookies/repair", "bookies/all") for name in field_names(nodes.get(f"/admin/v2/{path}"), path)
+            },
+            "metrics-cluster": set(metric_names(nodes.http)),
+        }
+
+
+def bookie(binary, release, directory):
+    with Cluster(binary, directory, config=presets.write_config(directory, SETTINGS)) as nodes:
+        nodes.start_etcd()
+        nodes.start_node("bookie", "bookie", "--port=0", f"--http-port={nodes.ports['bookie', 'http']}")
+        http = nodes.http_url("bookie")
+        wait_until(lambda: request(http, "GET", "/ready")[0] == 200, "the bookie is ready")
+        return {"routes-bookie": list(routes(http, release.lines("routes-bookie"))), "metrics-bookie": set(metric_names(http))}
+
+
+def cluster_with_tls(binary, release, directory):
+    config = presets.write_config(directory, SETTINGS)
+    with Cluster(binary, directory / "cluster", bookies=2, config=config, broker_ports=release.ports) as nodes:
+        nodes.up("--secure")
+        return {"ready-cluster-tls": ready_lines(nodes, directory)}

@@ -4,7 +4,13 @@ import contextlib
 
 import _pulsar
 import pulsar
-from support import TIMEOUT, call, request, wait_for
+
+from clients import wire
+from harness.rest import call, metric
+from harness.waiting import TIMEOUT_S, wait_until
+
+TIMEOUT_MS = TIMEOUT_S * 1000
+TOPICS = "persistent/public/default"
 
 
 class RawJson(pulsar.schema.Schema):
@@ -22,7 +28,21 @@ class RawJson(pulsar.schema.Schema):
 
 def connect(url):
     logger = pulsar.ConsoleLogger(pulsar.LoggerLevel.Error)
-    return contextlib.closing(pulsar.Client(url, operation_timeout_seconds=TIMEOUT, logger=logger))
+    return contextlib.closing(pulsar.Client(url, operation_timeout_seconds=TIMEOUT_S, logger=logger))
+
+
+def raw(url):
+    return wire.Raw("127.0.0.1", int(url.rsplit(":", 1)[1]))
+
+
+def full_name(name):
+    return f"persistent://public/default/{name}"
+
+
+def create_topic(server, name, *subscriptions):
+    server.rest("PUT", f"{TOPICS}/{name}")
+    for subscription in subscriptions:
+        server.rest("PUT", f"{TOPICS}/{name}/subscription/{subscription}")
 
 
 def rest_path(topic):
@@ -33,15 +53,15 @@ def publish(client, topic, payloads, schema=None, batch=None):
     """Publishes the payloads, in compressed batches of exactly `batch` messages if that is given."""
     options = {"schema": RawJson(schema)} if schema else {}
     if batch:
-        options |= {"batching_enabled": True, "batching_max_messages": batch, "batching_max_publish_delay_ms": TIMEOUT * 1000}
+        options |= {"batching_enabled": True, "batching_max_messages": batch, "batching_max_publish_delay_ms": TIMEOUT_MS}
         options |= {"compression_type": pulsar.CompressionType.LZ4}
-    producer = client.create_producer(f"persistent://{topic}", send_timeout_millis=TIMEOUT * 1000, **options)
+    producer = client.create_producer(f"persistent://{topic}", send_timeout_millis=TIMEOUT_MS, **options)
     results = []
     for number, payload in enumerate(payloads):
         fields = {"properties": {"number": str(number)}, "partition_key": f"key-{number % 3}", "event_timestamp": 1000 + number}
         producer.send_async(payload.encode(), lambda result, _: results.append(result), **fields)
     producer.flush()
-    wait_for(f"the receipts of {topic}", lambda: len(results) == len(payloads))
+    wait_until(lambda: len(results) == len(payloads), f"all sends to {topic} have a receipt")
     assert set(results) == {pulsar.Result.Ok}, f"publishing to {topic}: {results}"
     producer.close()
 
@@ -63,8 +83,18 @@ def receive_through(receive, last):
     """Returns all messages up to the one with the payload `last`, so that no test has to wait for silence."""
     messages = []
     while not messages or messages[-1].data().decode() != last:
-        messages.append(receive(TIMEOUT * 1000))
+        messages.append(receive(TIMEOUT_MS))
     return messages
+
+
+def texts(messages):
+    return [message.data().decode() for message in messages]
+
+
+def pending(server, name, subscription, last):
+    """Returns the payloads that a subscription delivers up to `last`, and acknowledges none."""
+    with connect(server.url) as client, contextlib.closing(client.subscribe(name, subscription)) as consumer:
+        return texts(receive_through(consumer.receive, last))
 
 
 def read(client, topic, last):
@@ -80,12 +110,6 @@ def offload(http, topic):
 
     def released():
         closed = call(http, "GET", f"{rest_path(topic)}/internalStats")["ledgers"][:-1]
-        return closed and all(item["offloaded"] for item in closed) and metric(http, "geminga_offload_releases_waiting") == 0
+        return closed and all(item["offloaded"] for item in closed) and not any(metric(http, "geminga_offload_releases_waiting"))
 
-    wait_for(f"the offload of {topic}", released)
-
-
-def metric(http, name):
-    """Returns the sum of a metric over all its labels."""
-    lines = request(http, "GET", "/metrics/")[1].splitlines()
-    return sum(float(line.rsplit("}", 1)[1].split()[0]) for line in lines if line.startswith(name + "{"))
+    wait_until(released, f"{topic} is offloaded")

@@ -1,29 +1,24 @@
-"""Checks that a binary reads and extends the data of earlier releases: data.py BINARY ETCD"""
+"""A build reads and extends the data of earlier releases, and reads all of it again after a restart."""
 
 import contextlib
 import itertools
 import json
-import sys
 import tarfile
-import time
 
-import etcd_dump
-import traffic
-from processes import Processes
-from support import call, releases, scratch
+import pytest
 
+from harness.rest import call, metric
 
-def assert_contains(actual, expected, where):
-    """Compares JSON values. Objects may have gained fields."""
-    if isinstance(expected, dict) and isinstance(actual, dict):
-        for key, value in expected.items():
-            assert key in actual, f"{where}: {key} is missing"
-            assert_contains(actual[key], value, f"{where}.{key}")
-    elif isinstance(expected, list) and isinstance(actual, list) and len(actual) == len(expected):
-        for index, value in enumerate(expected):
-            assert_contains(actual[index], value, f"{where}[{index}]")
-    else:
-        assert actual == expected, f"{where}: expected {expected!r}, got {actual!r}"
+from . import clock, deployment, etcd_dump, traffic
+from .documents import assert_contains
+from .releases import RELEASES
+from .state import FEATURES
+
+FIXTURES = [
+    pytest.param(release, kind, id=f"{release}-{kind}", marks=[pytest.mark.full] if kind == "cluster" else [])
+    for release in RELEASES
+    for kind in release.fixtures
+]
 
 
 def check_messages(client, topic, state, new):
@@ -51,44 +46,42 @@ def check_subscriptions(client, topic, state, new):
 
 
 def check(server, expected, run):
-    """Checks everything in `expected`, and updates it with what this run publishes and acknowledges."""
+    """Checks the data of `contents.py`, and updates `expected` with what this run publishes and acknowledges."""
     for path, answer in expected["rest"].items():
         assert_contains(call(server.http, "GET", path), answer, path)
     new = [json.dumps({"text": f"{run} {number}"}) for number in range(3)]
-    with traffic.connect(server.pulsar) as client:
+    with traffic.connect(server.url) as client:
         for topic, state in expected["topics"].items():
             names = call(server.http, "GET", f"{traffic.rest_path(topic)}/subscriptions")
             assert sorted(names) == sorted(state["pending"]), f"{topic} has the subscriptions {names}"
             check_messages(client, topic, state, new)
             check_subscriptions(client, topic, state, new)
     if expected["offloaded"]:
-        assert traffic.metric(server.http, "brk_ledgeroffloader_read_bytes_total") > 0, "nothing was read from the bucket"
+        assert any(metric(server.http, "brk_ledgeroffloader_read_bytes_total")), "nothing was read from the bucket"
     for topic in expected["offloaded"]:
         traffic.offload(server.http, topic)
 
 
-def check_fixture(binary, etcd, archive, kind):
-    with scratch() as directory, Processes(binary, directory) as processes:
-        with tarfile.open(archive) as tar:
-            tar.extraction_filter = getattr(tarfile, "data_filter", None)
-            tar.extractall(directory)
-        expected = json.loads((directory / "expected.json").read_text())
+@pytest.mark.parametrize(("release", "kind"), FIXTURES)
+def test_fixture(binary, release, kind, tmp_path):
+    with tarfile.open(release.directory / f"{kind}.tar.xz") as tar:
+        tar.extraction_filter = getattr(tarfile, "data_filter", None)
+        tar.extractall(tmp_path)
+    expected = json.loads((tmp_path / "expected.json").read_text())
+    # The fixtures of 0.1 have no state that expires, and were written with the real clock.
+    states = expected.get("states", [])
+    bucket = tmp_path / "bucket" if expected["offloaded"] else None
+    with deployment.prepare(binary, tmp_path, kind, release.ports, bucket) as nodes:
         if kind == "cluster":
-            processes.start_etcd(etcd)
-            etcd_dump.restore(processes.etcd, json.loads((directory / "etcd.json").read_text()))
-        processes.start(kind)
-        check(processes, expected, "after the upgrade")
-        processes.stop()
-        processes.start(kind)
-        check(processes, expected, "after the restart")
+            etcd_dump.restore(nodes.etcd_url, json.loads((tmp_path / "etcd.json").read_text()))
 
+        server = deployment.start(nodes, clock.environment(tmp_path, clock.UPGRADE) if states else {})
+        check(server, expected, "after the upgrade")
+        for feature, name, saved in states:
+            FEATURES[feature].after_upgrade(server, name, saved)
+        deployment.stop(nodes)
 
-def main(binary, etcd):
-    for release, kind in itertools.product(releases(), ["standalone", "offload", "cluster"]):
-        begun = time.monotonic()
-        check_fixture(binary, etcd, release / f"{kind}.tar.xz", kind)
-        print(f"ok {release.name} {kind} ({time.monotonic() - begun:.1f} s)", flush=True)
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:]) if len(sys.argv) == 3 else sys.exit(__doc__)
+        server = deployment.start(nodes, clock.environment(tmp_path, clock.RESTART) if states else {})
+        check(server, expected, "after the restart")
+        for feature, name, saved in states:
+            FEATURES[feature].after_restart(server, name, saved)

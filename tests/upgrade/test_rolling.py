@@ -1,6 +1,6 @@
 """Upgrades a cluster under load, one node at a time, then raises the cluster level and splits bundles.
 
-The load and its checks are those of tests/python/faults.py: no acknowledged record may be lost, changed or reordered, and no
+The load and its checks are those of e2e/cluster/faults.py: no acknowledged record may be lost, changed or reordered, and no
 message may return after its acknowledgement got a receipt. Subscriptions without consumers must keep their exact positions.
 """
 
@@ -8,22 +8,26 @@ import argparse
 import contextlib
 import functools
 import itertools
-import os
+import re
 
 import pulsar
-import support  # noqa: F401  (puts tests/python on the path)
-import traffic
+import pytest
 
-# isort: split
-from nodes import CLUSTER, NAMESPACE, Nodes, wait_for
-from nodes_workload import NodesWorkload, argument_parser, log, small_nodes
+from e2e.cluster.workload import NodesWorkload, log
+from harness.cluster import CLUSTER, Cluster
+from harness.names import NAMESPACE
+from harness.presets import SMALL_FILES, write_config
+from harness.waiting import wait_until
+
+from . import traffic
+from .releases import RELEASES
 
 # Enough topics to have some in both halves of most bundles.
 IDLE_TOPICS = [f"{NAMESPACE}/idle-{number}" for number in range(24)]
 
 
 class Upgrade(NodesWorkload):
-    def __init__(self, args: argparse.Namespace, nodes: Nodes) -> None:
+    def __init__(self, args: argparse.Namespace, nodes: Cluster) -> None:
         super().__init__(args, nodes)
         self.pending: list[str] = []
 
@@ -38,7 +42,7 @@ class Upgrade(NodesWorkload):
                 received = self.consume(client, topic)
                 assert received == expected, f"{topic} {stage}: expected {expected}, got {received}"
                 # These acknowledgements have no receipts, so they may be dropped. Repeat them until they are stored.
-                wait_for(f"the acknowledgements on {topic}", functools.partial(self.is_stored, client, topic))
+                wait_until(functools.partial(self.is_stored, client, topic), f"the acknowledgements on {topic} are stored")
 
     def is_stored(self, client: pulsar.Client, topic: str) -> bool:
         """Returns whether only the pending messages are delivered after the topic is loaded again."""
@@ -59,11 +63,15 @@ class Upgrade(NodesWorkload):
         return list(dict.fromkeys(message.data().decode() for message in messages))
 
     def cluster_level(self, *flags: str) -> str:
-        self.nodes.config.write_text(f'[broker]\ncluster = "{CLUSTER}"\n[broker.metadata]\nurl = "etcd:{self.nodes.etcd}"\n')
-        return self.nodes.geminga("admin", "cluster-level", "--config", str(self.nodes.config), *flags)
+        text = f'[broker]\ncluster = "{CLUSTER}"\n[broker.metadata]\nurl = "etcd:{self.nodes.etcd_url}"\n'
+        return self.nodes.geminga("admin", "cluster-level", "--config", str(write_config(self.nodes.directory, text)), *flags)
+
+    def levels(self) -> list[int]:
+        """Returns the level of the cluster, and the highest that the build supports."""
+        return [int(level) for level in re.findall(r"level (\d+)", self.cluster_level().splitlines()[0])]
 
     def prepare(self) -> None:
-        """Gives every broker a bundle, which release 9792ed5 assigns to the broker that is asked first."""
+        """Gives every broker a bundle, which release 0.1 assigns to the broker that is asked first."""
         topics = {self.nodes.bundle(topic, "broker-0"): topic for topic in (name.rsplit("/", 1)[1] for name in IDLE_TOPICS)}
         for topic, broker in zip(topics.values(), itertools.cycle(self.nodes.names("broker"))):
             self.nodes.owner(topic, broker)
@@ -71,10 +79,10 @@ class Upgrade(NodesWorkload):
             self.nodes.rest("broker-0", "PUT", traffic.rest_path(topic))
             self.nodes.rest("broker-0", "PUT", f"{traffic.rest_path(topic)}/subscription/idle")
 
-    def run(self) -> None:
+    def run(self, binary: str, old_level: int) -> None:
         nodes = self.nodes
         self.check_idle_subscriptions("before the upgrade")
-        nodes.binary = os.path.abspath(self.args.server)
+        nodes.binary = binary
         for name in nodes.names("bookie"):
             with self.event(f"upgrade {name}"):
                 nodes.terminate(name)
@@ -88,28 +96,24 @@ class Upgrade(NodesWorkload):
             if name == "broker-1":
                 self.check_idle_subscriptions("with brokers of both releases")
         with self.event("raise the cluster level"):
-            before = self.cluster_level().splitlines()[0]
+            level, supported = self.levels()
+            assert level == old_level, "the level changed before it was raised"
             self.cluster_level("--raise")
-            assert self.cluster_level().splitlines()[0] != before, f"the level did not change: {before}"
+            assert self.levels() == [supported, supported]
         for bundle in sorted({nodes.bundle(partition, "broker-0") for partition in self.partitions}):
             with self.event(f"split {bundle}"):
                 nodes.split(bundle, self.dice.choice(nodes.names("broker")))
         self.check_idle_subscriptions("after the splits")
 
 
-def main() -> None:
-    parser = argument_parser(__doc__)
-    parser.add_argument("--old", required=True, help="the binary of the earlier release; tests/upgrade/build makes it")
-    args = parser.parse_args()
-    with small_nodes(args.old) as nodes:
-        nodes.start_cluster(args.etcd, etcd_members=1, bookies=3, brokers=3)
-        upgrade = Upgrade(args, nodes)
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_rolling_upgrade(binary, etcd, scenario_consumer, audit, seed, release, tmp_path):
+    with Cluster(release.binary(), tmp_path, etcd, settings=SMALL_FILES) as nodes:
+        nodes.start(brokers=3)
+        upgrade = Upgrade(argparse.Namespace(consumer=scenario_consumer, audit=audit, rate=100, seed=seed), nodes)
         upgrade.prepare()
         with upgrade.running():
-            upgrade.run()
+            upgrade.run(binary, release.level)
         upgrade.check_idle_subscriptions("after kill -9 of all brokers")
-    print(f"figure: rolling upgrade: {len(upgrade.writer.acked)} acknowledged: 0 violations")
-
-
-if __name__ == "__main__":
-    main()
+    print(f"figure: rolling upgrade from {release}: {len(upgrade.writer.acked)} acknowledged: 0 violations")

@@ -1,0 +1,1 @@
+"""Checks that a build opens the data of earlier releases and keeps their interface."""
