@@ -138,6 +138,8 @@ def test_the_first_decision_is_final(client: Client, other: Client, topic: str, 
     assert bodies(consumer.consume(1) + consumer.poll()) == [b"committed"]
 
 
+# It needs two brokers: a single one asks the sender, which is known to have a checker.
+@pytest.mark.full
 def test_a_check_back_reaches_a_producer_at_any_broker(admin: Admin, client: Client, other: Client) -> None:
     waiting = []
     for sender, checker in ((client, other), (other, client)):
