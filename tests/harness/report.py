@@ -64,6 +64,7 @@ class Report:
         if report.failed:
             summary = getattr(getattr(report.longrepr, "reprcrash", None), "message", report.longreprtext).partition("\n")[0]
             unit.notes.append(f"{report.nodeid.partition('::')[2]}: {summary[:200]}")
+            unit.notes += [f"  {line[:200]}" for line in report.capstdout.rstrip().splitlines()[-4:]]
         elif isinstance(report.longrepr, tuple):
             unit.notes.append(report.longrepr[2])
         if report.when not in ("setup", "call"):

@@ -16,6 +16,7 @@ import random
 import signal
 import time
 from collections import Counter
+from functools import partial
 
 from e2e.cluster.workload import NodesWorkload, log
 from harness.cluster import Cluster
@@ -124,6 +125,16 @@ class Scenario(NodesWorkload):
         self.nodes.start_bookie(name)
         self.bookies("undrain", name)
 
+    def attempt(self, event: str) -> bool:
+        """Returns false if the balancer has split the bundle that a move or a split had chosen."""
+        try:
+            getattr(self, event)()
+        except AssertionError as error:
+            if "Invalid bundle range" not in str(error):
+                raise
+            return False
+        return True
+
     def run(self) -> None:
         # The schedule has its own generator, because the number of other draws depends on the cluster's state.
         schedule = random.Random(self.seed)
@@ -138,7 +149,7 @@ class Scenario(NodesWorkload):
                     break
                 time.sleep(schedule.uniform(0, 2))
                 with self.event(event):
-                    getattr(self, event)()
+                    wait_until(partial(self.attempt, event), f"a {event} finds its bundle")
                 self.happened[event] += 1
             if self.draining:
                 with self.event(f"end of the drain of {self.draining}"):
