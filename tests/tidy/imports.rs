@@ -23,7 +23,11 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-broker-lease", "common proto bookie-client broker-core"),
     ("geminga-broker-nsq", "common proto broker-core broker-lease"),
     ("geminga-broker-rocketmq", "common proto bookie-client broker-core broker-lease"),
-    ("geminga-broker-admin", "common proto bookie-client offload broker-storage broker-core broker-rpc"),
+    ("geminga-broker-websocket", "common proto broker-core broker-rpc"),
+    (
+        "geminga-broker-admin",
+        "common proto bookie-client offload broker-storage broker-core broker-rpc broker-websocket",
+    ),
     (
         "geminga-broker",
         "common proto bookie-client broker-storage broker-core broker-auth broker-rpc broker-pulsar broker-kafka broker-mqtt broker-amqp broker-lease broker-nsq broker-rocketmq broker-admin",

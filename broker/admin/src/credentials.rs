@@ -1,8 +1,10 @@
 //! Reads a request's credentials from its headers and its connection.
 
+use crate::request::Request;
 use axum::http::{HeaderMap, header};
 use geminga_broker_core::auth::Credentials;
 use geminga_broker_core::session::LoginRequest;
+use geminga_broker_websocket::options::TOKEN;
 use geminga_common::http::ConnectionInfo;
 
 /// The header in which a proxy names its client's role.
@@ -21,4 +23,19 @@ pub(crate) fn login_request(headers: &HeaderMap, connection: &ConnectionInfo) ->
     let original =
         headers.get(ORIGINAL_PRINCIPAL).map(|role| String::from_utf8_lossy(role.as_bytes()).into_owned());
     LoginRequest { credentials, original_principal: original, client: connection.address.clone() }
+}
+
+/// The credentials of any request. Only a WebSocket handshake may have its token in the query, because a
+/// browser cannot add headers to it.
+pub(crate) fn of_request(req: &Request, connection: &ConnectionInfo) -> LoginRequest {
+    let mut login = login_request(&req.headers, connection);
+    if let Some(token) = req.query(TOKEN).filter(|_| req.segments.first().is_some_and(|first| first == "ws"))
+    {
+        let is_bearer = matches!(login.credentials, Credentials::Token(_) | Credentials::Malformed(_));
+        // A browser may add cached Basic credentials or a certificate by itself. The token takes precedence.
+        if !(is_bearer && req.headers.contains_key(header::AUTHORIZATION)) {
+            login.credentials = Credentials::Token(token.strip_prefix("Bearer ").unwrap_or(token).into());
+        }
+    }
+    login
 }

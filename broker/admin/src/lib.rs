@@ -6,9 +6,9 @@
 //! | `routing` | the ordered route table, dispatch with authorization, OpenAPI, gzip |
 //! | `topic_calls` | REST operations on topics, for the admin requests of other protocols |
 //! | `console` | the web console |
-//! | `credentials`, `origin` | the credentials in a request; the page that a browser's request comes from |
+//! | `credentials` | the credentials in a request |
 //! | `resources` | routes and handlers, one file per resource |
-//! | `route`, `path_pattern`, `query` | the route type and its builder, path patterns, query parameters |
+//! | `route`, `path_pattern` | the route type and its builder, path patterns |
 //! | `request`, `extract`, `position` | the parsed request, handler arguments, message ids in bodies |
 //! | `response`, `record_schemas` | typed responses and errors; JSON schemas of stored records |
 //! | `state` | the broker access that a handler receives after authorization |
@@ -16,8 +16,6 @@
 //! | `fan_out`, `every_broker`, `forward` | operations on topics of several brokers; on all brokers; on one |
 //! | `explain`, `browse` | explain and doctor; browsing and redrive |
 //! | `human`, `paths` | numbers, sizes and durations for people; the paths of outgoing requests |
-//! | `gateway` | producers and consumers of HTTP and WebSocket clients, on any broker's topics |
-//! | `websocket`, `producer_message` | the WebSocket API; a message to publish in JSON |
 //! | `stats`, `partitioned_stats` | stats in Pulsar's JSON format, and their sum over partitions |
 //! | `metrics` | the Prometheus metrics page |
 //! | `enforced_policies` | the policies that the broker enforces |
@@ -39,19 +37,15 @@ mod fan_out;
 mod forward;
 #[cfg(feature = "test-util")]
 pub mod fuzz;
-mod gateway;
 mod header_case;
 mod human;
 mod message;
 mod message_headers;
 mod metrics;
-mod origin;
 mod partitioned_stats;
 mod path_pattern;
 mod paths;
 mod position;
-mod producer_message;
-mod query;
 mod record_schemas;
 mod request;
 mod resources;
@@ -64,10 +58,10 @@ pub mod stats;
 #[cfg(test)]
 mod tests;
 mod topic_calls;
-mod websocket;
 
 pub use api::{ApiError, BrokerApi};
 pub use backend::Backend;
-pub use gateway::RemoteClients;
+pub use geminga_broker_websocket::gateway::RemoteClients;
+use geminga_broker_websocket::{origin, query};
 pub use server::{ForwardedRequests, HttpServer};
 pub use topic_calls::TopicCalls;

@@ -32,7 +32,7 @@ pub(super) struct Request {
     pub(super) uri: Uri,
     pub(super) segments: Vec<String>,
     pub(super) trailing_slash: bool,
-    query: BTreeMap<String, String>,
+    pub(super) query: BTreeMap<String, String>,
     pub(super) headers: HeaderMap,
     pub(super) extensions: Extensions,
     body: Bytes,
@@ -142,10 +142,6 @@ impl Request {
         };
         let parse = |text: &str| text.parse().ok().filter(|number| *number <= max).ok_or_else(invalid);
         self.query(parameter).map(parse).transpose()
-    }
-
-    pub(super) fn query_names(&self) -> impl Iterator<Item = &str> {
-        self.query.keys().map(String::as_str)
     }
 
     /// The client's connection; `None` for a request that another broker has forwarded.

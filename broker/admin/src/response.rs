@@ -9,6 +9,7 @@ use geminga_broker_core::namespace::{NamespaceError, ResolveError};
 use geminga_broker_core::schema::SchemaError;
 use geminga_broker_core::topic_metadata::CleanupError;
 use geminga_broker_core::transaction::TransactionError;
+use geminga_broker_websocket::Failure;
 use geminga_common::error::Coded as _;
 use geminga_common::metadata::MetaError;
 use geminga_common::names::NameError;
@@ -109,6 +110,12 @@ impl RestError {
 
     pub(super) fn into_response(self) -> Response<Body> {
         with_type(self.status, JSON, json!(ErrorBody { reason: self.reason }).to_string())
+    }
+}
+
+impl From<Failure> for RestError {
+    fn from(failure: Failure) -> Self {
+        Self::new(failure.status(), failure.reason)
     }
 }
 

@@ -4,10 +4,12 @@ use crate::api::BrokerApi;
 use crate::backend::Backend;
 use crate::browse::RunningRedrives;
 use crate::forward::Forwarder;
+use crate::request::Request;
 use geminga_broker_core::balancing::Balancing;
 use geminga_broker_core::namespace::Namespaces;
 use geminga_broker_core::schema::SchemaRegistry;
 use geminga_broker_core::{MetricsLevel, Session};
+use geminga_broker_websocket::gateway::Gateway;
 use geminga_common::clock::Clock;
 use geminga_common::connections::PortLimiters;
 use std::sync::Arc;
@@ -33,4 +35,20 @@ pub(crate) struct Rest {
     pub(crate) metrics_level: MetricsLevel,
     /// The connection limiters of the broker's ports, read for the connection metrics.
     pub(crate) limiters: PortLimiters,
+}
+
+impl Rest {
+    /// A gateway through which the request's client produces and consumes.
+    pub(crate) fn gateway(&self, req: &Request) -> Gateway {
+        let Forwarder { core, link } = self.forwarder.clone();
+        let address = req.connection().map(|connection| connection.address.clone()).unwrap_or_default();
+        Gateway::new(
+            core,
+            self.session.clone(),
+            self.namespaces.clone(),
+            link,
+            self.limiters.pulsar.clone(),
+            address,
+        )
+    }
 }

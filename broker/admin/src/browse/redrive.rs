@@ -5,7 +5,6 @@ use super::cursor::Cursor;
 use super::page::PAGE_BYTES_MAX;
 use super::scan::{Found, Scan, Selection};
 use crate::api::{ApiError, Target};
-use crate::gateway::{EntryId as WireId, Gateway, MessageId, NewMessage, Publisher, PublisherOptions};
 use crate::response::{RestError, RestResult};
 use crate::state::Rest;
 use futures::future::join_all;
@@ -13,6 +12,9 @@ use geminga_broker_core::auth::{Permission, Resource, TopicOperation};
 use geminga_broker_core::namespace::NamespaceError;
 use geminga_broker_core::schema::{SchemaData, SchemaVersion};
 use geminga_broker_core::topic::{AckedId, AdminRequest};
+use geminga_broker_websocket::gateway::{
+    EntryId as WireId, Gateway, MessageId, NewMessage, Publisher, PublisherOptions,
+};
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::{SubscriptionName, TopicName};

@@ -4,12 +4,12 @@
 use super::cursor::Cursor;
 use crate::api::ApiError;
 use crate::backend::Backend;
-use crate::gateway::{Chunks, Entry, EntryHead, EntryId as WireId, MessageId, Received};
 use crate::response::{RestError, RestResult};
 use geminga_broker_core::filter::Filter;
 use geminga_broker_core::format::Message;
 use geminga_broker_core::topic::{AdminRequest, BrowseRange};
 use geminga_broker_storage::managed_ledger::{LedgerStats, ReadEntry};
+use geminga_broker_websocket::gateway::{Chunks, Entry, EntryHead, EntryId as WireId, MessageId, Received};
 use geminga_common::ids::{EntryId, Position};
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::pulsar::MessageMetadata;

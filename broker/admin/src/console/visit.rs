@@ -1,7 +1,6 @@
 //! One request to the console: its fields, its user, and REST calls on that user's behalf.
 
 use crate::forward::{self, Call};
-use crate::producer_message::parse_iso;
 use crate::request::Request;
 use crate::response::{RestError, RestResult};
 use crate::routing::dispatch::{self, Dispatcher};
@@ -10,6 +9,7 @@ use geminga_broker_core::Session;
 use geminga_broker_core::auth::{Permission, Principal, Resource};
 use geminga_broker_core::namespace::ownership::Member;
 use geminga_broker_core::session::Admin;
+use geminga_broker_websocket::producer_message::parse_iso;
 use geminga_common::http::ConnectionInfo;
 use geminga_common::names::TopicName;
 use serde_json::{Value, json};
@@ -68,7 +68,7 @@ impl Visit<'_> {
             Principal::Role(role) | Principal::Proxied { original: role, .. } => Some(&**role),
         };
         let form: serde_json::Map<_, _> =
-            self.req.query_names().map(|name| (name.to_owned(), json!(self.req.query_text(name)))).collect();
+            self.req.query.keys().map(|name| (name.to_owned(), json!(self.req.query_text(name)))).collect();
         let has_groups = match self.metadata() {
             Ok(admin) => admin.groups().are_offered().await,
             Err(_) => false,

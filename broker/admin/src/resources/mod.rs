@@ -48,6 +48,7 @@ pub(super) mod topic_stats;
 pub(super) mod topics;
 pub(super) mod transactions;
 pub(super) mod unsupported_features;
+pub(super) mod websocket;
 
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -1,8 +1,6 @@
 //! HTTP produce: publishes the messages of one request, and answers when each is durable or has failed.
 
 use super::produce_encoding::{Encoding, parse_schema};
-use crate::gateway::{Failure, Gateway, MessageId, PENDING_MAX, Publisher, PublisherOptions};
-use crate::producer_message::ProducerMessage;
 use crate::request::{Request, number};
 use crate::response::{Json, RestError, RestResult};
 use crate::route::{POST, Route};
@@ -10,6 +8,9 @@ use crate::state::Rest;
 use futures::future::join_all;
 use geminga_broker_core::auth::{Permission, TopicOperation};
 use geminga_broker_core::schema::{SchemaData, SchemaVersion};
+use geminga_broker_websocket::Failure;
+use geminga_broker_websocket::gateway::{MessageId, PENDING_MAX, Publisher, PublisherOptions};
+use geminga_broker_websocket::producer_message::ProducerMessage;
 use geminga_common::names::TopicName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -98,7 +99,7 @@ async fn schema(rest: &Rest, topic: &TopicName, request: &ProduceRequest) -> Res
 }
 
 async fn produce(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<ProduceResponse>> {
-    let (topic, gateway) = (target(rest, req, topic)?, Gateway::new(rest, req));
+    let (topic, gateway) = (target(rest, req, topic)?, rest.gateway(req));
     let request: ProduceRequest = req.body_as()?.unwrap_or_default();
     if !(1..=PENDING_MAX).contains(&request.messages.len()) {
         return Err(RestError::bad_request(format!("the request must have 1 to {PENDING_MAX} messages")));

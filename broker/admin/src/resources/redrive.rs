@@ -10,7 +10,6 @@ use crate::api::ApiError;
 use crate::browse::{Cursor, MESSAGES_MAX, PageRequest, Redrive, Selection, Start};
 use crate::extract::KnownTopic;
 use crate::fan_out::FanOut;
-use crate::gateway::Gateway;
 use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
 use crate::route::{POST, Route};
@@ -93,7 +92,7 @@ async fn redrive(
     let partition = from.partition.map_or_else(|| topic.clone(), |index| topic.base().partition(index));
     let job = Redrive {
         rest: rest.clone(),
-        gateway: Gateway::new(rest, req),
+        gateway: rest.gateway(req),
         topic: partition.clone(),
         subscription: subscription.clone(),
         selection: Selection::parse(request.key.as_deref(), request.filter.as_deref())?,

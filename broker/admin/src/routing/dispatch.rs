@@ -7,7 +7,7 @@ use crate::request::{Request, path_segments};
 use crate::response::{HttpResponse, RestError, RestResult, Retry, empty_response};
 use crate::route::Route;
 use crate::state::Rest;
-use crate::{header_case, origin, websocket};
+use crate::{credentials, header_case, origin};
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::{Extension, State};
@@ -81,7 +81,7 @@ async fn dispatch(
     let session = if route.is_some_and(|route| route.permission == Permission::Public) {
         Session::unauthenticated(dispatcher.core.clone(), connection.address.clone())
     } else {
-        let login = websocket::login_request(&req, connection).authenticate(&dispatcher.core).await;
+        let login = credentials::of_request(&req, connection).authenticate(&dispatcher.core).await;
         login?.session
     };
     if method == Method::OPTIONS

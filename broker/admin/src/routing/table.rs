@@ -29,7 +29,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         unsupported_features::routes(),
         crate::resources::transactions::routes(),
         crate::resources::produce::routes(),
-        crate::websocket::routes(),
+        crate::resources::websocket::routes(),
         lookup::routes(),
         overview::routes(),
         explain::routes(),

@@ -158,6 +158,7 @@ const LOG_CRATES: &[&str] = &[
     "geminga_broker_rpc",
     "geminga_broker_pulsar",
     "geminga_broker_storage",
+    "geminga_broker_websocket",
     "geminga_common",
     "geminga_offload",
 ];

@@ -4,8 +4,9 @@
 
 use super::channel::{LINGER, Outbox};
 use super::connect::{ATTACH_TIMEOUT, Attachment, Gateway};
-use super::frames::{ConsumerOptions, EntryHead, EntryId, Failure, Frame, Role, Start};
+use super::frames::{ConsumerOptions, EntryHead, EntryId, Frame, Role, Start};
 use super::unpack::{Chunks, Entry, MessageId, Messages, Received};
+use crate::error::Failure;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use futures::stream::{BoxStream, SelectAll};

@@ -13,7 +13,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
 }
 
 /// Whether a browser has shown that the request comes from a page of this server.
-pub(crate) fn is_own_page(headers: &HeaderMap, core: &Core) -> bool {
+pub fn is_own_page(headers: &HeaderMap, core: &Core) -> bool {
     let must_be_local = core.access_changes().is_none() && core.addresses().loopback;
     // Behind a proxy that rewrites `Host`, only the browser's own verdict helps.
     (text(headers, FETCH_SITE) == "same-origin" && !must_be_local)
@@ -26,7 +26,7 @@ pub(crate) fn is_own_page(headers: &HeaderMap, core: &Core) -> bool {
 
 /// Whether another site has made a browser send the request. The browser may have added a password or a
 /// certificate by itself, but never a token.
-pub(crate) fn is_forged(headers: &HeaderMap) -> bool {
+pub fn is_forged(headers: &HeaderMap) -> bool {
     let scheme = text(headers, header::AUTHORIZATION.as_str()).split(' ').next().unwrap_or_default();
     matches!(text(headers, FETCH_SITE), "cross-site" | "same-site") && !scheme.eq_ignore_ascii_case("bearer")
 }

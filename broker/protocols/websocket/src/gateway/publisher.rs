@@ -2,10 +2,12 @@
 
 use super::channel::LINGER;
 use super::connect::{ATTACH_TIMEOUT, Attachment, Gateway};
-use super::frames::{Failure, Role, Schema};
+use super::frames::{Role, Schema};
 use super::sender::{Batching, NewMessage, Outgoing, Sender, SenderOptions};
 use super::unpack::MessageId;
+use crate::error::Failure;
 use axum::http::StatusCode;
+use futures::future::BoxFuture;
 use geminga_broker_core::schema::SchemaData;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
@@ -20,12 +22,14 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// The most sends that a caller may have unanswered.
-pub(crate) const PENDING_MAX: usize = 10_000;
+pub const PENDING_MAX: usize = 10_000;
 
 /// The hash that maps a key to a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Hashing {
+pub enum Hashing {
+    /// Java's `String.hashCode`.
     JavaString,
+    /// 32-bit Murmur3.
     Murmur3,
 }
 
@@ -41,22 +45,28 @@ impl Hashing {
     }
 }
 
-pub(crate) struct PublisherOptions {
+/// The settings of a [`Publisher`].
+pub struct PublisherOptions {
     /// Generated if `None`.
-    pub(crate) name: Option<String>,
+    pub name: Option<String>,
     /// Wait for a producer of the same name to leave, instead of failing.
-    pub(crate) waits_for_name: bool,
+    pub waits_for_name: bool,
     /// By default, each partition continues after the last id that it has stored under the name.
-    pub(crate) first_sequence_id: Option<u64>,
-    pub(crate) schema: Option<SchemaData>,
-    pub(crate) compression: CompressionType,
-    pub(crate) batching: Option<Batching>,
-    pub(crate) send_timeout: Option<Duration>,
-    pub(crate) hashing: Hashing,
+    pub first_sequence_id: Option<u64>,
+    /// The producer's schema.
+    pub schema: Option<SchemaData>,
+    /// The codec of the payloads.
+    pub compression: CompressionType,
+    /// With `None`, each message is one entry.
+    pub batching: Option<Batching>,
+    /// The time until an unanswered send fails.
+    pub send_timeout: Option<Duration>,
+    /// Maps keys to partitions.
+    pub hashing: Hashing,
     /// Spread messages without a key over all partitions, instead of sending them to one.
-    pub(crate) round_robin: bool,
+    pub round_robin: bool,
     /// Every message has its sequence id, which may be 0.
-    pub(crate) has_sequence_ids: bool,
+    pub has_sequence_ids: bool,
 }
 
 impl Default for PublisherOptions {
@@ -77,7 +87,7 @@ impl Default for PublisherOptions {
 }
 
 /// Dropping a publisher abandons its unanswered sends.
-pub(crate) struct Publisher {
+pub struct Publisher {
     gateway: Gateway,
     topic: TopicName,
     partitions: u32,
@@ -94,16 +104,20 @@ pub(crate) struct Publisher {
     running: watch::Sender<()>,
     stop: (CancellationToken, DropGuard),
     /// The version of the producer's schema.
-    pub(crate) schema_version: Option<u64>,
+    pub schema_version: Option<u64>,
 }
 
 impl Publisher {
     /// Attaches to one partition, so that a refusal is reported before the first send.
-    pub(crate) async fn open(
+    pub fn open(
         gateway: Gateway,
         topic: TopicName,
         options: PublisherOptions,
-    ) -> Result<Self, Failure> {
+    ) -> BoxFuture<'static, Result<Self, Failure>> {
+        Box::pin(Self::attach(gateway, topic, options))
+    }
+
+    async fn attach(gateway: Gateway, topic: TopicName, options: PublisherOptions) -> Result<Self, Failure> {
         let (metadata_changes, stop) = (gateway.namespaces.changes(), CancellationToken::new());
         let name = options.name.unwrap_or_else(|| format!("http-{:x}", gateway.id));
         let role = Role::Producer { name: name.clone(), schema: options.schema.map(Schema::of) };
@@ -167,7 +181,7 @@ impl Publisher {
     }
 
     /// Checks a message against the limit on message size.
-    pub(crate) fn check_size(gateway: &Gateway, message: &NewMessage) -> Result<(), Failure> {
+    pub fn check_size(gateway: &Gateway, message: &NewMessage) -> Result<(), Failure> {
         let limit = gateway.core.size_limits().announced(gateway.core.clock().mono());
         let bytes = message.metadata.encoded_len() + message.payload.len();
         if bytes <= limit {
@@ -179,7 +193,7 @@ impl Publisher {
     }
 
     /// Queues a message at once. The future ends when the message is durable or has failed.
-    pub(crate) fn send(
+    pub fn send(
         &mut self,
         mut message: NewMessage,
     ) -> impl Future<Output = Result<MessageId, Failure>> + Send + use<> {
@@ -201,7 +215,7 @@ impl Publisher {
     }
 
     /// Gives the queued messages a few seconds to be stored, and detaches from all partitions.
-    pub(crate) async fn close(mut self) {
+    pub async fn close(mut self) {
         self.queues.clear();
         let _stopped_either_way = tokio::time::timeout(LINGER, self.running.closed()).await;
     }

@@ -21,16 +21,18 @@ const CHUNKS_MAX: i32 = 1 << 16;
 
 /// The id of a message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(crate) struct MessageId {
-    pub(crate) partition: Option<u32>,
-    pub(crate) entry: EntryId,
+pub struct MessageId {
+    /// `None` in a non-partitioned topic.
+    pub partition: Option<u32>,
+    /// The entry that holds the message.
+    pub entry: EntryId,
     /// The message's index and the size of its batch.
-    pub(crate) batch: Option<(u32, u32)>,
+    pub batch: Option<(u32, u32)>,
 }
 
 impl MessageId {
     /// Encodes the id as the Java client's `toByteArray` does, in base64.
-    pub(crate) fn encode(self) -> String {
+    pub fn encode(self) -> String {
         let data = MessageIdData {
             ledger_id: self.entry.0,
             entry_id: self.entry.1,
@@ -43,7 +45,7 @@ impl MessageId {
     }
 
     /// Decodes the result of [`Self::encode`]. A batch index needs the size of its batch.
-    pub(crate) fn decode(text: &str) -> Option<Self> {
+    pub fn decode(text: &str) -> Option<Self> {
         let bytes = STANDARD.decode(text).ok().filter(|bytes| !bytes.is_empty())?;
         let data = MessageIdData::decode(&bytes[..]).ok()?;
         let batch = u32::try_from(data.batch_index()).ok().map(|index| (index, data.batch_size() as u32));
@@ -71,26 +73,33 @@ impl fmt::Display for MessageId {
 }
 
 /// One message for a consumer.
-pub(crate) struct Received {
-    pub(crate) id: MessageId,
+pub struct Received {
+    /// The message's id.
+    pub id: MessageId,
     /// The entries of a chunked message before the last one, which `id` names.
-    pub(crate) chunks: Vec<EntryId>,
-    pub(crate) redelivery_count: u32,
-    pub(crate) metadata: MessageMetadata,
-    pub(crate) payload: Bytes,
+    pub chunks: Vec<EntryId>,
+    /// The number of earlier deliveries.
+    pub redelivery_count: u32,
+    /// The decoded metadata.
+    pub metadata: MessageMetadata,
+    /// The payload, decompressed unless it is encrypted.
+    pub payload: Bytes,
 }
 
 /// An entry with decoded metadata, or all entries of a chunked message.
-pub(crate) struct Entry {
+pub struct Entry {
     pub(super) head: EntryHead,
-    pub(super) partition: Option<u32>,
+    /// `None` in a non-partitioned topic.
+    pub partition: Option<u32>,
     pub(super) chunks: Vec<EntryId>,
-    pub(crate) metadata: MessageMetadata,
+    /// The decoded metadata.
+    pub metadata: MessageMetadata,
     payload: Bytes,
 }
 
 impl Entry {
-    pub(crate) fn parse(partition: Option<u32>, head: EntryHead, bytes: Bytes) -> Result<Self, String> {
+    /// Decodes the metadata of an entry in Pulsar's format.
+    pub fn parse(partition: Option<u32>, head: EntryHead, bytes: Bytes) -> Result<Self, String> {
         let parts = parse_payload(bytes).map_err(|error| error.to_string())?;
         let metadata = MessageMetadata::decode(parts.metadata_bytes()).map_err(|error| error.to_string())?;
         Ok(Self { head, partition, chunks: Vec::new(), metadata, payload: parts.payload_bytes() })
@@ -104,12 +113,13 @@ impl Entry {
         }
     }
 
-    pub(crate) fn is_encrypted(&self) -> bool {
+    /// Whether the payload is encrypted.
+    pub fn is_encrypted(&self) -> bool {
         !self.metadata.encryption_keys.is_empty()
     }
 
     /// Checks the whole entry, and returns its unacknowledged messages. An encrypted entry stays one message.
-    pub(crate) fn unpack(mut self) -> Result<Messages, String> {
+    pub fn unpack(mut self) -> Result<Messages, String> {
         if self.is_encrypted() {
             return Ok(Messages { entry: Some(self), batch: None });
         }
@@ -131,7 +141,7 @@ impl Entry {
 
 /// The messages of one entry. They are built one at a time, because a batch may hold many.
 #[derive(Default)]
-pub(crate) struct Messages {
+pub struct Messages {
     entry: Option<Entry>,
     batch: Option<(std::iter::Zip<BatchIter, std::ops::RangeFrom<u32>>, u32)>,
 }
@@ -176,12 +186,12 @@ struct Incomplete {
 
 /// The chunked messages that have not fully arrived, oldest first.
 #[derive(Default)]
-pub(crate) struct Chunks(VecDeque<Incomplete>);
+pub struct Chunks(VecDeque<Incomplete>);
 
 impl Chunks {
     /// Returns the entry if it is no chunk, and the whole message if it is the last one. A chunk that continues
     /// no message is skipped and stays unacknowledged.
-    pub(crate) fn join(&mut self, mut entry: Entry) -> Result<Option<Entry>, String> {
+    pub fn join(&mut self, mut entry: Entry) -> Result<Option<Entry>, String> {
         let (total, index) = (entry.metadata.num_chunks_from_msg(), entry.metadata.chunk_id() as usize);
         if total <= 1 {
             return Ok(Some(entry));

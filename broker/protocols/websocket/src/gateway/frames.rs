@@ -1,16 +1,10 @@
 //! The frames of a channel: the lengths of a head and a body, 4 bytes each and big endian, the head as JSON,
 //! and the body. Only `Send` and `Entry` have a body, which is an entry in Pulsar's format.
 
-use crate::backend::api_error;
-use crate::response::RestError;
-use axum::http::StatusCode;
+use crate::error::Failure;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use geminga_broker_core::TopicError;
-use geminga_broker_core::namespace::QuotaPolicy;
 use geminga_broker_core::schema::{SchemaData, SchemaType};
-use geminga_common::error::Code;
 use geminga_common::ids::{self, LedgerId, Position};
-use geminga_common::names::TopicName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{Error, Result};
@@ -20,13 +14,14 @@ const FRAME_MAX: usize = 128 << 20;
 
 /// The ledger id and the entry id of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub(crate) struct EntryId(pub(crate) u64, pub(crate) u64);
+pub struct EntryId(pub u64, pub u64);
 
 impl EntryId {
     /// The id (-1, -1), which confirms a send that deduplication has dropped.
     pub(super) const DUPLICATE: Self = Self(u64::MAX, u64::MAX);
 
-    pub(crate) fn next(self) -> Self {
+    /// The following entry of the same ledger.
+    pub fn next(self) -> Self {
         Self(self.0, self.1.saturating_add(1))
     }
 }
@@ -149,13 +144,17 @@ pub(super) enum Frame {
     Closed(Failure),
 }
 
+/// The delivery details of an entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct EntryHead {
-    pub(crate) id: EntryId,
-    pub(crate) redelivery_count: u32,
+pub struct EntryHead {
+    /// The entry's id.
+    pub id: EntryId,
+    /// The number of earlier deliveries.
+    pub redelivery_count: u32,
     /// For a partly acknowledged batch, one bit for each unacknowledged message.
-    pub(crate) ack_set: Vec<u64>,
-    pub(crate) epoch: u64,
+    pub ack_set: Vec<u64>,
+    /// The consumer epoch of the delivery.
+    pub epoch: u64,
 }
 
 impl Frame {
@@ -184,58 +183,6 @@ impl Frame {
         }
         let frame = serde_json::from_slice(&input.split_to(8 + head)[8..])?;
         Ok(Some((frame, input.split_to(body).freeze())))
-    }
-}
-
-/// Why a producer, a consumer or a send has failed.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Failure {
-    status: u16,
-    pub(crate) reason: String,
-    /// Another attempt may succeed.
-    pub(super) is_temporary: bool,
-}
-
-impl Failure {
-    pub(crate) fn new(status: StatusCode, reason: impl Into<String>) -> Self {
-        Self { status: status.as_u16(), reason: reason.into(), is_temporary: false }
-    }
-
-    pub(super) fn temporary(reason: impl Into<String>) -> Self {
-        Self { is_temporary: true, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, reason) }
-    }
-
-    pub(super) fn unreachable(error: impl std::fmt::Display) -> Self {
-        Self::temporary(format!("{}: cannot reach the topic's broker: {error}", Code::BROKER_UNREACHABLE))
-    }
-
-    /// Whether another client holds the producer name or the subscription.
-    pub(super) fn is_conflict(&self) -> bool {
-        self.status == StatusCode::CONFLICT
-    }
-
-    pub(crate) fn of(topic: &TopicName, error: TopicError) -> Self {
-        use TopicError as E;
-        match &error {
-            E::ProducerBusy(_) | E::ProducerExclusive | E::ProducerFenced | E::ConsumerBusy(_) => {
-                Self::new(StatusCode::CONFLICT, error.to_string())
-            }
-            E::SubscriptionNotFound(_) => Self::new(StatusCode::NOT_FOUND, error.to_string()),
-            E::QuotaExceeded(exceeded) if exceeded.policy() == QuotaPolicy::ProducerRequestHold => {
-                Self::temporary(error.to_string())
-            }
-            E::NotOwner(_) => Self::of(topic, E::NotReady),
-            _ => match RestError::from(api_error(topic, None, error)) {
-                error if error.is_failure() => Self::temporary(error.reason),
-                error => Self::new(error.status, error.reason),
-            },
-        }
-    }
-}
-
-impl From<Failure> for RestError {
-    fn from(failure: Failure) -> Self {
-        Self::new(failure.status.try_into().unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), failure.reason)
     }
 }
 

@@ -21,10 +21,11 @@ mod sender;
 mod subscriber;
 mod unpack;
 
-pub(crate) use connect::Gateway;
-pub(crate) use frames::{ConsumerOptions, EntryHead, EntryId, Failure, Start, SubscriptionKind};
+pub use connect::Gateway;
+pub(crate) use frames::{ConsumerOptions, Start, SubscriptionKind};
+pub use frames::{EntryHead, EntryId};
 pub use owner::RemoteClients;
-pub(crate) use publisher::{Hashing, PENDING_MAX, Publisher, PublisherOptions};
-pub(crate) use sender::{Batching, NewMessage};
+pub use publisher::{Hashing, PENDING_MAX, Publisher, PublisherOptions};
+pub use sender::{Batching, NewMessage};
 pub(crate) use subscriber::{OnEncrypted, Subscriber};
-pub(crate) use unpack::{Chunks, Entry, MessageId, Received};
+pub use unpack::{Chunks, Entry, MessageId, Messages, Received};

@@ -1,37 +1,14 @@
-//! The credentials of a WebSocket, and the end of a connection whose credentials or grants no longer hold.
+//! Ends a connection whose credentials or grants no longer hold.
 
-use crate::credentials;
-use crate::query::{Query, QueryKind};
-use crate::request::Request;
-use crate::response::RestResult;
-use axum::http::header;
 use geminga_broker_core::Core;
-use geminga_broker_core::auth::{Credentials, Permission, Resource};
+use geminga_broker_core::auth::{AuthError, Permission, Resource};
 use geminga_broker_core::session::{Login, LoginRequest};
-use geminga_common::http::ConnectionInfo;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-pub(super) const TOKEN: Query =
-    Query::new("token", QueryKind::Text, "A token, for clients that cannot set the Authorization header.");
 /// The longest sleep before the expiry time is compared with the wall clock again, which may have been set.
 const EXPIRY_CHECK_MAX: Duration = Duration::from_secs(60);
-
-/// The credentials of any request. Only a WebSocket handshake may have its token in the query, because a
-/// browser cannot add headers to it.
-pub(crate) fn login_request(req: &Request, connection: &ConnectionInfo) -> LoginRequest {
-    let mut login = credentials::login_request(&req.headers, connection);
-    if let Some(token) = req.query(TOKEN).filter(|_| req.segments.first().is_some_and(|first| first == "ws"))
-    {
-        let is_bearer = matches!(login.credentials, Credentials::Token(_) | Credentials::Malformed(_));
-        // A browser may add cached Basic credentials or a certificate by itself. The token takes precedence.
-        if !(is_bearer && req.headers.contains_key(header::AUTHORIZATION)) {
-            login.credentials = Credentials::Token(token.strip_prefix("Bearer ").unwrap_or(token).into());
-        }
-    }
-    login
-}
 
 /// Watches the access of one authenticated connection.
 pub(super) struct AccessMonitor {
@@ -50,7 +27,7 @@ impl AccessMonitor {
         core: &Arc<Core>,
         request: LoginRequest,
         needs: Vec<(Permission, Resource)>,
-    ) -> RestResult<Option<Self>> {
+    ) -> Result<Option<Self>, AuthError> {
         let Some(changes) = core.access_changes() else { return Ok(None) };
         let keys_version = *changes.borrow();
         let login = request.authenticate(core).await?;

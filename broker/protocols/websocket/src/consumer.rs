@@ -1,12 +1,10 @@
 //! A WebSocket consumer or reader: flow control, acknowledgements, redelivery and the dead-letter topic.
 
-use super::handshake::Connection;
 use super::options::ConsumerSettings;
-use super::socket::{Close, Socket};
+use super::socket::{Close, Connection, Socket};
 use super::unacked::Unacked;
-use crate::gateway::{
-    Failure, Gateway, MessageId, NewMessage, Publisher, PublisherOptions, Received, Subscriber,
-};
+use crate::error::Failure;
+use crate::gateway::{Gateway, MessageId, NewMessage, Publisher, PublisherOptions, Received, Subscriber};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::OptionFuture;

@@ -1,6 +1,6 @@
 //! An open WebSocket. Sending never waits; instead, a client that does not read is neither read nor sent more.
 
-use crate::gateway::Failure;
+use crate::error::Failure;
 use futures::{SinkExt as _, StreamExt as _};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
@@ -27,6 +27,18 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest reason that fits into a close frame, in bytes.
 const REASON_MAX: usize = 123;
+
+/// What runs on an open WebSocket.
+pub(super) trait Connection: Send + 'static {
+    /// The largest WebSocket message that the client may send, in bytes.
+    fn message_bytes_max(&self) -> usize;
+
+    /// Serves the client, and returns why the connection ends. It may be cancelled.
+    fn run(&mut self, socket: &mut Socket) -> impl Future<Output = Close> + Send;
+
+    /// Detaches from the topic.
+    fn close(self) -> impl Future<Output = ()> + Send;
+}
 
 /// Why a connection ends.
 #[derive(Debug)]

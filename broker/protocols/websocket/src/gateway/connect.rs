@@ -1,10 +1,9 @@
 //! Finds the owner of a partition and opens a channel to it.
 
 use super::channel::Channel;
-use super::frames::{Attach, EntryId, Failure, Frame, Role};
+use super::frames::{Attach, EntryId, Frame, Role};
 use super::owner;
-use crate::request::Request;
-use crate::state::Rest;
+use crate::error::Failure;
 use geminga_broker_core::namespace::Namespaces;
 use geminga_broker_core::session::Caller;
 use geminga_broker_core::{Core, Session};
@@ -28,7 +27,7 @@ const PIPE_BYTES: usize = 64 << 10;
 
 /// Opens the channels of one client. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Gateway {
+pub struct Gateway {
     pub(crate) core: Arc<Core>,
     pub(crate) session: Session,
     pub(super) namespaces: Namespaces,
@@ -37,7 +36,7 @@ pub(crate) struct Gateway {
     limiter: Arc<ConnectionLimiter>,
     address: Arc<str>,
     /// A random id of the client. Its highest bit separates it from the ids of Pulsar connections.
-    pub(crate) id: u64,
+    pub id: u64,
 }
 
 /// A channel whose owner has accepted the client.
@@ -69,20 +68,22 @@ fn random_id() -> u64 {
 }
 
 impl Gateway {
-    pub(crate) fn new(rest: &Rest, req: &Request) -> Self {
-        Self {
-            core: rest.forwarder.core.clone(),
-            session: rest.session.clone(),
-            namespaces: rest.namespaces.clone(),
-            link: rest.forwarder.link.clone(),
-            limiter: rest.limiters.pulsar.clone(),
-            address: req.connection().map(|connection| connection.address.clone()).unwrap_or_default(),
-            id: random_id(),
-        }
+    /// A gateway for the client at `address`. `limiter` is that of the Pulsar ports, and `link` is `None` in a
+    /// standalone server.
+    #[must_use]
+    pub fn new(
+        core: Arc<Core>,
+        session: Session,
+        namespaces: Namespaces,
+        link: Option<Link>,
+        limiter: Arc<ConnectionLimiter>,
+        address: Arc<str>,
+    ) -> Self {
+        Self { core, session, namespaces, link, limiter, address, id: random_id() }
     }
 
     /// The same client under another id.
-    pub(crate) fn with_new_id(&self) -> Self {
+    pub fn with_new_id(&self) -> Self {
         Self { id: random_id(), ..self.clone() }
     }
 

@@ -3,8 +3,9 @@
 use super::channel::{Channel, Outbox};
 use super::connect::admit;
 use super::frames::{
-    Attach, ConsumerOptions, EntryHead, EntryId, Failure, Frame, Role, Schema, Start, SubscriptionKind,
+    Attach, ConsumerOptions, EntryHead, EntryId, Frame, Role, Schema, Start, SubscriptionKind,
 };
+use crate::error::Failure;
 use axum::http::StatusCode;
 use futures::future::BoxFuture;
 use geminga_broker_core::dispatch::SubscriptionType;
@@ -44,7 +45,11 @@ impl RemoteClients {
     }
 
     /// Serves a stream from the link between brokers. The principal in `header` is believed.
-    pub async fn serve(&self, header: &[u8], stream: Stream) {
+    pub fn serve<'a>(&'a self, header: &'a [u8], stream: Stream) -> BoxFuture<'a, ()> {
+        Box::pin(self.serve_stream(header, stream))
+    }
+
+    async fn serve_stream(&self, header: &[u8], stream: Stream) {
         let Ok((caller, attach)) = serde_json::from_slice::<(Caller, Attach)>(header) else { return };
         let (permit, session) =
             (admit(&self.core, &self.limiter, &attach.address), caller.session(&self.core).await);

@@ -1,16 +1,16 @@
 //! The query parameters of a WebSocket handshake. An unknown parameter or an invalid value is refused.
 
-use super::access::TOKEN;
+use crate::error::Failure;
 use crate::gateway::{
     Batching, ConsumerOptions, Hashing, MessageId, OnEncrypted, PENDING_MAX, PublisherOptions, Start,
     SubscriptionKind,
 };
 use crate::query::{Query, QueryKind};
-use crate::request::Request;
-use crate::response::{RestError, RestResult};
-use geminga_common::names::TopicName;
+use axum::http::StatusCode;
+use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_common::rng::Rng;
 use geminga_proto::pulsar::CompressionType;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -32,6 +32,10 @@ const fn text(name: &'static str, description: &'static str) -> Query {
 const fn one_of(name: &'static str, values: &'static [&'static str], description: &'static str) -> Query {
     Query::new(name, QueryKind::OneOf(values), description)
 }
+
+/// The parameter that carries the client's token.
+pub const TOKEN: Query =
+    Query::new("token", QueryKind::Text, "A token, for clients that cannot set the Authorization header.");
 
 const PRODUCER_NAME: Query = text("producerName", "The producer's name.");
 const INITIAL_SEQUENCE_ID: Query = integer("initialSequenceId", "The sequence id before the first message.");
@@ -74,7 +78,8 @@ const ON_ENCRYPTED: Query =
 const READER_NAME: Query = text("readerName", "The reader's name.");
 const MESSAGE_ID: Query = text("messageId", "earliest, latest, or the id after which to start.");
 
-pub(super) const PRODUCER: &[Query] = &[
+/// The parameters of a producer.
+pub const PRODUCER: &[Query] = &[
     TOKEN,
     PRODUCER_NAME,
     INITIAL_SEQUENCE_ID,
@@ -87,7 +92,8 @@ pub(super) const PRODUCER: &[Query] = &[
     HASHING,
     COMPRESSION,
 ];
-pub(super) const CONSUMER: &[Query] = &[
+/// The parameters of a consumer.
+pub const CONSUMER: &[Query] = &[
     TOKEN,
     CONSUMER_NAME,
     TYPE,
@@ -102,7 +108,8 @@ pub(super) const CONSUMER: &[Query] = &[
     DEAD_LETTER_TOPIC,
     ON_ENCRYPTED,
 ];
-pub(super) const READER: &[Query] = &[TOKEN, READER_NAME, QUEUE, MESSAGE_ID, ON_ENCRYPTED];
+/// The parameters of a reader.
+pub const READER: &[Query] = &[TOKEN, READER_NAME, QUEUE, MESSAGE_ID, ON_ENCRYPTED];
 
 pub(super) struct ProducerSettings {
     pub(super) options: PublisherOptions,
@@ -128,42 +135,50 @@ pub(super) struct ConsumerSettings {
 }
 
 /// The parameters of a request that has no unknown ones. Errors never repeat a value, which could be a token.
-struct Parameters<'a>(&'a Request);
+struct Parameters<'a>(&'a BTreeMap<String, String>);
 
-fn invalid(parameter: Query, expected: impl std::fmt::Display) -> RestError {
-    RestError::bad_request(format!("the query parameter {} must be {expected}", parameter.name))
+fn invalid(parameter: Query, expected: impl std::fmt::Display) -> Failure {
+    Failure::new(
+        StatusCode::BAD_REQUEST,
+        format!("the query parameter {} must be {expected}", parameter.name),
+    )
 }
 
 impl<'a> Parameters<'a> {
-    fn new(req: &'a Request, known: &[Query]) -> RestResult<Self> {
-        match req.query_names().find(|name| known.iter().all(|parameter| parameter.name != *name)) {
-            Some(name) => {
-                Err(RestError::bad_request(format!("the query parameter {name:.40} is not supported")))
-            }
-            None => Ok(Self(req)),
+    fn new(query: &'a BTreeMap<String, String>, known: &[Query]) -> Result<Self, Failure> {
+        match query.keys().find(|name| known.iter().all(|parameter| parameter.name != *name)) {
+            Some(name) => Err(Failure::new(
+                StatusCode::BAD_REQUEST,
+                format!("the query parameter {name:.40} is not supported"),
+            )),
+            None => Ok(Self(query)),
         }
     }
 
-    fn number(&self, parameter: Query, range: RangeInclusive<u64>) -> RestResult<Option<u64>> {
+    fn get(&self, parameter: Query) -> Option<&str> {
+        self.0.get(parameter.name).map(String::as_str)
+    }
+
+    fn number(&self, parameter: Query, range: RangeInclusive<u64>) -> Result<Option<u64>, Failure> {
         let expected =
             || invalid(parameter, format_args!("a number from {} to {}", range.start(), range.end()));
         let parse =
             |text: &str| text.parse().ok().filter(|number| range.contains(number)).ok_or_else(expected);
-        self.0.query(parameter).map(parse).transpose()
+        self.get(parameter).map(parse).transpose()
     }
 
-    fn millis(&self, parameter: Query, default: u64) -> RestResult<Duration> {
+    fn millis(&self, parameter: Query, default: u64) -> Result<Duration, Failure> {
         Ok(Duration::from_millis(self.number(parameter, 0..=INT_MAX)?.unwrap_or(default)))
     }
 
-    fn flag(&self, parameter: Query) -> RestResult<bool> {
-        let text = self.0.query(parameter).unwrap_or("false");
+    fn flag(&self, parameter: Query) -> Result<bool, Failure> {
+        let text = self.get(parameter).unwrap_or("false");
         text.to_ascii_lowercase().parse().map_err(|_| invalid(parameter, "true or false"))
     }
 
     /// The value that corresponds to one of the parameter's declared texts. The first is the default.
-    fn choice<T: Copy>(&self, parameter: Query, values: &[T]) -> RestResult<T> {
-        let (Some(text), QueryKind::OneOf(names)) = (self.0.query(parameter), parameter.kind) else {
+    fn choice<T: Copy>(&self, parameter: Query, values: &[T]) -> Result<T, Failure> {
+        let (Some(text), QueryKind::OneOf(names)) = (self.get(parameter), parameter.kind) else {
             return Ok(values[0]);
         };
         let index = names.iter().position(|name| *name == text);
@@ -172,8 +187,8 @@ impl<'a> Parameters<'a> {
             .ok_or_else(|| invalid(parameter, format_args!("one of {}", names.join(", "))))
     }
 
-    fn name(&self, parameter: Query) -> RestResult<Option<String>> {
-        match self.0.query(parameter).filter(|name| !name.is_empty()) {
+    fn name(&self, parameter: Query) -> Result<Option<String>, Failure> {
+        match self.get(parameter).filter(|name| !name.is_empty()) {
             Some(name) if name.len() > NAME_MAX => {
                 Err(invalid(parameter, format_args!("at most {NAME_MAX} bytes")))
             }
@@ -182,7 +197,7 @@ impl<'a> Parameters<'a> {
     }
 
     /// The settings that consumers and readers have in common.
-    fn consumer(&self, name: Query, subscription: Option<String>) -> RestResult<ConsumerSettings> {
+    fn consumer(&self, name: Query, subscription: Option<String>) -> Result<ConsumerSettings, Failure> {
         use SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
         let random = format!("{:016x}", Rng::from_system().next_u64());
         let is_reader = subscription.is_none();
@@ -208,14 +223,14 @@ impl<'a> Parameters<'a> {
     }
 }
 
-pub(super) fn producer(req: &Request) -> RestResult<ProducerSettings> {
+pub(super) fn producer(query: &BTreeMap<String, String>) -> Result<ProducerSettings, Failure> {
     use CompressionType::{Lz4, Snappy, Zlib, Zstd};
-    let given = Parameters::new(req, PRODUCER)?;
+    let given = Parameters::new(query, PRODUCER)?;
     let batching = Batching {
         messages_max: given.number(BATCH_MESSAGES, 1..=INT_MAX)?.unwrap_or(1000) as usize,
         delay: Duration::from_millis(given.number(BATCH_DELAY, 0..=60_000)?.unwrap_or(1)),
     };
-    let first_sequence_id = match req.query(INITIAL_SEQUENCE_ID) {
+    let first_sequence_id = match given.get(INITIAL_SEQUENCE_ID) {
         Some("-1") => Some(0),
         _ => given.number(INITIAL_SEQUENCE_ID, 0..=i64::MAX as u64 - 1)?.map(|id| id + 1),
     };
@@ -233,10 +248,14 @@ pub(super) fn producer(req: &Request) -> RestResult<ProducerSettings> {
     Ok(ProducerSettings { options, pending_max })
 }
 
-pub(super) fn consumer(req: &Request, topic: &TopicName) -> RestResult<ConsumerSettings> {
-    let (given, subscription) = (Parameters::new(req, CONSUMER)?, req.subscription()?);
+pub(super) fn consumer(
+    query: &BTreeMap<String, String>,
+    topic: &TopicName,
+    subscription: &SubscriptionName,
+) -> Result<ConsumerSettings, Failure> {
+    let given = Parameters::new(query, CONSUMER)?;
     let mut settings = given.consumer(CONSUMER_NAME, Some(subscription.to_string()))?;
-    match (given.number(MAX_REDELIVERIES, 1..=INT_MAX)?, req.query(DEAD_LETTER_TOPIC)) {
+    match (given.number(MAX_REDELIVERIES, 1..=INT_MAX)?, given.get(DEAD_LETTER_TOPIC)) {
         (None, None) => {}
         (None, Some(_)) => return Err(invalid(DEAD_LETTER_TOPIC, "used with maxRedeliverCount")),
         (Some(_), _) if !settings.options.kind.is_shared() => {
@@ -252,9 +271,10 @@ pub(super) fn consumer(req: &Request, topic: &TopicName) -> RestResult<ConsumerS
     Ok(settings)
 }
 
-pub(super) fn reader(req: &Request) -> RestResult<ConsumerSettings> {
-    let mut settings = Parameters::new(req, READER)?.consumer(READER_NAME, None)?;
-    settings.options.start = match req.query(MESSAGE_ID).unwrap_or("latest") {
+pub(super) fn reader(query: &BTreeMap<String, String>) -> Result<ConsumerSettings, Failure> {
+    let given = Parameters::new(query, READER)?;
+    let mut settings = given.consumer(READER_NAME, None)?;
+    settings.options.start = match given.get(MESSAGE_ID).unwrap_or("latest") {
         "latest" => Start::Latest,
         "earliest" => Start::Earliest,
         text => {

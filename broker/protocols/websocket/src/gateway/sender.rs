@@ -2,8 +2,9 @@
 //! partition moves or its owner fails.
 
 use super::connect::{ATTACH_TIMEOUT, Attachment, Gateway};
-use super::frames::{EntryId, Failure, Frame, Role};
+use super::frames::{EntryId, Frame, Role};
 use super::unpack::{BATCH_MAX, MessageId};
+use crate::error::Failure;
 use axum::http::StatusCode;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::future::OptionFuture;
@@ -29,15 +30,20 @@ const MEMBER_OVERHEAD: usize = 32;
 const RESEND_PAUSE: Duration = Duration::from_millis(50);
 
 /// A message to publish. A sequence id of 0 means none, unless the publisher's options say otherwise.
-pub(crate) struct NewMessage {
-    pub(crate) metadata: MessageMetadata,
-    pub(crate) payload: Bytes,
+pub struct NewMessage {
+    /// The message's metadata.
+    pub metadata: MessageMetadata,
+    /// The uncompressed payload.
+    pub payload: Bytes,
 }
 
+/// The limits of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Batching {
-    pub(crate) messages_max: usize,
-    pub(crate) delay: Duration,
+pub struct Batching {
+    /// The most messages in a batch.
+    pub messages_max: usize,
+    /// How long a batch waits to fill.
+    pub delay: Duration,
 }
 
 pub(super) struct SenderOptions {

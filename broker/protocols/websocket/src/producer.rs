@@ -1,9 +1,9 @@
 //! A WebSocket producer. Each message is answered, in the order of arrival, once it is durable or has failed.
 
-use super::handshake::Connection;
 use super::options::ProducerSettings;
-use super::socket::{Close, Socket};
-use crate::gateway::{Failure, Gateway, NewMessage, Publisher};
+use super::socket::{Close, Connection, Socket};
+use crate::error::Failure;
+use crate::gateway::{Gateway, NewMessage, Publisher};
 use crate::producer_message::ProducerMessage;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -10,17 +10,17 @@ use std::collections::BTreeMap;
 /// A message to publish.
 #[derive(Deserialize, JsonSchema, Default)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct ProducerMessage {
+pub struct ProducerMessage {
     /// The value as text. On a WebSocket, its bytes in base64.
-    pub(crate) payload: Option<String>,
+    pub payload: Option<String>,
     /// Any text, which the answer repeats.
-    pub(crate) context: Option<String>,
+    pub context: Option<String>,
     /// The message's key, which selects its partition.
-    pub(crate) key: Option<String>,
+    pub key: Option<String>,
     properties: Option<BTreeMap<String, String>>,
     event_time: Option<Time>,
     /// The producer's sequence id. 0 selects the next one.
-    pub(crate) sequence_id: Option<u64>,
+    pub sequence_id: Option<u64>,
     /// The earliest time of delivery, in milliseconds since 1970.
     deliver_at: Option<u64>,
     /// The delay before delivery, in milliseconds.
@@ -40,7 +40,7 @@ enum Time {
 
 impl ProducerMessage {
     /// Combines the metadata with the decoded payload.
-    pub(crate) fn with_payload(self, payload: Bytes, now_ms: u64) -> Result<NewMessage, String> {
+    pub fn with_payload(self, payload: Bytes, now_ms: u64) -> Result<NewMessage, String> {
         let event_time = match self.event_time {
             Some(Time::Millis(ms)) => Some(ms),
             Some(Time::Text(text)) if !text.is_empty() => {
@@ -84,7 +84,7 @@ fn numbers<const N: usize>(text: &str, separator: char) -> Option<[i64; N]> {
 }
 
 /// Parses a time such as `2024-05-01T12:00:00.5+02:00` to milliseconds since 1970.
-pub(crate) fn parse_iso(text: &str) -> Option<u64> {
+pub fn parse_iso(text: &str) -> Option<u64> {
     let (date, rest) = text.split_once('T')?;
     let (time, zone) = rest.split_at(rest.find(['Z', '+', '-'])?);
     let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
