@@ -100,7 +100,7 @@ impl<'a> RestCall<'a> {
     }
 }
 
-/// The operations of [`crate::BrokerApi`] that one request applies to several topics. All but
+/// The operations of [`crate::Backend`] that one request applies to several topics. All but
 /// the redrive are idempotent.
 #[derive(Clone, Copy)]
 pub(crate) struct FanOut<'a> {
@@ -150,25 +150,31 @@ impl<'a> FanOut<'a> {
 
     pub(crate) async fn delete_topic(self, topic: &TopicName, force: bool) -> ApiResult {
         let remote = RestCall::new(Method::DELETE, format!("?force={force}"));
-        self.run(topic, remote, || self.rest.broker.delete_topic(topic, force)).await
+        self.run(topic, remote, || self.rest.backend.delete_topic(topic, force).boxed()).await
     }
 
     pub(crate) async fn unload_topic(self, topic: &TopicName) -> ApiResult {
-        self.run(topic, RestCall::new(Method::PUT, "/unload"), || self.rest.broker.unload_topic(topic)).await
+        self.run(topic, RestCall::new(Method::PUT, "/unload"), || {
+            self.rest.backend.unload_topic(topic).boxed()
+        })
+        .await
     }
 
     pub(crate) async fn truncate_topic(self, topic: &TopicName) -> ApiResult {
         let remote = RestCall::new(Method::DELETE, "/truncate");
-        self.run(topic, remote, || self.rest.broker.truncate_topic(topic)).await
+        self.run(topic, remote, || self.rest.backend.truncate_topic(topic).boxed()).await
     }
 
     pub(crate) async fn compact_topic(self, topic: &TopicName) -> ApiResult {
-        self.run(topic, RestCall::new(Method::PUT, "/compaction"), || self.rest.broker.compact_topic(topic))
-            .await
+        self.run(topic, RestCall::new(Method::PUT, "/compaction"), || {
+            self.rest.backend.compact_topic(topic).boxed()
+        })
+        .await
     }
 
     pub(crate) async fn trim_topic(self, topic: &TopicName) -> ApiResult {
-        self.run(topic, RestCall::new(Method::POST, "/trim"), || self.rest.broker.trim_topic(topic)).await
+        self.run(topic, RestCall::new(Method::POST, "/trim"), || self.rest.backend.trim_topic(topic).boxed())
+            .await
     }
 
     /// Terminates a topic. With `create`, a topic that was never used is created first, so that it can be
@@ -179,7 +185,7 @@ impl<'a> FanOut<'a> {
     }
 
     async fn terminate_here(self, topic: &TopicName, create: bool) -> ApiResult<PartialPosition> {
-        let broker = &self.rest.broker;
+        let broker = &self.rest.backend;
         match broker.terminate_topic(topic).await {
             Err(ApiError::TopicNotFound(_)) if create => {}
             other => return other,
@@ -199,13 +205,15 @@ impl<'a> FanOut<'a> {
             options.subscription_backlog_size,
             options.earliest_time_in_backlog
         );
-        self.run(topic, RestCall::new(Method::GET, suffix), || self.rest.broker.topic_stats(topic, options))
-            .await
+        self.run(topic, RestCall::new(Method::GET, suffix), || {
+            self.rest.backend.topic_stats(topic, options).boxed()
+        })
+        .await
     }
 
     pub(crate) async fn internal_stats(self, topic: &TopicName) -> ApiResult<InternalStats> {
         let remote = RestCall::new(Method::GET, "/internalStats");
-        self.run(topic, remote, || self.rest.broker.internal_stats(topic)).await
+        self.run(topic, remote, || self.rest.backend.internal_stats(topic).boxed()).await
     }
 
     pub(crate) async fn explain(
@@ -248,7 +256,7 @@ impl<'a> FanOut<'a> {
 
     pub(crate) async fn subscriptions(self, topic: &TopicName) -> ApiResult<Vec<String>> {
         let remote = RestCall::new(Method::GET, "/subscriptions");
-        self.run(topic, remote, || self.rest.broker.subscriptions(topic)).await
+        self.run(topic, remote, || self.rest.backend.subscriptions(topic).boxed()).await
     }
 
     pub(crate) async fn create_subscription(
@@ -257,7 +265,8 @@ impl<'a> FanOut<'a> {
         name: &SubscriptionName,
         at: &PositionBody,
     ) -> ApiResult {
-        let local = || self.rest.broker.create_subscription(topic, name, at.start(), at.properties.clone());
+        let local =
+            || self.rest.backend.create_subscription(topic, name, at.start(), at.properties.clone()).boxed();
         self.run(topic, RestCall::new(Method::PUT, "").on(name).body(at.to_json()), local).await
     }
 
@@ -268,12 +277,12 @@ impl<'a> FanOut<'a> {
         force: bool,
     ) -> ApiResult {
         let remote = RestCall::new(Method::DELETE, format!("?force={force}")).on(name);
-        self.run(topic, remote, || self.rest.broker.delete_subscription(topic, name, force)).await
+        self.run(topic, remote, || self.rest.backend.delete_subscription(topic, name, force).boxed()).await
     }
 
     pub(crate) async fn skip_all(self, topic: &TopicName, name: &SubscriptionName) -> ApiResult {
         let remote = RestCall::new(Method::POST, "/skip_all").on(name);
-        self.run(topic, remote, || self.rest.broker.skip_all(topic, name)).await
+        self.run(topic, remote, || self.rest.backend.skip_all(topic, name).boxed()).await
     }
 
     /// Returns whether the subscription had anything to expire.
@@ -284,7 +293,8 @@ impl<'a> FanOut<'a> {
         seconds: u64,
     ) -> ApiResult<bool> {
         let remote = RestCall::new(Method::POST, format!("/expireMessages/{seconds}")).on(name);
-        match self.run(topic, remote, || self.rest.broker.expire_by_age(topic, name, seconds)).await {
+        match self.run(topic, remote, || self.rest.backend.expire_by_age(topic, name, seconds).boxed()).await
+        {
             // Another broker's answer is a plain 409.
             Err(ApiError::NothingToDo(_) | ApiError::Conflict(_)) => Ok(false),
             other => other.map(|()| true),
@@ -298,7 +308,8 @@ impl<'a> FanOut<'a> {
         ms: u64,
     ) -> ApiResult {
         let remote = RestCall::new(Method::POST, format!("/resetcursor/{ms}")).on(name);
-        self.run(topic, remote, || self.rest.broker.reset_cursor(topic, name, Target::Time(ms))).await
+        self.run(topic, remote, || self.rest.backend.reset_cursor(topic, name, Target::Time(ms)).boxed())
+            .await
     }
 
     pub(crate) async fn set_replicated(
@@ -318,7 +329,7 @@ impl<'a> FanOut<'a> {
         name: &SubscriptionName,
     ) -> ApiResult<BTreeMap<String, String>> {
         let remote = RestCall::new(Method::GET, "/properties").on(name);
-        self.run(topic, remote, || self.rest.broker.subscription_properties(topic, name)).await
+        self.run(topic, remote, || self.rest.backend.subscription_properties(topic, name).boxed()).await
     }
 
     pub(crate) async fn set_subscription_properties(
@@ -327,7 +338,7 @@ impl<'a> FanOut<'a> {
         name: &SubscriptionName,
         properties: &BTreeMap<String, String>,
     ) -> ApiResult {
-        let local = || self.rest.broker.set_subscription_properties(topic, name, properties.clone());
+        let local = || self.rest.backend.set_subscription_properties(topic, name, properties.clone()).boxed();
         self.run(topic, RestCall::new(Method::PUT, "/properties").on(name).body(json!(properties)), local)
             .await
     }

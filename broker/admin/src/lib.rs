@@ -12,7 +12,7 @@
 //! | `request`, `extract`, `position` | the parsed request, handler arguments, message ids in bodies |
 //! | `response`, `record_schemas` | typed responses and errors; JSON schemas of stored records |
 //! | `state` | the broker access that a handler receives after authorization |
-//! | `api`, `backend` | the interface to the broker ([`BrokerApi`]) and its implementation |
+//! | `api`, `backend` | operations on this broker's topics ([`Backend`]), and their types |
 //! | `fan_out`, `every_broker`, `forward` | operations on topics of several brokers; on all brokers; on one |
 //! | `explain`, `browse` | explain and doctor; browsing and redrive |
 //! | `human`, `paths` | numbers, sizes and durations for people; the paths of outgoing requests |
@@ -59,7 +59,7 @@ pub mod stats;
 mod tests;
 mod topic_calls;
 
-pub use api::{ApiError, BrokerApi};
+pub use api::ApiError;
 pub use backend::Backend;
 pub use geminga_broker_websocket::gateway::RemoteClients;
 use geminga_broker_websocket::{origin, query};

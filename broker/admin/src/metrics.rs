@@ -12,6 +12,7 @@ mod transactions;
 
 use super::stats::TopicStats;
 use crate::state::Rest;
+use geminga_broker_core::SERVER_VERSION;
 use geminga_broker_core::auth::{Permission, Resource};
 use geminga_broker_core::groups::LocalGroups;
 use geminga_common::metrics::{self, Labels, Page};
@@ -20,19 +21,19 @@ use geminga_common::names::TopicName;
 /// The page that the caller may see: everything, or only the series of the tenants that it administers.
 pub(super) async fn scrape(rest: &Rest) -> String {
     if rest.session.allows(Permission::Metrics, &Resource::Cluster) {
-        let (stats, groups) = tokio::join!(rest.broker.snapshot(), rest.backend.0.groups().local());
+        let (stats, groups) = tokio::join!(rest.backend.snapshot(), rest.backend.0.groups().local());
         return render(rest, &stats, &groups);
     }
     let mut visible = rest.namespaces.tenants();
     visible.retain(|tenant| rest.session.allows(Permission::Metrics, &Resource::Tenant(tenant.clone())));
     let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
     if !visible.is_empty() {
-        let (mut stats, groups) = tokio::join!(rest.broker.snapshot(), rest.backend.0.groups().local());
+        let (mut stats, groups) = tokio::join!(rest.backend.snapshot(), rest.backend.0.groups().local());
         stats.retain(|(topic, _)| visible.contains(topic.tenant()));
         topics::add(&mut page, &labels, &stats, rest.metrics_level);
         let groups = groups.iter().filter(|(namespace, _)| visible.contains(namespace.tenant()));
         groups::add(&mut page, &labels, groups, rest.metrics_level);
-        let mut usage = rest.broker.tenant_usage_on_broker();
+        let mut usage = rest.backend.0.tenant_usage_on_broker();
         usage.retain(|tenant, _| visible.contains(tenant));
         tenants::add(&mut page, &labels, &usage);
     }
@@ -40,35 +41,33 @@ pub(super) async fn scrape(rest: &Rest) -> String {
 }
 
 /// Renders the whole page from the stats of the loaded topics.
-pub(super) fn render(rest: &Rest, stats: &[(TopicName, TopicStats)], groups: &LocalGroups) -> String {
+fn render(rest: &Rest, stats: &[(TopicName, TopicStats)], groups: &LocalGroups) -> String {
     let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
     topics::add(&mut page, &labels, stats, rest.metrics_level);
     topics::add_broker(&mut page, &labels, stats);
-    tenants::add(&mut page, &labels, &rest.broker.tenant_usage_on_broker());
+    tenants::add(&mut page, &labels, &rest.backend.0.tenant_usage_on_broker());
     groups::add(&mut page, &labels, groups.iter(), rest.metrics_level);
     transactions::add(&mut page, &labels, stats);
-    rest.broker.add_metrics(&mut page, &labels);
+    rest.backend.0.add_metrics(&mut page, &labels);
     offload::add_broker(&mut page, &labels, rest);
-    if let Some(stats) = rest.broker.repair_stats() {
+    if let Some(stats) = rest.backend.0.cluster().repairs() {
         cluster::add_repair(&mut page, &labels, &stats);
     }
     if rest.balancing.in_cluster() {
         cluster::add_balancing(&mut page, &labels, &rest.balancing.stats());
     }
-    if let Some(stats) = rest.broker.placement() {
+    if let Some(stats) = rest.backend.0.cluster().placement() {
         page.add_all(cluster::PLACEMENT, &labels, &stats);
     }
-    if let Some(latency) = rest.broker.publish_latency() {
-        let help = "Time from the arrival of a producer's group of sends at the topic to its last receipt.";
-        page.histogram("geminga_publish_latency_seconds", help, &labels, latency);
-    }
-    if let Some(refusals) = rest.broker.refusals() {
+    let help = "Time from the arrival of a producer's group of sends at the topic to its last receipt.";
+    page.histogram("geminga_publish_latency_seconds", help, &labels, rest.backend.0.publish_latency());
+    if let Some(refusals) = rest.backend.0.refusals() {
         let help = "Connections and requests with missing or invalid credentials.";
         page.counter("geminga_authentication_failures_total", help, &labels, refusals.authentication as f64);
         let help = "Requests that were denied for a missing permission.";
         page.counter("geminga_authorization_denials_total", help, &labels, refusals.authorization as f64);
     }
-    let version = labels.with("version", &rest.version);
+    let version = labels.with("version", SERVER_VERSION);
     page.gauge("pulsar_version_info", "Always 1; the label has the version.", &version, 1.0);
     let open = rest.limiters.pulsar.stats().open as f64;
     page.gauge("pulsar_active_connections", "Open connections of the binary protocol.", &labels, open);

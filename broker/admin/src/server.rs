@@ -1,14 +1,9 @@
 //! The HTTP server of a broker.
 
-use crate::backend::Backend;
-use crate::browse::RunningRedrives;
-use crate::forward::Forwarder;
-use crate::routing::dispatch::{self, Dispatcher, MakeRest};
-use crate::state::Rest;
+use crate::routing::dispatch::{self, Dispatcher};
 use crate::topic_calls::TopicCalls;
 use bytes::Bytes;
-use geminga_broker_core::session::Admin;
-use geminga_broker_core::{Core, SERVER_VERSION, Session};
+use geminga_broker_core::Core;
 use geminga_broker_rpc::Link;
 use geminga_common::connections::{ConnectionLimiter, PortLimiters};
 use geminga_common::http::{HEAD_TIMEOUT, serve};
@@ -38,30 +33,10 @@ impl HttpServer {
     /// server.
     #[must_use]
     pub fn new(core: Arc<Core>, metadata_url: &str, limiters: PortLimiters, link: Option<Link>) -> Self {
-        let (clock, limiter) = (core.clock().clone(), limiters.http.clone());
-        let forwarder = Forwarder::new(core.clone(), link);
-        let (version, metadata_url): (Arc<str>, Arc<str>) = (SERVER_VERSION.into(), metadata_url.into());
-        let (metrics_level, redrives) = (core.config().metrics_level, RunningRedrives::default());
-        let make_rest = move |session: Session, admin: Admin| Rest {
-            session,
-            namespaces: admin.namespaces().clone(),
-            balancing: admin.balancing().clone(),
-            schemas: admin.schemas().clone(),
-            broker: Arc::new(Backend(admin.clone())),
-            backend: Backend(admin),
-            redrives: redrives.clone(),
-            forwarder: forwarder.clone(),
-            clock: clock.clone(),
-            version: version.clone(),
-            metadata_url: metadata_url.clone(),
-            metrics_level,
-            limiters: limiters.clone(),
-        };
-        Self::with_rest(core, Box::new(make_rest), limiter)
-    }
-
-    pub(crate) fn with_rest(core: Arc<Core>, make_rest: MakeRest, limiter: Arc<ConnectionLimiter>) -> Self {
-        Self { dispatcher: Dispatcher::new(core, make_rest), limiter }
+        Self {
+            limiter: limiters.http.clone(),
+            dispatcher: Dispatcher::new(core, metadata_url, limiters, link),
+        }
     }
 
     /// The handler of the requests that arrive over the link between brokers.

@@ -1,6 +1,5 @@
 //! The broker access and settings that are passed to every handler.
 
-use crate::api::BrokerApi;
 use crate::backend::Backend;
 use crate::browse::RunningRedrives;
 use crate::forward::Forwarder;
@@ -15,21 +14,16 @@ use geminga_common::connections::PortLimiters;
 use std::sync::Arc;
 
 /// Access to the broker for one request. It exists only after the request has been authorized.
-#[derive(Clone)]
 pub(crate) struct Rest {
     /// The caller's session, for handlers that filter their response by permission.
     pub(crate) session: Session,
     pub(crate) namespaces: Namespaces,
     pub(crate) balancing: Arc<Balancing>,
     pub(crate) schemas: SchemaRegistry,
-    pub(crate) broker: Arc<dyn BrokerApi>,
-    /// The topics themselves, for operations that Pulsar's admin API lacks.
     pub(crate) backend: Backend,
     pub(crate) redrives: RunningRedrives,
     pub(crate) forwarder: Forwarder,
     pub(crate) clock: Arc<dyn Clock>,
-    /// The broker's version, shown by `/admin/v2/brokers/version` and the `pulsar_version_info` metric.
-    pub(crate) version: Arc<str>,
     /// The URL of the metadata store, shown by `/admin/v2/brokers/internal-configuration`.
     pub(crate) metadata_url: Arc<str>,
     pub(crate) metrics_level: MetricsLevel,

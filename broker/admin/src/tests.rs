@@ -1,20 +1,21 @@
 //! Table-driven tests: each row has a method, path and body, and the expected status and response. They use
-//! the real server on a loopback port, with a fake broker.
+//! the server and core of `fixture`.
 
 mod access;
-mod fake;
+mod fixture;
 mod gateway;
 mod groups;
+mod partitions;
 mod quotas;
 mod replication;
 mod routing;
 mod schemas;
 mod settings;
 
-use super::api::BrokerApi as _;
-use super::metrics;
-use fake::server;
+use fixture::{object_store, server, server_with};
 use geminga_broker_core::iso_time as time;
+use geminga_broker_core::testing::{Recorder, topic};
+use geminga_proto::pulsar::{KeyValue, MessageMetadata};
 
 const T: &str = "/persistent/public/default";
 
@@ -25,14 +26,14 @@ async fn invalid_names_bodies_and_values_get_a_status_and_a_reason() {
         (
             "PUT",
             "/tenants/..",
-            r#"{"allowedClusters":["c1"]}"#,
+            r#"{"allowedClusters":["standalone"]}"#,
             412,
             r#"{"reason":"Tenant name is not valid"#,
         ),
         (
             "PUT",
             "/tenants/%2E",
-            r#"{"allowedClusters":["c1"]}"#,
+            r#"{"allowedClusters":["standalone"]}"#,
             412,
             r#"{"reason":"Tenant name is not valid"#,
         ),
@@ -50,7 +51,6 @@ async fn invalid_names_bodies_and_values_get_a_status_and_a_reason() {
         ("DELETE", "/namespaces/public/zero", "", 204, "="),
     ])
     .await;
-    s.tasks.stop();
 }
 
 #[tokio::test]
@@ -58,24 +58,24 @@ async fn tenants_and_namespaces_answer_as_pulsar_does() {
     let s = server().await;
     let ns = "/namespaces/public/n1";
     s.table(&[
-        ("GET", "/clusters", "", 200, r#"=["c1"]"#),
+        ("GET", "/clusters", "", 200, r#"=["standalone"]"#),
         ("GET", "/clusters/nope", "", 404, r#"={"reason":"Cluster does not exist"}"#),
         ("GET", "/brokers/health", "", 200, "=ok"),
-        ("GET", "/brokers/any", "", 200, r#"=["h:8080"]"#),
+        ("GET", "/brokers/any", "", 200, r#"=["127.0.0.1:1"]"#),
         ("GET", "/bookies/all", "", 200, r#"={"bookies":[{"bookieId":"b1"}]}"#),
         ("GET", "/tenants", "", 200, r#"=["public","pulsar"]"#),
-        ("GET", "/tenants/public", "", 200, r#"={"adminRoles":[],"allowedClusters":["c1"]}"#),
+        ("GET", "/tenants/public", "", 200, r#"={"adminRoles":[],"allowedClusters":["standalone"]}"#),
         ("PUT", "/tenants/t2", "", 412, "TenantInfo is null"),
         ("PUT", "/tenants/t2", "{}", 412, "Clusters cannot be null"),
         ("PUT", "/tenants/t2", r#"{"allowedClusters":["x"]}"#, 412, "Clusters do not exist"),
-        ("PUT", "/tenants/t2", r#"{"allowedClusters":["c1"]}"#, 204, "="),
-        ("PUT", "/tenants/t2", r#"{"allowedClusters":["c1"]}"#, 409, "Tenant already exist"),
-        ("POST", "/tenants/t9", r#"{"allowedClusters":["c1"]}"#, 404, "Tenant t9 not found"),
+        ("PUT", "/tenants/t2", r#"{"allowedClusters":["standalone"]}"#, 204, "="),
+        ("PUT", "/tenants/t2", r#"{"allowedClusters":["standalone"]}"#, 409, "Tenant already exist"),
+        ("POST", "/tenants/t9", r#"{"allowedClusters":["standalone"]}"#, 404, "Tenant t9 not found"),
         ("DELETE", "/tenants/public", "", 409, "active namespaces"),
         ("DELETE", "/tenants/public?force=true", "", 405, "forced"),
         ("DELETE", "/tenants/t2", "", 204, "="),
         ("DELETE", "/tenants/t2", "", 404, "Tenant doesn't exist"),
-        ("PUT", "/tenants/t+2", r#"{"allowedClusters":["c1"]}"#, 412, "Tenant name is not valid"),
+        ("PUT", "/tenants/t+2", r#"{"allowedClusters":["standalone"]}"#, 412, "Tenant name is not valid"),
         ("PUT", "/tenants/t4", "{bad", 400, "key must be a string"),
         ("PUT", ns, "", 204, "="),
         ("PUT", ns, "null", 409, "Namespace already exists"),
@@ -119,7 +119,6 @@ async fn tenants_and_namespaces_answer_as_pulsar_does() {
         ("DELETE", ns, "", 404, "does not exist"),
     ])
     .await;
-    s.tasks.stop();
 }
 
 #[tokio::test]
@@ -135,7 +134,6 @@ async fn an_unenforced_policy_can_only_be_turned_off() {
         ("PUT", new, r#"{"deduplicationEnabled":false,"compaction_threshold":0}"#, 204, "="),
     ])
     .await;
-    s.tasks.stop();
 }
 
 #[tokio::test]
@@ -221,7 +219,6 @@ async fn policies_are_set_read_and_refused_as_pulsar_does() {
     .await;
     let (status, _, _) = s.ask("POST", &format!("/admin/v2{n}/messageTTL"), "text/plain", "5").await;
     assert_eq!(status, 415);
-    s.tasks.stop();
 }
 
 #[tokio::test]
@@ -238,76 +235,6 @@ async fn a_policy_with_no_known_field_is_refused_and_resets_nothing() {
         ("POST", &format!("{T}/t/retention"), r#"{"retentionTime":7}"#, 400, "no field named"),
     ])
     .await;
-    s.tasks.stop();
-}
-
-#[tokio::test]
-async fn new_partitions_get_the_subscriptions_of_the_others() {
-    let s = server().await;
-    let p = |path: &str| format!("{T}/{path}");
-    s.table(&[
-        ("PUT", &p("g/partitions"), "2", 204, "="),
-        ("PUT", &p("g-partition-0/subscription/a"), "", 204, "="),
-        ("PUT", &p("g-partition-1/subscription/b"), "", 204, "="),
-        ("PUT", &p("g-partition-1/subscription/b/properties"), r#"{"k":"v"}"#, 204, "="),
-        ("POST", &p("g/partitions"), "4", 204, "="),
-        ("GET", &p("g-partition-0/subscriptions"), "", 200, r#"=["a"]"#),
-        ("GET", &p("g-partition-2/subscriptions"), "", 200, r#"=["a","b"]"#),
-        ("GET", &p("g-partition-3/subscriptions"), "", 200, r#"=["a","b"]"#),
-        ("GET", &p("g-partition-3/subscription/b/properties"), "", 200, r#"={"k":"v"}"#),
-    ])
-    .await;
-    let created = s.fake.calls.lock().iter().filter(|call| *call == "create a Earliest").count();
-    assert_eq!(created, 2, "new subscriptions start at the earliest message");
-    // Simulate an interrupted increase of the partition count. Repeating the request completes it.
-    s.table(&[
-        ("DELETE", &p("g-partition-3/subscription/a"), "", 204, "="),
-        ("POST", &p("g/partitions"), "4", 204, "="),
-        ("GET", &p("g-partition-3/subscriptions"), "", 200, r#"=["a","b"]"#),
-    ])
-    .await;
-    // The owner of a new partition cannot be reached.
-    *s.fake.remote_topic.lock() =
-        Some(geminga_common::names::TopicName::parse("persistent://public/default/g-partition-4").unwrap());
-    s.table(&[
-        ("POST", &p("g/partitions"), "5", 503, "GM-5008"),
-        ("GET", &p("g/partitions"), "", 200, r#"={"partitions":5,"deleted":false}"#),
-    ])
-    .await;
-    s.tasks.stop();
-}
-
-#[tokio::test]
-async fn partitions_are_not_recreated_while_their_topic_is_being_deleted() {
-    let s = server().await;
-    let p = |path: &str| format!("{T}/{path}");
-    let partition = |index| {
-        let name = format!("persistent://public/default/going-partition-{index}");
-        geminga_common::names::TopicName::parse(&name).unwrap()
-    };
-    s.fake.create_topic(&partition(1)).await.unwrap();
-    let unmarked = r#"={"partitions":2,"deleted":false}"#;
-    *s.fake.remote_topic.lock() = Some(partition(1));
-    s.table(&[
-        ("PUT", &p("busy/partitions"), "2", 204, "="),
-        ("DELETE", &p("busy/partitions"), "", 412, "active producers"),
-        ("GET", &p("busy/partitions"), "", 200, unmarked),
-        ("PUT", &p("going/partitions"), "2", 204, "="),
-        ("DELETE", &p("going/partitions"), "", 503, "GM-5008"),
-        ("GET", &p("going/partitions"), "", 200, unmarked),
-    ])
-    .await;
-    // An interrupted deletion leaves the mark, and can be repeated.
-    s.rest.namespaces.begin_deletion(&partition(0).base()).await.unwrap();
-    *s.fake.remote_topic.lock() = None;
-    s.table(&[
-        ("POST", &p("going/partitions"), "3", 409, "is being deleted"),
-        ("DELETE", &p("going/partitions?force=true"), "", 204, "="),
-        ("GET", &p("going/partitions"), "", 404, "not found"),
-    ])
-    .await;
-    assert_eq!(*s.fake.calls.lock(), Vec::<String>::new());
-    s.tasks.stop();
 }
 
 #[tokio::test]
@@ -344,31 +271,15 @@ async fn topics_and_partitions_answer_as_pulsar_does() {
         ("GET", &p("pp-partition-4/stats"), "", 200, r#""msgInCounter":0"#),
         ("GET", &p("pp/partitioned-stats"), "", 200, r#""metadata":{"deleted":false,"partitions":5}"#),
         ("GET", &p("t/partitioned-stats"), "", 404, "Partitioned Topic"),
-        ("GET", &format!("{T}//t/stats"), "", 200, r#""msgInCounter":5"#),
         ("GET", T, "", 200, r#""persistent://public/default/pp-partition-4""#),
         ("GET", &format!("{T}/partitioned"), "", 200, r#"=["persistent://public/default/pp"]"#),
         ("PUT", &p("pp/unload"), "", 204, "="),
         ("PUT", &p("nope/unload"), "", 404, "not found"),
-        ("POST", &p("t/terminate"), "", 200, r#""ledgerId":3"#),
         ("POST", &p("pp/terminate"), "", 405, "partitioned"),
-        (
-            "GET",
-            &p("t/lastMessageId"),
-            "",
-            200,
-            r#"={"batchIndex":-1,"batchSize":0,"entryId":-1,"ledgerId":3,"partitionIndex":-1}"#,
-        ),
-        ("GET", &p("t/messageid/abc"), "", 404, ""),
-        ("GET", &p("t/ledger/3/entry/9"), "", 404, "Message not found"),
-        ("GET", &p("pp/ledger/3/entry/0"), "", 405, "partitioned-topic"),
-        ("GET", &p("t/examinemessage"), "", 412, "total message is zero"),
         ("PUT", &p("t/properties"), r#"{"a":"b","c":"d"}"#, 204, "="),
         ("DELETE", &p("t/properties?key=a"), "", 204, "="),
         ("GET", &p("t/properties"), "", 200, r#"={"c":"d"}"#),
         ("PUT", &p("nope/properties"), "{}", 404, "not found"),
-        ("PUT", &p("busy"), "", 204, "="),
-        ("DELETE", &p("busy"), "", 412, "active"),
-        ("DELETE", &p("busy?force=true"), "", 204, "="),
         ("DELETE", &p("t/partitions"), "", 409, "please call delete"),
         ("DELETE", &p("pp/partitions"), "", 204, "="),
         ("DELETE", &p("pp/partitions"), "", 404, "not found."),
@@ -386,13 +297,45 @@ async fn topics_and_partitions_answer_as_pulsar_does() {
         ("GET", "/nothing", "", 404, "reason"),
     ])
     .await;
-    s.tasks.stop();
+}
+
+#[tokio::test]
+async fn a_topic_with_messages_or_clients_answers_as_pulsar_does() {
+    let s = server().await;
+    let p = |path: &str| format!("{T}/{path}");
+    let id = |ledger, entry| {
+        format!(
+            r#"={{"batchIndex":-1,"batchSize":0,"entryId":{entry},"ledgerId":{ledger},"partitionIndex":-1}}"#
+        )
+    };
+    s.table(&[
+        ("PUT", &p("t"), "", 204, "="),
+        ("PUT", &p("pp/partitions"), "2", 204, "="),
+        ("GET", &p("t/lastMessageId"), "", 200, &id(-1, -1)),
+        ("GET", &p("t/examinemessage"), "", 412, "total message is zero"),
+    ])
+    .await;
+    let ledger = s.publish("t", 5).await[0].ledger.0 as i64;
+    let _producer =
+        s.broker.session.producer(&topic("busy"), Recorder::new().producer_spec(), None).await.unwrap();
+    s.table(&[
+        ("GET", &format!("{T}//t/stats"), "", 200, r#""msgInCounter":5"#),
+        ("GET", &p("t/lastMessageId"), "", 200, &id(ledger, 4)),
+        ("GET", &p("t/messageid/abc"), "", 404, ""),
+        ("GET", &p(&format!("t/ledger/{ledger}/entry/9")), "", 404, &format!("Message {ledger}:9 not found")),
+        ("GET", &p("pp/ledger/3/entry/0"), "", 405, "partitioned-topic"),
+        ("POST", &p("t/terminate"), "", 200, &id(ledger, 4)),
+        ("DELETE", &p("busy"), "", 412, "active"),
+        ("DELETE", &p("busy?force=true"), "", 204, "="),
+    ])
+    .await;
 }
 
 #[tokio::test]
 async fn subscriptions_answer_as_pulsar_does() {
     let s = server().await;
     let p = |path: &str| format!("{T}/{path}");
+    s.publish("t", 3).await;
     s.table(&[
         ("PUT", &p("t/subscription/s1"), "", 204, "="),
         ("PUT", &p("t/subscription/s1"), "", 409, "Subscription already exists for topic"),
@@ -414,19 +357,11 @@ async fn subscriptions_answer_as_pulsar_does() {
             404,
             "Subscription none not found for topic persistent://public/default/t",
         ),
-        ("POST", &p("t/subscription/s1/expireMessages/100"), "", 409, "not issued"),
+        ("POST", &p("t/subscription/s2/expireMessages/100"), "", 409, "not issued"),
         ("POST", &p("t/subscription/s1/expireMessages/0"), "", 204, "="),
-        ("POST", &p("t/subscription/s1/resetcursor/5"), "", 204, "="),
-        (
-            "POST",
-            &p("t/subscription/s1/resetcursor"),
-            r#"{"ledgerId":3,"entryId":1,"isExcluded":true}"#,
-            204,
-            "=",
-        ),
         ("POST", &p("t/subscription/none/skip_all"), "", 404, "none"),
-        ("GET", &p("t/subscription/s1/position/2"), "", 404, "Message not found"),
-        ("POST", &p("t/subscription/s1/analyzeBacklog"), "", 200, r#""messages":3"#),
+        ("GET", &p("t/subscription/s1/position/4"), "", 404, "Message not found"),
+        ("POST", &p("t/subscription/s2/analyzeBacklog"), "", 200, r#""messages":3"#),
         ("PUT", &p("pp/partitions"), "2", 204, "="),
         ("GET", &p("pp/subscriptions"), "", 200, "=[]"),
         ("POST", &p("pp/subscription/s/skip_all"), "", 404, "Subscription s not found"),
@@ -437,26 +372,54 @@ async fn subscriptions_answer_as_pulsar_does() {
         ("DELETE", &p("pp/subscription/s"), "", 404, "s not found"),
     ])
     .await;
-    let calls = s.fake.calls.lock().clone();
-    let assert_called =
-        |text: &str| assert!(calls.iter().any(|call| call.contains(text)), "{text} is not in {calls:?}");
-    assert_called("create s1 Latest");
-    assert_called("create s2 Earliest");
-    assert_called("skip 2 t s1");
-    assert_called("reset Time(5) t s1");
-    assert_called("exclusive: true");
-    assert_called("skip_all pp-partition-1 s");
-    s.tasks.stop();
+}
+
+#[tokio::test]
+async fn cursors_start_and_move_where_the_request_says() {
+    let s = server().await;
+    let (t, pp) = (format!("{T}/t"), format!("{T}/pp"));
+    let ledger = s.publish("t", 5).await[0].ledger;
+    let after_first = format!(r#"{{"ledgerId":{ledger},"entryId":0,"isExcluded":true}}"#);
+    for (method, name, action, body, backlog) in [
+        ("PUT", "early", "", r#""earliest""#, 5),
+        ("PUT", "s", "", "", 0),
+        ("POST", "s", "/resetcursor/5", "", 5),
+        ("POST", "s", "/skip/2", "", 3),
+        ("POST", "s", "/resetcursor", &after_first, 4),
+    ] {
+        s.table(&[(method, &format!("{t}/subscription/{name}{action}"), body, 204, "=")]).await;
+        assert_eq!(s.backlog(&t, name).await, backlog, "{name}{action}");
+    }
+    s.table(&[
+        ("PUT", &format!("{pp}/partitions"), "2", 204, "="),
+        ("PUT", &format!("{pp}/subscription/s"), "", 204, "="),
+    ])
+    .await;
+    s.publish("pp-partition-1", 1).await;
+    s.table(&[("POST", &format!("{pp}/subscription/s/skip_all"), "", 204, "=")]).await;
+    assert_eq!(s.backlog(&format!("{pp}-partition-1"), "s").await, 0);
 }
 
 #[tokio::test]
 async fn a_message_is_returned_decompressed_with_its_metadata() {
     let s = server().await;
-    s.table(&[("PUT", &format!("{T}/t"), "", 204, "=")]).await;
-    let (status, head, body) = s.ask("GET", &format!("/admin/v2{T}/t/ledger/3/entry/0"), "", "").await;
+    let packed = geminga_proto::compression::compress(1, b"hello hello hello").unwrap();
+    let metadata = MessageMetadata {
+        producer_name: "p\n1".into(),
+        sequence_id: 7,
+        publish_time: 1_795_520_926_783,
+        properties: vec![KeyValue { key: "a".into(), value: "b".into() }],
+        compression: Some(1),
+        uncompressed_size: Some(17),
+        ..Default::default()
+    };
+    let mut entry = bytes::BytesMut::new();
+    geminga_proto::payload::encode_payload(&metadata, &packed, &mut entry);
+    let ledger = s.broker.publish(&topic("t"), vec![entry.freeze()]).await[0].ledger;
+    let (status, head, body) = s.ask("GET", &format!("/admin/v2{T}/t/ledger/{ledger}/entry/0"), "", "").await;
     assert_eq!((status, body.as_str()), (200, "hello hello hello"));
     for line in [
-        "x-pulsar-message-id: 3:0",
+        format!("x-pulsar-message-id: {ledger}:0").as_str(),
         r#"x-pulsar-property: {"a":"b"}"#,
         "x-pulsar-publish-time: 2026-11-24t11:48:46.783z",
         "x-pulsar-producer-name: p?1",
@@ -464,13 +427,11 @@ async fn a_message_is_returned_decompressed_with_its_metadata() {
     ] {
         assert!(head.contains(line), "{line} is not in {head}");
     }
-    s.tasks.stop();
 }
 
 #[tokio::test]
 async fn offload_policies_out_of_range_are_refused() {
-    let s = server().await;
-    *s.fake.driver.lock() = Some("aws-s3");
+    let s = server_with(object_store).await;
     let n = |path: &str| format!("/namespaces/public/default/{path}");
     let field = |name: &str, value: &str| format!(r#"{{"managedLedgerOffload{name}":{value}}}"#);
     let (bytes, seconds) = (field("ThresholdInBytes", "-7"), field("ThresholdInSeconds", "-2"));
@@ -501,7 +462,6 @@ async fn offload_requests_and_policies_need_a_matching_object_store() {
     let own = r#"{"managedLedgerOffloadThresholdInBytes":5,"managedLedgerOffloadDriver":"AWS-S3"}"#;
     s.table(&[
         ("PUT", &p("t"), "null", 204, "="),
-        ("PUT", &p("pt/partitions"), "2", 204, "="),
         ("GET", &p("t/offload"), "", 200, r#""status":"NOT_RUN""#),
         ("PUT", &p("t/offload"), r#"{"ledgerId":1,"entryId":0}"#, 501, "no object store"),
         ("PUT", &n("offloadThreshold"), "100", 501, "no object store"),
@@ -510,11 +470,13 @@ async fn offload_requests_and_policies_need_a_matching_object_store() {
         ("PUT", "/namespaces/public/o", r#"{"offload_threshold":5}"#, 501, "no object store"),
     ])
     .await;
-    *s.fake.driver.lock() = Some("aws-s3");
+    let s = server_with(object_store).await;
+    let first = format!(r#"{{"ledgerId":{},"entryId":0}}"#, s.publish("t", 1).await[0].ledger);
     let bucket = r#"{"s3ManagedLedgerOffloadBucket":"b"}"#;
     let lag = r#"{"managedLedgerOffloadDeletionLagInMillis":7,"managedLedgerOffloadBucket":null}"#;
     s.table(&[
-        ("PUT", &p("t/offload"), r#"{"ledgerId":1,"entryId":0}"#, 204, "="),
+        ("PUT", &p("pt/partitions"), "2", 204, "="),
+        ("PUT", &p("t/offload"), &first, 204, "="),
         ("PUT", &p("t/offload"), r#""latest""#, 400, "message id"),
         ("PUT", &p("pt/offload"), r#"{"ledgerId":1,"entryId":0}"#, 405, "partitioned"),
         ("PUT", &n("offloadThreshold"), "100", 204, "="),
@@ -535,26 +497,25 @@ async fn offload_requests_and_policies_need_a_matching_object_store() {
         ("GET", &n("offloadThreshold"), "", 200, "=-1"),
     ])
     .await;
-    s.tasks.stop();
 }
 
 #[tokio::test]
 async fn metrics_redirect_and_carry_topic_labels() {
     let s = server().await;
+    assert!(!s.ask("GET", "/metrics/", "", "").await.2.contains("pulsar_msg_backlog"));
     s.table(&[("PUT", &format!("{T}/t/subscription/s"), "", 204, "=")]).await;
+    s.publish("t", 3).await;
     let (status, head, _) = s.ask("GET", "/metrics", "", "").await;
     assert!(status == 301 && head.contains("location: /metrics/"));
     let (status, _, body) = s.ask("GET", "/metrics/", "", "").await;
     assert_eq!(status, 200);
-    let labels = r#"cluster="c1",namespace="public/default",topic="persistent://public/default/t""#;
+    let labels = r#"cluster="standalone",namespace="public/default",topic="persistent://public/default/t""#;
     assert!(body.contains(&format!("pulsar_msg_backlog{{{labels}}} 3.0\n")), "{body}");
     assert!(body.contains(&format!("pulsar_subscription_back_log{{{labels},subscription=\"s\"}} 3.0\n")));
-    assert!(body.contains("pulsar_topics_count{cluster=\"c1\",namespace=\"public/default\"} 1.0\n"));
+    assert!(body.contains("pulsar_topics_count{cluster=\"standalone\",namespace=\"public/default\"} 1.0\n"));
     assert!(body.contains("process_cpu_seconds_total{"));
     assert_eq!(body.matches("# TYPE pulsar_msg_backlog gauge").count(), 1);
     assert_eq!(body.matches("# HELP ").count(), body.matches("# TYPE ").count());
-    assert!(!metrics::render(&s.rest, &[], &Default::default()).contains("pulsar_msg_backlog"));
-    s.tasks.stop();
 }
 
 #[test]
@@ -586,5 +547,4 @@ async fn a_change_too_large_for_metadata_answers_413() {
     .await;
     let refused = crate::response::RestError::from(super::api::ApiError::TooLarge("GM-4028".to_owned()));
     assert_eq!(refused.status.as_u16(), 413, "properties of a subscription");
-    s.tasks.stop();
 }

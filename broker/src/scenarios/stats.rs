@@ -22,5 +22,5 @@ async fn publish_latency_is_recorded_once_per_group_of_sends() {
     for _ in 0..2 {
         server.publish(&topic(), vec!["a".into(), "b".into(), "c".into()]).await;
     }
-    assert_eq!(Backend(server.admin).publish_latency().map(|histogram| histogram.count()), Some(2));
+    assert_eq!(server.admin.publish_latency().count(), 2);
 }

@@ -1,4 +1,4 @@
-//! Implements [`crate::api::BrokerApi`] with the admin interface of the broker core.
+//! Runs the handlers' operations on the broker core, and converts the results to Pulsar's form.
 
 mod backlog_analysis;
 mod message_count;

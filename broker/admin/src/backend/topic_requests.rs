@@ -14,7 +14,10 @@ use std::time::Duration;
 /// How long to wait for one topic to report its stats.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Implements [`crate::BrokerApi`] with an authorized admin session.
+/// The operations of an authorized admin session on this broker.
+///
+/// A topic is a non-partitioned topic or one partition. An operation loads it if necessary, and fails with
+/// [`ApiError::TopicNotFound`] if it does not exist.
 #[derive(Clone)]
 pub struct Backend(pub Admin);
 

@@ -5,9 +5,10 @@ use super::cursor::Cursor;
 use super::page::PAGE_BYTES_MAX;
 use super::scan::{Found, Scan, Selection};
 use crate::api::{ApiError, Target};
+use crate::backend::Backend;
 use crate::response::{RestError, RestResult};
-use crate::state::Rest;
 use futures::future::join_all;
+use geminga_broker_core::Session;
 use geminga_broker_core::auth::{Permission, Resource, TopicOperation};
 use geminga_broker_core::namespace::NamespaceError;
 use geminga_broker_core::schema::{SchemaData, SchemaVersion};
@@ -57,7 +58,9 @@ impl Drop for Running {
 
 /// One request on one partition of a dead-letter topic.
 pub(crate) struct Redrive {
-    pub(crate) rest: Rest,
+    pub(crate) backend: Backend,
+    pub(crate) session: Session,
+    pub(crate) running: RunningRedrives,
     pub(crate) gateway: Gateway,
     pub(crate) topic: TopicName,
     pub(crate) subscription: SubscriptionName,
@@ -88,7 +91,7 @@ impl Redrive {
         // A redrive that sends nothing, such as one on the wrong topic, must not leave a subscription behind.
         if !self.is_dry_run && !groups.is_empty() {
             let (topic, name) = (&self.topic, &self.subscription);
-            match self.rest.broker.create_subscription(topic, name, Target::Earliest, BTreeMap::new()).await {
+            match self.backend.create_subscription(topic, name, Target::Earliest, BTreeMap::new()).await {
                 Err(ApiError::Conflict(_)) => {}
                 other => other?,
             }
@@ -109,19 +112,19 @@ impl Redrive {
 
     fn start(&self) -> RestResult<Running> {
         let key = (self.topic.clone(), self.subscription.clone());
-        if !self.rest.redrives.0.lock().insert(key.clone()) {
+        if !self.running.0.lock().insert(key.clone()) {
             let code = Code::CONFLICT;
             return Err(RestError::conflict(format!(
                 "{code}: a redrive of {} is running. Wait for it",
                 self.topic
             )));
         }
-        Ok(Running(self.rest.redrives.clone(), key))
+        Ok(Running(self.running.clone(), key))
     }
 
     async fn select(&self) -> RestResult<(Vec<Found>, RedriveResult)> {
-        let (Rest { broker, backend, .. }, topic, name) = (&self.rest, &self.topic, &self.subscription);
-        let exists = broker.subscriptions(topic).await?.iter().any(|known| known == name.as_str());
+        let (backend, topic, name) = (&self.backend, &self.topic, &self.subscription);
+        let exists = backend.subscriptions(topic).await?.iter().any(|known| known == name.as_str());
         let mut scan = Scan::new(backend, topic, exists.then_some(name), &self.selection);
         let (mut letters, mut bytes, at) = (Vec::new(), 0, self.from.position);
         let collect = |found: Found| {
@@ -148,10 +151,8 @@ impl Redrive {
         let named = letter.message.metadata.properties.iter().find(|property| property.key == REAL_TOPIC);
         let to = self.to.clone().or_else(|| TopicName::parse(&named?.value).ok());
         let Some(to) = to else { return Ok(Err(format!("the property {REAL_TOPIC} names no topic"))) };
-        let may_produce = self
-            .rest
-            .session
-            .allows(Permission::Topic(TopicOperation::Produce), &Resource::Topic(to.clone()));
+        let may_produce =
+            self.session.allows(Permission::Topic(TopicOperation::Produce), &Resource::Topic(to.clone()));
         let reason = if let Some(reason) = &letter.unreadable {
             format!("the message cannot be read: {reason}")
         } else if self.to.is_none() && to.tenant() != self.topic.tenant() {
@@ -175,7 +176,7 @@ impl Redrive {
 
     async fn exists(&self, topic: &TopicName, known: &mut BTreeMap<TopicName, bool>) -> RestResult<bool> {
         if !known.contains_key(topic) {
-            let checked = self.rest.namespaces.check_exists(topic).await;
+            let checked = self.backend.0.namespaces().check_exists(topic).await;
             let exists = match checked {
                 Err(NamespaceError::Resolve(_) | NamespaceError::NamespaceNotFound(_)) => false,
                 other => other.map(|()| true)?,
@@ -207,7 +208,7 @@ impl Redrive {
         let Some(version) = bytes.and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes) else {
             return Ok(None);
         };
-        let stored = self.rest.schemas.get(&self.topic.base(), SchemaVersion(version)).await?;
+        let stored = self.backend.0.schemas().get(&self.topic.base(), SchemaVersion(version)).await?;
         let missing =
             || RestError::precondition(format!("{} has no schema of version {version}", self.topic));
         Ok(Some(stored.ok_or_else(missing)?.schema))
@@ -228,7 +229,7 @@ impl Redrive {
         publisher.close().await;
         let sent = letters.iter().zip(&results).filter(|(_, result)| result.is_ok());
         let ids = sent.flat_map(|(letter, _)| acked_ids(letter)).collect();
-        let (name, backend) = (&self.subscription, &self.rest.backend);
+        let (name, backend) = (&self.subscription, &self.backend);
         let request = |reply| AdminRequest::Ack(name.clone(), ids, reply);
         let acknowledged: Result<(), ApiError> = backend.request(&self.topic, Some(name), request).await;
         acknowledged

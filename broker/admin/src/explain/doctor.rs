@@ -25,17 +25,19 @@ fn list_bookies() -> Option<String> {
 
 /// The findings of this broker; none if all is well.
 pub(crate) async fn this_broker(rest: &Rest) -> Diagnosis {
-    let (name, mut findings) = (rest.broker.this_broker().broker_id, Vec::new());
-    let (health, topics) = tokio::join!(rest.broker.health(), topics(rest));
+    let (name, mut findings) = (rest.backend.this_broker().broker_id, Vec::new());
+    let (health, topics) = tokio::join!(rest.backend.health(), topics(rest));
     if let Err(error) = health {
         let text = format!("Broker {name} cannot write a message and read it back: {error}.");
         findings.push(finding("broker_unhealthy", Critical, text, list_bookies()));
     }
-    if let Some(degraded) = rest.broker.placement().and_then(|placement| placement.degraded) {
+    if let Some(degraded) = rest.backend.0.cluster().placement().and_then(|placement| placement.degraded) {
         let text = format!("Broker {name} last placed a ledger on only {degraded}.");
         findings.push(finding("placement_degraded", Warning, text, list_bookies()));
     }
-    findings.extend(rest.broker.repair_stats().filter(|stats| stats.leader).and_then(|stats| repair(&stats)));
+    findings.extend(
+        rest.backend.0.cluster().repairs().filter(|stats| stats.leader).and_then(|stats| repair(&stats)),
+    );
     findings.extend(topics);
     Diagnosis { findings }
 }
@@ -93,13 +95,13 @@ async fn topics(rest: &Rest) -> Vec<Finding> {
         .collect();
     let mut findings: Vec<_> = join_all(explained).await.into_iter().flatten().collect();
     if unanswered > 0 {
-        let (topics, broker) = (count(unanswered as u64, "topic"), rest.broker.this_broker().broker_id);
+        let (topics, broker) = (count(unanswered as u64, "topic"), rest.backend.this_broker().broker_id);
         let text =
             format!("Broker {broker} has {topics} that did not answer in time and could not be checked.");
         findings.push(finding("topics_unresponsive", Warning, text, None));
     }
     if let Some(more) = suspects.len().checked_sub(TOPICS_MAX).filter(|more| *more > 0) {
-        let (more, broker) = (count(more as u64, "more topic"), rest.broker.this_broker().broker_id);
+        let (more, broker) = (count(more as u64, "more topic"), rest.backend.this_broker().broker_id);
         let text = format!("Broker {broker} has {more} with a limit reached or an old backlog.");
         findings.push(finding("more_topics", Info, text, None));
     }

@@ -215,28 +215,25 @@ fn code_of(reason: &str) -> String {
 
 /// Adds the broker-wide offload metrics, which belong to no loaded topic.
 pub(super) fn add_broker(page: &mut Page, cluster: &Labels, rest: &Rest) {
-    if let Some(stats) = rest.broker.offload_stats_of_unloaded_topics() {
-        add_activity(page, &cluster.with("namespace", "unknown").with("topic", "unknown"), [&stats]);
-    }
-    if let Some(stats) = rest.broker.offload_throttle_stats() {
-        page.add_all(THROTTLING, cluster, &stats);
-    }
-    if let Some(stats) = rest.broker.offload_read_stats() {
-        page.add_all(READS, cluster, &stats);
-        if let Some(cache) = stats.disk {
-            page.add_all(DISK_CACHE, cluster, &cache);
-            for (reason, count) in CacheErrorKind::ALL.into_iter().zip(cache.errors) {
-                let labels = cluster.with("reason", reason.name());
-                page.counter(
-                    "geminga_offload_disk_cache_errors_total",
-                    "Disk cache errors.",
-                    &labels,
-                    count as f64,
-                );
-            }
+    let Some(tier) = rest.backend.0.tier() else { return };
+    let unloaded = tier.meters.unloaded_topic_stats();
+    add_activity(page, &cluster.with("namespace", "unknown").with("topic", "unknown"), [&unloaded]);
+    page.add_all(THROTTLING, cluster, &tier.throttled());
+    let stats = tier.reader.stats();
+    page.add_all(READS, cluster, &stats);
+    if let Some(cache) = stats.disk {
+        page.add_all(DISK_CACHE, cluster, &cache);
+        for (reason, count) in CacheErrorKind::ALL.into_iter().zip(cache.errors) {
+            let labels = cluster.with("reason", reason.name());
+            page.counter(
+                "geminga_offload_disk_cache_errors_total",
+                "Disk cache errors.",
+                &labels,
+                count as f64,
+            );
         }
     }
-    for (tenant, bill) in rest.broker.offload_usage_by_tenant() {
+    for (tenant, bill) in tier.meters.usage_by_tenant() {
         let labels = cluster.with("tenant", tenant);
         page.add_all(TENANT, &labels, &bill);
         for (kind, count) in Kind::ALL.into_iter().zip(bill.requests) {

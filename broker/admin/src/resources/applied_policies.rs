@@ -49,7 +49,7 @@ fn built_in(rest: &Rest, path: &str) -> Option<Value> {
             json!(DispatchRate::UNLIMITED)
         }
         "dispatcherPauseOnAckStatePersistent" => json!(true),
-        "maxMessageSize" => json!(rest.broker.max_message_size()),
+        "maxMessageSize" => json!(rest.backend.0.max_message_size()),
         "maxUnackedMessagesOnConsumer" => json!(50_000),
         "maxUnackedMessagesOnSubscription" => json!(200_000),
         "persistence" => default_persistence(rest),

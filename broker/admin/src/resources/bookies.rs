@@ -79,13 +79,13 @@ struct StuckLedger {
 }
 
 async fn list(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<BookieList>> {
-    let ids = rest.broker.bookies().await?;
+    let ids = rest.backend.bookies().await?;
     Ok(Json(BookieList { bookies: ids.into_iter().map(|bookie_id| BookieInfo { bookie_id }).collect() }))
 }
 
 async fn repair(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<RepairReport>> {
     let missing = || RestError::not_implemented("ledger repair on a standalone server");
-    let stats = rest.broker.audit_repairs().await.ok_or_else(missing)?;
+    let stats = rest.backend.0.cluster().audit_repairs().await.ok_or_else(missing)?;
     let whole = stats.is_fully_replicated();
     let stuck = stats.stuck.into_iter().map(|(ledger, reason)| StuckLedger { ledger_id: ledger.0, reason });
     Ok(Json(RepairReport {
@@ -119,7 +119,7 @@ impl From<BookieError> for RestError {
 
 pub(super) fn admin(rest: &Rest) -> RestResult<&BookieAdmin> {
     let why = "a standalone server has one built-in bookie. Send this request to a broker of a cluster";
-    rest.broker.bookie_admin().ok_or_else(|| BookieError::Refused(why.to_owned()).into())
+    rest.backend.0.cluster().bookie_admin().ok_or_else(|| BookieError::Refused(why.to_owned()).into())
 }
 
 /// The id or address of the bookie that the path names.

@@ -45,7 +45,7 @@ async fn runtime(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Properties
     let fixed = [
         ("clusterName", defaults.replication_name.clone()),
         ("defaultNumberOfNamespaceBundles", defaults.bundles.to_string()),
-        ("maxMessageSize", rest.broker.max_message_size().to_string()),
+        ("maxMessageSize", rest.backend.0.max_message_size().to_string()),
     ];
     let all = settings.values().map(|(name, value)| (name, value.to_owned())).chain(fixed);
     Ok(Json(all.map(|(name, value)| (name.to_owned(), value)).collect()))
@@ -54,7 +54,7 @@ async fn runtime(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Properties
 async fn set(rest: &Rest, req: &Request, _: &()) -> RestResult<EmptyOk> {
     let value = percent_decode(&req.param("value").replace('+', " "))
         .ok_or_else(|| RestError::bad_request("invalid percent-encoding in the path"))?;
-    rest.broker.require_topic_state("changing a dynamic setting").await?;
+    rest.backend.require_topic_state("changing a dynamic setting").await?;
     rest.namespaces.settings().set(req.param("name"), Some(&value)).await?;
     Ok(EmptyOk)
 }

@@ -78,7 +78,7 @@ async fn topics(
     _: &(),
 ) -> RestResult<SortedJson<ByName<ByName<ByName<ByName<TopicSummary>>>>>> {
     let mut namespaces: ByName<ByName<ByName<ByName<TopicSummary>>>> = BTreeMap::new();
-    for (topic, stats) in rest.broker.snapshot().await {
+    for (topic, stats) in rest.backend.snapshot().await {
         let bundles = namespaces.entry(topic.namespace().to_string()).or_default();
         let domains = bundles.entry(range_of(rest, &topic)).or_default();
         let topics = domains.entry(topic.domain().as_str().to_owned()).or_default();

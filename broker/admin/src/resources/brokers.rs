@@ -6,6 +6,7 @@ use crate::request::{Request, number};
 use crate::response::{Json, NoContent, RestError, RestResult, Text};
 use crate::route::{GET, POST, Route};
 use crate::state::Rest;
+use geminga_broker_core::SERVER_VERSION;
 use geminga_broker_core::auth::Permission;
 use geminga_broker_core::placement::Rules;
 use geminga_common::error::Code;
@@ -71,11 +72,11 @@ struct OwnershipStatus {
 }
 
 async fn list(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Vec<String>>> {
-    Ok(Json(rest.broker.brokers().await?))
+    Ok(Json(rest.backend.brokers().await?))
 }
 
 async fn health(rest: &Rest, _: &Request, _: &()) -> RestResult<Text> {
-    rest.broker.health().await?;
+    rest.backend.health().await?;
     Ok(Text("ok".into()))
 }
 
@@ -89,17 +90,17 @@ async fn ready(rest: &Rest, _: &Request, _: &()) -> RestResult<Text> {
 }
 
 async fn version(rest: &Rest, _: &Request, _: &()) -> RestResult<Text> {
-    Ok(Text(rest.version.to_string()))
+    Ok(Text(SERVER_VERSION.to_string()))
 }
 
 async fn leader(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<BrokerInfo>> {
-    let leader = rest.broker.leader().await?;
+    let leader = rest.backend.leader().await?;
     Ok(Json(BrokerInfo { broker_id: leader.broker_id, service_url: leader.http_url }))
 }
 
 /// Loaded topics need no check, because they enforce their quotas continuously.
 async fn check_policies(rest: &Rest, _: &Request, _: &()) -> RestResult {
-    rest.broker.scan_unloaded_topics().await?;
+    rest.backend.scan_unloaded_topics().await?;
     Ok(NoContent)
 }
 
@@ -108,7 +109,7 @@ async fn shut_down(rest: &Rest, req: &Request, _: &()) -> RestResult {
         return Err(RestError::not_implemented("limiting the rate at which bundles are handed over"));
     }
     tracing::info!("shutting down at an administrator's request");
-    rest.broker.request_shutdown();
+    rest.backend.0.request_shutdown();
     Ok(NoContent)
 }
 

@@ -90,7 +90,7 @@ async fn list(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Vec<String>>>
 async fn get(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<ClusterData>> {
     let (clusters, name) = (rest.namespaces.clusters(), req.param("cluster"));
     let record = if name == clusters.names().own {
-        let this = rest.broker.this_broker();
+        let this = rest.backend.this_broker();
         Some(RemoteCluster {
             broker_service_url: Some(this.broker_url),
             broker_service_url_tls: this.broker_url_tls,

@@ -33,7 +33,7 @@ struct CompactionStatus {
 async fn status(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<CompactionStatus>> {
     refuse_partitioned(rest, topic, "Compaction status of a partitioned topic is not allowed")?;
     let (status, last_error) =
-        match or_unused(rest, topic, rest.broker.compaction_status(topic).await, Status::default)? {
+        match or_unused(rest, topic, rest.backend.compaction_status(topic).await, Status::default)? {
             Status::NotRun => (OperationState::NotRun, String::new()),
             Status::Running => (OperationState::Running, String::new()),
             Status::Success => (OperationState::Success, String::new()),
@@ -49,16 +49,16 @@ pub(super) async fn check_level(
     threshold: Option<i64>,
 ) -> RestResult<()> {
     if deduplication == Some(true) {
-        rest.broker.require_topic_state("deduplication").await?;
+        rest.backend.require_topic_state("deduplication").await?;
     }
     if threshold > Some(0) {
-        rest.broker.require_topic_state("compaction").await?;
+        rest.backend.require_topic_state("compaction").await?;
     }
     Ok(())
 }
 
 async fn start(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult {
-    rest.broker.require_topic_state("compaction").await?;
+    rest.backend.require_topic_state("compaction").await?;
     let is_partitioned = rest.namespaces.partitioned(topic).is_some();
     each_target(rest, topic, |owners, target| async move {
         match owners.compact_topic(&target).await {

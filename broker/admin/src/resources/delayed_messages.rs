@@ -58,7 +58,7 @@ async fn list(
         req.query(LIMIT).map_or(Some(100), |text| text.parse().ok()).filter(|limit| *limit <= LIMIT_MAX);
     let limit = limit
         .ok_or_else(|| RestError::bad_request(format!("limit must be a number from 0 to {LIMIT_MAX}")))?;
-    let listed = found(rest, topic, name, rest.broker.delayed_messages(topic, name, limit).await)?;
+    let listed = found(rest, topic, name, rest.backend.delayed_messages(topic, name, limit).await)?;
     let message = |(deliver_at, at): (u64, Position)| DelayedMessage {
         ledger_id: at.ledger.0,
         entry_id: at.entry.0,
@@ -73,7 +73,7 @@ async fn list(
 async fn cancel(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> RestResult {
     refuse_partitioned(rest, topic, PER_PARTITION)?;
     let at = Position::new(LedgerId(number(req.param("ledger"))?), EntryId(number(req.param("entry"))?));
-    if found(rest, topic, name, rest.broker.cancel_delayed(topic, name, at).await)? {
+    if found(rest, topic, name, rest.backend.cancel_delayed(topic, name, at).await)? {
         return Ok(NoContent);
     }
     Err(RestError::not_found(format!(

@@ -69,7 +69,7 @@ async fn check_cluster(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<Di
     }
     let brokers = every_broker::ask(rest, "/admin/v2/doctor?local=true", doctor::this_broker(rest));
     let bookies = async {
-        match rest.broker.bookie_admin() {
+        match rest.backend.0.cluster().bookie_admin() {
             Some(admin) => super::bookies::describe_all(admin).await,
             None => Ok(Vec::new()),
         }

@@ -227,7 +227,7 @@ fn isolation_of(rest: &Rest, brokers: Vec<String>) -> Vec<BrokerIsolation> {
 }
 
 async fn brokers(rest: &Rest, _: &Request, _: &OwnCluster) -> RestResult<Json<Vec<BrokerIsolation>>> {
-    Ok(Json(isolation_of(rest, rest.broker.brokers().await?)))
+    Ok(Json(isolation_of(rest, rest.backend.brokers().await?)))
 }
 
 async fn broker(rest: &Rest, req: &Request, _: &OwnCluster) -> RestResult<Json<BrokerIsolation>> {

@@ -81,7 +81,7 @@ struct AffinityGroups {
 
 /// The bookies and their settings. A standalone server has no settings.
 async fn view(rest: &Rest) -> RestResult<View> {
-    let Some(admin) = rest.broker.bookie_admin() else { return Ok(View::default()) };
+    let Some(admin) = rest.backend.0.cluster().bookie_admin() else { return Ok(View::default()) };
     Ok(admin.view().await?)
 }
 
@@ -171,7 +171,7 @@ async fn set_affinity(rest: &Rest, req: &Request, namespace: &KnownNamespace) ->
 }
 
 async fn remove_affinity(rest: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult {
-    if let Some(admin) = rest.broker.bookie_admin() {
+    if let Some(admin) = rest.backend.0.cluster().bookie_admin() {
         admin.set_affinity(&namespace.name, None).await?;
     }
     Ok(NoContent)
@@ -185,7 +185,7 @@ pub(super) async fn check_persistence(
     policy: Option<&Persistence>,
 ) -> RestResult<()> {
     let ensemble = policy.map(checked_quorum).transpose()?.map(QuorumSpec::ensemble);
-    match (rest.broker.bookie_admin(), ensemble) {
+    match (rest.backend.0.cluster().bookie_admin(), ensemble) {
         (Some(admin), _) => Ok(admin.check_ensemble(namespace, ensemble).await?),
         (None, None | Some(1)) => Ok(()),
         (None, Some(ensemble)) => {
@@ -206,7 +206,8 @@ fn checked_quorum(policy: &Persistence) -> RestResult<QuorumSpec> {
 
 /// The persistence policy that applies where none is set.
 pub(super) fn default_persistence(rest: &Rest) -> Value {
-    let quorum = rest.broker.bookie_admin().map_or(QuorumSpec::SINGLE, BookieAdmin::default_quorum);
+    let quorum =
+        rest.backend.0.cluster().bookie_admin().map_or(QuorumSpec::SINGLE, BookieAdmin::default_quorum);
     let [ensemble, write_quorum, ack_quorum] =
         [quorum.ensemble(), quorum.write(), quorum.ack()].map(u32::cast_signed);
     json!(Persistence { ensemble, write_quorum, ack_quorum, mark_delete_rate_max: 0.0, storage_class: None })

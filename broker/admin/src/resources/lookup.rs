@@ -47,7 +47,7 @@ async fn lookup(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Jso
         rest.namespaces.check_exists(topic).await?;
     }
     let listener = req.query(LISTENER).or_else(|| req.headers.get("X-Pulsar-ListenerName")?.to_str().ok());
-    let served = rest.broker.lookup(topic, listener).await?;
+    let served = rest.backend.lookup(topic, listener).await?;
     Ok(Json(LookupData {
         broker_url: served.broker_url.clone(),
         broker_url_ssl: served.broker_url_tls.clone().unwrap_or_default(),

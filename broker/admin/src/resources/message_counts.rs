@@ -41,7 +41,7 @@ pub(crate) fn routes() -> Vec<Route> {
 async fn stored(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<MessageCount>> {
     refuse_partitioned(rest, topic, PER_PARTITION)?;
     let none = || MessageCount { messages: 0, entries: 0, exact: true };
-    Ok(Json(or_unused(rest, topic, rest.broker.count_messages(topic, None).await, none)?))
+    Ok(Json(or_unused(rest, topic, rest.backend.count_messages(topic, None).await, none)?))
 }
 
 async fn unacked(
@@ -53,7 +53,7 @@ async fn unacked(
     let before = match (number(req, TIME)?, number(req, LEDGER)?, number(req, ENTRY)?, number(req, INDEX)?) {
         (None, None, None, None) => None,
         (Some(time), None, None, None) => {
-            let at = found(rest, topic, name, rest.broker.find_by_time(topic, time).await)?;
+            let at = found(rest, topic, name, rest.backend.find_by_time(topic, time).await)?;
             Some((Position::new(at.ledger.unwrap_or(LedgerId(0)), at.entry.unwrap_or(EntryId(0))), 0))
         }
         (None, Some(ledger), entry, index) => {
@@ -66,7 +66,7 @@ async fn unacked(
         }
     };
     let range = BacklogRange { before, entries: number(req, ENTRIES)? };
-    Ok(Json(found(rest, topic, name, rest.broker.count_messages(topic, Some((name, range))).await)?))
+    Ok(Json(found(rest, topic, name, rest.backend.count_messages(topic, Some((name, range))).await)?))
 }
 
 fn number<T: std::str::FromStr>(req: &Request, parameter: Query) -> RestResult<Option<T>> {

@@ -49,7 +49,7 @@ pub(crate) fn routes() -> Vec<Route> {
 
 async fn last_id(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<MessageId>> {
     hide_partitioned(rest, topic)?;
-    let last = or_unused(rest, topic, rest.broker.last_message_id(topic).await, PartialPosition::default)?;
+    let last = or_unused(rest, topic, rest.backend.last_message_id(topic).await, PartialPosition::default)?;
     Ok(Json(message_id(last)))
 }
 
@@ -60,7 +60,7 @@ async fn id_by_time(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult
         topic,
         "Get message ID by timestamp on a partitioned topic is not allowed, please try do it on specific topic partition",
     )?;
-    Ok(Json(id_in(topic, rest.broker.find_by_time(topic, u64::try_from(since).unwrap_or(0)).await?)))
+    Ok(Json(id_in(topic, rest.backend.find_by_time(topic, u64::try_from(since).unwrap_or(0)).await?)))
 }
 
 async fn id_by_index(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<MessageId>> {
@@ -71,7 +71,7 @@ async fn id_by_index(rest: &Rest, req: &Request, topic: &TopicName) -> RestResul
     )?;
     let index = req.query(INDEX).ok_or_else(|| RestError::bad_request("the parameter index is missing"))?;
     let index = index.parse().map_err(|_| RestError::not_found(format!("Invalid message index: {index}")))?;
-    Ok(Json(id_in(topic, rest.broker.find_by_index(topic, index).await?.into())))
+    Ok(Json(id_in(topic, rest.backend.find_by_index(topic, index).await?.into())))
 }
 
 /// A message id with the topic's partition index.
@@ -86,7 +86,7 @@ async fn examine(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Pa
     refuse_partitioned(rest, topic, "Examine messages on a partitioned topic is not allowed")?;
     let from_start = req.query(INITIAL_POSITION) == Some("earliest");
     let nth = req.query(MESSAGE_POSITION).map_or(Ok(1), number::<i64>)?;
-    match rest.broker.examine(topic, from_start, u64::try_from(nth).unwrap_or(1).max(1)).await? {
+    match rest.backend.examine(topic, from_start, u64::try_from(nth).unwrap_or(1).max(1)).await? {
         Some(entry) => message::show(&entry),
         None => Err(RestError::precondition("Could not examine messages due to the total message is zero")),
     }
@@ -95,7 +95,7 @@ async fn examine(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Pa
 async fn read(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Payload> {
     refuse_partitioned(rest, topic, "GetMessageById is not allowed on partitioned-topic")?;
     let at = Position::new(LedgerId(number(req.param("ledger"))?), EntryId(number(req.param("entry"))?));
-    message::show(&rest.broker.read_entry(topic, at).await?)
+    message::show(&rest.backend.read_entry(topic, at).await?)
 }
 
 async fn backlog_size(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<u64>> {
@@ -105,5 +105,5 @@ async fn backlog_size(rest: &Rest, req: &Request, topic: &TopicName) -> RestResu
         Target::Earliest => PartialPosition::default(),
         _ => return Err(RestError::bad_request("the body must be a message id or \"earliest\"")),
     };
-    Ok(Json(rest.broker.backlog_bytes_from(topic, from).await?))
+    Ok(Json(rest.backend.backlog_bytes_from(topic, from).await?))
 }

@@ -56,8 +56,8 @@ struct CursorDetails {
 async fn report(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<OfflineBacklog>> {
     hide_partitioned(rest, topic)?;
     let options = StatsOptions { exclude_publishers: true, exclude_consumers: true, ..Default::default() };
-    let stats = or_unused(rest, topic, rest.broker.topic_stats(topic, options).await, TopicStats::unused)?;
-    let internal = or_unused(rest, topic, rest.broker.internal_stats(topic).await, InternalStats::default)?;
+    let stats = or_unused(rest, topic, rest.backend.topic_stats(topic, options).await, TopicStats::unused)?;
+    let internal = or_unused(rest, topic, rest.backend.internal_stats(topic).await, InternalStats::default)?;
     let cursors = stats.subscriptions.into_iter().filter(|(_, subscription)| subscription.durable);
     let cursor_details: BTreeMap<_, _> =
         cursors.map(|(name, it)| (name, CursorDetails { cursor_backlog: it.msg_backlog })).collect();
@@ -66,7 +66,7 @@ async fn report(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<
         storage_size: internal.total_size,
         total_messages: internal.number_of_entries,
         message_backlog: cursor_details.values().map(|cursor| cursor.cursor_backlog).sum(),
-        broker_name: rest.broker.this_broker().broker_url,
+        broker_name: rest.backend.this_broker().broker_url,
         topic_name: topic.to_string(),
         data_ledger_details: ledgers
             .map(|it| LedgerDetails { ledger_id: it.ledger_id, entries: it.entries, size: it.size })

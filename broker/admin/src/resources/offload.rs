@@ -3,7 +3,7 @@
 use super::offload_policies::NO_STORE;
 use super::topic_path;
 use super::topics::{or_unused, refuse_partitioned};
-use crate::api::{OffloadState, OffloadStatus, PartialPosition, Target};
+use crate::api::{PartialPosition, Target};
 use crate::extract::Extract;
 use crate::position::PositionBody;
 use crate::request::Request;
@@ -11,6 +11,8 @@ use crate::response::{Json, NoContent, RestError, RestResult, message_id};
 use crate::route::{GET, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_broker_core::topic::AdminRequest;
+use geminga_broker_core::topic::snapshot::{self, OffloadStatus};
 use geminga_common::ids::EntryId;
 use geminga_common::names::TopicName;
 use geminga_proto::admin::{OffloadProgress, OperationState};
@@ -42,13 +44,13 @@ impl Extract for OffloadTopic {
 }
 
 async fn start(rest: &Rest, req: &Request, OffloadTopic(topic): &OffloadTopic) -> RestResult {
-    if rest.broker.offload_store().is_none() {
+    if rest.backend.0.tier().is_none() {
         return Err(RestError::not_implemented(NO_STORE));
     }
     let Target::At { position, .. } = PositionBody::required(req)?.start() else {
         return Err(RestError::bad_request("the body must be the message id to offload up to"));
     };
-    rest.broker.offload_topic(topic, position).await?;
+    rest.backend.offload_topic(topic, position).await?;
     Ok(NoContent)
 }
 
@@ -57,22 +59,24 @@ async fn progress(
     _: &Request,
     OffloadTopic(topic): &OffloadTopic,
 ) -> RestResult<Json<OffloadProgress>> {
-    let report = or_unused(rest, topic, rest.broker.offload_status(topic).await, OffloadStatus::default)?;
-    let (status, last_error, first) = match report.state {
-        OffloadState::NotRun => (OperationState::NotRun, String::new(), None),
-        OffloadState::Running => (OperationState::Running, String::new(), None),
-        OffloadState::Success(first) => (OperationState::Success, String::new(), Some(first)),
-        OffloadState::Error(error) => (OperationState::Error, error, None),
+    let report = rest.backend.request(topic, None, AdminRequest::OffloadStatus).await;
+    let (status, snapshot::OffloadProgress { requested, left, wait }) =
+        or_unused(rest, topic, report, || (OffloadStatus::NotRun, Default::default()))?;
+    let (status, last_error, first) = match status {
+        OffloadStatus::NotRun => (OperationState::NotRun, String::new(), None),
+        OffloadStatus::Running => (OperationState::Running, String::new(), None),
+        OffloadStatus::Success(first) => (OperationState::Success, String::new(), Some(first)),
+        OffloadStatus::Error(error) => (OperationState::Error, error, None),
     };
     let first = first.map(|ledger| message_id(PartialPosition { ledger, entry: ledger.map(|_| EntryId(0)) }));
     Ok(Json(OffloadProgress {
-        bytes: report.bytes,
+        bytes: requested.bytes,
         first_unoffloaded_message: first,
         last_error,
-        ledgers: report.ledgers,
-        offloaded_bytes: report.bytes_done,
-        offloaded_ledgers: report.ledgers_done,
+        ledgers: requested.ledgers,
+        offloaded_bytes: requested.bytes.saturating_sub(left.bytes),
+        offloaded_ledgers: requested.ledgers.saturating_sub(left.ledgers),
         status,
-        wait_reason: report.wait,
+        wait_reason: wait,
     }))
 }

@@ -3,7 +3,6 @@
 //! Policies decide when to offload; the broker's configuration sets the store. Clients send all their fields
 //! with every policy, so a field is accepted if it has the client's default or matches the configuration.
 
-use crate::api::OffloadStore;
 use crate::response::RestError;
 use crate::state::Rest;
 use geminga_broker_core::namespace::Policies;
@@ -12,6 +11,13 @@ use serde_json::{Value, json};
 /// The error text of the 501 response to an offload request when no object store is configured.
 pub(super) const NO_STORE: &str =
     "offloading, because no object store is configured. Set offload.url in the broker's configuration.";
+
+/// The configured object store, as a policy names it.
+struct OffloadStore<'a> {
+    driver: &'a str,
+    bucket: &'a str,
+    endpoint: &'a str,
+}
 
 /// Refuses an offload policy if no object store is configured, or if the policy names a different store.
 pub(super) fn check_object_store(
@@ -23,16 +29,15 @@ pub(super) fn check_object_store(
     if !path.starts_with("offload") || is_off {
         return Ok(());
     }
-    let store = rest.broker.offload_store().ok_or_else(|| RestError::not_implemented(NO_STORE))?;
+    let tier = rest.backend.0.tier().ok_or_else(|| RestError::not_implemented(NO_STORE))?;
+    let (driver, (bucket, endpoint)) = (tier.driver(), tier.bucket());
+    let store = OffloadStore { driver, bucket, endpoint };
     let Value::Object(fields) = value else { return Ok(()) };
     match fields.iter().find(|(name, value)| !value.is_null() && !is_acceptable(&store, name, value)) {
-        Some((name, _)) => {
-            let OffloadStore { driver, bucket, .. } = store;
-            Err(RestError::not_implemented(format!(
-                "setting {name} in a policy. The broker's configuration selects the object store \
+        Some((name, _)) => Err(RestError::not_implemented(format!(
+            "setting {name} in a policy. The broker's configuration selects the object store \
                  (driver {driver}, bucket '{bucket}')."
-            )))
-        }
+        ))),
         None => Ok(()),
     }
 }
@@ -107,8 +112,8 @@ mod tests {
     use super::*;
     use geminga_broker_core::namespace::OffloadPolicies;
 
-    fn store() -> OffloadStore {
-        OffloadStore { driver: "aws-s3", bucket: "tier".to_owned(), endpoint: "http://s3:9000".to_owned() }
+    fn store() -> OffloadStore<'static> {
+        OffloadStore { driver: "aws-s3", bucket: "tier", endpoint: "http://s3:9000" }
     }
 
     #[test]

@@ -91,7 +91,7 @@ async fn overview(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<Cluster
     let mut all = ClusterOverview {
         cluster: rest.namespaces.defaults().cluster.clone(),
         tenants: rest.namespaces.tenants().len() as u64,
-        bookies: rest.broker.bookies().await?.len() as u64,
+        bookies: rest.backend.bookies().await?.len() as u64,
         ..Default::default()
     };
     for (member, answer) in

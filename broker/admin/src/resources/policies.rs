@@ -206,7 +206,7 @@ async fn check_value(rest: &Rest, enforced: &[&str], row: &Row, value: &Value) -
     refuse_unenforced(enforced, row, value)?;
     check(rest, row.check, value)?;
     if enforced_policies::FROM_LEVEL_3.contains(&row.path) && !is_off(row, value) {
-        rest.broker.require_topic_state(&format!("the {} policy", row.path)).await?;
+        rest.backend.require_topic_state(&format!("the {} policy", row.path)).await?;
     }
     check_level(rest, row, value).await
 }

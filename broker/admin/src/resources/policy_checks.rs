@@ -52,7 +52,7 @@ pub(super) fn check(rest: &Rest, rule: Check, value: &Value) -> Result<(), RestE
         }
         Check::NotNegative(_) | Check::OffOrMore(_) | Check::OffloadSeconds => Ok(()),
         Check::Ttl | Check::SubscriptionExpiration => Ok(()),
-        Check::MessageSize => check_message_size(number(value)?, rest.broker.max_message_size()),
+        Check::MessageSize => check_message_size(number(value)?, rest.backend.0.max_message_size()),
         Check::Offload => check_offload(rest, value),
         Check::Retention => check_retention(field("retentionTimeInMinutes")?, field("retentionSizeInMB")?),
         Check::Persistence => {

@@ -91,7 +91,9 @@ async fn redrive(
     let (from, end, later) = plan(rest, topic, &request).await?;
     let partition = from.partition.map_or_else(|| topic.clone(), |index| topic.base().partition(index));
     let job = Redrive {
-        rest: rest.clone(),
+        backend: rest.backend.clone(),
+        session: rest.session.clone(),
+        running: rest.redrives.clone(),
         gateway: rest.gateway(req),
         topic: partition.clone(),
         subscription: subscription.clone(),

@@ -240,7 +240,7 @@ async fn skip(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscri
     refuse_partitioned(rest, topic, "Skip messages on a partitioned topic is not allowed")?;
     // As in Pulsar, a negative count skips nothing and a count beyond 32 bits answers 404.
     let count: i32 = number(req.param("count"))?;
-    found(rest, topic, name, rest.broker.skip(topic, name, u64::try_from(count).unwrap_or(0)).await)?;
+    found(rest, topic, name, rest.backend.skip(topic, name, u64::try_from(count).unwrap_or(0)).await)?;
     Ok(NoContent)
 }
 
@@ -260,14 +260,14 @@ async fn reset_to_position(
 ) -> RestResult {
     refuse_partitioned(rest, topic, "Reset-cursor at position is not allowed for partitioned-topic")?;
     let to = PositionBody::required(req)?.start();
-    found(rest, topic, name, rest.broker.reset_cursor(topic, name, to).await)?;
+    found(rest, topic, name, rest.backend.reset_cursor(topic, name, to).await)?;
     Ok(NoContent)
 }
 
 async fn expire_to(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> RestResult {
     refuse_partitioned(rest, topic, "Expire message at position is not supported for partitioned-topic")?;
     let end = PositionBody::required(req)?.expiry_end(topic)?;
-    found(rest, topic, name, rest.broker.expire_to(topic, name, end).await)?;
+    found(rest, topic, name, rest.backend.expire_to(topic, name, end).await)?;
     Ok(NoContent)
 }
 
@@ -317,13 +317,13 @@ async fn peek(
     refuse_partitioned(rest, topic, "Peek messages on a partitioned topic is not allowed")?;
     let nth = u64::try_from(number::<i64>(req.param("position"))?).ok().filter(|n| *n > 0);
     let nth = nth.ok_or_else(|| RestError::precondition("Message positions count from 1"))?;
-    match rest.broker.peek(topic, name, nth).await {
+    match rest.backend.peek(topic, name, nth).await {
         Err(ApiError::SubscriptionNotFound { .. }) => {}
         Err(ApiError::TopicNotFound(_)) if is_partition(rest, topic) => {}
         other => return message::show(&other?),
     }
-    match rest.broker.create_subscription(topic, name, Target::Earliest, Default::default()).await {
-        Ok(()) | Err(ApiError::Conflict(_)) => message::show(&rest.broker.peek(topic, name, nth).await?),
+    match rest.backend.create_subscription(topic, name, Target::Earliest, Default::default()).await {
+        Ok(()) | Err(ApiError::Conflict(_)) => message::show(&rest.backend.peek(topic, name, nth).await?),
         Err(error) => Err(error.into()),
     }
 }
@@ -339,7 +339,7 @@ async fn analyze(
         None | Some(Target::Earliest) => None,
         Some(_) => return Err(RestError::bad_request("the body must be a message id or \"earliest\"")),
     };
-    let scan = found(rest, topic, name, rest.broker.analyze_backlog(topic, name, from).await)?;
+    let scan = found(rest, topic, name, rest.backend.analyze_backlog(topic, name, from).await)?;
     Ok(Json(BacklogReport {
         aborted: scan.aborted,
         entries: scan.entries,

@@ -66,5 +66,5 @@ async fn remove(rest: &Rest, _: &Request, KnownTenant(tenant): &KnownTenant) -> 
 }
 
 async fn usage(rest: &Rest, _: &Request, KnownTenant(tenant): &KnownTenant) -> RestResult<Json<TenantUsage>> {
-    Ok(Json(rest.broker.tenant_usage(tenant).await?))
+    Ok(Json(rest.backend.tenant_usage(tenant).await?))
 }

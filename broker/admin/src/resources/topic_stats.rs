@@ -110,14 +110,14 @@ fn options(req: &Request) -> StatsOptions {
 
 async fn stats(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<TopicStats>> {
     hide_partitioned(rest, topic)?;
-    let stats = rest.broker.topic_stats(topic, options(req)).await;
+    let stats = rest.backend.topic_stats(topic, options(req)).await;
     let stats = or_unused(rest, topic, stats, TopicStats::unused)?;
     Ok(Json(TopicStats { retention_warning: retention_warning(rest, req, topic).await, ..stats }))
 }
 
 async fn internal_stats(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<InternalStats>> {
     hide_partitioned(rest, topic)?;
-    or_unused(rest, topic, rest.broker.internal_stats(topic).await, InternalStats::default).map(Json)
+    or_unused(rest, topic, rest.backend.internal_stats(topic).await, InternalStats::default).map(Json)
 }
 
 async fn internal_info(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<ManagedLedgerInfo>> {

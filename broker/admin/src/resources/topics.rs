@@ -104,7 +104,7 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
         Err(error @ NamespaceError::TooManyTopics(_)) => return Err(RestError::conflict(error.to_string())),
         other => drop(other?),
     }
-    match rest.broker.create_topic(topic).await {
+    match rest.backend.create_topic(topic).await {
         Err(ApiError::Conflict(_)) => return Err(NamespaceError::TopicExists(topic.clone()).into()),
         other => other?,
     }
@@ -124,7 +124,7 @@ async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
             "{topic} is a partitioned topic, instead of calling delete topic, please call delete-partitioned-topic."
         )));
     }
-    let deleted = rest.broker.delete_topic(topic, req.flag(FORCE)).await;
+    let deleted = rest.backend.delete_topic(topic, req.flag(FORCE)).await;
     or_unused(rest, topic, deleted, || ())?;
     delete_topic_metadata(&rest.namespaces, &rest.schemas, topic).await?;
     Ok(NoContent)

@@ -2,7 +2,9 @@
 //! response. The body is read only after authorization.
 
 use super::{gzip, table};
-use crate::forward::{Call, envelope};
+use crate::backend::Backend;
+use crate::browse::RunningRedrives;
+use crate::forward::{Call, Forwarder, envelope};
 use crate::request::{Request, path_segments};
 use crate::response::{HttpResponse, RestError, RestResult, Retry, empty_response};
 use crate::route::Route;
@@ -14,25 +16,33 @@ use axum::extract::{Extension, State};
 use axum::http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 use geminga_broker_core::auth::{Permission, Resource, TopicOperation};
 use geminga_broker_core::namespace::ownership::Member;
-use geminga_broker_core::session::{Admin, Caller};
+use geminga_broker_core::session::Caller;
 use geminga_broker_core::{Core, Session};
+use geminga_broker_rpc::Link;
+use geminga_common::connections::PortLimiters;
 use geminga_common::error::Code;
 use geminga_common::http::ConnectionInfo;
 use geminga_common::log_limit::LogLimiter;
 use std::sync::Arc;
 
-/// Builds a handler's access to the broker, once its request is authorized.
-pub(crate) type MakeRest = Box<dyn Fn(Session, Admin) -> Rest + Send + Sync>;
-
 pub(crate) struct Dispatcher {
     pub(crate) core: Arc<Core>,
-    make_rest: MakeRest,
+    metadata_url: Arc<str>,
+    limiters: PortLimiters,
+    link: Option<Link>,
+    redrives: RunningRedrives,
     failure_log: LogLimiter,
 }
 
 impl Dispatcher {
-    pub(crate) fn new(core: Arc<Core>, make_rest: MakeRest) -> Arc<Self> {
-        Arc::new(Self { core, make_rest, failure_log: LogLimiter::default() })
+    pub(crate) fn new(
+        core: Arc<Core>,
+        metadata_url: &str,
+        limiters: PortLimiters,
+        link: Option<Link>,
+    ) -> Arc<Self> {
+        let (redrives, failure_log) = Default::default();
+        Arc::new(Self { core, metadata_url: metadata_url.into(), limiters, link, redrives, failure_log })
     }
 
     fn authorize(&self, session: Session, route: &'static Route, req: &mut Request) -> RestResult<Rest> {
@@ -40,7 +50,19 @@ impl Dispatcher {
         let admin = session
             .admin(route.permission, &resource(route.permission, req)?)
             .map_err(|refusal| RestError::new(StatusCode::FORBIDDEN, refusal.to_string()))?;
-        Ok((self.make_rest)(session, admin))
+        Ok(Rest {
+            session,
+            namespaces: admin.namespaces().clone(),
+            balancing: admin.balancing().clone(),
+            schemas: admin.schemas().clone(),
+            backend: Backend(admin),
+            redrives: self.redrives.clone(),
+            forwarder: Forwarder::new(self.core.clone(), self.link.clone()),
+            clock: self.core.clock().clone(),
+            metadata_url: self.metadata_url.clone(),
+            metrics_level: self.core.config().metrics_level,
+            limiters: self.limiters.clone(),
+        })
     }
 }
 
@@ -214,7 +236,7 @@ async fn audited(
 /// must never lead from TLS to a plain port.
 async fn keep_redirect_on_tls(rest: &Rest, mut error: RestError) -> RestError {
     let Some(owner) = &mut error.redirect_to else { return error };
-    match rest.broker.addresses(owner).await.map(|addresses| addresses.http_url_tls) {
+    match rest.backend.addresses(owner).await.map(|addresses| addresses.http_url_tls) {
         Ok(Some(url)) => owner.http_url = url,
         Ok(None) => {
             let reason = format!("the topic's broker {} has no HTTPS port, or has just stopped", owner.id);

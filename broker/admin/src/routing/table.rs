@@ -17,6 +17,7 @@ use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
 use axum::http::Method;
+use geminga_broker_core::SERVER_VERSION;
 use geminga_broker_core::auth::Permission;
 use serde_json::Value;
 use std::sync::{LazyLock, OnceLock};
@@ -104,5 +105,5 @@ fn openapi_routes() -> Vec<Route> {
 async fn document(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Value>> {
     // The table and the version are constant for the life of the process.
     static DOCUMENT: OnceLock<Value> = OnceLock::new();
-    Ok(Json(DOCUMENT.get_or_init(|| openapi::document(&ROUTES, &rest.version)).clone()))
+    Ok(Json(DOCUMENT.get_or_init(|| openapi::document(&ROUTES, SERVER_VERSION)).clone()))
 }

@@ -1,13 +1,14 @@
 //! Tries every route as every kind of caller, on its own and on another tenant, and compares the result with
 //! `access_table.txt`.
 
-use super::fake::{Server, server, server_on};
+use super::fixture::{Server, server, server_on};
 use super::routing::request_for;
 use crate::route::Route;
 use crate::routing::table::ROUTES;
 use geminga_broker_core::Plugins;
 use geminga_broker_core::auth::testing::{CALLERS, Caller, Level, secure_core};
 use geminga_broker_core::testing::TestCluster;
+use geminga_common::names::NamespaceName;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The written table: the level of each row name.
@@ -56,6 +57,17 @@ async fn secure_server() -> Server {
     server_on(secure_core(&TestCluster::new(1), Plugins::default()).await).await
 }
 
+/// The state that shows whether a handler has run. It includes the grants, which later requests depend on.
+fn state(server: &Server) -> impl PartialEq + use<> {
+    let admin = &server.broker.admin;
+    let tenants = ["own/ns", "other/ns"].map(|name| {
+        let name = NamespaceName::parse(name).unwrap();
+        let has_topics = admin.loaded_topics().iter().any(|topic| *topic.name().namespace() == name);
+        (admin.namespaces().tenant(name.tenant()), admin.namespaces().policies(&name), has_topics)
+    });
+    (tenants, server.is_shutdown_requested())
+}
+
 #[test]
 fn the_table_has_exactly_one_row_for_each_route() {
     let (rows, routes): (BTreeSet<_>, BTreeSet<_>) =
@@ -69,7 +81,8 @@ fn the_table_has_exactly_one_row_for_each_route() {
 
 #[tokio::test]
 async fn every_route_allows_exactly_the_callers_in_the_table() {
-    let (server, table) = (secure_server().await, table());
+    let (mut server, table) = (secure_server().await, table());
+    let initial = state(&server);
     for (route, tenant) in ROUTES.iter().flat_map(|route| [(route, "own"), (route, "other")]) {
         let level = table[&row_name(route)];
         // The first template has the persistent domain, on which the topic grants are.
@@ -82,17 +95,18 @@ async fn every_route_allows_exactly_the_callers_in_the_table() {
         let is_challenged = status == 401 && head.contains("www-authenticate: bearer");
         assert_eq!(is_challenged, level != Level::Public, "{method} {path} without credentials: {status}");
         for caller in CALLERS {
-            let calls = server.fake.calls.lock().len();
             let (status, _, body) = server.ask_with(method.as_str(), &path, &headers(caller), "").await;
             let is_denied = status == 403 && body.contains("GM-7002");
             assert!(
                 status != 401 && is_denied != caller.may(level, tenant),
                 "{method} {path} as {caller:?}: {status} {body}"
             );
-            assert!(!is_denied || server.fake.calls.lock().len() == calls, "{method} {path} ran its handler");
+            if state(&server) != initial {
+                assert!(!is_denied, "{method} {path} ran its handler");
+                server = secure_server().await;
+            }
         }
     }
-    server.tasks.stop();
 }
 
 #[tokio::test]
@@ -117,8 +131,7 @@ async fn encoded_and_relative_paths_do_not_reach_another_tenant() {
         let (status, _, body) = server.ask_with("PUT", &path, "authorization: Bearer admin\r\n", "").await;
         assert!([400, 403, 404, 412].contains(&status), "{path}: {status} {body}");
     }
-    assert!(server.fake.calls.lock().is_empty() && server.fake.topics.lock().is_empty());
-    server.tasks.stop();
+    assert!(server.broker.admin.loaded_topics().is_empty());
 }
 
 #[tokio::test]
@@ -140,7 +153,6 @@ async fn a_revocation_on_the_wrong_level_is_refused_and_lists_include_inherited_
             ("DELETE", &at("/permissions/w"), "", 204, "="),
         ])
         .await;
-    server.tasks.stop();
 }
 
 #[tokio::test]
@@ -155,5 +167,4 @@ async fn ambiguous_credentials_are_refused() {
     ] {
         assert_eq!(server.ask_with("GET", "/admin/v2/tenants", headers, "").await.0, 401, "{headers}");
     }
-    server.tasks.stop();
 }

@@ -1,7 +1,6 @@
 //! HTTP produce and WebSockets on a real core in memory, over real sockets.
 
-use super::fake::{Server, server_on};
-use crate::HttpServer;
+use super::fixture::Server;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::BytesMut;
@@ -11,16 +10,15 @@ use geminga_broker_core::namespace::{Policies, TopicRecord};
 use geminga_broker_core::testing::{TestCluster, TestCore, topic};
 use geminga_broker_core::topic::AdminRequest;
 use geminga_broker_core::{Config, Core, Plugins};
-use geminga_common::connections::{ConnectionLimits, PortLimiters};
+use geminga_common::connections::ConnectionLimits;
 use geminga_common::names::NamespaceName;
-use geminga_common::tasks::OnFailure;
 use geminga_proto::payload::encode_payload;
 use geminga_proto::pulsar::MessageMetadata;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::{Error, Message};
@@ -36,11 +34,7 @@ struct Client(WebSocketStream<TcpStream>);
 
 impl Broker {
     async fn on(core: Arc<Core>, limits: ConnectionLimits) -> Self {
-        let (mut http, listener) =
-            (server_on(core.clone()).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
-        http.port = listener.local_addr().unwrap().port();
-        let server = HttpServer::new(core.clone(), "memory", PortLimiters::new(limits), None);
-        http.tasks.spawn("http", OnFailure::Log, server.serve(vec![listener.into()], http.tasks.token()));
+        let http = Server::start(core.clone(), limits).await;
         Self { core: TestCore::new(core), http }
     }
 

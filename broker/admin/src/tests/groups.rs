@@ -1,13 +1,13 @@
 //! Consumer groups in the REST API, explain, stats, metrics and the console, from a fake source.
 
-use super::fake::{Server, server_on};
+use super::fixture::{Server, server_on};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use geminga_broker_core::auth::testing::secure_core;
 use geminga_broker_core::groups::*;
 use geminga_broker_core::testing::{TestCluster, TestCore, topic};
 use geminga_broker_core::{Config, Core, MetricsLevel, Plugins, TopicError};
-use geminga_common::names::{NamespaceName, TenantName, TopicName};
+use geminga_common::names::{NamespaceName, TopicName};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
@@ -75,8 +75,6 @@ async fn serve(core: Arc<Core>) -> (Server, Arc<Source>) {
 
 async fn start(config: Config) -> (Server, Arc<Source>) {
     let (server, source) = serve(TestCluster::new(1).start(config).await.core).await;
-    // Explain uses the core, and the other handlers use the fake broker.
-    server.rest.backend.0.namespaces().create_partitioned(&topic("t"), 1, Default::default()).await.unwrap();
     server.table(&[("PUT", &format!("{TOPIC}/partitions"), "1", 204, "=")]).await;
     (server, source)
 }
@@ -115,7 +113,6 @@ async fn groups_are_listed_described_and_deleted() {
         ])
         .await;
     assert!(get(&server, "/metrics/").await.contains("pulsar_version_info"));
-    server.tasks.stop();
 }
 
 #[tokio::test]
@@ -134,7 +131,6 @@ async fn explain_names_each_cause() {
         server.table(&[("GET", &format!("{TOPIC}/explain?subscription=g"), "", 200, wanted)]).await;
     }
     server.table(&[("GET", &format!("{TOPIC}/explain?subscription=x"), "", 404, "reason")]).await;
-    server.tasks.stop();
 }
 
 #[tokio::test]
@@ -150,7 +146,6 @@ async fn a_group_name_stays_text_in_pages_and_metrics() {
     }
     let metrics = get(&server, "/metrics/").await;
     assert!(metrics.contains(r#"group="<i>\"%41",topic="persistent://public/default/t"} 7"#), "{metrics}");
-    server.tasks.stop();
 }
 
 #[tokio::test]
@@ -158,25 +153,22 @@ async fn metrics_at_the_namespace_level_name_no_group() {
     let (server, _source) =
         start(Config { metrics_level: MetricsLevel::Namespace, ..Config::default() }).await;
     let metrics = get(&server, "/metrics/").await;
-    assert!(metrics.contains(r#"geminga_group_lag_messages{cluster="c1",namespace="public/default"} 7"#));
+    assert!(
+        metrics.contains(r#"geminga_group_lag_messages{cluster="standalone",namespace="public/default"} 7"#)
+    );
     assert!(!metrics.contains("group=\""));
-    server.tasks.stop();
 }
 
 #[tokio::test]
 async fn a_tenant_sees_only_the_metrics_of_its_own_groups() {
     let (server, _source) = serve(secure_core(&TestCluster::new(1), Plugins::default()).await).await;
-    let (admin, own) = (&server.rest.backend.0, TenantName::parse("own").unwrap());
-    admin.owner(&TopicName::parse("own/ns/t").unwrap()).await.unwrap();
-    let record = server.rest.namespaces.tenant(topic("t").tenant()).unwrap();
-    server.rest.namespaces.create_tenant(&own, &record).await.unwrap();
+    server.broker.admin.owner(&TopicName::parse("own/ns/t").unwrap()).await.unwrap();
     for (role, series) in [("root", 2), ("admin", 1)] {
         let (_, _, page) =
             server.ask_with("GET", "/metrics/", &format!("authorization: Bearer {role}\r\n"), "").await;
         assert_eq!(page.matches("geminga_group_members{").count(), series, "{page}");
         assert!(page.contains(r#"namespace="own/ns",group="g""#));
     }
-    server.tasks.stop();
 }
 
 #[tokio::test]
@@ -189,5 +181,4 @@ async fn a_cluster_without_a_kafka_port_asks_no_coordinator() {
         let body = get(&server, path).await;
         assert!(["geminga_group", "onsumer group", "/groups"].iter().all(|it| !body.contains(it)), "{body}");
     }
-    server.tasks.stop();
 }

@@ -1,7 +1,7 @@
 //! The routes of rate policies, resource groups and tenant quotas.
 
 use super::T;
-use super::fake::server;
+use super::fixture::server;
 
 #[tokio::test]
 async fn a_dispatch_rate_is_inherited_from_the_nearest_level() {
@@ -30,10 +30,9 @@ async fn a_dispatch_rate_is_inherited_from_the_nearest_level() {
         ("POST", &format!("{T}/t/subscribeRate"), r#"{"subscribeThrottlingRatePerConsumer":2}"#, 204, "="),
         ("GET", &format!("{T}/t/subscribeRate"), "", 200, r#""ratePeriodInSecond":30"#),
         ("PUT", "/namespaces/public/n", r#"{"topicDispatchRate":{"c2":{}}}"#, 412, "names the cluster c2"),
-        ("PUT", "/namespaces/public/n", r#"{"topicDispatchRate":{"c1":{}}}"#, 204, "="),
+        ("PUT", "/namespaces/public/n", r#"{"topicDispatchRate":{"standalone":{}}}"#, 204, "="),
     ])
     .await;
-    s.tasks.stop();
 }
 
 #[tokio::test]
@@ -62,13 +61,12 @@ async fn a_resource_group_is_merged_on_update_and_kept_while_in_use() {
         ("DELETE", group, "", 404, "ResourceGroup does not exist"),
     ])
     .await;
-    s.tasks.stop();
 }
 
 #[tokio::test]
 async fn a_tenant_quota_is_validated_replaced_and_deleted_with_its_tenant() {
     let s = server().await;
-    let (tenant, quota, info) = ("/tenants/a", "/tenants/a/quota", r#"{"allowedClusters":["c1"]}"#);
+    let (tenant, quota, info) = ("/tenants/a", "/tenants/a/quota", r#"{"allowedClusters":["standalone"]}"#);
     s.table(&[
         ("POST", quota, "{}", 404, "Tenant does not exist"),
         ("GET", "/tenants/a/usage", "", 404, "Tenant does not exist"),
@@ -88,10 +86,11 @@ async fn a_tenant_quota_is_validated_replaced_and_deleted_with_its_tenant() {
         ("DELETE", tenant, "", 204, "="),
         ("PUT", tenant, info, 204, "="),
         ("GET", quota, "", 200, "={}"),
+        ("PUT", "/namespaces/a/n", "", 204, "="),
+        ("PUT", "/persistent/a/n/p/partitions", "3", 204, "="),
         ("GET", "/tenants/a/usage", "", 200, r#""storageSize":0,"offloadedStorageSize":0,"topics":3"#),
         ("POST", "/tenants/public/quota", r#"{"maxTopics":2}"#, 204, "="),
         ("PUT", &format!("{T}/p/partitions"), "3", 409, "GM-3011"),
     ])
     .await;
-    s.tasks.stop();
 }

@@ -1,7 +1,7 @@
 //! The routes of clusters, and of the policies that name them.
 
 use super::T;
-use super::fake::server;
+use super::fixture::server;
 
 const WEST: &str = r#"{"brokerServiceUrl":"pulsar://127.0.0.1:1"}"#;
 
@@ -11,7 +11,7 @@ async fn a_cluster_record_is_validated() {
     let defaults = with(r#""serviceUrl":"","peerClusterNames":null,"brokerClientTlsKeyStoreType":"JKS""#);
     let s = server().await;
     s.table(&[
-        ("PUT", "/clusters/c1", WEST, 409, "replication_name"),
+        ("PUT", "/clusters/standalone", WEST, 409, "replication_name"),
         ("PUT", "/clusters/a+b", WEST, 412, "not a valid cluster name"),
         ("PUT", "/clusters/west", "{}", 400, "brokerServiceUrl is required"),
         ("PUT", "/clusters/west", &with(r#""serviceUrl":"ftp://a""#), 400, "serviceUrl must"),
@@ -22,7 +22,7 @@ async fn a_cluster_record_is_validated() {
         ("PUT", "/clusters/west", WEST, 409, "already exists"),
         ("POST", "/clusters/west", &with(r#""listenerName":"wan""#), 204, "="),
         ("GET", "/clusters/west", "", 200, r#""listenerName":"wan""#),
-        ("GET", "/clusters", "", 200, r#"=["c1","west"]"#),
+        ("GET", "/clusters", "", 200, r#"=["standalone","west"]"#),
         ("DELETE", "/clusters/west", "", 204, "="),
         ("DELETE", "/clusters/west", "", 404, "does not exist"),
     ])
@@ -31,7 +31,7 @@ async fn a_cluster_record_is_validated() {
 
 #[tokio::test]
 async fn only_allowed_clusters_are_used_and_used_ones_stay_allowed() {
-    let (own, both, topic) = (r#"["c1"]"#, r#"["c1","west"]"#, format!("{T}/t/replication"));
+    let (own, both, topic) = (r#"["standalone"]"#, r#"["standalone","west"]"#, format!("{T}/t/replication"));
     let tenant = |clusters| format!(r#"{{"allowedClusters":{clusters}}}"#);
     let at = |policy| format!("/namespaces/public/default/{policy}");
     let s = server().await;

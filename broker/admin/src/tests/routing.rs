@@ -1,6 +1,6 @@
 //! Properties of the route table as a whole, and of the OpenAPI document that is generated from it.
 
-use super::fake::server;
+use super::fixture::server;
 use crate::path_pattern::Segment;
 use crate::route::Route;
 use crate::routing::openapi;
@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 fn fill(template: &str) -> Vec<String> {
     let segments = template.split('/').filter(|segment| !segment.is_empty());
     let value = |segment: &str| match segment {
-        "{cluster}" => "c1".to_owned(),
-        "{broker}" => "h:8080".to_owned(),
+        "{cluster}" => "standalone".to_owned(),
+        "{broker}" => "127.0.0.1:1".to_owned(),
         "{domain}" => "persistent".to_owned(),
         "{tenant}" => "public".to_owned(),
         "{namespace}" => "default".to_owned(),
@@ -157,12 +157,11 @@ async fn documented_operations_answer_with_a_documented_status_or_a_client_error
     for (method, template, operation) in all {
         let path = format!("/{}", fill(template).join("/"));
         let (status, _, body) = s.ask(&method.to_uppercase(), &path, "", "").await;
-        // The repair and offload routes need a cluster or an object store, which the fake broker lacks.
+        // The repair and offload routes need a cluster or an object store, which this server lacks.
         let needs_more = status == 501 && (path.ends_with("/repair") || path.ends_with("/offload"));
         let documented = operation["responses"][status.to_string()].is_object();
         assert!(documented || needs_more || (400..500).contains(&status), "{method} {path}: {status} {body}");
     }
-    s.tasks.stop();
 }
 
 #[tokio::test]
@@ -176,5 +175,4 @@ async fn a_topic_may_be_named_like_a_path_segment() {
         ("DELETE", topic, "", 204, "="),
     ])
     .await;
-    s.tasks.stop();
 }

@@ -1,7 +1,7 @@
 //! The schema routes, and the deletion of schemas together with their topic.
 
 use super::T;
-use super::fake::server;
+use super::fixture::{server, server_with, stopped_clock};
 use serde_json::{Value, json};
 
 fn upload(fields: Value) -> String {
@@ -15,7 +15,7 @@ fn at(path: &str) -> String {
 
 #[tokio::test]
 async fn schemas_answer_as_pulsar_does() {
-    let s = server().await;
+    let s = server_with(stopped_clock).await;
     let (first, required) = (&upload(json!([])), &upload(json!([{ "name": "n", "type": "int" }])));
     let optional = &upload(json!([{ "name": "n", "type": "int", "default": 0 }]));
     let kv = r#"{"type":"KEY_VALUE","schema":"{\"key\":{\"z\":1,\"a\":2},\"value\":\"\"}","properties":{}}"#;
@@ -44,7 +44,6 @@ async fn schemas_answer_as_pulsar_does() {
         ("GET", &at("kv/schema"), "", 200, r#"{\"key\":{\"z\":1,\"a\":2},\"value\":\"\"}"#),
     ])
     .await;
-    s.tasks.stop();
 }
 
 #[tokio::test]
@@ -67,5 +66,4 @@ async fn deleting_a_topic_deletes_its_schema() {
         ("GET", &at("p/schema"), "", 404, "Schema not found"),
     ])
     .await;
-    s.tasks.stop();
 }

@@ -1,7 +1,8 @@
 //! Dynamic settings, inherited policies and the other calls on brokers.
 
 use super::T;
-use super::fake::server;
+use super::fixture::{server, server_with, stopped_clock};
+use geminga_broker_core::testing::topic;
 
 #[tokio::test]
 async fn only_dynamic_settings_with_valid_values_are_accepted() {
@@ -18,13 +19,32 @@ async fn only_dynamic_settings_with_valid_values_are_accepted() {
         ("GET", &at("/runtime"), "", 200, r#""maxProducersPerTopic":"3""#),
         ("DELETE", &at("/maxProducersPerTopic"), "", 200, "="),
         ("GET", &at("/values"), "", 200, "={}"),
-        ("GET", "/brokers/backlog-quota-check", "", 204, "="),
-        ("POST", "/brokers/shutdown?maxConcurrentUnloadPerSec=5", "", 501, "rate"),
-        ("POST", "/brokers/shutdown?maxConcurrentUnloadPerSec=0", "", 204, "="),
     ])
     .await;
-    assert_eq!(*s.fake.calls.lock(), ["scan", "shutdown"]);
-    s.tasks.stop();
+}
+
+#[tokio::test]
+async fn a_shutdown_is_requested_only_without_an_unload_rate() {
+    let s = server().await;
+    s.table(&[("POST", "/brokers/shutdown?maxConcurrentUnloadPerSec=5", "", 501, "rate")]).await;
+    assert!(!s.is_shutdown_requested());
+    s.table(&[("POST", "/brokers/shutdown?maxConcurrentUnloadPerSec=0", "", 204, "=")]).await;
+    assert!(s.is_shutdown_requested());
+}
+
+#[tokio::test]
+async fn the_backlog_quota_check_loads_a_topic_with_work_due() {
+    let s = server().await;
+    s.table(&[("PUT", &format!("{T}/t/subscription/s"), "", 204, "=")]).await;
+    s.publish("t", 1).await;
+    s.table(&[
+        ("PUT", &format!("{T}/t/unload"), "", 204, "="),
+        ("POST", "/namespaces/public/default/messageTTL", "60", 204, "="),
+    ])
+    .await;
+    assert!(s.broker.admin.loaded_topic(&topic("t")).is_none());
+    s.table(&[("GET", "/brokers/backlog-quota-check", "", 204, "=")]).await;
+    assert!(s.broker.admin.loaded_topic(&topic("t")).is_some());
 }
 
 #[tokio::test]
@@ -51,24 +71,23 @@ async fn applied_returns_the_topics_then_the_namespaces_then_the_brokers_value()
         let (status, _, body) = s.ask("GET", &format!("/admin/v2{path}"), "", "").await;
         assert_eq!((status, body.is_empty()), (200, *policy == "offloadPolicies"), "{policy}");
     }
-    s.tasks.stop();
 }
 
 #[tokio::test]
 async fn topic_policies_and_calls_answer_as_pulsar_does() {
-    let s = server().await;
+    let s = server_with(stopped_clock).await;
     let at = |suffix: &str| format!("{T}/t/{suffix}");
     let off = r#"{"allowAutoSubscriptionCreation":false}"#;
+    s.publish("t", 8).await;
     s.table(&[
-        ("PUT", &format!("{T}/t"), "", 204, "="),
         ("POST", &at("maxMessageSize"), "5242881", 412, "broker-level"),
         ("POST", &at("maxMessageSize"), "1000", 204, "="),
         ("POST", &at("autoSubscriptionCreation"), r#"{"allow":true}"#, 400, "no field named allow"),
         ("POST", &at("autoSubscriptionCreation"), off, 204, "="),
         ("GET", &at("autoSubscriptionCreation"), "", 200, off),
         ("POST", &at("subscriptionTypesEnabled"), r#"["Fly"]"#, 400, "Fly"),
-        ("POST", &at("replication"), r#"["c1","c2"]"#, 403, "c2"),
-        ("POST", &at("replication"), r#"["c1"]"#, 204, "="),
+        ("POST", &at("replication"), r#"["standalone","c2"]"#, 403, "c2"),
+        ("POST", &at("replication"), r#"["standalone"]"#, 204, "="),
         ("POST", &at("dispatcherPauseOnAckStatePersistent"), "", 204, "="),
         ("GET", &at("dispatcherPauseOnAckStatePersistent"), "", 200, "=true"),
         ("GET", &at("getMessageIdByIndex?index=-1"), "", 404, "Invalid message index"),
@@ -91,12 +110,11 @@ async fn topic_policies_and_calls_answer_as_pulsar_does() {
         ("GET", "/namespaces/public/default/property/a%20b", "", 200, "=c"),
     ])
     .await;
-    s.tasks.stop();
 }
 
 #[tokio::test]
 async fn doctor_reports_a_topic_that_does_not_answer() {
     let s = server().await;
-    let _never_answers = s.rest.backend.0.add_stuck_topic(geminga_broker_core::testing::topic("stuck"));
+    let _never_answers = s.broker.admin.add_stuck_topic(topic("stuck"));
     s.table(&[("GET", "/doctor?local=true", "", 200, "topics_unresponsive")]).await;
 }

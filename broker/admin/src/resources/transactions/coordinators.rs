@@ -51,7 +51,7 @@ pub(super) fn routes() -> Vec<Route> {
 async fn list(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Vec<TransactionCoordinatorInfo>>> {
     let mut all = Vec::new();
     for id in 0..rest.backend.0.transactions().coordinators().await? {
-        let owner = rest.broker.lookup(&COORDINATOR_TOPIC.partition(id), None).await?;
+        let owner = rest.backend.lookup(&COORDINATOR_TOPIC.partition(id), None).await?;
         all.push(TransactionCoordinatorInfo { id, broker_service_url: owner.broker_url });
     }
     Ok(Json(all))
