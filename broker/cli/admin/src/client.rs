@@ -1,7 +1,8 @@
 //! The HTTP client for a broker's REST and WebSocket APIs.
 
 use crate::credentials::{Credentials, Login, read_token};
-use crate::error::{Refusal, coded};
+use crate::error::coded;
+use crate::refusal::Refusal;
 use crate::resource::Resource;
 use anyhow::{Result, ensure};
 use geminga_common::error::{Code, Coded as _};

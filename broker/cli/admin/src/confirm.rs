@@ -1,9 +1,10 @@
 //! Dry runs and confirmations of destructive commands, which say how many messages are at stake.
 
-use crate::admin::partitions::{each, each_subscribed};
 use crate::client::Client;
-use crate::error::{coded, status_of};
+use crate::error::coded;
 use crate::output::escape;
+use crate::partitions::{each, each_subscribed};
+use crate::refusal::status_of;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::plural;

@@ -1,12 +1,12 @@
 //! `geminga consume`: prints messages from a subscription over a WebSocket, or else by browsing the topic.
 
 use crate::admin::browse::{PAGE_MAX, Pages, Selection, WHOLE_VALUES};
-use crate::admin::partitions::{each, partitions};
 use crate::admin::stats;
 use crate::client::{Client, Socket, TIMEOUT};
 use crate::error::coded;
 use crate::input::Format;
 use crate::output::note;
+use crate::partitions::{each, partitions};
 use crate::position::{MessageId, Position};
 use crate::resource::Resource;
 use crate::sink::{self, Message, Sink};

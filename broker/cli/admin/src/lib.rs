@@ -9,7 +9,8 @@
 //! | `produce`, `input` | publishing, and the lines that it reads |
 //! | `consume`, `sink` | consuming, and the lines that it writes |
 //! | `context`, `credentials`, `session` | where to connect, and as whom |
-//! | `client`, `resource`, `socket`, `error` | HTTP, REST paths, WebSockets and their errors |
+//! | `client`, `resource`, `socket`, `refusal`, `error` | HTTP, REST paths, WebSockets and their errors |
+//! | `partitions` | requests on all partitions of a topic |
 //! | `confirm` | dry runs and confirmations, with the number of messages at stake |
 //! | `output`, `progress`, `units`, `position` | tables, progress bars, and values as people write them |
 
@@ -24,10 +25,12 @@ mod error;
 mod import;
 mod input;
 mod output;
+mod partitions;
 mod policy;
 mod position;
 mod produce;
 mod progress;
+mod refusal;
 mod resource;
 mod session;
 mod sink;

@@ -1,10 +1,11 @@
 //! `geminga produce`: publishes lines over a WebSocket or, if the topic has a schema, with HTTP produce.
 
 use crate::client::{Client, TIMEOUT};
-use crate::error::{coded, reason_of, status_of, unless};
+use crate::error::coded;
 use crate::input::{self, Format, LineError, Record, Records};
 use crate::output::note;
 use crate::progress::Progress;
+use crate::refusal::{reason_of, status_of, unless};
 use crate::resource::Resource;
 use crate::socket::receive;
 use crate::units::plural;

@@ -1,9 +1,10 @@
 //! `geminga admin bookies`: lists, drains and undrains bookies over REST.
 
 use crate::client::Client;
-use crate::error::{coded, status_of};
+use crate::error::coded;
 use crate::output::{Column, escape, items};
 use crate::progress::{POLL_INTERVAL, Progress};
+use crate::refusal::status_of;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::text;

@@ -1,9 +1,9 @@
 //! `geminga admin topics compact`.
 
-use super::partitions::{each, partitions};
 use super::scope::{Scope as _, Topic};
 use crate::error::coded;
 use crate::output::Column;
+use crate::partitions::{each, partitions};
 use crate::progress::{POLL_INTERVAL, Progress};
 use crate::resource::Resource;
 use crate::session::Session;

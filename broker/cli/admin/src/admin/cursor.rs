@@ -1,10 +1,11 @@
 //! The verbs that move a subscription's cursor over a part of its backlog: `skip --count`, `expire` and `seek`.
 
-use super::partitions::{each_subscribed, is_partitioned, partitions};
 use super::subscriptions::Subscription;
 use crate::confirm::{Consent, Count, Loss};
-use crate::error::{coded, unless};
+use crate::error::coded;
+use crate::partitions::{each_subscribed, is_partitioned, partitions};
 use crate::position::{MessageId, Position};
+use crate::refusal::unless;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{duration, now_ms};

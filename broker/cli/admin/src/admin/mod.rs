@@ -13,7 +13,6 @@ pub(crate) mod groups;
 pub(crate) mod inventory;
 pub(crate) mod namespaces;
 pub(crate) mod offload;
-pub(crate) mod partitions;
 pub(crate) mod policies;
 mod quotas;
 pub(crate) mod schemas;

@@ -1,12 +1,13 @@
 //! `geminga admin namespaces`, and the deletion of a namespace or tenant with its contents.
 
-use super::partitions::{each, partitions};
 use super::scope::{Namespace, Scope as _};
 use super::{grants, policies, topics};
 use crate::client::Client;
 use crate::confirm::{Consent, Loss};
-use crate::error::{coded, unless};
+use crate::error::coded;
+use crate::partitions::{each, partitions};
 use crate::progress::Progress;
+use crate::refusal::unless;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{plural, text};

@@ -1,9 +1,9 @@
 //! `geminga admin offload`: starts a manual offload over REST and reports its progress.
 
-use super::partitions::partitions;
 use crate::client::Client;
 use crate::error::coded;
 use crate::output::{Output, escape};
+use crate::partitions::partitions;
 use crate::progress::{POLL_INTERVAL, Progress};
 use crate::resource::Resource;
 use crate::session::Session;

@@ -1,10 +1,10 @@
 //! `policies get`, `set` and `remove` of namespaces and topics.
 
-use super::partitions::each;
 use super::scope::Scope;
 use crate::client::Client;
 use crate::error::coded;
 use crate::output::Column;
+use crate::partitions::each;
 use crate::policy::{POLICIES, Policy, Removal};
 use crate::resource::Resource;
 use crate::session::Session;

@@ -71,7 +71,7 @@ impl Verb {
                 let all: Value = client.get(&Resource::schemas(&topic).at("schemas")).await?;
                 if all["getSchemaResponses"][0].is_null() {
                     // Tells an unknown topic from one without a schema.
-                    super::partitions::partitions(client, &topic).await?;
+                    crate::partitions::partitions(client, &topic).await?;
                 }
                 out.list(&all["getSchemaResponses"], COLUMNS)
             }

@@ -1,9 +1,9 @@
 //! The stats of topics and subscriptions. A partitioned topic shows the sum over its partitions.
 
-use super::partitions::{each, is_partitioned, partitions};
 use crate::client::Client;
 use crate::error::coded;
 use crate::output::{Column, details, items, named_items, note, section};
+use crate::partitions::{each, is_partitioned, partitions};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{length, rate, size, text, throughput, time};

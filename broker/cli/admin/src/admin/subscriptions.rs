@@ -1,13 +1,13 @@
 //! `geminga admin subscriptions`.
 
-use super::partitions::{each, partitions};
 use super::scope::{Scope as _, Topic};
 use super::{browse, cursor, stats};
 use crate::client::Client;
 use crate::confirm::{Consent, Loss};
-use crate::error::unless;
 use crate::output::{Column, items, table};
+use crate::partitions::{each, partitions};
 use crate::position::Position;
+use crate::refusal::unless;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{parse_duration, plural, text, time};

@@ -1,11 +1,11 @@
 //! `geminga admin topics`.
 
-use super::partitions::{is_partitioned, partitions};
 use super::scope::{Scope as _, Topic};
 use super::{browse, compaction, grants, policies, stats};
 use crate::client::Client;
 use crate::confirm::{Consent, Loss};
 use crate::output::{Column, items, note};
+use crate::partitions::{is_partitioned, partitions};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{plural, rate, size, text};

@@ -1,8 +1,8 @@
 //! The two clusters of an import, and the record of what happened to each item.
 
 use crate::client::Client;
-use crate::error::{Refusal, status_of, unless};
 use crate::output::{Column, Output, table};
+use crate::refusal::{Refusal, status_of, unless};
 use crate::resource::Resource;
 use crate::units::text;
 use anyhow::Result;

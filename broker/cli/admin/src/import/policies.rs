@@ -3,9 +3,9 @@
 use super::job::{Job, Outcome};
 use crate::admin::policies::{method, policies, readable, resource};
 use crate::admin::scope::Scope;
-use crate::error::{Refusal, status_of};
 use crate::output::items;
 use crate::policy::Policy;
+use crate::refusal::{Refusal, status_of};
 use crate::resource::Resource;
 use crate::units::text;
 use anyhow::Result;

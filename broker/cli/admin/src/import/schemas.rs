@@ -3,8 +3,8 @@
 use super::job::{Job, Outcome};
 use super::policies::of_source;
 use crate::client::Client;
-use crate::error::unless;
 use crate::output::items;
+use crate::refusal::unless;
 use crate::resource::Resource;
 use crate::units::text;
 use anyhow::Result;

@@ -1,7 +1,7 @@
 //! Runs requests on all partitions of a topic, for the routes that take only one.
 
 use crate::client::Client;
-use crate::error::status_of;
+use crate::refusal::status_of;
 use crate::resource::Resource;
 use anyhow::Result;
 use futures::{StreamExt as _, TryStreamExt as _};
