@@ -83,17 +83,17 @@ impl Client {
 
     /// Pulsar sends some strings without quotes, so a body that is not JSON is returned as a string.
     pub(crate) async fn get_json_or_text(&self, resource: &Resource) -> Result<Value> {
-        let body = self.body(self.send(Method::GET, resource, |request| request).await?).await?;
+        let body = self.fetch(Method::GET, resource, None).await?;
         Ok(serde_json::from_slice(&body).unwrap_or_else(|_| String::from_utf8_lossy(&body).into()))
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, resource: &Resource) -> Result<T> {
-        self.parse(resource, self.send(Method::GET, resource, |request| request).await?).await
+        self.parse(resource, &self.fetch(Method::GET, resource, None).await?)
     }
 
     /// Sends a request without a body, and ignores the body of the answer.
     pub(crate) async fn call(&self, method: Method, resource: &Resource) -> Result<()> {
-        self.send(method, resource, |request| request).await.map(drop)
+        self.send(method, resource, &|request| request).await.map(drop)
     }
 
     /// Sends a JSON body, and ignores the body of the answer.
@@ -114,9 +114,7 @@ impl Client {
         body: &impl Serialize,
     ) -> Result<T> {
         let body = serde_json::to_vec(body)?;
-        let json =
-            |it: RequestBuilder| it.header(header::CONTENT_TYPE, "application/json").body(body.clone());
-        self.parse(resource, self.send(method, resource, json).await?).await
+        self.parse(resource, &self.fetch(method, resource, Some(body)).await?)
     }
 
     pub(crate) async fn websocket(&self, resource: &Resource) -> Result<Socket> {
@@ -126,7 +124,7 @@ impl Client {
                 .header(header::SEC_WEBSOCKET_VERSION, "13")
                 .header(header::SEC_WEBSOCKET_KEY, generate_key())
         };
-        let response = self.send(Method::GET, resource, handshake).await?;
+        let response = self.send(Method::GET, resource, &handshake).await?;
         let stream = response.upgrade().await.map_err(|_| self.unexpected(resource))?;
         let config = WebSocketConfig::default()
             .max_message_size(Some(FRAME_BYTES_MAX))
@@ -140,7 +138,7 @@ impl Client {
         &self,
         method: Method,
         resource: &Resource,
-        complete: impl Fn(RequestBuilder) -> RequestBuilder,
+        complete: &(dyn Fn(RequestBuilder) -> RequestBuilder + Sync),
     ) -> Result<Response> {
         let mut url = Url::parse(&format!("{}{}", self.url, resource.target()?))?;
         for _ in 0..=REDIRECTS_MAX {
@@ -175,15 +173,21 @@ impl Client {
         Err(coded(Code::NOT_OWNER, text))
     }
 
-    /// Reads a body. An empty one becomes `null`, because that is how the API reports an unset policy.
-    async fn body(&self, response: Response) -> Result<Vec<u8>> {
+    /// Sends a request, and reads the body of the answer. An empty one becomes `null`, because that is how the API
+    /// reports an unset policy.
+    async fn fetch(&self, method: Method, resource: &Resource, json: Option<Vec<u8>>) -> Result<Vec<u8>> {
+        let complete = |request: RequestBuilder| match &json {
+            Some(json) => request.header(header::CONTENT_TYPE, "application/json").body(json.clone()),
+            None => request,
+        };
+        let response = self.send(method, resource, &complete).await?;
         let url = response.url().clone();
         let body = response.bytes().await.map_err(|error| not_answered(error, &url, self.is_source))?;
         Ok(if body.is_empty() { b"null".into() } else { body.into() })
     }
 
-    async fn parse<T: DeserializeOwned>(&self, resource: &Resource, response: Response) -> Result<T> {
-        serde_json::from_slice(&self.body(response).await?).map_err(|_| self.unexpected(resource))
+    fn parse<T: DeserializeOwned>(&self, resource: &Resource, body: &[u8]) -> Result<T> {
+        serde_json::from_slice(body).map_err(|_| self.unexpected(resource))
     }
 
     fn unexpected(&self, resource: &Resource) -> anyhow::Error {

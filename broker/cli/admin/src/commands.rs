@@ -9,6 +9,7 @@ use crate::session::{Connection, Options};
 use crate::{consume, context, import, produce};
 use anyhow::{Result, anyhow};
 use clap::{Args, Subcommand};
+use futures::future::LocalBoxFuture;
 use std::process::ExitCode;
 
 /// A subcommand of `geminga admin` that uses the REST API.
@@ -87,9 +88,9 @@ pub struct WithArgs<A: Args, O: Args = Options> {
 }
 
 impl AdminCommand {
-    /// Runs the command.
-    pub async fn run(self) -> Result<ExitCode> {
-        self.dispatch().await.map_err(escaped)
+    /// Runs the command. The future is boxed, so that its code is generated in this crate and not in the binary's.
+    pub fn run(self) -> LocalBoxFuture<'static, Result<ExitCode>> {
+        Box::pin(async { self.dispatch().await.map_err(escaped) })
     }
 
     async fn dispatch(self) -> Result<ExitCode> {
@@ -135,8 +136,8 @@ pub enum ClientCommand {
 }
 
 impl ClientCommand {
-    /// Runs the command.
-    pub async fn run(self) -> Result<ExitCode> {
+    /// Runs the command. The future is boxed, so that its code is generated in this crate and not in the binary's.
+    pub fn run(self) -> LocalBoxFuture<'static, Result<ExitCode>> {
         let outcome = async {
             match self {
                 Self::Produce(it) => it.args.run(&it.options.client()?).await,
@@ -144,7 +145,7 @@ impl ClientCommand {
                 Self::Context(verb) => verb.run(),
             }
         };
-        outcome.await.map(|()| ExitCode::SUCCESS).map_err(escaped)
+        Box::pin(async { outcome.await.map(|()| ExitCode::SUCCESS).map_err(escaped) })
     }
 }
 

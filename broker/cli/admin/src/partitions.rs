@@ -4,6 +4,7 @@ use crate::client::Client;
 use crate::refusal::status_of;
 use crate::resource::Resource;
 use anyhow::Result;
+use futures::future::LocalBoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::admin::PartitionedTopicMetadata;
@@ -32,7 +33,25 @@ pub(crate) async fn each<I, T>(
     items: impl IntoIterator<Item = I>,
     request: impl AsyncFn(I) -> Result<T>,
 ) -> Result<Vec<T>> {
-    futures::stream::iter(items).map(|item| request(item)).buffered(PARALLEL_REQUESTS).try_collect().await
+    let items: Vec<I> = items.into_iter().collect();
+    let mut results = Vec::new();
+    results.resize_with(items.len(), || None);
+    let request = &request;
+    run(&mut items.into_iter().zip(&mut results).map(|(item, result)| -> Job<'_> {
+        Box::pin(async move {
+            *result = Some(request(item).await?);
+            Ok(())
+        })
+    }))
+    .await?;
+    Ok(results.into_iter().flatten().collect())
+}
+
+type Job<'a> = LocalBoxFuture<'a, Result<()>>;
+
+/// Not generic, because a buffered stream generates much code for each type of future.
+async fn run(jobs: &mut dyn Iterator<Item = Job<'_>>) -> Result<()> {
+    futures::stream::iter(jobs).buffered(PARALLEL_REQUESTS).try_collect().await
 }
 
 /// Runs `request` on the subscription of each partition that has it. Fails if none has it.
