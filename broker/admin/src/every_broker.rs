@@ -1,11 +1,12 @@
 //! Asks every live broker for its own part of an answer.
 
+use crate::concurrent::join_all;
 use crate::forward::{self, Call};
 use crate::query::Query;
 use crate::response::RestResult;
 use crate::state::Rest;
 use axum::http::Method;
-use futures::future::join_all;
+use bytes::Bytes;
 use geminga_broker_core::namespace::ownership::Member;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
@@ -24,21 +25,37 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     let cluster = rest.backend.0.cluster();
     let mut others = cluster.live_members().await?;
     others.retain(|member| member != cluster.member());
-    let call = &Call::new(Method::GET, target.to_owned(), None);
-    let remote = others.into_iter().map(async |member| {
-        let answer = tokio::time::timeout(TIMEOUT, ask_one(rest, &member, call)).await;
-        (member, answer.unwrap_or_else(|_| Err(format!("no answer within {} s", TIMEOUT.as_secs()))))
-    });
-    let (own, mut answers) = tokio::join!(local, join_all(remote));
-    answers.push((cluster.member().clone(), Ok(own)));
-    answers.sort_by(|(a, _), (b, _)| a.name().cmp(b.name()));
+    let (own, bodies) = tokio::join!(local, ask_others(rest, others, target));
+    let mut answers = Vec::new();
+    for (member, body) in bodies {
+        let parse =
+            |body: Bytes| serde_json::from_slice(&body).map_err(|error| format!("invalid response: {error}"));
+        answers.push((member, body.and_then(parse)));
+    }
+    let index = answers.partition_point(|(member, _)| member.name() <= cluster.member().name());
+    answers.insert(index, (cluster.member().clone(), Ok(own)));
     Ok(answers)
 }
 
-async fn ask_one<T: DeserializeOwned>(rest: &Rest, member: &Member, call: &Call) -> Result<T, String> {
+/// The body of each broker's answer, sorted by broker.
+async fn ask_others(
+    rest: &Rest,
+    mut others: Vec<Member>,
+    target: &str,
+) -> Vec<(Member, Result<Bytes, String>)> {
+    others.sort_by(|a, b| a.name().cmp(b.name()));
+    let call = &Call::new(Method::GET, target.to_owned(), None);
+    let answers = others.into_iter().map(|member| async move {
+        let answer = tokio::time::timeout(TIMEOUT, ask_one(rest, &member, call)).await;
+        (member, answer.unwrap_or_else(|_| Err(format!("no answer within {} s", TIMEOUT.as_secs()))))
+    });
+    join_all(answers).await
+}
+
+async fn ask_one(rest: &Rest, member: &Member, call: &Call) -> Result<Bytes, String> {
     let response = rest.forwarder.send(member, &rest.session, call).await.map_err(|error| error.reason)?;
     match response.status().as_u16() {
-        200 => serde_json::from_slice(response.body()).map_err(|error| format!("invalid response: {error}")),
+        200 => Ok(response.into_body()),
         404 | 405 => Err("it runs an older release that lacks this request".to_owned()),
         _ => Err(forward::reason(&response)),
     }

@@ -5,6 +5,7 @@
 
 use crate::api::{ApiError, ApiFuture, PartialPosition, StatsOptions, Target};
 use crate::browse::{self, PageRequest};
+use crate::concurrent::try_buffered;
 use crate::forward::{self, Call};
 use crate::position::PositionBody;
 use crate::response::{RestResult, Retry, message_id};
@@ -13,7 +14,8 @@ use crate::stats::{InternalStats, TopicStats};
 use crate::{explain, paths};
 use axum::http::{Method, Response, StatusCode};
 use bytes::Bytes;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use geminga_broker_core::namespace::ownership::Member;
 use geminga_broker_core::topic::AdminRequest;
 use geminga_common::names::{SubscriptionName, TopicName};
@@ -21,7 +23,6 @@ use geminga_proto::admin::{Diagnosis, MessageId, MessagePage, RedriveRequest, Re
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// The most topics that one request works on at a time.
 const CONCURRENCY: usize = 32;
@@ -30,18 +31,11 @@ type ApiResult<T = ()> = Result<T, ApiError>;
 
 /// Runs `operation` on several topics at a time, and returns the results in the order of `topics`. After a
 /// failure it starts no further topic, and waits for those in progress.
-pub(crate) async fn each<T, F: Future<Output = RestResult<T>>>(
+pub(crate) fn each<'a, T: Send + 'static, F: Future<Output = RestResult<T>> + Send + 'a>(
     topics: Vec<TopicName>,
-    operation: impl Fn(TopicName) -> F,
-) -> RestResult<Vec<T>> {
-    let has_failed = &AtomicBool::new(false);
-    let operations = topics.into_iter().take_while(|_| !has_failed.load(Relaxed)).map(|topic| {
-        operation(topic).inspect(move |result| {
-            has_failed.fetch_or(result.is_err(), Relaxed);
-        })
-    });
-    let results: Vec<_> = futures::stream::iter(operations).buffered(CONCURRENCY).collect().await;
-    results.into_iter().collect()
+    operation: impl Fn(TopicName) -> F + Send + 'a,
+) -> BoxFuture<'a, RestResult<Vec<T>>> {
+    try_buffered(CONCURRENCY, topics.into_iter().map(operation))
 }
 
 /// The REST form of an operation on one topic.
@@ -81,8 +75,12 @@ impl<'a> RestCall<'a> {
             let unreadable = |error| ApiError::Internal(format!("invalid response for {topic}: {error}"));
             return serde_json::from_slice(body).map_err(unreadable);
         }
+        Err(self.error(topic, response))
+    }
+
+    fn error(&self, topic: &TopicName, response: &Response<Bytes>) -> ApiError {
         let (topic, reason) = (topic.clone(), forward::reason(response));
-        Err(match (response.status(), self.subscription.or(self.in_query).cloned()) {
+        match (response.status(), self.subscription.or(self.in_query).cloned()) {
             (StatusCode::NOT_FOUND, Some(subscription)) => {
                 ApiError::SubscriptionNotFound { topic, subscription }
             }
@@ -96,7 +94,7 @@ impl<'a> RestCall<'a> {
             (StatusCode::PAYLOAD_TOO_LARGE, _) => ApiError::TooLarge(reason),
             (StatusCode::SERVICE_UNAVAILABLE, _) => ApiError::Unavailable(reason),
             _ => ApiError::Internal(reason),
-        })
+        }
     }
 }
 
@@ -124,7 +122,7 @@ impl<'a> FanOut<'a> {
         self,
         topic: &TopicName,
         remote: RestCall<'_>,
-        local: impl Fn() -> ApiFuture<'b, T>,
+        local: &(dyn Fn() -> ApiFuture<'b, T> + Sync),
     ) -> ApiResult<T> {
         let (Rest { forwarder, session, .. }, backoff) = (self.rest, self.rest.forwarder.backoff());
         loop {
@@ -150,11 +148,11 @@ impl<'a> FanOut<'a> {
 
     pub(crate) async fn delete_topic(self, topic: &TopicName, force: bool) -> ApiResult {
         let remote = RestCall::new(Method::DELETE, format!("?force={force}"));
-        self.run(topic, remote, || self.rest.backend.delete_topic(topic, force).boxed()).await
+        self.run(topic, remote, &|| self.rest.backend.delete_topic(topic, force).boxed()).await
     }
 
     pub(crate) async fn unload_topic(self, topic: &TopicName) -> ApiResult {
-        self.run(topic, RestCall::new(Method::PUT, "/unload"), || {
+        self.run(topic, RestCall::new(Method::PUT, "/unload"), &|| {
             self.rest.backend.unload_topic(topic).boxed()
         })
         .await
@@ -162,18 +160,18 @@ impl<'a> FanOut<'a> {
 
     pub(crate) async fn truncate_topic(self, topic: &TopicName) -> ApiResult {
         let remote = RestCall::new(Method::DELETE, "/truncate");
-        self.run(topic, remote, || self.rest.backend.truncate_topic(topic).boxed()).await
+        self.run(topic, remote, &|| self.rest.backend.truncate_topic(topic).boxed()).await
     }
 
     pub(crate) async fn compact_topic(self, topic: &TopicName) -> ApiResult {
-        self.run(topic, RestCall::new(Method::PUT, "/compaction"), || {
+        self.run(topic, RestCall::new(Method::PUT, "/compaction"), &|| {
             self.rest.backend.compact_topic(topic).boxed()
         })
         .await
     }
 
     pub(crate) async fn trim_topic(self, topic: &TopicName) -> ApiResult {
-        self.run(topic, RestCall::new(Method::POST, "/trim"), || self.rest.backend.trim_topic(topic).boxed())
+        self.run(topic, RestCall::new(Method::POST, "/trim"), &|| self.rest.backend.trim_topic(topic).boxed())
             .await
     }
 
@@ -181,7 +179,7 @@ impl<'a> FanOut<'a> {
     /// stored as terminated.
     pub(crate) async fn terminate_topic(self, topic: &TopicName, create: bool) -> ApiResult<MessageId> {
         let local = || self.terminate_here(topic, create).map(|last| last.map(message_id)).boxed();
-        self.run(topic, RestCall::new(Method::POST, "/terminate"), local).await
+        self.run(topic, RestCall::new(Method::POST, "/terminate"), &local).await
     }
 
     async fn terminate_here(self, topic: &TopicName, create: bool) -> ApiResult<PartialPosition> {
@@ -205,7 +203,7 @@ impl<'a> FanOut<'a> {
             options.subscription_backlog_size,
             options.earliest_time_in_backlog
         );
-        self.run(topic, RestCall::new(Method::GET, suffix), || {
+        self.run(topic, RestCall::new(Method::GET, suffix), &|| {
             self.rest.backend.topic_stats(topic, options).boxed()
         })
         .await
@@ -213,7 +211,7 @@ impl<'a> FanOut<'a> {
 
     pub(crate) async fn internal_stats(self, topic: &TopicName) -> ApiResult<InternalStats> {
         let remote = RestCall::new(Method::GET, "/internalStats");
-        self.run(topic, remote, || self.rest.backend.internal_stats(topic).boxed()).await
+        self.run(topic, remote, &|| self.rest.backend.internal_stats(topic).boxed()).await
     }
 
     pub(crate) async fn explain(
@@ -224,7 +222,7 @@ impl<'a> FanOut<'a> {
         let query =
             paths::query([("subscription", only.map(SubscriptionName::as_str)), ("groups", Some("false"))]);
         let remote = RestCall { in_query: only, ..RestCall::new(Method::GET, format!("/explain{query}")) };
-        self.run(topic, remote, || explain::topic(&self.rest.backend, topic, only).boxed()).await
+        self.run(topic, remote, &|| explain::topic(&self.rest.backend, topic, only).boxed()).await
     }
 
     /// Reads a page of messages. `query` is the REST form of `request`.
@@ -238,7 +236,7 @@ impl<'a> FanOut<'a> {
             in_query: request.subscription,
             ..RestCall::new(Method::GET, format!("/messages{query}"))
         };
-        self.run(topic, remote, || browse::read_page(&self.rest.backend, topic, request).boxed()).await
+        self.run(topic, remote, &|| browse::read_page(&self.rest.backend, topic, request).boxed()).await
     }
 
     /// Sends a redrive to a partition's owner once, because it is not idempotent.
@@ -256,7 +254,7 @@ impl<'a> FanOut<'a> {
 
     pub(crate) async fn subscriptions(self, topic: &TopicName) -> ApiResult<Vec<String>> {
         let remote = RestCall::new(Method::GET, "/subscriptions");
-        self.run(topic, remote, || self.rest.backend.subscriptions(topic).boxed()).await
+        self.run(topic, remote, &|| self.rest.backend.subscriptions(topic).boxed()).await
     }
 
     pub(crate) async fn create_subscription(
@@ -267,7 +265,7 @@ impl<'a> FanOut<'a> {
     ) -> ApiResult {
         let local =
             || self.rest.backend.create_subscription(topic, name, at.start(), at.properties.clone()).boxed();
-        self.run(topic, RestCall::new(Method::PUT, "").on(name).body(at.to_json()), local).await
+        self.run(topic, RestCall::new(Method::PUT, "").on(name).body(at.to_json()), &local).await
     }
 
     pub(crate) async fn delete_subscription(
@@ -277,12 +275,12 @@ impl<'a> FanOut<'a> {
         force: bool,
     ) -> ApiResult {
         let remote = RestCall::new(Method::DELETE, format!("?force={force}")).on(name);
-        self.run(topic, remote, || self.rest.backend.delete_subscription(topic, name, force).boxed()).await
+        self.run(topic, remote, &|| self.rest.backend.delete_subscription(topic, name, force).boxed()).await
     }
 
     pub(crate) async fn skip_all(self, topic: &TopicName, name: &SubscriptionName) -> ApiResult {
         let remote = RestCall::new(Method::POST, "/skip_all").on(name);
-        self.run(topic, remote, || self.rest.backend.skip_all(topic, name).boxed()).await
+        self.run(topic, remote, &|| self.rest.backend.skip_all(topic, name).boxed()).await
     }
 
     /// Returns whether the subscription had anything to expire.
@@ -293,7 +291,7 @@ impl<'a> FanOut<'a> {
         seconds: u64,
     ) -> ApiResult<bool> {
         let remote = RestCall::new(Method::POST, format!("/expireMessages/{seconds}")).on(name);
-        match self.run(topic, remote, || self.rest.backend.expire_by_age(topic, name, seconds).boxed()).await
+        match self.run(topic, remote, &|| self.rest.backend.expire_by_age(topic, name, seconds).boxed()).await
         {
             // Another broker's answer is a plain 409.
             Err(ApiError::NothingToDo(_) | ApiError::Conflict(_)) => Ok(false),
@@ -308,7 +306,7 @@ impl<'a> FanOut<'a> {
         ms: u64,
     ) -> ApiResult {
         let remote = RestCall::new(Method::POST, format!("/resetcursor/{ms}")).on(name);
-        self.run(topic, remote, || self.rest.backend.reset_cursor(topic, name, Target::Time(ms)).boxed())
+        self.run(topic, remote, &|| self.rest.backend.reset_cursor(topic, name, Target::Time(ms)).boxed())
             .await
     }
 
@@ -320,7 +318,7 @@ impl<'a> FanOut<'a> {
     ) -> ApiResult {
         let remote = RestCall::new(Method::POST, "/replicatedSubscriptionStatus").on(name).body(json!(on));
         let request = move |reply| AdminRequest::SetReplicated(name.clone(), on, reply);
-        self.run(topic, remote, || self.rest.backend.request(topic, Some(name), request).boxed()).await
+        self.run(topic, remote, &|| self.rest.backend.request(topic, Some(name), request)).await
     }
 
     pub(crate) async fn subscription_properties(
@@ -329,7 +327,7 @@ impl<'a> FanOut<'a> {
         name: &SubscriptionName,
     ) -> ApiResult<BTreeMap<String, String>> {
         let remote = RestCall::new(Method::GET, "/properties").on(name);
-        self.run(topic, remote, || self.rest.backend.subscription_properties(topic, name).boxed()).await
+        self.run(topic, remote, &|| self.rest.backend.subscription_properties(topic, name).boxed()).await
     }
 
     pub(crate) async fn set_subscription_properties(
@@ -339,7 +337,7 @@ impl<'a> FanOut<'a> {
         properties: &BTreeMap<String, String>,
     ) -> ApiResult {
         let local = || self.rest.backend.set_subscription_properties(topic, name, properties.clone()).boxed();
-        self.run(topic, RestCall::new(Method::PUT, "/properties").on(name).body(json!(properties)), local)
+        self.run(topic, RestCall::new(Method::PUT, "/properties").on(name).body(json!(properties)), &local)
             .await
     }
 }

@@ -14,6 +14,7 @@
 //! | `state` | the broker access that a handler receives after authorization |
 //! | `api`, `backend` | operations on this broker's topics ([`Backend`]), and their types |
 //! | `fan_out`, `every_broker`, `forward` | operations on topics of several brokers; on all brokers; on one |
+//! | `concurrent`, `maps` | concurrent futures and maps that generate little code |
 //! | `explain`, `browse` | explain and doctor; browsing and redrive |
 //! | `human`, `paths` | numbers, sizes and durations for people; the paths of outgoing requests |
 //! | `stats`, `partitioned_stats` | stats in Pulsar's JSON format, and their sum over partitions |
@@ -27,6 +28,7 @@ pub mod api;
 mod backend;
 pub mod bookie_status;
 mod browse;
+mod concurrent;
 mod console;
 mod credentials;
 mod enforced_policies;
@@ -39,6 +41,7 @@ mod forward;
 pub mod fuzz;
 mod header_case;
 mod human;
+mod maps;
 mod message;
 mod message_headers;
 mod metrics;

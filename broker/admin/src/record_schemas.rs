@@ -3,6 +3,7 @@
 //! These types belong to the metadata layer and do not derive `JsonSchema`. Each schema is inferred from a
 //! sample that passes through the type's own serde code, so field names and types follow the type.
 
+use crate::maps::JsonMap;
 use geminga_broker_core::namespace::{
     AuthAction, AutoSubscriptionCreation, AutoTopicCreation, BacklogQuota, BacklogQuotaType, BundlesData,
     DelayedDelivery, DispatchRate, InactiveTopicPolicies, OffloadPolicies, Persistence, PublishRate,
@@ -122,7 +123,7 @@ impl StoredSchema for Grants {
     const NAME: &'static str = "Grants";
 
     fn schema(generator: &mut SchemaGenerator) -> Schema {
-        BTreeMap::<String, BTreeSet<Stored<AuthAction>>>::json_schema(generator)
+        JsonMap::<BTreeSet<Stored<AuthAction>>>::json_schema(generator)
     }
 }
 
@@ -130,6 +131,6 @@ impl StoredSchema for BacklogQuotas {
     const NAME: &'static str = "BacklogQuotas";
 
     fn schema(generator: &mut SchemaGenerator) -> Schema {
-        BTreeMap::<String, Stored<BacklogQuota>>::json_schema(generator)
+        JsonMap::<Stored<BacklogQuota>>::json_schema(generator)
     }
 }

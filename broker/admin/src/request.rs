@@ -4,6 +4,7 @@
 //! decodes them as form values.
 
 use super::response::RestError;
+use crate::maps::CollectMap as _;
 use crate::path_pattern::Pattern;
 use crate::query::{Query, QueryKind};
 use axum::body::{Body, Bytes};
@@ -48,8 +49,10 @@ fn parse_fields(text: &str) -> Result<BTreeMap<String, String>, RestError> {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         form_decode(key).zip(form_decode(value))
     };
-    let fields: Option<_> = text.split('&').filter(|pair| !pair.is_empty()).map(field).collect();
-    fields.ok_or_else(|| RestError::bad_request("invalid percent-encoding in the query string"))
+    let fields: Option<Vec<_>> = text.split('&').filter(|pair| !pair.is_empty()).map(field).collect();
+    fields
+        .map(|fields| fields.into_iter().collect_map())
+        .ok_or_else(|| RestError::bad_request("invalid percent-encoding in the query string"))
 }
 
 /// Splits a path. Empty segments are dropped, as in Pulsar; the Go client's tests send doubled slashes.

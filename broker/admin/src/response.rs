@@ -174,22 +174,23 @@ pub(super) trait Reply: Send + 'static {
 /// A JSON body, with status 200 unless another is given.
 pub(super) struct Json<T, const STATUS: u16 = 200>(pub(super) T);
 
-impl<T, const STATUS: u16> Json<T, STATUS> {
-    fn status() -> StatusCode {
-        StatusCode::from_u16(STATUS).unwrap_or(StatusCode::OK)
-    }
+fn json_response(status: u16, body: serde_json::Result<Vec<u8>>) -> RestResult<HttpResponse> {
+    let body = body.map_err(|error| RestError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    Ok(with_type(StatusCode::from_u16(status).unwrap_or_default(), JSON, body))
+}
+
+fn json_specs(status: u16, schema: SchemaFn) -> Vec<ResponseSpec> {
+    let status = StatusCode::from_u16(status).unwrap_or_default();
+    vec![ResponseSpec { status, ..ResponseSpec::ok("Success.", JSON, schema) }]
 }
 
 impl<T: Serialize + JsonSchema + Send + 'static, const STATUS: u16> Reply for Json<T, STATUS> {
     fn into_response(self) -> RestResult<HttpResponse> {
-        let body = serde_json::to_vec(&self.0)
-            .map_err(|error| RestError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-        Ok(with_type(Self::status(), JSON, body))
+        json_response(STATUS, serde_json::to_vec(&self.0))
     }
 
     fn responses() -> Vec<ResponseSpec> {
-        let spec = ResponseSpec::ok("Success.", JSON, SchemaGenerator::subschema_for::<T>);
-        vec![ResponseSpec { status: Self::status(), ..spec }]
+        json_specs(STATUS, SchemaGenerator::subschema_for::<T>)
     }
 }
 

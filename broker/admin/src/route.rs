@@ -4,7 +4,7 @@ use crate::extract::Extract;
 use crate::path_pattern::Pattern;
 use crate::query::Query;
 use crate::request::Request;
-use crate::response::{HttpResponse, Refused, Reply, ResponseSpec, RestError, RestResult, SchemaFn};
+use crate::response::{HttpResponse, Reply, ResponseSpec, RestError, RestResult, SchemaFn};
 use crate::state::Rest;
 use axum::http::Method;
 use futures::future::BoxFuture;
@@ -18,8 +18,12 @@ pub(crate) const DELETE: Option<Method> = Some(Method::DELETE);
 /// As a route's method, matches every HTTP method that no earlier route of the path matches.
 pub(crate) const ANY: Option<Method> = None;
 
-type Handler =
-    Box<dyn for<'a> Fn(&'a Rest, &'a Request) -> BoxFuture<'a, RestResult<HttpResponse>> + Send + Sync>;
+pub(crate) type ResponseFuture<'a> = BoxFuture<'a, RestResult<HttpResponse>>;
+
+/// A handler together with the extraction of its argument.
+pub(crate) trait Handler: Send + Sync {
+    fn handle<'a>(&'a self, rest: &'a Rest, req: &'a Request) -> ResponseFuture<'a>;
+}
 
 /// A method and path, the permission that they require, and their handler.
 pub(crate) struct Route {
@@ -27,7 +31,7 @@ pub(crate) struct Route {
     pub(crate) method: Option<Method>,
     pub(crate) pattern: Pattern,
     pub(crate) permission: Permission,
-    pub(crate) handler: Handler,
+    pub(crate) handler: Box<dyn Handler>,
     pub(crate) schema: RouteSchema,
     /// Running the request twice has the same effect as running it once.
     pub(crate) is_idempotent: bool,
@@ -50,51 +54,75 @@ pub(crate) struct RequestBody {
     pub(crate) required: bool,
 }
 
-/// An `async fn(&Rest, &Request, &A) -> RestResult<R>`. The trait exists to name the returned future's type,
-/// which borrows from the arguments.
-pub(crate) trait HandlerFn<'a, A: 'static, R>: Copy + Send + Sync + 'static {
-    type Future: Future<Output = RestResult<R>> + Send + 'a;
+/// An `async fn(&Rest, &Request, &A) -> RestResult<impl Reply>`. Its implementation is compiled once for each
+/// handler, so it only erases the handler's type.
+pub(crate) trait HandlerFn<'a, A: 'static>: Send + Sync + 'static {
+    fn run(&self, rest: &'a Rest, req: &'a Request, target: &'a A) -> ResponseFuture<'a>;
 
-    fn run(self, rest: &'a Rest, req: &'a Request, target: &'a A) -> Self::Future;
+    fn responses(&self) -> Vec<ResponseSpec>;
 }
 
-impl<'a, A: 'static, R, F, Fut> HandlerFn<'a, A, R> for F
+impl<'a, A: 'static, R: Reply, F, Fut> HandlerFn<'a, A> for F
 where
-    F: Fn(&'a Rest, &'a Request, &'a A) -> Fut + Copy + Send + Sync + 'static,
+    F: Fn(&'a Rest, &'a Request, &'a A) -> Fut + Send + Sync + 'static,
     Fut: Future<Output = RestResult<R>> + Send + 'a,
 {
-    type Future = Fut;
+    fn run(&self, rest: &'a Rest, req: &'a Request, target: &'a A) -> ResponseFuture<'a> {
+        respond(Box::pin(self(rest, req, target)))
+    }
 
-    fn run(self, rest: &'a Rest, req: &'a Request, target: &'a A) -> Fut {
-        self(rest, req, target)
+    fn responses(&self) -> Vec<ResponseSpec> {
+        R::responses()
+    }
+}
+
+fn respond<R: Reply>(reply: BoxFuture<'_, RestResult<R>>) -> ResponseFuture<'_> {
+    Box::pin(async move { reply.await.and_then(R::into_response) })
+}
+
+/// The handler of a route that always fails.
+struct Refusal(RestError);
+
+impl<'a, A: 'static> HandlerFn<'a, A> for Refusal {
+    fn run(&self, _: &'a Rest, _: &'a Request, _: &'a A) -> ResponseFuture<'a> {
+        Box::pin(std::future::ready(Err(self.0.clone())))
+    }
+
+    fn responses(&self) -> Vec<ResponseSpec> {
+        Vec::new()
+    }
+}
+
+impl<A: Extract> Handler for Box<dyn for<'a> HandlerFn<'a, A>> {
+    fn handle<'a>(&'a self, rest: &'a Rest, req: &'a Request) -> ResponseFuture<'a> {
+        Box::pin(async move {
+            let target = A::extract(rest, req).await?;
+            (**self).run(rest, req, &target).await
+        })
     }
 }
 
 impl Route {
-    /// A route that parses the handler's argument `A` from the request and calls `handler`. The result type
-    /// `R` supplies the OpenAPI response schema.
-    pub(crate) fn new<A: Extract, R: Reply>(
+    /// A route that parses the handler's argument `A` from the request and calls `handler`. The handler's result
+    /// type supplies the OpenAPI response schema.
+    pub(crate) fn new<A: Extract>(
         method: Option<Method>,
         pattern: impl AsRef<str>,
         permission: Permission,
-        handler: impl for<'a> HandlerFn<'a, A, R>,
+        handler: impl for<'a> HandlerFn<'a, A>,
     ) -> Self {
-        let handler: Handler = Box::new(move |rest, req| {
-            Box::pin(async move {
-                let target = A::extract(rest, req).await?;
-                let reply = handler.run(rest, req, &target).await?;
-                reply.into_response()
-            })
-        });
-        let schema = RouteSchema { responses: R::responses(), ..RouteSchema::default() };
-        Self {
-            method,
-            pattern: Pattern::parse(pattern.as_ref()),
-            permission,
-            handler,
-            schema,
-            is_idempotent: true,
-        }
+        Self::erased::<A>(Box::new(handler), method, pattern.as_ref(), permission)
+    }
+
+    fn erased<A: Extract>(
+        handler: Box<dyn for<'a> HandlerFn<'a, A>>,
+        method: Option<Method>,
+        pattern: &str,
+        permission: Permission,
+    ) -> Self {
+        let schema = RouteSchema { responses: (*handler).responses(), ..RouteSchema::default() };
+        let (pattern, handler) = (Pattern::parse(pattern), Box::new(handler));
+        Self { method, pattern, permission, handler, schema, is_idempotent: true }
     }
 
     /// A route that always fails: with the error of extracting `A` if there is one, otherwise with `error`.
@@ -104,19 +132,7 @@ impl Route {
         permission: Permission,
         error: RestError,
     ) -> Self {
-        let handler: Handler = Box::new(move |rest, req| {
-            let error = error.clone();
-            Box::pin(async move { A::extract(rest, req).await.and(Err(error)) })
-        });
-        let schema = RouteSchema { responses: Refused::responses(), ..RouteSchema::default() };
-        Self {
-            method,
-            pattern: Pattern::parse(pattern.as_ref()),
-            permission,
-            handler,
-            schema,
-            is_idempotent: true,
-        }
+        Self::erased::<A>(Box::new(Refusal(error)), method, pattern.as_ref(), permission)
     }
 
     /// A route that answers 405 to every method that earlier routes of the path do not serve. An error from

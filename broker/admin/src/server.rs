@@ -1,8 +1,10 @@
 //! The HTTP server of a broker.
 
+use crate::concurrent::join_all;
 use crate::routing::dispatch::{self, Dispatcher};
 use crate::topic_calls::TopicCalls;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use geminga_broker_core::Core;
 use geminga_broker_rpc::Link;
 use geminga_common::connections::{ConnectionLimiter, PortLimiters};
@@ -23,8 +25,8 @@ pub struct ForwardedRequests(Arc<Dispatcher>);
 impl ForwardedRequests {
     /// Answers a request from the link between brokers, or returns `None` if it is malformed. The principal
     /// in the request is believed.
-    pub async fn answer(&self, request: Bytes) -> Option<Bytes> {
-        dispatch::handle_forwarded(&self.0, request).await
+    pub fn answer(&self, request: Bytes) -> BoxFuture<'_, Option<Bytes>> {
+        Box::pin(dispatch::handle_forwarded(&self.0, request))
     }
 }
 
@@ -52,12 +54,13 @@ impl HttpServer {
     }
 
     /// Serves on bound listeners until `stop` is cancelled, then finishes the requests in progress.
-    pub async fn serve(self, listeners: Vec<Listener>, stop: CancellationToken) {
+    pub fn serve(self, listeners: Vec<Listener>, stop: CancellationToken) -> BoxFuture<'static, ()> {
         let clock = self.dispatcher.core.clock().clone();
         let router = dispatch::router(self.dispatcher.clone()).merge(crate::console::router(self.dispatcher));
-        let ports = listeners.into_iter().map(|listener| {
+        let ports = listeners.into_iter().map(move |listener| {
             serve(listener, self.limiter.clone(), clock.clone(), router.clone(), HEAD_TIMEOUT, stop.clone())
         });
-        futures::future::join_all(ports).await;
+        let served = join_all(ports);
+        Box::pin(async { drop(served.await) })
     }
 }

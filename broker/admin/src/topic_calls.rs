@@ -4,6 +4,7 @@ use crate::forward::{self, Call};
 use crate::paths;
 use crate::routing::dispatch::{self, Dispatcher};
 use axum::http::Method;
+use futures::future::BoxFuture;
 use geminga_broker_core::Session;
 use geminga_common::http::ConnectionInfo;
 use geminga_common::names::TopicName;
@@ -36,14 +37,16 @@ impl TopicCalls {
         self.call(session, Call::new(Method::POST, target, Some(&partitions.into()))).await
     }
 
-    async fn call(&self, session: &Session, call: Call) -> Result<(), (u16, String)> {
+    fn call<'a>(&'a self, session: &'a Session, call: Call) -> BoxFuture<'a, Result<(), (u16, String)>> {
         // The audit log takes the client's address from the session.
         let connection =
             Arc::new(ConnectionInfo { address: Arc::default(), is_tls: false, certificate: None });
-        match dispatch::call(&self.0, session, &connection, None, &call).await {
-            Ok(response) if response.status().is_success() => Ok(()),
-            Ok(response) => Err((response.status().as_u16(), forward::reason(&response))),
-            Err(error) => Err((error.status.as_u16(), error.reason.to_string())),
-        }
+        Box::pin(async move {
+            match dispatch::call(&self.0, session, &connection, None, &call).await {
+                Ok(response) if response.status().is_success() => Ok(()),
+                Ok(response) => Err((response.status().as_u16(), forward::reason(&response))),
+                Err(error) => Err((error.status.as_u16(), error.reason.to_string())),
+            }
+        })
     }
 }

@@ -1,5 +1,6 @@
 //! Converts topic snapshots to Pulsar's stats. Rates are averages over the last 30 to 60 seconds.
 
+use crate::maps::CollectMap as _;
 use crate::stats::{
     CompactedLedger, CompactionStats, ConsumerStats, CursorStats, DrainingHash, InternalStats, LedgerStats,
     PublisherStats, SubscriptionStats, TopicStats,
@@ -60,7 +61,7 @@ pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
         publishers: publishers.map(publisher).collect(),
         replication: super::replication_stats::by_cluster(topic),
         waiting_publishers: topic.publishing.waiting_producers as u32,
-        subscriptions: subscriptions.iter().map(|sub| (sub.name.to_string(), subscription(sub))).collect(),
+        subscriptions: subscriptions.iter().map(|it| (it.name.to_string(), subscription(it))).collect_map(),
         deduplication_status: Some(
             if topic.publishing.deduplicates { "Enabled" } else { "Disabled" }.to_owned(),
         ),
@@ -266,7 +267,7 @@ pub(super) fn internal_stats(topic: &Snapshot) -> InternalStats {
             .iter()
             .filter(|sub| sub.durable)
             .map(|sub| (sub.name.to_string(), cursor(sub, ledger.entries_added)))
-            .collect(),
+            .collect_map(),
         properties: topic.properties.clone(),
         ..InternalStats::default()
     }

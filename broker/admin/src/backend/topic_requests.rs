@@ -1,6 +1,7 @@
 //! Sends admin requests to topics, and maps their errors to [`ApiError`].
 
-use crate::api::ApiError;
+use crate::api::{ApiError, ApiFuture};
+use futures::FutureExt as _;
 use geminga_broker_core::session::Admin;
 use geminga_broker_core::topic::snapshot::Snapshot;
 use geminga_broker_core::topic::{AdminRequest as Request, TopicHandle};
@@ -22,18 +23,33 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Backend(pub Admin);
 
 impl Backend {
-    pub(crate) async fn topic(&self, name: &TopicName) -> Result<TopicHandle, ApiError> {
-        self.0.topic(name).await.map_err(|error| api_error(name, None, error))
+    /// Loads the topic. The future is large and has many callers, so it is boxed.
+    pub(crate) fn topic<'a>(&'a self, name: &'a TopicName) -> ApiFuture<'a, TopicHandle> {
+        Box::pin(async { self.0.topic(name).await.map_err(|error| api_error(name, None, error)) })
     }
 
     /// Loads the topic and sends it a request. `subscription` is used only in error messages.
-    pub(crate) async fn request<T: Send + 'static>(
-        &self,
-        name: &TopicName,
-        subscription: Option<&SubscriptionName>,
-        request: impl FnOnce(Reply<T>) -> Request,
-    ) -> Result<T, ApiError> {
-        self.topic(name).await?.admin(request).await.map_err(|error| api_error(name, subscription, error))
+    pub(crate) fn request<'a, T: Send + 'static>(
+        &'a self,
+        name: &'a TopicName,
+        subscription: Option<&'a SubscriptionName>,
+        request: impl FnOnce(Reply<T>) -> Request + Send + 'a,
+    ) -> ApiFuture<'a, T> {
+        self.send(name, subscription, Box::new(request))
+    }
+
+    /// The part of [`Self::request`] that the callers with the same result type share.
+    fn send<'a, T: Send + 'static>(
+        &'a self,
+        name: &'a TopicName,
+        subscription: Option<&'a SubscriptionName>,
+        request: Box<dyn FnOnce(Reply<T>) -> Request + Send + 'a>,
+    ) -> ApiFuture<'a, T> {
+        Box::pin(async move {
+            let handle = self.topic(name).await?;
+            let answer = handle.admin(request).boxed();
+            answer.await.map_err(|error| api_error(name, subscription, error))
+        })
     }
 
     pub(crate) async fn snapshot_of(&self, name: &TopicName) -> Result<Snapshot, ApiError> {

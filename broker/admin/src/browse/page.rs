@@ -4,6 +4,7 @@ use super::cursor::Cursor;
 use super::scan::{Found, Scan, Selection, step_back};
 use crate::api::ApiError;
 use crate::backend::Backend;
+use crate::maps::CollectMap as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use geminga_broker_core::topic::AdminRequest;
@@ -138,7 +139,11 @@ fn render(Found { message, unreadable }: Found, value_bytes_max: usize) -> Brows
         value: (unreadable.is_none() && !metadata.null_value()).then_some(value),
         producer: metadata.producer_name,
         key: metadata.partition_key,
-        properties: metadata.properties.into_iter().map(|property| (property.key, property.value)).collect(),
+        properties: metadata
+            .properties
+            .into_iter()
+            .map(|property| (property.key, property.value))
+            .collect_map(),
         encoding,
         size: payload.len() as u64,
         truncated: length < payload.len(),

@@ -2,10 +2,10 @@
 
 use super::render::Outcome;
 use super::visit::{PAGE_ROWS, Visit, section};
+use crate::concurrent::join_all;
 use crate::forward::Call;
 use crate::response::RestResult;
 use axum::http::Method;
-use futures::future::join_all;
 use geminga_broker_core::auth::{Permission, Resource};
 use geminga_common::names::percent_encode;
 use serde_json::json;

@@ -1,6 +1,7 @@
 //! One request to the console: its fields, its user, and REST calls on that user's behalf.
 
 use crate::forward::{self, Call};
+use crate::maps::CollectMap as _;
 use crate::request::Request;
 use crate::response::{RestError, RestResult};
 use crate::routing::dispatch::{self, Dispatcher};
@@ -68,7 +69,7 @@ impl Visit<'_> {
             Principal::Role(role) | Principal::Proxied { original: role, .. } => Some(&**role),
         };
         let form: serde_json::Map<_, _> =
-            self.req.query.keys().map(|name| (name.to_owned(), json!(self.req.query_text(name)))).collect();
+            self.req.query.iter().map(|(name, value)| (name.clone(), json!(value))).collect_map();
         let has_groups = match self.metadata() {
             Ok(admin) => admin.groups().are_offered().await,
             Err(_) => false,

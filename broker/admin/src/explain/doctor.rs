@@ -3,10 +3,10 @@
 use super::facts::finding;
 use super::subscription::STUCK_MS;
 use crate::bookie_status::BookieStatus;
+use crate::concurrent::join_all;
 use crate::human::{count, shell_word, size};
 use crate::response::RestResult;
 use crate::state::Rest;
-use futures::future::join_all;
 use geminga_broker_core::namespace::ownership::Member;
 use geminga_broker_core::topic::snapshot::Snapshot;
 use geminga_broker_storage::repair::RepairStats;
@@ -171,6 +171,6 @@ pub(crate) fn cluster(
     if findings.iter().all(|finding| finding.severity < Warning) {
         findings.push(finding("healthy", Severity::Ok, format!("No problem was found. {checked}"), None));
     }
-    findings.sort_by_key(|finding| Reverse(finding.severity));
+    super::sort_by_severity(&mut findings);
     Diagnosis { findings }
 }

@@ -2,8 +2,8 @@
 
 use crate::api::ApiError;
 use crate::backend::Backend;
+use crate::concurrent::join_all;
 use crate::human;
-use futures::future::join_all;
 use geminga_broker_core::topic::AdminRequest;
 use geminga_broker_core::topic::snapshot::{RulesSnapshot, Snapshot, SubscriptionSnapshot};
 use geminga_common::names::{SubscriptionName, TopicName};

@@ -51,10 +51,14 @@ pub(crate) fn unavailable(topic: &TopicName, reason: &str) -> Finding {
     Finding { topic: Some(topic.to_string()), ..finding }
 }
 
+fn sort_by_severity(findings: &mut [Finding]) {
+    findings.sort_by_key(|finding| Reverse(finding.severity));
+}
+
 /// Combines the findings of a topic's partitions. A cause that several have is reported once.
 pub(crate) fn merge(topic: &TopicName, partitions: Vec<Vec<Finding>>) -> Diagnosis {
     let mut all: Vec<Finding> = partitions.into_iter().flatten().collect();
-    all.sort_by_key(|finding| Reverse(finding.severity));
+    sort_by_severity(&mut all);
     let (mut distinct, mut places): (Vec<(Finding, u64)>, _) = (Vec::new(), BTreeMap::new());
     for finding in all {
         let place =

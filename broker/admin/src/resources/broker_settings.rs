@@ -1,6 +1,7 @@
 //! The settings of brokers, under Pulsar's names. All values are strings.
 
 use super::Properties;
+use crate::maps::CollectMap as _;
 use crate::request::Request;
 use crate::response::{EmptyOk, Json, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, Route};
@@ -48,7 +49,7 @@ async fn runtime(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Properties
         ("maxMessageSize", rest.backend.0.max_message_size().to_string()),
     ];
     let all = settings.values().map(|(name, value)| (name, value.to_owned())).chain(fixed);
-    Ok(Json(all.map(|(name, value)| (name.to_owned(), value)).collect()))
+    Ok(Json(all.map(|(name, value)| (name.to_owned(), value)).collect_map()))
 }
 
 async fn set(rest: &Rest, req: &Request, _: &()) -> RestResult<EmptyOk> {

@@ -1,6 +1,7 @@
 //! Stats of all topics that this broker has loaded.
 
 use super::bundles::range_of;
+use crate::maps::JsonMap;
 use crate::request::Request;
 use crate::response::{RestError, RestResult, SortedJson};
 use crate::route::{GET, Route};
@@ -27,8 +28,6 @@ pub(crate) fn routes() -> Vec<Route> {
     routes
 }
 
-type ByName<T> = BTreeMap<String, T>;
-
 /// The main stats of a topic.
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -45,9 +44,9 @@ struct TopicSummary {
     msg_throughput_out: f64,
     producer_count: usize,
     publishers: Vec<PublisherStats>,
-    replication: ByName<ReplicatorStats>,
+    replication: BTreeMap<String, ReplicatorStats>,
     storage_size: u64,
-    subscriptions: ByName<SubscriptionStats>,
+    subscriptions: BTreeMap<String, SubscriptionStats>,
 }
 
 impl From<TopicStats> for TopicSummary {
@@ -76,12 +75,12 @@ async fn topics(
     rest: &Rest,
     _: &Request,
     _: &(),
-) -> RestResult<SortedJson<ByName<ByName<ByName<ByName<TopicSummary>>>>>> {
-    let mut namespaces: ByName<ByName<ByName<ByName<TopicSummary>>>> = BTreeMap::new();
+) -> RestResult<SortedJson<JsonMap<JsonMap<JsonMap<JsonMap<TopicSummary>>>>>> {
+    let mut namespaces: JsonMap<JsonMap<JsonMap<JsonMap<TopicSummary>>>> = JsonMap::default();
     for (topic, stats) in rest.backend.snapshot().await {
-        let bundles = namespaces.entry(topic.namespace().to_string()).or_default();
-        let domains = bundles.entry(range_of(rest, &topic)).or_default();
-        let topics = domains.entry(topic.domain().as_str().to_owned()).or_default();
+        let bundles = namespaces.get_or_default(topic.namespace().to_string());
+        let domains = bundles.get_or_default(range_of(rest, &topic));
+        let topics = domains.get_or_default(topic.domain().as_str().to_owned());
         topics.insert(topic.to_string(), stats.into());
     }
     Ok(SortedJson(namespaces))

@@ -1,6 +1,7 @@
 //! Brokers: membership, health and shutdown.
 
 use crate::api::ApiError;
+use crate::maps::JsonMap;
 use crate::query::{Query, QueryKind};
 use crate::request::{Request, number};
 use crate::response::{Json, NoContent, RestError, RestResult, Text};
@@ -13,7 +14,6 @@ use geminga_common::error::Code;
 use geminga_common::names::{Bundle, percent_decode};
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::collections::BTreeMap;
 
 const UNLOAD_RATE: Query =
     Query::new("maxConcurrentUnloadPerSec", QueryKind::Integer, "Values above 0 are refused with 501.");
@@ -89,7 +89,7 @@ async fn ready(rest: &Rest, _: &Request, _: &()) -> RestResult<Text> {
     Ok(Text("ok".into()))
 }
 
-async fn version(rest: &Rest, _: &Request, _: &()) -> RestResult<Text> {
+async fn version(_: &Rest, _: &Request, _: &()) -> RestResult<Text> {
     Ok(Text(SERVER_VERSION.to_string()))
 }
 
@@ -124,7 +124,7 @@ async fn internal(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<InternalC
     }))
 }
 
-async fn owned(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<BTreeMap<String, OwnershipStatus>>> {
+async fn owned(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<JsonMap<OwnershipStatus>>> {
     let name = percent_decode(req.param("broker")).ok_or_else(RestError::unknown_path)?;
     let bundles = rest.balancing.bundles_of(&rest.balancing.broker_named(&name).await?).await?;
     let rules = Rules::current(&rest.namespaces);

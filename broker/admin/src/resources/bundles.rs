@@ -3,6 +3,7 @@
 use super::namespace_path;
 use super::namespaces::all_topics;
 use crate::extract::{Extract, KnownNamespace};
+use crate::maps::JsonMap;
 use crate::record_schemas::Stored;
 use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
@@ -13,7 +14,6 @@ use geminga_broker_core::namespace::{BundlesData, DomainMode};
 use geminga_common::names::{BundleRange, Bundles, NamespaceName, TopicName, topic_hash};
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::collections::BTreeMap;
 
 pub(crate) fn routes() -> Vec<Route> {
     use NamespaceOperation::{DeleteBundle, GetBundle};
@@ -51,7 +51,7 @@ impl Extract for Scope {
 struct TopicHashPositions {
     bundle: String,
     namespace: String,
-    topic_hash_positions: BTreeMap<String, u32>,
+    topic_hash_positions: JsonMap<u32>,
 }
 
 /// The bundle that the path names, if any. Fails with 412 if the namespace has no such bundle.

@@ -3,6 +3,7 @@
 use super::clusters::OwnCluster;
 use super::namespace_path;
 use crate::extract::KnownNamespace;
+use crate::maps::JsonMap;
 use crate::query::{Query, QueryKind};
 use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult, Text, names};
@@ -180,7 +181,7 @@ async fn list_policies(
     rest: &Rest,
     req: &Request,
     _: &OwnCluster,
-) -> RestResult<Json<BTreeMap<String, IsolationData>>> {
+) -> RestResult<Json<JsonMap<IsolationData>>> {
     let policies = rest.namespaces.placement().get();
     if policies.isolation.is_empty() {
         return Err(missing("NamespaceIsolationPolicies for cluster", req.param("cluster")));
@@ -235,11 +236,7 @@ async fn broker(rest: &Rest, req: &Request, _: &OwnCluster) -> RestResult<Json<B
     Ok(Json(isolation_of(rest, vec![name]).remove(0)))
 }
 
-async fn list_domains(
-    rest: &Rest,
-    _: &Request,
-    _: &OwnCluster,
-) -> RestResult<Json<BTreeMap<String, FailureDomain>>> {
+async fn list_domains(rest: &Rest, _: &Request, _: &OwnCluster) -> RestResult<Json<JsonMap<FailureDomain>>> {
     let domains = rest.namespaces.placement().get().failure_domains.clone();
     Ok(Json(domains.into_iter().map(|(name, brokers)| (name, FailureDomain { brokers })).collect()))
 }

@@ -4,6 +4,7 @@
 use super::bookies::{admin, bookie_name};
 use super::namespace_path;
 use crate::extract::KnownNamespace;
+use crate::maps::JsonMap;
 use crate::query::{Query, QueryKind};
 use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
@@ -21,7 +22,6 @@ use geminga_common::names::NamespaceName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
 const GROUP: Query = Query::new("group", QueryKind::Text, "The bookie's group. Required.");
 /// The longest group, rack or host name, in bytes. Every node keeps them all in memory.
@@ -85,14 +85,10 @@ async fn view(rest: &Rest) -> RestResult<View> {
     Ok(admin.view().await?)
 }
 
-async fn racks(
-    rest: &Rest,
-    _: &Request,
-    _: &(),
-) -> RestResult<Json<BTreeMap<String, BTreeMap<String, RackInfo>>>> {
-    let mut groups: BTreeMap<String, BTreeMap<String, RackInfo>> = BTreeMap::new();
+async fn racks(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<JsonMap<JsonMap<RackInfo>>>> {
+    let mut groups: JsonMap<JsonMap<RackInfo>> = JsonMap::default();
     for (id, rack) in &view(rest).await?.settings.racks {
-        groups.entry(rack.group.clone()).or_default().insert(id.to_string(), rack.into());
+        groups.get_or_default(rack.group.clone()).insert(id.to_string(), rack.into());
     }
     Ok(Json(groups))
 }

@@ -1,5 +1,6 @@
 //! A broker's load report, with the field names of Pulsar's.
 
+use crate::maps::JsonMap;
 use crate::request::Request;
 use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
@@ -8,7 +9,6 @@ use geminga_broker_core::auth::Permission;
 use geminga_broker_core::placement::Load;
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::collections::BTreeMap;
 
 pub(crate) fn routes() -> Vec<Route> {
     let path = "/admin/v2/broker-stats/load-report";
@@ -38,7 +38,7 @@ struct LoadReport {
     num_producers: u64,
     num_consumers: u64,
     bundles: Vec<String>,
-    last_stats: BTreeMap<String, BundleStats>,
+    last_stats: JsonMap<BundleStats>,
     /// The time of the report, in Unix milliseconds.
     last_update: u64,
 }
@@ -91,7 +91,7 @@ async fn report(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<LoadReport>
         producer_count: load.producers,
         consumer_count: load.consumers,
     };
-    let last_stats: BTreeMap<_, _> =
+    let last_stats: JsonMap<_> =
         report.bundles.iter().map(|one| (one.bundle.to_string(), stats(one.load))).collect();
     Ok(Json(LoadReport {
         load_report_type: "LocalBrokerData",
@@ -102,7 +102,7 @@ async fn report(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<LoadReport>
         cpu: Usage { usage: report.cpu_percent, limit: 100.0 },
         traffic: total.into(),
         num_topics: total.topics,
-        num_bundles: last_stats.len(),
+        num_bundles: last_stats.keys().len(),
         num_producers: total.producers,
         num_consumers: total.consumers,
         bundles: last_stats.keys().cloned().collect(),

@@ -4,6 +4,7 @@
 use super::topic_path;
 use super::topics::{hide_partitioned, or_unused};
 use crate::api::StatsOptions;
+use crate::maps::JsonMap;
 use crate::request::Request;
 use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
@@ -13,7 +14,6 @@ use geminga_broker_core::auth::{Permission, TopicOperation};
 use geminga_common::names::TopicName;
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::collections::BTreeMap;
 
 pub(crate) fn routes() -> Vec<Route> {
     let permission = Permission::Topic(TopicOperation::GetBacklogSize);
@@ -34,7 +34,7 @@ struct OfflineBacklog {
     broker_name: String,
     topic_name: String,
     data_ledger_details: Vec<LedgerDetails>,
-    cursor_details: BTreeMap<String, CursorDetails>,
+    cursor_details: JsonMap<CursorDetails>,
     /// Milliseconds since 1970.
     stat_generated_at: u64,
 }
@@ -59,7 +59,7 @@ async fn report(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<
     let stats = or_unused(rest, topic, rest.backend.topic_stats(topic, options).await, TopicStats::unused)?;
     let internal = or_unused(rest, topic, rest.backend.internal_stats(topic).await, InternalStats::default)?;
     let cursors = stats.subscriptions.into_iter().filter(|(_, subscription)| subscription.durable);
-    let cursor_details: BTreeMap<_, _> =
+    let cursor_details: JsonMap<_> =
         cursors.map(|(name, it)| (name, CursorDetails { cursor_backlog: it.msg_backlog })).collect();
     let ledgers = internal.ledgers.iter();
     Ok(Json(OfflineBacklog {

@@ -3,15 +3,16 @@
 
 use super::topics::{or_unused, refuse_partitioned};
 use super::{namespace_path, topic_path};
+use crate::concurrent::try_buffered;
 use crate::every_broker::{self, LOCAL};
 use crate::extract::{KnownNamespace, KnownTopic};
+use crate::maps::CollectMap as _;
 use crate::paths;
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
-use futures::{StreamExt as _, TryStreamExt as _};
 use geminga_broker_core::auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_core::namespace::DomainMode;
 use geminga_broker_core::topic::snapshot::Snapshot;
@@ -174,7 +175,7 @@ async fn topic_list(
     let matching: BTreeMap<String, u32> = all
         .filter(|(name, _)| name.local().contains(search))
         .map(|(name, count)| (name.to_string(), count))
-        .collect();
+        .collect_map();
     let mut page = TopicPage { total: matching.len() as u64, ..Default::default() };
     let summary = |(name, partitions)| TopicSummary { name, partitions, activity: None };
     page.topics = matching.into_iter().skip(offset).take(limit).map(summary).collect();
@@ -240,5 +241,5 @@ async fn ledgers(rest: &Rest, req: &Request, KnownTopic(topic): &KnownTopic) -> 
         })
     });
     let locate: Vec<_> = locate.collect();
-    Ok(Json(LedgerPage { total, ledgers: futures::stream::iter(locate).buffered(10).try_collect().await? }))
+    Ok(Json(LedgerPage { total, ledgers: try_buffered(10, locate).await? }))
 }

@@ -6,6 +6,7 @@ use super::topics::{DELETE_SCHEMA, FORCE, or_unused, partitions, partitions_of};
 use crate::api::ApiError;
 use crate::extract::KnownNamespace;
 use crate::fan_out::{FanOut, each};
+use crate::maps::JsonMap;
 use crate::position::PositionBody;
 use crate::query::Query;
 use crate::request::{Request, typed};
@@ -242,11 +243,7 @@ async fn create_missed(rest: &Rest, _: &Request, topic: &TopicName) -> RestResul
     }
 }
 
-async fn terminate(
-    rest: &Rest,
-    _: &Request,
-    topic: &TopicName,
-) -> RestResult<Json<BTreeMap<String, MessageId>>> {
+async fn terminate(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<JsonMap<MessageId>>> {
     let Some(count) = partitions_of(rest, topic) else {
         rest.namespaces.check_exists(topic).await?;
         return Err(RestError::not_allowed(

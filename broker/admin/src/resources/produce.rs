@@ -1,11 +1,11 @@
 //! HTTP produce: publishes the messages of one request, and answers when each is durable or has failed.
 
 use super::produce_encoding::{Encoding, parse_schema};
+use crate::concurrent::join_all;
 use crate::request::{Request, number};
 use crate::response::{Json, RestError, RestResult};
 use crate::route::{POST, Route};
 use crate::state::Rest;
-use futures::future::join_all;
 use geminga_broker_core::auth::{Permission, TopicOperation};
 use geminga_broker_core::schema::{SchemaData, SchemaVersion};
 use geminga_broker_websocket::Failure;

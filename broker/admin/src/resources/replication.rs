@@ -7,6 +7,7 @@ use super::{namespace_path, topic_path};
 use crate::api::ApiError;
 use crate::every_broker;
 use crate::extract::{KnownNamespace, PolicyTopic, policies_of};
+use crate::maps::CollectMap as _;
 use crate::paths;
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
@@ -80,8 +81,8 @@ pub(super) fn to_stored(rest: &Rest, public: &Clusters) -> Clusters {
 
 /// Translates every cluster name in a namespace's policies.
 pub(super) fn rename_clusters(policies: &mut Policies, rename: impl Fn(&str) -> String) {
-    fn rename_keys<V>(map: &mut BTreeMap<String, V>, rename: &impl Fn(&str) -> String) {
-        *map = std::mem::take(map).into_iter().map(|(name, value)| (rename(&name), value)).collect();
+    fn rename_keys<V>(map: &mut BTreeMap<String, V>, rename: &dyn Fn(&str) -> String) {
+        *map = std::mem::take(map).into_iter().map(|(name, value)| (rename(&name), value)).collect_map();
     }
     for set in [&mut policies.replication_clusters, &mut policies.allowed_clusters] {
         *set = set.iter().map(|name| rename(name)).collect();

@@ -6,6 +6,8 @@ use super::{Properties, topic_path};
 use crate::api::{ApiError, StatsOptions, Target};
 use crate::extract::{Extract, LiveTopic};
 use crate::fan_out::FanOut;
+use crate::maps::CollectMap as _;
+use crate::maps::JsonMap;
 use crate::message;
 use crate::position::PositionBody;
 use crate::query::Query;
@@ -18,7 +20,7 @@ use geminga_broker_core::namespace::{NamespaceError, lenient_json};
 use geminga_common::names::{SubscriptionName, TopicName};
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 const REPLICATED: Query = Query::flag("replicated", "Let the subscription follow in other clusters.");
 
@@ -112,12 +114,12 @@ struct BacklogReport {
 
 /// Runs `operation` on the topic or on its partitions, and returns the results of those that have the
 /// subscription. Fails with 404 if none has it.
-async fn where_subscribed<'a, T, F: Future<Output = Result<T, ApiError>>>(
+async fn where_subscribed<'a, T: Send + 'static, F: Future<Output = Result<T, ApiError>> + Send + 'a>(
     rest: &'a Rest,
     Subscription { topic, name }: &Subscription,
-    operation: impl Fn(FanOut<'a>, TopicName) -> F,
+    operation: impl Fn(FanOut<'a>, TopicName) -> F + Send + 'a,
 ) -> RestResult<Vec<T>> {
-    let answers = each_target(rest, topic, |owners, target| {
+    let answers = each_target(rest, topic, move |owners, target| {
         let (may_be_unused, answer) = (is_partition(rest, &target), operation(owners, target));
         async move {
             match answer.await {
@@ -202,7 +204,7 @@ async fn is_replicated(
     rest: &Rest,
     _: &Request,
     subscription: &Subscription,
-) -> RestResult<Json<BTreeMap<String, bool>>> {
+) -> RestResult<Json<JsonMap<bool>>> {
     let found = where_subscribed(rest, subscription, |owners, topic| async move {
         match owners
             .topic_stats(&topic, StatsOptions::default())
@@ -357,7 +359,7 @@ async fn properties(rest: &Rest, _: &Request, subscription: &Subscription) -> Re
     let all = where_subscribed(rest, subscription, |owners, target| async move {
         owners.subscription_properties(&target, &subscription.name).await
     });
-    Ok(Json(all.await?.into_iter().flatten().collect()))
+    Ok(Json(all.await?.into_iter().flatten().collect_map()))
 }
 
 async fn set_properties(rest: &Rest, req: &Request, subscription: &Subscription) -> RestResult {

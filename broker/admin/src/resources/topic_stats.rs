@@ -6,6 +6,7 @@ use super::topic_path;
 use super::topics::{hide_partitioned, or_unused, partitions, partitions_of};
 use crate::api::StatsOptions;
 use crate::fan_out::{FanOut, each};
+use crate::maps::JsonMap;
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{Json, RestError, RestResult, SortedJson};
@@ -17,7 +18,6 @@ use geminga_common::names::TopicName;
 use geminga_proto::admin::PartitionedTopicMetadata;
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::collections::BTreeMap;
 
 const EXCLUDE_PUBLISHERS: Query = Query::flag("excludePublishers", "Leave the list of publishers empty.");
 const EXCLUDE_CONSUMERS: Query = Query::flag("excludeConsumers", "Leave the lists of consumers empty.");
@@ -56,7 +56,7 @@ struct PartitionedStats {
     #[serde(flatten)]
     total: TopicStats,
     metadata: Option<PartitionedTopicMetadata>,
-    partitions: BTreeMap<String, TopicStats>,
+    partitions: JsonMap<TopicStats>,
 }
 
 /// The ledgers and cursors of each partition.
@@ -64,14 +64,14 @@ struct PartitionedStats {
 #[serde(rename_all = "camelCase")]
 struct PartitionedInternalStats {
     metadata: Option<PartitionedTopicMetadata>,
-    partitions: BTreeMap<String, InternalStats>,
+    partitions: JsonMap<InternalStats>,
 }
 
 /// The metadata of a managed ledger.
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct ManagedLedgerInfo {
-    cursors: BTreeMap<String, CursorInfo>,
+    cursors: JsonMap<CursorInfo>,
     ledgers: Vec<LedgerInfo>,
     version: u32,
 }
@@ -155,7 +155,7 @@ async fn partitioned_stats(
     // Partitions are created on first use, so they can be younger than the topic.
     total.topic_creation_time_stamp =
         rest.namespaces.partitioned(topic).and_then(|it| it.created_ms).unwrap_or(0);
-    let mut partitions = BTreeMap::new();
+    let mut partitions = JsonMap::default();
     for (stats, partition) in answers.await? {
         total.add(&stats);
         if req.flag(PER_PARTITION) {

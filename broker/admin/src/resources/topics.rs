@@ -9,6 +9,7 @@ use crate::request::Request;
 use crate::response::{EmptyOk, Json, NoContent, RestError, RestResult, names};
 use crate::route::{ANY, DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
+use futures::future::BoxFuture;
 use geminga_broker_core::auth::{NamespaceOperation, Permission, TopicOperation};
 use geminga_broker_core::namespace::{DomainMode, NamespaceError, TopicRecord};
 use geminga_broker_core::topic_metadata::delete_topic_metadata;
@@ -190,14 +191,19 @@ pub(super) fn partitions(topic: &TopicName, indexes: Range<u32>) -> Vec<TopicNam
 }
 
 /// Runs `operation` on the partitions of a partitioned topic, or else on the topic itself.
-pub(super) async fn each_target<'a, T, F: Future<Output = RestResult<T>>>(
+pub(super) fn each_target<'a, T: Send + 'static, F: Future<Output = RestResult<T>> + Send + 'a>(
     rest: &'a Rest,
     topic: &TopicName,
-    operation: impl Fn(FanOut<'a>, TopicName) -> F,
-) -> RestResult<Vec<T>> {
+    operation: impl Fn(FanOut<'a>, TopicName) -> F + Send + 'a,
+) -> BoxFuture<'a, RestResult<Vec<T>>> {
+    let (owners, targets) = targets(rest, topic);
+    each(targets, move |target| operation(owners, target))
+}
+
+fn targets<'a>(rest: &'a Rest, topic: &TopicName) -> (FanOut<'a>, Vec<TopicName>) {
     match partitions_of(rest, topic) {
-        Some(count) => each(partitions(topic, 0..count), |target| operation(FanOut::new(rest), target)).await,
-        None => Ok(vec![operation(FanOut::single(rest), topic.clone()).await?]),
+        Some(count) => (FanOut::new(rest), partitions(topic, 0..count)),
+        None => (FanOut::single(rest), vec![topic.clone()]),
     }
 }
 

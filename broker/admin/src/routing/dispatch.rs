@@ -7,7 +7,7 @@ use crate::browse::RunningRedrives;
 use crate::forward::{Call, Forwarder, envelope};
 use crate::request::{Request, path_segments};
 use crate::response::{HttpResponse, RestError, RestResult, Retry, empty_response};
-use crate::route::Route;
+use crate::route::{ResponseFuture, Route};
 use crate::state::Rest;
 use crate::{credentials, header_case, origin};
 use axum::Router;
@@ -115,7 +115,7 @@ async fn dispatch(
     let rest = dispatcher.authorize(session, route, &mut req)?;
     req.read_body(body).await?;
     let work = run_on_owner(route, &rest, method, &req, rest.forwarder.replaces_redirects());
-    match audited(route, &rest, method, &req, work).await {
+    match audited(route, &rest, method, &req, Box::pin(work)).await {
         Err(error) if connection.is_tls => Err(keep_redirect_on_tls(&rest, error).await),
         result => result,
     }
@@ -142,7 +142,7 @@ pub(crate) async fn call(
     }
     req.read_body(call.body.clone().into()).await?;
     let work = run_on_owner(route, &rest, method, &req, true);
-    let (parts, body) = audited(route, &rest, method, &req, work).await?.into_parts();
+    let (parts, body) = audited(route, &rest, method, &req, Box::pin(work)).await?.into_parts();
     Ok(Response::from_parts(
         parts,
         axum::body::to_bytes(body, usize::MAX).await.map_err(|error| failed(&error))?,
@@ -160,7 +160,7 @@ async fn run_on_owner(
 ) -> RestResult<HttpResponse> {
     let backoff = rest.forwarder.backoff();
     loop {
-        let result = match (route.handler)(rest, req).await {
+        let result = match route.handler.handle(rest, req).await {
             Err(RestError { redirect_to: Some(owner), .. }) if forwards => {
                 let answer = rest.forwarder.send(&owner, &rest.session, &Call::of(method, req)).await;
                 answer.map(|answer| answer.map(Body::from))
@@ -209,7 +209,7 @@ async fn dispatch_forwarded(
     {
         return Err(RestError::unavailable(Retry::Always, format!("{}: {error}", Code::CONFLICT)));
     }
-    audited(route, &rest, method, &req, (route.handler)(&rest, &req)).await
+    audited(route, &rest, method, &req, route.handler.handle(&rest, &req)).await
 }
 
 /// Runs the work of an authorized request, and records a change in the audit log.
@@ -218,7 +218,7 @@ async fn audited(
     rest: &Rest,
     method: &Method,
     req: &Request,
-    work: impl Future<Output = RestResult<HttpResponse>>,
+    work: ResponseFuture<'_>,
 ) -> RestResult<HttpResponse> {
     let is_publish = route.permission == Permission::Topic(TopicOperation::Produce);
     let is_change = method != Method::GET && route.is_served() && !is_publish;

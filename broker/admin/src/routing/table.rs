@@ -102,7 +102,7 @@ fn openapi_routes() -> Vec<Route> {
     ]
 }
 
-async fn document(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Value>> {
+async fn document(_: &Rest, _: &Request, _: &()) -> RestResult<Json<Value>> {
     // The table and the version are constant for the life of the process.
     static DOCUMENT: OnceLock<Value> = OnceLock::new();
     Ok(Json(DOCUMENT.get_or_init(|| openapi::document(&ROUTES, SERVER_VERSION)).clone()))

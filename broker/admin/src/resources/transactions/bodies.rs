@@ -1,5 +1,6 @@
 //! The JSON bodies of the transaction routes, with Pulsar's field names.
 
+use crate::maps::JsonMap;
 use crate::stats::{InternalStats, LedgerStats};
 use geminga_broker_core::transaction::{AckStatus, BufferStats, CoordinatorStats};
 use geminga_common::ids::LedgerId;
@@ -38,8 +39,8 @@ bodies! {
         /// The timeout in milliseconds after `openTimestamp`.
         timeout_at: u64,
         owner: Option<String>,
-        produced_partitions: BTreeMap<String, TransactionInBufferStats>,
-        acked_partitions: BTreeMap<String, BTreeMap<String, TransactionInPendingAckStats>>,
+        produced_partitions: JsonMap<TransactionInBufferStats>,
+        acked_partitions: JsonMap<JsonMap<TransactionInPendingAckStats>>,
     }
     TransactionInBufferStats { start_position: Option<String>, aborted: bool, }
     TransactionInPendingAckStats { cumulative_ack_position: Option<String>, }

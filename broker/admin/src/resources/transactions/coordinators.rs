@@ -4,13 +4,15 @@ use super::bodies::{
     self, TransactionCoordinatorInfo, TransactionCoordinatorInternalStats, TransactionCoordinatorStats,
     TransactionMetadata,
 };
+use crate::concurrent::try_buffered;
+use crate::maps::JsonMap;
 use crate::query::{Query, QueryKind};
 use crate::request::{Request, number, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{GET, POST, Route};
 use crate::state::Rest;
 use axum::http::StatusCode;
-use futures::StreamExt as _;
+use futures::FutureExt as _;
 use geminga_broker_core::auth::Permission::SuperUser;
 use geminga_broker_core::transaction::{COORDINATOR_TOPIC, Participant, TransactionInfo, status_name};
 use geminga_common::ids::TransactionId;
@@ -105,7 +107,7 @@ async fn show(rest: &Rest, _: &Request, id: &TransactionId) -> RestResult<Json<T
     Ok(Json(describe(rest, rest.backend.0.transactions().describe(*id).await?).await))
 }
 
-async fn slow(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<BTreeMap<String, TransactionMetadata>>> {
+async fn slow(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<JsonMap<TransactionMetadata>>> {
     let (admin, age_ms, mut all) =
         (rest.backend.0.transactions(), number(req.param("milliseconds"))?, Vec::new());
     let coordinators = match req.query(COORDINATOR) {
@@ -115,9 +117,8 @@ async fn slow(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<BTreeMap<St
     for id in coordinators {
         all.extend(admin.list(id, age_ms).await?);
     }
-    let described =
-        futures::stream::iter(all).map(|info| describe(rest, info)).buffer_unordered(PARALLEL_REQUESTS);
-    Ok(Json(described.map(|it| (it.txn_id.clone(), it)).collect().await))
+    let described = try_buffered(PARALLEL_REQUESTS, all.into_iter().map(|info| describe(rest, info).map(Ok)));
+    Ok(Json(described.await?.into_iter().map(|it| (it.txn_id.clone(), it)).collect()))
 }
 
 async fn describe(rest: &Rest, info: TransactionInfo) -> TransactionMetadata {
@@ -127,8 +128,8 @@ async fn describe(rest: &Rest, info: TransactionInfo) -> TransactionMetadata {
         open_timestamp: info.opened_ms,
         timeout_at: info.deadline_ms - info.opened_ms,
         owner: Some(info.owner).filter(|owner| !owner.is_empty()),
-        produced_partitions: BTreeMap::new(),
-        acked_partitions: BTreeMap::new(),
+        produced_partitions: JsonMap::default(),
+        acked_partitions: JsonMap::default(),
     };
     for Participant { topic, subscription } in info.participants {
         let ask = async {
@@ -143,8 +144,7 @@ async fn describe(rest: &Rest, info: TransactionInfo) -> TransactionMetadata {
         if let Some(name) = subscription {
             metadata
                 .acked_partitions
-                .entry(topic)
-                .or_default()
+                .get_or_default(topic)
                 .insert(name.to_string(), bodies::in_pending_acks(&stats, &name));
         } else {
             metadata.produced_partitions.insert(topic, bodies::in_buffer(&stats));

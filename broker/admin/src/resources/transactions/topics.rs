@@ -6,6 +6,7 @@ use super::bodies::{
     TransactionPendingAckStats,
 };
 use crate::api::ApiError;
+use crate::maps::CollectMap as _;
 use crate::query::{Query, QueryKind};
 use crate::request::{Request, number};
 use crate::response::{Json, RestResult};
@@ -65,7 +66,7 @@ fn low_water_marks(
     req: &Request,
     ascending: impl DoubleEndedIterator<Item = TransactionId>,
 ) -> Option<BTreeMap<u64, u64>> {
-    req.flag(LOW_WATER_MARKS).then(|| ascending.rev().map(|id| (id.coordinator, id.number - 1)).collect())
+    req.flag(LOW_WATER_MARKS).then(|| ascending.rev().map(|id| (id.coordinator, id.number - 1)).collect_map())
 }
 
 async fn buffer(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<TransactionBufferStats>> {
