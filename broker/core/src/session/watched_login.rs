@@ -1,6 +1,6 @@
 //! The login of a long-lived connection, which ends when its credentials expire or are no longer accepted.
 
-use super::{Login, LoginRequest, Session};
+use super::{LoginRequest, Session};
 use crate::auth::{AuthError, Credentials};
 use crate::core::Core;
 use std::sync::Arc;
@@ -21,9 +21,20 @@ pub enum LoginEnded {
     Rejected(#[from] AuthError),
 }
 
+impl From<LoginEnded> for AuthError {
+    fn from(reason: LoginEnded) -> Self {
+        match reason {
+            LoginEnded::Expired => Self::Refused("the credentials have expired"),
+            LoginEnded::Rejected(error) => error,
+        }
+    }
+}
+
 /// An authenticated client whose credentials are verified again when keys or passwords change.
+#[derive(Clone)]
 pub struct WatchedLogin {
-    login: Login,
+    session: Session,
+    expires_ms: Option<u64>,
     request: LoginRequest,
     /// `None` if authentication is off.
     changes: Option<watch::Receiver<u64>>,
@@ -34,21 +45,33 @@ pub struct WatchedLogin {
 impl WatchedLogin {
     /// Authenticates the client at `address`. If authentication is off, any credentials succeed.
     pub async fn new(core: &Arc<Core>, credentials: Credentials, address: &str) -> Result<Self, AuthError> {
+        let request = LoginRequest { credentials, original_principal: None, client: address.into() };
+        Self::from_request(core, request).await
+    }
+
+    /// Like [`Self::new`], for a request that may come through a proxy.
+    pub async fn from_request(core: &Arc<Core>, request: LoginRequest) -> Result<Self, AuthError> {
         let mut changes = core.access_changes();
         let keys_version = changes.as_mut().map_or(0, |changes| *changes.borrow_and_update());
-        let request = LoginRequest { credentials, original_principal: None, client: address.into() };
-        Ok(Self { login: request.authenticate(core).await?, request, changes, keys_version })
+        let login = request.authenticate(core).await?;
+        Ok(Self { session: login.session, expires_ms: login.expires_ms, request, changes, keys_version })
     }
 
     /// The client's session.
     #[must_use]
     pub fn session(&self) -> &Session {
-        &self.login.session
+        &self.session
+    }
+
+    /// When the credentials expire, in milliseconds since the Unix epoch.
+    #[must_use]
+    pub fn expires_ms(&self) -> Option<u64> {
+        self.expires_ms
     }
 
     fn time_left(&self) -> Duration {
         let now_ms = self.session().core.clock().wall_ms();
-        Duration::from_millis(self.login.expires_ms.unwrap_or(u64::MAX).saturating_sub(now_ms))
+        Duration::from_millis(self.expires_ms.unwrap_or(u64::MAX).saturating_sub(now_ms))
     }
 
     /// Completes when [`Self::check`] and the permission checks must be repeated. Cancel-safe.
@@ -67,7 +90,7 @@ impl WatchedLogin {
     pub async fn check(&mut self) -> Result<(), LoginEnded> {
         let Some(version) = self.changes.as_ref().map(|changes| *changes.borrow()) else { return Ok(()) };
         if self.keys_version != version {
-            Box::pin(self.request.authenticate(&self.login.session.core)).await?;
+            Box::pin(self.request.authenticate(&self.session.core)).await?;
             self.keys_version = version;
         }
         if self.time_left().is_zero() { Err(LoginEnded::Expired) } else { Ok(()) }
@@ -83,14 +106,20 @@ impl WatchedLogin {
         }
     }
 
-    /// Replaces the credentials with others of the same role.
-    pub async fn renew(&mut self, credentials: Credentials) -> Result<(), AuthError> {
+    /// Replaces the credentials with others of the same role. Another role is refused with the reason
+    /// `other_role`.
+    pub async fn renew(
+        &mut self,
+        credentials: Credentials,
+        other_role: &'static str,
+    ) -> Result<(), AuthError> {
+        let version = self.changes.as_ref().map_or(0, |changes| *changes.borrow());
         let request = LoginRequest { credentials, ..self.request.clone() };
-        let login = request.authenticate(&self.login.session.core).await?;
+        let login = request.authenticate(&self.session.core).await?;
         if login.session.principal() != self.session().principal() {
-            return Err(AuthError::Refused("the new secret belongs to another role"));
+            return Err(AuthError::Refused(other_role));
         }
-        (self.request, self.login.expires_ms) = (request, login.expires_ms);
+        (self.request, self.expires_ms, self.keys_version) = (request, login.expires_ms, version);
         Ok(())
     }
 }

@@ -7,19 +7,18 @@ use crate::peer::{ConsumerSlot, ProducerSlot};
 use crate::respond;
 use bytes::Bytes;
 use geminga_broker_core::auth::{AuthError, Credentials};
-use geminga_broker_core::session::LoginRequest;
+use geminga_broker_core::session::WatchedLogin;
 use geminga_broker_core::{SERVER_VERSION, TopicError};
 use geminga_common::ids::RequestId;
 use geminga_common::tls::PeerCertificate;
 use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::{self as wire, ServerError};
+use std::convert::Infallible;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 /// The time that a client has to answer AUTH_CHALLENGE.
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest sleep before the expiry time is compared with the wall clock again, which may have been set.
-const EXPIRY_CHECK_MAX: Duration = Duration::from_secs(60);
 /// The pause before a producer or consumer that is still being created is checked again.
 const PENDING_RECHECK: Duration = Duration::from_millis(200);
 /// The challenge with which Pulsar's clients are asked for fresh credentials.
@@ -51,16 +50,10 @@ pub(crate) fn refuse(cx: &Context, error: AuthError) {
 /// Watches the access of one authenticated connection.
 pub(crate) struct AccessMonitor {
     pub(crate) cx: Context,
-    /// The connection's current credentials.
-    pub(crate) login: LoginRequest,
-    pub(crate) expires_ms: Option<u64>,
+    pub(crate) login: WatchedLogin,
     /// The method to name in AUTH_CHALLENGE, or `None` if the client cannot answer one.
     pub(crate) refresh_method: Option<String>,
     pub(crate) responses: mpsc::Receiver<wire::AuthData>,
-    /// From `Core::access_changes`, taken before the client was authenticated.
-    pub(crate) changes: watch::Receiver<u64>,
-    /// The value of `changes` at which the credentials were last verified.
-    pub(crate) keys_version: u64,
 }
 
 /// Why a connection lost its access.
@@ -85,25 +78,17 @@ impl AccessMonitor {
         peer.detach();
     }
 
-    /// Returns `Ok` when the broker stops.
-    async fn watch(&mut self) -> Result<(), Lost> {
+    async fn watch(&mut self) -> Result<Infallible, Lost> {
         let mut has_pending = false;
         loop {
-            let now_ms = self.cx.core.clock().wall_ms();
-            let left = self.expires_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms)));
-            if left.is_some_and(|left| left.is_zero()) {
-                self.refresh(AuthError::Refused("the credentials have expired")).await?;
-                continue;
-            }
             tokio::select! {
-                () = tokio::time::sleep(left.unwrap_or_default().min(EXPIRY_CHECK_MAX)), if left.is_some() => continue,
                 () = tokio::time::sleep(PENDING_RECHECK), if has_pending => {}
-                changed = self.changes.changed() => if changed.is_err() {
-                    return Ok(());
-                }
+                () = self.login.changed() => {}
             }
             has_pending = self.check_grants()?;
-            self.check_keys().await?;
+            if let Err(reason) = self.login.check().await {
+                self.refresh(reason.into()).await?;
+            }
         }
     }
 
@@ -129,18 +114,6 @@ impl AccessMonitor {
         Ok(has_pending)
     }
 
-    /// Verifies the credentials again if keys or passwords have changed.
-    async fn check_keys(&mut self) -> Result<(), AuthError> {
-        let version = *self.changes.borrow();
-        if std::mem::replace(&mut self.keys_version, version) == version {
-            return Ok(());
-        }
-        match self.login.authenticate(&self.cx.core).await {
-            Ok(_) => Ok(()),
-            Err(error) => self.refresh(error).await,
-        }
-    }
-
     /// Asks the client for new credentials, which must prove the same role. Fails with `reason` if the client
     /// does not answer.
     async fn refresh(&mut self, reason: AuthError) -> Result<(), AuthError> {
@@ -158,13 +131,7 @@ impl AccessMonitor {
             }));
         });
         let response = tokio::time::timeout(CHALLENGE_TIMEOUT, self.responses.recv()).await;
-        self.login.credentials =
-            credentials(&method, response.ok().flatten().ok_or(reason)?.auth_data(), None);
-        let login = self.login.authenticate(&self.cx.core).await?;
-        if login.session.principal() != self.cx.session.principal() {
-            return Err(AuthError::Refused("the role of an open connection cannot change"));
-        }
-        self.expires_ms = login.expires_ms;
-        Ok(())
+        let credentials = credentials(&method, response.ok().flatten().ok_or(reason)?.auth_data(), None);
+        self.login.renew(credentials, "the role of an open connection cannot change").await
     }
 }

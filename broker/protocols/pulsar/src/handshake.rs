@@ -7,7 +7,7 @@ use crate::peer::{ClientRoute, Handshake};
 use crate::respond;
 use geminga_broker_core::SERVER_VERSION;
 use geminga_broker_core::auth::Credentials;
-use geminga_broker_core::session::LoginRequest;
+use geminga_broker_core::session::{LoginRequest, WatchedLogin};
 use geminga_common::tls::PeerCertificate;
 use geminga_proto::pulsar as wire;
 use geminga_proto::pulsar::base_command::Type;
@@ -35,19 +35,19 @@ pub(crate) async fn authenticate(
     connect: &wire::CommandConnect,
     certificate: Option<&PeerCertificate>,
 ) -> Result<Option<mpsc::Sender<wire::AuthData>>, End> {
-    let Some(changes) = cx.core.access_changes() else { return Ok(None) };
-    let (method, keys_version) = (connect.auth_method_name(), *changes.borrow());
+    if cx.core.access_changes().is_none() {
+        return Ok(None);
+    }
     let request = login_request(cx, connect, certificate);
-    let login = request.authenticate(&cx.core).await.map_err(End::Unauthenticated)?;
-    cx.session = login.session;
     // A certificate cannot be replaced on an open connection.
     let can_refresh = connect.feature_flags.is_some_and(|flags| flags.supports_auth_refresh())
         && matches!(request.credentials, Credentials::Token(_) | Credentials::Password(_));
+    let refresh_method = can_refresh.then(|| connect.auth_method_name().to_owned());
+    let login = WatchedLogin::from_request(&cx.core, request).await.map_err(End::Unauthenticated)?;
+    cx.session = login.session().clone();
     let (sender, responses) = mpsc::channel(1);
     cx.spawn(format!("access of {}", cx.peer.address), |cx| {
-        let (expires_ms, refresh_method) = (login.expires_ms, can_refresh.then(|| method.to_owned()));
-        AccessMonitor { cx, login: request, expires_ms, refresh_method, responses, changes, keys_version }
-            .run()
+        AccessMonitor { cx, login, refresh_method, responses }.run()
     });
     Ok(Some(sender))
 }

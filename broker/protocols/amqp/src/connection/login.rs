@@ -55,6 +55,7 @@ impl Login {
     /// Replaces the token or password with another of the same role.
     pub(super) async fn update_secret(&mut self, secret: &[u8]) -> Result<(), Exception> {
         let credentials = Credentials::from_secret(&self.user, secret);
-        self.watched.renew(credentials).await.map_err(|error| ReplyCode::NotAllowed.with(error))
+        let renewed = self.watched.renew(credentials, "the new secret belongs to another role").await;
+        renewed.map_err(|error| ReplyCode::NotAllowed.with(error))
     }
 }

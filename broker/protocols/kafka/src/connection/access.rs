@@ -8,7 +8,7 @@ use super::sasl::{MECHANISMS, Mechanism, Presented};
 use crate::context::Context;
 use geminga_broker_core::Core;
 use geminga_broker_core::auth::{AuthError, Credentials, Principal};
-use geminga_broker_core::session::LoginRequest;
+use geminga_broker_core::session::WatchedLogin;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::tls::PeerCertificate;
 use kafka_protocol::ResponseError;
@@ -17,23 +17,10 @@ use kafka_protocol::messages::{
 };
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
-
-/// The longest sleep before the expiry time is compared with the wall clock again, which may have been set.
-const EXPIRY_CHECK_MAX: Duration = Duration::from_secs(60);
 
 /// A response, and whether the connection ends after it.
 type Answer<T> = (T, Result<(), End>);
-
-/// The credentials with which a connection last authenticated.
-#[derive(Clone)]
-pub(super) struct Verified {
-    request: LoginRequest,
-    expires_ms: Option<u64>,
-    /// The value of `Core::access_changes` before they were verified.
-    keys_version: u64,
-}
 
 /// A SASL exchange after its handshake.
 #[derive(Clone, Copy)]
@@ -46,7 +33,7 @@ struct Exchange {
 pub(super) struct Access<'a> {
     certificate: Option<PeerCertificate>,
     permit: &'a ConnectionPermit,
-    verified: watch::Sender<Option<Verified>>,
+    verified: watch::Sender<Option<WatchedLogin>>,
     exchange: Option<Exchange>,
     /// The role and the namespace can no longer change.
     is_established: bool,
@@ -57,7 +44,7 @@ impl<'a> Access<'a> {
     pub(super) fn new(
         certificate: Option<PeerCertificate>,
         permit: &'a ConnectionPermit,
-    ) -> (Self, watch::Receiver<Option<Verified>>) {
+    ) -> (Self, watch::Receiver<Option<WatchedLogin>>) {
         let (verified, receiver) = watch::channel(None);
         (Self { certificate, permit, verified, exchange: None, is_established: false }, receiver)
     }
@@ -141,8 +128,7 @@ impl<'a> Access<'a> {
         let presented = match exchange.mechanism.parse(message) {
             Ok(presented) => presented,
             Err(reason) => {
-                let _audited =
-                    login_request(cx, Credentials::Malformed(reason)).authenticate(&cx.shared.core).await;
+                let _audited = verify(cx, Credentials::Malformed(reason)).await;
                 return Err(AuthError::Refused(reason).into());
             }
         };
@@ -153,35 +139,34 @@ impl<'a> Access<'a> {
 
     /// Verifies credentials, sets the connection's session, and returns when they expire.
     async fn log_in(&mut self, cx: &mut Context, presented: Presented) -> Result<Option<u64>, AuthError> {
-        let keys_version = cx.shared.core.access_changes().map_or(0, |changes| *changes.borrow());
-        let request = login_request(cx, presented.credentials);
-        let login = request.authenticate(&cx.shared.core).await?;
+        let login = verify(cx, presented.credentials).await?;
         let namespace = presented.namespace.unwrap_or_else(|| cx.ports.namespace.clone());
-        if let (Some(claimed), Principal::Role(role)) = (&presented.role, login.session.principal())
+        if let (Some(claimed), Principal::Role(role)) = (&presented.role, login.session().principal())
             && claimed.as_str() != &**role
         {
             return Err(AuthError::Refused("the authorization identity is not the role of the credentials"));
         }
         if self.is_established
-            && (login.session.principal(), &namespace) != (cx.session.principal(), &cx.namespace)
+            && (login.session().principal(), &namespace) != (cx.session.principal(), &cx.namespace)
         {
             return Err(AuthError::Refused("the role and namespace of an open connection cannot change"));
         }
-        (cx.session, cx.namespace) = (login.session, namespace);
+        (cx.session, cx.namespace) = (login.session().clone(), namespace);
         self.permit.set_active();
-        self.verified.send_replace(Some(Verified { request, expires_ms: login.expires_ms, keys_version }));
-        Ok(login.expires_ms)
+        let expires_ms = login.expires_ms();
+        self.verified.send_replace(Some(login));
+        Ok(expires_ms)
     }
 }
 
-fn login_request(cx: &Context, credentials: Credentials) -> LoginRequest {
-    LoginRequest { credentials, original_principal: None, client: cx.client.address().into() }
+async fn verify(cx: &Context, credentials: Credentials) -> Result<WatchedLogin, AuthError> {
+    WatchedLogin::new(&cx.shared.core, credentials, cx.client.address()).await
 }
 
 /// Fails when the client does not authenticate in time, or its latest credentials expire or are no longer accepted.
 pub(super) async fn monitor(
     core: &Arc<Core>,
-    mut logins: watch::Receiver<Option<Verified>>,
+    mut logins: watch::Receiver<Option<WatchedLogin>>,
 ) -> Result<Infallible, End> {
     loop {
         let verified = logins.borrow_and_update().clone();
@@ -193,25 +178,10 @@ pub(super) async fn monitor(
     }
 }
 
-async fn monitor_login(core: &Arc<Core>, verified: Option<Verified>) -> Result<Infallible, End> {
-    let Some(Verified { request, expires_ms, mut keys_version }) = verified else {
+async fn monitor_login(core: &Arc<Core>, verified: Option<WatchedLogin>) -> Result<Infallible, End> {
+    let Some(mut login) = verified else {
         tokio::time::sleep(core.config().handshake_timeout()).await;
         return Err(End::Timeout("the handshake"));
     };
-    let Some(mut changes) = core.access_changes() else { return std::future::pending().await };
-    loop {
-        let version = *changes.borrow_and_update();
-        if std::mem::replace(&mut keys_version, version) != version {
-            request.authenticate(core).await?;
-        }
-        let left =
-            Duration::from_millis(expires_ms.unwrap_or(u64::MAX).saturating_sub(core.clock().wall_ms()));
-        if left.is_zero() {
-            return Err(AuthError::Refused("the credentials have expired").into());
-        }
-        tokio::select! {
-            () = tokio::time::sleep(left.min(EXPIRY_CHECK_MAX)) => {}
-            Ok(()) = changes.changed() => {}
-        }
-    }
+    Err(End::Unauthenticated(login.ended().await.into()))
 }
