@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::wire::{self, Layout, WireError, layouts};
-use crate::{admin, cluster, groups, offsets, transactions};
+use crate::{admin, cluster, group_requests, offsets, transaction_requests};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
@@ -57,32 +57,32 @@ apis! {
     Fetch 4..=17, FetchRequest, FETCH => Fetch;
     ListOffsets 1..=7, ListOffsetsRequest, LIST_OFFSETS => Cancellable(offsets::list_offsets);
     Metadata 0..=13, MetadataRequest, METADATA => Cancellable(cluster::metadata);
-    OffsetCommit 2..=9, OffsetCommitRequest, OFFSET_COMMIT => Cancellable(groups::offset_commit);
-    OffsetFetch 1..=9, OffsetFetchRequest, OFFSET_FETCH => Cancellable(groups::offset_fetch);
+    OffsetCommit 2..=9, OffsetCommitRequest, OFFSET_COMMIT => Cancellable(group_requests::offset_commit);
+    OffsetFetch 1..=9, OffsetFetchRequest, OFFSET_FETCH => Cancellable(group_requests::offset_fetch);
     FindCoordinator 0..=4, FindCoordinatorRequest, FIND_COORDINATOR
         => Cancellable(cluster::find_coordinator);
-    JoinGroup 0..=9, JoinGroupRequest, JOIN_GROUP => Cancellable(groups::join);
-    Heartbeat 0..=4, HeartbeatRequest, HEARTBEAT => Cancellable(groups::heartbeat);
-    LeaveGroup 0..=5, LeaveGroupRequest, LEAVE_GROUP => Uninterrupted(groups::leave);
-    SyncGroup 0..=5, SyncGroupRequest, SYNC_GROUP => Cancellable(groups::sync);
-    DescribeGroups 0..=6, DescribeGroupsRequest, DESCRIBE_GROUPS => Cancellable(groups::describe);
-    ListGroups 0..=5, ListGroupsRequest, LIST_GROUPS => Cancellable(groups::list);
+    JoinGroup 0..=9, JoinGroupRequest, JOIN_GROUP => Cancellable(group_requests::join);
+    Heartbeat 0..=4, HeartbeatRequest, HEARTBEAT => Cancellable(group_requests::heartbeat);
+    LeaveGroup 0..=5, LeaveGroupRequest, LEAVE_GROUP => Uninterrupted(group_requests::leave);
+    SyncGroup 0..=5, SyncGroupRequest, SYNC_GROUP => Cancellable(group_requests::sync);
+    DescribeGroups 0..=6, DescribeGroupsRequest, DESCRIBE_GROUPS => Cancellable(group_requests::describe);
+    ListGroups 0..=5, ListGroupsRequest, LIST_GROUPS => Cancellable(group_requests::list);
     SaslHandshake 0..=1, SaslHandshakeRequest, SASL_HANDSHAKE => SaslHandshake;
     ApiVersions 0..=4, ApiVersionsRequest, API_VERSIONS => ApiVersions;
     CreateTopics 2..=7, CreateTopicsRequest, CREATE_TOPICS => Uninterrupted(admin::create_topics);
     DeleteTopics 1..=6, DeleteTopicsRequest, DELETE_TOPICS => Uninterrupted(admin::delete_topics);
     DeleteRecords 0..=2, DeleteRecordsRequest, DELETE_RECORDS => Cancellable(offsets::delete_records);
     InitProducerId 0..=4, InitProducerIdRequest, INIT_PRODUCER_ID
-        => Cancellable(transactions::init_producer_id);
+        => Cancellable(transaction_requests::init_producer_id);
     OffsetForLeaderEpoch 2..=4, OffsetForLeaderEpochRequest, OFFSET_FOR_LEADER_EPOCH
         => Cancellable(offsets::offset_for_leader_epoch);
     AddPartitionsToTxn 0..=3, AddPartitionsToTxnRequest, ADD_PARTITIONS_TO_TXN
-        => Cancellable(transactions::add_partitions);
+        => Cancellable(transaction_requests::add_partitions);
     AddOffsetsToTxn 0..=3, AddOffsetsToTxnRequest, ADD_OFFSETS_TO_TXN
-        => Cancellable(transactions::add_offsets);
-    EndTxn 0..=3, EndTxnRequest, END_TXN => Cancellable(transactions::end);
+        => Cancellable(transaction_requests::add_offsets);
+    EndTxn 0..=3, EndTxnRequest, END_TXN => Cancellable(transaction_requests::end);
     TxnOffsetCommit 0..=3, TxnOffsetCommitRequest, TXN_OFFSET_COMMIT
-        => Cancellable(groups::txn_offset_commit);
+        => Cancellable(group_requests::txn_offset_commit);
     DescribeAcls 1..=3, DescribeAclsRequest, DESCRIBE_ACLS => Cancellable(admin::describe_acls);
     CreateAcls 1..=3, CreateAclsRequest, CREATE_ACLS => Uninterrupted(admin::create_acls);
     DeleteAcls 1..=3, DeleteAclsRequest, DELETE_ACLS => Uninterrupted(admin::delete_acls);
@@ -91,21 +91,22 @@ apis! {
     SaslAuthenticate 0..=2, SaslAuthenticateRequest, SASL_AUTHENTICATE => SaslAuthenticate;
     CreatePartitions 0..=3, CreatePartitionsRequest, CREATE_PARTITIONS
         => Uninterrupted(admin::create_partitions);
-    DeleteGroups 0..=2, DeleteGroupsRequest, DELETE_GROUPS => Cancellable(groups::delete);
+    DeleteGroups 0..=2, DeleteGroupsRequest, DELETE_GROUPS => Cancellable(group_requests::delete);
     IncrementalAlterConfigs 0..=1, IncrementalAlterConfigsRequest, INCREMENTAL_ALTER_CONFIGS
         => Uninterrupted(admin::alter_incrementally);
-    OffsetDelete 0..=0, OffsetDeleteRequest, OFFSET_DELETE => Cancellable(groups::offset_delete);
+    OffsetDelete 0..=0, OffsetDeleteRequest, OFFSET_DELETE => Cancellable(group_requests::offset_delete);
     DescribeCluster 0..=2, DescribeClusterRequest, DESCRIBE_CLUSTER
         => Cancellable(cluster::describe_cluster);
     DescribeProducers 0..=0, DescribeProducersRequest, DESCRIBE_PRODUCERS
         => Cancellable(offsets::describe_producers);
     DescribeTransactions 0..=0, DescribeTransactionsRequest, DESCRIBE_TRANSACTIONS
-        => Cancellable(transactions::describe);
-    ListTransactions 0..=1, ListTransactionsRequest, LIST_TRANSACTIONS => Cancellable(transactions::list);
+        => Cancellable(transaction_requests::describe);
+    ListTransactions 0..=1, ListTransactionsRequest, LIST_TRANSACTIONS
+        => Cancellable(transaction_requests::list);
     ConsumerGroupHeartbeat 0..=1, ConsumerGroupHeartbeatRequest, CONSUMER_GROUP_HEARTBEAT
-        => Cancellable(groups::consumer_heartbeat);
+        => Cancellable(group_requests::consumer_heartbeat);
     ConsumerGroupDescribe 0..=1, ConsumerGroupDescribeRequest, CONSUMER_GROUP_DESCRIBE
-        => Cancellable(groups::consumer_describe);
+        => Cancellable(group_requests::consumer_describe);
     DescribeTopicPartitions 0..=0, DescribeTopicPartitionsRequest, DESCRIBE_TOPIC_PARTITIONS
         => Cancellable(cluster::describe_partitions);
 }

@@ -3,6 +3,7 @@
 //! Existing topics are served from memory. A name is reported as unknown only after a read of the metadata store.
 
 pub(crate) use crate::configs::TopicSettings;
+use crate::refusal::UNAVAILABLE;
 use geminga_broker_core::Core;
 use geminga_broker_core::namespace::{NamespaceError, TopicDescription, TopicDirectory, TopicRecord};
 use geminga_broker_core::topology::Topology;
@@ -16,8 +17,6 @@ use std::time::Duration;
 use uuid::Uuid;
 
 const NAME_MAX: usize = 249;
-/// The error while the metadata store cannot be read. Producers and consumers retry after it.
-pub(crate) const UNAVAILABLE: ResponseError = ResponseError::KafkaStorageError;
 /// How long a refresh may take before the cached records are used instead.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// For more topics than this, a refresh reads the list instead of each topic.

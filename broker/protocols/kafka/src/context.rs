@@ -1,9 +1,9 @@
 //! What request handlers work with, and their permission checks.
 
-use crate::admin::TopicChanges;
 use crate::catalog::{Catalog, TopicInfo, topic_name};
 use crate::groups::Groups;
 use crate::metrics::Metrics;
+use crate::topic_changes::TopicChanges;
 use crate::transactions::Transactions;
 use geminga_broker_core::auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_core::topic::Client;

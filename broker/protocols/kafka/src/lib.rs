@@ -1,5 +1,6 @@
 //! The Kafka protocol, on the same topics as the other protocols. `README.md` maps the modules.
 
+mod acl_operations;
 mod admin;
 mod apis;
 mod batch;
@@ -11,18 +12,23 @@ mod context;
 mod fetch;
 mod format;
 pub mod fuzz;
+mod group_requests;
 mod groups;
+mod limits;
 mod metrics;
 mod offsets;
 mod partition_error;
 mod produce;
 mod refusal;
+mod request;
 mod server;
 #[cfg(test)]
 mod tests;
+mod topic_changes;
+mod transaction_requests;
 mod transactions;
 mod wire;
 
-pub use admin::{ChangeResult, TopicChanges};
 pub use format::KafkaFormat;
 pub use server::{KafkaListeners, KafkaServer};
+pub use topic_changes::{ChangeResult, TopicChanges};

@@ -1,13 +1,14 @@
 //! The counters of the Kafka ports.
 
-use crate::apis::{APIS, Api};
 use geminga_common::metrics::{self, Labels, Page, Registration};
+use kafka_protocol::messages::ApiKey;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 pub(crate) struct Metrics {
     connections: AtomicU64,
     invalid_requests: AtomicU64,
+    served: Vec<ApiKey>,
     /// By API key.
     requests: Vec<AtomicU64>,
 }
@@ -22,10 +23,15 @@ impl Drop for OpenConnection<'_> {
 }
 
 impl Metrics {
-    pub(crate) fn new() -> Arc<Self> {
-        let last_key = APIS.iter().map(|api| api.key as usize).max().unwrap_or(0);
+    pub(crate) fn new(served: Vec<ApiKey>) -> Arc<Self> {
+        let last_key = served.iter().map(|key| *key as usize).max().unwrap_or(0);
         let requests = (0..=last_key).map(|_| AtomicU64::new(0)).collect();
-        Arc::new(Self { connections: AtomicU64::new(0), invalid_requests: AtomicU64::new(0), requests })
+        Arc::new(Self {
+            connections: AtomicU64::new(0),
+            invalid_requests: AtomicU64::new(0),
+            served,
+            requests,
+        })
     }
 
     pub(crate) fn count_connection(&self) -> OpenConnection<'_> {
@@ -33,8 +39,8 @@ impl Metrics {
         OpenConnection(self)
     }
 
-    pub(crate) fn count_request(&self, api: &Api) {
-        self.requests[api.key as usize].fetch_add(1, Relaxed);
+    pub(crate) fn count_request(&self, key: ApiKey) {
+        self.requests[key as usize].fetch_add(1, Relaxed);
     }
 
     pub(crate) fn count_invalid_request(&self) {
@@ -52,9 +58,9 @@ impl Metrics {
         page.gauge("geminga_kafka_connections", "Open Kafka connections.", labels, read(&self.connections));
         let help = "Kafka connections closed because of a malformed, oversized or unsupported request.";
         page.counter("geminga_kafka_invalid_requests_total", help, labels, read(&self.invalid_requests));
-        for api in APIS {
+        for &key in &self.served {
             let (labels, count) =
-                (labels.with("api", format_args!("{:?}", api.key)), read(&self.requests[api.key as usize]));
+                (labels.with("api", format_args!("{key:?}")), read(&self.requests[key as usize]));
             page.counter("geminga_kafka_requests_total", "Kafka requests received.", &labels, count);
         }
     }

@@ -1,12 +1,13 @@
 //! The error of one item of an admin request, and its mapping from the core's errors.
 
-use crate::catalog::UNAVAILABLE;
 use geminga_broker_core::TopicError;
 use geminga_broker_core::namespace::NamespaceError;
 use geminga_common::metadata::MetaError;
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
+/// The error while the metadata store cannot be read. Producers and consumers retry after it.
+pub(crate) const UNAVAILABLE: ResponseError = ResponseError::KafkaStorageError;
 /// The longest message in characters. Messages quote the client's input.
 const MESSAGE_MAX: usize = 500;
 

@@ -1,11 +1,13 @@
 //! Starts the coordinators, and accepts clients on the Kafka ports.
 
-use crate::admin::TopicChanges;
+use crate::apis::APIS;
 use crate::catalog::Catalog;
 use crate::connection;
 use crate::context::{Ports, Shared};
 use crate::groups::Groups;
+use crate::limits::frame_max;
 use crate::metrics::Metrics;
+use crate::topic_changes::TopicChanges;
 use crate::transactions::Transactions;
 use geminga_broker_core::Core;
 use geminga_broker_core::topology::{Endpoints, Nodes};
@@ -79,8 +81,9 @@ impl KafkaServer {
         topic_changes: Box<dyn TopicChanges>,
     ) -> Arc<Ports> {
         let nodes = Nodes::join(&self.shared.core, endpoints).await;
-        let large_frames = Budget::new(2 * connection::frame_max(self.shared.core.config()) as u64);
-        Arc::new(Ports { nodes, namespace, topic_changes, large_frames, metrics: Metrics::new() })
+        let large_frames = Budget::new(2 * frame_max(self.shared.core.config()) as u64);
+        let metrics = Metrics::new(APIS.iter().map(|api| api.key).collect());
+        Arc::new(Ports { nodes, namespace, topic_changes, large_frames, metrics })
     }
 
     async fn accept(&self, listener: &Listener, limiter: &Arc<ConnectionLimiter>, ports: &Arc<Ports>) {

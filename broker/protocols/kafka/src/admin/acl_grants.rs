@@ -1,8 +1,8 @@
 //! Maps Kafka ACLs onto the grants of a namespace. `docs/protocols/kafka.md` has the table.
 
 use super::{TOPIC_RESOURCE, invalid_request};
+use crate::acl_operations::{ALL, CREATE, DESCRIBE, DESCRIBE_CONFIGS, IDEMPOTENT_WRITE, READ, WRITE};
 use crate::catalog::topic_name;
-use crate::cluster::operations::{ALL, CREATE, DESCRIBE, DESCRIBE_CONFIGS, IDEMPOTENT_WRITE, READ, WRITE};
 use crate::refusal::Refusal;
 use geminga_broker_core::auth::check_role_name;
 use geminga_broker_core::namespace::{AuthAction, AuthPolicies};

@@ -2,8 +2,8 @@
 
 use super::{ITEMS_MAX, TOPIC_RESOURCE, check_count, inherited, invalid_request, read_topic};
 use crate::configs::{Configs, DEFINITIONS, Inherited, Kind};
-use crate::connection::{IDLE_TIMEOUT, frame_max};
 use crate::context::Context;
+use crate::limits::{IDLE_TIMEOUT, frame_max};
 use crate::refusal::Refusal;
 use geminga_broker_core::auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_core::namespace::TopicRecord;

@@ -11,7 +11,6 @@ pub(crate) use acls::{create_acls, delete_acls, describe_acls};
 pub(crate) use alter_configs::{alter_configs, alter_incrementally};
 pub(crate) use create_topics::{auto_create, create_topics};
 pub(crate) use describe_configs::describe_configs;
-pub use topic_changes::{ChangeResult, TopicChanges};
 pub(crate) use topic_changes::{create_partitions, delete_topics};
 
 use crate::catalog::{TopicInfo, topic_name};

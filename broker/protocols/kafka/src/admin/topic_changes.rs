@@ -4,11 +4,8 @@ use super::{distinct, invalid_request, read_topic};
 use crate::catalog::topic_name;
 use crate::context::Context;
 use crate::refusal::Refusal;
-use futures::future::BoxFuture;
-use geminga_broker_core::Session;
 use geminga_broker_core::auth::{Permission, PolicyOperation, Resource, TopicOperation};
 use geminga_broker_core::namespace::PARTITIONS_MAX;
-use geminga_common::names::TopicName;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
@@ -17,28 +14,6 @@ use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{
     CreatePartitionsRequest, CreatePartitionsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
 };
-
-/// An error has an HTTP status and a reason.
-pub type ChangeResult = Result<(), (u16, String)>;
-
-/// Changes to topics that reach other brokers. The implementation authorizes and audits them.
-pub trait TopicChanges: Send + Sync {
-    /// Deletes a topic, even if clients are connected. Calling it again completes an interrupted deletion.
-    fn delete<'a>(
-        &'a self,
-        session: &'a Session,
-        topic: &'a TopicName,
-        is_partitioned: bool,
-    ) -> BoxFuture<'a, ChangeResult>;
-
-    /// Raises the partition count, and copies the subscriptions to the new partitions.
-    fn grow<'a>(
-        &'a self,
-        session: &'a Session,
-        topic: &'a TopicName,
-        partitions: u32,
-    ) -> BoxFuture<'a, ChangeResult>;
-}
 
 pub(crate) async fn delete_topics(cx: &Context, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let (mut topics, mut response) = (request.topics, DeleteTopicsResponse::default());

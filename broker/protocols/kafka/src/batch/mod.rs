@@ -26,18 +26,3 @@ pub(crate) enum BatchError {
     #[error("invalid batch: {0}")]
     Invalid(&'static str),
 }
-
-/// Checks arbitrary bytes as a batch with a correct length and checksum. An accepted batch must be readable.
-pub(crate) fn fuzz(bytes: &[u8]) {
-    use geminga_broker_core::format::EntryFormat as _;
-    let Ok(header) = header::BatchHeader::parse(bytes) else { return };
-    let sealed = header.seal(&bytes[header::HEADER_LEN..]);
-    if let Ok(batch) = validate::validate(&sealed, validate::Rules::default(), 1 << 20) {
-        let mut count = 0;
-        assert_eq!(
-            crate::format::KafkaFormat.decode(&batch.payload, batch.messages, &mut |_| count += 1),
-            Ok(())
-        );
-        assert_eq!(count, batch.messages);
-    }
-}

@@ -2,7 +2,7 @@
 
 use super::header::{BatchHeader, CONTROL, HEADER_LEN, TRANSACTIONAL};
 use super::validate::{Rules, validate};
-use super::{BatchError, compression, fuzz, records};
+use super::{BatchError, compression, records};
 use crate::format::KafkaFormat;
 use bytes::Bytes;
 use geminga_broker_core::format::{EntryFormat as _, Record, Removal};
@@ -97,7 +97,7 @@ fn a_changed_batch_is_refused_or_readable() {
         for _ in 0..2000 {
             let mut bytes = original.to_vec();
             bytes[rng.below(original.len() as u64) as usize] = rng.next_u64() as u8;
-            fuzz(&bytes);
+            crate::fuzz::batch(&bytes);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The brokers that a client can reach: DescribeCluster and FindCoordinator.
 
-use super::operations;
+use crate::acl_operations;
 use crate::context::Context;
 use crate::refusal::Refusal;
 use geminga_broker_core::topology::Node;
@@ -67,7 +67,7 @@ pub(crate) async fn describe_cluster(
         return response.with_error_code(ResponseError::MismatchedEndpointType.code());
     }
     if request.include_cluster_authorized_operations {
-        response.cluster_authorized_operations = operations::on_cluster(cx);
+        response.cluster_authorized_operations = acl_operations::on_cluster(cx);
     }
     let brokers = Brokers::of(cx);
     let describe = |it: Broker| {

@@ -4,7 +4,7 @@
 //! on bookies.
 
 use super::brokers::{Broker, Brokers, NO_BROKER, cluster_id};
-use super::operations;
+use crate::acl_operations;
 use crate::admin;
 use crate::catalog::{TopicInfo, topic_name};
 use crate::context::Context;
@@ -128,7 +128,7 @@ pub(crate) async fn metadata(cx: &Context, request: MetadataRequest) -> Metadata
                 let own = leaders.by_ref().take(info.partitions as usize).enumerate();
                 topic.partitions = own.map(|(index, leader)| partition(&brokers, index, leader)).collect();
                 if request.include_topic_authorized_operations {
-                    topic.topic_authorized_operations = operations::on_topic(cx, &info.topic);
+                    topic.topic_authorized_operations = acl_operations::on_topic(cx, &info.topic);
                 }
                 topic.with_name(Some(info.name.clone().into())).with_topic_id(info.id)
             }
@@ -139,7 +139,7 @@ pub(crate) async fn metadata(cx: &Context, request: MetadataRequest) -> Metadata
         });
     }
     if request.include_cluster_authorized_operations {
-        response.cluster_authorized_operations = operations::on_cluster(cx);
+        response.cluster_authorized_operations = acl_operations::on_cluster(cx);
     }
     let describe = |it: Broker| {
         MetadataResponseBroker::default().with_node_id(it.id).with_host(it.host).with_port(it.port)
@@ -181,9 +181,9 @@ pub(crate) async fn describe_partitions(
                 if left > 0 {
                     let topic =
                         topic.with_topic_id(info.id).with_partitions(page(cx, &info, first, end).await);
-                    response
-                        .topics
-                        .push(topic.with_topic_authorized_operations(operations::on_topic(cx, &info.topic)));
+                    response.topics.push(
+                        topic.with_topic_authorized_operations(acl_operations::on_topic(cx, &info.topic)),
+                    );
                 }
                 if end < count {
                     let next =

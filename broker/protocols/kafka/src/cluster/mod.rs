@@ -2,7 +2,6 @@
 
 mod brokers;
 mod metadata;
-pub(crate) mod operations;
 
 pub(crate) use brokers::{describe_cluster, find_coordinator};
 pub(crate) use metadata::{describe_partitions, metadata};

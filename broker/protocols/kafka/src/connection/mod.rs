@@ -11,13 +11,15 @@ mod sasl;
 use crate::apis::{self, Handler};
 use crate::context::{Context, Ports, Shared};
 use crate::fetch::Readers;
+use crate::limits::frame_max;
 use crate::produce::Producers;
-use crate::wire::{self, Request, ResponseHeader, WireError};
+use crate::request::Request;
+use crate::wire::{self, ResponseHeader, WireError};
 use access::Access;
 use bytes::Bytes;
 use frames::Frames;
+use geminga_broker_core::Session;
 use geminga_broker_core::auth::AuthError;
-use geminga_broker_core::{Config, Session};
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::tls::Stream;
 use kafka_protocol::ResponseError;
@@ -29,17 +31,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use peer::IDLE_TIMEOUT;
-
 /// The largest frame of the requests that need no authentication.
 const HANDSHAKE_FRAME_MAX: usize = 64 << 10;
 /// How long a closing connection may take to write the responses to its earlier requests.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The largest frame. Some clients fill produce requests up to Kafka's default limit of 100 MiB.
-pub(crate) fn frame_max(config: &Config) -> usize {
-    (2 * config.max_entry()).max(100 << 20)
-}
 
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
@@ -166,7 +161,7 @@ impl Connection<'_> {
     async fn handle(&mut self, request: Request) -> Result<(), End> {
         let Request { api, version, client_id, body, response_header } = request;
         let Self { cx, peer, frames, responses, access, producers, readers } = self;
-        cx.ports.metrics.count_request(api);
+        cx.ports.metrics.count_request(api.key);
         cx.version = version;
         if cx.client_id.as_bytes() != client_id {
             // A copy, so that the id does not keep the frame in memory.

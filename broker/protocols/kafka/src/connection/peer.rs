@@ -1,5 +1,6 @@
 //! A connection as the core sees it, and its idle timeout.
 
+use crate::limits::IDLE_TIMEOUT;
 use futures::future::BoxFuture;
 use geminga_broker_core::topic::Client;
 use std::net::SocketAddr;
@@ -7,8 +8,6 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Kafka's default. Clients close their idle connections a little earlier.
-pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Checks per timeout. Periodic checks save a timer update for each request.
 const IDLE_CHECKS: u32 = 10;
 const SOFTWARE_CHARS_MAX: usize = 100;

@@ -52,9 +52,9 @@ struct State {
     has_ended: bool,
 }
 
-pub(super) struct GroupCoordinator {
-    pub(super) shard: Arc<Shard>,
-    pub(super) catalog: Arc<Catalog>,
+pub(crate) struct GroupCoordinator {
+    pub(crate) shard: Arc<Shard>,
+    pub(crate) catalog: Arc<Catalog>,
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
     /// Notified when a group becomes active.
@@ -62,7 +62,7 @@ pub(super) struct GroupCoordinator {
 }
 
 impl GroupCoordinator {
-    pub(super) fn start(
+    pub(crate) fn start(
         shard: Arc<Shard>,
         rows: &Rows,
         catalog: Arc<Catalog>,
@@ -140,7 +140,7 @@ impl GroupCoordinator {
     }
 
     /// Applies an event, and returns its result when the group's state is durable. Safe to cancel.
-    pub(super) async fn run<T>(
+    pub(crate) async fn run<T>(
         &self,
         name: &str,
         event: impl FnOnce(&mut Group, &mut Step<'_>) -> GroupResult<T>,
@@ -151,7 +151,7 @@ impl GroupCoordinator {
     }
 
     /// Applies an event and does not wait. Its result must not grant anything that a crash could take back.
-    pub(super) fn run_now<T>(
+    pub(crate) fn run_now<T>(
         &self,
         name: &str,
         event: impl FnOnce(&mut Group, &mut Step<'_>) -> GroupResult<T>,
@@ -160,7 +160,7 @@ impl GroupCoordinator {
     }
 
     /// Applies an event that is answered through a ticket, and waits for that reply. Safe to cancel.
-    pub(super) async fn wait(
+    pub(crate) async fn wait(
         &self,
         name: &str,
         event: impl FnOnce(&mut Group, Ticket, &mut Step<'_>) -> GroupResult,
@@ -194,7 +194,7 @@ impl GroupCoordinator {
     }
 
     /// Reads every group, and returns when all that was read is durable.
-    pub(super) async fn read_all<T>(&self, read: impl Fn(&str, &Group) -> Option<T>) -> GroupResult<Vec<T>> {
+    pub(crate) async fn read_all<T>(&self, read: impl Fn(&str, &Group) -> Option<T>) -> GroupResult<Vec<T>> {
         let result = self.collect(read);
         let write = self.state.lock().last_write.clone();
         self.durable(write).await?;

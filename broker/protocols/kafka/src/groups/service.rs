@@ -124,7 +124,7 @@ impl Groups {
     }
 
     /// The coordinator of a group, if it is on this broker.
-    pub(super) async fn local_coordinator(
+    pub(crate) async fn local_coordinator(
         &self,
         namespace: &NamespaceName,
         group: &str,
@@ -133,7 +133,7 @@ impl Groups {
     }
 
     /// The answer of each shard of a namespace that does not belong to another broker.
-    pub(super) async fn query_local(
+    pub(crate) async fn query_local(
         &self,
         namespace: &NamespaceName,
         query: &GroupQuery,
@@ -148,7 +148,7 @@ impl Groups {
         join_all(answers).await
     }
 
-    pub(super) fn random_id(&self) -> Uuid {
+    pub(crate) fn random_id(&self) -> Uuid {
         let mut rng = self.rng.lock();
         Uuid::from_u64_pair(rng.next_u64(), rng.next_u64())
     }

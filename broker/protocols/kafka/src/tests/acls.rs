@@ -1,9 +1,9 @@
 //! ACLs as grants.
 
 use super::{as_role, start};
+use crate::acl_operations::{DESCRIBE, READ};
 use crate::admin;
 use crate::catalog::topic_name;
-use crate::cluster::operations::{DESCRIBE, READ};
 use crate::context::Context;
 use geminga_broker_core::auth::TopicOperation::{Consume, Produce};
 use geminga_broker_core::testing::TestCluster;

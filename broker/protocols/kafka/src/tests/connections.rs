@@ -1,8 +1,9 @@
 //! Frames, authentication and timeouts, through a socket.
 
 use super::{context, create, start};
-use crate::connection::{self, IDLE_TIMEOUT};
+use crate::connection;
 use crate::context::Context;
+use crate::limits::IDLE_TIMEOUT;
 use bytes::{Buf as _, Bytes};
 use futures::future::BoxFuture;
 use geminga_broker_core::auth::{AuthError, Authenticator, Credentials, Identity, Security};

@@ -2,7 +2,7 @@
 
 use super::{as_role, create, name, start};
 use crate::context::Context;
-use crate::{admin, groups};
+use crate::{admin, group_requests};
 use geminga_broker_core::groups::{GroupQuery, GroupSource as _};
 use geminga_broker_core::testing::TestCluster;
 use kafka_protocol::ResponseError::*;
@@ -41,12 +41,12 @@ async fn commit(cx: &Context, topic: &'static str, offset: i64, metadata_bytes: 
         .with_committed_metadata(Some("m".repeat(metadata_bytes).into()));
     let topic = OffsetCommitRequestTopic::default().with_name(name(topic)).with_partitions(vec![partition]);
     let request = OffsetCommitRequest::default().with_group_id(group()).with_topics(vec![topic]);
-    call(cx, 9, groups::offset_commit, request).await.topics[0].partitions[0].error_code
+    call(cx, 9, group_requests::offset_commit, request).await.topics[0].partitions[0].error_code
 }
 
 async fn offsets(cx: &Context) -> Vec<i64> {
     let request = OffsetFetchRequest::default().with_group_id(group()).with_topics(None);
-    let response = call(cx, 2, groups::offset_fetch, request).await;
+    let response = call(cx, 2, group_requests::offset_fetch, request).await;
     assert_eq!(response.error_code, 0);
     response.topics.iter().flat_map(|it| &it.partitions).map(|it| it.committed_offset).collect()
 }
@@ -62,7 +62,7 @@ async fn join(
         tokio::time::sleep(WAIT).await;
         cluster.clock.jump(WAIT);
     };
-    tokio::join!(call(cx, version, groups::join, request), delay).0
+    tokio::join!(call(cx, version, group_requests::join, request), delay).0
 }
 
 fn join_request() -> JoinGroupRequest {
@@ -118,7 +118,7 @@ async fn a_role_uses_only_its_topics() {
     assert_eq!(commit(&consumer, "t2", 3, 0).await, TopicAuthorizationFailed.code());
     assert_eq!(commit(&producer, "t", 3, 0).await, GroupAuthorizationFailed.code());
     assert_eq!((offsets(&consumer).await, offsets(&cx).await), (vec![1], vec![1, 2]));
-    assert_eq!(call(&producer, 5, groups::list, Default::default()).await.groups, []);
+    assert_eq!(call(&producer, 5, group_requests::list, Default::default()).await.groups, []);
     let join = ConsumerGroupHeartbeatRequest::default()
         .with_group_id(group())
         .with_member_id("m".into())
@@ -126,12 +126,16 @@ async fn a_role_uses_only_its_topics() {
         .with_topic_partitions(Some(vec![]));
     let named = join.clone().with_subscribed_topic_names(Some(vec![name("t2")]));
     assert_eq!(
-        call(&consumer, 1, groups::consumer_heartbeat, named).await.error_code,
+        call(&consumer, 1, group_requests::consumer_heartbeat, named).await.error_code,
         TopicAuthorizationFailed.code()
     );
-    let joined =
-        call(&consumer, 1, groups::consumer_heartbeat, join.with_subscribed_topic_regex(Some(".*".into())))
-            .await;
+    let joined = call(
+        &consumer,
+        1,
+        group_requests::consumer_heartbeat,
+        join.with_subscribed_topic_regex(Some(".*".into())),
+    )
+    .await;
     assert!(joined.assignment.unwrap().topic_partitions.iter().map(|it| it.topic_id).eq([own]));
 }
 
@@ -149,21 +153,22 @@ async fn a_member_joins_and_leaves_in_every_version() {
             .with_group_id(group())
             .with_member_id(joined.leader)
             .with_generation_id(joined.generation_id);
-        assert_eq!(call(&cx, version.min(5), groups::sync, sync).await.error_code, 0);
+        assert_eq!(call(&cx, version.min(5), group_requests::sync, sync).await.error_code, 0);
         let describe = DescribeGroupsRequest::default().with_groups(vec![group()]);
         assert_eq!(
-            call(&cx, version.min(6), groups::describe, describe).await.groups[0].members[0].member_metadata,
+            call(&cx, version.min(6), group_requests::describe, describe).await.groups[0].members[0]
+                .member_metadata,
             "?"
         );
-        assert_eq!(call(&cx, version.min(5), groups::list, Default::default()).await.groups.len(), 1);
+        assert_eq!(call(&cx, version.min(5), group_requests::list, Default::default()).await.groups.len(), 1);
         let member = leave_group_request::MemberIdentity::default().with_member_id(joined.member_id.clone());
         let leave = LeaveGroupRequest::default()
             .with_group_id(group())
             .with_member_id(joined.member_id)
             .with_members(vec![member]);
-        call(&cx, version.min(5), groups::leave, leave).await;
+        call(&cx, version.min(5), group_requests::leave, leave).await;
         let delete = DeleteGroupsRequest::default().with_groups_names(vec![group()]);
-        assert_eq!(call(&cx, version.min(2), groups::delete, delete).await.results[0].error_code, 0);
+        assert_eq!(call(&cx, version.min(2), group_requests::delete, delete).await.results[0].error_code, 0);
     }
 }
 
@@ -172,7 +177,7 @@ async fn a_waiting_join_is_sent_to_the_next_coordinator() {
     let cluster = TestCluster::new(1);
     let cx = start(&cluster).await;
     join(&cluster, &cx, 3, join_request()).await;
-    let mut waiting = pin!(call(&cx, 3, groups::join, join_request()));
+    let mut waiting = pin!(call(&cx, 3, group_requests::join, join_request()));
     assert!(timeout(WAIT, &mut waiting).await.is_err());
     cx.shared.core.drain(WAIT).await;
     assert_eq!(timeout(WAIT, waiting).await.unwrap().error_code, NotCoordinator.code());

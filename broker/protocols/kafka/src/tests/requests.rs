@@ -3,8 +3,9 @@
 use super::{as_role, create, start};
 use crate::apis::{APIS, Api, Handler};
 use crate::context::Context;
+use crate::request::Request;
 use crate::wire::lengths::{ELEMENTS_MAX, Field};
-use crate::wire::{Layout, Request, WireError};
+use crate::wire::{Layout, WireError};
 use bytes::BufMut as _;
 use geminga_broker_core::testing::TestCluster;
 use geminga_common::rng::Rng;

@@ -31,7 +31,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_
 const ROW_RESERVE: usize = 8 << 10;
 
 /// The transaction coordinators of a broker.
-pub(crate) struct Transactions(pub(super) Arc<StateTable<Coordinator>>);
+pub(crate) struct Transactions(pub(crate) Arc<StateTable<Coordinator>>);
 
 impl Transactions {
     pub(crate) fn start(core: &Arc<Core>, groups: Arc<Groups>) -> Self {
@@ -50,7 +50,7 @@ impl Transactions {
 }
 
 /// A random producer id that names a shard. It has 60 random bits, so that brokers need not agree on it.
-pub(super) fn new_producer_id(shard: u32) -> i64 {
+pub(crate) fn new_producer_id(shard: u32) -> i64 {
     let shards = u64::from(SHARDS);
     ((1 + Rng::from_system().below(i64::MAX as u64 / shards - 1)) * shards + u64::from(shard)) as i64
 }
@@ -58,19 +58,19 @@ pub(super) fn new_producer_id(shard: u32) -> i64 {
 /// A request of a participant, as JSON.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-pub(super) enum Call {
+pub(crate) enum Call {
     /// Which of these transactions are finished? The core defines this form.
     Finished(Vec<TransactionId>),
     /// May this producer commit offsets of a group? The answer is a `Result<TransactionId, i16>`.
     Verify { name: String, role: String, sender: Identity, group: String },
 }
 
-pub(super) struct Coordinator {
+pub(crate) struct Coordinator {
     core: Arc<Core>,
     groups: Arc<Groups>,
-    pub(super) shard: Arc<Shard>,
+    pub(crate) shard: Arc<Shard>,
     /// By transactional id, including changes that are not yet durable.
-    pub(super) producers: Mutex<HashMap<String, Producer>>,
+    pub(crate) producers: Mutex<HashMap<String, Producer>>,
     completed: Notify,
 }
 
@@ -114,7 +114,7 @@ impl Coordinator {
 
     /// Applies a change at once, or nothing after an error. The future has the result once that is durable. Even
     /// an error waits for a write, because a replaced coordinator would fence valid producers.
-    pub(super) fn update<T, F: FnOnce(&mut Producer, u64) -> Result<T, ResponseError>>(
+    pub(crate) fn update<T, F: FnOnce(&mut Producer, u64) -> Result<T, ResponseError>>(
         self: &Arc<Self>,
         name: &str,
         change: F,
@@ -175,7 +175,7 @@ impl Coordinator {
     }
 
     /// Waits for a limited time until no decision of this transactional id is being delivered.
-    pub(super) async fn settle(&self, name: &str) -> Result<(), ResponseError> {
+    pub(crate) async fn settle(&self, name: &str) -> Result<(), ResponseError> {
         let wait = async {
             loop {
                 let completed = self.completed.notified();

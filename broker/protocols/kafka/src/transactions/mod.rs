@@ -5,13 +5,8 @@
 //! |---|---|
 //! | `producer` | the stored state of one transactional id, as a state machine |
 //! | `coordinator` | one shard of them: writes, timeouts and the delivery of decisions |
-//! | `requests`, `admin` | the requests of producers and of administrators |
 
-mod admin;
-mod coordinator;
-mod producer;
-mod requests;
+pub(crate) mod coordinator;
+pub(crate) mod producer;
 
-pub(crate) use admin::{describe, list};
 pub(crate) use coordinator::Transactions;
-pub(crate) use requests::{add_offsets, add_partitions, end, init_producer_id, verify_offset_commit};

@@ -9,13 +9,13 @@ use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-pub(super) const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 1;
 /// A transactional id is forgotten when it has not been used for this long.
 const EXPIRY_MS: u64 = 7 * 24 * 3600 * 1000;
 
 /// The variants have the names that Kafka's tools show.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
-pub(super) enum State {
+pub(crate) enum State {
     Empty = 0,
     Ongoing = 1,
     PrepareCommit = 2,
@@ -25,26 +25,26 @@ pub(super) enum State {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
-pub(super) struct Identity {
+pub(crate) struct Identity {
     #[prost(int64, tag = "1")]
-    pub(super) id: i64,
+    pub(crate) id: i64,
     #[prost(int32, tag = "2")]
-    pub(super) epoch: i32,
+    pub(crate) epoch: i32,
 }
 
 /// The partitions of one topic, each with the name that the core knows it by.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Partitions {
+pub(crate) struct Partitions {
     #[prost(btree_map = "int32, string", tag = "1")]
-    pub(super) names: BTreeMap<i32, String>,
+    pub(crate) names: BTreeMap<i32, String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Producer {
+pub(crate) struct Producer {
     #[prost(uint32, tag = "1")]
-    pub(super) version: u32,
+    pub(crate) version: u32,
     #[prost(message, required, tag = "2")]
-    pub(super) current: Identity,
+    pub(crate) current: Identity,
     /// The identity that may still ask for `current`, because it missed the answer or its transaction timed out.
     #[prost(message, optional, tag = "3")]
     previous: Option<Identity>,
@@ -54,9 +54,9 @@ pub(super) struct Producer {
     #[prost(string, tag = "5")]
     role: String,
     #[prost(uint64, tag = "6")]
-    pub(super) timeout_ms: u64,
+    pub(crate) timeout_ms: u64,
     #[prost(enumeration = "State", tag = "7")]
-    pub(super) state: i32,
+    pub(crate) state: i32,
     /// The identity that started the latest transaction.
     #[prost(message, required, tag = "8")]
     started_by: Identity,
@@ -64,36 +64,36 @@ pub(super) struct Producer {
     transactions: u64,
     /// When the latest transaction started, or else when the producer did, in milliseconds since 1970.
     #[prost(uint64, tag = "10")]
-    pub(super) started_ms: u64,
+    pub(crate) started_ms: u64,
     #[prost(btree_map = "string, message", tag = "11")]
-    pub(super) topics: BTreeMap<String, Partitions>,
+    pub(crate) topics: BTreeMap<String, Partitions>,
     #[prost(string, repeated, tag = "12")]
-    pub(super) groups: Vec<String>,
+    pub(crate) groups: Vec<String>,
 }
 
 /// A request for a new epoch.
-pub(super) struct Init<'a> {
-    pub(super) role: &'a str,
+pub(crate) struct Init<'a> {
+    pub(crate) role: &'a str,
     /// Administrators may fence the producers of other roles.
-    pub(super) is_admin: bool,
+    pub(crate) is_admin: bool,
     /// The identity that the client has had so far.
-    pub(super) known: Option<Identity>,
-    pub(super) timeout_ms: u64,
+    pub(crate) known: Option<Identity>,
+    pub(crate) timeout_ms: u64,
     /// An unused producer id.
-    pub(super) spare_id: i64,
+    pub(crate) spare_id: i64,
 }
 
 impl Producer {
     /// Whether the id was ever initialized.
-    pub(super) fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         self.version != 0
     }
 
-    pub(super) fn belongs_to(&self, role: &str) -> bool {
+    pub(crate) fn belongs_to(&self, role: &str) -> bool {
         self.creator.is_empty() || self.creator == role
     }
 
-    pub(super) fn decision(&self) -> Option<Outcome> {
+    pub(crate) fn decision(&self) -> Option<Outcome> {
         match self.state() {
             State::PrepareCommit => Some(Outcome::Commit),
             State::PrepareAbort => Some(Outcome::Abort),
@@ -102,7 +102,7 @@ impl Producer {
     }
 
     /// The transaction that participants may still have open.
-    pub(super) fn unfinished(&self) -> Option<TransactionId> {
+    pub(crate) fn unfinished(&self) -> Option<TransactionId> {
         (self.state() == State::Ongoing || self.decision().is_some()).then(|| self.latest())
     }
 
@@ -111,7 +111,7 @@ impl Producer {
         ProducerTransaction { producer: id as u64, epoch: epoch as u16, count: self.transactions }.id()
     }
 
-    pub(super) fn init(&mut self, init: &Init<'_>, now_ms: u64) -> Result<Identity, ResponseError> {
+    pub(crate) fn init(&mut self, init: &Init<'_>, now_ms: u64) -> Result<Identity, ResponseError> {
         if !init.is_admin && !self.belongs_to(init.role) {
             return Err(ResponseError::TransactionalIdAuthorizationFailed);
         }
@@ -141,7 +141,7 @@ impl Producer {
         self.set_state(if self.state() == State::Ongoing { State::PrepareAbort } else { State::Empty });
     }
 
-    pub(super) fn check(&self, role: &str, sender: Identity) -> Result<(), ResponseError> {
+    pub(crate) fn check(&self, role: &str, sender: Identity) -> Result<(), ResponseError> {
         if !self.exists() || sender.id != self.current.id {
             Err(ResponseError::InvalidProducerIdMapping)
         } else if sender != self.current {
@@ -154,7 +154,7 @@ impl Producer {
     }
 
     /// Starts a transaction unless one is open. The caller then adds participants.
-    pub(super) fn begin(&mut self, now_ms: u64) -> Result<TransactionId, ResponseError> {
+    pub(crate) fn begin(&mut self, now_ms: u64) -> Result<TransactionId, ResponseError> {
         if self.decision().is_some() {
             return Err(ResponseError::ConcurrentTransactions);
         }
@@ -167,7 +167,7 @@ impl Producer {
     }
 
     /// Decides the open transaction. A repeated request succeeds until the next transaction starts.
-    pub(super) fn end(&mut self, outcome: Outcome) -> Result<(), ResponseError> {
+    pub(crate) fn end(&mut self, outcome: Outcome) -> Result<(), ResponseError> {
         match (self.state(), outcome) {
             (State::Ongoing, Outcome::Commit) => self.set_state(State::PrepareCommit),
             (State::Ongoing, Outcome::Abort) => self.set_state(State::PrepareAbort),
@@ -179,20 +179,20 @@ impl Producer {
     }
 
     /// Records that all participants have stored the decision.
-    pub(super) fn complete(&mut self, outcome: Outcome) {
+    pub(crate) fn complete(&mut self, outcome: Outcome) {
         self.set_state(if outcome == Outcome::Commit { State::CompleteCommit } else { State::CompleteAbort });
         (self.topics, self.groups) = Default::default();
     }
 
     /// Whether [`Self::expire`] would change the state.
-    pub(super) fn is_due(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_due(&self, now_ms: u64) -> bool {
         let allowed_ms =
             if self.state() == State::Ongoing { self.timeout_ms } else { self.timeout_ms + EXPIRY_MS };
         self.decision().is_none() && now_ms >= self.started_ms + allowed_ms
     }
 
     /// Aborts a transaction that has timed out, or forgets an unused id.
-    pub(super) fn expire(&mut self, now_ms: u64, spare_id: i64) {
+    pub(crate) fn expire(&mut self, now_ms: u64, spare_id: i64) {
         match self.state() {
             _ if !self.is_due(now_ms) => {}
             State::Ongoing => {

@@ -48,7 +48,7 @@ impl Field {
 
 type Scan<T = ()> = Result<T, &'static str>;
 
-pub(super) struct Scanner<'a> {
+pub(crate) struct Scanner<'a> {
     rest: &'a [u8],
     version: i16,
     /// Lengths are varints, and every structure ends with tagged fields.
@@ -58,19 +58,19 @@ pub(super) struct Scanner<'a> {
 
 impl<'a> Scanner<'a> {
     /// `rest` starts after the correlation id.
-    pub(super) fn new(rest: &'a [u8], version: i16, is_flexible: bool) -> Self {
+    pub(crate) fn new(rest: &'a [u8], version: i16, is_flexible: bool) -> Self {
         Self { rest, version, is_flexible, elements_left: ELEMENTS_MAX }
     }
 
     /// Reads the rest of the header and returns the client id.
-    pub(super) fn header(&mut self) -> Scan<&'a [u8]> {
+    pub(crate) fn header(&mut self) -> Scan<&'a [u8]> {
         let length = self.fixed_length(2)?;
         let client_id = self.take(length)?;
         self.structure(&[]).map(|()| client_id)
     }
 
     /// Checks the body and returns its bytes.
-    pub(super) fn body(&mut self, layout: Layout) -> Scan<&'a [u8]> {
+    pub(crate) fn body(&mut self, layout: Layout) -> Scan<&'a [u8]> {
         let start = self.rest;
         self.structure(layout)?;
         Ok(&start[..start.len() - self.rest.len()])

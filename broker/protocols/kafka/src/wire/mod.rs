@@ -1,14 +1,12 @@
-//! Parses request headers, and guards the codec against lengths that the frame does not back.
+//! Calls the codec, and guards it against lengths that the frame does not back.
 
 pub(crate) mod layouts;
 pub(crate) mod lengths;
 
 pub(crate) use lengths::Layout;
 
-use crate::apis::{self, Api};
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::{BufMut as _, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};
-use lengths::Scanner;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum WireError {
@@ -20,37 +18,6 @@ pub(crate) enum WireError {
     Decode(String),
     #[error("cannot encode the response: {0}")]
     Encode(String),
-}
-
-/// A request whose lengths have been checked.
-pub(crate) struct Request {
-    pub(crate) api: &'static Api,
-    pub(crate) version: i16,
-    pub(crate) client_id: Bytes,
-    pub(crate) body: Bytes,
-    pub(crate) response_header: ResponseHeader,
-}
-
-impl Request {
-    /// Parses a frame without its size. Bytes after the last field are ignored, because some clients send them.
-    pub(crate) fn parse(frame: Bytes) -> Result<Self, WireError> {
-        let (mut head, rest) =
-            frame.split_at_checked(8).ok_or(WireError::Length("the header is incomplete"))?;
-        let (key, version, correlation_id) = (head.get_i16(), head.get_i16(), head.get_i32());
-        let api = apis::find(key).filter(|api| api.versions.contains(&version));
-        let api = api.ok_or(WireError::Unsupported { key, version, correlation_id })?;
-        let mut scanner = Scanner::new(rest, version, api.key.request_header_version(version) >= 2);
-        let client_id = frame.slice_ref(scanner.header().map_err(WireError::Length)?);
-        let body = frame.slice_ref(scanner.body(api.layout).map_err(WireError::Length)?);
-        let has_tags = api.key.response_header_version(version) >= 1;
-        Ok(Self {
-            api,
-            version,
-            client_id,
-            body,
-            response_header: ResponseHeader { correlation_id, has_tags },
-        })
-    }
 }
 
 #[derive(Clone, Copy)]
@@ -73,7 +40,7 @@ impl ResponseHeader {
     }
 }
 
-/// Decodes the body of a [`Request`]. Other bytes could make the codec allocate without limit.
+/// Decodes the body of a parsed `Request`. Other bytes could make the codec allocate without limit.
 pub(crate) fn decode<T: Decodable>(mut body: Bytes, version: i16) -> Result<T, WireError> {
     T::decode(&mut body, version).map_err(|error| WireError::Decode(error.to_string()))
 }

@@ -12,16 +12,16 @@
 //! | `step` | the inputs and effects of one event |
 //! | `rows`, `limits` | the stored format, and the limits that keep a row within its maximum size |
 
-pub(super) mod assignor;
-pub(super) mod classic;
-pub(super) mod classic_members;
-pub(super) mod consumer;
-pub(super) mod consumer_member;
-pub(super) mod group;
-pub(super) mod limits;
-pub(super) mod offsets;
-pub(super) mod payload;
-pub(super) mod rows;
-pub(super) mod step;
+pub(crate) mod assignor;
+pub(crate) mod classic;
+pub(crate) mod classic_members;
+pub(crate) mod consumer;
+pub(crate) mod consumer_member;
+pub(crate) mod group;
+pub(crate) mod limits;
+pub(crate) mod offsets;
+pub(crate) mod payload;
+pub(crate) mod rows;
+pub(crate) mod step;
 #[cfg(test)]
 mod tests;

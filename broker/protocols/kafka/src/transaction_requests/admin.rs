@@ -1,8 +1,8 @@
 //! Describes and lists transactional ids. A role sees its own, and an administrator of the tenant sees all.
 
-use super::producer::{Producer, State};
-use super::requests::{coordinator, is_admin};
+use super::producers::{coordinator, is_admin};
 use crate::context::Context;
+use crate::transactions::producer::{Producer, State};
 use geminga_broker_core::TopicError;
 use geminga_broker_core::session::Logs;
 use geminga_broker_core::table::{ShardId, Table};

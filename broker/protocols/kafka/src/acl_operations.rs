@@ -19,7 +19,7 @@ fn bits(is_allowed: bool, operations: &[i8]) -> i32 {
     operations.iter().map(|operation| i32::from(is_allowed) << operation).sum()
 }
 
-pub(super) fn on_topic(cx: &Context, topic: &TopicName) -> i32 {
+pub(crate) fn on_topic(cx: &Context, topic: &TopicName) -> i32 {
     let may = |operation| cx.allows_topic(operation, topic);
     bits(may(TopicOperation::Lookup), &[DESCRIBE, DESCRIBE_CONFIGS])
         | bits(may(TopicOperation::Consume), &[READ])
@@ -28,7 +28,7 @@ pub(super) fn on_topic(cx: &Context, topic: &TopicName) -> i32 {
 }
 
 /// A client's cluster is its namespace.
-pub(super) fn on_cluster(cx: &Context) -> i32 {
+pub(crate) fn on_cluster(cx: &Context) -> i32 {
     let may = |permission| cx.session.allows(permission, &cx.namespace_resource());
     bits(true, &[DESCRIBE_CONFIGS])
         | bits(may(Permission::Namespace(NamespaceOperation::ProduceAny)), &[IDEMPOTENT_WRITE])

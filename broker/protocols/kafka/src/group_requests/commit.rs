@@ -8,7 +8,7 @@ use crate::groups::state::limits::OFFSET_METADATA_BYTES_MAX;
 use crate::groups::state::offsets::OffsetMap;
 use crate::groups::state::rows::OffsetRow;
 use crate::groups::state::step::{GroupResult, Sender};
-use crate::transactions;
+use crate::transaction_requests::verify_offset_commit;
 use bytes::Bytes;
 use geminga_common::ids::TransactionId;
 use kafka_protocol::ResponseError;
@@ -128,7 +128,7 @@ pub(crate) async fn txn_offset_commit(
     if commit.coordinator.is_ok() {
         let (id, producer, epoch) =
             (&request.transactional_id, request.producer_id.0, request.producer_epoch);
-        match transactions::verify_offset_commit(cx, id, producer, epoch, &request.group_id).await {
+        match verify_offset_commit(cx, id, producer, epoch, &request.group_id).await {
             Ok(transaction) => commit.transaction = Some(transaction),
             Err(error) => commit.coordinator = Err(error),
         }

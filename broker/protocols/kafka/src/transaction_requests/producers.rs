@@ -1,8 +1,8 @@
 //! The requests with which a producer gets its id and runs transactions.
 
-use super::coordinator::{Call, Coordinator, new_producer_id};
-use super::producer::{Identity, Init, Producer};
 use crate::context::Context;
+use crate::transactions::coordinator::{Call, Coordinator, new_producer_id};
+use crate::transactions::producer::{Identity, Init, Producer};
 use futures::future::join_all;
 use geminga_broker_core::TopicError;
 use geminga_broker_core::auth::{Permission, Resource, TopicOperation};

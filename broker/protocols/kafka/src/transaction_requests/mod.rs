@@ -1,0 +1,7 @@
+//! The handlers of the transaction APIs, for producers and for administrators.
+
+mod admin;
+mod producers;
+
+pub(crate) use admin::{describe, list};
+pub(crate) use producers::{add_offsets, add_partitions, end, init_producer_id, verify_offset_commit};
