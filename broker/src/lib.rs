@@ -7,6 +7,7 @@ mod link_handler;
 mod listeners;
 mod optional_tls;
 mod peer_streams;
+mod protocol;
 mod protocol_ports;
 #[cfg(test)]
 mod scenarios;
@@ -25,4 +26,5 @@ pub use geminga_broker_pulsar::coalesce_wakeups;
 pub use geminga_broker_rpc as link;
 pub use geminga_broker_storage::{cursor, managed_ledger, repair};
 pub use listeners::{Listeners, PortPair, link_address};
-pub use protocol_ports::{Protocol, ProtocolPorts};
+pub use protocol::{ListenerSpec, Protocol};
+pub use protocol_ports::ProtocolPorts;

@@ -1,6 +1,6 @@
 //! A broker's ports, and the URLs that it advertises for them.
 
-use crate::protocol_ports::{Protocol, ProtocolPorts};
+use crate::protocol_ports::ProtocolPorts;
 use geminga_broker_core::{Addresses, TlsUrls, authority};
 use geminga_broker_rpc::Link;
 use geminga_common::listener::Listener;
@@ -51,22 +51,12 @@ impl Listeners {
         let (pulsar, http, ip) =
             plain.or_else(|| tls.clone()).ok_or_else(|| io::Error::other("no port is open"))?;
         let tls = tls.map(|(pulsar, http, _)| TlsUrls { pulsar, http });
-        let [kafka, mqtt, amqp, nsq, nsq_http, rocketmq] = Protocol::ALL.map(|protocol| {
-            self.optional.iter().filter(|it| it.protocol == protocol).flat_map(ProtocolPorts::urls).collect()
-        });
-        Ok(Addresses {
-            pulsar,
-            http,
-            tls,
-            kafka,
-            mqtt,
-            amqp,
-            nsq,
-            nsq_http,
-            rocketmq,
-            loopback: ip.is_loopback(),
-            ..Addresses::default()
-        })
+        let mut addresses =
+            Addresses { pulsar, http, tls, loopback: ip.is_loopback(), ..Addresses::default() };
+        for ports in &self.optional {
+            (ports.protocol.spec().urls)(&mut addresses).extend(ports.urls());
+        }
+        Ok(addresses)
     }
 
     /// The listeners of the Pulsar protocol and those of HTTP.

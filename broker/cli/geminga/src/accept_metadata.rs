@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 /// Reports the metadata rollback that bookies detected, and accepts it if `--yes` was given.
 pub(crate) async fn main(args: AcceptMetadataArgs) -> anyhow::Result<()> {
     let tasks = TaskGroup::new();
-    let storage = crate::broker::storage(args.config.as_deref(), &tasks).await?;
+    let storage = crate::storage::of_cluster(args.config.as_deref(), &tasks).await?;
     let (meta, keys) = (&*storage.metadata, Keys::new(&storage.cluster));
     let failed = |error: geminga_common::metadata::MetaError| {
         let doing = format!("reading the metadata of cluster {}", storage.cluster);

@@ -4,13 +4,13 @@
 use crate::cli::{
     AdminCommand, FsckArgs, RebuildArgs, RemoveBookieArgs, StorageArgs, StorageCommand, StorageRole,
 };
+use crate::storage::Storage;
 use crate::{failure, process};
 use geminga_bookie_client::repair::decommission::{self, Removed};
 use geminga_common::clock::SystemClock;
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::BookieId;
 use geminga_common::low_priority::LowPriorityPool;
-use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::tasks::TaskGroup;
 use geminga_offload::blob::{BlobStore, store};
@@ -52,7 +52,7 @@ async fn remove_bookie(args: RemoveBookieArgs) -> anyhow::Result<()> {
             ),
         )
     })?;
-    let storage = crate::broker::storage(args.config.as_deref(), &tasks).await?;
+    let storage = crate::storage::of_cluster(args.config.as_deref(), &tasks).await?;
     let keys = Keys::new(&storage.cluster);
     let removed = decommission::remove(&*storage.metadata, &keys, &id, args.yes).await.map_err(|error| {
         failure::coded(
@@ -93,15 +93,6 @@ async fn remove_bookie(args: RemoveBookieArgs) -> anyhow::Result<()> {
     Err(failure::coded(code, why))
 }
 
-/// The metadata store and object store settings of a broker or standalone server.
-pub(crate) struct Storage {
-    pub(crate) metadata: Arc<dyn MetadataStore>,
-    pub(crate) cluster: String,
-    pub(crate) offload: geminga_offload::Config,
-    /// A standalone server's data directory lock. While it is held, no other process can open the metadata.
-    pub(crate) lock: Option<Box<dyn std::any::Any + Send + Sync>>,
-}
-
 /// Exit codes of an `fsck` or `rebuild` that completed but found problems. A run that fails exits with 1.
 const MESSAGES_AT_RISK: u8 = 3;
 const SPACE_WASTED: u8 = 4;
@@ -120,7 +111,7 @@ async fn open_storage(
     tasks: &TaskGroup,
 ) -> anyhow::Result<(Storage, Arc<dyn BlobStore>, String)> {
     let storage = match args.role {
-        StorageRole::Broker => crate::broker::storage(args.config.as_deref(), tasks).await?,
+        StorageRole::Broker => crate::storage::of_cluster(args.config.as_deref(), tasks).await?,
         StorageRole::Standalone => {
             crate::standalone::storage(args.config.as_deref(), args.data_dir.as_deref(), tasks)?
         }

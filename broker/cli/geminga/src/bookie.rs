@@ -5,111 +5,20 @@
 //! gRPC streams end after their pending requests are answered, and the store closes.
 
 use crate::cli::{BookieArgs, BookieCommand};
-use crate::log_format::LogFormat;
+use crate::config::bookie::Config;
 use crate::memory::{MIB, MemoryLimit};
-use crate::{failure, metadata, process, telemetry};
-use anyhow::Context as _;
+use crate::{config, failure, metadata, process, telemetry};
 use geminga_bookie::node::{self, HttpServer, Node, NodeError};
-use geminga_bookie_client::grpc::link::MutualTls;
-use geminga_bookie_client::registry::record::Labels;
 use geminga_common::clock::SystemClock;
-use geminga_common::config::ByteSize;
 use geminga_common::disk::RealDisk;
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::listener::Listener;
 use geminga_common::metadata::MeasuredStore;
 use geminga_common::tasks::TaskGroup;
 use geminga_common::tls::Acceptor;
-use serde::{Deserialize, Serialize};
-use std::net::{IpAddr, SocketAddr};
-use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-
-/// Settings of `bookie`, table `[bookie]` of the configuration file.
-#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Config {
-    /// Directory for the bookie's data. It is created if it is missing.
-    data_dir: PathBuf,
-    /// Name of the cluster. The bookie rejects a data directory or a broker of another cluster.
-    #[serde(deserialize_with = "geminga_common::names::deserialize_cluster")]
-    cluster: String,
-    /// Address to listen on. A non-loopback address needs `tls.cluster_ca_file` or `insecure`.
-    bind: IpAddr,
-    /// Port of the bookie service. 0 picks a free port.
-    port: u16,
-    /// Port of `/metrics`, `/health` and `/ready`, on the `bind` address. 0 picks a free port, which is
-    /// logged at start.
-    http_port: u16,
-    /// The same port with TLS. It is opened if `tls.cert_file` is set. 0 picks a free port.
-    https_port: u16,
-    /// Open `http_port`, which does not use TLS.
-    plain_ports: bool,
-    /// The `host:port` that brokers connect to. If empty, the listening address is used. Required if `bind`
-    /// is `0.0.0.0` or `::`.
-    advertised: String,
-    /// Log filter: a level, or directives such as `info,geminga_bookie=debug`.
-    log: String,
-    /// Format of the log: `text`, or `json` for one JSON object per line.
-    log_format: LogFormat,
-    /// URL of an OpenTelemetry collector that takes traces over OTLP/HTTP, such as `http://collector:4318`. If
-    /// empty, `OTEL_EXPORTER_OTLP_ENDPOINT` is used. Without either, tracing is off.
-    otlp_endpoint: String,
-    /// Allow a non-loopback `bind` address without mutual TLS.
-    insecure: bool,
-    /// Threads that serve connections, at most 256. 0 uses half of the cores. The storage engine has its own
-    /// threads.
-    threads: usize,
-    /// Availability zone. A ledger's bookies are spread over zones first.
-    zone: String,
-    /// Rack within the zone. A ledger's bookies are spread over racks after zones.
-    rack: String,
-    /// Size of the data volume, or 0 if unspecified. Among equally suitable bookies, those with more free space
-    /// get more ledgers, and no more than this size counts as free.
-    capacity: ByteSize,
-    /// TTL of the bookie's etcd lease in milliseconds, 1000 to 60000. A shorter lease detects a crash sooner,
-    /// but also expires during shorter stalls.
-    lease_ms: u64,
-    /// Maximum message size. Use the same value as on the brokers. Brokers lower their limit to the smallest
-    /// value of any bookie, and log that.
-    max_message_size: ByteSize,
-    /// Certificates for mutual TLS with brokers and other bookies, and for the HTTPS port.
-    tls: geminga_common::tls::Settings,
-    /// The connection to etcd.
-    metadata: metadata::Settings,
-    /// The storage engine, and the bookie's name (`id`).
-    store: crate::bookie_settings::Settings,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            data_dir: PathBuf::from("data"),
-            cluster: "standalone".to_owned(),
-            bind: IpAddr::from([127, 0, 0, 1]),
-            port: 3181,
-            http_port: 0,
-            https_port: 0,
-            plain_ports: true,
-            advertised: String::new(),
-            log: "info".to_owned(),
-            log_format: LogFormat::Text,
-            otlp_endpoint: String::new(),
-            insecure: false,
-            threads: 0,
-            zone: String::new(),
-            rack: String::new(),
-            capacity: ByteSize(0),
-            lease_ms: 10_000,
-            max_message_size: ByteSize(5 << 20),
-            tls: Default::default(),
-            metadata: metadata::Settings::default(),
-            store: crate::bookie_settings::Settings::default(),
-        }
-    }
-}
 
 /// How long the remaining tasks may take to end at shutdown.
 const STOP_DEADLINE: Duration = Duration::from_secs(1);
@@ -129,7 +38,7 @@ pub(crate) fn main(mut args: BookieArgs) -> anyhow::Result<()> {
     })?;
     let limit = MemoryLimit::detect(args.config.as_deref())?;
     if let Some(limit) = &limit {
-        config.store.fit("bookie.store", limit);
+        limit.fit_store("bookie.store", &mut config.store);
     }
     process::raise_open_files();
     config.validate()?;
@@ -139,9 +48,6 @@ pub(crate) fn main(mut args: BookieArgs) -> anyhow::Result<()> {
 
 fn load(args: &BookieArgs) -> anyhow::Result<Config> {
     let text = |value: &Option<String>| value.clone().map(toml::Value::String);
-    let table = |key: &str, value: Option<toml::Value>| {
-        value.map(|value| toml::Value::Table(toml::Table::from_iter([(key.to_owned(), value)])))
-    };
     let flags = [
         ("data_dir", args.data_dir.as_ref().map(|path| path.to_string_lossy().into_owned().into())),
         ("cluster", text(&args.cluster)),
@@ -156,10 +62,10 @@ fn load(args: &BookieArgs) -> anyhow::Result<Config> {
         ("insecure", args.insecure.then_some(toml::Value::Boolean(true))),
         ("zone", text(&args.zone)),
         ("rack", text(&args.rack)),
-        ("metadata", table("url", text(&args.metadata))),
+        ("metadata", Some(config::table_of(&[("url", text(&args.metadata))]).into())),
         ("store", store_flags(args)),
     ];
-    process::load("bookie", args.config.as_deref(), flags)
+    config::load("bookie", args.config.as_deref(), &flags)
 }
 
 fn store_flags(args: &BookieArgs) -> Option<toml::Value> {
@@ -173,55 +79,8 @@ fn store_flags(args: &BookieArgs) -> Option<toml::Value> {
         ("more_data_dirs", paths(&args.more_data_dir)),
         ("journal_dirs", paths(&args.journal_dir)),
     ];
-    let given: toml::Table =
-        flags.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect();
+    let given = config::table_of(&flags);
     (!given.is_empty()).then_some(toml::Value::Table(given))
-}
-
-impl Config {
-    fn validate(&self) -> anyhow::Result<()> {
-        let invalid = |error| failure::coded(Code::CONFIG_INVALID, format_args!("[bookie.tls] {error}"));
-        self.tls.validate().map_err(invalid)?;
-        anyhow::ensure!(
-            self.tls.server().is_some() || self.plain_ports && self.https_port == 0,
-            "GM-6004: [bookie] https_port and plain_ports = false need a certificate. Set tls.cert_file and \
-             tls.key_file"
-        );
-        anyhow::ensure!(
-            self.bind.is_loopback() || self.insecure || self.tls.cluster().is_some(),
-            "{}: {} is not a loopback address, and peers are not authenticated. Set bookie.tls.cluster_ca_file, \
-             pass --insecure or bind to 127.0.0.1",
-            Code::INSECURE_BIND,
-            self.bind
-        );
-        Ok(())
-    }
-
-    fn node(&self, dir: &Path) -> anyhow::Result<node::Config> {
-        anyhow::ensure!(
-            (1_000..=60_000).contains(&self.lease_ms),
-            "GM-6004: bookie.lease_ms must be 1000 to 60000"
-        );
-        let port = self.advertised.rsplit_once(':').and_then(|(_, port)| port.parse::<NonZeroU16>().ok());
-        anyhow::ensure!(
-            self.advertised.is_empty() || port.is_some(),
-            "GM-6004: bookie.advertised (--advertised) is `{}`; expected host:port",
-            self.advertised
-        );
-        let message_max =
-            usize::try_from(self.max_message_size.0).context("max_message_size is too large")?;
-        // The directory layout is the same as a standalone server's, so that such a server's data can become
-        // part of a cluster.
-        let mut node =
-            node::Config::new(self.store.config(dir.join("bookie"), &self.cluster, message_max)?);
-        node.listen = SocketAddr::new(self.bind, self.port);
-        node.advertised = Some(self.advertised.clone()).filter(|advertised| !advertised.is_empty());
-        node.tls = MutualTls::load(&self.tls).map_err(|error| failure::coded(error.code(), error))?;
-        node.labels = Labels { zone: self.zone.clone(), rack: self.rack.clone() };
-        node.capacity_bytes = self.capacity.0;
-        node.lease_ttl = Duration::from_millis(self.lease_ms);
-        Ok(node)
-    }
 }
 
 async fn run(config: Config, limit: Option<MemoryLimit>) -> anyhow::Result<()> {

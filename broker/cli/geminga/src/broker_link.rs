@@ -1,6 +1,6 @@
 //! Opens a broker's port for other brokers.
 
-use crate::client_ports::ClientPorts;
+use crate::listeners::ClientPorts;
 use crate::{failure, process};
 use anyhow::Context as _;
 use geminga_broker::link::{Identity, Link, LinkTls, Secret};

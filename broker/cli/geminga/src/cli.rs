@@ -1,5 +1,6 @@
 //! The command line. The doc comments here are the `--help` text and the source of `docs/reference/cli.md`.
 
+use crate::listeners::PortArgs;
 use crate::log_format::LogFormat;
 use clap::{Args, Parser, Subcommand};
 use geminga_common::ids::TopicId;
@@ -44,13 +45,21 @@ pub(crate) enum Command {
     #[command(hide = true)]
     Docs {
         /// The page.
-        page: crate::reference::Page,
+        page: Page,
     },
     /// Print the completion script for a shell.
     Completions {
         /// The shell to generate the script for.
         shell: clap_complete::Shell,
     },
+}
+
+/// A generated page, named like its file in `docs/reference/`.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum Page {
+    Configuration,
+    Cli,
+    Errors,
 }
 
 /// Subcommands of `config`.
@@ -84,16 +93,8 @@ pub(crate) struct StandaloneArgs {
     /// `0.0.0.0` or `::`.
     #[arg(long)]
     pub(crate) advertised_host: Option<String>,
-    /// Port of the Pulsar protocol; 0 picks a free port. Default 6650.
-    #[arg(long)]
-    pub(crate) pulsar_port: Option<u16>,
-    /// Port of the REST API and metrics; 0 picks a free port. Default 8080.
-    #[arg(long)]
-    pub(crate) http_port: Option<u16>,
     #[command(flatten)]
-    pub(crate) tls_ports: crate::client_ports::TlsPortArgs,
-    #[command(flatten)]
-    pub(crate) protocols: crate::optional_ports::ProtocolArgs,
+    pub(crate) ports: PortArgs,
     /// Turn on TLS and authentication, and close the plain ports. A CA, a certificate and a token for the
     /// super user `admin` are generated in `DATA-DIR/security`, unless the configuration has its own.
     #[arg(long)]
@@ -132,16 +133,8 @@ pub(crate) struct BrokerArgs {
     /// Required if that is `0.0.0.0` or `::`.
     #[arg(long)]
     pub(crate) advertised_host: Option<String>,
-    /// Port of the Pulsar protocol; 0 picks a free port. Default 6650.
-    #[arg(long)]
-    pub(crate) pulsar_port: Option<u16>,
-    /// Port of the REST API and metrics; 0 picks a free port. Default 8080.
-    #[arg(long)]
-    pub(crate) http_port: Option<u16>,
     #[command(flatten)]
-    pub(crate) tls_ports: crate::client_ports::TlsPortArgs,
-    #[command(flatten)]
-    pub(crate) protocols: crate::optional_ports::ProtocolArgs,
+    pub(crate) ports: PortArgs,
     /// Port for other brokers. Default 0, which picks a free port.
     #[arg(long)]
     pub(crate) link_port: Option<u16>,
@@ -295,7 +288,26 @@ pub(crate) enum AdminCommand {
     /// without `--yes`.
     AcceptMetadata(AcceptMetadataArgs),
     /// Show the cluster level and the level that each node supports, or raise the level after an upgrade.
-    ClusterLevel(crate::cluster_level::Args),
+    ClusterLevel(ClusterLevelArgs),
+}
+
+/// Flags of `admin cluster-level`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ClusterLevelArgs {
+    /// Raise the level to the highest that this build supports. This cannot be undone: older releases must
+    /// not run in the cluster afterwards.
+    #[arg(long)]
+    pub(crate) raise: bool,
+    /// Configuration file (TOML) that says where the metadata is.
+    #[arg(long)]
+    pub(crate) config: Option<PathBuf>,
+    /// The table of the file to read: `broker` for a cluster, or `standalone` for a stopped standalone
+    /// server. Default: `standalone` with `--data-dir`, otherwise `broker`.
+    #[arg(long, value_enum)]
+    pub(crate) role: Option<StorageRole>,
+    /// Data directory of a stopped standalone server.
+    #[arg(long)]
+    pub(crate) data_dir: Option<PathBuf>,
 }
 
 /// Flags of `admin remove-bookie`.

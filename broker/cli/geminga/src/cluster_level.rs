@@ -1,64 +1,27 @@
-//! `geminga admin cluster-level`, and the broker's checks of the level. The rules are in [`level`].
+//! `geminga admin cluster-level`. The rules are in [`level`].
 
-use crate::cli::StorageRole;
+use crate::cli::{ClusterLevelArgs, StorageRole};
 use crate::failure;
+use crate::level_check::failed;
 use anyhow::Result;
 use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
-use geminga_common::error::{Code, Coded as _};
+use geminga_common::error::Code;
 use geminga_common::metadata::MetadataStore;
-use geminga_common::metadata::cluster_level::{self as level, Level, LevelError, Raise, Survey};
+use geminga_common::metadata::cluster_level::{self as level, Level, Raise, Survey};
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::session::Session;
-use geminga_common::retry::{self, Backoff};
-use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use std::io::Write as _;
-use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
 /// How many times `--raise` lists the nodes before it gives up because they keep joining or leaving.
 const RAISE_ATTEMPTS: usize = 5;
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
-
-/// Flags of `admin cluster-level`.
-#[derive(clap::Args, Clone, Debug)]
-pub(crate) struct Args {
-    /// Raise the level to the highest that this build supports. This cannot be undone: older releases must
-    /// not run in the cluster afterwards.
-    #[arg(long)]
-    raise: bool,
-    /// Configuration file (TOML) that says where the metadata is.
-    #[arg(long)]
-    config: Option<PathBuf>,
-    /// The table of the file to read: `broker` for a cluster, or `standalone` for a stopped standalone
-    /// server. Default: `standalone` with `--data-dir`, otherwise `broker`.
-    #[arg(long, value_enum)]
-    role: Option<StorageRole>,
-    /// Data directory of a stopped standalone server.
-    #[arg(long)]
-    data_dir: Option<PathBuf>,
-}
-
-/// Converts a cluster level error to a one-line message that starts with its error code.
-pub(crate) fn failed(error: impl Into<LevelError>) -> anyhow::Error {
-    match error.into() {
-        LevelError::Metadata(error) => failure::coded(
-            error.code(),
-            format_args!(
-                "cannot read or write the cluster level (the version of the stored formats): {error}"
-            ),
-        ),
-        error => failure::coded(error.code(), error),
-    }
-}
 
 /// Runs `geminga admin cluster-level`.
-pub(crate) async fn main(args: Args) -> Result<ExitCode> {
+pub(crate) async fn main(args: ClusterLevelArgs) -> Result<ExitCode> {
     let tasks = TaskGroup::new();
     let (file, dir) = (args.config.as_deref(), args.data_dir.as_deref());
     let storage = match (args.role, dir) {
-        (Some(StorageRole::Broker) | None, None) => crate::broker::storage(file, &tasks).await?,
+        (Some(StorageRole::Broker) | None, None) => crate::storage::of_cluster(file, &tasks).await?,
         (Some(StorageRole::Broker), Some(_)) => {
             let text = "--data-dir is for a standalone server. Leave it out, or leave out --role broker";
             return Err(failure::coded(Code::CONFIG_INVALID, text));
@@ -148,26 +111,4 @@ fn advice(survey: &Survey) -> String {
             Level::SUPPORTED
         )
     }
-}
-
-/// Checks the cluster level again whenever the broker regains its etcd lease, because the level may have been
-/// raised while it had none. Returns only on failure, such as a level that this build does not support.
-pub(crate) async fn recheck_after_lease_loss(
-    store: &dyn MetadataStore,
-    keys: &Keys,
-    session: &Session,
-) -> anyhow::Error {
-    let (mut generations, mut rng) = (session.generations(), Rng::from_system());
-    // The generation numbers the broker's etcd leases from 1, and is 0 while it has none. Start-up already
-    // checked the cluster level under the first lease.
-    let mut confirmed = 1;
-    while let Ok(generation) = generations.wait_for(|now| *now > confirmed).await.map(|now| *now) {
-        let is_transient = |error: &LevelError| matches!(error, LevelError::Metadata(_));
-        if let Err(error) = retry::run(BACKOFF, &mut rng, is_transient, || level::confirm(store, keys)).await
-        {
-            return failed(error);
-        }
-        confirmed = generation;
-    }
-    std::future::pending().await
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 /// Table `[broker.etcd_compaction]`.
 #[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(!default)]
 pub(crate) struct Settings {
     /// `auto` compacts only while etcd verifiably holds no keys outside `/geminga/`, `on` always compacts,
     /// and `off` never does.

@@ -1,7 +1,7 @@
 //! Sizes caches and budgets by the container's memory limit. A key that the configuration file or the
 //! environment sets is left alone. `docs/operations/deployment.md` lists the shares.
 
-use crate::{cgroup, process};
+use crate::{cgroup, config};
 use geminga_common::config::ByteSize;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -19,7 +19,7 @@ impl MemoryLimit {
     pub(crate) fn detect(file: Option<&Path>) -> anyhow::Result<Option<Self>> {
         let Some(bytes) = cgroup::memory_limit() else { return Ok(None) };
         tracing::info!(limit = %ByteSize(bytes), "sizing caches and budgets by the cgroup's memory limit");
-        let text = file.map(process::read_config).transpose()?;
+        let text = file.map(config::read).transpose()?;
         Ok(Some(Self { bytes, file: text.unwrap_or_default().parse()? }))
     }
 
@@ -46,7 +46,7 @@ impl MemoryLimit {
         let Some((tables, last)) = key.rsplit_once('.') else { return false };
         let table = tables.split('.').try_fold(&self.file, |table, name| table.get(name)?.as_table());
         table.is_some_and(|table| table.contains_key(last))
-            || std::env::var_os(process::variable_of(key)).is_some()
+            || std::env::var_os(config::variable_of(key)).is_some()
     }
 
     /// Sizes a broker's settings for topics and connections, which are in `table`.
@@ -55,6 +55,15 @@ impl MemoryLimit {
         // A larger budget would only lengthen the queues to the bookies.
         let range = config.max_message_size.0..=config.publish_budget.0;
         self.fit(&format!("{table}.publish_budget"), &mut config.publish_budget, 16, range);
+    }
+
+    /// Sizes the caches of a bookie's store, whose settings are in `table`.
+    pub(crate) fn fit_store(&self, table: &str, config: &mut config::store::Settings) {
+        // The write cache does not grow, because `disk_reserve` must be able to take a flush of it.
+        let range = 8 * MIB..=config.write_cache.0;
+        self.fit(&format!("{table}.write_cache"), &mut config.write_cache, 8, range);
+        self.fit(&format!("{table}.block_cache"), &mut config.block_cache, 64, MIB..=1024 * MIB);
+        self.fit(&format!("{table}.table_cache"), &mut config.table_cache, 8, 8 * MIB..=4096 * MIB);
     }
 
     /// Sizes the settings of tiered storage, which are in `table`.

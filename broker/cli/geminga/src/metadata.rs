@@ -14,6 +14,7 @@ use std::time::Duration;
 /// other users can see a process's flags.
 #[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(!default)]
 pub(crate) struct Settings {
     /// `etcd:` followed by the client URLs (`http` or `https`) of all etcd members, separated by commas.
     pub(crate) url: String,

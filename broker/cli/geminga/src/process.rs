@@ -1,19 +1,16 @@
-//! Start-up and shutdown steps that all server roles share: configuration, logging, runtime, listeners and
-//! signals.
+//! Start-up and shutdown steps that all server roles share: logging, runtime, listeners and signals.
 
 use crate::failure;
 use crate::log_format::{self, EscapedFields, LogFormat};
 use anyhow::Context as _;
 use geminga_broker::{AUDIT_TARGET, Broker};
-use geminga_common::config::{self, ConfigError};
 use geminga_common::connections::ConnectionLimits;
-use geminga_common::error::{Code, Coded as _};
+use geminga_common::error::Code;
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use geminga_common::trace;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use serde::{Serialize, de::DeserializeOwned};
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,59 +39,6 @@ pub(crate) fn absolute(dir: &Path) -> anyhow::Result<PathBuf> {
     };
     std::path::absolute(dir).map_err(refused)
 }
-
-/// Loads a role's configuration. Precedence: flags, environment, the role's table in the file, defaults.
-pub(crate) fn load<T: Default + Serialize + DeserializeOwned>(
-    role: &str,
-    file: Option<&Path>,
-    flags: impl IntoIterator<Item = (&'static str, Option<toml::Value>)>,
-) -> anyhow::Result<T> {
-    let text = file.map(read_config).transpose()?;
-    let given = flags.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
-    let loaded = config::load(role, text.as_deref(), std::env::vars(), given.collect::<toml::Table>());
-    loaded.map_err(|error| match file.filter(|_| error.is_in_file()) {
-        Some(file) => failure::about(&error, "configuration file", file),
-        None => failure::coded(error.code(), error),
-    })
-}
-
-/// The environment variable of a key such as `broker.tls.cert_file`.
-pub(crate) fn variable_of(key: &str) -> String {
-    format!("GEMINGA_{}", key.replace('.', "_").to_uppercase())
-}
-
-/// Reads a configuration file and checks its tables and keys.
-pub(crate) fn read_config(file: &Path) -> anyhow::Result<String> {
-    let text = read_file(file)?;
-    check_file(&text).map_err(|error| failure::about(&error, "configuration file", file))?;
-    Ok(text)
-}
-
-/// Checks the configuration tables of all roles. Otherwise a typo would show only when its role starts.
-pub(crate) fn check_file(text: &str) -> Result<(), ConfigError> {
-    config::check_tables(text, &["standalone", "bookie", "broker"])?;
-    config::check::<crate::standalone::Config>("standalone", text)?;
-    config::check::<crate::bookie::Config>("bookie", text)?;
-    config::check::<crate::broker::Config>("broker", text)
-}
-
-#[allow(clippy::disallowed_methods)] // start-up only, never simulated
-fn read_file(path: &Path) -> anyhow::Result<String> {
-    let refused = |error: std::io::Error| {
-        let text = format!("configuration file {} cannot be read: {error}; correct --config", path.display());
-        failure::coded(Code::CONFIG_UNREADABLE, text)
-    };
-    let mut text = String::new();
-    let file = std::fs::File::open(path).map_err(refused)?;
-    let bytes = file.take(CONFIG_MAX + 1).read_to_string(&mut text).map_err(refused)?;
-    if bytes as u64 > CONFIG_MAX {
-        return Err(refused(std::io::Error::other(format!("it is longer than {CONFIG_MAX} bytes"))));
-    }
-    Ok(text)
-}
-
-/// Maximum size of a configuration file.
-const CONFIG_MAX: u64 = 1 << 20;
 
 /// Logs to standard error.
 pub(crate) fn start_log(directives: &str, format: LogFormat) -> anyhow::Result<()> {

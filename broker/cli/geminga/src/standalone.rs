@@ -4,15 +4,14 @@
 //! Start-up order: configuration, directory lock, metadata, bookie, broker, listeners, ready line. On SIGTERM
 //! or SIGINT, topics are unloaded, the bookie flushes and tasks end. Each phase has a deadline.
 
-use crate::admin::Storage;
 use crate::cli::StandaloneArgs;
-use crate::client_ports::{self, ClientPorts};
+use crate::config::standalone::{Config, SecureConfig};
 use crate::data_dir_check::{CheckResult, DataDirCheck};
-use crate::log_format::LogFormat;
+use crate::listeners::ready_line;
 use crate::memory::MemoryLimit;
-use crate::optional_ports::{self, PORT_OFF};
 use crate::secure::{self, SecurityDir};
-use crate::{cluster_level, failure, process, telemetry};
+use crate::storage::Storage;
+use crate::{config, failure, level_check, process, telemetry};
 use anyhow::Context as _;
 use geminga_bookie::{Bookie, Health, InProcess, OpenError};
 use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
@@ -32,169 +31,10 @@ use geminga_common::metadata::session::{self, Session};
 use geminga_common::metrics::{self, Labels};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
-use serde::{Deserialize, Serialize};
 use std::io::Write as _;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Settings of `standalone`, table `[standalone]` of the configuration file.
-#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Config {
-    /// Directory for all data. It is created if it is missing.
-    data_dir: PathBuf,
-    /// Address to listen on. A non-loopback address needs either `insecure`, or TLS and authentication with
-    /// `plain_ports = false`.
-    bind: IpAddr,
-    /// Host name or address that clients connect to. If empty, `bind` is used. Required if `bind` is
-    /// `0.0.0.0` or `::`.
-    advertised_host: String,
-    /// Port of the Pulsar protocol. 0 picks a free port.
-    pulsar_port: u16,
-    /// Port of the REST API and metrics. 0 picks a free port.
-    http_port: u16,
-    /// Port of the Pulsar protocol over TLS. It is opened if `tls.cert_file` is set. 0 picks a free port.
-    pulsar_tls_port: u16,
-    /// Port of the REST API and metrics over TLS. It is opened if `tls.cert_file` is set. 0 picks a free port.
-    https_port: u16,
-    /// Open `pulsar_port` and `http_port`, which do not use TLS.
-    plain_ports: bool,
-    /// Port of the Kafka protocol, usually 9092. 0 picks a free port, and -1 opens none. It needs `plain_ports`.
-    kafka_port: i32,
-    /// Port of the Kafka protocol over TLS. 0 picks a free port, and -1 opens none. It needs `tls.cert_file`.
-    kafka_tls_port: i32,
-    /// The namespace of Kafka clients that name none, as `tenant/namespace`.
-    kafka_namespace: String,
-    /// Port of the MQTT protocol, usually 1883. 0 picks a free port, and -1 opens none. It needs `plain_ports`.
-    mqtt_port: i32,
-    /// Port of the MQTT protocol over TLS. 0 picks a free port, and -1 opens none. It needs `tls.cert_file`.
-    mqtt_tls_port: i32,
-    /// The namespace of MQTT clients that name none, as `tenant/namespace`.
-    mqtt_namespace: String,
-    /// Port of the AMQP protocol, usually 5672. 0 picks a free port, and -1 opens none. It needs `plain_ports`.
-    amqp_port: i32,
-    /// Port of the AMQP protocol over TLS. 0 picks a free port, and -1 opens none. It needs `tls.cert_file`.
-    amqp_tls_port: i32,
-    /// The namespace of AMQP clients that name none, as `tenant/namespace`.
-    amqp_namespace: String,
-    /// Port of the NSQ protocol, usually 4150. 0 picks a free port, and -1 opens none. Without `plain_ports`, its
-    /// clients must use TLS.
-    nsq_port: i32,
-    /// Port of NSQ's HTTP routes, usually 4151. 0 picks a free port, and -1 opens none. It needs `plain_ports`.
-    nsq_http_port: i32,
-    /// Port of NSQ's HTTP routes over TLS. 0 picks a free port, and -1 opens none. It needs `tls.cert_file`.
-    nsq_https_port: i32,
-    /// The namespace of all NSQ clients, as `tenant/namespace`.
-    nsq_namespace: String,
-    /// Port of the RocketMQ 5 protocol, usually 8081. 0 picks a free port, and -1 opens none. Without
-    /// `plain_ports`, its clients must use TLS.
-    rocketmq_port: i32,
-    /// The namespace of RocketMQ clients that name none, as `tenant/namespace`.
-    rocketmq_namespace: String,
-    /// Turn on TLS and authentication, and make `plain_ports` false by default. A CA, a certificate and a
-    /// token for the super user `admin` are generated in `data_dir`, unless `tls` and `auth` name other files.
-    secure: bool,
-    /// Log filter: a level, or directives such as `info,geminga_broker=debug`.
-    log: String,
-    /// Format of the log: `text`, or `json` for one JSON object per line.
-    log_format: LogFormat,
-    /// URL of an OpenTelemetry collector that takes traces over OTLP/HTTP, such as `http://collector:4318`. If
-    /// empty, `OTEL_EXPORTER_OTLP_ENDPOINT` is used. Without either, tracing is off.
-    otlp_endpoint: String,
-    /// Allow a non-loopback `bind` address, without TLS and authentication, or with plain ports.
-    insecure: bool,
-    /// Start even if the store has lost files, in order to read the remaining data. To continue in normal
-    /// operation, use `geminga admin accept-loss` instead. If false, the server refuses to start and changes
-    /// nothing.
-    ///
-    /// Lost entries are reported as unreadable, never as absent, and topics that need them do not open. If a
-    /// journal file, the manifest or an identity file is lost, the store accepts no more writes, and ignores
-    /// the file if it is restored later. Rolled-back metadata is accepted permanently.
-    serve_damaged: bool,
-    /// Threads that serve connections and topics, at most 256. 0 uses half of the cores.
-    threads: usize,
-    /// Settings for topics and connections.
-    broker: geminga_broker::Config,
-    /// TLS certificates, as PEM files. Changed files are reloaded within seconds.
-    tls: geminga_common::tls::Settings,
-    /// Authentication and authorization. Setting any key turns both on. Changed files are reloaded within seconds.
-    auth: geminga_broker::auth::Config,
-    /// Tiered storage. Offloading is disabled unless `url` is set.
-    offload: geminga_offload::Config,
-    /// The bookie's storage engine.
-    bookie: crate::bookie_settings::Settings,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            data_dir: PathBuf::from("data"),
-            bind: IpAddr::from([127, 0, 0, 1]),
-            advertised_host: String::new(),
-            pulsar_port: 6650,
-            http_port: 8080,
-            pulsar_tls_port: client_ports::PULSAR_TLS_PORT,
-            https_port: client_ports::HTTPS_PORT,
-            plain_ports: true,
-            kafka_port: PORT_OFF,
-            kafka_tls_port: PORT_OFF,
-            kafka_namespace: "public/default".to_owned(),
-            mqtt_port: PORT_OFF,
-            mqtt_tls_port: PORT_OFF,
-            mqtt_namespace: "public/default".to_owned(),
-            amqp_port: PORT_OFF,
-            amqp_tls_port: PORT_OFF,
-            amqp_namespace: "public/default".to_owned(),
-            nsq_port: PORT_OFF,
-            nsq_http_port: PORT_OFF,
-            nsq_https_port: PORT_OFF,
-            nsq_namespace: "public/default".to_owned(),
-            rocketmq_port: PORT_OFF,
-            rocketmq_namespace: "public/default".to_owned(),
-            secure: false,
-            log: "info".to_owned(),
-            log_format: LogFormat::Text,
-            otlp_endpoint: String::new(),
-            insecure: false,
-            serve_damaged: false,
-            threads: 0,
-            broker: geminga_broker::Config::default(),
-            tls: Default::default(),
-            auth: Default::default(),
-            offload: geminga_offload::Config::default(),
-            bookie: crate::bookie_settings::Settings::standalone(),
-        }
-    }
-}
-
-/// The configuration with the defaults of `secure`.
-#[derive(Serialize, Deserialize)]
-#[serde(transparent)]
-struct SecureConfig(Config);
-
-impl Default for SecureConfig {
-    fn default() -> Self {
-        Self(Config { plain_ports: false, ..Config::default() })
-    }
-}
-
-impl Config {
-    fn client_ports(&self) -> ClientPorts<'_> {
-        ClientPorts {
-            table: "standalone",
-            bind: self.bind,
-            advertised_host: &self.advertised_host,
-            insecure: self.insecure,
-            plain: self.plain_ports.then_some([self.pulsar_port, self.http_port]),
-            secure: [self.pulsar_tls_port, self.https_port],
-            optional: optional_ports::all_of!(self),
-            tls: &self.tls,
-            auth: &self.auth,
-        }
-    }
-}
 
 /// TTL of the broker's metadata lease. It can be long because no other process could take over.
 const LEASE: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -212,7 +52,7 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
     if let Some(limit) = MemoryLimit::detect(args.config.as_deref())?.map(MemoryLimit::halved) {
         limit.fit_broker("standalone.broker", &mut config.broker);
         limit.fit_offload("standalone.offload", &mut config.offload);
-        config.bookie.fit("standalone.bookie", &limit);
+        limit.fit_store("standalone.bookie", &mut config.bookie);
     }
     process::raise_open_files();
     let dir = process::absolute(&config.data_dir)?;
@@ -221,7 +61,7 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
         tracing::warn!("this data directory was used with --secure, but authentication is off now");
     }
     config.client_ports().validate()?;
-    client_ports::check_auth_table(&config.client_ports(), "broker", args.config.as_deref())?;
+    config::check_auth_table(&config.client_ports(), "broker", args.config.as_deref())?;
     config
         .broker
         .validate()
@@ -238,25 +78,21 @@ fn load(args: &StandaloneArgs) -> anyhow::Result<Config> {
         ("data_dir", args.data_dir.as_ref().map(|path| path.to_string_lossy().into_owned().into())),
         ("bind", args.bind.clone().map(Into::into)),
         ("advertised_host", args.advertised_host.clone().map(Into::into)),
-        ("pulsar_port", args.pulsar_port.map(|port| i64::from(port).into())),
-        ("http_port", args.http_port.map(|port| i64::from(port).into())),
-        ("pulsar_tls_port", args.tls_ports.pulsar_tls_port.map(|port| i64::from(port).into())),
-        ("https_port", args.tls_ports.https_port.map(|port| i64::from(port).into())),
-        ("plain_ports", args.tls_ports.no_plain_ports.then_some(toml::Value::Boolean(false))),
         ("secure", args.secure.then_some(toml::Value::Boolean(true))),
         ("log", args.log.clone().map(Into::into)),
         ("log_format", args.log_format.map(Into::into)),
         ("insecure", args.insecure.then_some(toml::Value::Boolean(true))),
         ("serve_damaged", args.serve_damaged.then_some(toml::Value::Boolean(true))),
     ];
-    let flags = flags.into_iter().chain(args.protocols.keys());
-    let config: Config = process::load("standalone", args.config.as_deref(), flags.clone())?;
+    let flags = [&flags[..], &args.ports.keys()].concat();
+    let config: Config = config::load("standalone", args.config.as_deref(), &flags)?;
     if !config.secure {
         return Ok(config);
     }
-    let SecureConfig(config) = process::load("standalone", args.config.as_deref(), flags)?;
+    let SecureConfig(config) = config::load("standalone", args.config.as_deref(), &flags)?;
     anyhow::ensure!(
-        config.plain_ports || [args.pulsar_port, args.http_port].iter().flatten().all(|port| *port == 0),
+        config.ports.plain_ports
+            || [args.ports.pulsar_port, args.ports.http_port].iter().flatten().all(|port| *port == 0),
         "GM-6004: --secure closes the ports that --pulsar-port and --http-port set. Pass --pulsar-tls-port \
          and --https-port"
     );
@@ -270,7 +106,7 @@ pub(crate) fn storage(
     tasks: &TaskGroup,
 ) -> anyhow::Result<Storage> {
     let dir = data_dir.map(|path| path.to_string_lossy().into_owned().into());
-    let config: Config = process::load("standalone", file, [("data_dir", dir)])?;
+    let config: Config = config::load("standalone", file, &[("data_dir", dir)])?;
     let dir = process::absolute(&config.data_dir)?;
     let path = dir.join("metadata.redb");
     // Check that the metadata file exists, because opening it would create it.
@@ -303,7 +139,7 @@ pub(crate) async fn offline(
     tasks: &TaskGroup,
 ) -> anyhow::Result<Offline> {
     let data_dir = data_dir.map(|path| path.to_string_lossy().into_owned().into());
-    let config: Config = process::load("standalone", file, [("data_dir", data_dir)])?;
+    let config: Config = config::load("standalone", file, &[("data_dir", data_dir)])?;
     let dir = process::absolute(&config.data_dir)?;
     // Check that the metadata file exists, because opening it would create it.
     if !dir.join("metadata.redb").exists() {
@@ -350,7 +186,7 @@ async fn run(config: Config, dir: &Path, generated: Option<secure::Defaults>) ->
     let metadata = MeasuredStore::wrap(metadata, &config.broker.cluster, clock.clone());
     let (broker, addresses) =
         start_broker(&config, &bookie, metadata, clock, (&tasks, &storage_tasks)).await?;
-    let line = client_ports::ready_line(&addresses, format_args!("data {}", dir.display()));
+    let line = ready_line(&addresses, format_args!("data {}", dir.display()));
     process::print_ready(format_args!("{line}"));
     if let Some((generated, urls)) = generated.zip(addresses.tls.as_ref()) {
         let text = generated.instructions.text(&urls.pulsar, &urls.http);
@@ -418,7 +254,7 @@ async fn open_metadata(
     let metadata = RedbStore::open(disk.clone(), &path, clock.clone(), tasks)
         .map_err(|error| metadata_failure(&error, &path))?;
     let metadata: Arc<dyn MetadataStore> = Arc::new(metadata);
-    level::check(&*metadata, &dir_check.keys).await.map_err(cluster_level::failed)?;
+    level::check(&*metadata, &dir_check.keys).await.map_err(level_check::failed)?;
     let checked = dir_check.check(&*metadata, &whose).await?;
     Ok((metadata, dir_check, checked))
 }

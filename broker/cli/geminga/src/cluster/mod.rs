@@ -3,6 +3,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `state` | `cluster.json`: ports and process ids |
+//! | `optional_ports` | the ports of the protocols that are off by default, as flags and in `cluster.json` |
 //! | `process` | starting, checking and stopping processes |
 //! | `up` | start-up order and readiness |
 //! | `scale` | adding and removing brokers and bookies |
@@ -15,6 +16,7 @@
 //! processes listen on loopback.
 #![allow(clippy::disallowed_methods)] // manages real files and processes, and is never simulated
 
+mod optional_ports;
 mod process;
 mod scale;
 mod security;
@@ -90,25 +92,8 @@ pub(crate) struct UpArgs {
     /// broker is stopped. Default 8080, or 8443 with `--secure`.
     #[arg(long)]
     http_port: Option<u16>,
-    /// Serve the Kafka protocol on this port, with TLS if the cluster is secure; 0 picks a free port. It is
-    /// remembered, and can be set or changed while the brokers are stopped. Default: off.
-    #[arg(long)]
-    kafka_port: Option<u16>,
-    /// Serve the MQTT protocol on this port, like `--kafka-port`. Default: off.
-    #[arg(long)]
-    mqtt_port: Option<u16>,
-    /// Serve the AMQP protocol on this port, like `--kafka-port`. Default: off.
-    #[arg(long)]
-    amqp_port: Option<u16>,
-    /// Serve the NSQ protocol on this port, like `--kafka-port`. Default: off.
-    #[arg(long)]
-    nsq_port: Option<u16>,
-    /// Serve NSQ's HTTP routes on this port, like `--kafka-port`. Default: off.
-    #[arg(long)]
-    nsq_http_port: Option<u16>,
-    /// Serve the RocketMQ 5 protocol on this port, like `--kafka-port`. Default: off.
-    #[arg(long)]
-    rocketmq_port: Option<u16>,
+    #[command(flatten)]
+    optional: optional_ports::OptionalPorts,
     /// Use TLS on all ports, mutual TLS between the processes, and tokens for clients. Certificates and a
     /// token for the super user `admin` are generated in `DIR/security`. It is remembered for later starts.
     #[arg(long)]

@@ -106,7 +106,7 @@ fn retire_bookie(
 async fn deregister(dir: &Path, name: &str) -> Result<Removed> {
     let (tasks, id) =
         (TaskGroup::new(), BookieId::new(name).context("cluster.json names an invalid bookie")?);
-    let storage = crate::broker::storage(Some(&dir.join("admin.toml")), &tasks).await?;
+    let storage = crate::storage::of_cluster(Some(&dir.join("admin.toml")), &tasks).await?;
     let (keys, until) = (Keys::new(process::CLUSTER), tokio::time::Instant::now() + LEASE_TIMEOUT);
     let removed = loop {
         match decommission::remove(&*storage.metadata, &keys, &id, false).await {

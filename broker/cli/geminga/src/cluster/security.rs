@@ -5,7 +5,7 @@
 
 use super::settings;
 use super::state::{Cluster, Kind, Process};
-use crate::process::variable_of;
+use crate::config::variable_of;
 use crate::secure::{ADMIN_ROLE, CLIENT_CA, CLUSTER_CA, Instructions, SecurityDir};
 use anyhow::Result;
 use std::path::{Path, PathBuf};

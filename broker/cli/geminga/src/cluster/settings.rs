@@ -3,7 +3,7 @@
 use super::process;
 use super::security::Security;
 use super::state::{Cluster, Kind};
-use crate::process::variable_of;
+use crate::config::variable_of;
 use anyhow::{Context as _, Result};
 use std::path::Path;
 use toml::{Table, Value};
@@ -12,8 +12,8 @@ use toml::{Table, Value};
 const PER_BOOKIE_KEYS: [&str; 2] = ["more_data_dirs", "journal_dirs"];
 
 fn read(file: &Path) -> Result<Table> {
-    // `read_config` has already parsed the text once.
-    Ok(crate::process::read_config(file)?.parse()?)
+    // `config::read` has already parsed the text once.
+    Ok(crate::config::read(file)?.parse()?)
 }
 
 /// The configuration file of the broker and the bookies. Empty if the cluster has none.

@@ -1,5 +1,6 @@
 //! The state of a local cluster, saved in `cluster.json`. The file is replaced atomically.
 
+use super::optional_ports::OptionalPorts;
 use crate::failure;
 use anyhow::{Context as _, Result};
 use geminga_broker::Protocol;
@@ -52,44 +53,6 @@ pub(super) struct Process {
     #[serde(flatten)]
     pub(super) optional: OptionalPorts,
     pub(super) running: Option<Running>,
-}
-
-/// A broker's ports for the other protocols. If the first broker has one, the others get one when they start.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct OptionalPorts {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    kafka_port: Option<u16>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    mqtt_port: Option<u16>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    amqp_port: Option<u16>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    nsq_port: Option<u16>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    nsq_http_port: Option<u16>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rocketmq_port: Option<u16>,
-}
-
-impl OptionalPorts {
-    fn slot(&mut self, protocol: Protocol) -> &mut Option<u16> {
-        match protocol {
-            Protocol::Kafka => &mut self.kafka_port,
-            Protocol::Mqtt => &mut self.mqtt_port,
-            Protocol::Amqp => &mut self.amqp_port,
-            Protocol::Nsq => &mut self.nsq_port,
-            Protocol::NsqHttp => &mut self.nsq_http_port,
-            Protocol::RocketMq => &mut self.rocketmq_port,
-        }
-    }
-
-    fn get(mut self, protocol: Protocol) -> Option<u16> {
-        *self.slot(protocol)
-    }
-
-    pub(super) fn iter(self) -> impl Iterator<Item = (Protocol, u16)> {
-        Protocol::ALL.into_iter().filter_map(move |protocol| Some((protocol, self.get(protocol)?)))
-    }
 }
 
 /// A local cluster. Its processes are listed in start order.

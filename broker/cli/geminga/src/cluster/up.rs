@@ -7,7 +7,6 @@ use super::security::Security;
 use super::state::{self, Cluster, Kind};
 use super::{UpArgs, print_line, settings};
 use anyhow::{Context as _, Result};
-use geminga_broker::Protocol;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -163,16 +162,7 @@ fn apply_flags(cluster: &mut Cluster, dir: &Path, args: &UpArgs, poller: &mut Po
         }
         cluster.config = Some(found);
     }
-    let ports = [
-        args.kafka_port,
-        args.mqtt_port,
-        args.amqp_port,
-        args.nsq_port,
-        args.nsq_http_port,
-        args.rocketmq_port,
-    ];
-    for (protocol, port) in Protocol::ALL.into_iter().zip(ports) {
-        let Some(port) = port else { continue };
+    for (protocol, port) in args.optional.iter() {
         let runs =
             cluster.processes.iter().any(|p| p.kind == Kind::Broker && process::status_of(p) != Status::Down);
         cluster.change_optional_port(dir, protocol, port, runs)?;

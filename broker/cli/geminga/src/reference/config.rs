@@ -93,9 +93,9 @@ fn sections(roles: &[Role]) -> Result<Vec<Section>> {
     let mut sections = Vec::new();
     for role in roles {
         let (defaults, schema) = match role {
-            Role::Standalone => reflect::<crate::standalone::Config>()?,
-            Role::Broker => reflect::<crate::broker::Config>()?,
-            Role::Bookie => reflect::<crate::bookie::Config>()?,
+            Role::Standalone => reflect::<crate::config::standalone::Config>()?,
+            Role::Broker => reflect::<crate::config::broker::Config>()?,
+            Role::Bookie => reflect::<crate::config::bookie::Config>()?,
         };
         let path = name_of(role);
         let description = format!("Settings of `geminga {path}`.");
@@ -209,12 +209,12 @@ mod tests {
     #[test]
     fn the_printed_file_is_valid_and_holds_every_default() {
         let text = defaults(Role::value_variants()).unwrap();
-        crate::process::check_file(&text).unwrap();
+        crate::config::check_file(&text).unwrap();
         let file: toml::Table = text.parse().unwrap();
         for (role, (expected, _)) in [
-            ("standalone", reflect::<crate::standalone::Config>().unwrap()),
-            ("broker", reflect::<crate::broker::Config>().unwrap()),
-            ("bookie", reflect::<crate::bookie::Config>().unwrap()),
+            ("standalone", reflect::<crate::config::standalone::Config>().unwrap()),
+            ("broker", reflect::<crate::config::broker::Config>().unwrap()),
+            ("bookie", reflect::<crate::config::bookie::Config>().unwrap()),
         ] {
             assert_eq!(file[role], toml::Value::Table(expected), "{role}");
         }
@@ -228,6 +228,6 @@ mod tests {
 
     #[test]
     fn the_example_file_is_valid() {
-        crate::process::check_file(include_str!("../../../../../deploy/geminga.example.toml")).unwrap();
+        crate::config::check_file(include_str!("../../../../../deploy/geminga.example.toml")).unwrap();
     }
 }

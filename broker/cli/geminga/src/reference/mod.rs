@@ -17,18 +17,10 @@ mod commands;
 mod config;
 mod errors;
 
-use crate::cli::Role;
+use crate::cli::{Page, Role};
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 use std::io::Write as _;
-
-/// A generated page, named like its file in `docs/reference/`.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum Page {
-    Configuration,
-    Cli,
-    Errors,
-}
 
 /// Runs `geminga docs PAGE`.
 pub(crate) fn print_page(page: Page) -> Result<()> {

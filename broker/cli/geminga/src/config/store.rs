@@ -1,7 +1,6 @@
 //! Settings of the bookie's storage engine: table `[standalone.bookie]` or `[bookie.store]`.
 
 use crate::failure;
-use crate::memory::{MIB, MemoryLimit};
 use anyhow::Context as _;
 use geminga_common::config::ByteSize;
 use geminga_common::error::Code;
@@ -13,6 +12,7 @@ use std::time::Duration;
 /// The configurable subset of [`geminga_bookie::Config`].
 #[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(!default)]
 pub(crate) struct Settings {
     /// Name of the bookie, unique in the cluster. Ledger metadata refers to it, so it must never change.
     id: String,
@@ -29,15 +29,15 @@ pub(crate) struct Settings {
     journal_file_size: ByteSize,
     /// Size of the write cache, 4 KiB to 1 TiB. It is flushed to disk when half full. Writes wait while it is
     /// full.
-    write_cache: ByteSize,
+    pub(crate) write_cache: ByteSize,
     /// Maximum time that an entry stays in the write cache, in milliseconds, 10 to 3600000.
     flush_ms: u64,
     /// Size of the cache of blocks read from disk, at most 1 TiB.
-    block_cache: ByteSize,
+    pub(crate) block_cache: ByteSize,
     /// Maximum size of the cache of segment index tables, at most 1 TiB. Memory is allocated as reads need
     /// it. If it is too small for many topics on a large disk, catch-up reads and recovery reload tables
     /// repeatedly.
-    table_cache: ByteSize,
+    pub(crate) table_cache: ByteSize,
     /// Number of shards, 1 to 64. Each has its own journal and threads. Fixed when the store is created.
     shards: u16,
     /// Additional data directories on separate volumes. Shards are spread over `data_dir` and these, so there
@@ -90,15 +90,6 @@ impl Settings {
     /// The defaults for a standalone server.
     pub(crate) fn standalone() -> Self {
         Self { disk_enough: ByteSize(8 << 30), ..Self::default() }
-    }
-
-    /// Sizes the caches by the memory limit. These settings are in `table`.
-    pub(crate) fn fit(&mut self, table: &str, limit: &MemoryLimit) {
-        // The write cache does not grow, because `disk_reserve` must be able to take a flush of it.
-        let range = 8 * MIB..=self.write_cache.0;
-        limit.fit(&format!("{table}.write_cache"), &mut self.write_cache, 8, range);
-        limit.fit(&format!("{table}.block_cache"), &mut self.block_cache, 64, MIB..=1024 * MIB);
-        limit.fit(&format!("{table}.table_cache"), &mut self.table_cache, 8, 8 * MIB..=4096 * MIB);
     }
 
     /// Validates the settings and builds the store's configuration.

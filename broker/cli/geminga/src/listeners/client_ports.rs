@@ -1,33 +1,13 @@
 //! The ports that a broker or a standalone server opens for clients, and their TLS and authentication.
 
-use crate::optional_ports::OptionalPorts;
+use super::settings::{HTTPS_PORT, PULSAR_TLS_PORT, PortSettings};
 use crate::{failure, process};
 use geminga_broker::{Addresses, Listeners, PortPair, Protocol, Security};
 use geminga_common::clock::Clock;
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::tls::{self, Acceptor, ClientAuth};
 use std::net::IpAddr;
-use std::path::Path;
 use std::sync::Arc;
-
-/// The default port of the Pulsar protocol over TLS.
-pub(crate) const PULSAR_TLS_PORT: u16 = 6651;
-/// The default port of HTTPS.
-pub(crate) const HTTPS_PORT: u16 = 8443;
-
-/// The flags for TLS ports that `standalone` and `broker` share.
-#[derive(clap::Args, Clone, Debug)]
-pub(crate) struct TlsPortArgs {
-    /// Port of the Pulsar protocol over TLS; 0 picks a free port. Needs `tls.cert_file`. Default 6651.
-    #[arg(long)]
-    pub(crate) pulsar_tls_port: Option<u16>,
-    /// Port of the REST API and metrics over TLS; 0 picks a free port. Needs `tls.cert_file`. Default 8443.
-    #[arg(long)]
-    pub(crate) https_port: Option<u16>,
-    /// Open only the TLS ports.
-    #[arg(long)]
-    pub(crate) no_plain_ports: bool,
-}
 
 /// The keys of a role's configuration that concern the ports for clients.
 pub(crate) struct ClientPorts<'a> {
@@ -36,11 +16,7 @@ pub(crate) struct ClientPorts<'a> {
     pub(crate) bind: IpAddr,
     pub(crate) advertised_host: &'a str,
     pub(crate) insecure: bool,
-    /// The Pulsar and HTTP ports without TLS, unless they are turned off.
-    pub(crate) plain: Option<[u16; 2]>,
-    /// The Pulsar and HTTP ports with TLS.
-    pub(crate) secure: [u16; 2],
-    pub(crate) optional: [OptionalPorts<'a>; Protocol::ALL.len()],
+    pub(crate) ports: &'a PortSettings,
     pub(crate) tls: &'a tls::Settings,
     pub(crate) auth: &'a geminga_broker::auth::Config,
 }
@@ -55,18 +31,18 @@ impl ClientPorts<'_> {
         self.tls.validate().map_err(|reason| invalid(".tls", &reason))?;
         self.auth.validate(self.verifies_certificates()).map_err(|reason| invalid(".auth", &reason))?;
         if self.tls.server().is_none()
-            && (self.plain.is_none() || self.secure != [PULSAR_TLS_PORT, HTTPS_PORT])
+            && (self.ports.plain().is_none() || self.ports.secure() != [PULSAR_TLS_PORT, HTTPS_PORT])
         {
             let reason = "pulsar_tls_port, https_port and plain_ports = false need a certificate. Set tls.cert_file \
                           and tls.key_file";
             return Err(invalid("", reason));
         }
-        for ports in &self.optional {
+        for ports in &self.ports.optional() {
             ports
-                .validate(self.plain.is_some(), self.tls.server().is_some())
+                .validate(self.ports.plain().is_some(), self.tls.server().is_some())
                 .map_err(|reason| invalid("", &reason))?;
         }
-        let gap = match (self.auth.is_enabled(), self.plain) {
+        let gap = match (self.auth.is_enabled(), self.ports.plain()) {
             (false, _) => Some("clients are not authenticated"),
             (true, Some(_)) => Some("the ports without TLS are open"),
             (true, None) => None,
@@ -105,16 +81,16 @@ impl ClientPorts<'_> {
             anyhow::Ok(PortPair { pulsar, http: process::listen(self.bind, http).await? })
         };
         let mut listeners = Listeners { plain: None, tls: None, link: None, optional: Vec::new() };
-        for ports in &self.optional {
+        for ports in &self.ports.optional() {
             listeners.optional.extend(ports.listen(self.bind, self.advertised_host).await?);
         }
-        if let Some(ports) = self.plain {
+        if let Some(ports) = self.ports.plain() {
             listeners.plain = Some(bind(ports).await?);
         }
         if let Some(own) = self.tls.server() {
             let acceptor = Acceptor::load(&own, &self.tls.client_auth(), &[]);
             let acceptor = acceptor.map_err(|error| failure::coded(error.code(), error))?;
-            listeners.tls = Some((bind(self.secure).await?, acceptor));
+            listeners.tls = Some((bind(self.ports.secure()).await?, acceptor));
         }
         let addresses = listeners.addresses(self.advertised_host)?;
         Ok((listeners, addresses))
@@ -124,35 +100,12 @@ impl ClientPorts<'_> {
 /// The ready line: the Pulsar and HTTP URLs, their TLS URLs if both kinds of port are open, `storage`, and the
 /// URLs of the other protocols.
 pub(crate) fn ready_line(addresses: &Addresses, storage: std::fmt::Arguments<'_>) -> String {
-    let Addresses { pulsar, http, tls, kafka, mqtt, amqp, nsq, nsq_http, rocketmq, .. } = addresses;
+    let Addresses { pulsar, http, tls, .. } = addresses;
     let urls = match tls {
         Some(tls) if tls.pulsar != *pulsar => format!("{pulsar} {http} {} {}", tls.pulsar, tls.http),
         _ => format!("{pulsar} {http}"),
     };
-    [kafka, mqtt, amqp, nsq, nsq_http, rocketmq]
-        .into_iter()
-        .flatten()
+    Protocol::all_urls(addresses.clone())
+        .iter()
         .fold(format!("{urls} {storage}"), |line, url| format!("{line} {url}"))
-}
-
-/// Refuses a configuration file that turns authentication on only for the `other` role. Otherwise a misplaced
-/// table would leave this server open without notice.
-pub(crate) fn check_auth_table(
-    ports: &ClientPorts<'_>,
-    other: &str,
-    file: Option<&Path>,
-) -> anyhow::Result<()> {
-    let Some(file) = file.filter(|_| !ports.auth.is_enabled()) else { return Ok(()) };
-    let tables: toml::Table = process::read_config(file)?.parse()?;
-    let Some(auth) = tables.get(other).and_then(|role| role.get("auth")) else { return Ok(()) };
-    if auth.clone().try_into().is_ok_and(|auth: geminga_broker::auth::Config| !auth.is_enabled()) {
-        return Ok(());
-    }
-    let text = format_args!(
-        "{} has [{other}.auth], but this server reads [{}.auth], so clients would not be authenticated. Rename \
-         the table, or use a separate file",
-        file.display(),
-        ports.table
-    );
-    Err(failure::coded(Code::CONFIG_INVALID, text))
 }

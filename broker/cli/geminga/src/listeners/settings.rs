@@ -1,0 +1,134 @@
+//! The configuration keys for ports that `standalone` and `broker` share.
+
+use super::keys::{DEFAULT_NAMESPACE, KEYS, KeyKind};
+use super::optional_ports::{OptionalPorts, PORT_OFF};
+use geminga_broker::Protocol;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::de::{Error as _, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// The default port of the Pulsar protocol over TLS.
+pub(super) const PULSAR_TLS_PORT: u16 = 6651;
+/// The default port of HTTPS.
+pub(super) const HTTPS_PORT: u16 = 8443;
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub(crate) struct PortSettings {
+    /// Port of the Pulsar protocol. 0 picks a free port.
+    pulsar_port: u16,
+    /// Port of the REST API and metrics. 0 picks a free port.
+    http_port: u16,
+    /// Port of the Pulsar protocol over TLS. It is opened if `tls.cert_file` is set. 0 picks a free port.
+    pulsar_tls_port: u16,
+    /// Port of the REST API and metrics over TLS. It is opened if `tls.cert_file` is set. 0 picks a free port.
+    https_port: u16,
+    /// Open `pulsar_port` and `http_port`, which do not use TLS.
+    pub(crate) plain_ports: bool,
+    #[serde(flatten)]
+    protocols: ProtocolSettings,
+}
+
+impl Default for PortSettings {
+    fn default() -> Self {
+        Self {
+            pulsar_port: 6650,
+            http_port: 8080,
+            pulsar_tls_port: PULSAR_TLS_PORT,
+            https_port: HTTPS_PORT,
+            plain_ports: true,
+            protocols: ProtocolSettings::default(),
+        }
+    }
+}
+
+impl PortSettings {
+    /// The Pulsar and HTTP ports without TLS, unless they are turned off.
+    pub(super) fn plain(&self) -> Option<[u16; 2]> {
+        self.plain_ports.then_some([self.pulsar_port, self.http_port])
+    }
+
+    /// The Pulsar and HTTP ports with TLS.
+    pub(super) fn secure(&self) -> [u16; 2] {
+        [self.pulsar_tls_port, self.https_port]
+    }
+
+    pub(super) fn optional(&self) -> [OptionalPorts<'_>; Protocol::ALL.len()] {
+        let ProtocolSettings { ports, namespaces } = &self.protocols;
+        Protocol::ALL.map(|protocol| OptionalPorts {
+            protocol,
+            plain: ports[protocol.port_key(false)],
+            tls: if protocol.has_one_port() { PORT_OFF } else { ports[protocol.port_key(true)] },
+            namespace: &namespaces[&*protocol.namespace_key()],
+        })
+    }
+}
+
+/// The value of each of [`KEYS`].
+#[derive(Clone, Debug, Serialize)]
+struct ProtocolSettings {
+    #[serde(flatten)]
+    ports: BTreeMap<&'static str, i32>,
+    #[serde(flatten)]
+    namespaces: BTreeMap<&'static str, String>,
+}
+
+impl Default for ProtocolSettings {
+    fn default() -> Self {
+        let (mut ports, mut namespaces) = (BTreeMap::new(), BTreeMap::new());
+        for key in &*KEYS {
+            if key.kind == KeyKind::Namespace {
+                namespaces.insert(&*key.name, DEFAULT_NAMESPACE.to_owned());
+            } else {
+                ports.insert(&*key.name, PORT_OFF);
+            }
+        }
+        Self { ports, namespaces }
+    }
+}
+
+impl<'de> Deserialize<'de> for ProtocolSettings {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for ProtocolSettings {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a table")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut table: A) -> Result<Self, A::Error> {
+        while let Some(key) = table.next_key::<String>()? {
+            if let Some(port) = self.ports.get_mut(&*key) {
+                *port = table.next_value()?;
+            } else if let Some(namespace) = self.namespaces.get_mut(&*key) {
+                *namespace = table.next_value()?;
+            } else {
+                return Err(A::Error::custom(format_args!("unknown field `{key}`")));
+            }
+        }
+        Ok(self)
+    }
+}
+
+/// Has only the descriptions. The reference takes the types from the defaults.
+impl JsonSchema for ProtocolSettings {
+    fn schema_name() -> Cow<'static, str> {
+        "ProtocolSettings".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        let mut properties = serde_json::Map::new();
+        for key in &*KEYS {
+            properties.insert(key.name.clone(), serde_json::json!({ "description": key.description() }));
+        }
+        json_schema!({ "type": "object", "properties": properties })
+    }
+}
