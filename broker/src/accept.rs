@@ -1,7 +1,9 @@
 //! Accepts the clients of the protocols that any broker serves, and completes their TLS handshakes.
+//!
+//! The servers return boxed futures. The body of an `async fn` is compiled in the crate that awaits it, so every
+//! protocol would otherwise be compiled here, with this crate's optimisation level.
 
 use crate::optional_tls::OptionalTls;
-use futures::FutureExt as _;
 use geminga_broker_amqp::AmqpServer;
 use geminga_broker_core::Core;
 use geminga_broker_mqtt::MqttServer;
@@ -60,18 +62,18 @@ impl Port {
         let open = |socket| Box::pin(self.listener.transport.open(socket, address, clock));
         let _works_without = socket.set_nodelay(true);
         let serving = match &self.server {
-            Server::Mqtt(server) => server.serve(open(socket).await?, address, permit, namespace).boxed(),
-            Server::Amqp(server) => server.serve(open(socket).await?, address, permit, namespace).boxed(),
+            Server::Mqtt(server) => server.serve(open(socket).await?, address, permit, namespace),
+            Server::Amqp(server) => server.serve(open(socket).await?, address, permit, namespace),
             Server::NsqHttp(server, deleter) => {
-                server.serve_http(open(socket).await?, address, permit, namespace, &**deleter).boxed()
+                server.serve_http(open(socket).await?, address, permit, namespace, &**deleter)
             }
             Server::Nsq(server) => {
                 let OptionalTls { acceptor, is_required, .. } = &*self.tls;
-                server.serve(socket, acceptor.as_ref(), *is_required, address, permit, namespace).boxed()
+                server.serve(socket, acceptor.as_ref(), *is_required, address, permit, namespace)
             }
             Server::RocketMq(server) => {
                 let stream = Box::pin(self.tls.open_http2(socket, address, clock)).await?;
-                server.serve(stream, address, permit, namespace).boxed()
+                server.serve(stream, address, permit, namespace)
             }
         };
         serving.await;

@@ -11,6 +11,7 @@ use crate::peer_streams::LinkStreams;
 use crate::protocol::Protocol;
 use crate::protocol_ports::ProtocolPorts;
 use crate::topic_changes::RestTopicChanges;
+use futures::future::BoxFuture;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_broker_admin::{HttpServer, RemoteClients};
@@ -49,30 +50,32 @@ impl Broker {
     ///
     /// # Errors
     /// The metadata store cannot be read or written.
-    pub async fn start(config: Config, deps: Deps) -> Result<Arc<Self>, NamespaceError> {
-        let (catch_up, metadata_url) = (deps.catch_up.clone(), deps.metadata_url.clone());
-        let transport = Arc::new(PulsarTransport::new(deps.clock.clone(), deps.tasks.clone()));
-        let plugins = Plugins {
-            formats: EntryFormats(vec![
-                Arc::new(PulsarFormat),
-                Arc::new(KafkaFormat),
-                Arc::new(MqttFormat),
-                Arc::new(AmqpFormat),
-            ]),
-            replication: Some(transport),
-        };
-        let core = Core::start(config, deps, plugins).await?;
-        let leases = Leases::start(&core, catch_up.clone());
-        Ok(Arc::new(Self {
-            kafka: KafkaServer::start(&core, catch_up.clone()),
-            mqtt: MqttServer::start(&core),
-            amqp: AmqpServer::start(&core),
-            nsq: NsqServer::start(&core, &leases),
-            rocketmq: RocketMqServer::start(&core, &leases),
-            core,
-            catch_up,
-            metadata_url,
-        }))
+    pub fn start(config: Config, deps: Deps) -> BoxFuture<'static, Result<Arc<Self>, NamespaceError>> {
+        Box::pin(async move {
+            let (catch_up, metadata_url) = (deps.catch_up.clone(), deps.metadata_url.clone());
+            let transport = Arc::new(PulsarTransport::new(deps.clock.clone(), deps.tasks.clone()));
+            let plugins = Plugins {
+                formats: EntryFormats(vec![
+                    Arc::new(PulsarFormat),
+                    Arc::new(KafkaFormat),
+                    Arc::new(MqttFormat),
+                    Arc::new(AmqpFormat),
+                ]),
+                replication: Some(transport),
+            };
+            let core = Core::start(config, deps, plugins).await?;
+            let leases = Leases::start(&core, catch_up.clone());
+            Ok(Arc::new(Self {
+                kafka: KafkaServer::start(&core, catch_up.clone()),
+                mqtt: MqttServer::start(&core),
+                amqp: AmqpServer::start(&core),
+                nsq: NsqServer::start(&core, &leases),
+                rocketmq: RocketMqServer::start(&core, &leases),
+                core,
+                catch_up,
+                metadata_url,
+            }))
+        })
     }
 
     /// Watches the bookie registry and replaces failed bookies in open ledgers. See [`Core::follow_bookies`].

@@ -25,19 +25,20 @@ use std::time::Instant;
 /// Runs one subcommand of `geminga admin`.
 pub(crate) fn main(command: AdminCommand) -> anyhow::Result<ExitCode> {
     process::start_log("warn", Default::default())?;
-    let runtime = process::runtime(1)?;
+    process::runtime(1)?.block_on(run(command))
+}
+
+async fn run(command: AdminCommand) -> anyhow::Result<ExitCode> {
     match command {
-        AdminCommand::Rest(command) => runtime.block_on(command.run()),
-        AdminCommand::Storage(StorageCommand::Fsck(args)) => runtime.block_on(run_fsck(args)),
-        AdminCommand::Storage(StorageCommand::Rebuild(args)) => runtime.block_on(run_rebuild(args)),
-        AdminCommand::ClusterLevel(args) => runtime.block_on(crate::cluster_level::main(args)),
-        AdminCommand::RemoveBookie(args) => runtime.block_on(remove_bookie(args)).map(|()| ExitCode::SUCCESS),
+        AdminCommand::Rest(command) => command.run().await,
+        AdminCommand::Storage(StorageCommand::Fsck(args)) => run_fsck(args).await,
+        AdminCommand::Storage(StorageCommand::Rebuild(args)) => run_rebuild(args).await,
+        AdminCommand::ClusterLevel(args) => crate::cluster_level::main(args).await,
+        AdminCommand::RemoveBookie(args) => remove_bookie(args).await.map(|()| ExitCode::SUCCESS),
         AdminCommand::AcceptMetadata(args) => {
-            runtime.block_on(crate::accept_metadata::main(args)).map(|()| ExitCode::SUCCESS)
+            crate::accept_metadata::main(args).await.map(|()| ExitCode::SUCCESS)
         }
-        AdminCommand::AcceptLoss(args) => {
-            runtime.block_on(crate::accept_loss::main(args)).map(|()| ExitCode::SUCCESS)
-        }
+        AdminCommand::AcceptLoss(args) => crate::accept_loss::main(args).await.map(|()| ExitCode::SUCCESS),
     }
 }
 

@@ -41,7 +41,7 @@ fn main() -> std::process::ExitCode {
         cli::Command::Bookie(args) => bookie::main(*args),
         cli::Command::Admin(command) => return exit_code(admin::main(command)),
         cli::Command::Client(command) => return exit_code(client(*command)),
-        cli::Command::Perf(args) => perf(args),
+        cli::Command::Perf(args) => geminga_perf::run(args),
         cli::Command::Token(command) => token::main(command),
         cli::Command::Config(cli::ConfigCommand::Print { role }) => reference::print_config(role),
         cli::Command::Docs { page } => reference::print_page(page),
@@ -71,9 +71,4 @@ fn completions(shell: clap_complete::Shell) -> anyhow::Result<()> {
 
 fn client(command: geminga_admin::ClientCommand) -> anyhow::Result<std::process::ExitCode> {
     process::runtime(1)?.block_on(command.run())
-}
-
-fn perf(args: geminga_perf::Args) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(geminga_perf::run(args))
 }

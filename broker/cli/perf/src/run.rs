@@ -7,9 +7,12 @@ use crate::{consume, produce};
 ///
 /// # Errors
 /// On invalid options, a failed or lost connection, a rejected producer or consumer, or failed messages.
-pub async fn run(args: Args) -> anyhow::Result<()> {
-    match args.command {
-        Command::Produce(args) => produce::run(args).await,
-        Command::Consume(args) => consume::run(args).await,
-    }
+pub fn run(args: Args) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    runtime.block_on(async {
+        match args.command {
+            Command::Produce(args) => produce::run(args).await,
+            Command::Consume(args) => consume::run(args).await,
+        }
+    })
 }

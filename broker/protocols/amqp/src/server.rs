@@ -2,6 +2,7 @@
 
 use crate::connection;
 use crate::vhost::Vhosts;
+use futures::future::BoxFuture;
 use geminga_broker_core::Core;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::names::NamespaceName;
@@ -24,13 +25,15 @@ impl AmqpServer {
     }
 
     /// Serves one connection until it ends. Dropping the future counts as a lost connection.
-    pub async fn serve(
-        &self,
+    pub fn serve<'a>(
+        &'a self,
         stream: Stream,
         address: SocketAddr,
-        permit: &ConnectionPermit,
-        default_namespace: &NamespaceName,
-    ) {
-        connection::serve(&self.0, stream, &address.to_string(), permit, default_namespace).await;
+        permit: &'a ConnectionPermit,
+        default_namespace: &'a NamespaceName,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            connection::serve(&self.0, stream, &address.to_string(), permit, default_namespace).await;
+        })
     }
 }

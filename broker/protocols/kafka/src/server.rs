@@ -9,6 +9,7 @@ use crate::limits::frame_max;
 use crate::metrics::Metrics;
 use crate::topic_changes::TopicChanges;
 use crate::transactions::Transactions;
+use futures::future::BoxFuture;
 use geminga_broker_core::Core;
 use geminga_broker_core::topology::{Endpoints, Nodes};
 use geminga_common::budget::Budget;
@@ -56,22 +57,24 @@ impl KafkaServer {
     }
 
     /// Announces the ports to the other brokers, and accepts clients until the broker's tasks are stopped.
-    pub async fn serve(
+    pub fn serve(
         self,
         listeners: KafkaListeners,
         limiter: Arc<ConnectionLimiter>,
         topic_changes: Box<dyn TopicChanges>,
-    ) {
-        let (core, KafkaListeners { sockets, endpoints, namespace }) = (&self.shared.core, listeners);
-        let serve = async {
-            let ports = self.ports(endpoints, namespace, topic_changes).await;
-            let _registration = ports.metrics.register(&core.config().cluster);
-            self.announced.cancel();
-            let accepting: Vec<_> =
-                sockets.iter().map(|socket| self.accept(socket, &limiter, &ports)).collect();
-            futures::future::join_all(accepting).await;
-        };
-        core.tasks().token().run_until_cancelled(serve).await;
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (core, KafkaListeners { sockets, endpoints, namespace }) = (&self.shared.core, listeners);
+            let serve = async {
+                let ports = self.ports(endpoints, namespace, topic_changes).await;
+                let _registration = ports.metrics.register(&core.config().cluster);
+                self.announced.cancel();
+                let accepting: Vec<_> =
+                    sockets.iter().map(|socket| self.accept(socket, &limiter, &ports)).collect();
+                futures::future::join_all(accepting).await;
+            };
+            core.tasks().token().run_until_cancelled(serve).await;
+        })
     }
 
     pub(crate) async fn ports(

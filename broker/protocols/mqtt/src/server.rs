@@ -89,32 +89,37 @@ impl MqttServer {
     }
 
     /// Serves one connection until it ends. Dropping the future counts as a lost connection.
-    pub async fn serve(
-        &self,
+    pub fn serve<'a>(
+        &'a self,
         stream: Stream,
         address: SocketAddr,
-        permit: &ConnectionPermit,
-        default_namespace: &NamespaceName,
-    ) {
-        let (deps, mut version) = (&self.shards.deps, Version::V3);
-        let _open = deps.metrics.connections.enter();
-        let arrival = Arrival { address, certificate: stream.peer_certificate(), permit, default_namespace };
-        let mut wire = Wire::new(Box::new(stream));
-        match Box::pin(self.admit(&mut wire, &mut version, arrival)).await {
-            Ok(Admitted { mut login, applicant, route: Route::Local(shard), _quota }) => {
-                Box::pin(connection::serve(&self.shards, &shard, &mut wire, applicant, login.lost())).await;
+        permit: &'a ConnectionPermit,
+        default_namespace: &'a NamespaceName,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let (deps, mut version) = (&self.shards.deps, Version::V3);
+            let _open = deps.metrics.connections.enter();
+            let arrival =
+                Arrival { address, certificate: stream.peer_certificate(), permit, default_namespace };
+            let mut wire = Wire::new(Box::new(stream));
+            match Box::pin(self.admit(&mut wire, &mut version, arrival)).await {
+                Ok(Admitted { mut login, applicant, route: Route::Local(shard), _quota }) => {
+                    Box::pin(connection::serve(&self.shards, &shard, &mut wire, applicant, login.lost()))
+                        .await;
+                }
+                Ok(Admitted { mut login, applicant, route: Route::Relayed(mut owner), _quota }) => {
+                    let _relayed = deps.metrics.relayed.enter();
+                    return Box::pin(relay::run(&mut wire, &mut owner, &applicant.connect, login.lost()))
+                        .await;
+                }
+                Err(reason) => {
+                    tracing::debug!(%address, ?reason, "an MQTT connection was refused");
+                    deps.metrics.invalid_packets.add(reason.is_invalid_packet().into());
+                    wire.output.push(|out| encode::refuse(out, version, reason));
+                }
             }
-            Ok(Admitted { mut login, applicant, route: Route::Relayed(mut owner), _quota }) => {
-                let _relayed = deps.metrics.relayed.enter();
-                return Box::pin(relay::run(&mut wire, &mut owner, &applicant.connect, login.lost())).await;
-            }
-            Err(reason) => {
-                tracing::debug!(%address, ?reason, "an MQTT connection was refused");
-                deps.metrics.invalid_packets.add(reason.is_invalid_packet().into());
-                wire.output.push(|out| encode::refuse(out, version, reason));
-            }
-        }
-        wire.close().await;
+            wire.close().await;
+        })
     }
 
     /// Sets `version` as soon as it is known, for the refusal.

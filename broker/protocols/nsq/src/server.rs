@@ -3,6 +3,7 @@
 use crate::context::{Context, Shared};
 use crate::http::{self, TopicDeleter};
 use crate::tcp;
+use futures::future::BoxFuture;
 use geminga_broker_core::Core;
 use geminga_broker_lease::Leases;
 use geminga_common::connections::ConnectionPermit;
@@ -25,29 +26,33 @@ impl NsqServer {
 
     /// Serves one connection of the TCP protocol until it ends. With `tls`, the client may ask for TLS in
     /// `IDENTIFY`. Dropping the future requeues the messages in flight.
-    pub async fn serve(
-        &self,
+    pub fn serve<'a>(
+        &'a self,
         socket: TcpStream,
-        tls: Option<&Acceptor>,
+        tls: Option<&'a Acceptor>,
         tls_required: bool,
         address: SocketAddr,
-        permit: &ConnectionPermit,
-        namespace: &NamespaceName,
-    ) {
-        let cx = Context { shared: &self.0, address: &address.to_string(), permit, namespace };
-        Box::pin(tcp::serve(cx, socket, tls, tls_required)).await;
+        permit: &'a ConnectionPermit,
+        namespace: &'a NamespaceName,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let cx = Context { shared: &self.0, address: &address.to_string(), permit, namespace };
+            Box::pin(tcp::serve(cx, socket, tls, tls_required)).await;
+        })
     }
 
     /// Serves one HTTP connection until it ends.
-    pub async fn serve_http(
-        &self,
+    pub fn serve_http<'a>(
+        &'a self,
         stream: Stream,
         address: SocketAddr,
-        permit: &ConnectionPermit,
-        namespace: &NamespaceName,
-        deleter: &dyn TopicDeleter,
-    ) {
-        let cx = Context { shared: &self.0, address: &address.to_string(), permit, namespace };
-        Box::pin(http::serve(cx, stream, deleter)).await;
+        permit: &'a ConnectionPermit,
+        namespace: &'a NamespaceName,
+        deleter: &'a dyn TopicDeleter,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let cx = Context { shared: &self.0, address: &address.to_string(), permit, namespace };
+            Box::pin(http::serve(cx, stream, deleter)).await;
+        })
     }
 }

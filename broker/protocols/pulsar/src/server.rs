@@ -2,6 +2,7 @@
 
 use crate::connection::{self, Shared};
 use crate::relay::{Origin, Relay};
+use futures::future::BoxFuture;
 use geminga_broker_core::Core;
 use geminga_broker_rpc::Link;
 use geminga_common::connections::ConnectionLimiter;
@@ -34,19 +35,23 @@ impl PulsarServer {
     }
 
     /// Accepts clients until the broker's tasks are stopped.
-    pub async fn serve(self, listeners: Vec<Listener>) {
-        let ports = listeners.iter().map(|listener| self.accept(listener));
-        self.core.tasks().token().run_until_cancelled(futures::future::join_all(ports)).await;
+    pub fn serve(self, listeners: Vec<Listener>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let ports = listeners.iter().map(|listener| self.accept(listener));
+            self.core.tasks().token().run_until_cancelled(futures::future::join_all(ports)).await;
+        })
     }
 
     /// Serves a client that another broker relays over the link. The client certificate that `header` names is
     /// believed.
-    pub async fn serve_relayed(&self, header: &[u8], stream: Stream) {
-        if let Some(origin) = Origin::decode(header)
-            && let Some(permit) = self.limiter.admit(origin.address, self.core.clock().mono())
-        {
-            connection::serve(self.shared.clone(), stream, origin, &permit).await;
-        }
+    pub fn serve_relayed<'a>(&'a self, header: &'a [u8], stream: Stream) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if let Some(origin) = Origin::decode(header)
+                && let Some(permit) = self.limiter.admit(origin.address, self.core.clock().mono())
+            {
+                connection::serve(self.shared.clone(), stream, origin, &permit).await;
+            }
+        })
     }
 
     async fn accept(&self, listener: &Listener) {

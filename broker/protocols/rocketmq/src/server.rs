@@ -6,6 +6,7 @@ use crate::connection::Connection;
 use crate::grpc::Budgets;
 use crate::half::HalfMessages;
 use crate::metrics::Metrics;
+use futures::future::BoxFuture;
 use geminga_broker_core::Core;
 use geminga_broker_lease::Leases;
 use geminga_common::budget::Budget;
@@ -53,25 +54,27 @@ impl RocketMqServer {
     }
 
     /// Serves one connection until it ends. Dropping the future counts as a lost connection.
-    pub async fn serve(
-        &self,
+    pub fn serve<'a>(
+        &'a self,
         stream: Stream,
         address: SocketAddr,
-        permit: &ConnectionPermit,
-        namespace: &NamespaceName,
-    ) {
-        let _counted = self.deps.metrics.connections.clone();
-        let connection = Connection {
-            deps: &self.deps,
-            check_back: &self.check_back,
-            budgets: Budgets {
-                connection: Budget::new(self.budget.limit() / BROKER_FACTOR),
-                broker: self.budget.clone(),
-            },
-            peer: self.deps.leases.client(&address.to_string(), "rocketmq"),
-            certificate: stream.peer_certificate(),
-            namespace,
-        };
-        Box::pin(connection.serve(stream, permit)).await;
+        permit: &'a ConnectionPermit,
+        namespace: &'a NamespaceName,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let _counted = self.deps.metrics.connections.clone();
+            let connection = Connection {
+                deps: &self.deps,
+                check_back: &self.check_back,
+                budgets: Budgets {
+                    connection: Budget::new(self.budget.limit() / BROKER_FACTOR),
+                    broker: self.budget.clone(),
+                },
+                peer: self.deps.leases.client(&address.to_string(), "rocketmq"),
+                certificate: stream.peer_certificate(),
+                namespace,
+            };
+            Box::pin(connection.serve(stream, permit)).await;
+        })
     }
 }
