@@ -9,6 +9,7 @@ use crate::limits::frame_max;
 use crate::metrics::Metrics;
 use crate::topic_changes::TopicChanges;
 use crate::transactions::Transactions;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
 use geminga_broker_core::topology::{Endpoints, Nodes};
@@ -70,7 +71,7 @@ impl KafkaServer {
                 let _registration = ports.metrics.register(&core.config().cluster);
                 self.announced.cancel();
                 let accepting: Vec<_> =
-                    sockets.iter().map(|socket| self.accept(socket, &limiter, &ports)).collect();
+                    sockets.iter().map(|socket| self.accept(socket, &limiter, &ports).boxed()).collect();
                 futures::future::join_all(accepting).await;
             };
             core.tasks().token().run_until_cancelled(serve).await;

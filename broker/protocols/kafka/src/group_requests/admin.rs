@@ -22,7 +22,7 @@ use kafka_protocol::messages::{
     DescribeGroupsRequest, DescribeGroupsResponse, GroupId, ListGroupsRequest, ListGroupsResponse, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 /// The bits of the ACL operations READ, DELETE and DESCRIBE. Access to a group allows all three.
 const GROUP_OPERATIONS: i32 = (1 << 3) | (1 << 6) | (1 << 8);
@@ -31,7 +31,7 @@ const CONSUMER_MEMBER: i8 = 1;
 
 /// Removes repeated ids, with which a small request could ask for a huge response.
 fn distinct(mut ids: Vec<GroupId>) -> Vec<GroupId> {
-    let mut seen = BTreeSet::new();
+    let mut seen = HashSet::new();
     ids.retain(|id| seen.insert(id.0.clone()));
     ids
 }
@@ -45,8 +45,8 @@ pub(crate) async fn list(cx: &Context, request: ListGroupsRequest) -> ListGroups
             .with_error_code(ResponseError::CoordinatorLoadInProgress.code());
     };
     let [states, types] = [request.states_filter, request.types_filter]
-        .map(|filter| filter.iter().map(|it| it.trim().to_ascii_lowercase()).collect::<BTreeSet<_>>());
-    let passes = |filter: &BTreeSet<String>, value: &str| {
+        .map(|filter| filter.iter().map(|it| it.trim().to_ascii_lowercase()).collect::<HashSet<_>>());
+    let passes = |filter: &HashSet<String>, value: &str| {
         filter.is_empty() || filter.contains(&value.to_ascii_lowercase())
     };
     let groups = shards
@@ -209,7 +209,8 @@ async fn delete_group(cx: &Context, name: &str) -> GroupResult {
     let coordinator = coordinator(cx, name).await?;
     let deletion = coordinator.run(name, |group, step| {
         let offsets = group.offsets.pending.values().chain([&group.offsets.committed]);
-        for topic in offsets.flatten().map(|((topic, _), _)| topic).collect::<BTreeSet<_>>() {
+        let mut seen = HashSet::new();
+        for topic in offsets.flatten().map(|((topic, _), _)| topic.as_str()).filter(|it| seen.insert(*it)) {
             cx.check_topic(TopicOperation::Consume, &topic_name(&cx.namespace, topic)?)
                 .map_err(|_| ResponseError::GroupAuthorizationFailed)?;
         }

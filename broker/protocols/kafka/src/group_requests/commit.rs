@@ -25,7 +25,7 @@ use kafka_protocol::messages::{
     OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
     TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 type Lookup = GroupResult<Arc<TopicInfo>>;
@@ -168,11 +168,11 @@ async fn delete_offsets(
     request: &OffsetDeleteRequest,
 ) -> GroupResult<Vec<OffsetDeleteResponseTopic>> {
     let coordinator = coordinator(cx, &request.group_id).await?;
-    let (mut lookups, mut selected) = (Vec::new(), BTreeMap::new());
+    let (mut lookups, mut selected) = (Vec::new(), HashMap::new());
     for topic in &request.topics {
         let found = readable_topic(cx, &topic.name).await;
         if let Ok(info) = &found {
-            let (_, indexes) = selected.entry(topic.name.as_str()).or_insert((info.id, BTreeSet::new()));
+            let (_, indexes) = selected.entry(topic.name.as_str()).or_insert((info.id, HashSet::new()));
             indexes.extend(topic.partitions.iter().map(|it| it.partition_index));
         }
         lookups.push(found);

@@ -13,7 +13,7 @@ use kafka_protocol::messages::offset_fetch_response::{
 };
 use kafka_protocol::messages::{OffsetFetchRequest, OffsetFetchResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 
 /// Offsets by topic name and partition index.
 type Found = BTreeMap<StrBytes, BTreeMap<i32, GroupResult<Option<OffsetRow>>>>;
@@ -22,7 +22,7 @@ pub(crate) async fn offset_fetch(cx: &Context, request: OffsetFetchRequest) -> O
     if cx.version < 8 {
         return fetch_single_group(cx, request).await;
     }
-    let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+    let (mut groups, mut seen) = (Vec::new(), HashSet::new());
     for group in request.groups {
         if !seen.insert(group.group_id.0.clone()) {
             continue;

@@ -17,7 +17,7 @@ use geminga_common::error::Code;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use kafka_protocol::ResponseError;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
@@ -91,6 +91,14 @@ impl GroupCoordinator {
         name: &str,
         event: impl FnOnce(&mut Group, &mut Step<'_>) -> T,
     ) -> GroupResult<(T, Write)> {
+        let (mut event, mut result) = (Some(event), None);
+        let write =
+            self.apply_dyn(name, &mut |group, step| result = event.take().map(|it| it(group, step)))?;
+        Ok((result.expect("the event has run"), write))
+    }
+
+    /// Calls `event` once, unless it fails. Not generic, so that it is compiled once for all events.
+    fn apply_dyn(&self, name: &str, event: &mut dyn FnMut(&mut Group, &mut Step<'_>)) -> GroupResult<Write> {
         let state = &mut *self.state.lock();
         if state.has_ended || !self.shard.is_live() {
             return Err(ResponseError::NotCoordinator);
@@ -102,7 +110,7 @@ impl GroupCoordinator {
         let missing = || Entry { group: Group::default(), last_write: state.last_write.clone() };
         let Entry { group, last_write } = state.groups.entry(name.to_owned()).or_insert_with(missing);
         let (reserved_before, epoch_before) = (group.reserved_ids(), group.row().epoch);
-        let result = event(group, &mut step);
+        event(group, &mut step);
         state.reserved_ids = state.reserved_ids + group.reserved_ids() - reserved_before;
         if group.row().epoch > epoch_before {
             let namespace = &self.shard.id().namespace;
@@ -127,7 +135,7 @@ impl GroupCoordinator {
             state.active.insert(name.to_owned());
             self.activated.notify_one();
         }
-        Ok((result, write))
+        Ok(write)
     }
 
     async fn durable(&self, write: Write) -> GroupResult {
@@ -248,10 +256,10 @@ impl GroupCoordinator {
             let old_ms = self.clock.wall_ms().saturating_sub(VOID_OFFSET_AGE_MS);
             let groups = self.collect(|name, group| {
                 let old = group.offsets.committed.iter().filter(|(_, row)| row.commit_ms < old_ms);
-                Some((name.to_owned(), old.map(|((topic, _), _)| topic.clone()).collect::<BTreeSet<_>>()))
+                Some((name.to_owned(), old.map(|((topic, _), _)| topic.clone()).collect::<HashSet<_>>()))
             });
             for (name, topics) in groups {
-                let mut ids = BTreeMap::new();
+                let mut ids = HashMap::new();
                 for topic in topics {
                     let id = self.catalog.get(&self.shard.id().namespace, &topic).await.map(|it| it.id);
                     ids.insert(topic, id);

@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
     ListTransactionsResponse, list_transactions_response,
 };
 use kafka_protocol::protocol::StrBytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 fn name_of(state: State) -> StrBytes {
     StrBytes::from_string(format!("{state:?}"))
@@ -63,10 +63,10 @@ async fn describe_one(cx: &Context, name: &str) -> Result<TransactionState, Resp
 /// Lists the ids of this broker's shards. Clients ask every broker.
 pub(crate) async fn list(cx: &Context, request: ListTransactionsRequest) -> ListTransactionsResponse {
     let (mut response, now_ms) = (ListTransactionsResponse::default(), cx.shared.core.clock().wall_ms());
-    let (states, ids) =
-        (BTreeSet::from_iter(request.state_filters), BTreeSet::from_iter(request.producer_id_filters));
-    let known: BTreeSet<_> = (0..).map_while(|number| State::try_from(number).ok()).map(name_of).collect();
-    response.unknown_state_filters = states.difference(&known).cloned().collect();
+    let states = BTreeSet::from_iter(request.state_filters);
+    let ids: HashSet<i64> = request.producer_id_filters.iter().map(|id| id.0).collect();
+    let known: Vec<_> = (0..).map_while(|number| State::try_from(number).ok()).map(name_of).collect();
+    response.unknown_state_filters = states.iter().filter(|it| !known.contains(it)).cloned().collect();
     if cx.check_producer().is_err() {
         return response;
     }

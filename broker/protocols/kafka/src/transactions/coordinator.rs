@@ -3,6 +3,7 @@
 use super::producer::{Identity, Producer, State, VERSION};
 use crate::groups::Groups;
 use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use geminga_broker_core::namespace::ownership::Member;
 use geminga_broker_core::table::{self, ROW_BYTES_MAX, Rows, SHARDS, Shard, ShardId, StateTable, Table};
@@ -150,12 +151,10 @@ impl Coordinator {
         let stored = self.shard.write(Vec::new());
         self.spawn(async move {
             let Ok(()) = stored.await else { return };
-            let topics =
-                join_all(topics.into_iter().map(|topic| this.shard.end_transaction(topic, id, outcome)));
-            tokio::join!(
-                topics,
-                join_all(groups.into_iter().map(|group| this.end_on_group(group, id, outcome)))
-            );
+            let topics = topics.into_iter().map(|it| this.shard.end_transaction(it, id, outcome).boxed());
+            let groups = groups.into_iter().map(|it| this.end_on_group(it, id, outcome).boxed());
+            let ending: Vec<_> = topics.chain(groups).collect();
+            join_all(ending).await;
             drop(this.update(&name, |producer, _| {
                 producer.complete(outcome);
                 Ok(())

@@ -1,7 +1,7 @@
 //! The assignors of the consumer protocol. Given its own result as the current assignment, each returns it
 //! unchanged. A new coordinator relies on this, because target assignments are not stored.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use uuid::Uuid;
 
 /// A topic id and a partition index.
@@ -82,7 +82,7 @@ fn range(members: usize, by_subscribers: &BTreeMap<Vec<usize>, Topics>) -> Vec<P
 }
 
 fn uniform(members: &[Subscriber<'_>], by_subscribers: &BTreeMap<Vec<usize>, Topics>) -> Vec<Partitions> {
-    let mut owners = BTreeMap::new();
+    let mut owners = HashMap::new();
     for (member, subscriber) in members.iter().enumerate() {
         owners.extend(subscriber.current.iter().map(|partition| (*partition, member)));
     }
@@ -116,7 +116,7 @@ impl Pool {
     fn new(
         members: &[usize],
         topics: &Topics,
-        owners: &BTreeMap<Partition, usize>,
+        owners: &HashMap<Partition, usize>,
         loads: &mut [usize],
     ) -> Self {
         let mut pool = Self { owned: members.iter().map(|it| (*it, Vec::new())).collect(), free: Vec::new() };

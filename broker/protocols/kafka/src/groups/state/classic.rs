@@ -12,7 +12,7 @@ use bytes::Bytes;
 use geminga_broker_core::groups::GroupState;
 use geminga_common::clock::Mono;
 use kafka_protocol::ResponseError;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 /// The first rebalance of an empty group waits until no member has joined for this time.
@@ -34,7 +34,7 @@ pub(crate) struct SyncRequest<'a> {
     pub(crate) sender: Sender<'a>,
     pub(crate) protocol_type: Option<&'a str>,
     pub(crate) protocol: Option<&'a str>,
-    pub(crate) assignments: BTreeMap<&'a str, &'a [u8]>,
+    pub(crate) assignments: HashMap<&'a str, &'a [u8]>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -276,7 +276,7 @@ impl Classic {
         Ok(())
     }
 
-    fn assign(&mut self, assignments: &BTreeMap<&str, &[u8]>, step: &mut Step<'_>) -> GroupResult {
+    fn assign(&mut self, assignments: &HashMap<&str, &[u8]>, step: &mut Step<'_>) -> GroupResult {
         let assignment_of = |id: &str| assignments.get(id).copied().unwrap_or_default();
         for (id, member) in &self.members {
             let size = assignment_of(id).len();

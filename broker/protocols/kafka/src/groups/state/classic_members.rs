@@ -5,7 +5,7 @@ use super::step::{GroupResult, Step, Ticket, millis};
 use bytes::Bytes;
 use geminga_common::clock::Mono;
 use kafka_protocol::ResponseError;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 pub(crate) struct Member {
@@ -73,14 +73,14 @@ pub(super) fn all_support(members: &Members, protocol: &Protocol) -> bool {
 /// Of the strategies that all members support, the one that most of them prefer.
 pub(super) fn select_protocol(members: &Members) -> &str {
     let offered = members.values().take(1).flat_map(|member| &member.row.protocols);
-    let mut votes: BTreeMap<&str, usize> =
+    let mut votes: HashMap<&str, usize> =
         offered.filter(|it| all_support(members, it)).map(|it| (it.name.as_str(), 0)).collect();
     for member in members.values() {
         if let Some(choice) = member.row.protocols.iter().find(|it| votes.contains_key(it.name.as_str())) {
             *votes.entry(&choice.name).or_default() += 1;
         }
     }
-    votes.into_iter().max_by_key(|(_, count)| *count).map_or("", |(name, _)| name)
+    votes.into_iter().max_by_key(|&(name, count)| (count, name)).map_or("", |(name, _)| name)
 }
 
 pub(super) fn rebalance_timeout(members: &Members) -> Duration {

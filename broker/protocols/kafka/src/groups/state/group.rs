@@ -12,7 +12,7 @@ use geminga_broker_core::table::Rows;
 use geminga_common::clock::Mono;
 use geminga_common::ids::TransactionId;
 use kafka_protocol::ResponseError;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use uuid::Uuid;
 
 /// How long a group without members keeps an offset. It is the default of Kafka's `offsets.retention.minutes`.
@@ -208,13 +208,13 @@ impl Group {
     /// Handles OffsetDelete. Returns those of `topics` that keep their offsets because a member subscribes to them.
     pub(crate) fn delete_offsets(
         &mut self,
-        topics: &BTreeMap<&str, (Uuid, BTreeSet<i32>)>,
+        topics: &HashMap<&str, (Uuid, HashSet<i32>)>,
         step: &mut Step<'_>,
-    ) -> GroupResult<BTreeSet<Uuid>> {
+    ) -> GroupResult<HashSet<Uuid>> {
         if !self.exists() {
             return Err(ResponseError::GroupIdNotFound);
         }
-        let mut subscribed = BTreeSet::new();
+        let mut subscribed = HashSet::new();
         match &self.membership {
             Membership::Consumer(consumer) => {
                 subscribed.extend(consumer.members.values().flat_map(|it| it.topics.keys().copied()))

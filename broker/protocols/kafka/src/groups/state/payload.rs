@@ -2,7 +2,7 @@
 //! (2 bytes) and an array of topics. Nothing is allocated from a declared length.
 
 use bytes::Buf as _;
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 /// The protocol type of consumers, as opposed to that of Connect workers, for example.
 pub(crate) const CONSUMER: &str = "consumer";
@@ -15,8 +15,8 @@ fn string<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
 }
 
 /// The topics in a member's metadata. `None` if it is malformed.
-pub(crate) fn subscribed_topics(metadata: &[u8]) -> Option<BTreeSet<&str>> {
-    let (mut bytes, mut topics) = (metadata.get(2..)?, BTreeSet::new());
+pub(crate) fn subscribed_topics(metadata: &[u8]) -> Option<HashSet<&str>> {
+    let (mut bytes, mut topics) = (metadata.get(2..)?, HashSet::new());
     for _ in 0..bytes.try_get_u32().ok()? {
         topics.insert(string(&mut bytes)?);
     }
