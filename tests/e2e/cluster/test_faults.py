@@ -11,7 +11,9 @@ pytestmark = pytest.mark.slow(5)
 def test_faults(binary: str, etcd: str, scenario_consumer: str, audit: str, long: bool) -> None:
     tools.require("strace")
     programs = ["--server", binary, "--consumer", scenario_consumer, "--audit", audit, "--etcd", etcd]
-    run_script("e2e.cluster.faults", *programs, "--faults", "all" if long else "short")
+    # Each acknowledgement waits for its receipt, so beside other tests the consumers cannot keep up with the default rate.
+    size = ["--faults=all"] if long else ["--faults=short", "--rate=100"]
+    run_script("e2e.cluster.faults", *programs, *size)
 
 
 def test_scenario_with_mutual_tls(binary: str, etcd: str, scenario_consumer: str, long: bool) -> None:
