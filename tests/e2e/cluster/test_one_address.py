@@ -8,12 +8,12 @@ from pathlib import Path
 import pulsar
 import pytest
 
-from harness import tools
 from harness.cluster import BROKERS, Broker, Cluster
 from harness.presets import variables
 from harness.rest import Admin
 from harness.security import LOCALHOST, LOOPBACK, token, write_certificates, write_files
 from harness.server import TLS_PORTS
+from upgrade.releases import RELEASES
 
 from .load_balancer import LoadBalancer
 
@@ -119,7 +119,7 @@ def test_relay_with_tls_and_authentication(binary: str, etcd: str, tmp_path: Pat
 
 @pytest.mark.long
 def test_relay_to_a_broker_without_a_link(binary: str, etcd: str, tmp_path: Path) -> None:
-    old_binary = tools.output(tools.TESTS / "upgrade/build", "9792ed5")
+    old_binary = RELEASES[0].binary()
     with Cluster(binary, tmp_path, etcd) as local:
         local.start(brokers=0)
         local.binary = old_binary
