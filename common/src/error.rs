@@ -107,32 +107,6 @@ impl Coded for crate::names::NameError {
     }
 }
 
-impl Coded for crate::metadata::MetaError {
-    fn code(&self) -> Code {
-        use crate::metadata::MetaError as E;
-        match self {
-            E::Unavailable(_) => Code::METADATA_UNAVAILABLE,
-            E::Unknown(_) => Code::METADATA_UNKNOWN,
-            E::Invalid(_) => Code::INTERNAL,
-            E::TooLarge(_) => Code::TOO_LARGE_TO_STORE,
-            E::LeaseGone(_) => Code::SERVICE_NOT_READY,
-        }
-    }
-}
-
-impl Coded for crate::metadata::redb::OpenError {
-    fn code(&self) -> Code {
-        use crate::metadata::redb::OpenError as E;
-        match self {
-            E::Disk(error) if error.kind() == std::io::ErrorKind::StorageFull => Code::DISK_FULL,
-            E::Disk(error) if error.kind() == std::io::ErrorKind::ReadOnlyFilesystem => Code::READ_ONLY_DISK,
-            E::Disk(_) => Code::DATA_DIRECTORY_UNUSABLE,
-            E::Database(_) => Code::DATA_LOSS,
-            E::FormatTooNew(_) => Code::FORMAT_TOO_NEW,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

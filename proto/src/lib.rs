@@ -32,6 +32,7 @@ pub mod checksum;
 pub mod codec;
 pub mod compression;
 pub mod decode;
+mod decode_error;
 pub mod encode;
 pub mod frame;
 pub mod member_view;

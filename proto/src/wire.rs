@@ -6,7 +6,7 @@
 
 use bytes::BufMut;
 
-use crate::decode::DecodeError;
+use crate::decode_error::DecodeError;
 
 /// The deepest nesting of protobuf groups that is accepted while an unknown field is skipped.
 const MAX_GROUP_DEPTH: u32 = 100;

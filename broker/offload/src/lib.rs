@@ -46,6 +46,7 @@ pub mod reader;
 pub mod release;
 pub mod state;
 pub mod state_encoding;
+mod store_calls;
 pub mod sweep;
 #[cfg(test)]
 mod tests;

@@ -2,8 +2,8 @@
 //! task. A topic's metrics exist while a reference to its [`Meter`] does; the managed ledger holds one while
 //! the topic is loaded.
 
-use crate::blob::StoreCalls;
 use crate::cost::{Account, Accounts, Usage};
+use crate::store_calls::StoreCalls;
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::ids::TopicId;
 use parking_lot::Mutex;

@@ -9,8 +9,9 @@
 //! | trailer | byte version 1, v last delivery time, the positions of all entries as a cursor log's `holes` |
 //! | summary | empty |
 
-use crate::codec::{Reader, put_holes, put_position, put_varint};
+use crate::codec::{Reader, put_position, put_varint};
 use crate::cursor::Holes;
+use crate::cursor::ack_codec::put_holes;
 use crate::managed_ledger::side::{FinishedSide, Footer, Purpose, SideError, SideReader, SideWriter};
 use bytes::Bytes;
 use geminga_common::ids::Position;

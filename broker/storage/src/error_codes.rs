@@ -1,8 +1,9 @@
 //! The error code of each storage error.
 
 use crate::cursor::{self, Failed, WriteError};
+use crate::managed_ledger::side::SideError;
 use crate::managed_ledger::{self as ml, PoisonReason, ReadError};
-use geminga_bookie_client::ledgers::{AppendError, RecoverError};
+use geminga_bookie_client::ledgers::{self, AppendError, RecoverError};
 use geminga_common::error::{Code, Coded};
 
 /// The code of a failed append.
@@ -103,6 +104,19 @@ impl Coded for PoisonReason {
             Self::RecordLost => Code::NOT_OWNER,
             Self::Writer(error) => append(error),
             Self::OutcomeUnknown => Code::METADATA_UNKNOWN,
+        }
+    }
+}
+
+impl Coded for SideError {
+    fn code(&self) -> Code {
+        match self {
+            Self::Metadata(error) => error.code(),
+            Self::NotOwner => Code::TOPIC_FENCED,
+            Self::Create(_) => Code::NOT_ENOUGH_BOOKIES,
+            Self::Append(error) => append(error),
+            Self::Read(_, ledgers::ReadError::Unavailable(_)) => Code::PERSISTENCE,
+            Self::Read(..) | Self::Corrupt => Code::DATA_LOSS,
         }
     }
 }

@@ -15,4 +15,5 @@ mod early_rollover;
 pub mod error_codes;
 pub mod managed_ledger;
 pub mod repair;
+mod span;
 mod topic_log;

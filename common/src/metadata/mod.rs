@@ -6,6 +6,7 @@
 //! If the response to a transaction is lost, its outcome is unknown ([`MetaError::Unknown`]). The caller must
 //! then read the record back and check for the unique operation id (`op_id`) that it wrote into the value.
 
+use crate::error::{Code, Coded};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::fmt;
@@ -252,6 +253,18 @@ pub enum MetaError {
     /// The lease has expired or never existed.
     #[error("metadata lease {} has expired or never existed", .0.0)]
     LeaseGone(LeaseId),
+}
+
+impl Coded for MetaError {
+    fn code(&self) -> Code {
+        match self {
+            Self::Unavailable(_) => Code::METADATA_UNAVAILABLE,
+            Self::Unknown(_) => Code::METADATA_UNKNOWN,
+            Self::Invalid(_) => Code::INTERNAL,
+            Self::TooLarge(_) => Code::TOO_LARGE_TO_STORE,
+            Self::LeaseGone(_) => Code::SERVICE_NOT_READY,
+        }
+    }
 }
 
 /// A watch: events in revision order.

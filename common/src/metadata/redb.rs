@@ -30,6 +30,7 @@
 use super::{LeaseId, MetaError, MetadataStore, Record, Txn, TxnOutcome, WatchStream};
 use crate::clock::Clock;
 use crate::disk::Disk;
+use crate::error::{Code, Coded};
 use crate::tasks::{OnFailure, TaskGroup};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -69,6 +70,20 @@ pub enum OpenError {
     /// A newer Geminga release wrote the file, in the format with this number. The file was left unchanged.
     #[error("the metadata store has format {0}, but this build reads up to {FORMAT_VERSION}; upgrade it")]
     FormatTooNew(u64),
+}
+
+impl Coded for OpenError {
+    fn code(&self) -> Code {
+        match self {
+            Self::Disk(error) if error.kind() == std::io::ErrorKind::StorageFull => Code::DISK_FULL,
+            Self::Disk(error) if error.kind() == std::io::ErrorKind::ReadOnlyFilesystem => {
+                Code::READ_ONLY_DISK
+            }
+            Self::Disk(_) => Code::DATA_DIRECTORY_UNUSABLE,
+            Self::Database(_) => Code::DATA_LOSS,
+            Self::FormatTooNew(_) => Code::FORMAT_TOO_NEW,
+        }
+    }
 }
 
 impl From<io::Error> for OpenError {

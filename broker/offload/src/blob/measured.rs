@@ -1,47 +1,15 @@
 //! A store that records the latency and the failures of another store's calls, and traces them.
 
 use super::{BlobError, BlobStore, ChunkStream, ListedObject, Part, StoreFuture, ThrottleStats, UploadId};
+use crate::store_calls::{OPERATIONS, Operation, StoreCalls};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_common::clock::Clock;
 use geminga_common::error::Coded as _;
-use geminga_common::metrics::{CallMetrics, CallNames, Labels, Page};
 use geminga_common::trace;
 use std::ops::Range;
 use std::sync::Arc;
 use tracing::Span;
-
-const NAMES: CallNames = CallNames {
-    latency: (
-        "geminga_object_store_latency_seconds",
-        "Duration of an object store call, including its retries.",
-    ),
-    errors: ("geminga_object_store_errors_total", "Object store calls that failed."),
-};
-
-#[derive(Clone, Copy)]
-enum Operation {
-    Put,
-    Multipart,
-    Get,
-    Head,
-    List,
-    Delete,
-}
-
-/// The label values, in the order of [`Operation`].
-const OPERATIONS: [&str; 6] = ["put", "multipart", "get", "head", "list", "delete"];
-
-/// The latency and the failures of an object store's calls, by operation.
-#[derive(Debug, Default)]
-pub struct StoreCalls([CallMetrics; OPERATIONS.len()]);
-
-impl StoreCalls {
-    /// Adds the metrics of all operations.
-    pub fn add_to(&self, page: &mut Page, labels: &Labels) {
-        self.0.iter().zip(OPERATIONS).for_each(|(calls, name)| calls.add_to(page, NAMES, labels, name));
-    }
-}
 
 /// Records the calls to `inner` in `calls`.
 pub(crate) struct MeasuredStore {
@@ -163,6 +131,7 @@ mod tests {
     use super::*;
     use crate::blob::directory::Directory;
     use geminga_common::clock::SystemClock;
+    use geminga_common::metrics::{Labels, Page};
 
     #[tokio::test]
     async fn a_missing_object_is_no_error_but_a_truncated_one_is() {

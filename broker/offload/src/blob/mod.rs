@@ -48,13 +48,13 @@ mod throttle;
 
 use crate::identity_error::StoreMismatch;
 use crate::injected_bugs::{InjectedBug, active};
+pub use crate::store_calls::StoreCalls;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_common::error::{Code, Coded};
 pub(crate) use measured::MeasuredStore;
-pub use measured::StoreCalls;
 use std::ops::Range;
 pub use throttle::ThrottleStats;
 

@@ -6,16 +6,8 @@
 //! later ledger holds entries, and [`Log::settle`] then maps it to that ledger's start. Both forms bound the
 //! same entries, so a stored floor needs no rewrite after a rollover.
 
+pub use crate::span::Span;
 use geminga_common::ids::{EntryId, LedgerId, Position};
-
-/// A ledger and how many entries it holds now.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Span {
-    /// The ledger's id.
-    pub ledger: LedgerId,
-    /// The number of entries in the ledger, at least 1.
-    pub entries: u64,
-}
 
 /// A topic's entries as cursors see them.
 pub trait Log {

@@ -14,6 +14,7 @@
 //!
 //! Only [`log`] and [`open_cursor_logs`] do I/O.
 
+pub(crate) mod ack_codec;
 pub mod individual_acks;
 pub mod ledger_list;
 pub mod log;

@@ -38,6 +38,7 @@
 //!
 //! An unknown version or kind is an error and is never skipped, because skipping would at least lose acks.
 
+use super::ack_codec;
 use super::individual_acks::Holes;
 use super::state::{Acked, Batch, Delta};
 use super::transactions;
@@ -174,7 +175,7 @@ impl Record {
             Record::Delta(id, delta) => put_delta(out, *id, delta),
             Record::Reset(id, acked) => {
                 codec::put_varint(out, id.0);
-                codec::put_acked(out, acked);
+                ack_codec::put_acked(out, acked);
             }
             Record::Delete(id) => codec::put_varint(out, id.0),
             Record::DeleteTopic(topic) => codec::put_varint(out, topic.0),
@@ -247,7 +248,7 @@ fn put_cursor(out: &mut Vec<u8>, cursor: &Cursor) {
     codec::put_varint(out, u64::from(cursor.image.replicated));
     codec::put_properties(out, &cursor.image.properties);
     codec::put_numbers(out, &cursor.image.ack_properties);
-    codec::put_acked(out, &cursor.image.acked);
+    ack_codec::put_acked(out, &cursor.image.acked);
 }
 
 fn cursor(r: &mut Reader<'_>) -> Result<Cursor, DecodeError> {
@@ -268,8 +269,8 @@ fn cursor(r: &mut Reader<'_>) -> Result<Cursor, DecodeError> {
 fn put_delta(out: &mut Vec<u8>, id: CursorId, delta: &Delta) {
     codec::put_varint(out, id.0);
     codec::put_position(out, delta.floor);
-    codec::put_holes(out, &delta.holes);
-    codec::put_batches(out, delta.batches.iter().map(|(p, batch)| (*p, batch)), delta.batches.len());
+    ack_codec::put_holes(out, &delta.holes);
+    ack_codec::put_batches(out, delta.batches.iter().map(|(p, batch)| (*p, batch)), delta.batches.len());
     match &delta.ack_properties {
         None => out.push(0),
         Some(numbers) => {

@@ -10,6 +10,7 @@
 //! | topic | 5, t, v index, v cursor | byte 1 if cumulative, else 0; batches (no words for a whole entry) |
 //! | topic | 6, p | holes: the aborted entries among the [`ABORTED_BLOCK`] entries from p on |
 
+use super::ack_codec;
 use super::{Batch, CursorId, Holes};
 use crate::codec::{self, DecodeError, Reader};
 use bytes::Bytes;
@@ -108,9 +109,13 @@ impl Value {
             }
             Self::PendingAck { is_cumulative, entries } => {
                 out.push((*is_cumulative).into());
-                codec::put_batches(&mut out, entries.iter().map(|(at, batch)| (*at, batch)), entries.len());
+                ack_codec::put_batches(
+                    &mut out,
+                    entries.iter().map(|(at, batch)| (*at, batch)),
+                    entries.len(),
+                );
             }
-            Self::Aborted(entries) => codec::put_holes(&mut out, entries),
+            Self::Aborted(entries) => ack_codec::put_holes(&mut out, entries),
         }
         out.into()
     }

@@ -3,9 +3,9 @@
 //!
 //! Decoding rejects an unknown version and an inconsistent list of ledgers.
 
+use super::side::summary::Summary;
 use super::side::{Purpose, SideLedger};
 use super::state::{OpenTail, Segment, State};
-use crate::compacted::Summary;
 use bytes::Bytes;
 use geminga_bookie_client::record::{self as ledger_record, ClosedLedger};
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, Position, TopicId};

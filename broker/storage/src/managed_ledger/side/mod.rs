@@ -17,6 +17,7 @@
 
 mod abandoned;
 mod reader;
+pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -25,12 +26,10 @@ pub use abandoned::{SideWriters, delete_abandoned};
 pub use reader::{Footer, SideReader};
 pub use writer::{FinishedSide, SideFactory, SideWriter};
 
-use crate::cursor::DecodeError;
-use crate::error_codes;
+use crate::codec::DecodeError;
 use bytes::Bytes;
 use geminga_bookie_client::ledgers::{AppendError, CreateError, ReadError};
 use geminga_bookie_client::record::ClosedLedger;
-use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::MetaError;
 
@@ -93,18 +92,5 @@ pub enum SideError {
 impl From<DecodeError> for SideError {
     fn from(_: DecodeError) -> Self {
         Self::Corrupt
-    }
-}
-
-impl Coded for SideError {
-    fn code(&self) -> Code {
-        match self {
-            Self::Metadata(error) => error.code(),
-            Self::NotOwner => Code::TOPIC_FENCED,
-            Self::Create(_) => Code::NOT_ENOUGH_BOOKIES,
-            Self::Append(error) => error_codes::append(error),
-            Self::Read(_, ReadError::Unavailable(_)) => Code::PERSISTENCE,
-            Self::Read(..) | Self::Corrupt => Code::DATA_LOSS,
-        }
     }
 }

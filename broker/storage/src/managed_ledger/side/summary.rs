@@ -1,0 +1,62 @@
+//! The summary of a compacted view, which the topic record holds. [`crate::compacted`] has its byte table.
+
+use super::SideError;
+use crate::codec::{Reader, put_position, put_varint};
+use crate::span::Span;
+use bytes::Bytes;
+use geminga_common::ids::{EntryId, LedgerId, Position};
+
+const VERSION: u8 = 1;
+
+/// What the topic record says about a compacted view.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Summary {
+    /// The view replaces all entries below this position.
+    pub horizon: Position,
+    /// The number of entries in the view.
+    pub entries: u64,
+    /// The index of the last message in the view's last entry, if that is a batch.
+    pub last_batch_index: Option<u32>,
+    /// The original ledgers of the view's entries, each up to its last kept entry.
+    pub spans: Vec<Span>,
+}
+
+impl Summary {
+    /// The position of the view's last entry.
+    #[must_use]
+    pub fn last(&self) -> Option<Position> {
+        self.spans.last().map(|span| Position::new(span.ledger, EntryId(span.entries - 1)))
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let (mut out, mut previous) = (vec![VERSION], 0);
+        put_position(&mut out, self.horizon);
+        put_varint(&mut out, self.entries);
+        put_varint(&mut out, self.last_batch_index.map_or(0, |index| u64::from(index) + 1));
+        put_varint(&mut out, self.spans.len() as u64);
+        for span in &self.spans {
+            put_varint(&mut out, span.ledger.0 - std::mem::replace(&mut previous, span.ledger.0));
+            put_varint(&mut out, span.entries - 1);
+        }
+        out.into()
+    }
+
+    /// Decodes the summary of a side ledger.
+    ///
+    /// # Errors
+    /// It is corrupt or has an unknown version.
+    pub fn decode(bytes: &[u8]) -> Result<Self, SideError> {
+        let mut reader = Reader(bytes);
+        if reader.byte()? != VERSION {
+            return Err(SideError::Corrupt);
+        }
+        let (horizon, entries) = (reader.position()?, reader.varint()?);
+        let last_batch_index = reader.varint()?.checked_sub(1).map(|index| index as u32);
+        let (mut spans, mut ledger) = (Vec::new(), 0_u64);
+        for _ in 0..reader.varint()? {
+            ledger = ledger.saturating_add(reader.varint()?);
+            spans.push(Span { ledger: LedgerId(ledger), entries: reader.varint()?.saturating_add(1) });
+        }
+        Ok(Self { horizon, entries, last_batch_index, spans })
+    }
+}
