@@ -16,12 +16,12 @@ mod topic_changes;
 pub use broker::Broker;
 pub use geminga_broker_admin as http;
 pub use geminga_broker_auth as auth;
-pub use geminga_broker_core::auth::{AUDIT_TARGET, Security};
-pub use geminga_broker_core::namespace::ownership::{GatedStore, Member};
-pub use geminga_broker_core::{
-    Addresses, AdvertisedListeners, Config, Deps, ENTRY_OVERHEAD_MAX, IsDiskFull, LowestEntryLimit,
-    OutOfRange, namespace, peers,
-};
+pub use geminga_broker_auth::{AUDIT_TARGET, Security};
+pub use geminga_broker_catalog as catalog;
+pub use geminga_broker_cluster::Peer;
+pub use geminga_broker_cluster::ownership::{GatedStore, Member};
+pub use geminga_broker_cluster::{Addresses, AdvertisedListeners};
+pub use geminga_broker_core::{Config, Deps, ENTRY_OVERHEAD_MAX, IsDiskFull, LowestEntryLimit, OutOfRange};
 pub use geminga_broker_pulsar::coalesce_wakeups;
 pub use geminga_broker_rpc as link;
 pub use geminga_broker_storage::{cursor, managed_ledger, repair};

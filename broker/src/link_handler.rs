@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_admin::{ForwardedRequests, RemoteClients};
 use geminga_broker_core::Core;
-use geminga_broker_core::quota::QuotaExchange;
+use geminga_broker_core::quota_exchange::QuotaExchange;
 use geminga_broker_pulsar::PulsarServer;
 use geminga_broker_rpc::{Handler, Service};
 use geminga_common::tls::Stream;

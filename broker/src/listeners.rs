@@ -1,7 +1,7 @@
 //! A broker's ports, and the URLs that it advertises for them.
 
 use crate::protocol_ports::ProtocolPorts;
-use geminga_broker_core::{Addresses, TlsUrls, authority};
+use geminga_broker_cluster::{Addresses, TlsUrls, authority};
 use geminga_broker_rpc::Link;
 use geminga_common::listener::Listener;
 use geminga_common::tls::Acceptor;

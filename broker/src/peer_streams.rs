@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_broker_core::peers::{LinkError, PeerStream, StreamTransport};
+use geminga_broker_cluster::LinkError;
+use geminga_broker_core::streams::{PeerStream, StreamTransport};
 use geminga_broker_rpc::{Link, Service};
 use geminga_common::clock::Clock;
 use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};

@@ -4,7 +4,7 @@
 //! from it. All listeners share the server's certificate, and log their clients in with the core's `WatchedLogin`.
 //! To add a protocol, describe it here and start its server in `broker.rs`.
 
-use geminga_broker_core::Addresses;
+use geminga_broker_cluster::Addresses;
 
 /// A protocol that is off by default.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

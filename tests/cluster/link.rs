@@ -2,8 +2,8 @@
 
 use super::{Cluster, PATIENCE, Second};
 use anyhow::{Context as _, Result, ensure};
+use geminga_broker::Peer;
 use geminga_broker::link::{CallError, Identity, Link, Secret, Service};
-use geminga_broker::peers::Peer;
 use geminga_common::clock::SystemClock;
 use geminga_common::metadata::etcd::{Config, EtcdStore};
 use geminga_common::metadata::keys::Keys;
@@ -22,7 +22,7 @@ async fn a_broker_registers_its_link_and_answers_only_with_the_clusters_secret()
     let (broker, tasks) = (Second::start_with(&cluster, &[])?, TaskGroup::new());
     let store = EtcdStore::connect(Config::plain(vec![cluster.address("etcd")?]), &tasks).await?;
     let records = list_all(&store, &Keys::new("local").broker_links_prefix()).await?;
-    let peer: Peer = geminga_broker::namespace::decode(&records.first().context("no link key")?.value)?;
+    let peer: Peer = geminga_broker::catalog::decode(&records.first().context("no link key")?.value)?;
     ensure!(peer.member.pulsar_url == broker.url, "{peer:?}");
 
     let member = link_with_secret_of(&store).await?;

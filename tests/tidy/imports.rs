@@ -10,33 +10,39 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-bookie-client", "common proto"),
     ("geminga-bookie", "common proto bookie-client"),
     ("geminga-offload", "common proto"),
-    // These two crates may not import `proto`, which keeps Pulsar wire commands out of them.
+    // From here to the core, no crate may import `proto`, which keeps Pulsar wire commands out of them.
     ("geminga-broker-storage", "common bookie-client offload"),
-    ("geminga-broker-core", "common bookie-client offload broker-storage"),
-    ("geminga-broker-auth", "common broker-core"),
-    ("geminga-broker-rpc", "common broker-core"),
-    ("geminga-broker-pulsar", "common proto bookie-client broker-core broker-rpc"),
-    ("geminga-broker-kafka", "common proto bookie-client broker-core"),
-    ("geminga-broker-mqtt", "common proto bookie-client broker-core"),
-    ("geminga-broker-queue", "common proto bookie-client broker-core"),
-    ("geminga-broker-amqp", "common proto bookie-client broker-core broker-queue"),
-    ("geminga-broker-lease", "common proto bookie-client broker-core"),
-    ("geminga-broker-nsq", "common proto broker-core broker-lease"),
-    ("geminga-broker-rocketmq", "common proto bookie-client broker-core broker-lease"),
-    ("geminga-broker-websocket", "common proto broker-core broker-rpc"),
-    (
-        "geminga-broker-admin",
-        "common proto bookie-client offload broker-storage broker-core broker-rpc broker-websocket",
-    ),
+    ("geminga-broker-dispatch", "common"),
+    ("geminga-broker-catalog", "common bookie-client broker-storage"),
+    ("geminga-broker-schema", "common broker-catalog"),
+    ("geminga-broker-auth", "common broker-catalog"),
+    ("geminga-broker-cluster", "common bookie-client broker-storage broker-catalog"),
+    ("geminga-broker-rpc", "common broker-cluster"),
+    ("geminga-broker-core", "BASE offload broker-storage"),
+    ("geminga-broker-queue", "BASE proto broker-core"),
+    ("geminga-broker-lease", "BASE proto broker-core"),
+    ("geminga-broker-pulsar", "BASE proto broker-core broker-rpc"),
+    ("geminga-broker-kafka", "BASE proto broker-core"),
+    ("geminga-broker-mqtt", "BASE proto broker-core"),
+    ("geminga-broker-amqp", "BASE proto broker-core broker-queue"),
+    ("geminga-broker-nsq", "BASE proto broker-core broker-lease"),
+    ("geminga-broker-rocketmq", "BASE proto broker-core broker-lease"),
+    ("geminga-broker-websocket", "BASE proto broker-core broker-rpc"),
+    ("geminga-broker-admin", "BASE proto offload broker-storage broker-core broker-rpc broker-websocket"),
     (
         "geminga-broker",
-        "common proto bookie-client broker-storage broker-core broker-auth broker-rpc broker-pulsar broker-kafka broker-mqtt broker-amqp broker-lease broker-nsq broker-rocketmq broker-admin",
+        "BASE proto broker-storage broker-core broker-rpc broker-lease broker-pulsar broker-kafka broker-mqtt \
+         broker-amqp broker-nsq broker-rocketmq broker-admin",
     ),
-    ("geminga-recovery", "common bookie-client offload broker-storage broker-core"),
+    ("geminga-recovery", "common bookie-client offload broker-storage broker-catalog"),
+    ("geminga-sim", "common proto bookie-client bookie"),
     ("geminga-allocator", ""),
     ("geminga-admin", "common proto"),
     ("geminga-perf", "common proto admin"),
 ];
+/// What `BASE` stands for: the packages whose types appear in the interface of the core.
+const BASE: &str =
+    "common bookie-client broker-dispatch broker-catalog broker-schema broker-auth broker-cluster";
 /// These packages may import all others.
 const ANYTHING: &[&str] = &["geminga", "geminga-tests", "geminga-fuzz"];
 /// No package may depend on these top-level packages.
@@ -57,9 +63,9 @@ pub(crate) fn wrong(file: &str, manifest: &str) -> Result<Vec<String>> {
         for import in table.keys().filter(|key| key.starts_with("geminga")) {
             // A package may name itself among its dev-dependencies to switch its own test features on.
             let itself = import == name && section == "dev-dependencies";
-            let allowed = may
-                .is_none_or(|may| may.split(' ').any(|name| *import == format!("geminga-{name}")))
-                && !TOPS.contains(&import.as_str());
+            let allowed = may.is_none_or(|may| {
+                may.replace("BASE", BASE).split(' ').any(|name| *import == format!("geminga-{name}"))
+            }) && !TOPS.contains(&import.as_str());
             if !allowed && !itself {
                 found.push(format!("{name} imports {import} ({section})"));
             }

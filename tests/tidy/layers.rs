@@ -3,7 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Broker crates that must not depend on a particular client protocol, and so may not use sockets.
-const NEUTRAL: &[&str] = &["broker/core/", "broker/storage/"];
+const NEUTRAL: &[&str] = &[
+    "broker/catalog/",
+    "broker/cluster/",
+    "broker/core/",
+    "broker/dispatch/",
+    "broker/schema/",
+    "broker/storage/",
+];
 const SOCKET_MODULES: &[&str] = &["std::net", "tokio::net"];
 /// A type whose methods need more files than this should be several types.
 const IMPL_FILES_MAX: usize = 2;

@@ -2,7 +2,7 @@
 
 use crate::request::Request;
 use axum::http::{HeaderMap, header};
-use geminga_broker_core::auth::Credentials;
+use geminga_broker_auth::Credentials;
 use geminga_broker_core::session::LoginRequest;
 use geminga_broker_websocket::options::TOKEN;
 use geminga_common::http::ConnectionInfo;

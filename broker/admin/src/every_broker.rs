@@ -7,7 +7,7 @@ use crate::response::RestResult;
 use crate::state::Rest;
 use axum::http::Method;
 use bytes::Bytes;
-use geminga_broker_core::namespace::ownership::Member;
+use geminga_broker_cluster::ownership::Member;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@
 use super::request::{Request, number};
 use super::response::{RestError, RestResult};
 use crate::state::Rest;
-use geminga_broker_core::namespace::Policies;
+use geminga_broker_catalog::Policies;
 use geminga_common::ids::TransactionId;
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
 use std::sync::Arc;

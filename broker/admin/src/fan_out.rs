@@ -16,7 +16,7 @@ use axum::http::{Method, Response, StatusCode};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use geminga_broker_core::namespace::ownership::Member;
+use geminga_broker_cluster::ownership::Member;
 use geminga_broker_core::topic::AdminRequest;
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::admin::{Diagnosis, MessageId, MessagePage, RedriveRequest, RedriveResult};

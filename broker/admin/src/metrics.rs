@@ -12,8 +12,8 @@ mod transactions;
 
 use super::stats::TopicStats;
 use crate::state::Rest;
+use geminga_broker_auth::{Permission, Resource};
 use geminga_broker_core::SERVER_VERSION;
-use geminga_broker_core::auth::{Permission, Resource};
 use geminga_broker_core::groups::LocalGroups;
 use geminga_common::metrics::{self, Labels, Page};
 use geminga_common::names::TopicName;

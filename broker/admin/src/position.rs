@@ -6,7 +6,7 @@
 use super::api::Target;
 use super::request::{Request, typed};
 use super::response::RestError;
-use geminga_broker_core::namespace::lenient_json;
+use geminga_broker_catalog::lenient_json;
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::TopicName;

@@ -4,7 +4,7 @@
 //! sample that passes through the type's own serde code, so field names and types follow the type.
 
 use crate::maps::JsonMap;
-use geminga_broker_core::namespace::{
+use geminga_broker_catalog::{
     AuthAction, AutoSubscriptionCreation, AutoTopicCreation, BacklogQuota, BacklogQuotaType, BundlesData,
     DelayedDelivery, DispatchRate, InactiveTopicPolicies, OffloadPolicies, Persistence, PublishRate,
     ResourceGroup, Retention, SchemaCompatibility, SubscribeRate, Tenant,

@@ -10,7 +10,7 @@ use crate::query::{Query, QueryKind};
 use axum::body::{Body, Bytes};
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap, StatusCode, Uri, header};
-use geminga_broker_core::namespace::lenient_json;
+use geminga_broker_catalog::lenient_json;
 use geminga_common::http::ConnectionInfo;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TenantName, TopicName, percent_decode};
 use serde::de::DeserializeOwned;

@@ -3,12 +3,12 @@
 use super::api::{ApiError, PartialPosition};
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
-use geminga_broker_core::auth::AuthError;
-use geminga_broker_core::namespace::ownership::Member;
-use geminga_broker_core::namespace::{NamespaceError, ResolveError};
-use geminga_broker_core::schema::SchemaError;
+use geminga_broker_auth::AuthError;
+use geminga_broker_catalog::{NamespaceError, ResolveError};
+use geminga_broker_cluster::ownership::Member;
 use geminga_broker_core::topic_metadata::CleanupError;
 use geminga_broker_core::transaction::TransactionError;
+use geminga_broker_schema::SchemaError;
 use geminga_broker_websocket::Failure;
 use geminga_common::error::Coded as _;
 use geminga_common::metadata::MetaError;

@@ -8,7 +8,7 @@ use crate::response::{HttpResponse, Reply, ResponseSpec, RestError, RestResult, 
 use crate::state::Rest;
 use axum::http::Method;
 use futures::future::BoxFuture;
-use geminga_broker_core::auth::Permission;
+use geminga_broker_auth::Permission;
 use schemars::{JsonSchema, SchemaGenerator};
 
 pub(crate) const GET: Option<Method> = Some(Method::GET);

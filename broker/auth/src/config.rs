@@ -1,11 +1,10 @@
 //! The table `auth`. `docs/reference/configuration.md` is generated from the doc comments of the fields.
 
-use crate::key_files;
 use crate::methods::Methods;
 use crate::oidc::{self, Oidc};
 use crate::passwords::Passwords;
 use crate::token::ClaimRules;
-use geminga_broker_core::auth::{Roles, Security, check_role_name};
+use crate::{Roles, Security, check_role_name, key_files};
 use geminga_common::clock::Clock;
 use geminga_common::watched_files::FileError;
 use serde::{Deserialize, Serialize};

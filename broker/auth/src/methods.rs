@@ -1,12 +1,12 @@
 //! Chooses the authentication method for a client's credentials. Invalid credentials never fall back to
 //! another method or to the anonymous role.
 
+use crate::AuthError::{self, Refused};
 use crate::oidc::Oidc;
 use crate::passwords::Passwords;
 use crate::token::{ClaimRules, Key, Token};
+use crate::{Authenticator, Credentials, Identity};
 use futures::future::BoxFuture;
-use geminga_broker_core::auth::AuthError::{self, Refused};
-use geminga_broker_core::auth::{Authenticator, Credentials, Identity};
 use geminga_common::clock::Clock;
 use geminga_common::tls::PeerCertificate;
 use geminga_common::watched_files::Watched;

@@ -3,8 +3,8 @@
 //! Only configured issuers are contacted. Keys are fetched when a token needs them, and stay in use while the
 //! issuer is unreachable.
 
+use crate::AuthError;
 use crate::token::{ClaimRules, Key, RSA, Token};
-use geminga_broker_core::auth::AuthError;
 use geminga_common::clock::Mono;
 use geminga_common::watched_files::{File, FileError};
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};

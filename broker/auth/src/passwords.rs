@@ -3,9 +3,9 @@
 //! Password hashes are slow by design, so they are computed off the broker's threads, one at a time. A keyed
 //! digest of each user's last valid password is kept, so that HTTP clients do not pay for every request.
 
+use crate::AuthError::{self, Refused, Unavailable};
+use crate::check_role_name;
 use aws_lc_rs::hmac;
-use geminga_broker_core::auth::AuthError::{self, Refused, Unavailable};
-use geminga_broker_core::auth::check_role_name;
 use geminga_common::watched_files::{File, FileError, Watched};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -3,8 +3,8 @@
 //! Each key accepts only the algorithms of its own type, whatever the token's header asks for. Keys come from
 //! the configuration or a configured issuer, never from the token.
 
-use geminga_broker_core::auth::AuthError::{self, Refused};
-use geminga_broker_core::auth::Identity;
+use crate::AuthError::{self, Refused};
+use crate::Identity;
 use jsonwebtoken::{Algorithm, DecodingKey, Header};
 use serde::de::{self, Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::{Map, Value};

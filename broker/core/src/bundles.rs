@@ -2,13 +2,13 @@
 //! loaded eligible broker.
 
 use crate::error::TopicError;
-use crate::namespace::Namespaces;
-use crate::namespace::ownership::{BundleOwner, Grant, Member, Ownership};
-use crate::peers::Peer;
-use crate::placement::requests::Request;
-use crate::placement::{Assigner, BundleError};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
+use geminga_broker_catalog::Namespaces;
+use geminga_broker_cluster::Peer;
+use geminga_broker_cluster::ownership::{BundleOwner, Grant, Member, Ownership};
+use geminga_broker_cluster::placement::requests::Request;
+use geminga_broker_cluster::placement::{Assigner, BundleError};
 use geminga_common::error::Code;
 use geminga_common::names::{Bundle, TopicName};
 use geminga_common::tasks::{OnFailure, TaskGroup};

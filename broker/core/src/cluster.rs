@@ -1,15 +1,15 @@
 //! The cluster as this broker sees it: brokers, bookies, placement and repair.
 
-use crate::addresses::{Addresses, TlsUrls};
-use crate::bookies::BookieAdmin;
 use crate::deps::Deps;
 use crate::error::TopicError;
-use crate::namespace::NamespaceError;
-use crate::namespace::ownership::Member;
 use crate::storage::Storage;
 use geminga_bookie_client::placement::PlacementStats;
 use geminga_bookie_client::record::{Fragment, LedgerRecord};
 use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
+use geminga_broker_catalog::NamespaceError;
+use geminga_broker_cluster::bookies::BookieAdmin;
+use geminga_broker_cluster::ownership::Member;
+use geminga_broker_cluster::{Addresses, TlsUrls};
 use geminga_broker_storage::repair;
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::ids::LedgerId;

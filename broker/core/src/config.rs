@@ -1,10 +1,13 @@
 //! A broker's settings. `docs/reference/configuration.md` is generated from the doc comments of the fields.
 
-use crate::dispatch::DispatchConfig;
-use crate::placement::BalancerConfig;
+use geminga_broker_cluster::placement::BalancerConfig;
+use geminga_broker_dispatch::DispatchConfig;
 use geminga_common::config::ByteSize;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+
+/// The version that the broker reports: the Pulsar release whose behaviour it offers.
+pub const SERVER_VERSION: &str = "Pulsar Server Geminga-4.2.4";
 
 /// Upper limit of size settings. A larger value is almost certainly a typo.
 const SIZE_MAX: u64 = 1 << 40;

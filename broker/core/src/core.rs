@@ -1,45 +1,44 @@
 //! Assembles the components of the broker core, starts them and shuts them down in order.
 
-use crate::addresses::Addresses;
-use crate::auth::Gate;
 use crate::balancing::Balancing;
 use crate::bundles::Bundles;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::deps::{Deps, IsDiskFull, Plugins};
 use crate::error::TopicError;
+use crate::groups::GroupSource;
 use crate::health::HealthCheck;
 use crate::inventory::Inventory;
 use crate::level::LevelWatch;
 use crate::maintenance;
-use crate::namespace::ownership::{self, Ownership};
-use crate::namespace::{Defaults, NamespaceError, Namespaces, TopicLists};
-use crate::peers::{Directory, Streams};
-use crate::placement::Assigner;
 use crate::policies::PolicyResolver;
-use crate::quota::{Quotas, UsageTracker};
-use crate::schema::SchemaRegistry;
+use crate::quota::Quotas;
 use crate::size_limits::SizeLimits;
 use crate::storage::Storage;
+use crate::streams::Streams;
 use crate::topic::context::TopicContext;
 use crate::topics::Topics;
 use crate::transaction_router::{self, TransactionRouter};
+use crate::usage::UsageTracker;
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
+use geminga_broker_auth::Gate;
+use geminga_broker_catalog::{Defaults, NamespaceError, Namespaces, TopicLists};
+use geminga_broker_cluster::ownership::{self, Ownership};
+use geminga_broker_cluster::placement::Assigner;
+use geminga_broker_cluster::{Addresses, Directory};
+use geminga_broker_schema::SchemaRegistry;
 use geminga_common::clock::Clock;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
-
-/// The version that the broker reports: the Pulsar release whose behaviour it offers.
-pub const SERVER_VERSION: &str = "Pulsar Server Geminga-4.2.4";
 
 /// The time allowed for handing all bundles over at shutdown. Kubernetes allows 30 s in total by default.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -79,7 +78,8 @@ impl Core {
     /// # Errors
     /// The metadata store cannot be read or written.
     pub async fn start(config: Config, deps: Deps, plugins: Plugins) -> Result<Arc<Self>, NamespaceError> {
-        let namespaces = Namespaces::start(deps.metadata.clone(), Defaults::of(&config), &deps.tasks).await?;
+        let namespaces =
+            Namespaces::start(deps.metadata.clone(), catalog_defaults(&config), &deps.tasks).await?;
         namespaces.bootstrap().await?;
         let storage = Arc::new(Storage::new(&config, &deps));
         let peers = Directory::start(&deps.metadata, storage.keys.clone(), &deps.tasks).await?;
@@ -114,7 +114,9 @@ impl Core {
         let security = deps.security.clone();
         let gate = security.map(|it| Gate::start(it, namespaces.clone(), deps.clock.clone(), &deps.tasks));
         let id = ownership.member().id.clone();
-        let start = |link| Assigner::start(link, peers.clone(), id, storage.clone(), namespaces.clone());
+        let start = |link| {
+            Assigner::start(link, peers.clone(), id, namespaces.clone(), deps.clock.clone(), &deps.tasks)
+        };
         let assigner = OptionFuture::from(deps.link.clone().map(start)).await.transpose()?.map(Arc::new);
         let bundles = Bundles::new(namespaces, ownership, assigner, deps.tasks.clone());
         let topics = Topics::new(context, storage.clone(), bundles);
@@ -238,12 +240,17 @@ impl Core {
         &self.inventory
     }
 
+    /// Installs the broker's source of consumer groups. Only the first call has an effect.
+    pub fn register_groups(&self, source: Weak<dyn GroupSource>) {
+        self.groups.source.get_or_init(|| source);
+    }
+
     /// Fails unless the cluster level is high enough for `feature`.
     pub async fn require_level(&self, needed: Level, feature: &str) -> Result<(), TopicError> {
         self.topics.context.level.require(needed, feature).await
     }
 
-    /// Answers a control request that another broker sent through its [`crate::peers::PeerLink`].
+    /// Answers a control request that another broker sent through its [`geminga_broker_cluster::PeerLink`].
     pub async fn handle_peer_request(&self, request: Bytes) -> Bytes {
         if request.starts_with(crate::table::LINK_PREFIX) {
             return self.topics.context.tables.handle_forwarded(request).await.unwrap_or_default();
@@ -293,6 +300,13 @@ fn ownership_deps(deps: &Deps, storage: &Storage) -> ownership::Deps {
         process: deps.boot,
         session: deps.session.clone(),
         rng: Rng::from_system(),
+    }
+}
+
+fn catalog_defaults(config: &Config) -> Defaults {
+    Defaults {
+        replication_name: config.replication_name().to_owned(),
+        ..Defaults::of_cluster(&config.cluster)
     }
 }
 

@@ -1,10 +1,10 @@
 //! The cursor logs of this broker's bundles. Each is opened once, and a slow one delays only its own bundle.
 
 use crate::error::TopicError;
-use crate::namespace::ownership::Grant;
 use crate::storage::Storage;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
+use geminga_broker_cluster::ownership::Grant;
 use geminga_broker_storage::cursor::CursorLog;
 use geminga_common::names::Bundle;
 use geminga_common::tasks::OnFailure;

@@ -1,11 +1,10 @@
 //! The dependencies of a broker. All access to the outside world is passed in here.
 
-use crate::addresses::Addresses;
-use crate::auth::Security;
 use crate::format::EntryFormats;
-use crate::peers::PeerLink;
-use crate::replication::Transport;
+use crate::topic::replicator::Transport;
 use geminga_bookie_client::ledgers::Ledgers;
+use geminga_broker_auth::Security;
+use geminga_broker_cluster::{Addresses, PeerLink};
 use geminga_common::clock::Clock;
 use geminga_common::ids::BookieId;
 use geminga_common::low_priority::LowPriorityPool;
@@ -26,7 +25,7 @@ pub struct Deps {
     /// The process's lease in the metadata store. The broker ends it after draining.
     pub session: Session,
     /// The client that reads and writes ledgers on bookies. It must write metadata through a
-    /// [`crate::namespace::ownership::GatedStore`].
+    /// [`geminga_broker_cluster::ownership::GatedStore`].
     pub ledgers: Arc<dyn Ledgers>,
     /// The task group in which the broker spawns all async tasks.
     pub tasks: TaskGroup,

@@ -1,12 +1,12 @@
 //! The errors of topic operations. Each protocol maps them to its own codes.
 
 use crate::filter::FilterError;
-use crate::namespace::ownership::Member;
-use crate::namespace::{NamespaceError, ResolveError};
 use crate::policies::Exceeded;
-use crate::quota::TenantLimit;
-use crate::schema::SchemaError;
 use crate::transaction::TransactionError;
+use geminga_broker_catalog::{NamespaceError, ResolveError, TenantLimit};
+use geminga_broker_cluster::ownership::Member;
+use geminga_broker_cluster::placement::BundleError;
+use geminga_broker_schema::SchemaError;
 use geminga_broker_storage::managed_ledger::ReadError;
 use geminga_common::error::{Code, Coded};
 use geminga_common::metadata::MetaError;
@@ -150,6 +150,19 @@ impl TopicError {
             SchemaError::Decode(_) => Self::Metadata(Code::RECORD_UNREADABLE, error.to_string()),
             SchemaError::Interrupted => Self::NotReady,
             SchemaError::Conflict => Self::Metadata(Code::CONFLICT, error.to_string()),
+        }
+    }
+}
+
+impl From<BundleError> for TopicError {
+    fn from(error: BundleError) -> Self {
+        match error {
+            BundleError::NotOwner(member) => Self::NotOwner(member),
+            BundleError::NoSession | BundleError::NoSuchBundle => Self::NotReady,
+            BundleError::Unavailable(reason) => Self::Metadata(Code::METADATA_UNAVAILABLE, reason),
+            BundleError::Refused(_) | BundleError::UnknownBroker(_) => {
+                Self::Metadata(Code::SERVICE_NOT_READY, error.to_string())
+            }
         }
     }
 }

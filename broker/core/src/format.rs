@@ -1,10 +1,9 @@
 //! Entry formats. An entry holds the bytes that the producer sent, so only the producer's protocol can parse it.
 
-use crate::dispatch::ChunkRef;
-use crate::replication::PREFIX;
-use crate::topic::BatchSequence;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Header, Kind, Payload};
+use geminga_broker_catalog::clusters::PREFIX;
+use geminga_broker_dispatch::ChunkRef;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::{Position, TransactionId};
 use std::sync::Arc;
@@ -21,7 +20,7 @@ pub struct EntryInfo {
     pub publish_ms: u64,
     /// The earliest time of delivery, in milliseconds since 1970.
     pub deliver_at_ms: Option<u64>,
-    /// The hash of the entry's key, from [`crate::dispatch::hashing::sticky_hash`]; 0 unless it was requested.
+    /// The hash of the entry's key, from [`geminga_broker_dispatch::hashing::sticky_hash`]; 0 unless it was requested.
     pub key_hash: u32,
     /// Set if the entry is one chunk of a larger message.
     pub chunk: Option<ChunkRef>,
@@ -268,4 +267,15 @@ impl EntryFormats {
     pub(crate) fn batch_size(&self, read: &ReadEntry) -> u32 {
         self.inspect(read, false).map_or(0, |info| info.batch_size)
     }
+}
+
+/// Identifies a batch of an idempotent producer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BatchSequence {
+    /// The producer's id, below 2^63.
+    pub producer: u64,
+    /// The producer's epoch. Sequence numbers restart at 0 when it rises.
+    pub epoch: u16,
+    /// The sequence number of the first message. It wraps at 2^31.
+    pub first: u32,
 }

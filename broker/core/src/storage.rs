@@ -2,8 +2,8 @@
 
 use crate::config::Config;
 use crate::deps::Deps;
-use crate::namespace::ownership::{GatedStore, Grant};
 use geminga_bookie_client::ledgers::Ledgers;
+use geminga_broker_cluster::ownership::{GatedStore, Grant};
 use geminga_broker_storage::cursor;
 use geminga_broker_storage::managed_ledger::{self as ml, CacheBudget, side::SideWriters};
 use geminga_common::clock::Clock;

@@ -1,8 +1,7 @@
 //! Removes the metadata that belongs to a deleted topic.
 
-use crate::namespace::{NamespaceError, Namespaces, Policies};
-use crate::schema::{SchemaError, SchemaRegistry};
-use crate::topic::context::TopicContext;
+use geminga_broker_catalog::{NamespaceError, Namespaces, Policies};
+use geminga_broker_schema::{SchemaError, SchemaRegistry};
 use geminga_common::names::{Domain, TopicName};
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,8 +40,12 @@ pub async fn delete_topic_metadata(
 
 /// Runs [`delete_topic_metadata`] on the task of the deleted topic. A failure is only logged; the REST API repeats
 /// the removal and reports its result.
-pub(crate) async fn delete_after_topic(context: Arc<TopicContext>, topic: Arc<TopicName>) {
-    let removal = delete_topic_metadata(&context.namespaces, &context.schemas, &topic);
+pub(crate) async fn delete_after_topic(
+    namespaces: Namespaces,
+    schemas: SchemaRegistry,
+    topic: Arc<TopicName>,
+) {
+    let removal = delete_topic_metadata(&namespaces, &schemas, &topic);
     let error = match tokio::time::timeout(TIMEOUT, removal).await {
         Ok(Ok(())) => return,
         Ok(Err(error)) => error.to_string(),

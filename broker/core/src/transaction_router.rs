@@ -1,14 +1,13 @@
 //! Delivers the requests of transactions to the topic's task, on this broker or on the topic's owner.
 
 use crate::error::TopicError;
-use crate::namespace::ownership::Member;
 use crate::topic::TopicHandle;
 use crate::topics::Topics;
-use crate::transaction::{
-    Answer, BufferRequest, COORDINATOR_TOPIC, Request, Response, TransactionError, Transport,
-};
+use crate::transaction::{Answer, BufferRequest, Request, Response, TransactionError, Transport};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
+use geminga_broker_cluster::ownership::Member;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TopicName;
 use geminga_common::retry::Backoff;

@@ -8,7 +8,7 @@ use crate::error::{LeaseError, Result};
 use crate::types::{Delivery, Poll, Properties, Published, Receipt, SubscribeOptions, TopicStats};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use futures::future::BoxFuture;
-use geminga_broker_core::peers::FrameSender;
+use geminga_broker_core::streams::FrameSender;
 use geminga_broker_core::topic::{Client, Start};
 use geminga_common::ids::Position;
 use geminga_common::names::{SubscriptionName, TopicName};

@@ -2,7 +2,7 @@
 
 use crate::types::{ConsumerOptions, DeleteIf, Outcome, QueueError, Stats};
 use bytes::{BufMut as _, Bytes};
-use geminga_broker_core::peers::FrameSender;
+use geminga_broker_core::streams::FrameSender;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use crate::handshake::{Identity, Service};
 use crate::pool::Pool;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_broker_core::peers::{LinkError, PeerLink};
+use geminga_broker_cluster::{LinkError, PeerLink};
 use geminga_common::tls::{self, Stream};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use super::*;
 use crate::frame;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_broker_core::peers::LinkError;
+use geminga_broker_cluster::LinkError;
 use geminga_common::clock::SystemClock;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;

@@ -3,7 +3,7 @@
 use super::client::{CPP, Event, JAVA, send_frame};
 use super::*;
 use geminga_broker_admin::api::ApiError;
-use geminga_broker_core::namespace::TopicRecord;
+use geminga_broker_catalog::TopicRecord;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::SubscriptionName;
 use geminga_proto::pulsar::command_subscribe::SubType;

@@ -3,9 +3,9 @@
 use super::workbench::{Pair, Subscriber, Workbench, entry, pair, raw_entry, unpack};
 use super::*;
 use geminga_broker_core::Reply;
-use geminga_broker_core::dispatch::SubscriptionType::Exclusive;
 use geminga_broker_core::topic::snapshot::CompactionStatus;
 use geminga_broker_core::topic::{AdminRequest, LastMessage, NewEntry, SeekTarget};
+use geminga_broker_dispatch::SubscriptionType::Exclusive;
 use geminga_common::ids::EntryId;
 use geminga_common::names::SubscriptionName;
 use geminga_proto::pulsar::{EncryptionKeys, MessageMetadata};

@@ -2,10 +2,10 @@
 
 use super::workbench::{Subscriber, Workbench, entry, pair};
 use super::*;
-use geminga_broker_core::dispatch::SubscriptionType::{self, KeyShared, Shared};
-use geminga_broker_core::namespace::DelayedDelivery;
+use geminga_broker_catalog::DelayedDelivery;
 use geminga_broker_core::testing::Event;
 use geminga_broker_core::topic::AdminRequest;
+use geminga_broker_dispatch::SubscriptionType::{self, KeyShared, Shared};
 use geminga_broker_storage::managed_ledger::record;
 use geminga_broker_storage::managed_ledger::side::SideLedger;
 use geminga_common::ids::Position;

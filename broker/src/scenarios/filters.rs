@@ -3,9 +3,9 @@
 use super::workbench::{Subscriber, Workbench, entry, pair, raw_entry, unpack};
 use super::*;
 use geminga_broker_core::TopicError;
-use geminga_broker_core::dispatch::SubscriptionType::{self, Exclusive, KeyShared, Shared};
 use geminga_broker_core::filter::FILTER_PROPERTY;
 use geminga_broker_core::topic::AdminRequest;
+use geminga_broker_dispatch::SubscriptionType::{self, Exclusive, KeyShared, Shared};
 use geminga_common::names::SubscriptionName;
 use geminga_proto::pulsar::MessageMetadata;
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@ use super::client::Event::{Disconnected, ProducerClosed, Receipt, SendError};
 use super::client::{CPP, GO, JAVA, send_frame};
 use super::*;
 use geminga_bookie_client::rpc::AddError;
-use geminga_broker_core::namespace::{BacklogQuota, BacklogQuotaType, QuotaPolicy};
+use geminga_broker_catalog::{BacklogQuota, BacklogQuotaType, QuotaPolicy};
 use geminga_proto::pulsar::ServerError;
 use geminga_proto::pulsar::command_subscribe::SubType;
 

@@ -3,14 +3,15 @@
 use super::client::{self, GO, JAVA, frame_in};
 use super::workbench::{Subscriber, Workbench, entry, pair, unpack};
 use super::{Server, eventually, selectors};
-use geminga_broker_core::dispatch::SubscriptionType::{Exclusive, Failover, KeyShared, Shared};
-use geminga_broker_core::dispatch::WaitReason;
+use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
 use geminga_broker_core::session::{Session, Transactions};
 use geminga_broker_core::testing::{Event, topic};
 use geminga_broker_core::topic::{Ack, AckedId, AdminRequest};
 use geminga_broker_core::transaction::Outcome::{self, Abort, Commit};
-use geminga_broker_core::transaction::{COORDINATOR_TOPIC, Participant, TransactionError};
+use geminga_broker_core::transaction::{Participant, TransactionError};
 use geminga_broker_core::{Config, Reply, TopicError};
+use geminga_broker_dispatch::SubscriptionType::{Exclusive, Failover, KeyShared, Shared};
+use geminga_broker_dispatch::WaitReason;
 use geminga_common::ids::{Position, TransactionId};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::keys::Keys;

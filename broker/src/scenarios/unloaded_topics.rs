@@ -2,7 +2,7 @@
 
 use super::client::JAVA;
 use super::*;
-use geminga_broker_core::namespace::{BacklogQuota, BacklogQuotaType, QuotaPolicy};
+use geminga_broker_catalog::{BacklogQuota, BacklogQuotaType, QuotaPolicy};
 use geminga_proto::pulsar::ServerError;
 use geminga_proto::pulsar::command_subscribe::SubType;
 

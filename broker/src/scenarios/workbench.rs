@@ -1,7 +1,6 @@
 //! A core with all entry formats and small ledgers, which tests drive without sockets.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use geminga_broker_core::dispatch::SubscriptionType;
 use geminga_broker_core::format::EntryFormats;
 use geminga_broker_core::session::{Consumer, Producer, SubscribeOptions};
 use geminga_broker_core::testing::{Event, Recorder, TestCluster, TestCore, topic};
@@ -11,6 +10,7 @@ use geminga_broker_core::topic::{
     TopicHandle,
 };
 use geminga_broker_core::{Config, Core, Plugins, Reply, TopicError};
+use geminga_broker_dispatch::SubscriptionType;
 use geminga_broker_kafka::KafkaFormat;
 use geminga_broker_pulsar::PulsarFormat;
 use geminga_common::ids::Position;

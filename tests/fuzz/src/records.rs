@@ -7,7 +7,7 @@ use geminga_bookie_client::entry::{HEADER_LEN, Header};
 use geminga_bookie_client::record::{ClosedLedger, LedgerAttributes, LedgerRecord};
 use geminga_broker::cursor::record::{self as cursor, Record};
 use geminga_broker::managed_ledger::record as topic;
-use geminga_broker::namespace::{self, PartitionedTopicMetadata, Policies, Tenant, TopicRecord};
+use geminga_broker::catalog::{self, PartitionedTopicMetadata, Policies, Tenant, TopicRecord};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
@@ -53,7 +53,7 @@ fn same<T: PartialEq + Debug>(
 }
 
 fn json<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
-    same(bytes, |b| namespace::decode::<T>(b).ok(), |r| namespace::encode(r).to_vec());
+    same(bytes, |b| catalog::decode::<T>(b).ok(), |r| catalog::encode(r).to_vec());
 }
 
 fn header(bytes: &[u8]) {

@@ -12,7 +12,7 @@ use geminga_bookie_client::record::{
 use geminga_bookie_client::rpc::{Add, BookieRef, IdRange, Replicate};
 use geminga_broker::cursor::{CursorId, record};
 use geminga_broker::managed_ledger::record::{encode_counter, encode_tombstone};
-use geminga_broker::namespace::{Policies, Tenant, TopicRecord, encode};
+use geminga_broker::catalog::{Policies, Tenant, TopicRecord, encode};
 use geminga_common::ids::{
     BookieId, EntryId, Incarnation, LedgerId, MessageIndex, OwnerEpoch, Term, TopicId,
 };

@@ -6,12 +6,12 @@ use crate::api::{
     ApiError, BacklogAnalysis, BrokerAddresses, PartialPosition, StatsOptions, StoredEntry, Target,
 };
 use crate::stats::{InternalStats, TopicStats};
-use geminga_broker_core::namespace::ownership::Member;
-use geminga_broker_core::quota::TenantUsage;
-use geminga_broker_core::topic::AdminRequest as Request;
-use geminga_broker_core::topic::DelayedMessages;
+use geminga_broker_cluster::TlsUrls;
+use geminga_broker_cluster::ownership::Member;
+use geminga_broker_core::TopicError;
 use geminga_broker_core::topic::snapshot::CompactionStatus;
-use geminga_broker_core::{TlsUrls, TopicError};
+use geminga_broker_core::topic::{AdminRequest as Request, DelayedMessages};
+use geminga_broker_core::usage::TenantUsage;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::error::Coded as _;
 use geminga_common::ids::Position;

@@ -1,8 +1,8 @@
 //! The `replication` field of a topic's stats: its own replicators, and those that publish to it.
 
 use crate::stats::ReplicatorStats;
+use geminga_broker_catalog::clusters::{source_cluster, target_cluster};
 use geminga_broker_core::iso_time::iso_utc;
-use geminga_broker_core::replication::{source_cluster, target_cluster};
 use geminga_broker_core::topic::snapshot::Snapshot;
 use std::collections::BTreeMap;
 

@@ -5,14 +5,14 @@ use crate::stats::{
     CompactedLedger, CompactionStats, ConsumerStats, CursorStats, DrainingHash, InternalStats, LedgerStats,
     PublisherStats, SubscriptionStats, TopicStats,
 };
-use geminga_broker_core::dispatch::SubscriptionType;
+use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_core::iso_time::{iso_java, iso_utc};
-use geminga_broker_core::replication::is_replicator;
 use geminga_broker_core::session::Admin;
 use geminga_broker_core::topic::AccessMode;
 use geminga_broker_core::topic::snapshot::{
     ConsumerSnapshot, PublisherSnapshot, ReadState, Snapshot, SubscriptionSnapshot,
 };
+use geminga_broker_dispatch::SubscriptionType;
 
 fn ratio(part: f64, whole: f64) -> f64 {
     if whole > 0.0 { part / whole } else { 0.0 }
@@ -82,7 +82,7 @@ pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
             .iter()
             .map(|sub| sub.hole_bytes)
             .sum(),
-        owner_broker: Some(geminga_broker_core::authority(&broker.cluster().addresses().http).to_owned()),
+        owner_broker: Some(geminga_broker_cluster::authority(&broker.cluster().addresses().http).to_owned()),
         topic_creation_time_stamp: topic.created_ms,
         last_publish_time_stamp: topic.publishing.last_publish_ms,
         ..TopicStats::unused()

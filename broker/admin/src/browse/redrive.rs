@@ -8,11 +8,11 @@ use crate::api::{ApiError, Target};
 use crate::backend::Backend;
 use crate::concurrent::join_all;
 use crate::response::{RestError, RestResult};
+use geminga_broker_auth::{Permission, Resource, TopicOperation};
+use geminga_broker_catalog::NamespaceError;
 use geminga_broker_core::Session;
-use geminga_broker_core::auth::{Permission, Resource, TopicOperation};
-use geminga_broker_core::namespace::NamespaceError;
-use geminga_broker_core::schema::{SchemaData, SchemaVersion};
 use geminga_broker_core::topic::{AckedId, AdminRequest};
+use geminga_broker_schema::{SchemaData, SchemaVersion};
 use geminga_broker_websocket::gateway::{
     EntryId as WireId, Gateway, MessageId, NewMessage, Publisher, PublisherOptions,
 };

@@ -6,7 +6,7 @@ use crate::concurrent::join_all;
 use crate::forward::Call;
 use crate::response::RestResult;
 use axum::http::Method;
-use geminga_broker_core::auth::{Permission, Resource};
+use geminga_broker_auth::{Permission, Resource};
 use geminga_common::names::percent_encode;
 use serde_json::json;
 

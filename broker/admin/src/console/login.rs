@@ -10,8 +10,8 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use geminga_broker_auth::AuthError;
 use geminga_broker_core::Session;
-use geminga_broker_core::auth::AuthError;
 use geminga_common::http::ConnectionInfo;
 use serde_json::json;
 

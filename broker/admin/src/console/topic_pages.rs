@@ -4,7 +4,7 @@ use super::render::Outcome;
 use super::visit::{PAGE_ROWS, Visit, section};
 use crate::paths;
 use crate::response::RestResult;
-use geminga_broker_core::auth::{NamespaceOperation, Permission, Resource};
+use geminga_broker_auth::{NamespaceOperation, Permission, Resource};
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
 use geminga_proto::admin::REDRIVE_SUBSCRIPTION;
 use serde_json::{Value, json};

@@ -7,7 +7,7 @@ use crate::concurrent::join_all;
 use crate::human::{count, shell_word, size};
 use crate::response::RestResult;
 use crate::state::Rest;
-use geminga_broker_core::namespace::ownership::Member;
+use geminga_broker_cluster::ownership::Member;
 use geminga_broker_core::topic::snapshot::Snapshot;
 use geminga_broker_storage::repair::RepairStats;
 use geminga_proto::admin::Severity::{self, Critical, Info, Warning};

@@ -2,10 +2,11 @@
 
 use super::facts::{Facts, finding};
 use crate::human::{count, duration, shell_word, size};
-use geminga_broker_core::dispatch::WaitReason;
+use geminga_broker_catalog::clusters::target_cluster;
 use geminga_broker_core::quota::RateScope;
-use geminga_broker_core::replication::{Stall, StallCause, target_cluster};
+use geminga_broker_core::replication::{Stall, StallCause};
 use geminga_broker_core::topic::snapshot::SubscriptionSnapshot;
+use geminga_broker_dispatch::WaitReason;
 use geminga_proto::admin::Finding;
 use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
 

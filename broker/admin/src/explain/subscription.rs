@@ -2,10 +2,10 @@
 
 use super::facts::{Facts, finding};
 use crate::human::{count, duration, number, shell_word, size};
-use geminga_broker_core::dispatch::{ConsumerStats, SubscriptionType, WaitReason};
 use geminga_broker_core::filter::{FILTER_PROPERTY, jms_selector};
 use geminga_broker_core::quota::RateScope;
 use geminga_broker_core::topic::snapshot::SubscriptionSnapshot;
+use geminga_broker_dispatch::{ConsumerStats, SubscriptionType, WaitReason};
 use geminga_proto::admin::Finding;
 use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
 

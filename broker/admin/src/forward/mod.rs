@@ -12,7 +12,7 @@ use crate::request::Request;
 use crate::response::{RestError, RestResult, Retry};
 use axum::http::{Method, Response, StatusCode};
 use bytes::Bytes;
-use geminga_broker_core::namespace::ownership::Member;
+use geminga_broker_cluster::ownership::Member;
 use geminga_broker_core::session::Caller;
 use geminga_broker_core::{Core, Session};
 use geminga_broker_rpc::{CallError, Link, Service};

@@ -4,7 +4,7 @@ use super::ledger_placement::default_persistence;
 use super::policies::object;
 use super::policy_table::{NAMESPACE, Row};
 use crate::state::Rest;
-use geminga_broker_core::namespace::{DispatchRate, Policies, SubscribeRate};
+use geminga_broker_catalog::{DispatchRate, Policies, SubscribeRate};
 use geminga_broker_core::schema_compatibility;
 use geminga_common::names::TopicName;
 use serde_json::{Value, json};

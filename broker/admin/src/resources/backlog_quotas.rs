@@ -9,10 +9,9 @@ use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, Refused, RestError, RestResult};
 use crate::route::{ANY, DELETE, GET, POST, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{Permission, PolicyOperation};
-use geminga_broker_core::namespace::Retention;
-use geminga_broker_core::namespace::{
-    BacklogQuota, BacklogQuotaType, NamespaceError, Policies, QuotaPolicy, TopicRecord,
+use geminga_broker_auth::{Permission, PolicyOperation};
+use geminga_broker_catalog::{
+    BacklogQuota, BacklogQuotaType, NamespaceError, Policies, QuotaPolicy, Retention, TopicRecord,
 };
 use geminga_common::names::{NamespaceName, TopicName};
 use serde_json::Value;

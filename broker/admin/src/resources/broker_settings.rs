@@ -6,8 +6,8 @@ use crate::request::Request;
 use crate::response::{EmptyOk, Json, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::Permission::SuperUser;
-use geminga_broker_core::namespace::SettingError;
+use geminga_broker_auth::Permission::SuperUser;
+use geminga_broker_catalog::SettingError;
 use geminga_common::names::percent_decode;
 
 pub(crate) fn routes() -> Vec<Route> {

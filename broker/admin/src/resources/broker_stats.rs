@@ -7,7 +7,7 @@ use crate::response::{RestError, RestResult, SortedJson};
 use crate::route::{GET, Route};
 use crate::state::Rest;
 use crate::stats::{PublisherStats, ReplicatorStats, SubscriptionStats, TopicStats};
-use geminga_broker_core::auth::Permission;
+use geminga_broker_auth::Permission;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;

@@ -11,7 +11,7 @@ use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{Permission, Resource, TopicOperation};
+use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_common::error::Code;
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::admin::{BrowsedMessage, MessagePage};

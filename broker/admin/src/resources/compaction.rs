@@ -7,7 +7,7 @@ use crate::request::Request;
 use crate::response::{Json, NoContent, RestResult};
 use crate::route::{GET, PUT, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_core::topic::snapshot::CompactionStatus as Status;
 use geminga_common::names::TopicName;
 use geminga_proto::admin::OperationState;

@@ -8,7 +8,7 @@ use crate::request::{Request, number};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -12,7 +12,7 @@ use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_common::names::SubscriptionName;
 use geminga_proto::admin::Diagnosis;
 

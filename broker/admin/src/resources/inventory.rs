@@ -11,8 +11,8 @@ use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, Route};
 use crate::state::Rest;
+use geminga_broker_auth::Permission;
 use geminga_broker_core::TopicError;
-use geminga_broker_core::auth::Permission;
 use geminga_broker_core::inventory::{AmqpExchange, AmqpQueue, Inventory, MqttSession, Page, Slot};
 
 const PAGE_DEFAULT: usize = 100;

@@ -5,8 +5,8 @@ use crate::request::Request;
 use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::Permission;
-use geminga_broker_core::placement::Load;
+use geminga_broker_auth::Permission;
+use geminga_broker_cluster::placement::Load;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -6,7 +6,7 @@ use crate::request::Request;
 use crate::response::{Json, RestError, RestResult, Text};
 use crate::route::{GET, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_common::names::TopicName;
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -10,7 +10,7 @@ use crate::request::{Request, number};
 use crate::response::{Json, Payload, RestError, RestResult, message_id};
 use crate::route::{GET, PUT, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_common::ids::Position;
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::names::TopicName;

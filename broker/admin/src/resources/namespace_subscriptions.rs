@@ -8,7 +8,7 @@ use crate::request::Request;
 use crate::response::{NoContent, RestResult};
 use crate::route::{POST, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{NamespaceOperation, Permission};
+use geminga_broker_auth::{NamespaceOperation, Permission};
 use geminga_common::names::SubscriptionName;
 
 pub(crate) fn routes() -> Vec<Route> {

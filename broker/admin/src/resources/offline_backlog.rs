@@ -10,7 +10,7 @@ use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
 use crate::stats::{InternalStats, TopicStats};
-use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_common::names::TopicName;
 use schemars::JsonSchema;
 use serde::Serialize;

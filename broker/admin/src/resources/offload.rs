@@ -10,7 +10,7 @@ use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult, message_id};
 use crate::route::{GET, PUT, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_core::topic::AdminRequest;
 use geminga_broker_core::topic::snapshot::{self, OffloadStatus};
 use geminga_common::ids::EntryId;

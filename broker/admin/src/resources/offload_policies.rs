@@ -5,7 +5,7 @@
 
 use crate::response::RestError;
 use crate::state::Rest;
-use geminga_broker_core::namespace::Policies;
+use geminga_broker_catalog::Policies;
 use serde_json::{Value, json};
 
 /// The error text of the 501 response to an offload request when no object store is configured.
@@ -110,7 +110,7 @@ pub(super) fn sync_offload_fields(policies: &mut Policies, changed: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use geminga_broker_core::namespace::OffloadPolicies;
+    use geminga_broker_catalog::OffloadPolicies;
 
     fn store() -> OffloadStore<'static> {
         OffloadStore { driver: "aws-s3", bucket: "tier", endpoint: "http://s3:9000" }

@@ -14,10 +14,10 @@ use crate::response::{Json, NoContent, RestError, RestResult, names};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use axum::http::StatusCode;
-use geminga_broker_core::auth::{NamespaceOperation, Permission, PolicyOperation, TopicOperation};
-use geminga_broker_core::namespace::{self, NamespaceError, lenient_json};
+use geminga_broker_auth::{NamespaceOperation, Permission, PolicyOperation, TopicOperation};
+use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
+use geminga_broker_catalog::{self as catalog, NamespaceError, lenient_json};
 use geminga_broker_core::topic_metadata::delete_topic_metadata;
-use geminga_broker_core::transaction::COORDINATOR_TOPIC;
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::admin::{MessageId, PartitionedTopicMetadata};
 use std::collections::BTreeMap;
@@ -178,7 +178,7 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     let count = u32::try_from(count).unwrap_or(u32::MAX);
     refuse_shadow_topic(&properties)?;
     let created_ms = Some(rest.clock.wall_ms());
-    let record = namespace::PartitionedTopicMetadata::new(count, created_ms, properties);
+    let record = catalog::PartitionedTopicMetadata::new(count, created_ms, properties);
     rest.namespaces.create_partitioned_record(topic, &record, None).await?;
     Ok(NoContent)
 }

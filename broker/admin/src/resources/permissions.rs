@@ -7,8 +7,8 @@ use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{NamespaceOperation, Permission, TopicOperation, check_role_name};
-use geminga_broker_core::namespace::{AuthAction, AuthPolicies, Policies};
+use geminga_broker_auth::{NamespaceOperation, Permission, TopicOperation, check_role_name};
+use geminga_broker_catalog::{AuthAction, AuthPolicies, Policies};
 use geminga_common::names::{NamespaceName, TopicName, percent_decode};
 use std::collections::{BTreeMap, BTreeSet};
 

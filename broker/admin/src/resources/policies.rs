@@ -16,8 +16,8 @@ use crate::request::{Request, typed};
 use crate::response::{Either, Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{ALL_POLICIES, Permission, PolicyOperation};
-use geminga_broker_core::namespace::{
+use geminga_broker_auth::{ALL_POLICIES, Permission, PolicyOperation};
+use geminga_broker_catalog::{
     AutoSubscriptionCreation, NamespaceError, Policies, TopicPolicies, TopicRecord, lenient_json,
 };
 use geminga_common::names::{NamespaceName, TopicName};

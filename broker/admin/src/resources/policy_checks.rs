@@ -2,7 +2,7 @@
 
 use crate::response::RestError;
 use crate::state::Rest;
-use geminga_broker_core::namespace::{TopicType, lenient_json};
+use geminga_broker_catalog::{TopicType, lenient_json};
 use serde_json::Value;
 
 /// The validation rule for a new value of a policy.

@@ -4,7 +4,7 @@ use super::EmptyObject;
 use super::policy_checks::Check;
 use crate::record_schemas::{Stored, StoredSchema, infer};
 use crate::response::SchemaFn;
-use geminga_broker_core::namespace::{
+use geminga_broker_catalog::{
     AutoSubscriptionCreation, AutoTopicCreation, DelayedDelivery, DispatchRate, InactiveTopicPolicies,
     OffloadPolicies, Persistence, Policies, PublishRate, Retention, SchemaCompatibility, SubscribeRate,
 };

@@ -4,7 +4,7 @@ use crate::response::{RestError, RestResult};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use geminga_broker_core::schema::{SchemaData, SchemaType};
+use geminga_broker_schema::{SchemaData, SchemaType};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;

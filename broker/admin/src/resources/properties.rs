@@ -7,8 +7,8 @@ use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult, Text};
 use crate::route::{DELETE, GET, PUT, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{Permission, TopicOperation};
-use geminga_broker_core::namespace::{Policies, TopicRecord};
+use geminga_broker_auth::{Permission, TopicOperation};
+use geminga_broker_catalog::{Policies, TopicRecord};
 use geminga_common::names::{NamespaceName, TopicName, percent_decode};
 use std::collections::BTreeMap;
 

@@ -14,7 +14,7 @@ use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
 use crate::route::{POST, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_common::error::Code;
 use geminga_common::ids::Position;
 use geminga_common::names::TopicName;

@@ -1,23 +1,22 @@
 //! The policies that name clusters: where namespaces and topics are replicated, and where they may be.
 //!
-//! Requests and responses have public names, and records have [stored ones](geminga_broker_core::replication::ClusterNames).
+//! Requests and responses have public names, and records have [stored ones](geminga_broker_catalog::clusters::ClusterNames).
 
 use super::policies::{APPLIED, GLOBAL, refuse_global};
 use super::{namespace_path, topic_path};
 use crate::api::ApiError;
-use crate::every_broker;
 use crate::extract::{KnownNamespace, PolicyTopic, policies_of};
 use crate::maps::CollectMap as _;
-use crate::paths;
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{EmptyOk, Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
+use crate::{every_broker, paths};
 use axum::http::StatusCode;
+use geminga_broker_auth::{Permission, PolicyOperation};
+use geminga_broker_catalog::{NamespaceError, Policies, TopicRecord};
 use geminga_broker_core::TopicError;
-use geminga_broker_core::auth::{Permission, PolicyOperation};
-use geminga_broker_core::namespace::{NamespaceError, Policies, TopicRecord};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{Domain, NamespaceName, TenantName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};

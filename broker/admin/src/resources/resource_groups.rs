@@ -9,8 +9,8 @@ use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult, Text, names};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{Permission, PolicyOperation};
-use geminga_broker_core::namespace::{NamespaceError, Policies, ResourceGroup};
+use geminga_broker_auth::{Permission, PolicyOperation};
+use geminga_broker_catalog::{NamespaceError, Policies, ResourceGroup};
 use geminga_common::names::{TenantName, percent_decode};
 
 pub(crate) fn routes() -> Vec<Route> {

@@ -9,12 +9,12 @@ use crate::route::{ANY, DELETE, GET, POST, Route};
 use crate::state::Rest;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use geminga_broker_core::auth::{Permission, TopicOperation};
-use geminga_broker_core::namespace::SchemaCompatibility;
-use geminga_broker_core::schema::{
+use geminga_broker_auth::{Permission, TopicOperation};
+use geminga_broker_catalog::SchemaCompatibility;
+use geminga_broker_core::schema_compatibility;
+use geminga_broker_schema::{
     SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema, join_key_value, split_key_value,
 };
-use geminga_broker_core::schema_compatibility;
 use geminga_common::names::TopicName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,7 @@ use crate::route::{GET, Route};
 use crate::state::Rest;
 use axum::http::header;
 use axum::http::{HeaderValue, StatusCode};
-use geminga_broker_core::auth::Permission;
+use geminga_broker_auth::Permission;
 use schemars::SchemaGenerator;
 
 pub(crate) fn routes() -> Vec<Route> {

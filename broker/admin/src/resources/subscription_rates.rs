@@ -9,8 +9,8 @@ use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::{Permission, PolicyOperation};
-use geminga_broker_core::namespace::{DispatchRate, TopicRecord};
+use geminga_broker_auth::{Permission, PolicyOperation};
+use geminga_broker_catalog::{DispatchRate, TopicRecord};
 use geminga_common::names::TopicName;
 
 pub(crate) fn routes() -> Vec<Route> {

@@ -7,8 +7,8 @@ use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult, names};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
-use geminga_broker_core::auth::Permission;
-use geminga_broker_core::namespace::{NamespaceError, Tenant};
+use geminga_broker_auth::Permission;
+use geminga_broker_catalog::{NamespaceError, Tenant};
 use geminga_common::names::TenantName;
 
 const FORCE: Query = Query::flag("force", "Forced deletion is refused with 405.");

@@ -4,7 +4,7 @@
 use crate::response::RestError;
 use crate::route::{ANY, Route};
 use axum::http::StatusCode;
-use geminga_broker_core::auth::Permission;
+use geminga_broker_auth::Permission;
 
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::Authenticated;

@@ -6,7 +6,7 @@ use crate::response::{HttpResponse, Reply, ResponseSpec, RestResult, empty_respo
 use crate::route::{ANY, GET, Route};
 use crate::state::Rest;
 use axum::http::{HeaderValue, StatusCode, header};
-use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_websocket::{Handshake, options};
 use geminga_common::names::TopicName;
 

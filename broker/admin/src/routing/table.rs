@@ -17,8 +17,8 @@ use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
 use axum::http::Method;
+use geminga_broker_auth::Permission;
 use geminga_broker_core::SERVER_VERSION;
-use geminga_broker_core::auth::Permission;
 use serde_json::Value;
 use std::sync::{LazyLock, OnceLock};
 

@@ -6,8 +6,8 @@ use super::routing::request_for;
 use crate::route::Route;
 use crate::routing::table::ROUTES;
 use geminga_broker_core::Plugins;
-use geminga_broker_core::auth::testing::{CALLERS, Caller, Level, secure_core};
 use geminga_broker_core::testing::TestCluster;
+use geminga_broker_core::testing::auth::{CALLERS, Caller, Level, secure_core};
 use geminga_common::names::NamespaceName;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,8 +3,8 @@
 use super::fixture::{Server, server_on};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
-use geminga_broker_core::auth::testing::secure_core;
 use geminga_broker_core::groups::*;
+use geminga_broker_core::testing::auth::secure_core;
 use geminga_broker_core::testing::{TestCluster, TestCore, topic};
 use geminga_broker_core::{Config, Core, MetricsLevel, Plugins, TopicError};
 use geminga_common::names::{NamespaceName, TopicName};
@@ -68,7 +68,7 @@ async fn serve(core: Arc<Core>) -> (Server, Arc<Source>) {
     };
     let group = GroupStatus { name: "g".into(), partitions: vec![partition], ..GroupStatus::default() };
     let source = Arc::new(Source { group: Mutex::new(group), ..Source::default() });
-    register(&core, Arc::downgrade(&source) as Weak<dyn GroupSource>);
+    core.register_groups(Arc::downgrade(&source) as Weak<dyn GroupSource>);
     TestCore::new(core.clone()).admin.owner(&topic("t")).await.unwrap();
     (server_on(core).await, source)
 }

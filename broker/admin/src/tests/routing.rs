@@ -6,7 +6,7 @@ use crate::route::Route;
 use crate::routing::openapi;
 use crate::routing::table::{self, METHODS, ROUTES};
 use axum::http::Method;
-use geminga_broker_core::auth::{Permission, PolicyOperation};
+use geminga_broker_auth::{Permission, PolicyOperation};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

@@ -5,9 +5,8 @@ mod oidc;
 mod passwords;
 mod tokens;
 
-use crate::Config;
+use crate::{AuthError, Authenticator, Config, Credentials};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
-use geminga_broker_core::auth::{AuthError, Authenticator, Credentials};
 use geminga_common::clock::ManualClock;
 use geminga_common::tls::PeerCertificate;
 use jsonwebtoken::EncodingKey;

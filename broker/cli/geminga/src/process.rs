@@ -97,6 +97,8 @@ const LOG_CRATES: &[&str] = &[
     "geminga_bookie_client",
     "geminga_broker",
     "geminga_broker_auth",
+    "geminga_broker_catalog",
+    "geminga_broker_cluster",
     "geminga_broker_core",
     "geminga_broker_admin",
     "geminga_broker_rpc",

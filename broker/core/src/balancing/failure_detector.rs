@@ -7,10 +7,10 @@
 //! broker is evicted per lease period, so that a faulty firewall cannot empty the cluster.
 
 use super::service::Balancing;
-use crate::peers::{LinkError, Peer};
-use crate::placement::Assigner;
-use crate::placement::requests::{Request, Status};
 use futures::future::join_all;
+use geminga_broker_cluster::placement::Assigner;
+use geminga_broker_cluster::placement::requests::{Request, Status};
+use geminga_broker_cluster::{LinkError, Peer};
 use geminga_common::metadata::{Compare, LeaseId, MetaError, Op, Txn, TxnOutcome};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

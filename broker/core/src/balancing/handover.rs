@@ -8,12 +8,12 @@
 //! the same state as after any other crash.
 
 use super::suspension::Suspension;
-use crate::namespace::ownership::Member;
-use crate::peers::Peer;
-use crate::placement::requests::{Request, Status};
-use crate::placement::{Assigner, BundleError};
 use crate::topic::NewOwner;
 use crate::topics::Topics;
+use geminga_broker_cluster::Peer;
+use geminga_broker_cluster::ownership::Member;
+use geminga_broker_cluster::placement::requests::{Request, Status};
+use geminga_broker_cluster::placement::{Assigner, BundleError};
 use geminga_common::names::Bundle;
 use geminga_common::{span, trace::traced};
 use std::collections::BTreeSet;

@@ -4,11 +4,11 @@
 
 use super::service::Balancing;
 use super::split;
-use crate::peers::Peer;
-use crate::placement::plan::{self, Action, ActionKind, Balancer};
-use crate::placement::requests::{ClusterLoad, LoadSummary, Request};
-use crate::placement::{BrokerLoad, Rules, SplitAt};
 use futures::future::join_all;
+use geminga_broker_cluster::Peer;
+use geminga_broker_cluster::placement::plan::{self, Action, ActionKind, Balancer};
+use geminga_broker_cluster::placement::requests::{ClusterLoad, LoadSummary, Request};
+use geminga_broker_cluster::placement::{BrokerLoad, Rules, SplitAt};
 use geminga_common::names::NamespaceName;
 use std::sync::Arc;
 use std::time::Duration;

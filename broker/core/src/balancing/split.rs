@@ -11,12 +11,12 @@
 //! such a log and calls [`delete_unused_log`].
 
 use super::suspension::Suspension;
-use crate::namespace::ownership::{Grant, orphans};
-use crate::placement::{BundleError, Load, SplitAt, split_points};
 use crate::table::{ShardId, Table};
 use crate::topic::{AdminRequest, NewOwner};
 use crate::topics::Topics;
 use futures::future::join_all;
+use geminga_broker_cluster::ownership::{Grant, orphans};
+use geminga_broker_cluster::placement::{BundleError, Load, SplitAt, split_points};
 use geminga_broker_storage::cursor::log::rewrite;
 use geminga_broker_storage::managed_ledger::record;
 use geminga_common::ids::TopicId;

@@ -1,10 +1,10 @@
 //! Closes a bundle's topics and cursor log while this broker keeps the owner key.
 
-use crate::namespace::ownership::{BundleLock, Grant};
-use crate::placement::BundleError;
 use crate::topic::{NewOwner, SuspendedClients};
 use crate::topics::Topics;
 use futures::future::join_all;
+use geminga_broker_cluster::ownership::{BundleLock, Grant};
+use geminga_broker_cluster::placement::BundleError;
 use geminga_common::names::Bundle;
 use std::pin::pin;
 use std::time::Duration;

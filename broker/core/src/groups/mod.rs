@@ -3,11 +3,11 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `status` | the state, members and lag of a group |
-//! | `admin` | the trait that the protocol implements, and the access of the REST API to it |
+//! | `source` | the trait that the protocol implements |
 
-mod admin;
+mod source;
 mod status;
 
-pub(crate) use admin::Registry;
-pub use admin::{GroupAdmin, GroupSource, LocalGroups, register};
+pub(crate) use source::Registry;
+pub use source::{GroupSource, LocalGroups};
 pub use status::{Deletion, Detail, GroupMember, GroupPartition, GroupQuery, GroupState, GroupStatus};

@@ -23,8 +23,8 @@ mod side_ledgers;
 pub(crate) mod unloaded_topics;
 
 use crate::balancing::{Balancing, failure_detector, leader};
-use crate::quota::UsageTracker;
 use crate::topics::Topics;
+use crate::usage::UsageTracker;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_bookie_client::registry::Registry;

@@ -3,8 +3,8 @@
 //! Only a loaded topic knows whether it is used, so such a topic is loaded, and then frees itself.
 
 use crate::error::TopicError;
-use crate::namespace::NonPersistentRecords;
 use crate::topics::Topics;
+use geminga_broker_catalog::NonPersistentRecords;
 use geminga_common::metadata::MetaError;
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -3,11 +3,11 @@
 
 use crate::balancing::split;
 use crate::error::TopicError;
-use crate::namespace::ownership::BundleOwner;
-use crate::namespace::ownership::orphans::{Orphan, OrphanScanner, unused_cursor_logs};
 use crate::topics::Topics;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use geminga_broker_cluster::ownership::BundleOwner;
+use geminga_broker_cluster::ownership::orphans::{Orphan, OrphanScanner, unused_cursor_logs};
 use geminga_common::metadata::session::LeaseStatus;
 use geminga_common::names::{Bundle, TopicName};
 use geminga_common::retry::Backoff;

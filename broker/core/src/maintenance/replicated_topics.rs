@@ -1,10 +1,10 @@
 //! Keeps replicated topics loaded, because a replicator is part of its topic and no client may ask for that.
 
 use crate::error::TopicError;
-use crate::namespace::DomainMode;
-use crate::namespace::ownership::BundleOwner;
 use crate::topics::Topics;
 use futures::StreamExt as _;
+use geminga_broker_catalog::DomainMode;
+use geminga_broker_cluster::ownership::BundleOwner;
 use geminga_common::ids::OwnerEpoch;
 use geminga_common::names::{Bundle, NamespaceName, TopicName};
 use std::collections::HashMap;

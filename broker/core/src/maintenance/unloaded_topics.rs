@@ -5,12 +5,12 @@
 //! cursors, and loads each topic that has such work due.
 
 use crate::error::TopicError;
-use crate::namespace::InactiveDeleteMode;
-use crate::namespace::ownership::orphans;
 use crate::policies::BacklogRules;
 use crate::topic::{is_expiry_due, is_reserved};
 use crate::topics::Topics;
 use futures::StreamExt as _;
+use geminga_broker_catalog::InactiveDeleteMode;
+use geminga_broker_cluster::ownership::orphans;
 use geminga_broker_storage::compacted::Summary;
 use geminga_broker_storage::managed_ledger::record;
 use geminga_broker_storage::managed_ledger::side::Purpose;

@@ -8,13 +8,13 @@ mod tests;
 pub(crate) use resolver::PolicyResolver;
 pub use resolver::schema_compatibility;
 
-use crate::dispatch::{DispatchConfig, SubscriptionType};
-use crate::namespace::{
+use crate::quota::Rate;
+use geminga_bookie_client::quorum::QuorumSpec;
+use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_catalog::{
     DispatchRate, InactiveDeleteMode, QuotaPolicy, SchemaCompatibility, SubscribeRate, SubscriptionTypeName,
 };
-use crate::quota::Rate;
-use crate::replication::is_replicator;
-use geminga_bookie_client::quorum::QuorumSpec;
+use geminga_broker_dispatch::{DispatchConfig, SubscriptionType};
 use geminga_broker_storage::managed_ledger::Retention;
 use geminga_broker_storage::managed_ledger::offload::Rules as OffloadRules;
 use geminga_common::names::SubscriptionName;

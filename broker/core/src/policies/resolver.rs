@@ -5,12 +5,12 @@ use super::{
     TopicPolicies,
 };
 use crate::config::Config;
-use crate::dispatch::DispatchConfig;
-use crate::namespace::{
-    self, BacklogQuotaType, BrokerSettings, HALF_MESSAGE_TOPIC, InactiveDeleteMode, Namespaces, Policies,
-    QuotaPolicy, ReadPriority, SchemaAutoUpdate, SchemaCompatibility, SubscriptionTypeName,
-};
 use crate::quota::Rate;
+use geminga_broker_catalog::{
+    self as catalog, BacklogQuotaType, BrokerSettings, HALF_MESSAGE_TOPIC, InactiveDeleteMode, Namespaces,
+    Policies, QuotaPolicy, ReadPriority, SchemaAutoUpdate, SchemaCompatibility, SubscriptionTypeName,
+};
+use geminga_broker_dispatch::DispatchConfig;
 use geminga_broker_storage::managed_ledger::Retention;
 use geminga_broker_storage::managed_ledger::offload::Rules as OffloadRules;
 use geminga_common::names::TopicName;
@@ -105,7 +105,7 @@ pub fn schema_compatibility(namespaces: &Namespaces, topic: &TopicName) -> Schem
 
 /// The records that hold the policies of one topic.
 struct Records {
-    topic: Option<Arc<namespace::TopicRecord>>,
+    topic: Option<Arc<catalog::TopicRecord>>,
     namespace: Option<Arc<Policies>>,
     broker: Arc<BrokerSettings>,
 }
@@ -128,7 +128,7 @@ impl Records {
 
 /// The stored policies that apply to one topic.
 struct Levels<'a> {
-    topic: Option<&'a namespace::TopicPolicies>,
+    topic: Option<&'a catalog::TopicPolicies>,
     namespace: Option<&'a Policies>,
     broker: &'a BrokerSettings,
 }
@@ -137,7 +137,7 @@ impl Levels<'_> {
     /// The topic's value if it is set, else the namespace's, else the broker's default.
     fn first<T>(
         &self,
-        topic: impl Fn(&namespace::TopicPolicies) -> Option<T>,
+        topic: impl Fn(&catalog::TopicPolicies) -> Option<T>,
         namespace: impl FnOnce(&Policies) -> Option<T>,
     ) -> Option<T> {
         let own = self.topic.and_then(&topic).or_else(|| self.namespace.and_then(namespace));
@@ -171,7 +171,7 @@ impl Levels<'_> {
 
     /// The time between cursor writes that the mark-delete rate of the persistence policy asks for.
     fn mark_delete_interval(&self) -> Duration {
-        let rate = |policy: &Option<namespace::Persistence>| Some(policy.as_ref()?.mark_delete_rate_max);
+        let rate = |policy: &Option<catalog::Persistence>| Some(policy.as_ref()?.mark_delete_rate_max);
         let rate = self.first(|t| rate(&t.persistence), |n| rate(&n.persistence)).filter(|rate| *rate > 0.0);
         let seconds = rate.map_or(0.0, |rate| rate.recip().min(CURSOR_WRITE_INTERVAL_MAX.as_secs_f64()));
         Duration::from_secs_f64(seconds)
@@ -229,7 +229,7 @@ impl Levels<'_> {
         }
     }
 
-    fn delayed_delivery(&self) -> Option<namespace::DelayedDelivery> {
+    fn delayed_delivery(&self) -> Option<catalog::DelayedDelivery> {
         self.first(|t| t.delayed_delivery, |n| n.delayed_delivery_policies)
     }
 

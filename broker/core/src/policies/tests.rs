@@ -1,17 +1,17 @@
 //! Tests of policies and dynamic settings on a running core.
 
-use crate::dispatch::SubscriptionType;
-use crate::namespace::{
-    self, InactiveDeleteMode, InactiveTopicPolicies, Persistence, Retention, SchemaCompatibility,
-    SubscriptionTypeName,
-};
-use crate::schema::{SchemaData, SchemaType};
 use crate::session::{Consumer, SubscribeOptions};
 use crate::testing::{Event, Recorder, TestCluster, TestCore, topic};
 use crate::topic::{Ack, AckedId, AdminRequest, ConsumerSpec, ProducerSpec, SeekTarget, TopicHandle};
 use crate::{Config, TopicError};
 use InactiveDeleteMode::{DeleteWhenNoSubscriptions, DeleteWhenSubscriptionsCaughtUp};
 use bytes::Bytes;
+use geminga_broker_catalog::{
+    self as catalog, InactiveDeleteMode, InactiveTopicPolicies, Persistence, Retention, SchemaCompatibility,
+    SubscriptionTypeName,
+};
+use geminga_broker_dispatch::SubscriptionType;
+use geminga_broker_schema::{SchemaData, SchemaType};
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -79,8 +79,8 @@ impl Fixture {
         self.core.session.subscribe(&self.name, spec, &SubscribeOptions::default()).await
     }
 
-    async fn set_on_topic(&self, change: impl Fn(&mut namespace::TopicPolicies) + Send + Sync) {
-        let change = |record: &mut namespace::TopicRecord| {
+    async fn set_on_topic(&self, change: impl Fn(&mut catalog::TopicPolicies) + Send + Sync) {
+        let change = |record: &mut catalog::TopicRecord| {
             change(&mut record.policies);
             Ok(())
         };
@@ -151,9 +151,8 @@ async fn clients_subscriptions_backlogs_and_retention_each_keep_a_topic() {
     it.core.set_policies(|it| it.retention_policies = Some(Retention { time_minutes: -1, size_mb: 1 })).await;
     it.handle().await.admin(|reply| AdminRequest::Skip(sub("s"), None, reply)).await.unwrap();
     assert!(is_kept().await, "retained messages");
-    let compacted = |it: &mut namespace::Policies| {
-        (it.retention_policies, it.compaction_threshold) = (None, Some(1 << 20))
-    };
+    let compacted =
+        |it: &mut catalog::Policies| (it.retention_policies, it.compaction_threshold) = (None, Some(1 << 20));
     it.core.set_policies(compacted).await;
     assert!(is_kept().await, "messages that wait for compaction");
     it.core.set_policies(|it| it.compaction_threshold = None).await;
@@ -256,9 +255,9 @@ async fn subscription_types_come_from_the_topic_then_the_namespace_then_the_brok
 #[tokio::test(start_paused = true)]
 async fn a_dynamic_setting_reaches_every_broker_and_can_be_reset() {
     let it = Fixture::new().await;
-    let other = namespace::Defaults::of_cluster(&Config::default().cluster);
+    let other = catalog::Defaults::of_cluster(&Config::default().cluster);
     let other =
-        namespace::Namespaces::start(it.cluster.metadata.clone(), other, &it.cluster.tasks).await.unwrap();
+        catalog::Namespaces::start(it.cluster.metadata.clone(), other, &it.cluster.tasks).await.unwrap();
     other.settings().set("allowAutoTopicCreation", Some("false")).await.unwrap();
     other.settings().set("maxProducersPerTopic", Some("1")).await.unwrap();
     it.settle().await;

@@ -1,15 +1,15 @@
 //! This broker's limiters and counters for each tenant and resource group.
 
+use super::activity::Activity;
 use super::budget::{BudgetShare, PublishBudget};
 use super::connections::Connections;
 use super::limiter::{Amount, Rate, RateLimiter, SharedLimiter, Tokens};
-use super::limits::{RateScope, TenantLimit};
+use super::limits::RateScope;
 use super::peers::{LimiterId, LimiterOwner, QuotaPeers};
 use super::storage::StorageTable;
-use super::usage::Activity;
+use crate::client::Client;
 use crate::config::Config;
-use crate::namespace::{Namespaces, ResourceGroup, TenantQuota};
-use crate::topic::Client;
+use geminga_broker_catalog::{Namespaces, ResourceGroup, TenantLimit, TenantQuota};
 use geminga_common::clock::Clock;
 use geminga_common::names::{NamespaceName, TenantName};
 use parking_lot::Mutex;
@@ -52,7 +52,7 @@ pub(crate) struct Quotas {
     groups: Mutex<HashMap<String, Arc<Limiters>>>,
     pub(crate) storage: StorageTable,
     /// Unset in a standalone server.
-    pub(super) peers: OnceLock<Arc<QuotaPeers>>,
+    pub(crate) peers: OnceLock<Arc<QuotaPeers>>,
     /// The number of other brokers that share the rates.
     other_brokers: AtomicUsize,
 }
@@ -108,7 +108,7 @@ impl Quotas {
     }
 
     /// Shares all rates with this many other brokers. Returns the limiters that need to borrow tokens.
-    pub(super) fn shortfalls(&self, other_brokers: usize) -> Vec<(LimiterId, Tokens)> {
+    pub(crate) fn shortfalls(&self, other_brokers: usize) -> Vec<(LimiterId, Tokens)> {
         self.other_brokers.store(other_brokers, Relaxed);
         let (mut shortfalls, now) = (Vec::new(), self.clock.mono());
         let mut collect = |limiters: &Limiters, owner: &dyn Fn() -> LimiterOwner| {
@@ -130,7 +130,7 @@ impl Quotas {
     }
 
     /// Calls `visit` with a limiter, if its rate is set. The limiter is created if no topic here has used it.
-    pub(super) fn visit_limiter(&self, id: &LimiterId, visit: impl FnOnce(&mut RateLimiter)) {
+    pub(crate) fn visit_limiter(&self, id: &LimiterId, visit: impl FnOnce(&mut RateLimiter)) {
         let direction = id.direction as usize;
         match &id.owner {
             LimiterOwner::Tenant(name) => {
@@ -144,7 +144,7 @@ impl Quotas {
     }
 
     /// A tenant's connections to this broker.
-    pub(super) fn connections_of(&self, tenant: &TenantName) -> u64 {
+    pub(crate) fn connections_of(&self, tenant: &TenantName) -> u64 {
         self.tenants.lock().get(tenant).map_or(0, |account| account.connections.count())
     }
 
@@ -182,7 +182,7 @@ impl Quotas {
     }
 
     /// The traffic and connections of each tenant on this broker.
-    pub(super) fn activity(&self) -> BTreeMap<TenantName, Activity> {
+    pub(crate) fn activity(&self) -> BTreeMap<TenantName, Activity> {
         let activity = |account: &TenantAccount| {
             let [[messages_in, bytes_in], [messages_out, bytes_out]] =
                 account.traffic.each_ref().map(|counters| counters.each_ref().map(|n| n.load(Relaxed)));
@@ -198,7 +198,7 @@ impl Quotas {
     }
 
     /// Records how many connections each tenant has to other brokers.
-    pub(super) fn set_elsewhere(&self, elsewhere: &BTreeMap<TenantName, Activity>) {
+    pub(crate) fn set_elsewhere(&self, elsewhere: &BTreeMap<TenantName, Activity>) {
         let mut tenants = self.tenants.lock();
         for name in elsewhere.keys().filter(|name| self.namespaces.tenant(name).is_some()) {
             tenants.entry(name.clone()).or_default();

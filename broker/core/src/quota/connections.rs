@@ -1,6 +1,6 @@
 //! Counts the client connections that have a producer or a consumer in a tenant.
 
-use crate::topic::Client;
+use crate::client::Client;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -10,20 +10,20 @@ use std::time::Duration;
 
 /// The number of producers and consumers of one tenant, by connection id.
 #[derive(Clone, Default)]
-pub(super) struct Connections(Arc<Mutex<HashMap<u64, usize>>>);
+pub(crate) struct Connections(Arc<Mutex<HashMap<u64, usize>>>);
 
 impl Connections {
-    pub(super) fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.0.lock().len() as u64
     }
 
-    pub(super) fn contains(&self, connection: u64) -> bool {
+    pub(crate) fn contains(&self, connection: u64) -> bool {
         self.0.lock().contains_key(&connection)
     }
 
     /// Returns a handle of `client` that counts its connection until the handle is dropped. Returns `None` if
     /// the connection is not counted yet and `max` others are.
-    pub(super) fn admit(&self, client: &Arc<dyn Client>, max: u64) -> Option<Arc<dyn Client>> {
+    pub(crate) fn admit(&self, client: &Arc<dyn Client>, max: u64) -> Option<Arc<dyn Client>> {
         let mut users = self.0.lock();
         if users.len() as u64 >= max && !users.contains_key(&client.id()) {
             return None;

@@ -19,7 +19,7 @@ const TURN: Duration = Duration::from_millis(10);
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Tokens for messages and for bytes.
-pub(super) type Tokens = [f64; 2];
+pub(crate) type Tokens = [f64; 2];
 
 /// A number of messages and their bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -74,7 +74,7 @@ impl Rate {
     }
 
     /// Converts a dispatch rate policy. As in Pulsar, a period below one second counts as one second.
-    pub(crate) fn of_dispatch(policy: crate::namespace::DispatchRate) -> Option<Self> {
+    pub(crate) fn of_dispatch(policy: geminga_broker_catalog::DispatchRate) -> Option<Self> {
         Some(Self {
             period_seconds: policy.period_seconds.max(1).unsigned_abs(),
             relative: policy.relative_to_publish_rate,
@@ -189,7 +189,7 @@ impl RateLimiter {
     }
 
     /// Sets the number of brokers that enforce the rate together.
-    pub(super) fn share_between(&mut self, brokers: usize, now: Mono) {
+    pub(crate) fn share_between(&mut self, brokers: usize, now: Mono) {
         let share = 1.0 / brokers as f64;
         if share != self.share {
             self.refill(now);
@@ -201,7 +201,7 @@ impl RateLimiter {
     }
 
     /// The tokens to borrow, so that twice the use since the last call is covered. Call this at a steady pace.
-    pub(super) fn shortfall(&mut self, now: Mono) -> Tokens {
+    pub(crate) fn shortfall(&mut self, now: Mono) -> Tokens {
         self.refill(now);
         self.buckets.each_mut().map(|bucket| {
             let Some(bucket) = bucket else { return 0.0 };
@@ -211,7 +211,7 @@ impl RateLimiter {
     }
 
     /// Takes at most `wanted` tokens for another broker.
-    pub(super) fn lend(&mut self, wanted: Tokens, now: Mono) -> Tokens {
+    pub(crate) fn lend(&mut self, wanted: Tokens, now: Mono) -> Tokens {
         self.refill(now);
         std::array::from_fn(|unit| {
             let Some(bucket) = &mut self.buckets[unit] else { return 0.0 };
@@ -222,7 +222,7 @@ impl RateLimiter {
     }
 
     /// Adds tokens that another broker has lent. They are never returned.
-    pub(super) fn receive(&mut self, loan: Tokens, now: Mono) {
+    pub(crate) fn receive(&mut self, loan: Tokens, now: Mono) {
         self.refill(now);
         for (bucket, tokens) in self.buckets.iter_mut().zip(loan) {
             if let Some(bucket) = bucket {
@@ -294,7 +294,7 @@ impl SharedLimiter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::namespace::DispatchRate;
+    use geminga_broker_catalog::DispatchRate;
 
     fn ms(n: u64) -> Duration {
         Duration::from_millis(n)

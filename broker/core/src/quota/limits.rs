@@ -1,7 +1,4 @@
-//! The names of the limits that slow or refuse a client, as stats and errors show them.
-
-use geminga_common::error::Code;
-use geminga_common::names::TenantName;
+//! The names of the limits that slow a client, as stats show them.
 
 /// The level at which a rate limit is set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,29 +34,4 @@ impl RateScope {
             Self::Tenant => "tenant_dispatch_rate",
         }
     }
-}
-
-/// A tenant's quota that refuses a request. Each variant holds the tenant and its limit.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum TenantLimit {
-    /// The tenant stores too many bytes, so its producers are refused.
-    #[error(
-        "{code}: tenant {0} has reached its storage quota of {1} bytes. Consume or delete messages, or raise \
-         maxStorageBytes.",
-        code = Code::TENANT_STORAGE_QUOTA
-    )]
-    Storage(TenantName, u64),
-    /// The tenant would have too many topics.
-    #[error(
-        "{code}: tenant {0} would exceed its quota of {1} topics. Delete unused topics, or raise maxTopics.",
-        code = Code::TENANT_TOPIC_QUOTA
-    )]
-    Topics(TenantName, u64),
-    /// The tenant would have too many connections.
-    #[error(
-        "{code}: tenant {0} has reached its quota of {1} connections. Close unused clients, or raise \
-         maxConnections.",
-        code = Code::TENANT_CONNECTION_QUOTA
-    )]
-    Connections(TenantName, u64),
 }

@@ -2,8 +2,8 @@
 
 use super::accounts::Direction;
 use super::limiter::Tokens;
-use crate::peers::{Directory, Peer, PeerLink};
 use bytes::Bytes;
+use geminga_broker_cluster::{Directory, Peer, PeerLink};
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::names::TenantName;
 use parking_lot::Mutex;
@@ -18,20 +18,20 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 const SKIP_AFTER_FAILURE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum LimiterOwner {
+pub(crate) enum LimiterOwner {
     Tenant(String),
     Group(String),
 }
 
 /// Names one rate of a tenant or resource group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct LimiterId {
-    pub(super) owner: LimiterOwner,
-    pub(super) direction: Direction,
+pub(crate) struct LimiterId {
+    pub(crate) owner: LimiterOwner,
+    pub(crate) direction: Direction,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Request {
+pub(crate) enum Request {
     /// Asks for spare tokens. The response lists the lent tokens in the same order.
     Borrow(Vec<(LimiterId, Tokens)>),
     /// Asks for the number of a tenant's connections.
@@ -41,7 +41,7 @@ pub(super) enum Request {
 }
 
 /// Sends requests to all other brokers that have a link.
-pub(super) struct QuotaPeers {
+pub(crate) struct QuotaPeers {
     directory: Directory,
     own_id: String,
     link: Arc<dyn PeerLink>,
@@ -51,7 +51,7 @@ pub(super) struct QuotaPeers {
 }
 
 impl QuotaPeers {
-    pub(super) fn new(
+    pub(crate) fn new(
         directory: Directory,
         own_id: String,
         link: Arc<dyn PeerLink>,
@@ -60,12 +60,12 @@ impl QuotaPeers {
         Self { directory, own_id, link, clock, skipped: Mutex::default() }
     }
 
-    pub(super) fn others(&self) -> Vec<Arc<Peer>> {
+    pub(crate) fn others(&self) -> Vec<Arc<Peer>> {
         self.directory.all().into_iter().filter(|peer| peer.member.id != self.own_id).collect()
     }
 
     /// Returns the response of each other broker, or `None` for one that gave none.
-    pub(super) async fn ask_all<T: DeserializeOwned>(&self, request: &Request) -> Vec<Option<T>> {
+    pub(crate) async fn ask_all<T: DeserializeOwned>(&self, request: &Request) -> Vec<Option<T>> {
         let request = Bytes::from(serde_json::to_vec(request).expect("a request has no maps"));
         let now = self.clock.mono();
         self.skipped.lock().retain(|_, until| now < *until);
@@ -89,7 +89,7 @@ impl QuotaPeers {
 
     /// A tenant's connections to the other brokers. If one does not answer, the result is at least `reported`,
     /// the older figure from the metadata store.
-    pub(super) async fn connections(&self, tenant: &TenantName, reported: u64) -> u64 {
+    pub(crate) async fn connections(&self, tenant: &TenantName, reported: u64) -> u64 {
         let counts = self.ask_all::<u64>(&Request::Connections(tenant.to_string())).await;
         let sum: u64 = counts.iter().flatten().sum();
         if counts.contains(&None) { sum.max(reported) } else { sum }

@@ -166,7 +166,7 @@ impl StorageTable {
 
     /// Takes over the bundles for which this broker is responsible. It keeps the last figures of any other
     /// bundle until another broker reports them.
-    pub(super) fn assign(&self, assigned: &HashMap<Bundle, OwnerEpoch>) {
+    pub(crate) fn assign(&self, assigned: &HashMap<Bundle, OwnerEpoch>) {
         let mut table = self.0.lock();
         let Table { bundles, tenants } = &mut *table;
         for (bundle, sizes) in bundles.iter_mut().filter(|(bundle, _)| !assigned.contains_key(bundle)) {
@@ -185,7 +185,7 @@ impl StorageTable {
     }
 
     /// The bundles whose topic records must be read, each with its epoch.
-    pub(super) fn unscanned(&self) -> Vec<(Bundle, OwnerEpoch)> {
+    pub(crate) fn unscanned(&self) -> Vec<(Bundle, OwnerEpoch)> {
         let table = self.0.lock();
         let due = table.bundles.iter().filter(|(_, sizes)| sizes.reported.is_none() && !sizes.is_scanned);
         due.map(|(bundle, sizes)| (bundle.clone(), sizes.epoch)).collect()
@@ -193,7 +193,7 @@ impl StorageTable {
 
     /// Adds the topics from a bundle's records. A topic that was loaded in this epoch keeps its own size,
     /// which is newer and includes its open ledger.
-    pub(super) fn scanned(&self, bundle: &Bundle, epoch: OwnerEpoch, topics: Vec<(TopicName, Size)>) {
+    pub(crate) fn scanned(&self, bundle: &Bundle, epoch: OwnerEpoch, topics: Vec<(TopicName, Size)>) {
         let mut table = self.0.lock();
         let (sizes, tenant_stored) = table.entry(bundle);
         if sizes.epoch != epoch || sizes.reported.is_some() {
@@ -208,7 +208,7 @@ impl StorageTable {
     }
 
     /// Applies another broker's figures for a bundle, unless newer ones are known.
-    pub(super) fn reported(&self, bundle: &Bundle, epoch: OwnerEpoch, size: Size) {
+    pub(crate) fn reported(&self, bundle: &Bundle, epoch: OwnerEpoch, size: Size) {
         let mut table = self.0.lock();
         let (sizes, tenant_stored) = table.entry(bundle);
         if epoch > sizes.epoch || (epoch == sizes.epoch && sizes.reported.is_some()) {
@@ -217,7 +217,7 @@ impl StorageTable {
     }
 
     /// Forgets the bundles that no longer exist.
-    pub(super) fn retain(&self, exists: impl Fn(&Bundle) -> bool) {
+    pub(crate) fn retain(&self, exists: impl Fn(&Bundle) -> bool) {
         let mut table = self.0.lock();
         table.bundles.retain(|bundle, _| exists(bundle));
         let tenants: HashSet<_> =
@@ -226,19 +226,19 @@ impl StorageTable {
     }
 
     /// The complete figures of the bundles that this broker tracks.
-    pub(super) fn own_bundles(&self) -> Vec<(Bundle, OwnerEpoch, Size)> {
+    pub(crate) fn own_bundles(&self) -> Vec<(Bundle, OwnerEpoch, Size)> {
         let table = self.0.lock();
         let own = table.bundles.iter().filter(|(_, sizes)| sizes.is_scanned);
         own.map(|(bundle, sizes)| (bundle.clone(), sizes.epoch, sizes.total())).collect()
     }
 
     /// Each tenant's stored bytes in the whole cluster. Unlike [`Self::totals`], it visits no topic.
-    pub(super) fn stored(&self) -> HashMap<TenantName, u64> {
+    pub(crate) fn stored(&self) -> HashMap<TenantName, u64> {
         self.0.lock().tenants.iter().map(|(tenant, stored)| (tenant.clone(), stored.load(Relaxed))).collect()
     }
 
     /// Each tenant's size in the whole cluster.
-    pub(super) fn totals(&self) -> BTreeMap<TenantName, Size> {
+    pub(crate) fn totals(&self) -> BTreeMap<TenantName, Size> {
         let mut totals = BTreeMap::<TenantName, Size>::new();
         for (bundle, sizes) in &self.0.lock().bundles {
             let total = totals.entry(bundle.namespace.tenant().clone()).or_default();

@@ -2,15 +2,18 @@
 
 mod exchange;
 
-use super::{RateScope, TenantLimit, TenantUsage};
-use crate::dispatch::SubscriptionType;
-use crate::namespace::{DispatchRate, ResourceGroup, SubscribeRate, TenantQuota, TopicRecord};
+use super::RateScope;
 use crate::session::{Consumer, Producer, SubscribeOptions};
 use crate::testing::{Event, Recorder, TestCluster, TestCore, topic};
 use crate::topic::snapshot::Snapshot;
 use crate::topic::{AdminRequest, ConsumerSpec, InitialPosition, NewEntry, SequenceIds};
+use crate::usage::TenantUsage;
 use crate::{Config, Core, Deps, Plugins, Reply, TopicError};
 use bytes::Bytes;
+use geminga_broker_catalog::{
+    DispatchRate, ResourceGroup, SubscribeRate, TenantLimit, TenantQuota, TopicRecord,
+};
+use geminga_broker_dispatch::SubscriptionType;
 use geminga_common::clock::ManualClock;
 use geminga_common::ids::Position;
 use geminga_common::names::{NamespaceName, SubscriptionName, TenantName, TopicName};

@@ -2,33 +2,14 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `names` | the names of clusters, and of replicators' subscriptions and producers |
-//! | `remote_cluster` | the addresses and credentials of another cluster |
-//! | `feed` | the queue from a topic to one of its replicators |
 //! | `snapshots` | the state machine that relates positions in different clusters |
 //!
 //! A topic's own part is in `topic/subscriptions/replication`.
 
-pub(crate) mod feed;
-mod names;
-mod remote_cluster;
 pub(crate) mod snapshots;
 
-pub use crate::topic::{Attachment, Replicator};
-pub use feed::{FeedBudget, Outgoing, Progress};
-pub use names::{ClusterNames, is_replicator, producer_name, source_cluster, target_cluster};
-pub(crate) use names::{PREFIX, subscription_name};
-pub use remote_cluster::{Endpoint, Login, RemoteCluster, TlsFiles, addresses};
-
-use futures::future::BoxFuture;
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
-
-/// Carries messages to other clusters.
-pub trait Transport: Send + Sync {
-    /// Copies one topic to one cluster, and retries after every failure. The topic drops the future to stop it.
-    fn replicate(&self, replicator: Replicator) -> BoxFuture<'static, ()>;
-}
 
 /// A control message of replicated subscriptions. It travels between the copies, and is not stored.
 ///

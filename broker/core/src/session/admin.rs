@@ -1,23 +1,23 @@
 //! The administrative interface of the core.
 
 use super::transaction_admin::TransactionAdmin;
-use crate::advertised_listeners::{ListenerUrls, UnknownListener};
-use crate::auth::{Gate, RefusalCounts};
 use crate::balancing::Balancing;
 use crate::cluster::Cluster;
 use crate::core::Core;
 use crate::error::TopicError;
 use crate::format::EntryFormats;
-use crate::groups::GroupAdmin;
 use crate::health::Unhealthy;
 use crate::inventory::{Inventory, Slot, Source};
-use crate::namespace::ownership::{BundleOwner, Member};
-use crate::namespace::{Namespaces, NonPersistentRecords};
-use crate::quota::TenantUsage;
-use crate::schema::SchemaRegistry;
+use crate::session::GroupAdmin;
 use crate::topic::snapshot::Snapshot;
 use crate::topic::{AdminRequest, TopicHandle};
+use crate::usage::TenantUsage;
 use futures::StreamExt as _;
+use geminga_broker_auth::{Gate, RefusalCounts};
+use geminga_broker_catalog::{Namespaces, NonPersistentRecords};
+use geminga_broker_cluster::ownership::{BundleOwner, Member};
+use geminga_broker_cluster::{ListenerUrls, UnknownListener};
+use geminga_broker_schema::SchemaRegistry;
 use geminga_common::clock::Clock;
 use geminga_common::ids::LedgerId;
 use geminga_common::metadata::MetaError;

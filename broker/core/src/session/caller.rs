@@ -1,8 +1,8 @@
 //! The identity that accompanies a request from one broker to another.
 
 use super::{LoginRequest, Session};
-use crate::auth::{AuthError, Credentials, Principal};
 use crate::core::Core;
+use geminga_broker_auth::{AuthError, Credentials, Principal};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Authenticates a client and opens its session.
 
 use super::Session;
-use crate::auth::{AuthError, Credentials, Principal};
 use crate::core::Core;
+use geminga_broker_auth::{AuthError, Credentials, Principal};
 use std::sync::Arc;
 
 /// A client's request to be authenticated.

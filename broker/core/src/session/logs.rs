@@ -1,13 +1,13 @@
 //! A session's access to topics by message index: appends, and reads without a subscription.
 
 use super::{Producer, Session};
-use crate::auth::TopicOperation;
 use crate::error::TopicError;
 use crate::reply::Reply;
 use crate::topic::{
     Activation, Appended, BatchRefusal, Client, LogReader, NewBatch, NewOwner, ProducerSink, ProducerSpec,
     SequenceIds, TopicHandle,
 };
+use geminga_broker_auth::TopicOperation;
 use geminga_common::clock::Mono;
 use geminga_common::ids::Position;
 use geminga_common::metadata::cluster_level::Level;

@@ -1,7 +1,10 @@
 //! The only way into the core, for protocols, the HTTP API and internal clients alike.
 
+#[cfg(test)]
+mod access_tests;
 mod admin;
 mod caller;
+mod group_admin;
 mod login;
 mod logs;
 mod producer_consumer;
@@ -16,6 +19,7 @@ mod watched_login;
 
 pub use admin::Admin;
 pub use caller::Caller;
+pub use group_admin::GroupAdmin;
 pub use login::{Login, LoginRequest};
 pub use logs::{Appender, Logs};
 pub use producer_consumer::{Consumer, Producer};
@@ -25,15 +29,17 @@ pub use transaction_admin::TransactionAdmin;
 pub use transactions::Transactions;
 pub use watched_login::{LoginEnded, WatchedLogin};
 
-use crate::addresses::TlsUrls;
-use crate::auth::{AuditedChange, NamespaceOperation, Permission, Principal, Resource, TopicOperation};
 use crate::core::Core;
 use crate::error::TopicError;
-use crate::namespace::ownership::{BundleOwner, Member};
-use crate::namespace::{DomainMode, NamespaceError, Pattern, TopicListWatcher, is_listed};
-use crate::replication::is_replicator;
-use crate::schema::{SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema};
 use crate::topic::{Attach, Client, ConsumerSpec, InTransaction, ProducerSpec, SeekTarget};
+use geminga_broker_auth::{
+    AuditedChange, NamespaceOperation, Permission, Principal, Resource, TopicOperation,
+};
+use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_catalog::{DomainMode, NamespaceError, Pattern, TopicListWatcher, is_listed};
+use geminga_broker_cluster::TlsUrls;
+use geminga_broker_cluster::ownership::{BundleOwner, Member};
+use geminga_broker_schema::{SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema};
 use geminga_common::ids::TransactionId;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
@@ -119,7 +125,14 @@ impl Session {
             return self.check_topic(TopicOperation::Produce, topic);
         }
         self.check(Permission::TenantAdmin, &Resource::Topic(topic.clone()))?;
-        self.core.topics.context.namespaces.clusters().names().check_producer(producer)
+        self.core
+            .topics
+            .context
+            .namespaces
+            .clusters()
+            .names()
+            .check_producer(producer)
+            .map_err(TopicError::NotAllowed)
     }
 
     /// Checks that a consumer is still allowed. Call this when [`Core::access_changes`] is notified.
@@ -131,6 +144,7 @@ impl Session {
     pub fn check(&self, permission: Permission, resource: &Resource) -> Result<(), TopicError> {
         let Some(gate) = &self.core.gate else { return Ok(()) };
         gate.check(&self.principal, &self.client, permission, resource)
+            .map_err(|it| TopicError::Forbidden(it.0))
     }
 
     fn check_topic(&self, operation: TopicOperation, name: &TopicName) -> Result<(), TopicError> {

@@ -4,16 +4,17 @@
 //! results arrive through a sink or a [`Reply`]. Dropping a handle does not detach the client. Its owner must
 //! call `close`, unless the sink has reported `closed`.
 
-use crate::dispatch::ConsumerKey;
 use crate::quota::{BudgetShare, PublishPermit};
-use crate::replication::{Marker, source_cluster};
+use crate::replication::Marker;
 use crate::reply::Reply;
-use crate::schema::SchemaVersion;
 use crate::topic::snapshot::ConsumerStats;
 use crate::topic::{
     Ack, Activation, Admitted, ConsumerRequest, InTransaction, LastMessage, NewEntry, ProducerKey, Rejection,
     SeekTarget, TopicHandle,
 };
+use geminga_broker_catalog::clusters::source_cluster;
+use geminga_broker_dispatch::ConsumerKey;
+use geminga_broker_schema::SchemaVersion;
 use geminga_common::ids::Position;
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::sync::Arc;

@@ -2,9 +2,9 @@
 
 use crate::core::Core;
 use crate::error::TopicError;
-use crate::namespace::SchemaCompatibility;
-use crate::schema::{SchemaData, SchemaError, SchemaType, SchemaVersion};
 use crate::topic::TopicHandle;
+use geminga_broker_catalog::SchemaCompatibility;
+use geminga_broker_schema::{SchemaData, SchemaError, SchemaType, SchemaVersion};
 use geminga_common::names::TopicName;
 
 /// Registers a producer's schema and returns its version. A producer without a schema is refused if the topic has one

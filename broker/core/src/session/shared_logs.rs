@@ -4,10 +4,10 @@
 use super::{Appender, Producer, schemas};
 use crate::core::Core;
 use crate::error::TopicError;
-use crate::namespace::Namespaces;
-use crate::namespace::ownership::{BundleOwner, Member};
 use crate::table::Rows;
 use crate::topic::{Attach, Client, DerivedState, LeasedTopic, LogReader, QueueCursor, TopicHandle};
+use geminga_broker_catalog::Namespaces;
+use geminga_broker_cluster::ownership::{BundleOwner, Member};
 use geminga_common::names::{SubscriptionName, TenantName, TopicName};
 use std::sync::Arc;
 

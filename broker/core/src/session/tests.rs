@@ -127,7 +127,7 @@ async fn a_partition_follows_the_subscription_creation_policy_of_its_partitioned
     let (server, name) = (TestCluster::new(1).start(Config::default()).await, topic("t"));
     let namespaces = server.admin.namespaces();
     namespaces.create_partitioned(&name, 2, Default::default()).await.unwrap();
-    let forbid = |record: &mut crate::namespace::TopicRecord| {
+    let forbid = |record: &mut geminga_broker_catalog::TopicRecord| {
         record.policies.auto_subscription_creation = Some(false);
         Ok(())
     };
@@ -140,7 +140,7 @@ async fn a_partition_follows_the_subscription_creation_policy_of_its_partitioned
 
 #[tokio::test]
 async fn every_method_asks_the_authorizer_before_it_acts() {
-    let core = crate::auth::testing::secure_core(&TestCluster::new(1), Plugins::default()).await;
+    let core = crate::testing::auth::secure_core(&TestCluster::new(1), Plugins::default()).await;
     let (session, client, name) = (
         Session::new(core.clone(), Principal::Role("eve".into()), "test".into()),
         Recorder::new(),

@@ -1,12 +1,12 @@
 //! A session's operations on transactions. They work on any broker, whichever hosts the coordinator.
 
 use super::Session;
-use crate::auth::{Permission, Resource, TopicOperation};
 use crate::error::TopicError;
 use crate::transaction::{
     BufferRequest, CoordinatorRequest, Outcome, Participant, Request, Response, TransactionError,
     coordinator_topic,
 };
+use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_common::ids::TransactionId;
 use geminga_common::names::TopicName;
 

@@ -1,8 +1,8 @@
 //! The login of a long-lived connection, which ends when its credentials expire or are no longer accepted.
 
 use super::{LoginRequest, Session};
-use crate::auth::{AuthError, Credentials};
 use crate::core::Core;
+use geminga_broker_auth::{AuthError, Credentials};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

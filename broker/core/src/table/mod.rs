@@ -2,24 +2,19 @@
 //!
 //! Each namespace has [`SHARDS`] shards of each [`Table`]. A shard hashes into a bundle like a topic, and its rows
 //! are attachments in that bundle's cursor log. It therefore moves, splits and is repaired with the bundle, and
-//! needs no key in the metadata store. The bundle's owner runs the shard's [`Coordinator`].
+//! needs no key in the metadata store. The bundle's owner runs the shard's coordinator; see [`crate::state_table`].
 //!
 //! | Module | Contents |
 //! |---|---|
 //! | `id` | the tables, and the names of their shards |
-//! | `shard` | the rows of a loaded shard, and their stored form |
-//! | `state_table` | loads the shards of one table |
-//! | `topic_access` | a coordinator's requests to topics |
+//! | `rows` | the rows of a loaded shard, and their stored form |
 //! | `router` | delivers requests to the coordinators on any broker |
 
 mod id;
 mod router;
-mod shard;
-mod state_table;
-mod topic_access;
+mod rows;
 
 pub use id::{SHARDS, ShardId, Table};
-pub(crate) use router::{LINK_PREFIX, Router};
-pub(crate) use shard::Slots;
-pub use shard::{ROW_BYTES_MAX, RowChange, Rows, Shard};
-pub use state_table::{Coordinator, StateTable};
+pub(crate) use router::{Host, LINK_PREFIX, Router};
+pub(crate) use rows::Slots;
+pub use rows::{ROW_BYTES_MAX, RowChange, Rows};

@@ -5,9 +5,9 @@
 
 use super::id::{ShardId, Table};
 use crate::error::TopicError;
-use crate::topics::Topics;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use geminga_broker_cluster::placement::Assigner;
 use parking_lot::RwLock;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -18,8 +18,9 @@ pub(crate) const LINK_PREFIX: &[u8] = b"S";
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A table, without the type of its coordinators.
-pub(super) trait Host: Send + Sync {
-    fn topics(&self) -> &Topics;
+pub(crate) trait Host: Send + Sync {
+    /// `None` in a standalone server.
+    fn assigner(&self) -> Option<&Assigner>;
 
     fn call_local<'a>(&'a self, id: &'a ShardId, request: Bytes) -> BoxFuture<'a, Result<Bytes, TopicError>>;
 }
@@ -28,7 +29,7 @@ pub(super) trait Host: Send + Sync {
 pub(crate) struct Router(RwLock<HashMap<Table, Weak<dyn Host>>>);
 
 impl Router {
-    pub(super) fn register(&self, table: Table, host: Weak<dyn Host>) {
+    pub(crate) fn register(&self, table: Table, host: Weak<dyn Host>) {
         self.0.write().insert(table, host);
     }
 
@@ -40,7 +41,7 @@ impl Router {
         let host = self.host(id.table).ok_or(TopicError::NotReady)?;
         match host.call_local(id, request.clone()).await {
             Err(TopicError::NotOwner(owner)) => {
-                forward(host.topics(), &owner.id, id, &request).await.ok_or(TopicError::NotReady)
+                forward(&*host, &owner.id, id, &request).await.ok_or(TopicError::NotReady)
             }
             result => result,
         }
@@ -57,8 +58,8 @@ impl Router {
     }
 }
 
-async fn forward(topics: &Topics, owner: &str, id: &ShardId, request: &[u8]) -> Option<Bytes> {
-    let assigner = topics.bundles.assigner.as_ref()?;
+async fn forward(host: &dyn Host, owner: &str, id: &ShardId, request: &[u8]) -> Option<Bytes> {
+    let assigner = host.assigner()?;
     let bytes = [LINK_PREFIX, &serde_json::to_vec(id).ok()?, b"\n", request].concat();
     let answer =
         assigner.link.call(&assigner.peers.get(owner)?.link, bytes.into(), LINK_TIMEOUT).await.ok()?;

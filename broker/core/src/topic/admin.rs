@@ -1,15 +1,16 @@
 //! Administrative requests: the topic's task passes most of them to one of its components, such as the
 //! subscriptions or the offloader, and coordinates the rest itself.
 
+use super::is_reserved;
 use super::message::Message;
 use super::request::AdminRequest;
 use super::snapshot::{OldestBacklog, QuotaSnapshot, RulesSnapshot, Snapshot, SubscriptionSnapshot};
 use super::subscriptions::replication::flag;
 use super::subscriptions::{self, admin, browse, delayed_admin, replication};
 use super::task::{RecordChange, TopicTask};
-use super::{compaction, is_reserved};
 use crate::error::TopicError;
 use crate::reply::Reply;
+use geminga_broker_catalog::reserved::COMPACTION_SUBSCRIPTION;
 use geminga_broker_storage::cursor::WriteError;
 use geminga_broker_storage::managed_ledger::EntryTime;
 use geminga_common::ids::Position;
@@ -87,7 +88,7 @@ impl TopicTask {
     }
 
     fn delete_subscription(&mut self, name: SubscriptionName, force: bool, reply: Reply<()>) {
-        if name.as_str() == compaction::SUBSCRIPTION && self.topic.compacted.is_some() {
+        if name.as_str() == COMPACTION_SUBSCRIPTION && self.topic.compacted.is_some() {
             self.compactor.discard(&mut self.topic, false, reply);
         } else if is_reserved(&name) {
             reply.send(Err(reserved(&name)));

@@ -1,18 +1,18 @@
 //! The services that all topics of a broker share. A topic has no other access to the broker.
 
 use super::disk_full::DiskFullBackoff;
+use super::replicator;
 use crate::config::Config;
-use crate::conversion::ConversionCache;
 use crate::format::EntryFormats;
 use crate::level::LevelWatch;
 use crate::metrics::BrokerMetrics;
-use crate::namespace::Namespaces;
 use crate::policies::PolicyResolver;
 use crate::quota::Quotas;
-use crate::replication;
-use crate::schema::SchemaRegistry;
 use crate::table;
+use crate::topic::conversion::ConversionCache;
 use crate::transaction::Transport;
+use geminga_broker_catalog::Namespaces;
+use geminga_broker_schema::SchemaRegistry;
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metrics::LatencyHistogram;
@@ -45,7 +45,7 @@ pub(crate) struct TopicContext {
     pub(crate) quotas: Quotas,
     pub(crate) formats: EntryFormats,
     pub(crate) conversions: ConversionCache,
-    pub(crate) replication: Option<Arc<dyn replication::Transport>>,
+    pub(crate) replication: Option<Arc<dyn replicator::Transport>>,
     pub(crate) level: LevelWatch,
     /// Set when the core starts, because it needs the table of topics.
     pub(crate) transaction_transport: OnceLock<Box<dyn Transport>>,

@@ -10,7 +10,6 @@ use super::request::{
 };
 use super::subscriptions::replication::markers;
 use super::suspended::SuspendedClients;
-use crate::dispatch::ConsumerKey;
 use crate::error::TopicError;
 use crate::mailbox::Mailbox;
 use crate::quota::PublishPermit;
@@ -18,6 +17,7 @@ use crate::replication::Marker;
 use crate::reply::Reply;
 use crate::transaction::{Request, Response};
 use geminga_bookie_client::registry::suspects::Suspect;
+use geminga_broker_dispatch::ConsumerKey;
 use geminga_common::names::TopicName;
 use std::sync::Arc;
 

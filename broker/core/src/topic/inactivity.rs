@@ -6,7 +6,7 @@
 use super::publisher::Publisher;
 use super::state::TopicState;
 use super::subscriptions::Subscriptions;
-use crate::namespace::InactiveDeleteMode;
+use geminga_broker_catalog::InactiveDeleteMode;
 use geminga_broker_storage::cursor::Log as _;
 use geminga_common::clock::Mono;
 

@@ -8,6 +8,8 @@
 //! | `publisher` | producers, appends, receipts, deduplication, publish rates |
 //! | `subscriptions` | consumers, delivery, acknowledgements, seeks, filters, replicators |
 //! | `indexed` | idempotent batches, and reads by message index without a subscription |
+//! | [`replicator`] | the interface of the protocol that copies messages to other clusters |
+//! | `conversion` | converts entries for readers of another protocol |
 //! | `retention` | TTL, backlog quotas, trimming |
 //! | `offloader` | uploads to the object store, release of bookie copies |
 //! | `compaction` | the compacted view |
@@ -27,6 +29,7 @@ mod admin;
 pub(crate) mod compaction;
 pub(crate) mod context;
 mod continuation;
+mod conversion;
 mod delay_index;
 pub(crate) mod disk_full;
 mod handle;
@@ -39,6 +42,7 @@ pub(crate) mod non_persistent;
 mod offloader;
 mod publisher;
 mod quota_rollover;
+pub mod replicator;
 mod request;
 mod retention;
 mod scan;
@@ -53,7 +57,6 @@ pub(crate) mod transactions;
 
 pub use access_mode::AccessMode;
 pub use handle::TopicHandle;
-pub(crate) use indexed::HOLD_SUBSCRIPTION;
 pub(crate) use indexed::batch_index::BatchIndex;
 pub use indexed::{
     Appended, BatchRefusal, BatchSequence, Bounds, DerivedState, LogEntries, LogQuery, LogReader, NewBatch,
@@ -67,7 +70,6 @@ pub(crate) use subscriptions::queue_cursor::is_reserved;
 pub use subscriptions::queue_cursor::{
     AMQP_SUBSCRIPTION, CursorStatus, QueueCursor, QueueEntry, ROCKETMQ_SUBSCRIPTION,
 };
-pub use subscriptions::replication::{Attachment, Replicator};
 pub use subscriptions::unacked_runs::{BacklogRange, UnackedRuns};
 pub use subscriptions::unclaimed::UNCLAIMED_SUBSCRIPTION;
 pub(crate) use suspended::SuspendedClients;

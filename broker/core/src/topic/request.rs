@@ -3,10 +3,10 @@
 use super::access_mode::AccessMode;
 use super::sink::{Client, ConsumerSink, ProducerSink, SequenceIds};
 use super::snapshot::{ConsumerStats, OffloadProgress, OffloadStatus, RulesSnapshot, Snapshot};
-use crate::dispatch::{KeySharedMode, SubscriptionType};
 use crate::reply::Reply;
 use geminga_bookie_client::entry::Payload;
 use geminga_bookie_client::record::Fragment;
+use geminga_broker_dispatch::{KeySharedMode, SubscriptionType};
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::{LedgerId, Position, TransactionId};
 use geminga_common::names::SubscriptionName;

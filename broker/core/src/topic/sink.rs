@@ -4,31 +4,14 @@
 //! return.
 
 use super::request::Rejection;
-use crate::addresses::TlsUrls;
+pub use crate::client::Client;
 use crate::error::TopicError;
-use crate::namespace::ownership::Member;
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Header;
+use geminga_broker_cluster::TlsUrls;
+use geminga_broker_cluster::ownership::Member;
 use geminga_common::clock::Mono;
 use geminga_common::ids::Position;
-use std::time::Duration;
-
-/// A client's connection.
-pub trait Client: Send + Sync {
-    /// The connection's id, unique within this broker process.
-    fn id(&self) -> u64;
-
-    /// The remote address, for stats.
-    fn address(&self) -> &str;
-
-    /// The client library and its version, for stats.
-    fn version(&self) -> &str;
-
-    /// Checks whether the client is alive, because another one wants its producer name or exclusive subscription.
-    /// Before it returns `false`, the connection must be closed and its producers and consumers removed.
-    fn probe(&self, timeout: Duration) -> BoxFuture<'_, bool>;
-}
 
 /// The broker that serves a topic after a hand-over or a split.
 #[derive(Clone, PartialEq, Eq, Debug)]

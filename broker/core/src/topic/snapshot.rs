@@ -6,12 +6,13 @@
 use super::access_mode::AccessMode;
 use super::state::TopicState;
 pub use super::storage_rates::StorageRates;
-use crate::dispatch::{ConsumerKey, DispatcherStats, SubscriptionType, WaitReason};
 pub use crate::policies::Exceeded;
 use crate::policies::Rates;
 use crate::quota::RateScope;
-use crate::replication::{ReplicatorSnapshot, is_replicator};
+use crate::replication::ReplicatorSnapshot;
 use crate::transaction::{BufferCounts, CoordinatorStats, OpenTransaction};
+use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_dispatch::{ConsumerKey, DispatcherStats, SubscriptionType, WaitReason};
 use geminga_broker_storage::managed_ledger as ml;
 use geminga_broker_storage::managed_ledger::offload::LedgerTotals;
 use geminga_common::ids::{LedgerId, Position};

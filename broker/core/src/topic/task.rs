@@ -27,11 +27,11 @@ use super::suspended::SuspendedClients;
 use super::transactions::{StoredState, Transactions};
 use crate::error::TopicError;
 use crate::mailbox::{Inbox, Mailbox, mailbox};
-use crate::placement::TopicLoad;
 use crate::quota::TopicSize;
 use crate::reply::Reply;
 use crate::topic_metadata::delete_after_topic;
 use geminga_bookie_client::ledgers::AppendError;
+use geminga_broker_cluster::placement::TopicLoad;
 use geminga_broker_storage::cursor::{self, AttachmentKey, Attachments, CursorLog};
 use geminga_broker_storage::managed_ledger as ml;
 use geminga_common::clock::Mono;
@@ -248,7 +248,13 @@ impl TopicTask {
         // Do this while the topic is still listed as loaded, so that it cannot be created again in between.
         // A non-persistent topic also ends when it is merely unused, and must keep its grants then.
         if self.is_deleted && self.non_persistent.is_none() {
-            Box::pin(delete_after_topic(self.topic.context.clone(), self.topic.name.clone())).await;
+            let context = &self.topic.context;
+            Box::pin(delete_after_topic(
+                context.namespaces.clone(),
+                context.schemas.clone(),
+                self.topic.name.clone(),
+            ))
+            .await;
         }
         let policies = &self.topic.policies;
         let had_timer = self.retention.wake_ms().is_some()

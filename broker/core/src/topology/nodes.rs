@@ -1,13 +1,12 @@
 //! The node ids and addresses by which Kafka clients know the brokers.
 //!
-//! Both records use the versioned JSON format of [`crate::namespace::encode`]. `kafka_ids` is a list of member ids,
+//! Both records use the versioned JSON format of [`geminga_broker_catalog::encode`]. `kafka_ids` is a list of member ids,
 //! and a broker's position in it is its node id. `kafka/{broker}` is a [`Node`], under the broker's lease.
 //! A standalone server is node 0 and stores neither.
 
 use crate::core::Core;
-use crate::namespace::{NamespaceError, decode, encode};
-use crate::record_cache::RecordCache;
 use crate::storage::Storage;
+use geminga_broker_catalog::{NamespaceError, RecordCache, decode, encode};
 use geminga_common::metadata::{Compare, MetaError, Op, Txn, TxnOutcome, list_all};
 use geminga_common::tasks::OnFailure;
 use serde::{Deserialize, Serialize};

@@ -1,10 +1,9 @@
 //! Finds the topics of namespaces and the owners of many topics at once, from memory.
 
 use crate::core::Core;
-use crate::namespace::ownership::{BundleOwner, Owner};
-use crate::namespace::{NamespaceError, TopicDirectory};
-use crate::record_cache::RecordCache;
 use futures::StreamExt as _;
+use geminga_broker_catalog::{NamespaceError, RecordCache, TopicDirectory};
+use geminga_broker_cluster::ownership::{BundleOwner, Owner};
 use geminga_common::ids::OwnerEpoch;
 use geminga_common::names::{Bundle, NamespaceName, TopicName};
 use std::collections::{HashMap, HashSet};

@@ -1,21 +1,13 @@
 //! The requests to coordinators and topics, and their answers. Between brokers they travel as JSON.
 
 use futures::future::BoxFuture;
+use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
 use geminga_broker_storage::cursor::transactions::Change;
 use geminga_common::error::Code;
 use geminga_common::ids::{LedgerId, Position, TransactionId};
 use geminga_common::names::{SubscriptionName, TopicName};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
-
-/// The partitioned topic through which Pulsar's clients find the coordinators. Partition n hosts coordinator n.
-pub static COORDINATOR_TOPIC: LazyLock<TopicName> = LazyLock::new(|| {
-    TopicName::parse("persistent://pulsar/system/transaction_coordinator_assign").expect("a valid topic name")
-});
-
-/// The number of coordinators until an administrator raises it.
-pub(crate) const COORDINATORS_DEFAULT: u32 = 4;
 
 /// The topic that hosts a coordinator.
 pub(crate) fn coordinator_topic(coordinator: u64) -> Result<TopicName, TransactionError> {
@@ -143,7 +135,7 @@ pub(crate) enum Response {
     Coordinator(CoordinatorStats),
     Buffer(BufferStats),
     AckStatus(AckStatus),
-    Bounds(crate::topic::Bounds),
+    Bounds(crate::bounds::Bounds),
     /// The id, entry count and size in bytes of each ledger.
     Ledgers(Vec<(LedgerId, u64, u64)>),
 }

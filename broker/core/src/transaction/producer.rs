@@ -1,13 +1,9 @@
 //! The ids of transactions that belong to an idempotent producer, as Kafka's do.
 //!
-//! A shard of [`Table::KafkaTransactions`] decides them, together with the producer's epoch. Topics treat them like
+//! A shard of `Table::KafkaTransactions` decides them, together with the producer's epoch. Topics treat them like
 //! any other, except that a producer has one transaction at a time and its entries name only the producer.
 
-use crate::table::{SHARDS, ShardId, Table};
-use crate::topic::context::TopicContext;
-use futures::future::join_all;
 use geminga_common::ids::TransactionId;
-use geminga_common::names::NamespaceName;
 
 const MARK: u64 = 1 << 63;
 const COUNT_BITS: u32 = 48;
@@ -15,7 +11,7 @@ const COUNT_BITS: u32 = 48;
 /// The parts of such an id. Later transactions of a producer have higher ids.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProducerTransaction {
-    /// The producer's id, below 2^63. Modulo [`SHARDS`], it is the shard that decides.
+    /// The producer's id, below 2^63. Modulo the number of shards, it is the shard that decides.
     pub producer: u64,
     /// The producer's epoch.
     pub epoch: u16,
@@ -45,25 +41,4 @@ impl ProducerTransaction {
     pub fn any_of(producer: u64) -> TransactionId {
         Self { producer, epoch: 0, count: 0 }.id()
     }
-}
-
-/// Those of `ids` for which their shards will send no more decisions. A shard gets and returns a JSON array of ids.
-pub(crate) async fn finished(
-    context: &TopicContext,
-    namespace: &NamespaceName,
-    ids: &[TransactionId],
-) -> Vec<TransactionId> {
-    let ask = |shard: ShardId| async move {
-        let decides = |it: ProducerTransaction| it.producer % u64::from(SHARDS) == u64::from(shard.index);
-        let own: Vec<_> =
-            ids.iter().filter(|id| ProducerTransaction::of(**id).is_some_and(decides)).collect();
-        let request = serde_json::to_vec(&own).ok().filter(|_| !own.is_empty())?;
-        serde_json::from_slice::<Vec<_>>(&context.tables.call(&shard, request.into()).await.ok()?).ok()
-    };
-    join_all(ShardId::all(namespace, Table::KafkaTransactions).map(ask))
-        .await
-        .into_iter()
-        .flatten()
-        .flatten()
-        .collect()
 }

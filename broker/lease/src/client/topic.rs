@@ -10,8 +10,8 @@ use crate::link::{AdminCall, Consume, Creation, Open, Origin, Request, Response,
 use crate::owner::{Owners, STATUS_AGE_MAX};
 use crate::types::{Properties, SubscribeOptions, TopicStats, is_paused, set_paused, topic_properties};
 use futures::{FutureExt as _, StreamExt as _};
-use geminga_broker_core::auth::{NamespaceOperation, Permission, Resource, TopicOperation};
-use geminga_broker_core::namespace::{DomainMode, NamespaceError};
+use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
+use geminga_broker_catalog::{DomainMode, NamespaceError};
 use geminga_broker_core::session::SharedLogs;
 use geminga_broker_core::topic::{Client, Start, UNCLAIMED_SUBSCRIPTION};
 use geminga_broker_core::{Core, Session, TopicError};

@@ -6,12 +6,12 @@ use crate::error::{LeaseError, Result};
 use crate::link::{Consume, Creation, Open};
 use crate::types::{Delivery, Message, Receipt};
 use bytes::Bytes;
-use geminga_broker_core::dispatch::SubscriptionType;
 use geminga_broker_core::mailbox::Mailbox;
 use geminga_broker_core::topic::{
     Client, ConsumerClosed, ConsumerSink, ConsumerSpec, DeliveredEntry, DeliveryInfo, LeaseConsumer,
     LeasedTopic, NewOwner, SeekTarget, Wake, WriteGrant,
 };
+use geminga_broker_dispatch::SubscriptionType;
 use geminga_common::error::Code;
 use geminga_common::ids::Position;
 use geminga_common::low_priority::LowPriorityPool;

@@ -3,10 +3,10 @@
 use super::fixture::{LEASE, batch, name, shared, up_to};
 use crate::{LeaseError, Leases, Poll, PublishOptions, Start, Topic};
 use futures::FutureExt as _;
-use geminga_broker_core::auth::Credentials;
-use geminga_broker_core::auth::testing::{CALLERS, Level, secure_core};
+use geminga_broker_auth::Credentials;
 use geminga_broker_core::session::{LoginRequest, SharedLogs};
 use geminga_broker_core::testing::TestCluster;
+use geminga_broker_core::testing::auth::{CALLERS, Level, secure_core};
 use geminga_broker_core::{Core, Plugins};
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::low_priority::LowPriorityPool;

@@ -2,7 +2,7 @@
 
 use super::fixture::*;
 use crate::{LeaseError, Message, PublishOptions, Start, SubscribeOptions};
-use geminga_broker_core::namespace::{DelayedDelivery, PublishRate};
+use geminga_broker_catalog::{DelayedDelivery, PublishRate};
 use geminga_broker_core::simulated_cluster::elapse;
 use geminga_broker_core::testing::topic;
 use geminga_broker_core::topic::AdminRequest;

@@ -3,10 +3,10 @@
 use crate::error::{Exception, ReplyCode};
 use crate::names::{REPLY_QUEUE_PREFIX, SUBSCRIPTION, partition_of, topic_of};
 use crate::topology::{Destination, Queue, Request};
+use geminga_broker_auth::NamespaceOperation::{ConsumeAny, ProduceAny};
+use geminga_broker_auth::TopicOperation::{self, Consume, Lookup, Produce};
+use geminga_broker_auth::{Permission, Principal, Resource};
 use geminga_broker_core::Session;
-use geminga_broker_core::auth::NamespaceOperation::{ConsumeAny, ProduceAny};
-use geminga_broker_core::auth::TopicOperation::{self, Consume, Lookup, Produce};
-use geminga_broker_core::auth::{Permission, Principal, Resource};
 use geminga_common::names::NamespaceName;
 use std::collections::BTreeSet;
 

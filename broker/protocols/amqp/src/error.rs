@@ -2,8 +2,8 @@
 
 use amq_protocol::protocol::{channel, connection};
 use amq_protocol::types::ShortString;
+use geminga_broker_auth::AuthError;
 use geminga_broker_core::TopicError;
-use geminga_broker_core::auth::AuthError;
 use geminga_broker_queue::QueueError;
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! Kafka's ACL operation codes, and the sets of them that responses report as authorized.
 
 use crate::context::Context;
-use geminga_broker_core::auth::{NamespaceOperation, Permission, TopicOperation};
+use geminga_broker_auth::{NamespaceOperation, Permission, TopicOperation};
 use geminga_common::names::TopicName;
 
 pub(crate) const ALL: i8 = 2;

@@ -4,8 +4,8 @@
 
 pub(crate) use crate::configs::TopicSettings;
 use crate::refusal::UNAVAILABLE;
+use geminga_broker_catalog::{NamespaceError, TopicDescription, TopicDirectory, TopicRecord};
 use geminga_broker_core::Core;
-use geminga_broker_core::namespace::{NamespaceError, TopicDescription, TopicDirectory, TopicRecord};
 use geminga_broker_core::topology::Topology;
 use geminga_common::names::{Domain, NamespaceName, TopicName};
 use kafka_protocol::ResponseError;

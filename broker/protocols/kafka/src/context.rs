@@ -5,7 +5,7 @@ use crate::groups::Groups;
 use crate::metrics::Metrics;
 use crate::topic_changes::TopicChanges;
 use crate::transactions::Transactions;
-use geminga_broker_core::auth::{NamespaceOperation, Permission, Resource, TopicOperation};
+use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_core::topic::Client;
 use geminga_broker_core::topology::Nodes;
 use geminga_broker_core::{Core, Session};

@@ -3,8 +3,8 @@
 use crate::context::Context;
 use crate::partition_error::{self, check_leader_epoch, leader_epoch};
 use futures::StreamExt as _;
+use geminga_broker_auth::TopicOperation;
 use geminga_broker_core::TopicError;
-use geminga_broker_core::auth::TopicOperation;
 use geminga_broker_core::session::Logs;
 use geminga_broker_core::topic::{Bounds, LogReader, ProducerProgress};
 use kafka_protocol::ResponseError;

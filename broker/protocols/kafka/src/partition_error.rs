@@ -2,8 +2,8 @@
 
 use crate::batch::BatchError;
 use crate::context::Context;
+use geminga_broker_catalog::QuotaPolicy;
 use geminga_broker_core::TopicError;
-use geminga_broker_core::namespace::QuotaPolicy;
 use geminga_broker_core::topic::{BatchRefusal, LogReader};
 use geminga_common::error::Code;
 use geminga_common::log_limit::LogLimiter;

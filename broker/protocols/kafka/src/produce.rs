@@ -8,7 +8,7 @@ use crate::partition_error;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use geminga_broker_core::auth::TopicOperation;
+use geminga_broker_auth::TopicOperation;
 use geminga_broker_core::session::{Appender, Logs};
 use geminga_broker_core::topic::{Appended, BatchRefusal, NewBatch};
 use geminga_broker_core::{Reply, TopicError};

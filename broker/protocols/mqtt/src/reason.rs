@@ -1,8 +1,8 @@
 //! The reason codes of MQTT 5, and the mapping of errors onto them.
 
 use crate::log::LogError;
+use geminga_broker_auth::AuthError;
 use geminga_broker_core::TopicError;
-use geminga_broker_core::auth::AuthError;
 
 /// The outcome of a request, or why a connection ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -8,7 +8,7 @@ use crate::relay::{self, Acceptor};
 use crate::shard::{Access, Coordinator, Shards, shard_of};
 use crate::wire::Wire;
 use futures::future::BoxFuture;
-use geminga_broker_core::peers::{StreamHandler, StreamService};
+use geminga_broker_core::streams::{StreamHandler, StreamService};
 use geminga_broker_core::topic::Client;
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::connections::ConnectionPermit;

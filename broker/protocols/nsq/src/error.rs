@@ -1,7 +1,7 @@
 //! The errors of the TCP protocol and of the HTTP routes, and the mapping of other errors to them.
 
+use geminga_broker_auth::AuthError;
 use geminga_broker_core::TopicError;
-use geminga_broker_core::auth::AuthError;
 use geminga_broker_lease::LeaseError;
 use hyper::StatusCode;
 use std::fmt::Display;

@@ -3,9 +3,10 @@
 use crate::wire::VERSION;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
-use geminga_broker_core::namespace::ownership::Member;
-use geminga_broker_core::peers::{PeerStream, StreamHandler, StreamService};
-use geminga_broker_core::{Addresses, Core, authority};
+use geminga_broker_cluster::ownership::Member;
+use geminga_broker_cluster::{Addresses, authority};
+use geminga_broker_core::Core;
+use geminga_broker_core::streams::{PeerStream, StreamHandler, StreamService};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;

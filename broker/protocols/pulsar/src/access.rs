@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::peer::{ConsumerSlot, ProducerSlot};
 use crate::respond;
 use bytes::Bytes;
-use geminga_broker_core::auth::{AuthError, Credentials};
+use geminga_broker_auth::{AuthError, Credentials};
 use geminga_broker_core::session::WatchedLogin;
 use geminga_broker_core::{SERVER_VERSION, TopicError};
 use geminga_common::ids::RequestId;

@@ -18,7 +18,7 @@ use crate::{access, commands, handshake, respond, writer};
 use bytes::buf::Limit;
 use bytes::{BufMut, BytesMut};
 use futures::future::OptionFuture;
-use geminga_broker_core::auth::AuthError;
+use geminga_broker_auth::AuthError;
 use geminga_broker_core::{Core, Session};
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::ids::RequestId;

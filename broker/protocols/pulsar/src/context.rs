@@ -2,7 +2,7 @@
 
 use crate::peer::Peer;
 use crate::relay::{RelayError, Upstream};
-use geminga_broker_core::auth::AuthError;
+use geminga_broker_auth::AuthError;
 use geminga_broker_core::{Core, Session, TopicError};
 use geminga_common::names::TopicName;
 use geminga_common::tasks::OnFailure;

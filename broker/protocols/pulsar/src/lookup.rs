@@ -3,7 +3,7 @@
 use crate::context::{Context, parse_topic};
 use crate::respond;
 use crate::wire_error::lookup_error;
-use geminga_broker_core::namespace::{DomainMode, NamespaceError, Pattern, filter_topics, topics_hash};
+use geminga_broker_catalog::{DomainMode, NamespaceError, Pattern, filter_topics, topics_hash};
 use geminga_common::ids::RequestId;
 use geminga_common::names::NamespaceName;
 use geminga_proto::pulsar::base_command::Type;

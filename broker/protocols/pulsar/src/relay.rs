@@ -5,8 +5,8 @@
 //! authenticates and authorizes the client like any other. After CONNECT, bytes are copied without being parsed.
 
 use bytes::BufMut as _;
-use geminga_broker_core::peers::Peer;
-use geminga_broker_core::{Core, authority};
+use geminga_broker_cluster::{Peer, authority};
+use geminga_broker_core::Core;
 use geminga_broker_rpc::{Link, Service};
 use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};
 use geminga_common::error::Code;

@@ -9,7 +9,7 @@ use crate::replication::inbound;
 use crate::transactions::id_of;
 use bytes::{Bytes, BytesMut};
 use geminga_bookie_client::entry::Payload;
-use geminga_broker_core::replication::is_replicator;
+use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_core::session::Producer;
 use geminga_broker_core::topic::{NewEntry, Rejection, SequenceIds};
 use geminga_common::checksum::Crc32c;

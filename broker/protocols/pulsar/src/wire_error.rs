@@ -1,8 +1,7 @@
 //! Maps the core's errors to Pulsar's error codes.
 
+use geminga_broker_catalog::{QuotaPolicy, TenantLimit};
 use geminga_broker_core::TopicError;
-use geminga_broker_core::namespace::QuotaPolicy;
-use geminga_broker_core::quota::TenantLimit;
 use geminga_broker_core::transaction::TransactionError;
 use geminga_common::error::Code;
 use geminga_proto::pulsar::ServerError;

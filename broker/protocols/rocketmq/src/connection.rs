@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use geminga_broker_core::auth::Credentials;
+use geminga_broker_auth::Credentials;
 use geminga_broker_core::session::WatchedLogin;
 use geminga_broker_core::topic;
 use geminga_common::connections::ConnectionPermit;

@@ -2,8 +2,8 @@
 
 use crate::grpc::GrpcStatus;
 use crate::wire::{Code, Status};
+use geminga_broker_auth::AuthError;
 use geminga_broker_core::TopicError;
-use geminga_broker_core::auth::AuthError;
 use geminga_broker_lease::LeaseError;
 
 impl From<LeaseError> for Status {

@@ -1,7 +1,7 @@
 //! Ends a connection whose credentials or grants no longer hold.
 
+use geminga_broker_auth::{AuthError, Permission, Resource};
 use geminga_broker_core::Core;
-use geminga_broker_core::auth::{AuthError, Permission, Resource};
 use geminga_broker_core::session::{LoginRequest, WatchedLogin};
 use std::sync::Arc;
 

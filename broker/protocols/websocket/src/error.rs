@@ -1,9 +1,9 @@
 //! Failures, and the mapping of the core's errors to HTTP status codes.
 
 use axum::http::StatusCode;
+use geminga_broker_auth::AuthError;
+use geminga_broker_catalog::QuotaPolicy;
 use geminga_broker_core::TopicError;
-use geminga_broker_core::auth::AuthError;
-use geminga_broker_core::namespace::QuotaPolicy;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
 use serde::{Deserialize, Serialize};

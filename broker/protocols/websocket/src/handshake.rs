@@ -11,7 +11,7 @@ use crate::gateway::Gateway;
 use crate::origin::is_own_origin;
 use axum::http::{HeaderMap, StatusCode, header};
 use futures::future::{BoxFuture, OptionFuture};
-use geminga_broker_core::auth::{Credentials, Permission, Resource, TopicOperation};
+use geminga_broker_auth::{Credentials, Permission, Resource, TopicOperation};
 use geminga_broker_core::session::LoginRequest;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::names::{SubscriptionName, TopicName};

@@ -5,7 +5,7 @@ use crate::link::{decode, remote_sink};
 use crate::mailbox::Mailbox;
 use crate::owner::{Owners, remote_owner};
 use crate::types::{QueueError, QueueSpec};
-use geminga_broker_core::peers::{StreamService, frames};
+use geminga_broker_core::streams::{StreamService, frames};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub(super) async fn run(owners: &Arc<Owners>, spec: &QueueSpec, state: &Shared) 
 }
 
 /// Closes a stream even though tokens still hold its sender.
-struct CloseOnDrop(geminga_broker_core::peers::FrameSender);
+struct CloseOnDrop(geminga_broker_core::streams::FrameSender);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {

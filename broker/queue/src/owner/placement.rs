@@ -1,8 +1,8 @@
 //! The broker on which a queue runs.
 
 use crate::types::{QueueError, QueueSpec};
+use geminga_broker_cluster::ownership::Member;
 use geminga_broker_core::Core;
-use geminga_broker_core::namespace::ownership::Member;
 use geminga_broker_core::session::SharedLogs;
 use std::sync::Arc;
 

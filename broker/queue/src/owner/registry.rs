@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
-use geminga_broker_core::peers::{PeerStream, StreamHandler, StreamService, frames};
+use geminga_broker_core::streams::{PeerStream, StreamHandler, StreamService, frames};
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -4,7 +4,7 @@ use super::fixture::{Fixture, Worker, credit, drain, get};
 use super::text_protocol::encode;
 use crate::{DeathReason, DeleteIf, Outcome, Overflow, QueueError};
 use futures::FutureExt as _;
-use geminga_broker_core::namespace::PublishRate;
+use geminga_broker_catalog::PublishRate;
 use geminga_broker_core::simulated_cluster::elapse;
 
 conformance!(any:

@@ -7,7 +7,7 @@ use super::plan::{Plan, Topic};
 use super::planner::{Existing, existing};
 use crate::running_brokers::live_brokers;
 use geminga_bookie_client::ledgers::raise_ids;
-use geminga_broker_core::namespace::{Defaults, NamespaceError, Namespaces, Retention, Tenant};
+use geminga_broker_catalog::{Defaults, NamespaceError, Namespaces, Retention, Tenant};
 use geminga_broker_storage::managed_ledger::{record, topic_ids};
 use geminga_common::ids::{LedgerId, TopicId};
 use geminga_common::metadata::keys::Keys;

@@ -1,7 +1,7 @@
 //! Errors that end a rebuild.
 
 use crate::fsck::FsckError;
-use geminga_broker_core::namespace::NamespaceError;
+use geminga_broker_catalog::NamespaceError;
 use geminga_broker_storage::managed_ledger::record::RecordError;
 use geminga_common::error::{Code, Coded};
 use geminga_common::metadata::MetaError;

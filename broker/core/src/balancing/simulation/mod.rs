@@ -5,15 +5,15 @@
 mod world;
 
 use crate::maintenance::orphans::delete_unused_cursor_logs;
-use crate::namespace::ownership::orphans::unused_cursor_logs;
-use crate::namespace::{BundlesData, IsolationPolicy};
-use crate::placement::{BundleError, SplitAt};
 use crate::reply::Reply;
 use crate::session::{Producer, SubscribeOptions};
 use crate::testing::{Event, Recorder, TestCore};
 use crate::topic::{Ack, AckedId, ConsumerSpec, InitialPosition};
 use bytes::Bytes;
 use futures::future::join_all;
+use geminga_broker_catalog::{BundlesData, IsolationPolicy};
+use geminga_broker_cluster::ownership::orphans::unused_cursor_logs;
+use geminga_broker_cluster::placement::{BundleError, SplitAt};
 use geminga_common::ids::Position;
 use geminga_common::metadata::{MetadataStore as _, Op, Txn};
 use geminga_common::names::{Bundle, NamespaceName, TopicName};
@@ -176,11 +176,11 @@ fn a_move_by_the_balancer_survives_a_fault_at_every_step() {
             (vec![namespace().to_string()], vec!["broker-1".into()], vec![".*".into()]);
         let policy =
             IsolationPolicy { namespaces, primary, secondary, min_available: 1, usage_threshold: 100 };
-        let policies = crate::namespace::PlacementPolicies {
+        let policies = geminga_broker_catalog::PlacementPolicies {
             isolation: [("p".into(), policy)].into(),
             ..Default::default()
         };
-        let put = Op::put(world.keys.cfg("placement"), crate::namespace::encode(&policies));
+        let put = Op::put(world.keys.cfg("placement"), geminga_broker_catalog::encode(&policies));
         world.store.txn(Txn { compares: Vec::new(), ops: vec![put] }).await.unwrap();
         sleep(Duration::from_secs(10)).await;
     };

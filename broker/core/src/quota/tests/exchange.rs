@@ -1,9 +1,9 @@
 //! Quotas across two brokers whose requests reach each other directly.
 
 use super::*;
-use crate::peers::{LinkError, Peer, PeerLink};
-use crate::quota::QuotaExchange;
+use crate::quota_exchange::QuotaExchange;
 use futures::future::BoxFuture;
+use geminga_broker_cluster::{LinkError, Peer, PeerLink};
 use geminga_common::metadata::{Op, Txn};
 use std::sync::OnceLock;
 

@@ -26,8 +26,6 @@ use geminga_common::ids::Position;
 use job::{Compacted, Job};
 use tokio_util::sync::DropGuard;
 
-/// Deleting the subscription of this name deletes the compacted view, as in Pulsar.
-pub(crate) const SUBSCRIPTION: &str = "__compaction";
 /// The shortest time between a compaction and the next automatic one, in milliseconds.
 const PAUSE_MIN_MS: u64 = 2000;
 /// The time between a failed compaction and the next automatic one, in milliseconds.

@@ -4,8 +4,8 @@
 //! over the entries finds the latest message of each key in a range of hashes. The range is halved whenever it
 //! has too many keys, and further passes cover the rest.
 
-use crate::dispatch::ChunkRef;
 use crate::format::EntryInfo;
+use geminga_broker_dispatch::ChunkRef;
 use roaring::RoaringTreemap;
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};

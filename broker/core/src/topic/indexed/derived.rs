@@ -9,13 +9,11 @@ use crate::table::{RowChange, Rows, Slots};
 use crate::topic::message::Message;
 use crate::topic::subscriptions::admin::skip_to;
 use crate::topic::{AdminRequest, SeekTarget, TopicHandle};
+use geminga_broker_catalog::reserved::HOLD_SUBSCRIPTION;
 use geminga_broker_storage::cursor::WriteError;
 use geminga_common::names::SubscriptionName;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-
-/// The subscription of [`DerivedState::hold_from`]. It never expires, and no consumer may use it.
-pub(crate) const HOLD_SUBSCRIPTION: &str = "__mqtt";
 
 /// The rows of a topic, for as long as it stays loaded. A loaded topic must have only one of these at a time.
 pub struct DerivedState {

@@ -21,6 +21,5 @@ mod search;
 mod types;
 
 pub use derived::DerivedState;
-pub(crate) use derived::HOLD_SUBSCRIPTION;
 pub use reader::LogReader;
 pub use types::*;

@@ -1,12 +1,12 @@
 //! One read by message index, from the log or from the compacted view.
 
 use super::types::LogQuery;
-use crate::conversion::Origin;
 use crate::error::TopicError;
 use crate::quota::Amount;
 use crate::reply::Reply;
 use crate::topic::compaction::ViewReader;
 use crate::topic::continuation::Resume;
+use crate::topic::conversion::Origin;
 use crate::topic::state::TopicState;
 use crate::topic::subscriptions::Delivery;
 use geminga_bookie_client::rpc::ReadClass;

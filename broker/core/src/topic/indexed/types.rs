@@ -1,20 +1,10 @@
 //! The arguments and results of appends and reads by message index.
 
+pub use crate::bounds::Bounds;
+pub use crate::format::BatchSequence;
 use geminga_bookie_client::entry::{Kind, Payload};
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::Position;
-use serde::{Deserialize, Serialize};
-
-/// The message indexes of a topic.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Bounds {
-    /// The first index that can be read.
-    pub first: u64,
-    /// The first index of an open transaction, or else `end`.
-    pub stable: u64,
-    /// The index after the last durable message.
-    pub end: u64,
-}
 
 impl Bounds {
     /// The index at which a reader stops.
@@ -22,17 +12,6 @@ impl Bounds {
     pub fn limit(&self, committed_only: bool) -> u64 {
         if committed_only { self.stable } else { self.end }
     }
-}
-
-/// Identifies a batch of an idempotent producer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BatchSequence {
-    /// The producer's id, below 2^63.
-    pub producer: u64,
-    /// The producer's epoch. Sequence numbers restart at 0 when it rises.
-    pub epoch: u16,
-    /// The sequence number of the first message. It wraps at 2^31.
-    pub first: u32,
 }
 
 impl BatchSequence {

@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::Config;
-use crate::dispatch::SubscriptionType;
-use crate::namespace::{AutoTopicCreation, DomainMode};
 use crate::session::{Consumer, SubscribeOptions};
 use crate::testing::{Event, Recorder, TestCluster, TestCore};
 use bytes::Bytes;
+use geminga_broker_catalog::{AutoTopicCreation, DomainMode};
+use geminga_broker_dispatch::SubscriptionType;
 
 fn name(local: &str) -> TopicName {
     TopicName::parse(&format!("non-persistent://public/default/{local}")).unwrap()

@@ -6,10 +6,10 @@
 
 use super::Publisher;
 use super::pending_sends::Run;
-use crate::replication::is_replicator;
 use crate::topic::request::NewEntry;
 use crate::topic::state::TopicState;
 use geminga_bookie_client::entry::Kind;
+use geminga_broker_catalog::clusters::is_replicator;
 use std::sync::Arc;
 
 /// Like [`Publisher::queue`], with one run for consecutive entries of the same key.

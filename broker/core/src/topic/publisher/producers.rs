@@ -11,12 +11,12 @@
 
 use crate::error::TopicError;
 use crate::meter::Meter;
-use crate::replication::is_replicator;
 use crate::reply::Reply;
 use crate::topic::access_mode::AccessMode;
 use crate::topic::context::Now;
 use crate::topic::request::{Admitted, ProducerKey, ProducerSpec};
 use crate::topic::sink::Client;
+use geminga_broker_catalog::clusters::is_replicator;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 

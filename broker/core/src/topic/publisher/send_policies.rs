@@ -1,10 +1,10 @@
 //! The rules that apply to each send: the maximum size and delay, required encryption, and an open transaction.
 
 use super::{Publish, Publisher};
-use crate::replication::is_replicator;
 use crate::topic::request::{InTransaction, NewEntry, Rejection};
 use crate::topic::state::TopicState;
 use crate::transaction::TransactionError;
+use geminga_broker_catalog::clusters::is_replicator;
 use geminga_common::error::Code;
 
 /// Passes sends to the publisher, and rejects those that a policy forbids.

@@ -11,8 +11,8 @@
 //! Under the name `pulsar.repl.<cluster>`, fields 3 and 5 are the ledger and entry id that the last copy has in
 //! that cluster.
 
-use crate::dispatch::ChunkRef;
 use bytes::Bytes;
+use geminga_broker_dispatch::ChunkRef;
 use geminga_broker_storage::cursor::record::ATTACHMENT_MAX;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use prost::Message;

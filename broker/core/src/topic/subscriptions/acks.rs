@@ -3,11 +3,11 @@
 use super::filtering;
 use super::subscription::Subscription;
 use super::table::Subscriptions;
-use crate::dispatch::{ConsumerKey, SubscriptionType};
 use crate::error::TopicError;
 use crate::topic::context::Now;
 use crate::topic::request::{Ack, AckedId};
 use crate::topic::state::TopicState;
+use geminga_broker_dispatch::{ConsumerKey, SubscriptionType};
 use geminga_broker_storage::cursor::{self, DurableFloor};
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, Position};

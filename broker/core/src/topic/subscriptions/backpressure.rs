@@ -7,10 +7,10 @@
 
 use super::subscription::{Consumer, Subscription};
 use super::table::Subscriptions;
-use crate::dispatch::{ConsumerKey, Dispatcher, EntryMeta};
 use crate::topic::continuation::Resume;
 use crate::topic::sink::{Wake, WriteGrant};
 use crate::topic::state::TopicState;
+use geminga_broker_dispatch::{ConsumerKey, Dispatcher, EntryMeta};
 use std::time::Duration;
 
 /// The longest that space reserved on a connection (a write grant) is held during a read. A read from an

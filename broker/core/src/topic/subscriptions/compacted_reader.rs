@@ -5,11 +5,11 @@
 
 use super::subscription::Subscription;
 use super::table::Subscriptions;
-use crate::conversion::{self, Origin};
 use crate::format::NATIVE;
 use crate::topic::compaction::ViewReader;
 use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
+use crate::topic::conversion::{self, Origin};
 use crate::topic::state::TopicState;
 use geminga_broker_storage::compacted::CompactedEntry;
 use geminga_broker_storage::cursor::Log as _;

@@ -1,8 +1,8 @@
 //! Turns a read that has entries of another protocol into a pending read, which completes after their conversion.
 
-use crate::conversion;
 use crate::format::NATIVE;
 use crate::mailbox::Mailbox;
+use crate::topic::conversion;
 use crate::topic::message::Message;
 use crate::topic::state::TopicState;
 use geminga_broker_storage::managed_ledger::{Output, ReadEntry, ReadOutcome, Token};

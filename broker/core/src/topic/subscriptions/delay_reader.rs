@@ -8,10 +8,10 @@
 
 use super::subscription::Subscription;
 use super::table::Subscriptions;
-use crate::dispatch::SubscriptionType;
 use crate::topic::continuation::Resume;
 use crate::topic::delay_index::{self, Run};
 use crate::topic::state::TopicState;
+use geminga_broker_dispatch::SubscriptionType;
 use geminga_broker_storage::cursor::{self, AckState, Holes, Log};
 use geminga_broker_storage::delay_run::Delayed;
 use geminga_common::ids::Position;

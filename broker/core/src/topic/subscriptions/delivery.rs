@@ -6,20 +6,19 @@ use super::subscription::{Reading, Subscription};
 use super::table::Subscriptions;
 use super::throttle::{OuterLimits, Throttle};
 use super::{acks, backpressure, compacted_reader, delay_reader, filtering, transactional};
-use crate::conversion;
-use crate::dispatch::{
-    self, Decision, Effect, EntryMeta, LogView, Offered, ReadId, Share, Shares, SubscriptionType,
-};
 use crate::format::{NATIVE, Removal};
 use crate::mailbox::Mailbox;
 use crate::meter::Meter;
 use crate::quota::{Amount, Direction, RateLimiter};
 use crate::topic::continuation::Resume;
-use crate::topic::delay_index;
 use crate::topic::message::Message;
 use crate::topic::sink::{DeliveredEntry, DeliveryInfo};
 use crate::topic::state::TopicState;
+use crate::topic::{conversion, delay_index};
 use geminga_bookie_client::rpc::ReadClass;
+use geminga_broker_dispatch::{
+    self as dispatch, Decision, Effect, EntryMeta, LogView, Offered, ReadId, Share, Shares, SubscriptionType,
+};
 use geminga_broker_storage::cursor::{DurableFloor, Run};
 use geminga_broker_storage::delay_run::Delayed;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit, ReadOutcome, Token};

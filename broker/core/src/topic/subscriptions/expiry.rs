@@ -8,12 +8,12 @@
 use super::subscription::Subscription;
 use super::table::Subscriptions;
 use super::{attach, replication};
-use crate::replication::is_replicator;
 use crate::reply::Reply;
 use crate::topic::context::Now;
 use crate::topic::continuation::Resume;
 use crate::topic::is_reserved;
 use crate::topic::state::TopicState;
+use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_storage::cursor::{CursorImage, CursorLog, LOST_CURSORS};
 use geminga_common::clock::Mono;
 use geminga_common::names::SubscriptionName;

@@ -7,12 +7,12 @@
 
 use super::selectors::{self, QueueSelectors};
 use super::subscription::Subscription;
-use crate::dispatch::{ConsumerKey, SubscriptionType};
 use crate::error::TopicError;
 use crate::filter::{FILTER_PROPERTY, Filter, jms_selector};
 use crate::format::{Opaque, Removal};
 use crate::topic::request::{AckedId, ConsumerSpec};
 use crate::topic::state::TopicState;
+use geminga_broker_dispatch::{ConsumerKey, SubscriptionType};
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::error::Code;
 use geminga_common::ids::Position;

@@ -5,9 +5,7 @@ use super::subscription::Subscription;
 use super::table::Subscriptions;
 use super::unclaimed::UNCLAIMED_SUBSCRIPTION;
 use super::{acks, attach, filtering, replication};
-use crate::dispatch::ConsumerKey;
 use crate::error::TopicError;
-use crate::replication::is_replicator;
 use crate::reply::Reply;
 use crate::topic::indexed::bounds;
 use crate::topic::log::TopicLog;
@@ -17,6 +15,8 @@ use crate::topic::{Ack, AckedId, Attach, ConsumerRequest, ConsumerSpec, TopicHan
 use crate::transaction::buffer::Buffer;
 use bytes::Bytes;
 use geminga_bookie_client::entry::Header;
+use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_dispatch::ConsumerKey;
 use geminga_broker_storage::cursor::{CursorImage, LOST_CURSORS};
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::Position;

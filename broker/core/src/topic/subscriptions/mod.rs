@@ -69,7 +69,7 @@ pub(super) use table::Subscriptions;
 
 use super::request::ConsumerRequest;
 use super::state::TopicState;
-use crate::dispatch::ConsumerKey;
+use geminga_broker_dispatch::ConsumerKey;
 
 /// Handles a request of a consumer. Requests of a consumer that is closed already are ignored or fail.
 pub(super) fn handle(

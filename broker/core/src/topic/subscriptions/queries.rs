@@ -2,7 +2,6 @@
 
 use super::subscription::{Consumer, Subscription};
 use super::table::Subscriptions;
-use crate::dispatch::{ConsumerKey, WaitReason};
 use crate::error::TopicError;
 use crate::reply::Reply;
 use crate::topic::log::TopicLog;
@@ -10,6 +9,7 @@ use crate::topic::request::LastMessage;
 use crate::topic::snapshot::{ConsumerSnapshot, ConsumerStats, ReadState, SubscriptionSnapshot};
 use crate::topic::state::TopicState;
 use geminga_bookie_client::rpc::ReadClass;
+use geminga_broker_dispatch::{ConsumerKey, WaitReason};
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadLimit};
 use geminga_common::clock::Mono;
 use geminga_common::names::SubscriptionName;

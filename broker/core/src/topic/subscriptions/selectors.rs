@@ -4,12 +4,12 @@
 //! would reject the others again and again. Its acknowledgements are translated back. One that cannot be
 //! translated is not applied, which can repeat a message but not lose one.
 
-use crate::dispatch::{ConsumerKey, Members, Share, SubscriptionType};
 use crate::error::TopicError;
 use crate::filter::{Filter, JMS_FILTERING, Location, jms_selector};
 use crate::format::Opaque;
 use crate::topic::request::{AckedId, ConsumerSpec};
 use crate::topic::state::TopicState;
+use geminga_broker_dispatch::{ConsumerKey, Members, Share, SubscriptionType};
 use geminga_broker_storage::cursor::state::bits_in_use;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::error::Code;

@@ -2,8 +2,8 @@
 //! host, name and id, and all counts start again with each period.
 
 use crate::error::TopicError;
-use crate::namespace::SubscribeRate;
 use crate::topic::request::ConsumerSpec;
+use geminga_broker_catalog::SubscribeRate;
 use geminga_common::clock::Mono;
 use geminga_common::error::Code;
 use std::collections::HashMap;

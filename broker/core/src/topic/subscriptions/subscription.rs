@@ -9,9 +9,6 @@ use super::filtering::Filtering;
 use super::read_backoff::ReadBackoff;
 use super::throttle::Throttle;
 use super::tracked_map::Tracking;
-use crate::dispatch::{
-    self, AddError, ConsumerKey, Dispatcher, Effect, ReadId, SubscriptionType, TopicInfo, WaitReason,
-};
 use crate::error::TopicError;
 use crate::meter::Meter;
 use crate::reply::Reply;
@@ -21,6 +18,10 @@ use crate::topic::request::{Attach, ConsumerSpec};
 use crate::topic::sink::WriteGrant;
 use crate::topic::snapshot::Mode;
 use crate::topic::state::TopicState;
+use geminga_broker_dispatch::{
+    self as dispatch, AddError, ConsumerKey, Dispatcher, Effect, ReadId, SubscriptionType, TopicInfo,
+    WaitReason,
+};
 use geminga_broker_storage::cursor::{AckState, Acked, CursorId, Holes, Log as _};
 use geminga_broker_storage::managed_ledger::Token;
 use geminga_common::clock::Mono;

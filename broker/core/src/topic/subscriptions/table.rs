@@ -6,12 +6,12 @@ use super::replication::{self, Replication};
 use super::subscribe_rate::SubscribeCounts;
 use super::subscription::Subscription;
 use super::tracked_map::TrackedMap;
-use crate::dispatch::ConsumerKey;
 use crate::reply::Reply;
 use crate::topic::context::Now;
 use crate::topic::continuation::Resume;
 use crate::topic::sink::{ConsumerClosed, ConsumerSink, WriteGrant};
 use crate::topic::state::TopicState;
+use geminga_broker_dispatch::ConsumerKey;
 use geminga_broker_storage::cursor::{
     self, AttachmentKey, Attachments, CursorId, CursorImage, CursorLog, DurableFloor,
 };

@@ -3,7 +3,6 @@
 use super::subscription::Subscription;
 use super::table::Subscriptions;
 use super::{acks, admin, filtering, persist};
-use crate::dispatch::{ConsumerKey, Share, SubscriptionType};
 use crate::error::TopicError;
 use crate::reply::Reply;
 use crate::topic::request::{Ack, AckedId, InTransaction};
@@ -11,6 +10,7 @@ use crate::topic::state::TopicState;
 use crate::transaction::buffer::Effect;
 use crate::transaction::pending_acks::{Claims, Cursor, PendingAcks};
 use crate::transaction::{AckStatus, BufferStats, OpenTransaction, Response, TransactionError};
+use geminga_broker_dispatch::{ConsumerKey, Share, SubscriptionType};
 use geminga_broker_storage::cursor::record::ATTACHMENT_MAX;
 use geminga_broker_storage::cursor::state::{BATCH_WORDS_MAX, bits_in_use};
 use geminga_broker_storage::cursor::{Batch, Holes, Log as _, WriteError};

@@ -1,7 +1,7 @@
 //! The placeholder subscription of a topic that NSQ or RocketMQ clients write before anyone consumes it.
 
-use crate::replication::is_replicator;
 use crate::topic::AMQP_SUBSCRIPTION;
+use geminga_broker_catalog::clusters::is_replicator;
 use geminga_common::names::SubscriptionName;
 use std::sync::LazyLock;
 

@@ -1,16 +1,18 @@
 //! The work of transactions that waits for storage or for other topics.
 
 use crate::error::TopicError;
+use crate::table::{SHARDS, ShardId, Table};
 use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::scan::LogScan;
 use crate::transaction::{
     BufferRequest, CoordinatorRequest, Outcome, ProducerTransaction, Request, Response, TransactionError,
-    coordinator_topic, producer,
+    coordinator_topic,
 };
 use futures::future::join_all;
 use geminga_broker_storage::cursor::Holes;
 use geminga_common::ids::{Position, TransactionId};
+use geminga_common::names::NamespaceName;
 use geminga_common::names::TopicName;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -60,7 +62,7 @@ pub(super) async fn finished(
         });
     }
     let (answers, of_producers) =
-        tokio::join!(join_all(questions), producer::finished(context, topic.namespace(), &ids));
+        tokio::join!(join_all(questions), finished_by_shards(context, topic.namespace(), &ids));
     answers.into_iter().flatten().flatten().chain(of_producers).collect()
 }
 
@@ -102,4 +104,25 @@ fn find(wanted: &[TransactionId], named: TransactionId) -> Option<TransactionId>
 
 fn warn_unreadable(topic: &TopicName, error: &TopicError) {
     tracing::warn!(%topic, %error, "cannot read the entries of an aborted transaction; consumers wait while this is retried");
+}
+
+/// Those of `ids` for which their shards will send no more decisions. A shard gets and returns a JSON array of ids.
+pub(crate) async fn finished_by_shards(
+    context: &TopicContext,
+    namespace: &NamespaceName,
+    ids: &[TransactionId],
+) -> Vec<TransactionId> {
+    let ask = |shard: ShardId| async move {
+        let decides = |it: ProducerTransaction| it.producer % u64::from(SHARDS) == u64::from(shard.index);
+        let own: Vec<_> =
+            ids.iter().filter(|id| ProducerTransaction::of(**id).is_some_and(decides)).collect();
+        let request = serde_json::to_vec(&own).ok().filter(|_| !own.is_empty())?;
+        serde_json::from_slice::<Vec<_>>(&context.tables.call(&shard, request.into()).await.ok()?).ok()
+    };
+    join_all(ShardId::all(namespace, Table::KafkaTransactions).map(ask))
+        .await
+        .into_iter()
+        .flatten()
+        .flatten()
+        .collect()
 }

@@ -11,4 +11,4 @@ mod jobs;
 
 pub(crate) use driver::StoredState;
 pub(super) use driver::Transactions;
-pub(crate) use jobs::send_decision;
+pub(crate) use jobs::{finished_by_shards, send_decision};

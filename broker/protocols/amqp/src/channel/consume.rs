@@ -6,7 +6,7 @@ use crate::error::{Exception, ReplyCode};
 use crate::names::{self, REPLY_QUEUE_PREFIX, REPLY_TO};
 use crate::topology::{Queue, QueueEntry};
 use amq_protocol::protocol::basic::{AMQPMethod, Consume, GetEmpty};
-use geminga_broker_core::auth::TopicOperation;
+use geminga_broker_auth::TopicOperation;
 use geminga_broker_queue::ConsumerOptions;
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@ use crate::names::{self, REPLY_QUEUE_PREFIX, REPLY_TO};
 use crate::topology::{Binding, Destination, Exchange, ExchangeKind, Queue, QueueArguments, Request};
 use amq_protocol::protocol::{AMQPClass, exchange, queue};
 use amq_protocol::types::{FieldTable, ShortString};
-use geminga_broker_core::auth::TopicOperation::{Consume, Lookup};
+use geminga_broker_auth::TopicOperation::{Consume, Lookup};
 use geminga_broker_queue::{DeleteIf, Stats};
 
 pub(super) type Reply = Result<Option<AMQPClass>, Exception>;

@@ -10,7 +10,7 @@ use crate::error::{Exception, ReplyCode};
 use crate::metrics::Gauge;
 use crate::wire::Payload;
 use amq_protocol::protocol::{AMQPClass, access, basic, channel, confirm, tx};
-use geminga_broker_core::auth::TopicOperation;
+use geminga_broker_auth::TopicOperation;
 use geminga_broker_queue::{Event, Outcome};
 use std::task::Poll;
 

@@ -3,11 +3,11 @@
 use crate::access::Access;
 use crate::topology::{Binding, Destination, Exchange, Queue, Request};
 use crate::wire::{Arguments, Value};
+use geminga_broker_auth::Credentials;
 use geminga_broker_core::Plugins;
-use geminga_broker_core::auth::Credentials;
-use geminga_broker_core::auth::testing::secure_core;
 use geminga_broker_core::session::LoginRequest;
 use geminga_broker_core::testing::TestCluster;
+use geminga_broker_core::testing::auth::secure_core;
 use geminga_common::names::NamespaceName;
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use super::coordinator::Coordinators;
 use super::link::{Hello, LEASE, ToCoordinator, ToFollower, send, shard_of};
 use super::replica::{Call, REQUESTS_MAX, Replica};
 use geminga_broker_core::TopicError;
-use geminga_broker_core::peers::{FrameReader, FrameSender, StreamService, frames};
+use geminga_broker_core::streams::{FrameReader, FrameSender, StreamService, frames};
 use geminga_common::clock::Mono;
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use crate::error::Exception;
 use crate::topology::{Change, Request, Row};
 use bytes::BufMut as _;
-use geminga_broker_core::peers::FrameSender;
+use geminga_broker_core::streams::FrameSender;
 use geminga_broker_core::table::{ShardId, Table};
 use geminga_common::names::NamespaceName;
 use serde::{Deserialize, Serialize};

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::Core;
-use geminga_broker_core::peers::StreamService;
+use geminga_broker_core::streams::StreamService;
 use geminga_broker_queue::{Attributes, DeathReason, Protocol, QueueSpec, Queues};
 use geminga_common::metrics::{self, Labels, Registration};
 use geminga_common::names::NamespaceName;

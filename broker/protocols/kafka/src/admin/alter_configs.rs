@@ -4,8 +4,8 @@ use super::{TOPIC_RESOURCE, audited, distinct, inherited, invalid_request, read_
 use crate::configs::{Configs, Inherited, Kind, definition, items};
 use crate::context::Context;
 use crate::refusal::Refusal;
-use geminga_broker_core::auth::{ALL_POLICIES, Permission, PolicyOperation};
-use geminga_broker_core::namespace::TopicRecord;
+use geminga_broker_auth::{ALL_POLICIES, Permission, PolicyOperation};
+use geminga_broker_catalog::TopicRecord;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::incremental_alter_configs_request::AlterableConfig;
 use kafka_protocol::messages::{

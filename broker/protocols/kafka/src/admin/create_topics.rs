@@ -7,8 +7,8 @@ use crate::catalog::{TopicInfo, topic_name};
 use crate::configs::Configs;
 use crate::context::Context;
 use crate::refusal::Refusal;
-use geminga_broker_core::auth::{NamespaceOperation, Permission, Resource, TopicOperation};
-use geminga_broker_core::namespace::{
+use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
+use geminga_broker_catalog::{
     NamespaceError, PARTITIONS_MAX, PartitionedTopicMetadata, TopicDescription, TopicRecord,
 };
 use geminga_broker_core::session::Admin;

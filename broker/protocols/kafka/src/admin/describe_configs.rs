@@ -5,8 +5,8 @@ use crate::configs::{Configs, DEFINITIONS, Inherited, Kind};
 use crate::context::Context;
 use crate::limits::{IDLE_TIMEOUT, frame_max};
 use crate::refusal::Refusal;
-use geminga_broker_core::auth::{NamespaceOperation, Permission, Resource, TopicOperation};
-use geminga_broker_core::namespace::TopicRecord;
+use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
+use geminga_broker_catalog::TopicRecord;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,

@@ -17,7 +17,7 @@ use crate::catalog::{TopicInfo, topic_name};
 use crate::configs::Inherited;
 use crate::context::Context;
 use crate::refusal::Refusal;
-use geminga_broker_core::auth::{Permission, Resource};
+use geminga_broker_auth::{Permission, Resource};
 use geminga_broker_core::session::Admin;
 use geminga_common::metadata::cluster_level::Level;
 use kafka_protocol::ResponseError;

@@ -4,11 +4,10 @@
 //! on bookies.
 
 use super::brokers::{Broker, Brokers, NO_BROKER, cluster_id};
-use crate::acl_operations;
-use crate::admin;
 use crate::catalog::{TopicInfo, topic_name};
 use crate::context::Context;
-use geminga_broker_core::auth::TopicOperation;
+use crate::{acl_operations, admin};
+use geminga_broker_auth::TopicOperation;
 use geminga_broker_core::topology::Leader;
 use geminga_common::names::TopicName;
 use kafka_protocol::ResponseError;

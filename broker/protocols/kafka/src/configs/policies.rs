@@ -8,7 +8,7 @@ use super::definitions::{
     RETENTION_TIME, SEGMENT_BYTES, TIMESTAMP_TYPE, definition, invalid, items,
 };
 use crate::refusal::Refusal;
-use geminga_broker_core::namespace::{Retention, TopicRecord};
+use geminga_broker_catalog::{Retention, TopicRecord};
 use std::collections::BTreeMap;
 
 const MINUTE_MS: i64 = 60_000;

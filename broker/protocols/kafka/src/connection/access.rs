@@ -6,8 +6,8 @@
 use super::End;
 use super::sasl::{MECHANISMS, Mechanism, Presented};
 use crate::context::Context;
+use geminga_broker_auth::{AuthError, Credentials, Principal};
 use geminga_broker_core::Core;
-use geminga_broker_core::auth::{AuthError, Credentials, Principal};
 use geminga_broker_core::session::WatchedLogin;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::tls::PeerCertificate;

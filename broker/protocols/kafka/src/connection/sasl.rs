@@ -1,6 +1,6 @@
 //! Parses the client's message of SASL PLAIN (RFC 4616) and OAUTHBEARER (RFC 7628).
 
-use geminga_broker_core::auth::Credentials;
+use geminga_broker_auth::Credentials;
 use geminga_common::names::NamespaceName;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

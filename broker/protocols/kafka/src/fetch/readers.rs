@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::partition_error;
 use bytes::Bytes;
 use futures::future::{join_all, select_all};
-use geminga_broker_core::auth::TopicOperation;
+use geminga_broker_auth::TopicOperation;
 use geminga_broker_core::session::Logs;
 use geminga_broker_core::topic::{LogQuery, LogReader};
 use geminga_common::clock::Mono;

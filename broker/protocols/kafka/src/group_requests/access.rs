@@ -6,7 +6,7 @@ use crate::groups::coordinator::GroupCoordinator;
 use crate::groups::state::limits::ID_BYTES_MAX;
 use crate::groups::state::rows::Identity;
 use crate::groups::state::step::GroupResult;
-use geminga_broker_core::auth::TopicOperation;
+use geminga_broker_auth::TopicOperation;
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 use std::net::SocketAddr;

@@ -8,7 +8,7 @@ use crate::groups::state::classic::Classic;
 use crate::groups::state::consumer::Consumer;
 use crate::groups::state::group::Membership;
 use crate::groups::state::step::GroupResult;
-use geminga_broker_core::auth::TopicOperation;
+use geminga_broker_auth::TopicOperation;
 use geminga_broker_core::groups::{Deletion, Detail, GroupQuery, GroupState};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::consumer_group_describe_response::{

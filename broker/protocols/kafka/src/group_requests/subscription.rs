@@ -6,7 +6,7 @@ use crate::groups::state::assignor::Topics;
 use crate::groups::state::limits::REGEX_BYTES_MAX;
 use crate::groups::state::rows::Subscription;
 use crate::groups::state::step::GroupResult;
-use geminga_broker_core::auth::TopicOperation;
+use geminga_broker_auth::TopicOperation;
 use kafka_protocol::ResponseError;
 use regex::bytes::{Regex, RegexBuilder};
 

@@ -9,7 +9,7 @@ use super::state::step::GroupResult;
 use futures::StreamExt as _;
 use geminga_broker_core::TopicError;
 use geminga_broker_core::groups::{Detail, GroupMember, GroupPartition, GroupQuery, GroupStatus};
-use geminga_broker_core::table::Shard;
+use geminga_broker_core::state_table::Shard;
 use geminga_common::names::TopicName;
 use kafka_protocol::ResponseError;
 use std::collections::{BTreeMap, HashMap, HashSet};

@@ -7,9 +7,10 @@ use super::state::step::GroupResult;
 use crate::catalog::Catalog;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, try_join_all};
-use geminga_broker_core::groups::{self, Deletion, GroupQuery, GroupSource, GroupStatus};
-use geminga_broker_core::namespace::ownership::Member;
-use geminga_broker_core::table::{Coordinator, ShardId, StateTable, Table};
+use geminga_broker_cluster::ownership::Member;
+use geminga_broker_core::groups::{Deletion, GroupQuery, GroupSource, GroupStatus};
+use geminga_broker_core::state_table::{Coordinator, StateTable};
+use geminga_broker_core::table::{ShardId, Table};
 use geminga_broker_core::transaction::Outcome;
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::ids::TransactionId;
@@ -81,7 +82,7 @@ impl Groups {
             GroupCoordinator::start(shard, &rows, catalog.clone(), clock.clone(), &tasks)
         });
         let this = Arc::new(Self { table, rng: Mutex::new(Rng::from_system()) });
-        groups::register(core, Arc::downgrade(&this) as Weak<dyn GroupSource>);
+        core.register_groups(Arc::downgrade(&this) as Weak<dyn GroupSource>);
         this
     }
 

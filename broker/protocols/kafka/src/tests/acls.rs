@@ -5,7 +5,7 @@ use crate::acl_operations::{DESCRIBE, READ};
 use crate::admin;
 use crate::catalog::topic_name;
 use crate::context::Context;
-use geminga_broker_core::auth::TopicOperation::{Consume, Produce};
+use geminga_broker_auth::TopicOperation::{Consume, Produce};
 use geminga_broker_core::testing::TestCluster;
 use kafka_protocol::ResponseError::*;
 use kafka_protocol::messages::create_acls_request::AclCreation;

@@ -4,7 +4,7 @@ use super::{as_role, create, start};
 use crate::admin;
 use crate::configs::{Configs, Inherited};
 use crate::context::Context;
-use geminga_broker_core::namespace::{Retention, TopicRecord, encode};
+use geminga_broker_catalog::{Retention, TopicRecord, encode};
 use geminga_broker_core::testing::TestCluster;
 use kafka_protocol::ResponseError::*;
 use kafka_protocol::messages::IncrementalAlterConfigsRequest;

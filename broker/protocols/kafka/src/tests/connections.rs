@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::limits::IDLE_TIMEOUT;
 use bytes::{Buf as _, Bytes};
 use futures::future::BoxFuture;
-use geminga_broker_core::auth::{AuthError, Authenticator, Credentials, Identity, Security};
+use geminga_broker_auth::{AuthError, Authenticator, Credentials, Identity, Security};
 use geminga_broker_core::testing::TestCluster;
 use geminga_broker_core::{Config, Core, Deps, Plugins};
 use geminga_common::clock::Clock as _;

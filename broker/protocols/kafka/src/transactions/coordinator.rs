@@ -5,8 +5,9 @@ use crate::groups::Groups;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
-use geminga_broker_core::namespace::ownership::Member;
-use geminga_broker_core::table::{self, ROW_BYTES_MAX, Rows, SHARDS, Shard, ShardId, StateTable, Table};
+use geminga_broker_cluster::ownership::Member;
+use geminga_broker_core::state_table::{self, Shard, StateTable};
+use geminga_broker_core::table::{ROW_BYTES_MAX, Rows, SHARDS, ShardId, Table};
 use geminga_broker_core::transaction::Outcome;
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::error::Code;
@@ -222,7 +223,7 @@ impl Coordinator {
     }
 }
 
-impl table::Coordinator for Coordinator {
+impl state_table::Coordinator for Coordinator {
     fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
         Box::pin(async move {
             let invalid = |error: serde_json::Error| TopicError::NotAllowed(error.to_string());

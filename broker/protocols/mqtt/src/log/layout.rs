@@ -2,8 +2,8 @@
 //! that moved to another partition would lose its order and its retained message.
 
 use super::types::LogError;
-use geminga_broker_core::dispatch::hashing::murmur3_31;
-use geminga_broker_core::namespace::{NamespaceError, Namespaces};
+use geminga_broker_catalog::{NamespaceError, Namespaces};
+use geminga_broker_dispatch::hashing::murmur3_31;
 use geminga_common::names::{Domain, NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

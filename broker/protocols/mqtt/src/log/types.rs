@@ -3,8 +3,8 @@
 use crate::message::Message;
 use bytestring::ByteString;
 use futures::FutureExt as _;
+use geminga_broker_catalog::NamespaceError;
 use geminga_broker_core::TopicError;
-use geminga_broker_core::namespace::NamespaceError;
 use serde::{Deserialize, Serialize};
 use std::pin::Pin;
 use std::sync::Arc;

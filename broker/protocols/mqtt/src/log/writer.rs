@@ -10,7 +10,7 @@ use super::types::{LogError, Outcome};
 use super::wire::{self, Append, Opening};
 use crate::format::{EntryBuilder, Once};
 use bytes::Bytes;
-use geminga_broker_core::table::Shard;
+use geminga_broker_core::state_table::Shard;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;

@@ -3,8 +3,8 @@
 use crate::log::topic_of;
 use crate::packet::split_shared;
 use crate::reason::Reason;
+use geminga_broker_auth::{Permission, Principal, Resource, TopicOperation};
 use geminga_broker_core::Session;
-use geminga_broker_core::auth::{Permission, Principal, Resource, TopicOperation};
 use geminga_common::names::{NamespaceName, SubscriptionName};
 
 pub(crate) struct Access {

@@ -8,7 +8,7 @@ use crate::state::{Fetched, ShardState, Wanted};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, try_join_all};
 use geminga_broker_core::TopicError;
-use geminga_broker_core::table::Shard;
+use geminga_broker_core::state_table::Shard;
 use geminga_common::names::NamespaceName;
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -17,7 +17,7 @@ use crate::packet::split_shared;
 use crate::reason::Reason;
 use crate::state::{Member, Position, Signal};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use geminga_broker_core::peers::{FrameReader, FrameSender, PeerStream, StreamService, frames};
+use geminga_broker_core::streams::{FrameReader, FrameSender, PeerStream, StreamService, frames};
 use geminga_common::names::NamespaceName;
 use serde::{Deserialize, Serialize};
 use std::convert::Infallible;

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, try_join_all};
 use geminga_broker_core::TopicError;
 use geminga_broker_core::inventory::{MqttSession, Page, Source};
-use geminga_broker_core::table::{self, ShardId, StateTable, Table};
+use geminga_broker_core::state_table::{self, StateTable};
+use geminga_broker_core::table::{ShardId, Table};
 use geminga_common::names::NamespaceName;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -57,7 +58,7 @@ fn answer(state: &mut ShardState, request: Request, now_ms: u64) -> Bytes {
     }
 }
 
-impl table::Coordinator for Coordinator {
+impl state_table::Coordinator for Coordinator {
     fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
         Box::pin(async move {
             let request = decode(&request)?;

@@ -2,9 +2,9 @@
 
 use crate::{MqttFormat, MqttServer};
 use bytes::BytesMut;
-use geminga_broker_core::auth::testing::secure_core;
 use geminga_broker_core::format::EntryFormats;
 use geminga_broker_core::testing::TestCluster;
+use geminga_broker_core::testing::auth::secure_core;
 use geminga_broker_core::{Core, Plugins};
 use geminga_common::connections::ConnectionLimiter;
 use geminga_common::names::NamespaceName;

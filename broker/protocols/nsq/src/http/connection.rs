@@ -7,7 +7,7 @@ use super::{lookup, stats};
 use crate::context::Context;
 use crate::error::HttpError;
 use bytes::Bytes;
-use geminga_broker_core::auth::Credentials;
+use geminga_broker_auth::Credentials;
 use geminga_broker_core::session::WatchedLogin;
 use geminga_common::http::HEAD_TIMEOUT;
 use geminga_common::tls::{PeerCertificate, Stream};

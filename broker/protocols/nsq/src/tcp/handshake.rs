@@ -3,8 +3,8 @@
 use crate::context::Context;
 use crate::error::{Code, ProtocolError};
 use crate::wire::{Command, Frames, Settings};
+use geminga_broker_auth::{AuthError, Credentials, Principal};
 use geminga_broker_core::Session;
-use geminga_broker_core::auth::{AuthError, Credentials, Principal};
 use geminga_broker_core::session::WatchedLogin;
 use geminga_broker_core::topic::Client;
 use geminga_common::tls::PeerCertificate;

@@ -5,8 +5,9 @@
 use super::credentials;
 use crate::handshake::PROTOCOL_VERSION;
 use bytes::BytesMut;
+use geminga_broker_catalog::clusters::{Endpoint, Login};
+use geminga_broker_core::replication::Stall;
 use geminga_broker_core::replication::StallCause::{self, Unreachable};
-use geminga_broker_core::replication::{Endpoint, Login, Stall};
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use geminga_common::tls::{self, ReadHalf, Stream, WriteHalf};
 use geminga_proto::decode::decode_command;

@@ -1,7 +1,8 @@
 //! Reads the certificates and tokens with which replicators connect. The files are read for each new
 //! connection, so they can be replaced.
 
-use geminga_broker_core::replication::{Login, Stall, StallCause::Misconfigured, TlsFiles};
+use geminga_broker_catalog::clusters::{Login, TlsFiles};
+use geminga_broker_core::replication::{Stall, StallCause::Misconfigured};
 use geminga_common::tls::{Connector, system_ca_file};
 use geminga_common::watched_files::File;
 use geminga_proto::pulsar::AuthData;

@@ -2,7 +2,7 @@
 
 use super::markers;
 use crate::context::Context;
-use geminga_broker_core::replication::source_cluster;
+use geminga_broker_catalog::clusters::source_cluster;
 use geminga_broker_core::session::Producer;
 use geminga_broker_core::topic::{NewEntry, Rejection, SequenceIds};
 use geminga_common::ids::ProducerId;

@@ -2,7 +2,9 @@
 //! connections, because a broker enforces a publish rate by pausing the whole connection.
 
 use super::connection::{Connection, expected, refusal};
-use geminga_broker_core::replication::{Endpoint, FeedBudget, Stall, StallCause, addresses};
+use geminga_broker_catalog::clusters::{Endpoint, addresses};
+use geminga_broker_core::replication::{Stall, StallCause};
+use geminga_broker_core::topic::replicator::FeedBudget;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::TopicName;
 use geminga_common::tasks::TaskGroup;

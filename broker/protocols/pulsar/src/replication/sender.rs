@@ -5,12 +5,12 @@ use super::connection::{Answer, Connection, SENDS_MAX, expected, refusal};
 use super::in_flight::InFlight;
 use super::markers;
 use bytes::Bytes;
+use geminga_broker_catalog::clusters::producer_name;
 use geminga_broker_core::replication::StallCause::{Connecting, Refused, Schema};
-use geminga_broker_core::replication::{
-    Attachment, Marker, Outgoing, Progress, Replicator, Stall, producer_name,
-};
-use geminga_broker_core::schema::SchemaVersion;
+use geminga_broker_core::replication::{Marker, Stall};
 use geminga_broker_core::topic::SequenceIds;
+use geminga_broker_core::topic::replicator::{Attachment, Outgoing, Progress, Replicator};
+use geminga_broker_schema::SchemaVersion;
 use geminga_common::clock::Clock;
 use geminga_common::ids::Position;
 use geminga_proto::frame::FRAME_PADDING;

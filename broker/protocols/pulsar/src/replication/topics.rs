@@ -3,8 +3,9 @@
 use super::connection::{Connection, REQUEST_TIMEOUT, expected, refusal};
 use super::credentials;
 use super::pool::Pool;
+use geminga_broker_catalog::clusters::Endpoint;
+use geminga_broker_core::replication::Stall;
 use geminga_broker_core::replication::StallCause::{self, Partitions};
-use geminga_broker_core::replication::{Endpoint, Stall};
 use geminga_common::names::{TopicName, percent_encode};
 use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::command_partitioned_topic_metadata_response::LookupType;

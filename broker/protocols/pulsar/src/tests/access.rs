@@ -1,7 +1,7 @@
 //! Tries every command as every kind of caller, on its own and on another tenant.
 
 use super::*;
-use geminga_broker_core::auth::testing::{CALLERS, Caller, Level, secure_core};
+use geminga_broker_core::testing::auth::{CALLERS, Caller, Level, secure_core};
 use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::{self as wire, ServerError};
 

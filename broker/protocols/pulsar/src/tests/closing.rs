@@ -4,7 +4,7 @@ use super::{TestClient, listen, start, start_default};
 use crate::peer::{Peer, ProducerSlot};
 use crate::producer_sink::PulsarProducerSink;
 use bytes::BytesMut;
-use geminga_broker_core::namespace::{BacklogQuota, BacklogQuotaType, PublishRate, QuotaPolicy};
+use geminga_broker_catalog::{BacklogQuota, BacklogQuotaType, PublishRate, QuotaPolicy};
 use geminga_broker_core::session::Producer;
 use geminga_broker_core::testing::{TestCluster, TestCore, topic};
 use geminga_broker_core::topic::{AccessMode, AdminRequest, ProducerSpec};

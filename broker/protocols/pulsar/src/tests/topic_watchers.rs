@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::topic_watchers::{PATTERN_MAX, WATCHERS_MAX};
-use geminga_broker_core::namespace::topics_hash;
+use geminga_broker_catalog::topics_hash;
 use geminga_broker_core::testing::topic;
 use geminga_broker_core::topic::AdminRequest;
 use geminga_proto::pulsar::base_command::Type;

@@ -11,7 +11,7 @@ use crate::metrics::Counter;
 use crate::wire::{Code, RecoverOrphanedTransactionCommand, Status, SystemProperties};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use geminga_broker_core::auth::Resource;
+use geminga_broker_auth::Resource;
 use geminga_common::names::NamespaceName;
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;

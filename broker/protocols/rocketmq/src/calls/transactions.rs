@@ -7,7 +7,7 @@ use crate::message::to_stored;
 use crate::settings::TopicSettings;
 use crate::wire::{Code, EndTransactionRequest, Message, Status, TransactionResolution};
 use bytes::Bytes;
-use geminga_broker_core::auth::{Permission, Resource, TopicOperation};
+use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_broker_core::session::SharedLogs;
 use geminga_broker_lease::{LeaseError, PublishOptions};
 use geminga_common::rng::Rng;

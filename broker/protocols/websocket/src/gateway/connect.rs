@@ -4,7 +4,7 @@ use super::channel::Channel;
 use super::frames::{Attach, EntryId, Frame, Role};
 use super::owner;
 use crate::error::Failure;
-use geminga_broker_core::namespace::Namespaces;
+use geminga_broker_catalog::Namespaces;
 use geminga_broker_core::session::Caller;
 use geminga_broker_core::{Core, Session};
 use geminga_broker_rpc::{Link, Service};

@@ -3,7 +3,7 @@
 
 use crate::error::Failure;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use geminga_broker_core::schema::{SchemaData, SchemaType};
+use geminga_broker_schema::{SchemaData, SchemaType};
 use geminga_common::ids::{self, LedgerId, Position};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

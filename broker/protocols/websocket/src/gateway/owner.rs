@@ -8,7 +8,6 @@ use super::frames::{
 use crate::error::Failure;
 use axum::http::StatusCode;
 use futures::future::BoxFuture;
-use geminga_broker_core::dispatch::SubscriptionType;
 use geminga_broker_core::session::{Caller, Consumer, SubscribeOptions};
 use geminga_broker_core::topic::{
     Ack, AckedId, Activation, Client, ConsumerClosed, ConsumerSink, ConsumerSpec, DeliveredEntry,
@@ -16,6 +15,7 @@ use geminga_broker_core::topic::{
     SequenceIds, Wake,
 };
 use geminga_broker_core::{Core, Reply, Session, TopicError};
+use geminga_broker_dispatch::SubscriptionType;
 use geminga_common::clock::Mono;
 use geminga_common::connections::ConnectionLimiter;
 use geminga_common::error::Code;

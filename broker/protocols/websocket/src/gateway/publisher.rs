@@ -8,7 +8,7 @@ use super::unpack::MessageId;
 use crate::error::Failure;
 use axum::http::StatusCode;
 use futures::future::BoxFuture;
-use geminga_broker_core::schema::SchemaData;
+use geminga_broker_schema::SchemaData;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
 use geminga_proto::murmur::key_hash;

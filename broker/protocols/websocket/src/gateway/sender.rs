@@ -8,7 +8,7 @@ use crate::error::Failure;
 use axum::http::StatusCode;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::future::OptionFuture;
-use geminga_broker_core::schema::SchemaVersion;
+use geminga_broker_schema::SchemaVersion;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
 use geminga_proto::compression::compress;

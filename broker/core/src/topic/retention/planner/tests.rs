@@ -1,8 +1,8 @@
 //! Tests of the retention planner: single decisions, and random sequences of events.
 
 use super::*;
-use crate::namespace::QuotaPolicy;
 use crate::policies::Quota;
+use geminga_broker_catalog::QuotaPolicy;
 use geminga_broker_storage::managed_ledger::Retention;
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::rng::Rng;

@@ -1,20 +1,22 @@
 //! A replicator's access to its topic, to the topic's metadata and to the record of its cluster.
 
 use super::link_mut;
-use crate::dispatch::ConsumerKey;
 use crate::error::TopicError;
-use crate::replication::feed::Feed;
-use crate::replication::{Endpoint, FeedBudget, Outgoing, Progress, Stall, StallCause};
+use crate::replication::{Stall, StallCause};
 use crate::reply::Reply;
-use crate::schema::{SchemaData, SchemaError, SchemaVersion};
 use crate::topic::compaction::START;
 use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
+use crate::topic::replicator::feed::Feed;
+use crate::topic::replicator::{FeedBudget, Outgoing, Progress};
 use crate::topic::request::{Attach, ConsumerSpec};
 use crate::topic::state::TopicState;
 use crate::topic::subscriptions::{Subscriptions, acks, attach};
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
+use geminga_broker_catalog::clusters::Endpoint;
+use geminga_broker_dispatch::ConsumerKey;
+use geminga_broker_schema::{SchemaData, SchemaError, SchemaVersion};
 use geminga_common::names::TopicName;
 use std::sync::Arc;
 use tokio_util::sync::DropGuard;

@@ -3,9 +3,10 @@
 use super::{Link, Replication, check_name, flag, link_mut};
 use crate::replication::Marker;
 use crate::reply::Reply;
-use crate::topic::compaction::{self, START};
+use crate::topic::compaction::START;
 use crate::topic::state::TopicState;
 use crate::topic::subscriptions::{Subscriptions, acks, attach};
+use geminga_broker_catalog::reserved::COMPACTION_SUBSCRIPTION;
 use geminga_broker_storage::cursor::{CursorImage, LOST_CURSORS};
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
@@ -57,7 +58,7 @@ fn advance(
     name: SubscriptionName,
     below: Position,
 ) {
-    if check_name(&name).is_err() || [LOST_CURSORS, compaction::SUBSCRIPTION].contains(&name.as_str()) {
+    if check_name(&name).is_err() || [LOST_CURSORS, COMPACTION_SUBSCRIPTION].contains(&name.as_str()) {
         return;
     }
     if let Some(sub) = subs.by_name.get_mut(&name) {

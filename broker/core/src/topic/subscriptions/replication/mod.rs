@@ -17,13 +17,12 @@ use super::attach;
 use super::table::Subscriptions;
 use crate::error::TopicError;
 use crate::meter::Meter;
-use crate::replication::feed::Feed;
 use crate::replication::snapshots::Snapshots;
-use crate::replication::{
-    Marker, PREFIX, ReplicatorSnapshot, Stall, StallCause, is_replicator, subscription_name, target_cluster,
-};
+use crate::replication::{Marker, ReplicatorSnapshot, Stall, StallCause};
 use crate::reply::Reply;
+use crate::topic::replicator::feed::Feed;
 use crate::topic::state::TopicState;
+use geminga_broker_catalog::clusters::{PREFIX, is_replicator, subscription_name, target_cluster};
 use geminga_broker_storage::cursor::LOST_CURSORS;
 use geminga_common::clock::Mono;
 use geminga_common::ids::Position;

@@ -6,7 +6,7 @@ use crate::log::layout::PartitionId;
 use crate::log::wire::{self, Append, Opening};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_broker_core::peers::{FrameReader, FrameSender, PeerStream, StreamHandler, frames};
+use geminga_broker_core::streams::{FrameReader, FrameSender, PeerStream, StreamHandler, frames};
 use prost::Message as _;
 use std::sync::Arc;
 

@@ -1,0 +1,144 @@
+//! Combines the authenticator, the authorizer and the audit log of a broker that has authentication on.
+
+use crate::audit::{Audit, RefusalCounts};
+use crate::authenticator::{AuthError, Authenticator, Credentials};
+use crate::authorizer::{Authorizer, Roles};
+use crate::permission::{Permission, Resource};
+use crate::principal::{Principal, check_role_name};
+use geminga_broker_catalog::Namespaces;
+use geminga_common::clock::Clock;
+use geminga_common::error::Code;
+use geminga_common::tasks::{OnFailure, TaskGroup};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How often changes of grants and keys are passed on to open connections.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A broker's authentication methods and configured roles.
+#[derive(Clone)]
+pub struct Security {
+    /// Verifies the credentials of clients.
+    pub authenticator: Arc<dyn Authenticator>,
+    /// The roles with special rights.
+    pub roles: Roles,
+}
+
+/// A principal lacks a permission. The text names both.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Forbidden(pub String);
+
+/// Decides who a client is and what it may do, and logs refusals.
+pub struct Gate {
+    authenticator: Arc<dyn Authenticator>,
+    authorizer: Authorizer,
+    audit: Audit,
+    clock: Arc<dyn Clock>,
+    changes: watch::Receiver<u64>,
+}
+
+impl Gate {
+    /// Starts to follow changes of grants and keys.
+    pub fn start(
+        security: Security,
+        namespaces: Namespaces,
+        clock: Arc<dyn Clock>,
+        tasks: &TaskGroup,
+    ) -> Self {
+        let Security { authenticator, roles } = security;
+        let (sender, changes) = watch::channel(authenticator.version());
+        let follow = follow_changes(authenticator.clone(), namespaces.changes(), sender);
+        let stop = tasks.token();
+        tasks.spawn("access changes", OnFailure::StopProcess, async move {
+            stop.run_until_cancelled(follow).await;
+        });
+        Self {
+            authenticator,
+            authorizer: Authorizer { roles, namespaces },
+            audit: Audit::default(),
+            clock,
+            changes,
+        }
+    }
+
+    /// Returns the principal and the expiry time of its credentials. `original` is the role for which a proxy
+    /// claims to act.
+    pub async fn authenticate(
+        &self,
+        credentials: &Credentials,
+        original: Option<&str>,
+        client: &str,
+    ) -> Result<(Principal, Option<u64>), AuthError> {
+        let identity = self.authenticator.authenticate(credentials).await;
+        let result = identity.and_then(|identity| {
+            let principal = self.principal(identity.role, original).map_err(AuthError::Refused)?;
+            Ok((principal, identity.expires_ms))
+        });
+        result.inspect_err(|error| self.audit.authentication_failed(self.clock.mono(), client, *error))
+    }
+
+    fn principal(&self, role: Arc<str>, original: Option<&str>) -> Result<Principal, &'static str> {
+        check_role_name(&role)?;
+        let proxies = &self.authorizer.roles.proxies;
+        match (proxies.contains(&*role), original) {
+            (false, None) => Ok(Principal::Role(role)),
+            (false, Some(_)) => Err("only a proxy role may name an original principal"),
+            (true, None) => Err("a proxy role must name an original principal"),
+            (true, Some(original)) if proxies.contains(original) => {
+                Err("the original principal must not be a proxy role")
+            }
+            (true, Some(original)) => check_role_name(original)
+                .map(|()| Principal::Proxied { proxy: role, original: original.into() }),
+        }
+    }
+
+    /// Whether the principal has the permission. Nothing is logged.
+    pub fn allows(&self, principal: &Principal, permission: Permission, resource: &Resource) -> bool {
+        self.authorizer.allows(principal, permission, resource)
+    }
+
+    /// Fails, and writes to the audit log, unless the principal has the permission.
+    pub fn check(
+        &self,
+        principal: &Principal,
+        client: &str,
+        permission: Permission,
+        resource: &Resource,
+    ) -> Result<(), Forbidden> {
+        if self.allows(principal, permission, resource) {
+            return Ok(());
+        }
+        self.audit.denied(self.clock.mono(), client, principal, permission, resource);
+        Err(Forbidden(format!(
+            "{}: {principal} is not authorized: it lacks the permission {permission} on {resource}",
+            Code::AUTHORIZATION
+        )))
+    }
+
+    /// A receiver that is notified when grants may have changed. Its value is [`Authenticator::version`].
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.clone()
+    }
+
+    /// The numbers of refused logins and operations.
+    pub fn refusals(&self) -> RefusalCounts {
+        self.audit.counts()
+    }
+}
+
+/// Wakes the connections at most once per interval, however often the metadata changes.
+async fn follow_changes(
+    authenticator: Arc<dyn Authenticator>,
+    mut records: watch::Receiver<u64>,
+    sender: watch::Sender<u64>,
+) {
+    loop {
+        tokio::time::sleep(RECHECK_INTERVAL).await;
+        let version = authenticator.version();
+        if records.borrow_and_update().has_changed() || version != *sender.borrow() {
+            sender.send_replace(version);
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Compare-and-set on one metadata record, with retries and handling of unknown outcomes.
+
+use crate::error::NamespaceError;
+use crate::record_cache::WriteResult;
+use bytes::Bytes;
+use geminga_common::metadata::{MetaError, MetadataStore, Record, Txn, TxnOutcome};
+
+/// Maximum attempts of a compare-and-set before it fails with a conflict.
+pub(crate) const ATTEMPTS: usize = 32;
+
+/// What to do with a record after reading it.
+pub(crate) enum Step {
+    /// Commit the transaction. The second field is the record's new value, or `None` if it is deleted.
+    Write(Txn, Option<Bytes>),
+    /// Leave the record as it is.
+    Unchanged,
+}
+
+/// Reads the record, passes it to `decide` and commits the resulting transaction. Retries on a conflict,
+/// up to [`ATTEMPTS`] times.
+pub(crate) async fn update(
+    store: &dyn MetadataStore,
+    key: &str,
+    decide: &mut (dyn FnMut(Option<Record>) -> Result<Step, NamespaceError> + Send),
+) -> Result<WriteResult, NamespaceError> {
+    for _ in 0..ATTEMPTS {
+        let found = store.get(key).await?;
+        match decide(found)? {
+            Step::Unchanged => return Ok(WriteResult::Unchanged),
+            Step::Write(txn, value) => {
+                if let Some(applied) = commit(store, key, txn, value).await? {
+                    return Ok(applied);
+                }
+            }
+        }
+    }
+    Err(NamespaceError::Conflict)
+}
+
+/// Commits one transaction that sets `key` to `value`. Returns `None` if the caller should read again and
+/// retry.
+///
+/// If the outcome is unknown, reads the record back. Finding the intended value counts as success, even
+/// if another writer stored it.
+pub(crate) async fn commit(
+    store: &dyn MetadataStore,
+    key: &str,
+    txn: Txn,
+    value: Option<Bytes>,
+) -> Result<Option<WriteResult>, NamespaceError> {
+    match store.txn(txn).await {
+        Ok(TxnOutcome::Committed(revision)) => Ok(Some(WriteResult::Written(revision, value))),
+        Ok(TxnOutcome::CompareFailed) => Ok(None),
+        Err(MetaError::Unknown(what)) => {
+            let found = store.get(key).await?;
+            match (found, value) {
+                (Some(found), Some(value)) if found.value == value => {
+                    Ok(Some(WriteResult::Written(found.mod_revision, Some(value))))
+                }
+                (None, None) => {
+                    tracing::debug!(key, what, "delete with unknown outcome succeeded");
+                    Ok(Some(WriteResult::Unchanged))
+                }
+                _ => Ok(None),
+            }
+        }
+        Err(error) => Err(error.into()),
+    }
+}

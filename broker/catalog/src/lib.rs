@@ -1,0 +1,72 @@
+//! Tenants, namespaces, policies and partition counts. They are stored in the metadata store and cached in
+//! memory, so that lookups do not wait.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `registry` | [`Namespaces`]: the cached records, and the operations on each kind of record |
+//! | `policies`, `topic_policies`, `policy_values`, `partitioned` | the record types |
+//! | [`clusters`] | the names, addresses and credentials of other clusters |
+//! | `creation` | rules for loading and auto-creating topics |
+//! | `listing`, [`reserved`] | topic list hash and pattern filter; the broker's own topics and subscriptions |
+//! | `topic_directory` | the identity and settings of all topics of a namespace, in memory |
+//! | `topic_lists` | watches of a namespace's topic list, shared by all clients |
+//! | `record_cache` | in-memory copies of records, updated by watches and local writes |
+//! | `cas`, `keyed_lock` | compare-and-set with retries; locks for check-then-create sequences |
+//! | `codec`, [`lenient_json`] | the versioned stored format; JSON parsing that is as lenient as Pulsar's |
+//!
+//! Records are JSON because they are small, change rarely, and operators read them during incidents. Each
+//! cache holds a whole key prefix, so every broker caches all partitioned topics of the cluster, not only
+//! those in its own bundles.
+
+mod cas;
+pub mod clusters;
+mod codec;
+mod creation;
+mod error;
+mod keyed_lock;
+pub mod lenient_json;
+mod listing;
+mod partitioned;
+mod policies;
+mod policy_values;
+mod record_cache;
+mod registry;
+pub mod reserved;
+mod tenant_limit;
+mod topic_directory;
+mod topic_lists;
+mod topic_policies;
+
+#[cfg(test)]
+mod tests;
+
+pub use codec::{DecodeError, decode, encode};
+pub use creation::{AutoCreation, Defaults, Metadata, ResolveError, check_load, resolve_metadata};
+pub use error::NamespaceError;
+pub use listing::{
+    DomainMode, HALF_MESSAGE_TOPIC, Pattern, PatternError, filter_topics, is_listed, topics_hash,
+};
+pub use partitioned::{PARTITIONS_MAX, PartitionedTopicMetadata};
+pub use policies::{AuthAction, AuthPolicies, Policies, SubscriptionAuthMode, SubscriptionTypeName, Tenant};
+pub use policy_values::{
+    AutoSubscriptionCreation, AutoTopicCreation, BacklogQuota, BacklogQuotaType, BundlesData,
+    DelayedDelivery, DispatchRate, InactiveDeleteMode, InactiveTopicPolicies, OffloadPolicies, Persistence,
+    PublishRate, QuotaPolicy, ReadPriority, Retention, SchemaAutoUpdate, SchemaCompatibility, SubscribeRate,
+    TopicType,
+};
+pub use record_cache::RecordCache;
+pub use registry::Namespaces;
+pub use registry::boundaries::{Boundaries, has_bundle};
+pub use registry::cluster_records::{ClusterRecords, RemoteClusters};
+pub use registry::non_persistent::NonPersistentRecords;
+pub use registry::placement_records::{
+    IsolationPolicy, PlacementPolicies, PlacementRecords, whole_name_pattern,
+};
+pub use registry::quota_records::{QuotaRecords, ResourceGroup, TenantQuota};
+pub use registry::settings::{BrokerSettings, SettingError, SettingRecords};
+pub use registry::topics::Deletion;
+pub use tenant_limit::TenantLimit;
+pub use topic_directory::{TopicDescription, TopicDirectory};
+pub use topic_lists::TopicLists;
+pub use topic_lists::{TopicListUpdate, TopicListWatcher};
+pub use topic_policies::{TopicPolicies, TopicRecord};

@@ -1,0 +1,218 @@
+//! An in-memory copy of the records under one key prefix. A watch keeps it up to date. This process's own
+//! writes are also applied immediately, so that a caller reads its own writes.
+//!
+//! Invariant: a record never returns to an older revision, even though a watch event and a local write can
+//! arrive in either order. A deletion therefore leaves a tombstone with its revision until the watch has
+//! passed that revision.
+
+use crate::decode;
+use bytes::Bytes;
+use geminga_common::error::Code;
+use geminga_common::metadata::{
+    MetaError, MetadataStore, Record, Revision, WatchEvent, WatchStream, list_all,
+};
+use geminga_common::tasks::{OnFailure, TaskGroup};
+use parking_lot::RwLock;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Delay before the next attempt to open a watch.
+const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+
+/// The result of a write by this process.
+#[derive(Clone, Debug)]
+pub(crate) enum WriteResult {
+    /// The revision of the write and the new value, or `None` if the record was deleted.
+    Written(Revision, Option<Bytes>),
+    /// There is nothing to apply to the cache.
+    Unchanged,
+}
+
+#[derive(Debug)]
+struct Records<V> {
+    live: BTreeMap<String, (Revision, Arc<V>)>,
+    tombstones: BTreeMap<String, Revision>,
+    version: u64,
+}
+
+/// An in-memory copy of the metadata records under one key prefix.
+#[derive(Debug)]
+pub struct RecordCache<V> {
+    prefix: String,
+    decode: fn(&[u8]) -> Result<V, String>,
+    records: RwLock<Records<V>>,
+}
+
+impl<V: Send + Sync + 'static> RecordCache<V> {
+    /// An empty cache of records in the versioned JSON format.
+    pub fn new(prefix: String) -> Arc<Self>
+    where
+        V: DeserializeOwned,
+    {
+        Self::with_decoder(prefix, |value| decode(value).map_err(|error| error.to_string()))
+    }
+
+    /// An empty cache of records in another format.
+    pub fn with_decoder(prefix: String, decode: fn(&[u8]) -> Result<V, String>) -> Arc<Self> {
+        let records = Records { live: BTreeMap::new(), tombstones: BTreeMap::new(), version: 0 };
+        Arc::new(Self { prefix, decode, records: RwLock::new(records) })
+    }
+
+    /// Loads the records and spawns the task that keeps them up to date. It calls `changed` after each update.
+    pub async fn start(
+        self: &Arc<Self>,
+        store: &Arc<dyn MetadataStore>,
+        tasks: &TaskGroup,
+        changed: impl Fn() + Send + Sync + 'static,
+    ) -> Result<(), MetaError> {
+        let mut stream = self.open(&**store).await?;
+        let (cache, store, stop) = (self.clone(), store.clone(), tasks.token());
+        let follow = async move {
+            loop {
+                while stream.recv().await.is_some_and(|event| cache.event(event)) {
+                    changed();
+                }
+                stream = cache.reopen(&*store).await;
+                changed();
+            }
+        };
+        let follow = async move { stop.run_until_cancelled(follow).await.unwrap_or(()) };
+        tasks.spawn(format!("watch {}", self.prefix), OnFailure::StopProcess, follow);
+        Ok(())
+    }
+
+    /// The cached record stored under `key`.
+    pub fn get(&self, key: &str) -> Option<Arc<V>> {
+        self.records.read().live.get(key).map(|(_, value)| value.clone())
+    }
+
+    /// A number that rises with every change of the cache.
+    pub fn version(&self) -> u64 {
+        self.records.read().version
+    }
+
+    /// Calls `visit` for each record under `prefix`, in key order, and collects the results.
+    pub fn collect_under<T>(
+        &self,
+        prefix: &str,
+        mut visit: impl FnMut(&str, &Arc<V>) -> Option<T>,
+    ) -> Vec<T> {
+        let records = self.records.read();
+        let range = records.live.range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
+        range.filter_map(|(key, (_, value))| visit(key, value)).collect()
+    }
+
+    /// Applies a write made by this process.
+    pub(crate) fn apply(&self, key: &str, applied: WriteResult) {
+        match applied {
+            WriteResult::Written(revision, Some(value)) => self.put(key, revision, &value),
+            WriteResult::Written(revision, None) => self.remove(key, revision),
+            WriteResult::Unchanged => {}
+        }
+    }
+
+    /// Reads one record from the store. Returns whether the cache was behind.
+    pub async fn refresh(&self, store: &dyn MetadataStore, key: &str) -> Result<bool, MetaError> {
+        let cached = self.records.read().live.get(key).map(|(revision, _)| *revision);
+        let found = store.get(key).await?;
+        match (&found, cached) {
+            (Some(record), _) => self.put(key, record.mod_revision, &record.value),
+            (None, Some(revision)) => self.remove(key, revision),
+            (None, None) => {}
+        }
+        Ok(found.map(|record| record.mod_revision) != cached)
+    }
+
+    fn put(&self, key: &str, revision: Revision, value: &[u8]) {
+        let value = match (self.decode)(value) {
+            Ok(value) => Arc::new(value),
+            Err(error) => {
+                // Keep the last valid value: a corrupt record must not make a namespace disappear.
+                tracing::error!(
+                    code = %Code::RECORD_UNREADABLE, key, %error,
+                    "cannot decode metadata record; ignoring the update"
+                );
+                return;
+            }
+        };
+        let mut records = self.records.write();
+        let newest = records.live.get(key).map(|(r, _)| *r).max(records.tombstones.get(key).copied());
+        if newest.is_some_and(|newest| newest >= revision) {
+            return;
+        }
+        records.version += 1;
+        records.tombstones.remove(key);
+        records.live.insert(key.to_owned(), (revision, value));
+    }
+
+    fn remove(&self, key: &str, revision: Revision) {
+        let mut records = self.records.write();
+        if records.live.get(key).is_some_and(|(at, _)| *at > revision) {
+            return;
+        }
+        records.version += 1;
+        records.live.remove(key);
+        records.tombstones.insert(key.to_owned(), revision);
+    }
+
+    fn event(&self, event: WatchEvent) -> bool {
+        let revision = match event {
+            WatchEvent::Put(record) => {
+                self.put(&record.key, record.mod_revision, &record.value);
+                record.mod_revision
+            }
+            WatchEvent::Deleted(key, revision) => {
+                self.remove(&key, revision);
+                revision
+            }
+            WatchEvent::Resync => return false,
+        };
+        // Events arrive in revision order, so the cache's markers of deletions up to this revision are no
+        // longer needed.
+        self.records.write().tombstones.retain(|_, at| *at > revision);
+        true
+    }
+
+    /// Reloads a key prefix. A record that was cached before the listing began and is not in the listing
+    /// has been deleted.
+    pub async fn reload(&self, store: &dyn MetadataStore, prefix: &str) -> Result<(), MetaError> {
+        let before: Vec<(String, Revision)> = self
+            .records
+            .read()
+            .live
+            .range(prefix.to_owned()..)
+            .take_while(|(key, _)| key.starts_with(prefix))
+            .map(|(key, (revision, _))| (key.clone(), *revision))
+            .collect();
+        let listed: Vec<Record> = list_all(store, prefix).await?;
+        let present: std::collections::HashSet<&str> = listed.iter().map(|r| r.key.as_str()).collect();
+        for (key, revision) in before {
+            if !present.contains(key.as_str()) {
+                self.remove(&key, revision);
+            }
+        }
+        for record in &listed {
+            self.put(&record.key, record.mod_revision, &record.value);
+        }
+        Ok(())
+    }
+
+    /// Opens the watch and then loads the prefix. This order ensures that no change is missed.
+    async fn open(&self, store: &dyn MetadataStore) -> Result<WatchStream, MetaError> {
+        let stream = store.watch(&self.prefix).await?;
+        self.reload(store, &self.prefix).await?;
+        Ok(stream)
+    }
+
+    async fn reopen(&self, store: &dyn MetadataStore) -> WatchStream {
+        loop {
+            match self.open(store).await {
+                Ok(stream) => return stream,
+                Err(error) => tracing::warn!(self.prefix, %error, "cannot open the metadata watch; retrying"),
+            }
+            tokio::time::sleep(REOPEN_PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,406 @@
+//! [`Namespaces`] and its operations on tenants and namespaces. Lookups are served from memory. Every write
+//! is a compare-and-set against the metadata store, never against the cache.
+//!
+//! Transaction conditions prevent two races:
+//!
+//! - A namespace is removed only after its record is marked `deleted`, and topic creation compares the
+//!   revision of that record ([`Namespaces::creation_guard`]). So no topic can be created in a namespace that
+//!   is being deleted.
+//! - Creating a namespace rewrites the tenant's record, and deleting a tenant compares the revision of that
+//!   record. So the deletion cannot miss a new namespace.
+
+mod bootstrap;
+pub(crate) mod boundaries;
+mod caches;
+pub(crate) mod cluster_records;
+pub(crate) mod non_persistent;
+pub(crate) mod placement_records;
+pub(crate) mod quota_records;
+pub(crate) mod settings;
+pub(crate) mod topics;
+
+use self::bootstrap::create_builtin;
+use self::boundaries::Boundaries;
+use self::caches::Caches;
+use self::cluster_records::ClusterRecords;
+use self::placement_records::PlacementRecords;
+use self::quota_records::QuotaRecords;
+use self::settings::SettingRecords;
+use crate::cas::{self, ATTEMPTS, Step};
+use crate::codec::{decode, encode};
+use crate::creation::Defaults;
+use crate::error::NamespaceError;
+use crate::keyed_lock::KeyedLock;
+use crate::policies::{Policies, Tenant};
+use crate::policy_values::BundlesData;
+use geminga_bookie_client::registry::settings::Affinity;
+use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::{Compare, MetadataStore, Op, Txn};
+use geminga_common::names::{NamespaceName, TenantName};
+use geminga_common::tasks::TaskGroup;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The registry of tenants, namespaces, policies and partition counts. Cheap to clone.
+#[derive(Clone)]
+pub struct Namespaces {
+    pub(crate) inner: Arc<Inner>,
+}
+
+pub(crate) struct Inner {
+    store: Arc<dyn MetadataStore>,
+    keys: Keys,
+    defaults: Defaults,
+    caches: Arc<Caches>,
+    /// Locks by tenant name, which serialize topic creation where a namespace or tenant has a topic limit.
+    pub(crate) limit_locks: KeyedLock,
+    /// Locks by topic name, which serialize explicit requests to create a topic.
+    pub(crate) creation_locks: KeyedLock,
+}
+
+impl Namespaces {
+    /// Loads all records and starts the tasks that watch them.
+    ///
+    /// # Errors
+    /// Fails if the metadata store is unavailable.
+    pub async fn start(
+        store: Arc<dyn MetadataStore>,
+        defaults: Defaults,
+        tasks: &TaskGroup,
+    ) -> Result<Self, NamespaceError> {
+        let keys = Keys::new(&defaults.cluster);
+        let caches = Caches::start(&store, &keys, tasks).await?;
+        let (limit_locks, creation_locks) = (KeyedLock::default(), KeyedLock::default());
+        let inner = Arc::new(Inner { store, keys, defaults, caches, limit_locks, creation_locks });
+        Ok(Self { inner })
+    }
+
+    /// Creates `public/default` and `pulsar/system` in one transaction, unless they exist.
+    ///
+    /// # Errors
+    /// Metadata errors.
+    pub async fn bootstrap(&self) -> Result<(), NamespaceError> {
+        let (cluster, policies) = (&self.defaults().cluster, self.initial_policies());
+        create_builtin(self.store(), self.keys(), self.caches(), cluster, &policies).await
+    }
+
+    /// The broker-level defaults.
+    #[must_use]
+    pub fn defaults(&self) -> &Defaults {
+        &self.inner.defaults
+    }
+
+    /// Returns a receiver that is notified when records change, so that topics can reload their policies.
+    #[must_use]
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.caches().subscribe()
+    }
+
+    /// Tenant quotas and resource groups.
+    #[must_use]
+    pub fn quotas(&self) -> QuotaRecords<'_> {
+        QuotaRecords(self)
+    }
+
+    /// The other clusters.
+    #[must_use]
+    pub fn clusters(&self) -> ClusterRecords<'_> {
+        ClusterRecords(self)
+    }
+
+    /// The dynamic broker settings.
+    #[must_use]
+    pub fn settings(&self) -> SettingRecords<'_> {
+        SettingRecords(self)
+    }
+
+    /// The bundle boundaries of namespaces.
+    #[must_use]
+    pub fn boundaries(&self) -> Boundaries<'_> {
+        Boundaries(self)
+    }
+
+    /// Isolation policies, failure domains and anti-affinity groups.
+    #[must_use]
+    pub fn placement(&self) -> PlacementRecords<'_> {
+        PlacementRecords(self)
+    }
+
+    pub(crate) fn store(&self) -> &dyn MetadataStore {
+        &*self.inner.store
+    }
+
+    pub(crate) fn caches(&self) -> &Caches {
+        &self.inner.caches
+    }
+
+    pub(crate) fn keys(&self) -> &Keys {
+        &self.inner.keys
+    }
+
+    /// The policies a new namespace starts with.
+    #[must_use]
+    pub fn initial_policies(&self) -> Policies {
+        Policies {
+            replication_clusters: [self.defaults().cluster.clone()].into(),
+            bundles: BundlesData::equal(self.defaults().bundles),
+            ..Policies::default()
+        }
+    }
+
+    /// All tenants, in name order.
+    #[must_use]
+    pub fn tenants(&self) -> Vec<TenantName> {
+        self.caches()
+            .tenants
+            .collect_under(&self.keys().tenants_prefix(), |key, _| self.keys().tenant_of_key(key))
+    }
+
+    /// A tenant's record.
+    #[must_use]
+    pub fn tenant(&self, tenant: &TenantName) -> Option<Arc<Tenant>> {
+        self.caches().tenants.get(&self.keys().tenant(tenant))
+    }
+
+    /// Creates a tenant.
+    ///
+    /// # Errors
+    /// The tenant already exists, or a metadata error.
+    pub async fn create_tenant(&self, tenant: &TenantName, record: &Tenant) -> Result<(), NamespaceError> {
+        let (key, value) = (self.keys().tenant(tenant), encode(record));
+        let applied = cas::update(self.store(), &key, &mut |found| match found {
+            Some(_) => Err(NamespaceError::TenantExists(tenant.clone())),
+            None => {
+                let compares = vec![Compare::Absent(key.clone())];
+                Ok(Step::Write(
+                    Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] },
+                    Some(value.clone()),
+                ))
+            }
+        })
+        .await?;
+        self.caches().tenants.apply(&key, applied);
+        self.caches().notify();
+        Ok(())
+    }
+
+    /// Replaces a tenant's record.
+    ///
+    /// # Errors
+    /// The tenant does not exist, or a metadata error.
+    pub async fn update_tenant(&self, tenant: &TenantName, record: &Tenant) -> Result<(), NamespaceError> {
+        let (key, value) = (self.keys().tenant(tenant), encode(record));
+        let applied = cas::update(self.store(), &key, &mut |found| {
+            let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
+            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            Ok(Step::Write(
+                Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] },
+                Some(value.clone()),
+            ))
+        })
+        .await?;
+        self.caches().tenants.apply(&key, applied);
+        self.caches().notify();
+        Ok(())
+    }
+
+    /// Deletes a tenant that has no namespaces, and its quota.
+    ///
+    /// # Errors
+    /// The tenant does not exist or has namespaces, or a metadata error.
+    pub async fn delete_tenant(&self, tenant: &TenantName) -> Result<(), NamespaceError> {
+        let key = self.keys().tenant(tenant);
+        for _ in 0..ATTEMPTS {
+            let found = self.store().get(&key).await?;
+            let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
+            // List the namespaces only after reading the tenant: a namespace created after that read changes
+            // the tenant's revision, which fails the transaction.
+            if !self.store().list(&self.keys().namespaces_prefix(tenant), None, 1).await?.is_empty() {
+                return Err(NamespaceError::TenantNotEmpty(tenant.clone()));
+            }
+            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            let quota_key = self.keys().tenant_quota(tenant);
+            let txn = Txn { compares, ops: vec![Op::delete(key.clone()), Op::delete(quota_key.clone())] };
+            if let Some(applied) = cas::commit(self.store(), &key, txn, None).await? {
+                self.caches().quotas.apply(&quota_key, applied.clone());
+                self.caches().tenants.apply(&key, applied);
+                self.caches().notify();
+                return Ok(());
+            }
+        }
+        Err(NamespaceError::Conflict)
+    }
+
+    /// The namespaces of a tenant, in name order.
+    #[must_use]
+    pub fn namespaces_of(&self, tenant: &TenantName) -> Vec<NamespaceName> {
+        let prefix = self.keys().namespaces_prefix(tenant);
+        self.caches().namespaces.collect_under(&prefix, |key, _| self.keys().namespace_of_key(key))
+    }
+
+    /// All namespaces, in name order.
+    #[must_use]
+    pub fn all_namespaces(&self) -> Vec<NamespaceName> {
+        let prefix = self.keys().all_namespaces_prefix();
+        self.caches().namespaces.collect_under(&prefix, |key, _| self.keys().namespace_of_key(key))
+    }
+
+    /// A namespace's policies.
+    #[must_use]
+    pub fn policies(&self, namespace: &NamespaceName) -> Option<Arc<Policies>> {
+        self.caches().namespaces.get(&self.keys().namespace(namespace))
+    }
+
+    /// The policies of a namespace that exists and is not being deleted.
+    ///
+    /// # Errors
+    /// The namespace does not exist or is being deleted.
+    pub fn live_policies(&self, namespace: &NamespaceName) -> Result<Arc<Policies>, NamespaceError> {
+        match self.policies(namespace) {
+            None => Err(NamespaceError::NamespaceNotFound(namespace.clone())),
+            Some(policies) if policies.deleted => Err(NamespaceError::NamespaceDeleting(namespace.clone())),
+            Some(policies) => Ok(policies),
+        }
+    }
+
+    /// Returns the condition that a transaction must include to create a topic. It prevents creation in a
+    /// namespace that is being deleted. If the condition fails, the policies have changed: get a new one and
+    /// retry.
+    ///
+    /// # Errors
+    /// The namespace does not exist or is being deleted, or a metadata error.
+    pub async fn creation_guard(&self, namespace: &NamespaceName) -> Result<Compare, NamespaceError> {
+        let key = self.keys().namespace(namespace);
+        let found = self.store().get(&key).await?;
+        let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(namespace.clone()))?;
+        if decode::<Policies>(&found.value)?.deleted {
+            return Err(NamespaceError::NamespaceDeleting(namespace.clone()));
+        }
+        Ok(Compare::ModRevision(key, found.mod_revision))
+    }
+
+    /// Creates a namespace.
+    ///
+    /// # Errors
+    /// The tenant does not exist, the namespace already exists, or a metadata error.
+    pub async fn create_namespace(
+        &self,
+        name: &NamespaceName,
+        policies: &Policies,
+    ) -> Result<(), NamespaceError> {
+        let (key, tenant_key) = (self.keys().namespace(name), self.keys().tenant(name.tenant()));
+        let value = encode(policies);
+        for _ in 0..ATTEMPTS {
+            let tenant = self.store().get(&tenant_key).await?;
+            let tenant = tenant.ok_or_else(|| NamespaceError::TenantNotFound(name.tenant().clone()))?;
+            let compares = vec![
+                Compare::ModRevision(tenant_key.clone(), tenant.mod_revision),
+                Compare::Absent(key.clone()),
+            ];
+            let ops =
+                vec![Op::put(tenant_key.clone(), tenant.value.clone()), Op::put(key.clone(), value.clone())];
+            if let Some(applied) =
+                cas::commit(self.store(), &key, Txn { compares, ops }, Some(value.clone())).await?
+            {
+                self.caches().namespaces.apply(&key, applied);
+                self.caches().notify();
+                return Ok(());
+            }
+            if self.store().get(&key).await?.is_some() {
+                return Err(NamespaceError::NamespaceExists(name.clone()));
+            }
+        }
+        Err(NamespaceError::Conflict)
+    }
+
+    /// Changes a namespace's policies by compare-and-set; `change` may run several times.
+    ///
+    /// # Errors
+    /// The error from `change`, the namespace does not exist, or a metadata error.
+    pub async fn update_policies(
+        &self,
+        name: &NamespaceName,
+        mut change: impl FnMut(&mut Policies) -> Result<(), NamespaceError> + Send,
+    ) -> Result<(), NamespaceError> {
+        let key = self.keys().namespace(name);
+        let applied = cas::update(self.store(), &key, &mut |found| {
+            let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
+            let before: Policies = decode(&found.value)?;
+            let mut after = before.clone();
+            change(&mut after)?;
+            if after == before {
+                return Ok(Step::Unchanged);
+            }
+            let value = encode(&after);
+            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            Ok(Step::Write(Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] }, Some(value)))
+        })
+        .await?;
+        self.caches().namespaces.apply(&key, applied);
+        self.caches().notify();
+        Ok(())
+    }
+
+    /// Deletes a namespace that has no topics. First marks it as deleted, then checks for topics, and then
+    /// either removes the record or clears the mark.
+    ///
+    /// # Errors
+    /// The namespace does not exist or has topics, or a metadata error. After a metadata error the mark may
+    /// remain; call again to finish the deletion.
+    pub async fn delete_namespace(&self, name: &NamespaceName) -> Result<(), NamespaceError> {
+        self.update_policies(name, |policies| {
+            policies.deleted = true;
+            Ok(())
+        })
+        .await?;
+        if self.has_topics(name).await? {
+            self.update_policies(name, |policies| {
+                policies.deleted = false;
+                Ok(())
+            })
+            .await?;
+            return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
+        }
+        let key = self.keys().namespace(name);
+        let applied = cas::update(self.store(), &key, &mut |found| {
+            let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
+            if !decode::<Policies>(&found.value)?.deleted {
+                // A concurrent deletion of this namespace found a topic and cleared the `deleted` flag.
+                return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
+            }
+            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            let affinity = Affinity::key(self.keys(), &name.to_string());
+            Ok(Step::Write(Txn { compares, ops: vec![Op::delete(key.clone()), Op::delete(affinity)] }, None))
+        })
+        .await?;
+        self.caches().namespaces.apply(&key, applied);
+        self.caches().notify();
+        Ok(())
+    }
+
+    /// Whether the namespace has topics, including partitioned topics. Reads the metadata store, because the
+    /// cache may not yet have a topic that another broker just created.
+    async fn has_topics(&self, name: &NamespaceName) -> Result<bool, NamespaceError> {
+        let keys = self.keys();
+        for prefix in
+            [keys.topics_prefix(name), keys.partitioned_prefix(name), keys.non_persistent_prefix(name)]
+        {
+            if !self.store().list(&prefix, None, 1).await?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The cluster's key layout, for transactions that also involve this registry's records.
+    #[must_use]
+    pub fn cluster_keys(&self) -> &Keys {
+        &self.inner.keys
+    }
+
+    /// The underlying metadata store.
+    #[must_use]
+    pub fn metadata(&self) -> Arc<dyn MetadataStore> {
+        self.inner.store.clone()
+    }
+}

@@ -1,0 +1,207 @@
+//! The records of tenant quotas and resource groups, and the operations on them.
+//!
+//! Attaching a namespace to a group rewrites the group's record, and deleting a group compares the revision
+//! of that record. So a group is never deleted while a namespace uses it.
+
+use super::Namespaces;
+use crate::cas::{self, ATTEMPTS};
+use crate::codec::{decode, encode};
+use crate::error::NamespaceError;
+use crate::lenient_json;
+use crate::policies::Policies;
+use geminga_common::metadata::{Compare, Op, Txn, list_all};
+use geminga_common::names::{NamespaceName, TenantName};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::num::NonZeroU64;
+
+/// The limits of a tenant. A limit that is absent is not enforced.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct TenantQuota {
+    /// Messages published per second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub publish_rate_in_msgs: Option<NonZeroU64>,
+    /// Bytes published per second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub publish_rate_in_bytes: Option<NonZeroU64>,
+    /// Messages delivered per second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dispatch_rate_in_msgs: Option<NonZeroU64>,
+    /// Bytes delivered per second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dispatch_rate_in_bytes: Option<NonZeroU64>,
+    /// Bytes on bookies or in the object store, without replicas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_storage_bytes: Option<NonZeroU64>,
+    /// Topics, with each partition counted as one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_topics: Option<NonZeroU64>,
+    /// Client connections with a producer or a consumer in the tenant.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_connections: Option<NonZeroU64>,
+}
+
+/// Rates that the namespaces of a group share. As in Pulsar, 0 or less means unlimited.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ResourceGroup {
+    /// Messages published per second.
+    #[serde(deserialize_with = "lenient_json::int")]
+    pub publish_rate_in_msgs: i32,
+    /// Bytes published per second.
+    #[serde(deserialize_with = "lenient_json::int")]
+    pub publish_rate_in_bytes: i64,
+    /// Messages delivered per second.
+    #[serde(deserialize_with = "lenient_json::int")]
+    pub dispatch_rate_in_msgs: i32,
+    /// Bytes delivered per second.
+    #[serde(deserialize_with = "lenient_json::int")]
+    pub dispatch_rate_in_bytes: i64,
+}
+
+impl Default for ResourceGroup {
+    fn default() -> Self {
+        Self {
+            publish_rate_in_msgs: -1,
+            publish_rate_in_bytes: -1,
+            dispatch_rate_in_msgs: -1,
+            dispatch_rate_in_bytes: -1,
+        }
+    }
+}
+
+/// Access to the tenant quotas and resource groups of a [`Namespaces`]. Reads are served from memory.
+#[derive(Clone, Copy)]
+pub struct QuotaRecords<'a>(pub(crate) &'a Namespaces);
+
+impl QuotaRecords<'_> {
+    /// A tenant's quota. It is empty if none is set.
+    #[must_use]
+    pub fn of_tenant(self, tenant: &TenantName) -> TenantQuota {
+        self.0
+            .caches()
+            .quotas
+            .get(&self.0.keys().tenant_quota(tenant))
+            .map(|quota| *quota)
+            .unwrap_or_default()
+    }
+
+    /// Replaces a tenant's quota. An empty quota deletes the record.
+    ///
+    /// # Errors
+    /// The tenant does not exist, or a metadata error.
+    pub async fn set_for_tenant(self, tenant: &TenantName, quota: TenantQuota) -> Result<(), NamespaceError> {
+        let (store, keys) = (self.0.store(), self.0.keys());
+        let (key, tenant_key) = (keys.tenant_quota(tenant), keys.tenant(tenant));
+        let value = (quota != TenantQuota::default()).then(|| encode(&quota));
+        let op = value.clone().map_or_else(|| Op::delete(key.clone()), |value| Op::put(key.clone(), value));
+        for _ in 0..ATTEMPTS {
+            let txn = Txn { compares: vec![Compare::Exists(tenant_key.clone())], ops: vec![op.clone()] };
+            if let Some(applied) = cas::commit(store, &key, txn, value.clone()).await? {
+                self.0.caches().quotas.apply(&key, applied);
+                self.0.caches().notify();
+                return Ok(());
+            }
+            if store.get(&tenant_key).await?.is_none() {
+                return Err(NamespaceError::TenantNotFound(tenant.clone()));
+            }
+        }
+        Err(NamespaceError::Conflict)
+    }
+
+    /// The names of all resource groups.
+    #[must_use]
+    pub fn groups(self) -> Vec<String> {
+        let keys = self.0.keys();
+        self.0
+            .caches()
+            .groups
+            .collect_under(&keys.resource_groups_prefix(), |key, _| keys.resource_group_of_key(key))
+    }
+
+    /// A resource group's record.
+    #[must_use]
+    pub fn group(self, name: &str) -> Option<ResourceGroup> {
+        self.0.caches().groups.get(&self.0.keys().resource_group(name)).map(|group| *group)
+    }
+
+    /// Creates or changes a resource group by compare-and-set; `change` may run several times. A new group
+    /// starts without limits.
+    ///
+    /// # Errors
+    /// The error from `change`, or a metadata error.
+    pub async fn update_group(
+        self,
+        name: &str,
+        change: impl Fn(ResourceGroup) -> Result<ResourceGroup, NamespaceError> + Send + Sync,
+    ) -> Result<(), NamespaceError> {
+        let key = self.0.keys().resource_group(name);
+        let applied = cas::update(self.0.store(), &key, &mut |found| {
+            let (before, compare) = match found {
+                Some(found) => (decode(&found.value)?, Compare::ModRevision(key.clone(), found.mod_revision)),
+                None => (ResourceGroup::default(), Compare::Absent(key.clone())),
+            };
+            let value = encode(&change(before)?);
+            let txn = Txn { compares: vec![compare], ops: vec![Op::put(key.clone(), value.clone())] };
+            Ok(cas::Step::Write(txn, Some(value)))
+        })
+        .await?;
+        self.0.caches().groups.apply(&key, applied);
+        self.0.caches().notify();
+        Ok(())
+    }
+
+    /// Deletes a resource group that no namespace uses.
+    ///
+    /// # Errors
+    /// The group does not exist or is in use, or a metadata error.
+    pub async fn delete_group(self, name: &str) -> Result<(), NamespaceError> {
+        let (store, keys) = (self.0.store(), self.0.keys());
+        let key = keys.resource_group(name);
+        for _ in 0..ATTEMPTS {
+            let found = store.get(&key).await?.ok_or(NamespaceError::ResourceGroupNotFound)?;
+            for namespace in list_all(store, &keys.all_namespaces_prefix()).await? {
+                if decode::<Policies>(&namespace.value)?.resource_group_name.as_deref() == Some(name) {
+                    return Err(NamespaceError::Refused("ResourceGroup is in use"));
+                }
+            }
+            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            let txn = Txn { compares, ops: vec![Op::delete(key.clone())] };
+            if let Some(applied) = cas::commit(store, &key, txn, None).await? {
+                self.0.caches().groups.apply(&key, applied);
+                self.0.caches().notify();
+                return Ok(());
+            }
+        }
+        Err(NamespaceError::Conflict)
+    }
+
+    /// Puts a namespace into a resource group, and thereby takes it out of any other.
+    ///
+    /// # Errors
+    /// The namespace or the group does not exist, or a metadata error.
+    pub async fn attach(self, namespace: &NamespaceName, group: &str) -> Result<(), NamespaceError> {
+        let (store, keys) = (self.0.store(), self.0.keys());
+        let (key, group_key) = (keys.namespace(namespace), keys.resource_group(group));
+        for _ in 0..ATTEMPTS {
+            let found = store.get(&key).await?;
+            let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(namespace.clone()))?;
+            let stored_group = store.get(&group_key).await?.ok_or(NamespaceError::ResourceGroupNotFound)?;
+            let value =
+                encode(&Policies { resource_group_name: Some(group.to_owned()), ..decode(&found.value)? });
+            let compares = vec![
+                Compare::ModRevision(key.clone(), found.mod_revision),
+                Compare::ModRevision(group_key.clone(), stored_group.mod_revision),
+            ];
+            let ops =
+                vec![Op::put(key.clone(), value.clone()), Op::put(group_key.clone(), stored_group.value)];
+            if let Some(applied) = cas::commit(store, &key, Txn { compares, ops }, Some(value)).await? {
+                self.0.caches().namespaces.apply(&key, applied);
+                self.0.caches().notify();
+                return Ok(());
+            }
+        }
+        Err(NamespaceError::Conflict)
+    }
+}

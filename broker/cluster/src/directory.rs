@@ -1,0 +1,99 @@
+//! The running brokers that have a link. Each registers a [`Peer`] as `link/{broker}` under its lease.
+//!
+//! Brokers of release 0.1 have no link and are not listed here.
+
+use crate::ownership::Member;
+use crate::{Addresses, AdvertisedListeners, ListenerUrls, TlsUrls, UnknownListener};
+use bytes::Bytes;
+use geminga_broker_catalog::{RecordCache, encode};
+use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::{MetaError, MetadataStore};
+use geminga_common::tasks::TaskGroup;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// A running broker, as other brokers know it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Peer {
+    /// The broker's id and URLs.
+    #[serde(flatten)]
+    pub member: Member,
+    /// The `host:port` of its link.
+    pub link: String,
+    /// The random id of its process.
+    pub process: u64,
+    /// The URLs of its TLS ports, if it has any.
+    #[serde(default)]
+    pub tls: Option<TlsUrls>,
+    /// Its named listeners.
+    #[serde(default)]
+    pub listeners: AdvertisedListeners,
+}
+
+impl Peer {
+    /// The record of the broker with these addresses.
+    #[must_use]
+    pub fn new(addresses: &Addresses, link: String, process: u64) -> Self {
+        let (tls, listeners) = (addresses.tls.clone(), addresses.listeners.clone());
+        Self { member: addresses.member(), link, process, tls, listeners }
+    }
+
+    /// Encodes the record that is stored under `link/{broker}`.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        encode(self)
+    }
+}
+
+/// An in-memory list of the running brokers that have a link, including this one. Cheap to clone.
+#[derive(Clone)]
+pub struct Directory {
+    pub(crate) store: Arc<dyn MetadataStore>,
+    pub(crate) keys: Arc<Keys>,
+    peers: Arc<RecordCache<Peer>>,
+    changes: watch::Receiver<()>,
+}
+
+impl Directory {
+    /// Loads the list, and follows its changes.
+    pub async fn start(
+        store: &Arc<dyn MetadataStore>,
+        keys: Arc<Keys>,
+        tasks: &TaskGroup,
+    ) -> Result<Self, MetaError> {
+        let (peers, (changed, changes)) = (RecordCache::new(keys.broker_links_prefix()), watch::channel(()));
+        peers.start(store, tasks, move || changed.send_replace(())).await?;
+        Ok(Self { store: store.clone(), keys, peers, changes })
+    }
+
+    /// The broker with this id.
+    #[must_use]
+    pub fn get(&self, id: &str) -> Option<Arc<Peer>> {
+        self.peers.get(&self.keys.broker_link(id))
+    }
+
+    /// Reads the record of a running broker from the metadata store. This also finds brokers without a link.
+    pub async fn live_broker(&self, id: &str) -> Result<Option<Member>, MetaError> {
+        let record = self.store.get(&self.keys.live_broker(id)).await?;
+        Ok(record.and_then(|record| Member::decode(&record.value).ok()))
+    }
+
+    /// The URLs of a broker's named listener.
+    pub fn listener(&self, id: &str, name: &str) -> Result<ListenerUrls, UnknownListener> {
+        let urls = self.get(id).and_then(|peer| peer.listeners.get(name).cloned());
+        urls.ok_or_else(|| UnknownListener { name: name.to_owned(), broker: id.to_owned() })
+    }
+
+    /// All brokers, in the same order on every broker.
+    #[must_use]
+    pub fn all(&self) -> Vec<Arc<Peer>> {
+        self.peers.collect_under("", |_, peer| Some(peer.clone()))
+    }
+
+    /// A receiver that is notified when a broker joins or leaves.
+    #[must_use]
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.clone()
+    }
+}

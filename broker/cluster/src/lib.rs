@@ -1,0 +1,22 @@
+//! The members of a cluster, and which broker serves which bundle. Nothing here loads a topic.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | [`ownership`] | bundle ownership: epochs, guards, lost leases, orphaned bundles |
+//! | [`placement`] | the choice of a broker for a bundle, and the balancer's plan |
+//! | [`bookies`] | drains, racks and affinity groups |
+//! | `addresses`, `advertised_listeners` | the URLs under which clients reach a broker |
+//! | `directory`, `link` | the running brokers, and the interface for requests to them |
+
+mod addresses;
+mod advertised_listeners;
+pub mod bookies;
+mod directory;
+mod link;
+pub mod ownership;
+pub mod placement;
+
+pub use addresses::{Addresses, TlsUrls, authority};
+pub use advertised_listeners::{AdvertisedListeners, ListenerUrls, UnknownListener};
+pub use directory::{Directory, Peer};
+pub use link::{LinkError, PeerLink};

@@ -1,0 +1,20 @@
+//! A client's connection, as topics and quotas see it.
+
+use futures::future::BoxFuture;
+use std::time::Duration;
+
+/// A client's connection.
+pub trait Client: Send + Sync {
+    /// The connection's id, unique within this broker process.
+    fn id(&self) -> u64;
+
+    /// The remote address, for stats.
+    fn address(&self) -> &str;
+
+    /// The client library and its version, for stats.
+    fn version(&self) -> &str;
+
+    /// Checks whether the client is alive, because another one wants its producer name or exclusive subscription.
+    /// Before it returns `false`, the connection must be closed and its producers and consumers removed.
+    fn probe(&self, timeout: Duration) -> BoxFuture<'_, bool>;
+}

@@ -1,0 +1,131 @@
+//! Makes the quotas of tenants and resource groups hold across brokers.
+//!
+//! A broker that uses more than its share of a rate borrows tokens from the others. Stored bytes pass through the
+//! metadata store, and are exchanged early when a tenant nears its quota. Nothing is sent otherwise.
+
+use crate::core::Core;
+use crate::quota::Quotas;
+use crate::quota::limiter::Tokens;
+use crate::quota::peers::{QuotaPeers, Request};
+use crate::topics::Topics;
+use crate::usage::UsageTracker;
+use bytes::Bytes;
+use geminga_broker_cluster::PeerLink;
+use geminga_common::names::TenantName;
+use geminga_common::tasks::OnFailure;
+use serde_json::json;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+/// The time between two loans, and between two checks of the stored bytes.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// This broker's part in the quotas of the cluster.
+pub struct QuotaExchange {
+    topics: Arc<Topics>,
+    usage: Arc<UsageTracker>,
+    peers: Arc<QuotaPeers>,
+    usage_changed_elsewhere: AtomicBool,
+}
+
+impl QuotaExchange {
+    /// Starts to share quotas. The peers at the other end of `link` must pass requests to [`Self::answer`].
+    pub fn start(core: &Core, link: Arc<dyn PeerLink>) -> Arc<Self> {
+        let (own_id, quotas) = (core.addresses().member().id, &core.topics.context.quotas);
+        let new = || Arc::new(QuotaPeers::new(core.peers().clone(), own_id, link, core.clock().clone()));
+        let exchange = Arc::new(Self {
+            topics: core.topics.clone(),
+            usage: core.usage.clone(),
+            peers: quotas.peers.get_or_init(new).clone(),
+            usage_changed_elsewhere: AtomicBool::new(false),
+        });
+        let (running, stop) = (exchange.clone(), core.tasks().token());
+        core.tasks().spawn("quota exchange", OnFailure::StopProcess, async move {
+            let work = futures::future::join(running.borrow_tokens(), running.follow_storage());
+            stop.run_until_cancelled(work).await;
+        });
+        exchange
+    }
+
+    fn quotas(&self) -> &Quotas {
+        &self.topics.context.quotas
+    }
+
+    /// Answers another broker. Returns `None` if the request is malformed.
+    pub fn answer(&self, request: &[u8]) -> Option<Bytes> {
+        let now = self.topics.context.clock.mono();
+        let response = match serde_json::from_slice(request).ok()? {
+            Request::Borrow(wanted) => {
+                let mut loans = vec![Tokens::default(); wanted.len()];
+                for ((id, tokens), loan) in wanted.iter().zip(&mut loans) {
+                    self.quotas().visit_limiter(id, |limiter| *loan = limiter.lend(*tokens, now));
+                }
+                json!(loans)
+            }
+            Request::Connections(tenant) => {
+                json!(self.quotas().connections_of(&TenantName::parse(&tenant).ok()?))
+            }
+            Request::UsageChanged => {
+                self.usage_changed_elsewhere.store(true, Relaxed);
+                json!(())
+            }
+        };
+        Some(response.to_string().into())
+    }
+
+    async fn borrow_tokens(&self) {
+        loop {
+            let others = self.peers.others().len();
+            let mut wanted = self.quotas().shortfalls(others);
+            if others > 0 && !wanted.is_empty() {
+                for (_, tokens) in &mut wanted {
+                    *tokens = tokens.map(|all| all / others as f64);
+                }
+                let responses = self.peers.ask_all::<Vec<Tokens>>(&Request::Borrow(wanted.clone())).await;
+                let now = self.topics.context.clock.mono();
+                for (index, (id, _)) in wanted.iter().enumerate() {
+                    let loans = responses.iter().flatten().filter_map(|loans| loans.get(index));
+                    self.quotas()
+                        .visit_limiter(id, |limiter| loans.for_each(|loan| limiter.receive(*loan, now)));
+                }
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    async fn follow_storage(&self) {
+        let mut exchanged = HashMap::new();
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let brokers = self.peers.others().len() as u64 + 1;
+            let is_due = brokers > 1 && self.has_storage_changed(&exchanged, brokers);
+            if !self.usage_changed_elsewhere.swap(false, Relaxed) && !is_due {
+                continue;
+            }
+            if let Err(error) = self.usage.exchange(false).await {
+                tracing::debug!(%error, "cannot update the usage of tenants");
+            }
+            exchanged = self.quotas().storage.stored();
+            if is_due {
+                self.peers.ask_all::<()>(&Request::UsageChanged).await;
+            }
+        }
+    }
+
+    /// Whether the stored bytes of a tenant have changed so much since `exchanged` that other brokers must know.
+    fn has_storage_changed(&self, exchanged: &HashMap<TenantName, u64>, brokers: u64) -> bool {
+        self.quotas().storage.stored().into_iter().any(|(tenant, stored)| {
+            let change = stored.abs_diff(exchanged.get(&tenant).copied().unwrap_or(0));
+            let max = || self.topics.bundles.namespaces.quotas().of_tenant(&tenant).max_storage_bytes;
+            change > 0 && max().is_some_and(|max| change > unreported_max(stored, max.get(), brokers))
+        })
+    }
+}
+
+/// The bytes that one broker may store without reporting them. All brokers together may hide half of the
+/// remaining space, or 2 % of the quota if that is more.
+fn unreported_max(stored: u64, quota: u64, brokers: u64) -> u64 {
+    (quota.saturating_sub(stored) / 2).max(quota / 50) / brokers
+}

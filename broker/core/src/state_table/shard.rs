@@ -1,0 +1,102 @@
+//! A loaded shard, which writes its rows to the cursor log of its bundle.
+
+use crate::error::TopicError;
+use crate::reply::Reply;
+use crate::table::{ROW_BYTES_MAX, RowChange, Rows, ShardId, Slots};
+use crate::topics::Topics;
+use bytes::Bytes;
+use geminga_broker_cluster::ownership::Grant;
+use geminga_broker_storage::cursor::{CursorLog, WriteError};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The size from which [`Shard::is_full`] is true.
+const SHARD_BYTES_MAX: usize = 32 << 20;
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A shard that this broker has loaded. Its coordinator keeps the state in memory, and writes each change here.
+pub struct Shard {
+    id: ShardId,
+    pub(crate) topics: Arc<Topics>,
+    grant: Grant,
+    log: CursorLog,
+    slots: Mutex<Slots>,
+}
+
+impl Shard {
+    pub(super) async fn load(topics: Arc<Topics>, id: ShardId) -> Result<(Self, Rows), TopicError> {
+        let grant = topics.bundles.grant(&id.placement()).await?;
+        let log = topics.cursor_logs.get(&grant).await?;
+        let (_, attachments) = log.topic(id.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
+        let (slots, rows) = Slots::load(attachments, &id)?;
+        Ok((Self { id, topics, grant, log, slots: Mutex::new(slots) }, rows))
+    }
+
+    /// The shard's name.
+    #[must_use]
+    pub fn id(&self) -> &ShardId {
+        &self.id
+    }
+
+    /// The epoch under which this broker owns the shard. Every later owner has a higher one.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.grant.epoch.0
+    }
+
+    /// Queues changes at once, in order. The future need not be awaited; it completes when they and all earlier
+    /// changes are durable. A crash may keep any prefix of them.
+    ///
+    /// Only the shard's current owner can complete a write that has a change, even the deletion of a missing row.
+    /// If a row exceeds [`ROW_BYTES_MAX`], nothing is written and the error is [`TopicError::Limit`]. Any other
+    /// error ends the shard.
+    pub fn write(
+        &self,
+        changes: Vec<RowChange>,
+    ) -> impl Future<Output = Result<(), TopicError>> + Send + use<> {
+        let (reply, result) = Reply::channel();
+        let sizes = changes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
+        if let Some(size) = sizes.max().filter(|size| *size > ROW_BYTES_MAX) {
+            reply.send(Err(TopicError::Limit(format!(
+                "{size} bytes of state exceed the limit of {ROW_BYTES_MAX}"
+            ))));
+        } else if self.is_live() {
+            let done = move |result: Result<(), WriteError>| {
+                reply.send(result.map_err(|error| TopicError::storage(&error)));
+            };
+            let mut slots = self.slots.lock();
+            self.log.attach_all(
+                self.id.topic_id(),
+                changes.into_iter().map(|it| slots.apply(it)),
+                Box::new(done),
+            );
+        }
+        result
+    }
+
+    /// Whether the coordinator must refuse requests that add rows.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.slots.lock().bytes >= SHARD_BYTES_MAX
+    }
+
+    /// Whether this broker still owns the shard, as far as it knows, and can write it. Once false, it stays false.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        let context = &self.topics.context;
+        self.topics.bundles.ownership.is_valid(&self.grant)
+            && !self.log.has_failed()
+            && !context.draining.is_cancelled()
+    }
+
+    /// Completes soon after [`Self::is_live`] has become false, or when the broker stops.
+    pub async fn ended(&self) {
+        let poll = async {
+            while self.is_live() {
+                tokio::time::sleep(LIVENESS_INTERVAL).await;
+            }
+        };
+        self.topics.context.tasks.token().run_until_cancelled(poll).await;
+    }
+}

@@ -1,0 +1,83 @@
+//! `PROTOBUF_NATIVE` definitions: a JSON object with a base64-encoded `FileDescriptorSet` and the name of the
+//! root message in it.
+
+use crate::error::excerpt;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use prost::Message as _;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost_types::{DescriptorProto, FileDescriptorSet};
+use serde::Deserialize;
+use std::collections::HashMap;
+
+/// The most descriptors in a set. An empty one takes 2 bytes when encoded, and hundreds when decoded.
+const DESCRIPTORS_MAX: usize = 100_000;
+/// The deepest nesting of descriptors.
+const DEPTH_MAX: usize = 64;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Envelope {
+    file_descriptor_set: String,
+    root_message_type_name: String,
+    root_file_descriptor_name: String,
+}
+
+/// Validates a definition and returns the full name of its root message.
+pub(crate) fn root_message(data: &[u8]) -> Result<String, String> {
+    let envelope: Envelope = serde_json::from_slice(data).map_err(excerpt)?;
+    let encoded = STANDARD_NO_PAD
+        .decode(envelope.file_descriptor_set.trim_end_matches('='))
+        .map_err(|error| format!("fileDescriptorSet is not base64: {error}"))?;
+    if count_messages(&encoded, 0) > DESCRIPTORS_MAX {
+        return Err(format!(
+            "fileDescriptorSet has more than {DESCRIPTORS_MAX} descriptors or {DEPTH_MAX} levels of nesting"
+        ));
+    }
+    let set = FileDescriptorSet::decode(&encoded[..])
+        .map_err(|error| format!("fileDescriptorSet is invalid: {}", excerpt(error)))?;
+    let mut unvisited: HashMap<&str, _> = set.file.iter().map(|file| (file.name(), Some(file))).collect();
+    let missing = |name: &str| format!("fileDescriptorSet lacks the file '{}'", excerpt(name));
+    let root_file = envelope.root_file_descriptor_name.as_str();
+    let file = unvisited.get(root_file).copied().flatten().ok_or_else(|| missing(root_file))?;
+    let mut imports = vec![root_file];
+    while let Some(name) = imports.pop() {
+        let imported = unvisited.get_mut(name).ok_or_else(|| missing(name))?.take();
+        imports.extend(imported.iter().flat_map(|file| &file.dependency).map(String::as_str));
+    }
+    let name = envelope.root_message_type_name.as_str();
+    let prefix = if file.package().is_empty() { String::new() } else { format!("{}.", file.package()) };
+    let path = name.strip_prefix(&prefix).unwrap_or(name);
+    let mut messages: &[DescriptorProto] = &file.message_type;
+    for segment in path.split('.') {
+        let found = messages.iter().find(|message| message.name() == segment);
+        let no_root = || format!("the file '{}' has no message '{}'", excerpt(root_file), excerpt(name));
+        messages = &found.ok_or_else(no_root)?.nested_type;
+    }
+    Ok(format!("{prefix}{path}"))
+}
+
+/// An upper bound of the messages nested in `data`, computed without allocating. It counts strings too if they
+/// look like messages. Returns more than [`DESCRIPTORS_MAX`] if the nesting is too deep.
+fn count_messages(mut data: &[u8], depth: usize) -> usize {
+    if depth > DEPTH_MAX {
+        return DESCRIPTORS_MAX + 1;
+    }
+    let mut count = 0;
+    while !data.is_empty() {
+        let Ok((tag, wire_type)) = decode_key(&mut data) else { return count };
+        if wire_type != WireType::LengthDelimited {
+            if skip_field(wire_type, tag, &mut data, DecodeContext::default()).is_err() {
+                return count;
+            }
+            continue;
+        }
+        let length = decode_varint(&mut data).ok().and_then(|length| usize::try_from(length).ok());
+        let Some((field, rest)) = length.and_then(|length| data.split_at_checked(length)) else {
+            return count;
+        };
+        count += count_messages(field, depth + 1);
+        data = rest;
+    }
+    count + 1
+}
