@@ -1,9 +1,10 @@
-//! Repository rules as tests: dependencies between packages, sizes, banned words, formatting and licences.
+//! Repository rules as tests: dependencies between packages and modules, sizes, banned words, formatting and licences.
 //!
 //! Each checking function also has a test with bad input, to show that it can fail.
 #![allow(clippy::disallowed_methods)] // reads the real repository
 
 mod banned_words;
+mod cycles;
 mod imports;
 mod layers;
 mod length_limits;
@@ -69,6 +70,12 @@ fn packages_import_only_what_the_architecture_allows() -> Result<()> {
         wrong.extend(imports::wrong(&name, &read(&name)?)?);
     }
     none("wrong arrows", &wrong)
+}
+
+#[test]
+fn modules_form_no_cycle() -> Result<()> {
+    assert_eq!(Vec::from_iter(cycles::find(&sources()?)), cycles::ALLOWED);
+    Ok(())
 }
 
 #[test]
