@@ -9,11 +9,14 @@
 //! other users, so share only locks that are held briefly.
 
 use crate::tasks::{OnFailure, TaskGroup};
+use futures::future::BoxFuture;
+use std::any::Any;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 
 /// How much higher the nice value of the pool's threads is than that of the thread that creates the pool. At
@@ -46,6 +49,33 @@ struct Running(Arc<AtomicUsize>);
 impl Drop for Running {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The result of any work. With one type, the runtime's code for these tasks is generated only once.
+type Output = Box<dyn Any + Send>;
+
+#[allow(clippy::disallowed_methods)] // the work belongs to the caller's named task
+impl Pool {
+    fn count_running(&self) -> Running {
+        self.running.fetch_add(1, Ordering::Relaxed);
+        Running(self.running.clone())
+    }
+
+    fn spawn(&self, work: BoxFuture<'static, Output>) -> AbortOnDropHandle<Output> {
+        let running = self.count_running();
+        AbortOnDropHandle::new(self.threads.spawn(async move {
+            let _running = running;
+            work.await
+        }))
+    }
+
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() -> Output + Send>) -> JoinHandle<Output> {
+        let running = self.count_running();
+        self.threads.spawn_blocking(move || {
+            let _running = running;
+            work()
+        })
     }
 }
 
@@ -93,19 +123,12 @@ impl LowPriorityPool {
     ///
     /// # Errors
     /// If the pool has stopped.
-    #[allow(clippy::disallowed_methods)] // the work belongs to the caller's named task
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Stopped> {
         let Some(pool) = &self.0 else { return Ok(work.await) };
-        pool.running.fetch_add(1, Ordering::Relaxed);
-        let running = Running(pool.running.clone());
-        let work = pool.threads.spawn(async move {
-            let _running = running;
-            work.await
-        });
-        joined(AbortOnDropHandle::new(work).await)
+        joined(pool.spawn(Box::pin(async move { Box::new(work.await) as Output })).await)
     }
 
     /// Runs blocking work, such as a file read, on an additional low-priority thread that exits when it is
@@ -113,25 +136,18 @@ impl LowPriorityPool {
     ///
     /// # Errors
     /// If the pool has stopped.
-    #[allow(clippy::disallowed_methods)] // the work belongs to the caller's named task
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Stopped> {
         let Some(pool) = &self.0 else { return Ok(work()) };
-        pool.running.fetch_add(1, Ordering::Relaxed);
-        let running = Running(pool.running.clone());
-        let work = pool.threads.spawn_blocking(move || {
-            let _running = running;
-            work()
-        });
-        joined(work.await)
+        joined(pool.spawn_blocking(Box::new(move || Box::new(work()) as Output)).await)
     }
 }
 
-fn joined<T>(outcome: Result<T, tokio::task::JoinError>) -> Result<T, Stopped> {
+fn joined<T: 'static>(outcome: Result<Output, tokio::task::JoinError>) -> Result<T, Stopped> {
     match outcome {
-        Ok(done) => Ok(done),
+        Ok(done) => Ok(*done.downcast().expect("the work returns this type")),
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
             Err(_) => Err(Stopped),

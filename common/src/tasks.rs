@@ -3,6 +3,7 @@
 
 use crate::error::Code;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -81,16 +82,19 @@ impl TaskGroup {
     }
 
     /// Runs a future as a named task on the current runtime.
-    #[allow(clippy::disallowed_methods)] // all tasks are spawned here
     pub fn spawn(
         &self,
         name: impl Into<Cow<'static, str>>,
         on_failure: OnFailure,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        let registration = self.register(name.into(), on_failure);
-        // Drop `registration` when the task ends. This uses `map` because an async block would store the
-        // future twice: as a capture and while awaiting it.
+        self.spawn_boxed(name.into(), on_failure, Box::pin(task));
+    }
+
+    /// Not generic, because the runtime generates about a hundred functions for each type of task.
+    #[allow(clippy::disallowed_methods)] // all tasks are spawned here
+    fn spawn_boxed(&self, name: Cow<'static, str>, on_failure: OnFailure, task: BoxFuture<'static, ()>) {
+        let registration = self.register(name, on_failure);
         let _detached = tokio::spawn(task.map(move |()| drop(registration)));
     }
 
@@ -98,14 +102,17 @@ impl TaskGroup {
     ///
     /// # Panics
     /// If the thread cannot be created.
-    #[allow(clippy::disallowed_methods)] // all threads are spawned here
     pub fn thread(
         &self,
         name: impl Into<Cow<'static, str>>,
         on_failure: OnFailure,
         body: impl FnOnce() + Send + 'static,
     ) {
-        let name = name.into();
+        self.thread_boxed(name.into(), on_failure, Box::new(body));
+    }
+
+    #[allow(clippy::disallowed_methods)] // all threads are spawned here
+    fn thread_boxed(&self, name: Cow<'static, str>, on_failure: OnFailure, body: Box<dyn FnOnce() + Send>) {
         let registration = self.register(name.clone(), on_failure);
         std::thread::Builder::new()
             .name(name.into_owned())

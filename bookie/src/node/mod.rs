@@ -38,6 +38,7 @@ pub use http::HttpServer;
 use crate::service::{self, Service};
 use crate::{Bookie, Health, OpenError, StoreIdentity};
 use clone_detection::Conflict;
+use futures::future::LocalBoxFuture;
 use geminga_bookie_client::grpc::link::MutualTls;
 use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::registry::record::{BookieRecord, Labels, LiveRecord, NodeState};
@@ -218,15 +219,17 @@ impl Node {
     ///
     /// # Errors
     /// See [`NodeError`].
-    pub async fn start(config: Config, parts: NodeDeps) -> Result<Self, NodeError> {
-        let (service_tasks, storage_tasks) = (TaskGroup::new(), TaskGroup::new());
-        let started = Self::start_in(config, parts, service_tasks.clone(), storage_tasks.clone()).await;
-        if started.is_err() {
-            service_tasks.stop();
-            storage_tasks.stop();
-            storage_tasks.join(STOP_TIMEOUT).await;
-        }
-        started
+    pub fn start(config: Config, parts: NodeDeps) -> LocalBoxFuture<'static, Result<Self, NodeError>> {
+        Box::pin(async move {
+            let (service_tasks, storage_tasks) = (TaskGroup::new(), TaskGroup::new());
+            let started = Self::start_in(config, parts, service_tasks.clone(), storage_tasks.clone()).await;
+            if started.is_err() {
+                service_tasks.stop();
+                storage_tasks.stop();
+                storage_tasks.join(STOP_TIMEOUT).await;
+            }
+            started
+        })
     }
 
     async fn start_in(

@@ -54,7 +54,7 @@ pub use policy_values::{
     PublishRate, QuotaPolicy, ReadPriority, Retention, SchemaAutoUpdate, SchemaCompatibility, SubscribeRate,
     TopicType,
 };
-pub use record_cache::RecordCache;
+pub use record_cache::{RecordCache, UntypedCache};
 pub use registry::Namespaces;
 pub use registry::boundaries::{Boundaries, has_bundle};
 pub use registry::cluster_records::{ClusterRecords, RemoteClusters};

@@ -7,6 +7,7 @@
 
 use crate::decode;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use geminga_common::error::Code;
 use geminga_common::metadata::{
     MetaError, MetadataStore, Record, Revision, WatchEvent, WatchStream, list_all,
@@ -14,7 +15,10 @@ use geminga_common::metadata::{
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
+use std::any::Any;
 use std::collections::BTreeMap;
+use std::marker::PhantomData;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,19 +34,19 @@ pub(crate) enum WriteResult {
     Unchanged,
 }
 
-#[derive(Debug)]
-struct Records<V> {
-    live: BTreeMap<String, (Revision, Arc<V>)>,
+type Value = Arc<dyn Any + Send + Sync>;
+type Decoder = Box<dyn Fn(&[u8]) -> Result<Value, String> + Send + Sync>;
+
+struct Records {
+    live: BTreeMap<String, (Revision, Value)>,
     tombstones: BTreeMap<String, Revision>,
     version: u64,
 }
 
 /// An in-memory copy of the metadata records under one key prefix.
-#[derive(Debug)]
 pub struct RecordCache<V> {
-    prefix: String,
-    decode: fn(&[u8]) -> Result<V, String>,
-    records: RwLock<Records<V>>,
+    untyped: Arc<UntypedCache>,
+    record: PhantomData<V>,
 }
 
 impl<V: Send + Sync + 'static> RecordCache<V> {
@@ -57,40 +61,14 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
     /// An empty cache of records in another format.
     pub fn with_decoder(prefix: String, decode: fn(&[u8]) -> Result<V, String>) -> Arc<Self> {
         let records = Records { live: BTreeMap::new(), tombstones: BTreeMap::new(), version: 0 };
-        Arc::new(Self { prefix, decode, records: RwLock::new(records) })
-    }
-
-    /// Loads the records and spawns the task that keeps them up to date. It calls `changed` after each update.
-    pub async fn start(
-        self: &Arc<Self>,
-        store: &Arc<dyn MetadataStore>,
-        tasks: &TaskGroup,
-        changed: impl Fn() + Send + Sync + 'static,
-    ) -> Result<(), MetaError> {
-        let mut stream = self.open(&**store).await?;
-        let (cache, store, stop) = (self.clone(), store.clone(), tasks.token());
-        let follow = async move {
-            loop {
-                while stream.recv().await.is_some_and(|event| cache.event(event)) {
-                    changed();
-                }
-                stream = cache.reopen(&*store).await;
-                changed();
-            }
-        };
-        let follow = async move { stop.run_until_cancelled(follow).await.unwrap_or(()) };
-        tasks.spawn(format!("watch {}", self.prefix), OnFailure::StopProcess, follow);
-        Ok(())
+        let decode: Decoder = Box::new(move |bytes| Ok(Arc::new(decode(bytes)?)));
+        let untyped = Arc::new(UntypedCache { prefix, decode, records: RwLock::new(records) });
+        Arc::new(Self { untyped, record: PhantomData })
     }
 
     /// The cached record stored under `key`.
     pub fn get(&self, key: &str) -> Option<Arc<V>> {
-        self.records.read().live.get(key).map(|(_, value)| value.clone())
-    }
-
-    /// A number that rises with every change of the cache.
-    pub fn version(&self) -> u64 {
-        self.records.read().version
+        self.records.read().live.get(key).map(|(_, value)| Self::typed(value))
     }
 
     /// Calls `visit` for each record under `prefix`, in key order, and collects the results.
@@ -101,7 +79,67 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
     ) -> Vec<T> {
         let records = self.records.read();
         let range = records.live.range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
-        range.filter_map(|(key, (_, value))| visit(key, value)).collect()
+        range.filter_map(|(key, (_, value))| visit(key, &Self::typed(value))).collect()
+    }
+
+    /// Loads the records and spawns the task that keeps them up to date. It calls `changed` after each update.
+    pub fn start<'a>(
+        &'a self,
+        store: &'a Arc<dyn MetadataStore>,
+        tasks: &'a TaskGroup,
+        changed: impl Fn() + Send + Sync + 'static,
+    ) -> BoxFuture<'a, Result<(), MetaError>> {
+        self.untyped.follow(store, tasks, Box::new(changed))
+    }
+
+    fn typed(value: &Value) -> Arc<V> {
+        value.clone().downcast().expect("the decoder returns this type")
+    }
+}
+
+impl<V> Deref for RecordCache<V> {
+    type Target = UntypedCache;
+
+    fn deref(&self) -> &UntypedCache {
+        &self.untyped
+    }
+}
+
+/// The part of a [`RecordCache`] that does not depend on the type of its records, and so is compiled only once.
+pub struct UntypedCache {
+    prefix: String,
+    decode: Decoder,
+    records: RwLock<Records>,
+}
+
+impl UntypedCache {
+    fn follow<'a>(
+        self: &'a Arc<Self>,
+        store: &'a Arc<dyn MetadataStore>,
+        tasks: &'a TaskGroup,
+        changed: Box<dyn Fn() + Send + Sync>,
+    ) -> BoxFuture<'a, Result<(), MetaError>> {
+        Box::pin(async move {
+            let mut stream = self.open(&**store).await?;
+            let (cache, store, stop) = (self.clone(), store.clone(), tasks.token());
+            let follow = async move {
+                loop {
+                    while stream.recv().await.is_some_and(|event| cache.event(event)) {
+                        changed();
+                    }
+                    stream = cache.reopen(&*store).await;
+                    changed();
+                }
+            };
+            let follow = async move { stop.run_until_cancelled(follow).await.unwrap_or(()) };
+            tasks.spawn(format!("watch {}", self.prefix), OnFailure::StopProcess, follow);
+            Ok(())
+        })
+    }
+
+    /// A number that rises with every change of the cache.
+    pub fn version(&self) -> u64 {
+        self.records.read().version
     }
 
     /// Applies a write made by this process.
@@ -127,7 +165,7 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
 
     fn put(&self, key: &str, revision: Revision, value: &[u8]) {
         let value = match (self.decode)(value) {
-            Ok(value) => Arc::new(value),
+            Ok(value) => value,
             Err(error) => {
                 // Keep the last valid value: a corrupt record must not make a namespace disappear.
                 tracing::error!(
@@ -177,26 +215,32 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
 
     /// Reloads a key prefix. A record that was cached before the listing began and is not in the listing
     /// has been deleted.
-    pub async fn reload(&self, store: &dyn MetadataStore, prefix: &str) -> Result<(), MetaError> {
-        let before: Vec<(String, Revision)> = self
-            .records
-            .read()
-            .live
-            .range(prefix.to_owned()..)
-            .take_while(|(key, _)| key.starts_with(prefix))
-            .map(|(key, (revision, _))| (key.clone(), *revision))
-            .collect();
-        let listed: Vec<Record> = list_all(store, prefix).await?;
-        let present: std::collections::HashSet<&str> = listed.iter().map(|r| r.key.as_str()).collect();
-        for (key, revision) in before {
-            if !present.contains(key.as_str()) {
-                self.remove(&key, revision);
+    pub fn reload<'a>(
+        &'a self,
+        store: &'a dyn MetadataStore,
+        prefix: &'a str,
+    ) -> BoxFuture<'a, Result<(), MetaError>> {
+        Box::pin(async move {
+            let before: Vec<(String, Revision)> = self
+                .records
+                .read()
+                .live
+                .range(prefix.to_owned()..)
+                .take_while(|(key, _)| key.starts_with(prefix))
+                .map(|(key, (revision, _))| (key.clone(), *revision))
+                .collect();
+            let listed: Vec<Record> = list_all(store, prefix).await?;
+            let present: std::collections::HashSet<&str> = listed.iter().map(|r| r.key.as_str()).collect();
+            for (key, revision) in before {
+                if !present.contains(key.as_str()) {
+                    self.remove(&key, revision);
+                }
             }
-        }
-        for record in &listed {
-            self.put(&record.key, record.mod_revision, &record.value);
-        }
-        Ok(())
+            for record in &listed {
+                self.put(&record.key, record.mod_revision, &record.value);
+            }
+            Ok(())
+        })
     }
 
     /// Opens the watch and then loads the prefix. This order ensures that no change is missed.

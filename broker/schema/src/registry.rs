@@ -6,6 +6,7 @@ use crate::compatibility::{Incompatibility, Mismatch, Rule};
 use crate::error::{SchemaError, VERSIONS_MAX};
 use crate::store::{Head, Store};
 use crate::types::{SchemaData, SchemaVersion, StoredSchema};
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use geminga_broker_catalog::SchemaCompatibility;
 use geminga_common::metadata::MetadataStore;
@@ -45,27 +46,34 @@ impl SchemaRegistry {
     }
 
     /// The newest schema of a topic.
-    pub async fn latest(&self, topic: &TopicName) -> Result<Option<StoredSchema>, SchemaError> {
-        // Retry if the schema is deleted between reading the version list and reading the version.
-        for _ in 0..ATTEMPTS {
-            let Some(version) = self.store.head(topic).await?.versions().next() else { return Ok(None) };
-            if let Some(stored) = self.store.read(topic, version).await? {
-                return Ok(Some(stored));
+    pub fn latest<'a>(
+        &'a self,
+        topic: &'a TopicName,
+    ) -> BoxFuture<'a, Result<Option<StoredSchema>, SchemaError>> {
+        Box::pin(async move {
+            // Retry if the schema is deleted between reading the version list and reading the version.
+            for _ in 0..ATTEMPTS {
+                let Some(version) = self.store.head(topic).await?.versions().next() else { return Ok(None) };
+                if let Some(stored) = self.store.read(topic, version).await? {
+                    return Ok(Some(stored));
+                }
             }
-        }
-        Err(SchemaError::Conflict)
+            Err(SchemaError::Conflict)
+        })
     }
 
     /// Returns one version of a topic's schema, or `None` if it does not exist or was deleted.
-    pub async fn get(
-        &self,
-        topic: &TopicName,
+    pub fn get<'a>(
+        &'a self,
+        topic: &'a TopicName,
         version: SchemaVersion,
-    ) -> Result<Option<StoredSchema>, SchemaError> {
-        if !self.store.head(topic).await?.versions().any(|live| live == version) {
-            return Ok(None);
-        }
-        self.store.read(topic, version).await
+    ) -> BoxFuture<'a, Result<Option<StoredSchema>, SchemaError>> {
+        Box::pin(async move {
+            if !self.store.head(topic).await?.versions().any(|live| live == version) {
+                return Ok(None);
+            }
+            self.store.read(topic, version).await
+        })
     }
 
     /// The version numbers of a topic's schemas, oldest first.
@@ -92,42 +100,44 @@ impl SchemaRegistry {
     ///
     /// # Errors
     /// The schema is invalid or incompatible, or the topic has too many versions.
-    pub async fn get_or_create(
-        &self,
-        topic: &TopicName,
-        schema: &SchemaData,
+    pub fn get_or_create<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        schema: &'a SchemaData,
         strategy: SchemaCompatibility,
         may_add: bool,
-    ) -> Result<SchemaVersion, SchemaError> {
-        let mut head = self.store.head(topic).await?;
-        // This comes before validation, so that an invalid schema from an earlier release keeps working.
-        if let Some(version) = self.find_identical(topic, &head, schema).await? {
-            return Ok(version);
-        }
-        let mut checker = Checker::new(&self.check_slots, schema).await?;
-        for _ in 0..ATTEMPTS {
-            // Read the list again: other requests may have changed it while this one waited.
-            head = self.store.head(topic).await?;
-            if let Some(version) = self.find_equivalent(topic, &head, schema, &checker).await? {
+    ) -> BoxFuture<'a, Result<SchemaVersion, SchemaError>> {
+        Box::pin(async move {
+            let mut head = self.store.head(topic).await?;
+            // This comes before validation, so that an invalid schema from an earlier release keeps working.
+            if let Some(version) = self.find_identical(topic, &head, schema).await? {
                 return Ok(version);
             }
-            if !may_add {
-                return Err(Incompatibility::AutoUpdateOff.into());
+            let mut checker = Checker::new(&self.check_slots, schema).await?;
+            for _ in 0..ATTEMPTS {
+                // Read the list again: other requests may have changed it while this one waited.
+                head = self.store.head(topic).await?;
+                if let Some(version) = self.find_equivalent(topic, &head, schema, &checker).await? {
+                    return Ok(version);
+                }
+                if !may_add {
+                    return Err(Incompatibility::AutoUpdateOff.into());
+                }
+                if !head.live.is_empty()
+                    && let Some(rule) = Rule::for_new_version(strategy)?
+                {
+                    self.compare(topic, &head, schema, rule, &mut checker).await?;
+                }
+                let version = SchemaVersion(head.next);
+                if version.0 >= VERSIONS_MAX {
+                    return Err(SchemaError::TooManyVersions);
+                }
+                if self.store.append(topic, head, schema).await? {
+                    return Ok(version);
+                }
             }
-            if !head.live.is_empty()
-                && let Some(rule) = Rule::for_new_version(strategy)?
-            {
-                self.compare(topic, &head, schema, rule, &mut checker).await?;
-            }
-            let version = SchemaVersion(head.next);
-            if version.0 >= VERSIONS_MAX {
-                return Err(SchemaError::TooManyVersions);
-            }
-            if self.store.append(topic, head, schema).await? {
-                return Ok(version);
-            }
-        }
-        Err(SchemaError::Conflict)
+            Err(SchemaError::Conflict)
+        })
     }
 
     /// Checks whether a schema is compatible with the topic's under `strategy`, without storing it.
@@ -155,21 +165,23 @@ impl SchemaRegistry {
     ///
     /// # Errors
     /// The schema is invalid or incompatible, or the topic has no schema.
-    pub async fn check_consumer(
-        &self,
-        topic: &TopicName,
-        schema: &SchemaData,
+    pub fn check_consumer<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        schema: &'a SchemaData,
         strategy: SchemaCompatibility,
-    ) -> Result<(), SchemaError> {
-        let head = self.store.head(topic).await?;
-        let latest = head.versions().next().ok_or(SchemaError::NotFound)?;
-        let Some(rule) = Rule::for_consumer(strategy)? else { return Ok(()) };
-        let only_latest = !rule.transitive || head.live.len() == 1;
-        if only_latest && self.find_identical(topic, &head, schema).await? == Some(latest) {
-            return Ok(());
-        }
-        let mut checker = Checker::new(&self.check_slots, schema).await?;
-        self.compare(topic, &head, schema, rule, &mut checker).await
+    ) -> BoxFuture<'a, Result<(), SchemaError>> {
+        Box::pin(async move {
+            let head = self.store.head(topic).await?;
+            let latest = head.versions().next().ok_or(SchemaError::NotFound)?;
+            let Some(rule) = Rule::for_consumer(strategy)? else { return Ok(()) };
+            let only_latest = !rule.transitive || head.live.len() == 1;
+            if only_latest && self.find_identical(topic, &head, schema).await? == Some(latest) {
+                return Ok(());
+            }
+            let mut checker = Checker::new(&self.check_slots, schema).await?;
+            self.compare(topic, &head, schema, rule, &mut checker).await
+        })
     }
 
     /// Deletes all schemas of a topic. The deletion uses up a version number, which is returned, even if the topic
@@ -186,18 +198,20 @@ impl SchemaRegistry {
     }
 
     /// Deletes all schemas of a topic and restarts its version numbers at 0.
-    pub async fn purge(&self, topic: &TopicName) -> Result<(), SchemaError> {
-        let head = self.store.head(topic).await?;
-        if head.revision.is_none() {
-            return Ok(());
-        }
-        self.delete(topic).await?;
-        let head = self.store.head(topic).await?;
-        // A client may have registered a new schema by now, which must stay.
-        if head.live.is_empty() && self.store.sweep(topic, &head).await? {
-            self.store.remove_head(topic, &head).await?;
-        }
-        Ok(())
+    pub fn purge<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, Result<(), SchemaError>> {
+        Box::pin(async move {
+            let head = self.store.head(topic).await?;
+            if head.revision.is_none() {
+                return Ok(());
+            }
+            self.delete(topic).await?;
+            let head = self.store.head(topic).await?;
+            // A client may have registered a new schema by now, which must stay.
+            if head.live.is_empty() && self.store.sweep(topic, &head).await? {
+                self.store.remove_head(topic, &head).await?;
+            }
+            Ok(())
+        })
     }
 
     async fn sweep(&self, topic: &TopicName) -> Result<(), SchemaError> {

@@ -33,6 +33,7 @@ use crate::error::NamespaceError;
 use crate::keyed_lock::KeyedLock;
 use crate::policies::{Policies, Tenant};
 use crate::policy_values::BundlesData;
+use futures::future::BoxFuture;
 use geminga_bookie_client::registry::settings::Affinity;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetadataStore, Op, Txn};
@@ -63,25 +64,29 @@ impl Namespaces {
     ///
     /// # Errors
     /// Fails if the metadata store is unavailable.
-    pub async fn start(
+    pub fn start(
         store: Arc<dyn MetadataStore>,
         defaults: Defaults,
         tasks: &TaskGroup,
-    ) -> Result<Self, NamespaceError> {
-        let keys = Keys::new(&defaults.cluster);
-        let caches = Caches::start(&store, &keys, tasks).await?;
-        let (limit_locks, creation_locks) = (KeyedLock::default(), KeyedLock::default());
-        let inner = Arc::new(Inner { store, keys, defaults, caches, limit_locks, creation_locks });
-        Ok(Self { inner })
+    ) -> BoxFuture<'_, Result<Self, NamespaceError>> {
+        Box::pin(async move {
+            let keys = Keys::new(&defaults.cluster);
+            let caches = Caches::start(&store, &keys, tasks).await?;
+            let (limit_locks, creation_locks) = (KeyedLock::default(), KeyedLock::default());
+            let inner = Arc::new(Inner { store, keys, defaults, caches, limit_locks, creation_locks });
+            Ok(Self { inner })
+        })
     }
 
     /// Creates `public/default` and `pulsar/system` in one transaction, unless they exist.
     ///
     /// # Errors
     /// Metadata errors.
-    pub async fn bootstrap(&self) -> Result<(), NamespaceError> {
-        let (cluster, policies) = (&self.defaults().cluster, self.initial_policies());
-        create_builtin(self.store(), self.keys(), self.caches(), cluster, &policies).await
+    pub fn bootstrap(&self) -> BoxFuture<'_, Result<(), NamespaceError>> {
+        Box::pin(async move {
+            let (cluster, policies) = (&self.defaults().cluster, self.initial_policies());
+            create_builtin(self.store(), self.keys(), self.caches(), cluster, &policies).await
+        })
     }
 
     /// The broker-level defaults.
@@ -322,23 +327,33 @@ impl Namespaces {
         name: &NamespaceName,
         mut change: impl FnMut(&mut Policies) -> Result<(), NamespaceError> + Send,
     ) -> Result<(), NamespaceError> {
-        let key = self.keys().namespace(name);
-        let applied = cas::update(self.store(), &key, &mut |found| {
-            let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
-            let before: Policies = decode(&found.value)?;
-            let mut after = before.clone();
-            change(&mut after)?;
-            if after == before {
-                return Ok(Step::Unchanged);
-            }
-            let value = encode(&after);
-            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-            Ok(Step::Write(Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] }, Some(value)))
+        self.change_policies(name, &mut change).await
+    }
+
+    fn change_policies<'a>(
+        &'a self,
+        name: &'a NamespaceName,
+        change: &'a mut (dyn FnMut(&mut Policies) -> Result<(), NamespaceError> + Send),
+    ) -> BoxFuture<'a, Result<(), NamespaceError>> {
+        Box::pin(async move {
+            let key = self.keys().namespace(name);
+            let applied = cas::update(self.store(), &key, &mut |found| {
+                let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
+                let before: Policies = decode(&found.value)?;
+                let mut after = before.clone();
+                change(&mut after)?;
+                if after == before {
+                    return Ok(Step::Unchanged);
+                }
+                let value = encode(&after);
+                let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+                Ok(Step::Write(Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] }, Some(value)))
+            })
+            .await?;
+            self.caches().namespaces.apply(&key, applied);
+            self.caches().notify();
+            Ok(())
         })
-        .await?;
-        self.caches().namespaces.apply(&key, applied);
-        self.caches().notify();
-        Ok(())
     }
 
     /// Deletes a namespace that has no topics. First marks it as deleted, then checks for topics, and then

@@ -17,6 +17,7 @@ use crate::partitioned::{PARTITIONS_MAX, PartitionedTopicMetadata};
 use crate::record_cache::WriteResult;
 use crate::reserved::{COORDINATOR_TOPIC, COORDINATORS_DEFAULT};
 use crate::topic_policies::TopicRecord;
+use futures::future::BoxFuture;
 use geminga_common::metadata::{Compare, Op, Revision, Txn, list_all};
 use geminga_common::names::{NamespaceName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
@@ -133,42 +134,46 @@ impl Namespaces {
 
     /// Like [`Self::create_partitioned`], with a record that the caller has built. `settings` are stored in
     /// the same transaction.
-    pub async fn create_partitioned_record(
-        &self,
-        topic: &TopicName,
-        record: &PartitionedTopicMetadata,
-        settings: Option<&TopicRecord>,
-    ) -> Result<(), NamespaceError> {
-        let partitions = record.partitions;
-        if topic.partition_index().is_some() {
-            return Err(NamespaceError::PartitionOfPartition(topic.clone()));
-        }
-        if partitions == 0 || partitions > PARTITIONS_MAX {
-            return Err(NamespaceError::PartitionCount(partitions));
-        }
-        let _limit_guard = self.reserve_topics(topic.namespace(), partitions).await?;
-        let (key, plain) = (self.keys().partitioned(topic), existence_key(self.keys(), topic));
-        let settings =
-            settings.filter(|it| !it.is_empty()).map(|it| (self.keys().topic_settings(topic), encode(it)));
-        for _ in 0..ATTEMPTS {
-            let guard = self.creation_guard(topic.namespace()).await?;
-            let value = encode(record);
-            let compares = vec![guard, Compare::Absent(key.clone()), Compare::Absent(plain.clone())];
-            let mut txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
-            txn.ops.extend(settings.clone().map(|(key, value)| Op::put(key, value)));
-            if let Some(applied) = cas::commit(self.store(), &key, txn, Some(value)).await? {
-                if let (Some((key, value)), WriteResult::Written(revision, _)) = (settings, &applied) {
-                    self.caches().topics.apply(&key, WriteResult::Written(*revision, Some(value)));
+    pub fn create_partitioned_record<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        record: &'a PartitionedTopicMetadata,
+        settings: Option<&'a TopicRecord>,
+    ) -> BoxFuture<'a, Result<(), NamespaceError>> {
+        Box::pin(async move {
+            let partitions = record.partitions;
+            if topic.partition_index().is_some() {
+                return Err(NamespaceError::PartitionOfPartition(topic.clone()));
+            }
+            if partitions == 0 || partitions > PARTITIONS_MAX {
+                return Err(NamespaceError::PartitionCount(partitions));
+            }
+            let _limit_guard = self.reserve_topics(topic.namespace(), partitions).await?;
+            let (key, plain) = (self.keys().partitioned(topic), existence_key(self.keys(), topic));
+            let settings = settings
+                .filter(|it| !it.is_empty())
+                .map(|it| (self.keys().topic_settings(topic), encode(it)));
+            for _ in 0..ATTEMPTS {
+                let guard = self.creation_guard(topic.namespace()).await?;
+                let value = encode(record);
+                let compares = vec![guard, Compare::Absent(key.clone()), Compare::Absent(plain.clone())];
+                let mut txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
+                txn.ops.extend(settings.clone().map(|(key, value)| Op::put(key, value)));
+                if let Some(applied) = cas::commit(self.store(), &key, txn, Some(value)).await? {
+                    if let (Some((key, value)), WriteResult::Written(revision, _)) = (settings, &applied) {
+                        self.caches().topics.apply(&key, WriteResult::Written(*revision, Some(value)));
+                    }
+                    self.caches().partitioned.apply(&key, applied);
+                    return Ok(());
                 }
-                self.caches().partitioned.apply(&key, applied);
-                return Ok(());
+                let taken =
+                    self.store().get(&key).await?.is_some() || self.store().get(&plain).await?.is_some();
+                if taken {
+                    return Err(NamespaceError::TopicExists(topic.clone()));
+                }
             }
-            let taken = self.store().get(&key).await?.is_some() || self.store().get(&plain).await?.is_some();
-            if taken {
-                return Err(NamespaceError::TopicExists(topic.clone()));
-            }
-        }
-        Err(NamespaceError::Conflict)
+            Err(NamespaceError::Conflict)
+        })
     }
 
     /// Increases a partition count. Passing the current count succeeds and changes nothing.
@@ -344,24 +349,26 @@ impl Namespaces {
     ///
     /// # Errors
     /// The namespace does not exist, or a metadata error.
-    pub async fn topics(
-        &self,
-        namespace: &NamespaceName,
+    pub fn topics<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
         mode: DomainMode,
-    ) -> Result<Vec<TopicName>, NamespaceError> {
-        self.policies(namespace).ok_or_else(|| NamespaceError::NamespaceNotFound(namespace.clone()))?;
-        let mut topics = BTreeSet::new();
-        if mode != DomainMode::NonPersistent {
-            let stored = list_all(self.store(), &self.keys().topics_prefix(namespace)).await?;
-            topics.extend(stored.iter().filter_map(|record| self.keys().topic_of_key(&record.key)));
-        }
-        if mode != DomainMode::Persistent {
-            topics.extend(NonPersistentRecords(self).list(namespace).await?);
-        }
-        for (topic, count) in self.partitioned_topics(namespace) {
-            topics.extend((0..count).map(|index| topic.partition(index)));
-        }
-        Ok(topics.into_iter().filter(|topic| mode.includes(topic)).collect())
+    ) -> BoxFuture<'a, Result<Vec<TopicName>, NamespaceError>> {
+        Box::pin(async move {
+            self.policies(namespace).ok_or_else(|| NamespaceError::NamespaceNotFound(namespace.clone()))?;
+            let mut topics = BTreeSet::new();
+            if mode != DomainMode::NonPersistent {
+                let stored = list_all(self.store(), &self.keys().topics_prefix(namespace)).await?;
+                topics.extend(stored.iter().filter_map(|record| self.keys().topic_of_key(&record.key)));
+            }
+            if mode != DomainMode::Persistent {
+                topics.extend(NonPersistentRecords(self).list(namespace).await?);
+            }
+            for (topic, count) in self.partitioned_topics(namespace) {
+                topics.extend((0..count).map(|index| topic.partition(index)));
+            }
+            Ok(topics.into_iter().filter(|topic| mode.includes(topic)).collect())
+        })
     }
 
     /// Checks that the topic limits of the namespace and its tenant allow `more` new topics. Each partition
@@ -370,34 +377,36 @@ impl Namespaces {
     ///
     /// # Errors
     /// The limit would be exceeded, the namespace does not exist or is being deleted, or a metadata error.
-    pub async fn reserve_topics(
-        &self,
-        namespace: &NamespaceName,
+    pub fn reserve_topics<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
         more: u32,
-    ) -> Result<Option<KeyedGuard>, NamespaceError> {
-        let limit = self.live_policies(namespace)?.max_topics_per_namespace;
-        let limit = limit.unwrap_or_else(|| self.settings().get().topics_per_namespace_max);
-        let (limit, tenant) = (usize::try_from(limit).unwrap_or(0), namespace.tenant());
-        let tenant_limit = self.quotas().of_tenant(tenant).max_topics;
-        if limit == 0 && tenant_limit.is_none() {
-            return Ok(None);
-        }
-        let guard = self.inner.limit_locks.lock(tenant).await;
-        let mut count = self.topics(namespace, DomainMode::All).await?.len() + more as usize;
-        if limit > 0 && count > limit {
-            return Err(NamespaceError::TooManyTopics(namespace.clone()));
-        }
-        let Some(max) = tenant_limit else { return Ok(Some(guard)) };
-        for other in self.namespaces_of(tenant).iter().filter(|other| *other != namespace) {
-            count += match self.topics(other, DomainMode::All).await {
-                Err(NamespaceError::NamespaceNotFound(_)) => 0,
-                topics => topics?.len(),
-            };
-        }
-        if count as u64 > max.get() {
-            return Err(NamespaceError::TenantLimit(TenantLimit::Topics(tenant.clone(), max.get())));
-        }
-        Ok(Some(guard))
+    ) -> BoxFuture<'a, Result<Option<KeyedGuard>, NamespaceError>> {
+        Box::pin(async move {
+            let limit = self.live_policies(namespace)?.max_topics_per_namespace;
+            let limit = limit.unwrap_or_else(|| self.settings().get().topics_per_namespace_max);
+            let (limit, tenant) = (usize::try_from(limit).unwrap_or(0), namespace.tenant());
+            let tenant_limit = self.quotas().of_tenant(tenant).max_topics;
+            if limit == 0 && tenant_limit.is_none() {
+                return Ok(None);
+            }
+            let guard = self.inner.limit_locks.lock(tenant).await;
+            let mut count = self.topics(namespace, DomainMode::All).await?.len() + more as usize;
+            if limit > 0 && count > limit {
+                return Err(NamespaceError::TooManyTopics(namespace.clone()));
+            }
+            let Some(max) = tenant_limit else { return Ok(Some(guard)) };
+            for other in self.namespaces_of(tenant).iter().filter(|other| *other != namespace) {
+                count += match self.topics(other, DomainMode::All).await {
+                    Err(NamespaceError::NamespaceNotFound(_)) => 0,
+                    topics => topics?.len(),
+                };
+            }
+            if count as u64 > max.get() {
+                return Err(NamespaceError::TenantLimit(TenantLimit::Topics(tenant.clone(), max.get())));
+            }
+            Ok(Some(guard))
+        })
     }
 
     /// Checks that the name refers to a stored topic, a partitioned topic, or one of its partitions.
@@ -430,23 +439,28 @@ impl Namespaces {
     /// # Errors
     /// The namespace does not exist, the namespace or the partitioned topic is being deleted, the name
     /// conflicts with the partition count, or a metadata error.
-    pub async fn topic_creation_guard(&self, topic: &TopicName) -> Result<Vec<Compare>, NamespaceError> {
-        let namespace = self.creation_guard(topic.namespace()).await?;
-        let key = self.keys().partitioned(&topic.base());
-        let parent = self.store().get(&key).await?;
-        let count = match &parent {
-            Some(record) => Some(decode::<PartitionedTopicMetadata>(&record.value)?),
-            None => None,
-        };
-        if count.as_ref().is_some_and(|record| record.deleted) {
-            return Err(NamespaceError::TopicDeleting(topic.base()));
-        }
-        check_load(topic, count.map(|record| record.partitions))?;
-        let parent = match parent {
-            Some(record) => Compare::ModRevision(key, record.mod_revision),
-            None => Compare::Absent(key),
-        };
-        Ok(vec![namespace, parent])
+    pub fn topic_creation_guard<'a>(
+        &'a self,
+        topic: &'a TopicName,
+    ) -> BoxFuture<'a, Result<Vec<Compare>, NamespaceError>> {
+        Box::pin(async move {
+            let namespace = self.creation_guard(topic.namespace()).await?;
+            let key = self.keys().partitioned(&topic.base());
+            let parent = self.store().get(&key).await?;
+            let count = match &parent {
+                Some(record) => Some(decode::<PartitionedTopicMetadata>(&record.value)?),
+                None => None,
+            };
+            if count.as_ref().is_some_and(|record| record.deleted) {
+                return Err(NamespaceError::TopicDeleting(topic.base()));
+            }
+            check_load(topic, count.map(|record| record.partitions))?;
+            let parent = match parent {
+                Some(record) => Compare::ModRevision(key, record.mod_revision),
+                None => Compare::Absent(key),
+            };
+            Ok(vec![namespace, parent])
+        })
     }
 
     /// The policies and properties of a topic, if it has any. A partition uses its parent's record.
@@ -465,33 +479,43 @@ impl Namespaces {
         topic: &TopicName,
         mut change: impl FnMut(&mut TopicRecord) -> Result<(), NamespaceError> + Send,
     ) -> Result<(), NamespaceError> {
-        let key = self.keys().topic_settings(topic);
-        cas::update(self.store(), &key, &mut |found| {
-            let mut record: TopicRecord = match &found {
-                Some(r) => decode(&r.value)?,
-                None => TopicRecord::default(),
-            };
-            let before = record.clone();
-            change(&mut record)?;
-            if record == before {
-                return Ok(Step::Unchanged);
-            }
-            let compare = match &found {
-                Some(r) => Compare::ModRevision(key.clone(), r.mod_revision),
-                None => Compare::Absent(key.clone()),
-            };
-            if record.is_empty() {
-                let txn = Txn { compares: vec![compare], ops: vec![Op::delete(key.clone())] };
-                return Ok(Step::Write(txn, None));
-            }
-            let value = encode(&record);
-            let txn = Txn { compares: vec![compare], ops: vec![Op::put(key.clone(), value.clone())] };
-            Ok(Step::Write(txn, Some(value)))
-        })
-        .await
-        .map(|applied| {
-            self.caches().topics.apply(&key, applied);
-            self.caches().notify();
+        self.change_topic_record(topic, &mut change).await
+    }
+
+    fn change_topic_record<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        change: &'a mut (dyn FnMut(&mut TopicRecord) -> Result<(), NamespaceError> + Send),
+    ) -> BoxFuture<'a, Result<(), NamespaceError>> {
+        Box::pin(async move {
+            let key = self.keys().topic_settings(topic);
+            cas::update(self.store(), &key, &mut |found| {
+                let mut record: TopicRecord = match &found {
+                    Some(r) => decode(&r.value)?,
+                    None => TopicRecord::default(),
+                };
+                let before = record.clone();
+                change(&mut record)?;
+                if record == before {
+                    return Ok(Step::Unchanged);
+                }
+                let compare = match &found {
+                    Some(r) => Compare::ModRevision(key.clone(), r.mod_revision),
+                    None => Compare::Absent(key.clone()),
+                };
+                if record.is_empty() {
+                    let txn = Txn { compares: vec![compare], ops: vec![Op::delete(key.clone())] };
+                    return Ok(Step::Write(txn, None));
+                }
+                let value = encode(&record);
+                let txn = Txn { compares: vec![compare], ops: vec![Op::put(key.clone(), value.clone())] };
+                Ok(Step::Write(txn, Some(value)))
+            })
+            .await
+            .map(|applied| {
+                self.caches().topics.apply(&key, applied);
+                self.caches().notify();
+            })
         })
     }
 
