@@ -6,8 +6,8 @@ WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
-    cargo build --locked --release -p geminga \
-    && install -Ds target/release/geminga /out/geminga \
+    cargo build --locked --profile dist -p geminga \
+    && install -Ds target/dist/geminga /out/geminga \
     && mkdir /out/state
 
 FROM busybox:1.37-musl AS busybox

@@ -86,6 +86,15 @@ fn the_core_uses_no_sockets_and_no_type_is_scattered() -> Result<()> {
 }
 
 #[test]
+fn dist_inherits_no_lowered_optimisation_from_release() -> Result<()> {
+    let manifest: toml::Table = toml::from_str(&read("Cargo.toml")?)?;
+    let packages = |profile: &str| manifest["profile"][profile]["package"].as_table().context("no table");
+    let dist = packages("dist")?;
+    let missing = packages("release")?.keys().filter(|name| !dist.contains_key(*name));
+    none("not in [profile.dist.package]", &missing.cloned().collect::<Vec<_>>())
+}
+
+#[test]
 fn repository_root_has_only_allowed_entries() -> Result<()> {
     let mut odd: Vec<String> = files()?
         .iter()
