@@ -13,7 +13,7 @@ from .tools import REPOSITORY, output
 
 # One selection for all calls, so that everything is built once. Only build scripts need the code generator.
 # The feature adds injected bugs, which stay off until a test turns one on.
-SELECTION = ["--workspace", "--exclude", "tonic-prost-build", "--locked", "--features", "geminga-tests/museum"]
+SELECTION = ["--workspace", "--exclude", "tonic-prost-build", "--locked", "--features", "museum"]
 # The tests of the binaries with `harness = false`, which cannot list them. Such a binary always runs all its tests.
 UNLISTED = {"network_sim": ["no_schedule_breaks_a_promise", "injected_bugs::every_mutant_is_caught"]}
 LIST_VARIABLE = "GEMINGA_TEST_BINARIES"

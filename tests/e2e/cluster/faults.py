@@ -6,7 +6,7 @@ vanish and bits flip, one fault after the other, each while it is written to.
               [--seed N] [--rate N] [--progress FILE]
 
 Clients and verdict are the scenario's (its head says what acked, receipted and redelivered mean). Besides, after each fault every
-closed ledger must get back to its whole write quorum without a restart of anything that was not hurt: the auditor (tests/src/audit.rs)
+closed ledger must get back to its whole write quorum without a restart of anything that was not hurt: the auditor (tests/harness/rust/audit.rs)
 asks the bookies entry by entry. At the end everything is read once more from its beginning by a fresh subscription, and every copy
 from every holder, byte for byte.
 

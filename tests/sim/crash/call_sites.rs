@@ -98,7 +98,7 @@ fn note(what: &str, path: &str) {
 /// Returns the frame's source line, if it is in this crate.
 fn site(symbol: &backtrace::Symbol) -> Option<Site> {
     let path = symbol.filename()?.to_str()?;
-    let (_, file) = path.rsplit_once("bookie/src/").or_else(|| path.split_once("./src/"))?;
+    let (_, file) = path.rsplit_once("bookie/src/")?;
     Some((file.to_owned(), symbol.lineno()?))
 }
 
@@ -114,7 +114,7 @@ pub(crate) fn all() -> BTreeMap<Site, String> {
             }
         }
     }
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../bookie/src");
     let (mut files, mut sites) = (Vec::new(), BTreeMap::new());
     walk(&root, &mut files);
     for path in files.iter().filter(|path| !path.ends_with("tests.rs")) {

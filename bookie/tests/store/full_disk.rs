@@ -3,8 +3,6 @@
 //!
 //! Runs on a simulated disk, and on a small real file system if one can be mounted.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout)] // a test
-
 use geminga_bookie::test_values::patterned;
 use geminga_bookie::{Bookie, Config, DiskSpace, Health, OpenError};
 use geminga_bookie_client::entry::Entry;

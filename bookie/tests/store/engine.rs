@@ -1,7 +1,5 @@
 //! Tests of the running store with its threads, mostly on a real disk through the in-process transport.
 
-#![allow(clippy::unwrap_used)] // a test
-
 use geminga_bookie::node::follow_watermark;
 use geminga_bookie::test_values::patterned as entry;
 use geminga_bookie::{Bookie, Config, InProcess};

@@ -64,7 +64,7 @@ const REGRESSIONS: [u64; 11] = [341, 380, 673, 2183, 2443, 11319, 16358, 31051, 
 
 fn command(seed: u64) -> String {
     format!(
-        "GEMINGA_PROTOCOL_SIM_REPLAY={seed} cargo test --release -p geminga-bookie --test protocol_sim replay -- --nocapture"
+        "GEMINGA_PROTOCOL_SIM_REPLAY={seed} cargo test --release -p geminga-sim --test protocol_sim replay -- --nocapture"
     )
 }
 

@@ -96,7 +96,7 @@ impl Totals {
         match said.split_once(" broken=") {
             Some((_, "nothing")) => {}
             other => self.broken.push(format!(
-                "seed {seed}: {}; replay: GEMINGA_NETWORK_SIM_REPLAY={seed} cargo test --release -p geminga-bookie --test network_sim",
+                "seed {seed}: {}; replay: GEMINGA_NETWORK_SIM_REPLAY={seed} cargo test --release -p geminga-sim --test network_sim",
                 other.map_or("an unreadable line", |(_, broken)| broken)
             )),
         }

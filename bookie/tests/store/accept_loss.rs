@@ -1,8 +1,6 @@
 //! Tests of `accept_loss`, which lets a standalone server's store continue under a new incarnation after data
 //! loss. They check requests to the old incarnation and to the new one.
 
-#![allow(clippy::unwrap_used)] // a test
-
 use bytes::Bytes;
 use geminga_bookie::single_threaded::Steps;
 use geminga_bookie::{Bookie, Config, Health, InProcess, OpenError, accept_loss, view_loss};
