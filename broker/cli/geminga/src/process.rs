@@ -52,7 +52,8 @@ pub(crate) fn start_log_with_spans(
     spans: Option<Box<dyn Layer<Registry> + Send + Sync>>,
 ) -> anyhow::Result<()> {
     log_format::IN_USE.get_or_init(|| format);
-    let filter = tracing_subscriber::EnvFilter::try_new(directives).map_err(|error| {
+    let current = with_current_crate_names(directives);
+    let filter = tracing_subscriber::EnvFilter::try_new(&current).map_err(|error| {
         let help = "pass `info`, or directives such as `warn,geminga_broker=debug`";
         failure::coded(
             Code::CONFIG_INVALID,
@@ -80,7 +81,7 @@ pub(crate) fn start_log_with_spans(
             Registry::default().with(spans.and_then(log)).init();
         }
     }
-    for target in unknown_targets(directives) {
+    for target in unknown_targets(&current) {
         let own = LOG_CRATES.join(", ");
         tracing::warn!(
             target,
@@ -90,19 +91,33 @@ pub(crate) fn start_log_with_spans(
     Ok(())
 }
 
+/// Lets the log filters of release 0.2 select the crates that have other names now.
+fn with_current_crate_names(directives: &str) -> String {
+    directives
+        .replace("geminga_broker_http", "geminga_broker_admin")
+        .replace("geminga_broker_link", "geminga_broker_rpc")
+}
+
 /// The crates that log. A log target starts with one of these names.
 const LOG_CRATES: &[&str] = &[
     "geminga",
     "geminga_bookie",
     "geminga_bookie_client",
     "geminga_broker",
+    "geminga_broker_admin",
+    "geminga_broker_amqp",
     "geminga_broker_auth",
     "geminga_broker_catalog",
     "geminga_broker_cluster",
     "geminga_broker_core",
-    "geminga_broker_admin",
-    "geminga_broker_rpc",
+    "geminga_broker_kafka",
+    "geminga_broker_lease",
+    "geminga_broker_mqtt",
+    "geminga_broker_nsq",
     "geminga_broker_pulsar",
+    "geminga_broker_queue",
+    "geminga_broker_rocketmq",
+    "geminga_broker_rpc",
     "geminga_broker_storage",
     "geminga_broker_websocket",
     "geminga_common",
@@ -280,6 +295,13 @@ pub(crate) async fn stop(broker: &Arc<Broker>, tasks: &TaskGroup, base_tasks: &T
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_log_targets_of_release_0_2_are_known() {
+        let directives =
+            with_current_crate_names("geminga_broker_http=debug,geminga_broker_link,geminga_broker_kafka");
+        assert_eq!(unknown_targets(&directives), [""; 0]);
+    }
 
     #[test]
     fn an_unspecified_address_cannot_be_advertised() {
