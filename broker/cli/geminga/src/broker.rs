@@ -141,7 +141,8 @@ async fn take_lease(
     ];
     leased.extend(peer.tls.iter().map(|urls| (keys.broker_tls_urls(&member.id), urls.encode())));
     let settings = session::Settings { ttl: Duration::from_millis(config.lease_ms), keys: leased };
-    let session = Session::start(metadata.clone(), clock.clone(), settings, tasks).await;
+    let start = async || Session::start(metadata.clone(), clock.clone(), settings.clone(), tasks).await;
+    let session = crate::metadata::until_available(&config.metadata, start).await;
     let session = session.context("GM-5001: getting a lease from the metadata store")?;
     if let Err(error) = level::confirm(&**metadata, &keys).await {
         session.end().await;

@@ -1,14 +1,16 @@
 //! Settings for a cluster's etcd, and connecting to it.
 
 use anyhow::Context as _;
-use geminga_common::metadata::clusters;
 use geminga_common::metadata::etcd::{Config, EtcdStore, Tls};
 use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::{MetaError, clusters};
 use geminga_common::tasks::TaskGroup;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Table `metadata` of a broker or bookie. An empty string means not set. Secrets come from files, because
 /// other users can see a process's flags.
@@ -103,6 +105,24 @@ pub(crate) async fn open(
     Ok(Arc::new(store.context("GM-5001: opening the metadata store")?))
 }
 
+/// Repeats an idempotent step of start-up while etcd does not answer, for up to `start_timeout_ms`.
+pub(crate) async fn until_available<T>(
+    settings: &Settings,
+    mut step: impl AsyncFnMut() -> Result<T, MetaError>,
+) -> Result<T, MetaError> {
+    let deadline = tokio::time::sleep(Duration::from_millis(settings.start_timeout_ms));
+    tokio::pin!(deadline);
+    loop {
+        let result = step().await;
+        if !matches!(result, Err(MetaError::Unavailable(_) | MetaError::Unknown(_))) {
+            return result;
+        }
+        if tokio::time::timeout(RETRY_PAUSE, &mut deadline).await.is_ok() {
+            return result;
+        }
+    }
+}
+
 /// Whether a starting process expects bookies in its cluster. Used to detect a mistyped cluster name.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Expect {
@@ -138,6 +158,15 @@ pub(crate) async fn check_cluster_name(store: &EtcdStore, cluster: &str, expect:
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_step_of_start_up_is_repeated_until_the_timeout() {
+        for (start_timeout_ms, succeeds) in [(60_000, true), (0, false)] {
+            let mut answers = vec![Ok(()), Err(MetaError::Unknown("leader changed".into()))];
+            let settings = Settings { start_timeout_ms, ..Settings::default() };
+            assert_eq!(until_available(&settings, async || answers.pop().unwrap()).await.is_ok(), succeeds);
+        }
+    }
 
     #[test]
     fn errors_name_an_invalid_url_or_a_missing_secret() {
