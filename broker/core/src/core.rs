@@ -83,73 +83,74 @@ impl Core {
         deps: Deps,
         plugins: Plugins,
     ) -> BoxFuture<'static, Result<Arc<Self>, NamespaceError>> {
-        Box::pin(async move {
-            let namespaces =
-                Namespaces::start(deps.metadata.clone(), catalog_defaults(&config), &deps.tasks).await?;
-            namespaces.bootstrap().await?;
-            let storage = Arc::new(Storage::new(&config, &deps));
-            let peers = Directory::start(&deps.metadata, storage.keys.clone(), &deps.tasks).await?;
-            let (ownership, lost) = Ownership::start(ownership_deps(&deps, &storage), &deps.tasks);
-            let level = LevelWatch::new(deps.metadata.clone(), storage.keys.clone());
-            let _read_again_later = level.refresh(Level::TOPIC_STATE).await;
-            let schemas = SchemaRegistry::new(deps.metadata.clone(), &config.cluster);
-            let context = Arc::new(TopicContext {
-                level,
-                background: deps.catch_up.clone(),
-                compactions: Semaphore::new(COMPACTIONS_MAX),
-                clock: deps.clock.clone(),
-                tasks: deps.tasks.clone(),
-                draining: CancellationToken::new(),
-                policies: PolicyResolver::new(namespaces.clone(), &config, deps.tier.as_deref()),
-                namespaces: namespaces.clone(),
-                schemas: schemas.clone(),
-                quotas: Quotas::new(namespaces.clone(), &config, deps.clock.clone()),
-                formats: plugins.formats,
-                conversions: Default::default(),
-                replication: plugins.replication,
-                tier: deps.tier.clone(),
-                disk_full: Default::default(),
-                transaction_transport: Default::default(),
-                tables: Default::default(),
-                publish_latency: Default::default(),
-                metrics: Default::default(),
-                boot: deps.boot,
-                ids: AtomicU64::new(1),
-                config: config.clone(),
-            });
-            let security = deps.security.clone();
-            let gate =
-                security.map(|it| Gate::start(it, namespaces.clone(), deps.clock.clone(), &deps.tasks));
-            let id = ownership.member().id.clone();
-            let start = |link| {
-                Assigner::start(link, peers.clone(), id, namespaces.clone(), deps.clock.clone(), &deps.tasks)
-            };
-            let assigner = OptionFuture::from(deps.link.clone().map(start)).await.transpose()?.map(Arc::new);
-            let bundles = Bundles::new(namespaces, ownership, assigner, deps.tasks.clone());
-            let topics = Topics::new(context, storage.clone(), bundles);
-            let cluster = Arc::new(Cluster::new(storage.clone(), &deps));
-            TransactionRouter::install(&topics);
-            maintenance::follow_changes(&topics, lost);
-            Ok(Arc::new(Self {
-                topic_lists: TopicLists::new(topics.bundles.namespaces.clone(), deps.tasks.clone()),
-                usage: UsageTracker::new(topics.clone(), deps.in_cluster),
-                balancing: Balancing::new(topics.clone(), cluster.clone()),
-                topics,
-                schemas,
-                cluster,
-                health: HealthCheck::new(storage),
-                groups: Default::default(),
-                gate,
-                shutdown_request: CancellationToken::new(),
-                streams: Streams::new(deps.addresses.member().id, peers.clone(), deps.tasks.clone()),
-                inventory: Inventory::default(),
-                peers,
-                is_disk_full: deps.full,
-                size_limits: SizeLimits::new(deps.lowest_entry_limit, config.max_message()),
-                in_cluster: deps.in_cluster,
-                bookies_settled: Arc::default(),
-            }))
-        })
+        Box::pin(Self::assemble(config, deps, plugins))
+    }
+
+    async fn assemble(config: Config, deps: Deps, plugins: Plugins) -> Result<Arc<Self>, NamespaceError> {
+        let namespaces =
+            Namespaces::start(deps.metadata.clone(), catalog_defaults(&config), &deps.tasks).await?;
+        namespaces.bootstrap().await?;
+        let storage = Arc::new(Storage::new(&config, &deps));
+        let peers = Directory::start(&deps.metadata, storage.keys.clone(), &deps.tasks).await?;
+        let (ownership, lost) = Ownership::start(ownership_deps(&deps, &storage), &deps.tasks);
+        let level = LevelWatch::new(deps.metadata.clone(), storage.keys.clone());
+        let _read_again_later = level.refresh(Level::TOPIC_STATE).await;
+        let schemas = SchemaRegistry::new(deps.metadata.clone(), &config.cluster);
+        let context = Arc::new(TopicContext {
+            level,
+            background: deps.catch_up.clone(),
+            compactions: Semaphore::new(COMPACTIONS_MAX),
+            clock: deps.clock.clone(),
+            tasks: deps.tasks.clone(),
+            draining: CancellationToken::new(),
+            policies: PolicyResolver::new(namespaces.clone(), &config, deps.tier.as_deref()),
+            namespaces: namespaces.clone(),
+            schemas: schemas.clone(),
+            quotas: Quotas::new(namespaces.clone(), &config, deps.clock.clone()),
+            formats: plugins.formats,
+            conversions: Default::default(),
+            replication: plugins.replication,
+            tier: deps.tier.clone(),
+            disk_full: Default::default(),
+            transaction_transport: Default::default(),
+            tables: Default::default(),
+            publish_latency: Default::default(),
+            metrics: Default::default(),
+            boot: deps.boot,
+            ids: AtomicU64::new(1),
+            config: config.clone(),
+        });
+        let security = deps.security.clone();
+        let gate = security.map(|it| Gate::start(it, namespaces.clone(), deps.clock.clone(), &deps.tasks));
+        let id = ownership.member().id.clone();
+        let start = |link| {
+            Assigner::start(link, peers.clone(), id, namespaces.clone(), deps.clock.clone(), &deps.tasks)
+        };
+        let assigner = OptionFuture::from(deps.link.clone().map(start)).await.transpose()?.map(Arc::new);
+        let bundles = Bundles::new(namespaces, ownership, assigner, deps.tasks.clone());
+        let topics = Topics::new(context, storage.clone(), bundles);
+        let cluster = Arc::new(Cluster::new(storage.clone(), &deps));
+        TransactionRouter::install(&topics);
+        maintenance::follow_changes(&topics, lost);
+        Ok(Arc::new(Self {
+            topic_lists: TopicLists::new(topics.bundles.namespaces.clone(), deps.tasks.clone()),
+            usage: UsageTracker::new(topics.clone(), deps.in_cluster),
+            balancing: Balancing::new(topics.clone(), cluster.clone()),
+            topics,
+            schemas,
+            cluster,
+            health: HealthCheck::new(storage),
+            groups: Default::default(),
+            gate,
+            shutdown_request: CancellationToken::new(),
+            streams: Streams::new(deps.addresses.member().id, peers.clone(), deps.tasks.clone()),
+            inventory: Inventory::default(),
+            peers,
+            is_disk_full: deps.full,
+            size_limits: SizeLimits::new(deps.lowest_entry_limit, config.max_message()),
+            in_cluster: deps.in_cluster,
+            bookies_settled: Arc::default(),
+        }))
     }
 
     /// Starts the background tasks: recovery of unowned bundles, repair, balancing, deletion and policies of
