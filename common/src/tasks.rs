@@ -3,7 +3,7 @@
 
 use crate::error::Code;
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,6 +11,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::runtime::Runtime;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -150,4 +151,15 @@ impl TaskGroup {
         self.inner.running.lock().insert(id, name);
         Registration { inner: self.inner.clone(), id, on_failure }
     }
+}
+
+/// Runs a server's main future. A runtime with one thread schedules all its tasks inside `block_on`, so that call is
+/// compiled here, with this crate's optimisation and not with the caller's.
+pub fn run_main<T>(runtime: &Runtime, main: impl Future<Output = T>) -> T {
+    fn block_on(runtime: &Runtime, main: LocalBoxFuture<'_, ()>) {
+        runtime.block_on(main);
+    }
+    let mut output = None;
+    block_on(runtime, Box::pin(main.map(|value| output = Some(value))));
+    output.expect("the future has completed")
 }

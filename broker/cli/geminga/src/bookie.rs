@@ -14,7 +14,7 @@ use geminga_common::disk::RealDisk;
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::listener::Listener;
 use geminga_common::metadata::MeasuredStore;
-use geminga_common::tasks::TaskGroup;
+use geminga_common::tasks::{TaskGroup, run_main};
 use geminga_common::tls::Acceptor;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(crate) fn main(mut args: BookieArgs) -> anyhow::Result<()> {
     process::raise_open_files();
     config.validate()?;
     process::check_advertised(config.bind, &config.advertised, "'bookie.advertised' (--advertised)")?;
-    process::server_runtime(config.threads)?.block_on(run(config, limit))
+    run_main(&process::server_runtime(config.threads)?, run(config, limit))
 }
 
 fn load(args: &BookieArgs) -> anyhow::Result<Config> {

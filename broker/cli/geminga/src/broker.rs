@@ -29,7 +29,7 @@ use geminga_common::metadata::cluster_level::{self as level, Level};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::session::{self, Session};
 use geminga_common::rng::Rng;
-use geminga_common::tasks::TaskGroup;
+use geminga_common::tasks::{TaskGroup, run_main};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ pub(crate) fn main(args: BrokerArgs) -> anyhow::Result<()> {
     config.client_ports().validate()?;
     config::check_auth_table(&config.client_ports(), "standalone", args.config.as_deref())?;
     config.validate()?;
-    process::server_runtime(config.threads)?.block_on(run(config))
+    run_main(&process::server_runtime(config.threads)?, run(config))
 }
 
 fn load(args: &BrokerArgs) -> anyhow::Result<Config> {

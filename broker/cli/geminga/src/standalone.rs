@@ -30,7 +30,7 @@ use geminga_common::metadata::redb::{self, RedbStore};
 use geminga_common::metadata::session::{self, Session};
 use geminga_common::metrics::{self, Labels};
 use geminga_common::rng::Rng;
-use geminga_common::tasks::TaskGroup;
+use geminga_common::tasks::{TaskGroup, run_main};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -69,7 +69,7 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
     config.offload.validate().map_err(|error| {
         failure::coded(Code::CONFIG_INVALID, format_args!("[standalone.offload] {error}"))
     })?;
-    let outcome = process::server_runtime(config.threads)?.block_on(run(config, &dir, generated));
+    let outcome = run_main(&process::server_runtime(config.threads)?, run(config, &dir, generated));
     outcome.map_err(|error| failure::explain(error, &dir))
 }
 
