@@ -20,6 +20,7 @@ mod listeners;
 mod log_format;
 mod memory;
 mod metadata;
+mod moved_log_targets;
 mod process;
 mod reference;
 mod secure;

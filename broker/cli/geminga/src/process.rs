@@ -2,6 +2,7 @@
 
 use crate::failure;
 use crate::log_format::{self, EscapedFields, LogFormat};
+use crate::moved_log_targets;
 use anyhow::Context as _;
 use geminga_broker::{AUDIT_TARGET, Broker};
 use geminga_common::connections::ConnectionLimits;
@@ -52,7 +53,7 @@ pub(crate) fn start_log_with_spans(
     spans: Option<Box<dyn Layer<Registry> + Send + Sync>>,
 ) -> anyhow::Result<()> {
     log_format::IN_USE.get_or_init(|| format);
-    let current = with_current_crate_names(directives);
+    let current = moved_log_targets::follow(directives);
     let filter = tracing_subscriber::EnvFilter::try_new(&current).map_err(|error| {
         let help = "pass `info`, or directives such as `warn,geminga_broker=debug`";
         failure::coded(
@@ -89,13 +90,6 @@ pub(crate) fn start_log_with_spans(
         );
     }
     Ok(())
-}
-
-/// Lets the log filters of release 0.2 select the crates that have other names now.
-fn with_current_crate_names(directives: &str) -> String {
-    directives
-        .replace("geminga_broker_http", "geminga_broker_admin")
-        .replace("geminga_broker_link", "geminga_broker_rpc")
 }
 
 /// The crates that log. A log target starts with one of these names.
@@ -295,13 +289,6 @@ pub(crate) async fn stop(broker: &Arc<Broker>, tasks: &TaskGroup, base_tasks: &T
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_log_targets_of_release_0_2_are_known() {
-        let directives =
-            with_current_crate_names("geminga_broker_http=debug,geminga_broker_link,geminga_broker_kafka");
-        assert_eq!(unknown_targets(&directives), [""; 0]);
-    }
 
     #[test]
     fn an_unspecified_address_cannot_be_advertised() {
