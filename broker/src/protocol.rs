@@ -87,7 +87,7 @@ const NSQ: ListenerSpec = ListenerSpec {
 };
 
 const NSQ_HTTP: ListenerSpec = ListenerSpec {
-    serves: "NSQ's HTTP routes",
+    serves: "the HTTP routes of nsqd and nsqlookupd",
     usual_port: 4151,
     plain: PortNames { key: "nsq_http_port", scheme: "nsq+http" },
     tls: Some(PortNames { key: "nsq_https_port", scheme: "nsq+https" }),

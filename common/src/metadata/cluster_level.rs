@@ -6,7 +6,7 @@
 //!
 //! | Level | Meaning |
 //! |---|---|
-//! | 0 | Release 9792ed5, which announces nothing. Also the level of a cluster without the key. |
+//! | 0 | Release 0.1, which announces nothing. Also the level of a cluster without the key. |
 //! | 1 | Nodes announce their level and refuse to start below the cluster's. No new data format. |
 //! | 2 | Bundles may be split. Older brokers do not compare the boundaries when they acquire a bundle. |
 //! | 3 | Topic records may list side ledgers, and cursor logs may hold attachments. |

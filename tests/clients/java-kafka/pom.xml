@@ -1,4 +1,4 @@
-<!-- Apache Kafka's broker, tools, Streams and Connect. tests/benchmarks/tools.py sets kafka.version. -->
+<!-- Apache Kafka's broker, tools, Streams and Connect. tests/harness/tools.py sets kafka.version. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>geminga.test</groupId>

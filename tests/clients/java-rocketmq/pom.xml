@@ -1,4 +1,4 @@
-<!-- RocketMQ's official gRPC client. tests/benchmarks/tools.py sets rocketmq-client.version. -->
+<!-- RocketMQ's official gRPC client. tests/harness/tools.py sets rocketmq-client.version. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>geminga.test</groupId>

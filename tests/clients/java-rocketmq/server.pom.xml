@@ -1,4 +1,4 @@
-<!-- Apache RocketMQ's name server, broker and proxy. tests/benchmarks/tools.py sets rocketmq.version. -->
+<!-- Apache RocketMQ's name server, broker and proxy. tests/harness/tools.py sets rocketmq.version. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>geminga.test</groupId>

@@ -1,4 +1,4 @@
-//! Sends a request to the HTTP port of a broker of release 9792ed5, which has no link, TLS or authentication.
+//! Sends a request to the HTTP port of a broker of release 0.1, which has no link, TLS or authentication.
 
 use super::Call;
 use crate::response::Verbatim;

@@ -124,7 +124,7 @@ impl Relay {
         Ok(Upstream { stream, pending: frame, _permit: permit })
     }
 
-    /// Connects to the Pulsar port of a broker of release 9792ed5. That release would not authorize the client.
+    /// Connects to the Pulsar port of a broker of release 0.1. That release would not authorize the client.
     async fn open_without_link(&self, target: &str) -> Result<Stream, RelayError> {
         if self.core.access_changes().is_some() {
             return Err(RelayError::UnknownBroker);
