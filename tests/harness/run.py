@@ -25,6 +25,7 @@ from .tools import REPOSITORY, TARGET, TESTS
 ALIASES = {"bench": ["benchmarks"], "clients": ["pulsar", "topics", "guides"]}
 # These start no server.
 WITHOUT_SERVER = {"format", "lint", "fuzz", "unit"}
+ONLY_LONG = {"fuzz", "clouds"}
 END_TO_END = [path.parent.name for path in TESTS.glob("e2e/*/__init__.py")]
 FEATURES = sorted([*END_TO_END, *ALIASES, *WITHOUT_SERVER, "rust", "harness", "upgrade"])
 
@@ -44,8 +45,10 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         args.features |= {"format", "unit"}
     if args.tier == "quick" or not (args.tier or args.features):
         args.tier = "default"
-    elif not args.tier and args.features <= {"fuzz", "clouds"}:
-        args.tier = "long"  # They have no other tests.
+    elif not args.tier and args.features <= ONLY_LONG:
+        args.tier = "long"
+    if args.tier != "long" and args.features & ONLY_LONG:
+        parser.error("fuzz and clouds have only long tests: run them alone, or with --long")
     return args
 
 
