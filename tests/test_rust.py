@@ -82,8 +82,11 @@ def test_binary(program: cargo.Binary, group: str, tests: list[str], record_prop
     record_property("counts", dict(+counts))
     print(*(line for line in log.splitlines() if line.startswith(SHOWN)), sep="\n")
     if problem := cargo.problem(status, log, len(tests)):
+        program.pass_marker.unlink(missing_ok=True)
         pytest.fail(problem, pytrace=False)
     assert not (counts["skipped"] and os.environ.get("CI")), f"{counts['skipped']} tests were left out: {left_out}"
+    if not group:
+        program.pass_marker.touch()
     if caught := set(tests) & set(matching(program, INJECTED_BUGS)):
         print(f"figure: {len(caught)} tests of injected bugs, each caught")
 

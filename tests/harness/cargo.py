@@ -27,6 +27,14 @@ class Binary(NamedTuple):
     has_unit_tests: bool
     tests: list[str]
 
+    @property
+    def pass_marker(self) -> Path:
+        """This file is written when the binary's tests of the default tier have passed."""
+        return Path(f"{self.executable}.passed")
+
+    def has_passed(self) -> bool:
+        return self.pass_marker.exists() and self.pass_marker.stat().st_mtime > os.path.getmtime(self.executable)
+
 
 def build(title: str, *arguments: str) -> list[Any]:
     """Runs cargo, and returns its description of each artifact."""
@@ -56,12 +64,12 @@ def describe(artifact: Any) -> Binary:
     return Binary(name, executable, os.path.dirname(artifact["manifest_path"]), artifact["target"]["kind"] != ["test"], tests)
 
 
-def build_tests(list_file: Path, only_unit_tests: bool) -> None:
+def build_tests(list_file: Path, only_unit_tests: bool, only_rebuilt: bool) -> None:
     """Afterwards `built_binaries` finds the test binaries, also in child processes."""
     targets = ["test", "--no-run", "--lib", "--bins"] if only_unit_tests else ["build", "--bins", "--examples", "--tests"]
     artifacts = build("build", *targets, *SELECTION)
     binaries = sorted(describe(each) for each in artifacts if each["profile"]["test"] and each["executable"])
-    list_file.write_text(json.dumps(binaries))
+    list_file.write_text(json.dumps([binary for binary in binaries if not (only_rebuilt and binary.has_passed())]))
     os.environ[LIST_VARIABLE] = str(list_file)
 
 

@@ -3,7 +3,7 @@
   tests/run             the Rust tests, and every standalone feature end to end; needs Rust, a C compiler and Python
   tests/run --full      what remains: linters, simulations, clusters, Go and Java clients, S3, packages; installs its tools
   tests/run --long      both, in their long forms on a release build, with other projects' tools and the fuzz targets
-  tests/run --quick     format and unit tests
+  tests/run --quick     format, and the unit tests that were rebuilt since they last passed
   tests/run FEATURE...  only these, from the first two tiers unless an option selects others
 
 Arguments after `--` go to pytest. GEMINGA_BIN names a server to test instead of building one. With CI set, a test that
@@ -41,9 +41,10 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     if unknown := set(args.features) - set(FEATURES):
         parser.error(f"unknown feature {min(unknown)}; choose from {' '.join(FEATURES)}")
     args.features = {name for feature in args.features for name in ALIASES.get(feature, [feature])}
-    if args.tier == "quick":
+    args.quick = args.tier == "quick"
+    if args.quick:
         args.features |= {"format", "unit"}
-    if args.tier == "quick" or not (args.tier or args.features):
+    if args.quick or not (args.tier or args.features):
         args.tier = "default"
     elif not args.tier and args.features <= ONLY_LONG:
         args.tier = "long"
@@ -56,7 +57,9 @@ def build(args: argparse.Namespace, needs_server: bool, work: Path) -> None:
     """Builds what the selected tests need, and passes it to them in the environment."""
     builds_server = needs_server and not os.environ.get("GEMINGA_BIN")
     if builds_server or not args.features or args.features & {"rust", "unit"}:
-        cargo.build_tests(work / "rust.json", only_unit_tests=not needs_server)
+        cargo.build_tests(
+            work / "rust.json", only_unit_tests=not needs_server, only_rebuilt=args.quick and "rust" not in args.features
+        )
     if builds_server and args.tier == "long":
         cargo.build("release build", "build", "--release", "--locked", "-p", "geminga")
     built = TARGET / ("release" if args.tier == "long" else "debug") / "geminga"

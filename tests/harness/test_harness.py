@@ -1,11 +1,12 @@
 """The harness's own guarantees."""
 
+import os
 import random
 from pathlib import Path
 
 import pytest
 
-from .cargo import problem
+from .cargo import Binary, problem
 from .ports import free_port
 from .server import Server
 from .waiting import WaitTimeout, wait_until
@@ -37,3 +38,14 @@ def test_a_rust_binary_fails_unless_it_runs_all_its_tests() -> None:
     assert problem(-6, "test a ... ok\nstack overflow", 2) == "aborted with signal 6\nstack overflow"
     assert problem(0, "", 1) == "aborted with status 0"
     assert problem(101, "test a ... FAILED\ntest result: FAILED. 0 passed; 1 failed; 0 ignored", 1).startswith("failed: a\n")
+
+
+def test_a_binary_has_passed_until_it_is_rebuilt(tmp_path: Path) -> None:
+    binary = Binary("unit", str(tmp_path / "unit"), str(tmp_path), True, [])
+    Path(binary.executable).touch()
+    assert not binary.has_passed()
+    binary.pass_marker.touch()
+    os.utime(binary.pass_marker, (2, 2))
+    for built, has_passed in (1, True), (3, False):
+        os.utime(binary.executable, (built, built))
+        assert binary.has_passed() == has_passed
