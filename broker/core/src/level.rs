@@ -22,7 +22,12 @@ impl LevelWatch {
 
     /// Whether the level was [`Level::TOPIC_STATE`] or above when it was last read.
     pub(crate) fn allows_topic_state(&self) -> bool {
-        self.known.load(Relaxed) >= Level::TOPIC_STATE.0
+        self.allows(Level::TOPIC_STATE)
+    }
+
+    /// Whether the level was at least `needed` when it was last read.
+    pub(crate) fn allows(&self, needed: Level) -> bool {
+        self.known.load(Relaxed) >= needed.0
     }
 
     /// Reads the level unless it is known to be at least `needed`, and returns whether it is.

@@ -13,6 +13,7 @@
 //! | 4 | Cursor logs may hold the state of transactions. Topics may be replicated to other clusters. |
 //! | 5 | Ledgers may hold Kafka batches. Cursor logs may hold their index, and state tables. |
 //! | 6 | Ledgers may hold MQTT and AMQP messages. Cursor logs may hold the tables of these protocols. |
+//! | 7 | State rows may be split. Topics may store more about their retention, compaction and backlog. |
 //!
 //! Levels are stored as decimal text. Two rules make raising safe:
 //!
@@ -41,7 +42,7 @@ pub struct Level(pub u32);
 
 impl Level {
     /// The highest level that this build can read.
-    pub const SUPPORTED: Self = Self(6);
+    pub const SUPPORTED: Self = Self(7);
     /// The level from which bundles may be split.
     pub const BUNDLE_SPLIT: Self = Self(2);
     /// The level from which topics may store compacted ledgers, delay indexes, deduplication state and
@@ -55,6 +56,9 @@ impl Level {
     pub const KAFKA: Self = Self(5);
     /// The level from which the messages and state of MQTT and AMQP clients may be stored.
     pub const QUEUES: Self = Self(6);
+    /// The level from which state rows may be split, and topics may store more about their retention,
+    /// compaction and backlog.
+    pub const EXTENDED_STATE: Self = Self(7);
 
     /// Encodes the level as the metadata store holds it: decimal text.
     #[must_use]
