@@ -9,7 +9,6 @@ use crate::error::TopicError;
 use crate::groups::GroupSource;
 use crate::health::HealthCheck;
 use crate::inventory::Inventory;
-use crate::level::LevelWatch;
 use crate::maintenance;
 use crate::policies::PolicyResolver;
 use crate::quota::Quotas;
@@ -93,7 +92,7 @@ impl Core {
         let storage = Arc::new(Storage::new(&config, &deps));
         let peers = Directory::start(&deps.metadata, storage.keys.clone(), &deps.tasks).await?;
         let (ownership, lost) = Ownership::start(ownership_deps(&deps, &storage), &deps.tasks);
-        let level = LevelWatch::new(deps.metadata.clone(), storage.keys.clone());
+        let level = storage.level.clone();
         let _read_again_later = level.refresh(Level::TOPIC_STATE).await;
         let schemas = SchemaRegistry::new(deps.metadata.clone(), &config.cluster);
         let context = Arc::new(TopicContext {

@@ -2,6 +2,7 @@
 
 use crate::config::Config;
 use crate::deps::Deps;
+use crate::level::LevelWatch;
 use geminga_bookie_client::ledgers::Ledgers;
 use geminga_broker_cluster::ownership::{GatedStore, Grant};
 use geminga_broker_storage::cursor;
@@ -23,6 +24,7 @@ pub(crate) struct Storage {
     /// The metadata store, wrapped to refuse writes while this broker's lease is overdue for renewal or lost.
     pub(crate) gated: Arc<dyn MetadataStore>,
     pub(crate) keys: Arc<Keys>,
+    pub(crate) level: Arc<LevelWatch>,
     pub(crate) lease: Session,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) tasks: TaskGroup,
@@ -39,10 +41,12 @@ pub(crate) struct Storage {
 
 impl Storage {
     pub(crate) fn new(config: &Config, deps: &Deps) -> Self {
+        let keys = Arc::new(Keys::new(&config.cluster));
         Self {
             metadata: deps.metadata.clone(),
             gated: Arc::new(GatedStore::new(deps.metadata.clone(), deps.session.clone())),
-            keys: Arc::new(Keys::new(&config.cluster)),
+            level: Arc::new(LevelWatch::new(deps.metadata.clone(), keys.clone())),
+            keys,
             lease: deps.session.clone(),
             clock: deps.clock.clone(),
             tasks: deps.tasks.clone(),

@@ -46,7 +46,7 @@ pub(crate) struct TopicContext {
     pub(crate) formats: EntryFormats,
     pub(crate) conversions: ConversionCache,
     pub(crate) replication: Option<Arc<dyn replicator::Transport>>,
-    pub(crate) level: LevelWatch,
+    pub(crate) level: Arc<LevelWatch>,
     /// Set when the core starts, because it needs the table of topics.
     pub(crate) transaction_transport: OnceLock<Box<dyn Transport>>,
     pub(crate) tables: table::Router,

@@ -1,6 +1,6 @@
 //! Records of a cursor log: the payload of entries of kind `CursorLog`.
 //!
-//! An entry holds several records (group commit) and has at most [`ENTRY_MAX`] bytes. A cursor with too many
+//! An entry holds several records (group commit) and may be stored in several parts. A cursor with too many
 //! individual acks for one record is split into a first record and further deltas. Every prefix of the log is
 //! a valid state.
 //!
@@ -48,15 +48,15 @@ use geminga_common::ids::{LedgerId, Position, TopicId};
 use geminga_common::names::SubscriptionName;
 use std::fmt;
 
-/// Maximum payload size of a cursor log entry, in bytes.
+/// Maximum payload size of a cursor log entry below cluster level 7, in bytes.
 pub const ENTRY_MAX: usize = 1 << 20;
 /// Maximum size of an entry with several records. Every bookie accepts it, whatever its `max_message_size` is.
-const PACKED_MAX: usize = 60 << 10;
+pub(super) const PACKED_MAX: usize = 60 << 10;
 /// Cursor log records are split at about this many bytes, so that each fits into an entry.
 const CUT_AT: usize = 256 << 10;
 /// Maximum size of a cursor's properties, in bytes.
 pub const PROPERTIES_MAX: usize = 256 << 10;
-/// Maximum size of an attachment, in bytes.
+/// Maximum size of an attachment other than a row, in bytes.
 pub const ATTACHMENT_MAX: usize = 768 << 10;
 /// Entry ids per piece when a large ack bitmap is split over several records. The bitmap of one piece takes
 /// at most 256 KiB.
@@ -385,7 +385,6 @@ impl Packer {
         }
         self.open.push(record.kind());
         codec::put_bytes(&mut self.open, &self.body);
-        assert!(self.open.len() <= ENTRY_MAX, "a record must fit into one entry");
     }
 
     fn seal(&mut self) {
