@@ -132,6 +132,11 @@ pub trait ConsumerSink: Send + Sync {
     /// Queues entries for the client, in order. It must take all of them.
     fn deliver(&self, info: DeliveryInfo, entries: &mut dyn Iterator<Item = DeliveredEntry<'_>>);
 
+    /// Whether the client acknowledges a batch of which it was told to skip some messages.
+    fn acknowledges_partial_batches(&self) -> bool {
+        true
+    }
+
     /// Returns `true` if the connection accepts more entries. Otherwise it queues the consumer for about `bytes` of
     /// space, and later calls the callback that `wake` returns.
     fn is_writable_or_wait(&self, bytes: usize, wake: &dyn Fn() -> Wake) -> bool;

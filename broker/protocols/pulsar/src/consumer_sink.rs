@@ -1,5 +1,6 @@
 //! Turns the entries and events of a consumer into commands.
 
+use crate::client_detection::ClientLibrary;
 use crate::peer::{ConsumerSlot, Peer};
 use crate::respond;
 use crate::write_scheduler::FULL_BYTES;
@@ -82,6 +83,10 @@ impl ConsumerSink for PulsarConsumerSink {
             };
             push.frame_with_body(head, entry.payload);
         }
+    }
+
+    fn acknowledges_partial_batches(&self) -> bool {
+        self.peer.library() == ClientLibrary::Java
     }
 
     fn is_writable_or_wait(&self, bytes: usize, wake: &dyn Fn() -> Wake) -> bool {
