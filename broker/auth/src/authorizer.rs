@@ -3,7 +3,9 @@
 use crate::permission::{NamespaceOperation, Permission, Resource, TopicOperation};
 use crate::principal::Principal;
 use geminga_broker_catalog::clusters::is_replicator;
-use geminga_broker_catalog::reserved::{COMPACTION_SUBSCRIPTION, COORDINATOR_TOPIC, HOLD_SUBSCRIPTION};
+use geminga_broker_catalog::reserved::{
+    AMQP_SUBSCRIPTION, COMPACTION_SUBSCRIPTION, COORDINATOR_TOPIC, HOLD_SUBSCRIPTION,
+};
 use geminga_broker_catalog::{AuthAction, Namespaces, Policies, SubscriptionAuthMode};
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
@@ -153,6 +155,10 @@ fn may_use_subscription(policies: &Policies, role: &str, subscription: &Subscrip
         && listed.is_none_or(|roles| admits(roles, role))
         && match policies.subscription_auth_mode {
             SubscriptionAuthMode::None => true,
+            // AMQP clients cannot choose the name, so a grant of the subscription replaces the prefix.
+            SubscriptionAuthMode::Prefix if subscription.as_str() == AMQP_SUBSCRIPTION => {
+                listed.is_some_and(|roles| roles.contains(role))
+            }
             SubscriptionAuthMode::Prefix => subscription.as_str().starts_with(role),
         }
 }

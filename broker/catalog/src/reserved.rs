@@ -14,5 +14,8 @@ pub const COORDINATORS_DEFAULT: u32 = 4;
 /// The subscription that keeps entries for MQTT sessions. It never expires, and no consumer may use it.
 pub const HOLD_SUBSCRIPTION: &str = "__mqtt";
 
+/// The subscription of an AMQP queue. It never expires.
+pub const AMQP_SUBSCRIPTION: &str = "__amqp";
+
 /// Deleting the subscription of this name deletes the compacted view, as in Pulsar.
 pub const COMPACTION_SUBSCRIPTION: &str = "__compaction";

@@ -22,8 +22,8 @@ use geminga_common::names::SubscriptionName;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The subscription of an AMQP queue. It never expires.
-pub const AMQP_SUBSCRIPTION: &str = "__amqp";
+pub use geminga_broker_catalog::reserved::AMQP_SUBSCRIPTION;
+
 /// The subscription of RocketMQ's undecided half messages. It never expires.
 pub const ROCKETMQ_SUBSCRIPTION: &str = "__rocketmq";
 
