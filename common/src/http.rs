@@ -16,16 +16,24 @@ use hyper::server::conn::http1::Builder;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 /// Time that a client has to send a request head, counted from the connection's start or the last response.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// The largest request head, in bytes. It is read before the client has authenticated.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// The largest unread body that is discarded, in bytes. After a larger one, the connection closes at once.
+const DISCARD_BYTES_MAX: u64 = 16 << 20;
+/// Time that a client has to finish sending a body that is discarded.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The connection on which a request arrived. Every request has an `Arc` of this in its extensions.
 #[derive(Debug)]
@@ -74,7 +82,34 @@ pub async fn serve(
 }
 
 /// A request body that marks its connection as active once it has fully arrived.
-struct TrackedBody(Incoming, Arc<ConnectionPermit>);
+struct TrackedBody {
+    /// `None` only during the drop.
+    body: Option<Incoming>,
+    permit: Arc<ConnectionPermit>,
+    /// Takes the rest of the body. `None` if the client waits for `100 Continue`, which reading would send.
+    unread: Option<mpsc::Sender<Incoming>>,
+}
+
+impl Drop for TrackedBody {
+    fn drop(&mut self) {
+        if let Some((body, unread)) = self.body.take().zip(self.unread.take())
+            && matches!(body.size_hint().exact(), Some(1..=DISCARD_BYTES_MAX))
+        {
+            let _connection_closes = unread.try_send(body);
+        }
+    }
+}
+
+/// Reads and drops the bodies of refused requests. Many clients read the response only after they have sent the
+/// whole body, and would otherwise see a reset connection instead of the reason. Never returns.
+async fn discard(mut unread: mpsc::Receiver<Incoming>) {
+    while let Some(mut body) = unread.recv().await {
+        let read =
+            async { while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {} };
+        let _connection_closes = tokio::time::timeout(DISCARD_TIMEOUT, read).await;
+    }
+    std::future::pending().await
+}
 
 impl Body for TrackedBody {
     type Data = Bytes;
@@ -84,15 +119,16 @@ impl Body for TrackedBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        let frame = ready!(Pin::new(&mut self.0).poll_frame(cx));
+        let Some(body) = &mut self.body else { return Poll::Ready(None) };
+        let frame = ready!(Pin::new(body).poll_frame(cx));
         if frame.is_none() {
-            self.1.set_active();
+            self.permit.set_active();
         }
         Poll::Ready(frame)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0.size_hint()
+        self.body.as_ref().map(Body::size_hint).unwrap_or_default()
     }
 }
 
@@ -110,13 +146,15 @@ async fn connection(
         certificate: stream.peer_certificate(),
     });
     let router = TowerToHyperService::new(router);
+    let (unread, to_discard) = mpsc::channel(1);
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(info.clone());
         if request.body().is_end_stream() {
             permit.set_active();
         }
-        let (response, permit) =
-            (router.call(request.map(|body| TrackedBody(body, permit.clone()))), permit.clone());
+        let unread = (!request.headers().contains_key(hyper::header::EXPECT)).then(|| unread.clone());
+        let request = request.map(|body| TrackedBody { body: Some(body), permit: permit.clone(), unread });
+        let (response, permit) = (router.call(request), permit.clone());
         async move {
             let response = response.await;
             permit.set_idle();
@@ -124,11 +162,11 @@ async fn connection(
         }
     });
     let mut builder = Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(head_timeout);
+    builder.timer(TokioTimer::new()).header_read_timeout(head_timeout).max_buf_size(HEAD_BYTES_MAX);
     let mut served = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
     let ended = tokio::select! {
         ended = served.as_mut() => ended,
-        () = stop.cancelled() => {
+        _ = stop.run_until_cancelled(discard(to_discard)) => {
             served.as_mut().graceful_shutdown();
             served.await
         }

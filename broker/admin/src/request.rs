@@ -7,10 +7,11 @@ use super::response::RestError;
 use crate::maps::CollectMap as _;
 use crate::path_pattern::Pattern;
 use crate::query::{Query, QueryKind};
-use axum::body::{Body, Bytes};
+use axum::body::{Body, Bytes, HttpBody as _};
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap, StatusCode, Uri, header};
 use geminga_broker_catalog::lenient_json;
+use geminga_common::error::Code;
 use geminga_common::http::ConnectionInfo;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TenantName, TopicName, percent_decode};
 use serde::de::DeserializeOwned;
@@ -21,6 +22,8 @@ use std::time::Duration;
 
 /// Maximum size of a request body in bytes. Large enough for a JSON-escaped schema definition.
 const BODY_BYTES_MAX: usize = 4 << 20;
+/// The same for a client that has not authenticated. Large enough for the console's sign-in form.
+const UNAUTHENTICATED_BODY_BYTES_MAX: usize = 16 << 10;
 /// How long a client may take to send a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -37,6 +40,7 @@ pub(super) struct Request {
     pub(super) headers: HeaderMap,
     pub(super) extensions: Extensions,
     body: Bytes,
+    body_max: usize,
 }
 
 fn form_decode(text: &str) -> Option<String> {
@@ -78,17 +82,24 @@ impl Request {
             headers: parts.headers,
             extensions: parts.extensions,
             body: Bytes::new(),
+            body_max: BODY_BYTES_MAX,
         })
     }
 
+    /// Lowers the size limit of the body, because the client has not authenticated.
+    pub(super) fn limit_unauthenticated_body(&mut self) {
+        self.body_max = UNAUTHENTICATED_BODY_BYTES_MAX;
+    }
+
     pub(super) async fn read_body(&mut self, body: Body) -> Result<(), RestError> {
-        self.body = read_body(&self.headers, body).await?;
+        self.body = read_body(&self.headers, body, self.body_max).await?;
         Ok(())
     }
 
     /// Reads the body of an HTML form. Its fields replace the query.
     pub(super) async fn read_form(&mut self, body: Body) -> Result<(), RestError> {
-        self.query = parse_fields(&String::from_utf8_lossy(&read_body(&self.headers, body).await?))?;
+        self.query =
+            parse_fields(&String::from_utf8_lossy(&read_body(&self.headers, body, self.body_max).await?))?;
         Ok(())
     }
 
@@ -140,7 +151,7 @@ impl Request {
     /// A query parameter that is a whole number of at most `max`.
     pub(super) fn number_up_to(&self, parameter: Query, max: usize) -> Result<Option<usize>, RestError> {
         let invalid = || {
-            let (code, name) = (geminga_common::error::Code::BAD_REQUEST, parameter.name);
+            let (code, name) = (Code::BAD_REQUEST, parameter.name);
             RestError::bad_request(format!("{code}: {name} must be a whole number from 0 to {max}"))
         };
         let parse = |text: &str| text.parse().ok().filter(|number| *number <= max).ok_or_else(invalid);
@@ -243,24 +254,26 @@ pub(super) fn typed<T: DeserializeOwned>(value: Value) -> Result<T, RestError> {
         .map_err(|error| RestError::bad_request(format!("invalid request body: {error}")))
 }
 
-async fn read_body(headers: &HeaderMap, body: Body) -> Result<Bytes, RestError> {
+async fn read_body(headers: &HeaderMap, body: Body, max: usize) -> Result<Bytes, RestError> {
     let encoded = headers.get(header::CONTENT_ENCODING).is_some_and(|value| value != "identity");
     if encoded {
         return Err(RestError::bad_request(
             "compressed request bodies are not supported. Send the body without Content-Encoding.",
         ));
     }
-    let read = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, BODY_BYTES_MAX)).await;
+    let too_large = || {
+        let text = format!("{}: the request body exceeds the limit of {max} bytes", Code::BAD_REQUEST);
+        RestError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+    };
+    if body.size_hint().lower() > max as u64 {
+        return Err(too_large());
+    }
+    let read = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, max)).await;
     let late = |_| {
         let text = format!("the request body did not arrive within {} s", BODY_TIMEOUT.as_secs());
         RestError::new(StatusCode::REQUEST_TIMEOUT, text)
     };
-    read.map_err(late)?.map_err(|_| {
-        RestError::new(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes"),
-        )
-    })
+    read.map_err(late)?.map_err(|_| too_large())
 }
 
 pub(super) fn tenant_of(text: &str) -> Result<TenantName, RestError> {

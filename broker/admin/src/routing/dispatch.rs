@@ -101,6 +101,7 @@ async fn dispatch(
     }
     let route = table::find(method, &req.segments);
     let session = if route.is_some_and(|route| route.permission == Permission::Public) {
+        req.limit_unauthenticated_body();
         Session::unauthenticated(dispatcher.core.clone(), connection.address.clone())
     } else {
         let login = credentials::of_request(&req, connection).authenticate(&dispatcher.core).await;
