@@ -1,8 +1,9 @@
 //! A listening port, with or without TLS.
 
 use crate::clock::Clock;
+use crate::error::Code;
 use crate::log_limit::LogLimiter;
-use crate::tls::{Acceptor, Stream};
+use crate::tls::{self, Acceptor, Stream};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -57,8 +58,8 @@ impl Transport {
         if error.kind() != ErrorKind::UnexpectedEof
             && let Some(suppressed) = self.failure_log.admit(clock.mono())
         {
-            tracing::info!(
-                %address, %error, suppressed,
+            tracing::warn!(
+                code = %Code::TLS_HANDSHAKE, %address, error = %tls::explain(&error), suppressed,
                 "a TLS handshake failed. Check that the client uses TLS, trusts the server's CA, and has a valid \
                  certificate if it presents one."
             );

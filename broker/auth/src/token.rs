@@ -98,8 +98,11 @@ impl<'a> Token<'a> {
         if !rules.audiences.is_empty() && !rules.audiences.iter().any(|audience| self.is_for(audience)) {
             return Err(Refused("the token is for another audience"));
         }
-        let role = self.claims.get(&rules.role_claim).and_then(Value::as_str);
-        let role = role.ok_or(Refused("the token's role claim is missing or is not a string"))?;
+        // As in Pulsar, the first element of an array is the role.
+        let role =
+            self.claims.get(&rules.role_claim).and_then(|claim| claim.get(0).unwrap_or(claim).as_str());
+        let role = role
+            .ok_or(Refused("the token's role claim is missing, or is not a string or an array of strings"))?;
         Ok(Identity { role: role.into(), expires_ms })
     }
 

@@ -1,7 +1,7 @@
 //! The server side of a TLS connection.
 
 use super::generate::Issued;
-use super::{KeyPairFiles, Stream, pem, provider, within_handshake_timeout};
+use super::{KeyPairFiles, Stream, pem, provider, version1, within_handshake_timeout};
 use crate::watched_files::{File, FileError, Watched};
 use rustls::ServerConfig;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -75,19 +75,27 @@ fn server_config(
     ca: Option<&File>,
     required: bool,
 ) -> Result<ServerConfig, FileError> {
+    let chain = pem::certificates(cert)?;
+    if version1::Certificate::parse(&chain[0]).is_some() {
+        return Err(cert
+            .invalid("a server cannot use an X.509 version 1 certificate. Issue one with a subjectAltName"));
+    }
     let verifier = match ca {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(ca) => {
-            let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(pem::roots(ca)?), provider());
+            let (roots, algorithms) =
+                (Arc::new(pem::roots(ca)?), provider().signature_verification_algorithms);
+            let builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
             let builder = if required { builder } else { builder.allow_unauthenticated() };
-            builder.build().map_err(|error| ca.invalid(error))?
+            let standard = builder.build().map_err(|error| ca.invalid(error))?;
+            Arc::new(version1::Verifier { standard, roots, algorithms })
         }
     };
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the provider supports TLS 1.2 and 1.3")
         .with_client_cert_verifier(verifier)
-        .with_single_cert(pem::certificates(cert)?, pem::private_key(key)?)
+        .with_single_cert(chain, pem::private_key(key)?)
         .map_err(|error| pem::unusable_pair(cert, &error))?;
     config.ignore_client_order = true;
     // A resumed session would skip the verification of a client certificate that has since expired.

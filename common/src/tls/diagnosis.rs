@@ -1,5 +1,6 @@
 //! Explains failed TLS handshakes in an operator's terms.
 
+use super::version1::Refusal;
 use rustls::{AlertDescription as Alert, CertificateError, Error, InvalidMessage};
 
 /// Whether `bytes`, the first that a peer sent, begin a TLS alert or handshake record.
@@ -20,6 +21,9 @@ pub fn explain(error: &std::io::Error) -> String {
         Error::NoCertificatesPresented => "the peer presented no certificate".to_owned(),
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             "the peer's certificate was not issued by a trusted CA".to_owned()
+        }
+        Error::InvalidCertificate(CertificateError::Other(other)) if other.0.is::<Refusal>() => {
+            other.0.to_string()
         }
         Error::AlertReceived(Alert::CertificateRequired) => {
             "the peer requires a client certificate".to_owned()

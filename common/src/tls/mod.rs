@@ -9,6 +9,7 @@ mod settings;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod version1;
 
 pub use acceptor::{Acceptor, ClientAuth};
 pub use connector::{Connector, system_ca_file};

@@ -88,7 +88,8 @@ async fn forged_and_malformed_tokens_are_refused() {
             "not signed",
         ),
         (hs256(r#"{"sub":"alice","sub":"root"}"#), "malformed"),
-        (hs256(r#"{"sub":["root"]}"#), "not a string"),
+        (hs256(r#"{"sub":[["root"],"root"]}"#), "not a string"),
+        (hs256(r#"{"sub":[]}"#), "not a string"),
         (hs256(r#"{"sub":5}"#), "not a string"),
         (hs256("{}"), "missing"),
         (hs256(&format!(r#"{{"sub":"alice","exp":{NOW}}}"#)), "expired"),
@@ -114,7 +115,7 @@ async fn audience_expiry_and_role_claim_can_be_required() {
         ..with_secret(&fixture)
     });
     let exp = format!(r#""exp":{}"#, NOW + 5);
-    let good = hs256(&format!(r#"{{"sub":"x","team":"blue","aud":["other","geminga"],{exp}}}"#));
+    let good = hs256(&format!(r#"{{"sub":"x","team":["blue","red"],"aud":["other","geminga"],{exp}}}"#));
     let identity = methods.authenticate(&Credentials::Token(good.into())).await.unwrap();
     assert_eq!((&*identity.role, identity.expires_ms), ("blue", Some((NOW + 5) * 1000)));
     for claims in [
