@@ -40,6 +40,7 @@ CONDA_PACKAGES = {
     "go": ("go-nocgo", "1.26"),
     "helm": ("kubernetes-helm", "4"),
     "kube-apiserver": ("kubernetes-server", "1.34"),
+    "kube-controller-manager": ("kubernetes-server", "1.34"),
     "weed": ("seaweedfs", "4.18"),
 }
 

@@ -20,6 +20,10 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
+# Runs a pod that updates a bookie or etcd member only while all others are ready. It needs a Role, and an image of release
+# 0.3 or later. If false, Kubernetes updates them, and may stop one while another is down.
+gatedRollout: true
+
 # TLS for clients. It closes the brokers' plain ports, unless plainPorts is set.
 tls:
   # A secret with tls.crt and tls.key, and ca.crt if the ServiceMonitor is enabled.

@@ -14,7 +14,8 @@ from .sandbox import Container, Sandbox, eventually
 
 
 def request(url: str, method: str = "GET", body: Any = None, token: str = "", tls: ssl.SSLContext | None = None) -> str:
-    headers = {"Content-Type": "application/json"} | ({"Authorization": f"Bearer {token}"} if token else {})
+    kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
+    headers = {"Content-Type": kind} | ({"Authorization": f"Bearer {token}"} if token else {})
     data = None if body is None else json.dumps(body).encode()
     try:
         with urllib.request.urlopen(urllib.request.Request(url, data, headers, method=method), timeout=30, context=tls) as answer:

@@ -53,7 +53,7 @@ class ApiServer:
         server = ["/server", "--etcd-servers=http://127.0.0.1:2379", "--cert-dir=/state", "--token-auth-file=/state/tokens"]
         server += ["--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none"]
         server += ["--service-account-key-file=/state/key", "--service-account-signing-key-file=/state/key"]
-        server += ["--service-account-issuer=test", "--service-cluster-ip-range=127.1.0.0/24"]
+        server += ["--service-account-issuer=test", "--service-cluster-ip-range=127.1.0.0/24", "--authorization-mode=RBAC"]
         for name, command in (("kubernetes-etcd", etcd), ("kube-apiserver", server)):
             sandbox.start_unchanged(Container(name, "127.0.0.1", command, files, volumes))
         self.kubeconfig = state / "kubeconfig"
@@ -71,9 +71,9 @@ class ApiServer:
         self.call("apis/apiextensions.k8s.io/v1/customresourcedefinitions", SERVICE_MONITOR)
         eventually(lambda: self.items("default", "servicemonitors"))
 
-    def call(self, path: str, body: Object | None = None) -> str:
+    def call(self, path: str, body: Object | None = None, method: str = "POST") -> str:
         try:
-            return request(f"{SERVER}/{path}", "POST" if body else "GET", body, self.token, UNVERIFIED)
+            return request(f"{SERVER}/{path}", method if body else "GET", body, self.token, UNVERIFIED)
         except urllib.error.HTTPError as error:
             raise AssertionError(f"{path}: {error.read().decode()}") from None
 
@@ -123,6 +123,8 @@ class Namespace:
         self.pods: list[Pod] = []
         self.listeners: list[socket.socket] = []
         for workload in api.items(name, "statefulsets") + api.items(name, "deployments"):
+            if workload["metadata"]["name"].endswith("-rollout"):
+                continue  # It needs the real controllers: see rollout.py.
             # The autoscaler would raise a deployment to its minimum of two.
             count = workload["spec"]["replicas"] if "serviceName" in workload["spec"] else 2
             self.pods += [self.create_pod(workload, f"{workload['metadata']['name']}-{index}") for index in range(count)]

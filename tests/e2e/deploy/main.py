@@ -1,8 +1,8 @@
 """Checks the deployment files, and runs what they describe without a container engine.
 
-    tests/py e2e.deploy.main BINARY ETCD compose|systemd|chart
+    tests/py e2e.deploy.main BINARY ETCD compose|systemd|chart|rollout
 
-ETCD is an etcd 3.6. helm, docker-compose, kube-apiserver, weed, bwrap, busybox, openssl and systemd-analyze come from PATH.
+ETCD is an etcd 3.6. The other programs, which test_deploy.py lists, come from PATH.
 The script restarts itself in private network, mount and process namespaces. The files' fixed ports therefore cannot
 collide with anything, no traffic can leave, and no process outlives the test.
 """
@@ -14,10 +14,10 @@ import tempfile
 import traceback
 from pathlib import Path
 
-from . import chart, compose, units
+from . import chart, compose, rollout, units
 from .sandbox import Sandbox
 
-PARTS = {"compose": compose.check, "systemd": units.check, "chart": chart.check}
+PARTS = {"compose": compose.check, "systemd": units.check, "chart": chart.check, "rollout": rollout.check}
 
 
 def main() -> None:

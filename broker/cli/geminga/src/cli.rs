@@ -41,6 +41,9 @@ pub(crate) enum Command {
     /// Show the configuration keys.
     #[command(subcommand)]
     Config(ConfigCommand),
+    /// Replace the outdated pods of Kubernetes StatefulSets, one at a time. The Helm chart runs this.
+    #[command(hide = true)]
+    Rollout(crate::rollout::Args),
     /// Print a generated page of the manual as Markdown.
     #[command(hide = true)]
     Docs {

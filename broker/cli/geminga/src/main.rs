@@ -23,6 +23,7 @@ mod metadata;
 mod moved_log_targets;
 mod process;
 mod reference;
+mod rollout;
 mod secure;
 mod standalone;
 mod storage;
@@ -45,6 +46,7 @@ fn main() -> std::process::ExitCode {
         cli::Command::Perf(args) => geminga_perf::run(args),
         cli::Command::Token(command) => token::main(command),
         cli::Command::Config(cli::ConfigCommand::Print { role }) => reference::print_config(role),
+        cli::Command::Rollout(args) => rollout::main(&args),
         cli::Command::Docs { page } => reference::print_page(page),
         cli::Command::Completions { shell } => completions(shell),
     };

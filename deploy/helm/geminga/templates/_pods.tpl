@@ -111,3 +111,15 @@ spec:
     matchLabels:
       {{- include "geminga.selector" . | nindent 6 }}
 {{- end }}
+
+{{/* Not empty unless gatedRollout is false. The value is missing after an upgrade from chart 0.2 with --reuse-values. */}}
+{{- define "geminga.gatesRollout" -}}
+{{ if ne (toString .Values.gatedRollout) "false" }}true{{ end }}
+{{- end }}
+
+{{- define "geminga.updateStrategy" -}}
+updateStrategy:
+  type: RollingUpdate
+  # Kubernetes replaces no pod whose number is below the partition. The rollout pod replaces those.
+  rollingUpdate: {partition: {{ if include "geminga.gatesRollout" . }}10000{{ else }}0{{ end }}}
+{{- end }}

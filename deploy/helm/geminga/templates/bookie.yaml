@@ -34,8 +34,9 @@ metadata:
 spec:
   serviceName: {{ $name }}
   replicas: {{ $values.replicas }}
-  # A bookie that is not ready must not keep others from starting. Updates still replace one at a time.
+  # A bookie that is not ready must not keep others from starting.
   podManagementPolicy: Parallel
+  {{- include "geminga.updateStrategy" . | nindent 2 }}
   minReadySeconds: {{ $values.minReadySeconds }}
   selector:
     matchLabels:

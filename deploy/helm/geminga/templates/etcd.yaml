@@ -38,6 +38,7 @@ spec:
   serviceName: {{ $name }}
   replicas: {{ $values.replicas }}
   podManagementPolicy: Parallel
+  {{- include "geminga.updateStrategy" . | nindent 2 }}
   minReadySeconds: 10
   selector:
     matchLabels:
