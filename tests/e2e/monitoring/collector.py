@@ -1,6 +1,8 @@
 """An OTLP/HTTP receiver on loopback that decodes spans with OpenTelemetry's own protobuf classes."""
 
+import gzip
 import http.server
+import ssl
 import threading
 from dataclasses import dataclass
 from typing import Any
@@ -23,10 +25,13 @@ def values(attributes: Any) -> dict[str, Any]:
 
 
 class Collector(http.server.ThreadingHTTPServer):
-    def __init__(self) -> None:
+    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
         self.spans: list[Span] = []
-        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.headers: dict[str, str] = {}  # of the last export
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def named(self, name: str) -> list[Span]:
@@ -38,7 +43,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         assert (self.path, self.headers["Content-Type"]) == ("/v1/traces", "application/x-protobuf")
-        request = ExportTraceServiceRequest.FromString(self.rfile.read(int(self.headers["Content-Length"])))
+        self.server.headers = dict(self.headers)
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        request = ExportTraceServiceRequest.FromString(gzip.decompress(body) if self.headers["Content-Encoding"] else body)
         for group in request.resource_spans:
             for span in (span for scope in group.scope_spans for span in scope.spans):
                 ids = span.trace_id.hex(), span.span_id.hex(), span.parent_span_id.hex()

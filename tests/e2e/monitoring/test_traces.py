@@ -4,10 +4,14 @@ import os
 import pathlib
 import re
 import socket
+import ssl
 import subprocess
 import urllib.error
 import urllib.request
 
+import pytest
+
+from harness.security import LOOPBACK, write_certificates
 from harness.server import Server
 from harness.waiting import wait_until
 
@@ -61,6 +65,36 @@ def test_spans_are_flushed_at_shutdown_and_stay_out_of_the_log(binary: str, tmp_
     assert any(span.parent_id == load.span_id for span in collector.named("metadata.txn"))
     assert any(span.failed for span in collector.named("topic.load"))
     assert "secret" not in repr(collector.spans)
+
+
+@pytest.mark.parametrize("signal", ["", "TRACES_"])
+def test_the_exporter_follows_the_standard_variables(binary: str, tmp_path: pathlib.Path, signal: str) -> None:
+    write_certificates(tmp_path, "ca", collector=[LOOPBACK], client=[])
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=tmp_path / "ca.pem")
+    tls.load_cert_chain(tmp_path / "collector.pem", tmp_path / "collector.key")
+    tls.verify_mode = ssl.CERT_REQUIRED
+    collector = Collector(tls)
+    files = {"CERTIFICATE": "ca.pem", "CLIENT_CERTIFICATE": "client.pem", "CLIENT_KEY": "client.key"}
+    values = {name: str(tmp_path / file) for name, file in files.items()}
+    values |= {"COMPRESSION": "gzip", "HEADERS": "key=a%20b", "TIMEOUT": "0", "PROTOCOL": "HTTP/protobuf"}
+    # A variable for traces wins, unless it is empty.
+    environment = {}
+    for name, value in values.items():
+        environment[f"OTEL_EXPORTER_OTLP_{name}"] = "wrong" if signal else value
+        environment[f"OTEL_EXPORTER_OTLP_TRACES_{name}"] = value if signal else ""
+    environment |= {"OTEL_EXPORTER_OTLP_ENDPOINT": collector.url, "OTEL_BSP_SCHEDULE_DELAY": "50", "NO_PROXY": "127.0.0.1"}
+    with Server(binary, tmp_path / "data", environment=environment) as server:
+        assert call(server, "PUT", f"{TOPICS}/traced") == 204
+        span = wait_until(lambda: collector.spans, "a span")[0]
+    assert (collector.headers["content-encoding"], collector.headers["key"]) == ("gzip", "a b")
+    assert span.attributes["service.instance.id"] == f"{socket.gethostname()}:{server.port_of['pulsar']}"
+
+
+def test_an_unreadable_ca_file_is_named(binary: str, tmp_path: pathlib.Path) -> None:
+    environment = {"GEMINGA_STANDALONE_OTLP_ENDPOINT": Collector().url.replace("http", "https")}
+    environment["OTEL_EXPORTER_OTLP_CERTIFICATE"] = str(tmp_path / "missing.pem")
+    with Server(binary, tmp_path / "data", environment=environment) as server:
+        wait_until(lambda: re.search("WARN.*missing.pem.*GM-6004", server.log.read_text()), "a warning")
 
 
 def test_a_silent_collector_blocks_neither_requests_nor_shutdown(binary: str, tmp_path: pathlib.Path) -> None:

@@ -32,6 +32,7 @@ pub(crate) fn main(mut args: BookieArgs) -> anyhow::Result<()> {
     let _telemetry = telemetry::start(&telemetry::Settings {
         role: "bookie",
         cluster: &config.cluster,
+        instance: telemetry::Instance::Id(&config.store.id),
         log: &config.log,
         log_format: config.log_format,
         otlp_endpoint: &config.otlp_endpoint,

@@ -40,6 +40,7 @@ pub(crate) fn main(args: BrokerArgs) -> anyhow::Result<()> {
     let _telemetry = telemetry::start(&telemetry::Settings {
         role: "broker",
         cluster: &config.cluster,
+        instance: telemetry::Instance::Address(&config.advertised_host, config.ports.pulsar()),
         log: &config.log,
         log_format: config.log_format,
         otlp_endpoint: &config.otlp_endpoint,

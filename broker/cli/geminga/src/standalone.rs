@@ -45,6 +45,7 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
     let _telemetry = telemetry::start(&telemetry::Settings {
         role: "standalone",
         cluster: &config.broker.cluster,
+        instance: telemetry::Instance::Address(&config.advertised_host, config.ports.pulsar()),
         log: &config.log,
         log_format: config.log_format,
         otlp_endpoint: &config.otlp_endpoint,

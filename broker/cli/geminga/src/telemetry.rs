@@ -6,6 +6,7 @@
 use crate::log_format::LogFormat;
 use crate::{failure, process};
 use geminga_common::error::Code;
+use geminga_common::tls::{Connector, KeyPairFiles, system_ca_file};
 use geminga_common::trace;
 use opentelemetry::KeyValue;
 use opentelemetry::propagation::TextMapPropagator as _;
@@ -18,6 +19,7 @@ use opentelemetry_sdk::resource::EnvResourceDetector;
 use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter};
 use reqwest::Url;
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tracing_opentelemetry::OpenTelemetrySpanExt as _;
@@ -26,16 +28,36 @@ use tracing_subscriber::Layer as _;
 /// How long a stopping server waits for its last spans to be sent.
 const FLUSH_DEADLINE: Duration = Duration::from_secs(2);
 /// The default timeout of one export, as in the OpenTelemetry specification.
-const EXPORT_TIMEOUT_MS: u64 = 10_000;
+const EXPORT_TIMEOUT_MS: u32 = 10_000;
 const TRACES_PATH: &str = "/v1/traces";
 
 /// Returns an environment variable, unless it is unset or empty.
 type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
+/// Distinguishes a server from the others of its role.
+pub(crate) enum Instance<'a> {
+    /// A bookie's id.
+    Id(&'a str),
+    /// A broker's advertised host, which may be empty, and its Pulsar port, which may be 0.
+    Address(&'a str, u16),
+}
+
+impl Instance<'_> {
+    fn name(&self, machine: &str) -> String {
+        match *self {
+            Self::Id(id) => id.to_owned(),
+            Self::Address(_, 0) => format!("{machine}-{}", std::process::id()),
+            Self::Address("", port) => format!("{machine}:{port}"),
+            Self::Address(host, port) => format!("{host}:{port}"),
+        }
+    }
+}
+
 /// A server's settings for its log and its traces.
 pub(crate) struct Settings<'a> {
     pub(crate) role: &'static str,
     pub(crate) cluster: &'a str,
+    pub(crate) instance: Instance<'a>,
     pub(crate) log: &'a str,
     pub(crate) log_format: LogFormat,
     pub(crate) otlp_endpoint: &'a str,
@@ -57,13 +79,15 @@ impl Drop for Telemetry {
 /// Starts the log, and the export of spans if an endpoint is set. Call it outside an async runtime.
 pub(crate) fn start(settings: &Settings<'_>) -> anyhow::Result<Telemetry> {
     let env = &|name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let export = traces_url(settings.otlp_endpoint, env)
-        .and_then(|url| url.map(|url| Ok((provider(settings, &url, env)?, url))).transpose());
+    let url = traces_url(settings.otlp_endpoint, env);
+    if let Err(reason) = &url
+        && !settings.otlp_endpoint.is_empty()
+    {
+        return Err(failure::coded(Code::CONFIG_INVALID, format_args!("[{}] {reason}", settings.role)));
+    }
+    let export = url.and_then(|url| url.map(|url| Ok((provider(settings, &url, env)?, url))).transpose());
     let (provider, url) = match export {
         Ok(Some(export)) => export,
-        Err(reason) if !settings.otlp_endpoint.is_empty() => {
-            return Err(failure::coded(Code::CONFIG_INVALID, format_args!("[{}] {reason}", settings.role)));
-        }
         // The standard variables are often set for all programs of a host, so they never prevent a start.
         off => {
             process::start_log(settings.log, settings.log_format)?;
@@ -79,7 +103,19 @@ pub(crate) fn start(settings: &Settings<'_>) -> anyhow::Result<Telemetry> {
     process::start_log_with_spans(settings.log, settings.log_format, Some(layer.boxed()))?;
     trace::enable(set_remote_parent);
     tracing::info!(endpoint = %url, "exporting traces");
+    warn_of_ignored_values(env);
     Ok(Telemetry(Some(provider)))
+}
+
+/// The specification replaces an invalid value with the default, and asks for a warning.
+fn warn_of_ignored_values(env: Environment<'_>) {
+    let check = |name, expected, is_valid: fn(&str) -> bool| {
+        if let Some(value) = signal_variable(env, name).filter(|value| !is_valid(&value.to_lowercase())) {
+            tracing::warn!(code = %Code::CONFIG_INVALID, "ignoring the OTLP {name} `{value}`; use {expected}");
+        }
+    };
+    check("COMPRESSION", "gzip or none", |value| matches!(value, "gzip" | "none"));
+    check("TIMEOUT", "a number of milliseconds", |value| value.parse::<u32>().is_ok());
 }
 
 /// The URL that takes the spans; `None` if tracing is off. The key takes precedence over the variables.
@@ -96,8 +132,12 @@ fn traces_url(key: &str, env: Environment<'_>) -> Result<Option<Url>, String> {
     let Some(url) = variables.iter().find_map(|(name, path)| Some(parse_url(name, &env(name)?, path))) else {
         return Ok(None);
     };
+    let has_otlp = |list: &str| list.split(',').any(|name| name.trim().eq_ignore_ascii_case("otlp"));
+    if let Some(list) = env("OTEL_TRACES_EXPORTER").filter(|list| !has_otlp(list)) {
+        return Err(format!("OTEL_TRACES_EXPORTER is `{list}`, but only otlp is supported"));
+    }
     match signal_variable(env, "PROTOCOL") {
-        Some(protocol) if protocol != "http/protobuf" => {
+        Some(protocol) if !protocol.eq_ignore_ascii_case("http/protobuf") => {
             Err(format!("the OTLP protocol is `{protocol}`, but only http/protobuf is supported"))
         }
         _ => url.map(Some),
@@ -128,26 +168,61 @@ fn signal_variable(env: Environment<'_>, name: &str) -> Option<String> {
     env(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}")).or_else(|| env(&format!("OTEL_EXPORTER_OTLP_{name}")))
 }
 
+/// The collector's CA and the client certificate; `None` if the variables name neither.
+fn connector(env: Environment<'_>) -> Result<Option<Connector>, String> {
+    let [ca, cert, key] = ["CERTIFICATE", "CLIENT_CERTIFICATE", "CLIENT_KEY"]
+        .map(|name| signal_variable(env, name).map(PathBuf::from));
+    let own = match (cert, key) {
+        (Some(cert), Some(key)) => Some(KeyPairFiles { cert, key }),
+        (None, None) if ca.is_none() => return Ok(None),
+        (None, None) => None,
+        _ => return Err("set both OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and _CLIENT_KEY".to_owned()),
+    };
+    let ca = ca.as_deref().or(system_ca_file());
+    let ca = ca.ok_or("this system has no CA certificates; set OTEL_EXPORTER_OTLP_CERTIFICATE")?;
+    Connector::load(ca, own.as_ref(), &[]).map(Some).map_err(|error| error.to_string())
+}
+
+/// The exporter reads these variables too, but lets an empty one for traces hide the general one.
+fn headers(env: Environment<'_>) -> HashMap<String, String> {
+    let list = signal_variable(env, "HEADERS").unwrap_or_default();
+    let pairs = list.split(',').filter_map(|pair| pair.split_once('='));
+    pairs.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect()
+}
+
 fn provider(settings: &Settings<'_>, url: &Url, env: Environment<'_>) -> Result<SdkTracerProvider, String> {
     let refused = |error: &dyn std::fmt::Display| format!("cannot create the OTLP exporter: {error}");
     let timeout_ms = signal_variable(env, "TIMEOUT").and_then(|ms| ms.parse().ok());
-    let client = reqwest::blocking::Client::builder()
-        .timeout(Duration::from_millis(timeout_ms.unwrap_or(EXPORT_TIMEOUT_MS)))
-        .redirect(reqwest::redirect::Policy::none());
+    // 0 means no limit.
+    let timeout_ms = timeout_ms.map_or(EXPORT_TIMEOUT_MS, |ms: u32| if ms == 0 { u32::MAX } else { ms });
+    let timeout = Duration::from_millis(timeout_ms.into());
+    let client =
+        reqwest::blocking::Client::builder().timeout(timeout).redirect(reqwest::redirect::Policy::none());
     // Plain HTTP must also work on a host without CA certificates.
-    let client = if url.scheme() == "http" { client.tls_certs_only([]).no_proxy() } else { client };
+    let client = if url.scheme() == "http" {
+        client.tls_certs_only([]).no_proxy()
+    } else if let Some(connector) = connector(env)? {
+        client.tls_backend_preconfigured(connector.config())
+    } else {
+        client
+    };
     let exporter = opentelemetry_otlp::SpanExporter::builder()
         .with_http()
         .with_protocol(Protocol::HttpBinary)
         .with_endpoint(url.as_str())
+        .with_timeout(timeout)
+        .with_headers(headers(env))
         .with_http_client(client.build().map_err(|error| refused(&error))?)
         .build()
         .map_err(|error| refused(&error))?;
+    let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let resource = Resource::builder()
         .with_service_name(format!("geminga-{}", settings.role))
         .with_attributes([
             KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
             KeyValue::new("service.namespace", settings.cluster.to_owned()),
+            KeyValue::new("service.instance.id", settings.instance.name(machine.trim())),
+            KeyValue::new("host.name", machine.trim().to_owned()),
             KeyValue::new("process.pid", i64::from(std::process::id())),
         ])
         .with_detector(Box::new(EnvResourceDetector::new()))
@@ -176,7 +251,7 @@ impl SpanExporter for LoggingExporter {
         let result = self.inner.export(batch).await;
         match (&result, self.is_failing.swap(result.is_err(), Relaxed)) {
             (Err(error), false) => {
-                tracing::warn!(%error, "cannot export spans; dropping them. Check the collector")
+                tracing::warn!(%error, "cannot export spans; dropping them. Check the collector and its certificate")
             }
             (Ok(()), true) => tracing::info!("exporting spans again"),
             _ => {}
@@ -214,6 +289,7 @@ mod tests {
         assert_eq!(url("https://key/v1/traces", &[]), some("https://key/v1/traces"));
         assert_eq!(url("https://key", &[("OTEL_SDK_DISABLED", "TRUE")]), Ok(None));
         assert_eq!(url("", &[all, ("OTEL_TRACES_EXPORTER", "none")]), Ok(None));
+        assert!(url("", &[all, ("OTEL_TRACES_EXPORTER", "zipkin")]).unwrap_err().contains("`zipkin`"));
         assert!(url("", &[all, ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")]).unwrap_err().contains("`grpc`"));
     }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 #[schemars(!default)]
 pub(crate) struct Settings {
     /// Name of the bookie, unique in the cluster. Ledger metadata refers to it, so it must never change.
-    id: String,
+    pub(crate) id: String,
     /// Maximum concurrent journal writes, 1 to 8. Higher values help on disks with slow syncs.
     journal_in_flight: usize,
     /// Size of a journal file: a multiple of 4 KiB, from the largest entry plus 84 KiB to 64 GiB.

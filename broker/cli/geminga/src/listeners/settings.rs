@@ -47,6 +47,11 @@ impl Default for PortSettings {
 }
 
 impl PortSettings {
+    /// The plain Pulsar port if it is open, and otherwise the one with TLS.
+    pub(crate) fn pulsar(&self) -> u16 {
+        self.plain().unwrap_or(self.secure())[0]
+    }
+
     /// The Pulsar and HTTP ports without TLS, unless they are turned off.
     pub(super) fn plain(&self) -> Option<[u16; 2]> {
         self.plain_ports.then_some([self.pulsar_port, self.http_port])
