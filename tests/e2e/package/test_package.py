@@ -1,5 +1,7 @@
 """Packages a binary, unpacks the tarball and the .deb, and sends a message through each with the example configuration."""
 
+import os
+import socket
 import subprocess
 
 import pulsar
@@ -7,6 +9,8 @@ import pytest
 
 from harness import tools
 from harness.server import Server
+
+pytestmark = [pytest.mark.full, pytest.mark.slow(2)]
 
 
 def check(prefix, data):
@@ -33,14 +37,48 @@ def check(prefix, data):
         server.stop()
 
 
-@pytest.mark.full
-@pytest.mark.slow(2)
-def test_tarball_and_deb(binary, tmp_path):
+@pytest.fixture(scope="module")
+def packages(binary, tmp_path_factory):
     tools.require("dpkg-shlibdeps")
-    tarball, deb = subprocess.check_output([tools.REPOSITORY / "deploy/package", tmp_path, binary], text=True).splitlines()
+    command = [tools.REPOSITORY / "deploy/package", tmp_path_factory.mktemp("packages"), binary]
+    return subprocess.check_output(command, text=True).splitlines()
+
+
+def test_tarball_and_deb(packages, tmp_path):
+    tarball, deb = packages
     (tmp_path / "tar").mkdir()
     subprocess.check_call(["tar", "-xzf", tarball, "--strip-components=1", "-C", tmp_path / "tar"])
     check(tmp_path / "tar", tmp_path / "tar-data")
     subprocess.check_call(["dpkg", "-x", deb, tmp_path / "deb"])
     assert "libc6" in subprocess.check_output(["dpkg", "-f", deb, "Depends"], text=True)
     check(tmp_path / "deb/usr", tmp_path / "deb-data")
+
+
+def test_the_deb_creates_the_user_and_the_configuration(packages, tmp_path):
+    tomllib = pytest.importorskip("tomllib")
+    root = tmp_path / "root"
+    for name in ("etc/passwd", "etc/group", "var/lib/dpkg/status", "var/lib/geminga/data"):
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).touch()
+    tools.require("bwrap")
+    # Only the scratch root is writable, so a faulty script cannot change this machine.
+    confined = ["bwrap", "--ro-bind", "/", "/", "--dev", "/dev", "--tmpfs", "/run", "--unshare-net", "--bind", root, root]
+    if os.getuid() != 0 or not tools.succeeds(*confined, "true"):
+        raise tools.NotPossible("dpkg needs root and a mount namespace")
+    dpkg = [*confined, "dpkg", f"--root={root}", "--log=/dev/null", "--force-script-chrootless,depends,bad-path"]
+
+    subprocess.check_call([*dpkg, "--install", packages[1]])
+    user, _, _, group, _, home, _ = (root / "etc/passwd").read_text().split(":")
+    assert (user, home) == ("geminga", "/var/lib/geminga")
+    example = tomllib.loads((tools.REPOSITORY / "deploy/geminga.example.toml").read_text())
+    example["bookie"]["store"]["id"] = socket.gethostname()
+    for role, table in example.items():
+        config = root / f"etc/geminga/{role}.toml"
+        assert tomllib.loads(config.read_text()) == {role: table}
+        assert (config.stat().st_gid, config.stat().st_mode & 0o777) == (int(group), 0o640)
+
+    config.write_text("# edited")
+    subprocess.check_call([*dpkg, "--install", packages[1]])
+    assert config.read_text() == "# edited"
+    subprocess.check_call([*dpkg, "--purge", "geminga"])
+    assert not config.parent.exists() and (root / "var/lib/geminga/data").exists()
