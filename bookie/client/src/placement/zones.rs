@@ -177,7 +177,7 @@ impl ZonePlacement {
             Some(degraded) if before != now => {
                 tracing::warn!(%degraded, "placement degraded: too few bookies or zones");
             }
-            None if before.is_some() => tracing::info!("placement is no longer degraded"),
+            None if before.is_some() => tracing::info!("the newest ensemble has enough bookies and zones"),
             _ => {}
         }
     }
