@@ -123,14 +123,21 @@ impl Pool {
         Err(StallCause::Refused.with(format!("the lookup was redirected {REDIRECTS_MAX} times")))
     }
 
-    /// A replicator that uses TLS never falls back to a plain port.
+    /// A replicator that uses TLS never dials a plain port. Behind a proxy, the URL only names the broker, and its
+    /// scheme is that of the proxy's own connection.
     fn broker_address(&self, found: &wire::CommandLookupTopicResponse) -> Result<String, Stall> {
-        let (url, scheme, port) = match self.endpoint.tls {
-            Some(_) => (found.broker_service_url_tls(), "pulsar+ssl", 6651),
-            None => (found.broker_service_url(), "pulsar", 6650),
+        let mut urls = [found.broker_service_url(), found.broker_service_url_tls()];
+        let mut schemes = [("pulsar", 6650), ("pulsar+ssl", 6651)];
+        if self.endpoint.tls.is_some() {
+            urls.reverse();
+            schemes.reverse();
+        }
+        let usable = if found.proxy_through_service_url() { 2 } else { 1 };
+        let parse = |url: &str| {
+            schemes[..usable].iter().find_map(|(scheme, port)| addresses(url, scheme, *port)?.pop())
         };
-        let missing =
-            || StallCause::Unreachable.with(format!("the topic's broker advertises no {scheme}:// URL"));
-        addresses(url, scheme, port).and_then(|mut all| all.pop()).ok_or_else(missing)
+        urls.into_iter().find_map(parse).ok_or_else(|| {
+            StallCause::Unreachable.with(format!("the topic's broker advertises no {}:// URL", schemes[0].0))
+        })
     }
 }
