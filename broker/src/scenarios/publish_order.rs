@@ -5,8 +5,9 @@ use super::client::{CPP, GO, JAVA, send_frame};
 use super::*;
 use geminga_bookie_client::rpc::AddError;
 use geminga_broker_catalog::{BacklogQuota, BacklogQuotaType, QuotaPolicy};
-use geminga_proto::pulsar::ServerError;
 use geminga_proto::pulsar::command_subscribe::SubType;
+use geminga_proto::pulsar::{CommandSend, ServerError};
+use geminga_proto::replication::encode_send;
 
 /// Fails the first send of a new topic, clears the fault, and sends more before reconnecting, as a pipelining
 /// client does.
@@ -107,6 +108,23 @@ async fn go_and_cpp_clients_are_made_to_fail_an_oversized_send() {
         client.publish(3..4).await;
         assert_eq!(server.stored().await, [0, 3], "{library}");
     }
+}
+
+#[tokio::test]
+async fn a_java_client_is_made_to_learn_a_lower_limit_for_its_chunks() {
+    let server = Server::start().await;
+    let mut client = server.connect(JAVA).await;
+    client.producer().await.unwrap();
+    server.switches.entry_limit.store(200_000, SeqCst);
+    let mut frame = bytes::BytesMut::new();
+    encode_send(
+        CommandSend { is_chunk: Some(true), ..Default::default() },
+        &[],
+        &vec![0; 300_000],
+        &mut frame,
+    );
+    client.write(&frame).await;
+    assert!(matches!(client.event().await, Disconnected | ProducerClosed));
 }
 
 /// A client ignores receipts that follow CLOSE_PRODUCER, and would retry or fail sends that were stored.

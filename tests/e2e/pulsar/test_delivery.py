@@ -3,11 +3,13 @@
 batches    A consumer with a receiver queue of 10 acknowledges all but the first message of three batches, and gets the rest
            again by negative acknowledgement and by resubscribing. Delivery must go on, and the permits must match the queue.
 oversized  A bookie's size limit is lowered under connected producers. A send above it must fail, and the next must succeed.
+refused    Releases of the Go client that take a refusal as final send above the topic's size limit, with the same result.
 outage     Producers keep sending through an outage of etcd, and then of all bookies. Every topic must hold its messages in order.
 """
 
 import concurrent.futures
 import contextlib
+import shutil
 import subprocess
 import sys
 import time
@@ -18,6 +20,7 @@ import pytest
 from clients.wire import Raw
 from harness import tools
 from harness.cluster import Cluster
+from harness.names import TOPICS
 from harness.waiting import wait_until
 
 TIMEOUT = 120
@@ -85,6 +88,17 @@ def test_oversized(cluster, clients):
         wait_until(lambda: announced_limit(cluster) == 192 << 10, "the broker announces the lower limit")
     for name in clients:
         assert stats(cluster, f"oversized-{name}")["msgInCounter"] == 1, name
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("version", ["0.12.1", "0.18.0"])
+def test_refused(server, tmp_path, version):
+    tools.require("go")
+    module, topic = shutil.copytree(tools.CLIENTS / "go", tmp_path / "go"), f"refused-{version}"
+    for step in f"mod edit -require=github.com/apache/pulsar-client-go@v{version}", "build -mod=mod -o client ./delivery":
+        subprocess.run(["env", "CGO_ENABLED=0", "go", *step.split()], cwd=module, check=True)
+    with paused_client([module / "client"], "refused", server, topic):
+        server.rest("POST", f"{TOPICS}/{topic}/maxMessageSize", 1000)
 
 
 def announced_limit(cluster):

@@ -10,6 +10,8 @@ pub(crate) enum ClientLibrary {
     Go(Option<(u32, u32)>),
     /// The official C++ client, on which the Python and Node.js clients are built.
     Cpp(Option<(u32, u32)>),
+    /// The `pulsar` crate.
+    Rust,
     /// Any other client.
     #[default]
     Other,
@@ -26,6 +28,7 @@ impl ClientLibrary {
             Some("go") => Self::Go(version),
             Some("cpp" | "c++") => Self::Cpp(version),
             Some("python") => Self::Cpp(None),
+            Some("rs") => Self::Rust,
             _ => Self::Other,
         }
     }
@@ -49,9 +52,20 @@ impl ClientLibrary {
         matches!(self, Self::Go(_))
     }
 
+    /// Whether a producer may stop reconnecting after `ProducerBlockedQuotaExceededException`. A Go client that
+    /// was built without module information does not know its version.
+    pub(crate) fn may_stop_after_quota_exception(self) -> bool {
+        matches!(self, Self::Go(version) if version < Some((0, 19)))
+    }
+
+    /// Whether the client ignores a CLOSE_PRODUCER that precedes the answer to its PRODUCER.
+    pub(crate) fn ignores_early_close_producer(self) -> bool {
+        matches!(self, Self::Go(Some(version)) if version < (0, 13))
+    }
+
     /// Whether the client can handle REACHED_END_OF_TOPIC. Go and C++ drop the connection instead.
     pub(crate) fn accepts_end_of_topic(self) -> bool {
-        matches!(self, Self::Java | Self::Other)
+        matches!(self, Self::Java | Self::Rust | Self::Other)
     }
 }
 
@@ -74,6 +88,7 @@ mod tests {
             ("Pulsar-Go-version-unknown", ClientLibrary::Go(None)),
             ("pulsar-client-go", ClientLibrary::Go(None)),
             ("Pulsar-CPP-v4.0.1", ClientLibrary::Cpp(Some((4, 0)))),
+            ("pulsar-rs-v6.9.1", ClientLibrary::Rust),
             ("2.10.1", ClientLibrary::Other),
             ("", ClientLibrary::Other),
         ] {

@@ -54,8 +54,8 @@ pub(crate) struct Slots {
     /// Whether the connection has ended. No producer or consumer may be added after that.
     pub(crate) ended: bool,
     pub(crate) producers: HashMap<ProducerId, ProducerSlot>,
-    /// Producers whose next PRODUCER command is refused with this text, to make the client fail its pending sends.
-    pub(crate) refuse_once: HashMap<ProducerId, String>,
+    /// Producers whose PRODUCER command is refused with this text, to make the client fail its pending sends.
+    pub(crate) failing: HashMap<ProducerId, String>,
     pub(crate) consumers: HashMap<ConsumerId, ConsumerSlot>,
     /// Consumers that the broker has closed, and that their client is about to subscribe again.
     pub(crate) resubscribing: HashSet<ConsumerId>,

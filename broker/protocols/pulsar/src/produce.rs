@@ -3,36 +3,30 @@
 use crate::context::{Context, parse_enum, parse_topic};
 use crate::peer::ProducerSlot;
 use crate::producer_sink::PulsarProducerSink;
-use crate::{respond, schemas};
-use geminga_broker_core::topic::{AccessMode, ProducerSpec};
+use crate::{rejection, respond, schemas};
+use geminga_broker_core::session::Producer;
+use geminga_broker_core::topic::{AccessMode, ProducerSpec, Rejection};
 use geminga_broker_core::{Reply, TopicError};
 use geminga_common::ids::{ProducerId, RequestId};
 use geminga_common::names::SubscriptionName;
 use geminga_proto::pulsar::{self as wire, ServerError};
+use tokio::sync::oneshot;
 
 /// Handles PRODUCER: attaches a producer to a topic.
 pub(crate) fn producer(cx: &Context, command: wire::CommandProducer) {
     let (id, request) = (ProducerId(command.producer_id), RequestId(command.request_id));
+    if rejection::fail_pending(&cx.peer, id, request, cx.core.clock().mono()) {
+        return;
+    }
     {
         let mut slots = cx.peer.slots();
-        if let Some(text) = slots.refuse_once.remove(&id) {
-            // The only error after which the Go and C++ clients fail their pending sends and keep the producer.
-            return respond::error(
-                &cx.peer,
-                request,
-                ServerError::ProducerBlockedQuotaExceededException,
-                text,
-            );
-        }
         match slots.producers.get(&id) {
             Some(ProducerSlot::Pending(_) | ProducerSlot::Waiting(_)) => {
                 let text = "a producer with this id is still being created on this connection";
                 return respond::error(&cx.peer, request, ServerError::ServiceNotReady, text);
             }
             Some(ProducerSlot::Ready(attached)) => {
-                let mut producer = attached.producer.clone();
-                producer.topic_epoch = None;
-                return respond::producer_success(&cx.peer, request, &producer);
+                return confirm_again(cx, request, attached.producer.clone());
             }
             Some(ProducerSlot::ClosedByBroker(_)) | None => {
                 slots.producers.insert(id, ProducerSlot::Pending(request));
@@ -46,6 +40,21 @@ pub(crate) fn producer(cx: &Context, command: wire::CommandProducer) {
         if slots.is_producer_pending(id, request) {
             slots.producers.remove(&id);
             respond::refusal(&cx.peer, request, &error);
+        }
+    });
+}
+
+/// Answers a repeated PRODUCER after the producer's receipts, because the client then repeats its unanswered sends.
+fn confirm_again(cx: &Context, request: RequestId, mut producer: Producer) {
+    producer.topic_epoch = None;
+    cx.spawn_counted("repeated producer", |cx| async move {
+        let (sender, answered) = oneshot::channel();
+        let barrier =
+            Rejection { closes_producer: false, respond: Box::new(|| sender.send(()).unwrap_or(())) };
+        producer.publish(Vec::new(), Some(barrier), producer.reserve(0).await);
+        match answered.await {
+            Ok(()) => respond::producer_success(&cx.peer, request, &producer),
+            Err(_) => respond::refusal(&cx.peer, request, &TopicError::NotReady),
         }
     });
 }
@@ -90,7 +99,7 @@ pub(crate) fn close(cx: &Context, command: &wire::CommandCloseProducer) {
     let (id, request) = (ProducerId(command.producer_id), RequestId(command.request_id));
     let slot = {
         let mut slots = cx.peer.slots();
-        slots.refuse_once.remove(&id);
+        slots.failing.remove(&id);
         slots.producers.remove(&id)
     };
     match slot {

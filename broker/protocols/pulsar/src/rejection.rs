@@ -5,12 +5,17 @@
 //! ones. `docs/reference/client-behaviour.md` has the table.
 
 use crate::client_detection::ClientLibrary;
-use crate::peer::Peer;
+use crate::peer::{Peer, ProducerSlot};
 use crate::respond;
 use geminga_broker_core::topic::Rejection;
-use geminga_common::ids::ProducerId;
+use geminga_common::clock::Mono;
+use geminga_common::ids::{ProducerId, RequestId};
 use geminga_proto::pulsar::ServerError;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A little more than the Go client's default send timeout.
+const GO_SEND_TIMEOUT: Duration = Duration::from_secs(32);
 
 /// Why a send is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,6 +30,8 @@ pub(crate) enum Reason {
     TooLarge {
         /// Whether the size limit was lowered after CONNECTED announced it to this client.
         stale_limit: bool,
+        /// Whether it is a chunk, which the client has sized by the announced limit.
+        is_chunk: bool,
     },
 }
 
@@ -42,16 +49,17 @@ enum Response {
 }
 
 fn response(reason: Reason, library: ClientLibrary) -> Response {
-    use ClientLibrary::{Cpp, Go, Java, Other};
+    use ClientLibrary::{Cpp, Go, Java, Other, Rust};
     match (reason, library) {
         (Reason::Checksum, Java | Go(_)) => Response::ErrorAndClose(ServerError::ChecksumError),
-        (Reason::Checksum, Cpp(_) | Other) => Response::Error(ServerError::ChecksumError),
-        (Reason::TooLarge { stale_limit: true }, Go(_) | Cpp(_)) => Response::Disconnect,
+        (Reason::Checksum, Cpp(_) | Rust | Other) => Response::Error(ServerError::ChecksumError),
+        (Reason::TooLarge { stale_limit: true, .. }, Go(_) | Cpp(_))
+        | (Reason::TooLarge { stale_limit: true, is_chunk: true }, Java) => Response::Disconnect,
         // After NotAllowedError, the Go client ignores the producer permanently and the C++ client repeats
         // the send forever.
         (_, Go(_) | Cpp(_)) => Response::FailPending,
-        (Reason::Malformed, Other) => Response::Error(ServerError::MetadataError),
-        (_, Java | Other) => Response::Error(ServerError::NotAllowedError),
+        (Reason::Malformed, Rust | Other) => Response::Error(ServerError::MetadataError),
+        (_, Java | Rust | Other) => Response::Error(ServerError::NotAllowedError),
     }
 }
 
@@ -68,8 +76,30 @@ pub(crate) fn reject(
         Response::Error(code) | Response::ErrorAndClose(code) => {
             respond::send_error(&peer, id, sequence_id, code, text);
         }
-        Response::FailPending => drop(peer.slots().refuse_once.insert(id, text)),
+        Response::FailPending => drop(peer.slots().failing.insert(id, text)),
         Response::Disconnect => peer.close(),
     };
     Rejection { closes_producer: !matches!(response, Response::Error(_)), respond: Box::new(answer) }
+}
+
+/// Refuses a PRODUCER command if its client must first fail its pending sends. Returns whether it did.
+pub(crate) fn fail_pending(peer: &Peer, id: ProducerId, request: RequestId, now: Mono) -> bool {
+    let (mut slots, library) = (peer.slots(), peer.library());
+    let Some(text) = slots.failing.remove(&id) else { return false };
+    if library.ignores_early_close_producer() {
+        // No answer makes this client fail its sends and carry on, so it waits until they have timed out.
+        let must_wait = matches!(slots.producers.get(&id), Some(ProducerSlot::ClosedByBroker(at)) if now < *at + GO_SEND_TIMEOUT);
+        if must_wait {
+            respond::error(peer, request, ServerError::ProducerBlockedQuotaExceededError, &text);
+            slots.failing.insert(id, text);
+        }
+        return must_wait;
+    }
+    if library.may_stop_after_quota_exception() {
+        // The client queues another reconnect, which starts when the error has ended the current one.
+        respond::close_producer(peer, id, None);
+    }
+    // The only error after which the Go and C++ clients fail their pending sends and keep the producer.
+    respond::error(peer, request, ServerError::ProducerBlockedQuotaExceededException, text);
+    true
 }

@@ -1,7 +1,7 @@
 //! Encodes responses and queues them in the outbox.
 
 use crate::peer::{ClientRoute, Peer};
-use crate::wire_error::server_error;
+use crate::wire_error::request_error;
 use bytes::{Bytes, BytesMut};
 use geminga_broker_core::TopicError;
 use geminga_broker_core::session::Producer;
@@ -40,7 +40,7 @@ pub(crate) fn error(peer: &Peer, request: RequestId, code: wire::ServerError, me
 
 /// Answers a request with an ERROR whose code and message describe a topic error.
 pub(crate) fn refusal(peer: &Peer, request: RequestId, refused: &TopicError) {
-    error(peer, request, server_error(refused), refused.to_string());
+    error(peer, request, request_error(refused, peer.library()), refused.to_string());
 }
 
 /// Answers a request with SUCCESS or ERROR, according to `result`.

@@ -60,7 +60,8 @@ impl SendBuffer {
         let Some(group) = self.group_of(cx, id, transaction)? else { return Ok(()) };
         let checked = match cx.core.size_limits().refusal(frame.rest.len()) {
             Some(text) => {
-                Err((Reason::TooLarge { stale_limit: cx.size_limit() < announced_size_limit }, text))
+                let stale_limit = cx.size_limit() < announced_size_limit;
+                Err((Reason::TooLarge { stale_limit, is_chunk: send.is_chunk }, text))
             }
             None => check(&send, &frame.rest, group.is_replicator)
                 .map_err(|(reason, text)| (reason, text.to_owned())),

@@ -1,5 +1,6 @@
 //! Maps the core's errors to Pulsar's error codes.
 
+use crate::client_detection::ClientLibrary;
 use geminga_broker_catalog::{QuotaPolicy, TenantLimit};
 use geminga_broker_core::TopicError;
 use geminga_broker_core::transaction::TransactionError;
@@ -59,6 +60,27 @@ pub(crate) fn server_error(error: &TopicError) -> ServerError {
     }
 }
 
+/// The code for ERROR. A passing condition must not get a code after which this client stops reconnecting.
+pub(crate) fn request_error(error: &TopicError, library: ClientLibrary) -> ServerError {
+    match (error, library) {
+        (TopicError::TenantLimit(TenantLimit::Storage(..)), _)
+            if library.may_stop_after_quota_exception() =>
+        {
+            ServerError::ProducerBlockedQuotaExceededError
+        }
+        (TopicError::TenantLimit(TenantLimit::Connections(..)), ClientLibrary::Go(_)) => {
+            ServerError::TooManyRequests
+        }
+        (
+            TopicError::TenantLimit(TenantLimit::Connections(..))
+            | TopicError::DiskFull(_)
+            | TopicError::Metadata(Code::SERVICE_NOT_READY | Code::METADATA_UNAVAILABLE, _),
+            ClientLibrary::Rust,
+        ) => ServerError::ServiceNotReady,
+        _ => server_error(error),
+    }
+}
+
 /// The code for commands to a coordinator, where the Java client retries only after one code.
 pub(crate) fn coordinator_error(error: &TopicError) -> ServerError {
     match server_error(error) {
@@ -72,5 +94,30 @@ pub(crate) fn lookup_error(error: &TopicError) -> ServerError {
     match error {
         TopicError::NamespaceNotFound(_) => ServerError::TopicNotFound,
         other => server_error(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use geminga_common::names::TenantName;
+
+    #[test]
+    fn a_tenant_quota_gets_a_code_after_which_the_client_reconnects() {
+        let tenant = TenantName::parse("t").unwrap();
+        let limits = [TenantLimit::Storage(tenant.clone(), 1), TenantLimit::Connections(tenant, 1)];
+        let (fails, holds) = (
+            ServerError::ProducerBlockedQuotaExceededException,
+            ServerError::ProducerBlockedQuotaExceededError,
+        );
+        for (version, codes) in [
+            ("Pulsar-Java-v4.0.8", [fails, ServerError::NotAllowedError]),
+            ("Pulsar-Go-v0.18.0", [holds, ServerError::TooManyRequests]),
+            ("Pulsar-Go-v0.21.0", [fails, ServerError::TooManyRequests]),
+            ("pulsar-rs-v6.9.1", [fails, ServerError::ServiceNotReady]),
+        ] {
+            let code = |limit: TenantLimit| request_error(&limit.into(), ClientLibrary::parse(version));
+            assert_eq!(limits.clone().map(code), codes, "{version}");
+        }
     }
 }

@@ -91,8 +91,17 @@ func oversized(client pulsar.Client, topic string) {
 	must(producer.Send(context.Background(), &pulsar.ProducerMessage{Payload: []byte("small")}))
 }
 
+func refused(client pulsar.Client, topic string) {
+	producer := must(client.CreateProducer(pulsar.ProducerOptions{Topic: topic}))
+	pause()
+	if _, err := producer.Send(context.Background(), &pulsar.ProducerMessage{Payload: make([]byte, 2000)}); err == nil {
+		panic("the forbidden message was accepted")
+	}
+	must(producer.Send(context.Background(), &pulsar.ProducerMessage{Payload: []byte("small")}))
+}
+
 func main() {
 	client := must(pulsar.NewClient(pulsar.ClientOptions{URL: os.Args[2], Logger: plog.DefaultNopLogger()}))
 	defer client.Close()
-	map[string]func(pulsar.Client, string){"batches": batches, "oversized": oversized}[os.Args[1]](client, os.Args[3])
+	map[string]func(pulsar.Client, string){"batches": batches, "oversized": oversized, "refused": refused}[os.Args[1]](client, os.Args[3])
 }
