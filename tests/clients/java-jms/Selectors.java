@@ -22,6 +22,13 @@ public final class Selectors {
         client.awaitBacklog(client.queue, 0);
     }
 
+    public static void longSelectors(Client client) throws Exception {
+        var session = client.session();
+        var even = session.createConsumer(client.queue, EVEN + " OR text = '" + "x".repeat(8000) + "'");
+        Client.send(session, client.queue, Check.range(0, 4, 1));
+        Check.receives(even, 0, 2);
+    }
+
     public static void idleConsumerDoesNotStarveOthers(Client client) throws Exception {
         client.settings.put("consumerConfig", Map.of("receiverQueueSize", 4));
         var session = client.session();

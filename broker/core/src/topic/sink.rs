@@ -145,6 +145,11 @@ pub trait ConsumerSink: Send + Sync {
     /// `granted` says that the consumer held a [`WriteGrant`] for that read.
     fn is_full(&self, granted: bool) -> bool;
 
+    /// Whether the client decodes each message by its own schema, so that the topic can get one under it.
+    fn accepts_any_schema(&self) -> bool {
+        false
+    }
+
     /// The consumer has become, or is no longer, the active one of a Failover subscription.
     fn active_changed(&self, active: bool);
 

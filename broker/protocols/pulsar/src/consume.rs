@@ -5,21 +5,24 @@ use crate::context::{Context, End, parse_enum, parse_topic};
 use crate::peer::{ConsumerSlot, OpenRequest, Peer};
 use crate::wire_error::server_error;
 use crate::{respond, schemas};
+use geminga_broker_core::filter::jms_selector;
 use geminga_broker_core::iso_time::iso_utc;
 use geminga_broker_core::session::{Consumer, SubscribeOptions};
 use geminga_broker_core::topic::snapshot::ConsumerStats;
 use geminga_broker_core::topic::{Ack, AckedId, ConsumerSpec, InitialPosition, LastMessage, SeekTarget};
 use geminga_broker_core::{Reply, TopicError};
 use geminga_broker_dispatch::{HashRange, KeySharedMode, SubscriptionType};
+use geminga_broker_schema::SchemaType;
 use geminga_common::ids::{ConsumerId, EntryId, LedgerId, Position, RequestId};
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_common::retry::Backoff;
 use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::{self as wire, MessageIdData, ServerError};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The limit on consumer metadata in bytes; Pulsar's `maxConsumerMetadataSize`.
+/// The limit on consumer metadata in bytes; Pulsar's `maxConsumerMetadataSize`. A JMS selector has its own limit.
 const METADATA_MAX: usize = 1024;
 /// How long a SEEK waits for a consumer that an earlier SEEK has closed.
 const RESUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,11 +88,6 @@ pub(crate) fn register(
 }
 
 async fn create(cx: &Context, command: &wire::CommandSubscribe) -> Result<Consumer, TopicError> {
-    let metadata: usize = command.metadata.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-    if metadata > METADATA_MAX {
-        let text = format!("consumer metadata has {metadata} bytes; the limit is {METADATA_MAX}");
-        return Err(TopicError::NotAllowed(text));
-    }
     let name = parse_topic(&command.topic)?;
     let options = SubscribeOptions {
         create_topic: command.force_topic_creation(),
@@ -118,6 +116,10 @@ pub(crate) fn spec(
             request,
             partition: partition(topic),
             sends_entry_metadata,
+            accepts_any_schema: command
+                .schema
+                .as_ref()
+                .is_some_and(|schema| SchemaType(schema.r#type) == SchemaType::AUTO_CONSUME),
         }),
         id: id.0,
         name: command.consumer_name.clone().unwrap_or_default(),
@@ -137,7 +139,7 @@ pub(crate) fn spec(
             Initial::Earliest => InitialPosition::Earliest,
         },
         rollback_secs: command.start_message_rollback_duration_sec(),
-        metadata: pairs(&command.metadata),
+        metadata: metadata(&command.metadata)?,
         properties: pairs(&command.subscription_properties),
         key_shared,
         allow_out_of_order,
@@ -153,8 +155,18 @@ fn partition(topic: &TopicName) -> i32 {
     topic.partition_index().map_or(-1, |index| index as i32)
 }
 
-fn pairs(list: &[wire::KeyValue]) -> std::collections::BTreeMap<String, String> {
+fn pairs(list: &[wire::KeyValue]) -> BTreeMap<String, String> {
     list.iter().map(|kv| (kv.key.clone(), kv.value.clone())).collect()
+}
+
+fn metadata(list: &[wire::KeyValue]) -> Result<BTreeMap<String, String>, TopicError> {
+    let (metadata, total) = (pairs(list), list.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>());
+    let bytes = total - jms_selector(&metadata).map_or(0, str::len);
+    if bytes > METADATA_MAX {
+        let text = format!("consumer metadata has {bytes} bytes; the limit is {METADATA_MAX}");
+        return Err(TopicError::NotAllowed(text));
+    }
+    Ok(metadata)
 }
 
 fn key_shared(meta: Option<&wire::KeySharedMeta>) -> Result<(KeySharedMode, bool), TopicError> {

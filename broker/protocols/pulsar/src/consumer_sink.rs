@@ -25,6 +25,8 @@ pub(crate) struct PulsarConsumerSink {
     pub(crate) partition: i32,
     /// Each message is preceded by its index and timestamp.
     pub(crate) sends_entry_metadata: bool,
+    /// The consumer's schema is `AUTO_CONSUME`.
+    pub(crate) accepts_any_schema: bool,
 }
 
 impl PulsarConsumerSink {
@@ -97,6 +99,10 @@ impl ConsumerSink for PulsarConsumerSink {
         // Entries that do not fit in the outgoing queue must be read from storage again, so allow twice the
         // limit for a consumer that had reserved space before its read.
         self.peer.outbox.queued() >= if granted { 2 * FULL_BYTES } else { FULL_BYTES }
+    }
+
+    fn accepts_any_schema(&self) -> bool {
+        self.accepts_any_schema
     }
 
     fn active_changed(&self, active: bool) {

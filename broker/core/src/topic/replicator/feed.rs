@@ -170,6 +170,10 @@ impl ConsumerSink for Feed {
         false
     }
 
+    fn accepts_any_schema(&self) -> bool {
+        true
+    }
+
     fn active_changed(&self, _: bool) {}
 
     fn end_of_topic(&self) {}
