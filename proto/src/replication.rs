@@ -22,6 +22,8 @@ const SCHEMA_VERSION: u32 = 16;
 const MARKER_TYPE: u32 = 20;
 const TXNID_LEAST_BITS: u32 = 22;
 const TXNID_MOST_BITS: u32 = 23;
+/// Geminga's own field, which other readers skip: [`Replica::incarnation`] as 8 big-endian bytes.
+const SOURCE_INCARNATION: u32 = 2000;
 
 /// The values of a length-delimited field, up to the first malformed byte.
 fn values(message: &[u8], field: u32) -> impl Iterator<Item = &[u8]> {
@@ -49,6 +51,12 @@ pub fn source_positions(metadata: &[u8]) -> impl Iterator<Item = (u64, u64)> {
     })
 }
 
+/// The [`Replica::incarnation`] in encoded metadata. Apache Pulsar and release 0.2 send none.
+#[must_use]
+pub fn source_incarnation(metadata: &[u8]) -> Option<u64> {
+    values(metadata, SOURCE_INCARNATION).last()?.try_into().ok().map(u64::from_be_bytes)
+}
+
 /// Whether a message's `replicate_to` is empty or names `cluster`.
 #[must_use]
 pub fn is_addressed_to(metadata: &[u8], cluster: &str) -> bool {
@@ -61,6 +69,8 @@ pub fn is_addressed_to(metadata: &[u8], cluster: &str) -> bool {
 pub struct Replica<'a> {
     /// The name of the source cluster.
     pub source: &'a str,
+    /// Distinguishes the source topic from earlier ones of its name, whose positions may be higher.
+    pub incarnation: u64,
     /// The ledger and entry id of the original.
     pub position: (u64, u64),
     /// The version that the message's schema has in the target cluster.
@@ -80,7 +90,8 @@ impl Replica<'_> {
             let Some(key) = reader.next_key()? else { break };
             let is_kept = match key.field {
                 PROPERTIES => !reader.clone().bytes(key).is_ok_and(is_source_position),
-                REPLICATED_FROM | SCHEMA_VERSION | MARKER_TYPE | TXNID_LEAST_BITS | TXNID_MOST_BITS => false,
+                REPLICATED_FROM | SCHEMA_VERSION | MARKER_TYPE | TXNID_LEAST_BITS | TXNID_MOST_BITS
+                | SOURCE_INCARNATION => false,
                 _ => true,
             };
             reader.skip(key)?;
@@ -95,6 +106,7 @@ impl Replica<'_> {
         if let Some(version) = self.schema_version {
             put_bytes(SCHEMA_VERSION, version, &mut out);
         }
+        put_bytes(SOURCE_INCARNATION, &self.incarnation.to_be_bytes(), &mut out);
         Ok(out)
     }
 }

@@ -1,11 +1,12 @@
 //! Entry formats. An entry holds the bytes that the producer sent, so only the producer's protocol can parse it.
 
+use crate::replication::SourcePosition;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Header, Kind, Payload};
 use geminga_broker_catalog::clusters::PREFIX;
 use geminga_broker_dispatch::ChunkRef;
 use geminga_broker_storage::managed_ledger::ReadEntry;
-use geminga_common::ids::{Position, TransactionId};
+use geminga_common::ids::TransactionId;
 use std::sync::Arc;
 
 /// The format in which subscriptions and the admin API return entries.
@@ -144,8 +145,8 @@ pub trait EntryFormat: Send + Sync {
     /// Starts a payload that stands for an entry of another format, with the same message indexes.
     fn encoder(&self, header: &Header) -> Box<dyn EntryEncoder>;
 
-    /// For a copy from another cluster: that cluster and the position of the original, if the entry has both.
-    fn source(&self, _payload: &Bytes) -> Option<(String, Position)> {
+    /// For a copy from another cluster: that cluster, and the position of the original if the entry has it.
+    fn source(&self, _payload: &Bytes) -> Option<(String, Option<SourcePosition>)> {
         None
     }
 
@@ -228,9 +229,14 @@ impl EntryFormats {
     }
 
     /// For a copy from another cluster: its key in the deduplication state, and the position of the original.
-    pub(crate) fn source(&self, kind: Kind, payload: &Bytes) -> Option<(String, Position)> {
+    pub(crate) fn source(&self, kind: Kind, payload: &Bytes) -> Option<(String, SourcePosition)> {
         let (cluster, position) = self.of(kind).ok()?.source(payload)?;
-        Some((format!("{PREFIX}{cluster}"), position))
+        Some((format!("{PREFIX}{cluster}"), position?))
+    }
+
+    /// See [`EntryFormat::source`].
+    pub(crate) fn copied_from(&self, read: &ReadEntry) -> Option<(String, Option<SourcePosition>)> {
+        self.of(read.entry.header.kind).ok()?.source(&read.entry.payload)
     }
 
     pub(crate) fn producer_of_new(&self, payload: &Bytes) -> Option<String> {

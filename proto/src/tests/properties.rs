@@ -16,7 +16,7 @@ use crate::{
         CommandSend, CommandSendReceipt, EncryptionKeys, KeyLongValue, KeyValue, MessageIdData,
         MessageMetadata, base_command::Type,
     },
-    replication::{Replica, SOURCE_POSITION, is_addressed_to, source_positions},
+    replication::{Replica, SOURCE_POSITION, is_addressed_to, source_incarnation, source_positions},
     test_support::{assert_view, fuzz_frames},
 };
 
@@ -305,8 +305,8 @@ proptest! {
 
     #[test]
     fn a_replica_differs_only_in_its_origin_schema_and_transaction(mut full in metadata(), at in (number(), number())) {
-        let stale = Replica { source: "old", position: (1, 2), schema_version: None };
-        let replica = Replica { source: "east", position: at, schema_version: Some(b"v") };
+        let stale = Replica { source: "old", incarnation: 1, position: (1, 2), schema_version: None };
+        let replica = Replica { source: "east", incarnation: 2, position: at, schema_version: Some(b"v") };
         let copy = replica.metadata(&stale.metadata(&full.encode_to_vec()).unwrap()).unwrap();
         prop_assert!(full.replicate_to.iter().all(|cluster| is_addressed_to(&copy, cluster)));
         prop_assert_eq!(is_addressed_to(&copy, "a cluster that is not listed"), full.replicate_to.is_empty());
@@ -323,11 +323,12 @@ proptest! {
     ) {
         let mut bytes = full.encode_to_vec();
         damage(&mut bytes, &edits);
-        let copy = Replica { source: "east", position: (3, 4), schema_version: None }.metadata(&bytes);
+        let copy = Replica { source: "east", incarnation: 2, position: (3, 4), schema_version: None }.metadata(&bytes);
         if MetadataView::parse(&bytes).is_ok() {
             let copy = copy.unwrap();
             prop_assert_eq!(MetadataView::parse(&copy).unwrap().replicated_from, Some("east"));
             prop_assert_eq!(source_positions(&copy).collect::<Vec<_>>(), [(3, 4)]);
+            prop_assert_eq!(source_incarnation(&copy), Some(2));
         }
     }
 }

@@ -50,11 +50,17 @@ impl<'a> ClusterRecords<'a> {
         self.0.policies(namespace).map(|it| self.others(&it.replication_clusters)).unwrap_or_default()
     }
 
-    /// The clusters that a topic is replicated to.
+    /// The clusters for which a topic keeps a backlog.
+    #[must_use]
     pub fn targets(&self, topic: &TopicName) -> Vec<String> {
+        if topic.is_persistent() { self.of_topic(topic) } else { Vec::new() }
+    }
+
+    /// The clusters that a topic is replicated to, whether or not it is persistent.
+    #[must_use]
+    pub fn of_topic(&self, topic: &TopicName) -> Vec<String> {
         let record = self.0.topic_record(&topic.base());
         match record.as_ref().and_then(|record| record.policies.replication_clusters.as_ref()) {
-            _ if !topic.is_persistent() => Vec::new(),
             Some(own) => self.others(own),
             None => self.of_namespace(topic.namespace()),
         }

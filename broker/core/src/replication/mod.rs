@@ -10,6 +10,20 @@ pub(crate) mod snapshots;
 
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
+use std::collections::BTreeMap;
+
+/// A position in the cluster where a message was published.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SourcePosition {
+    /// When the topic was created there, if that is known. A new topic of the same name can have lower positions.
+    pub incarnation: Option<u64>,
+    /// The position in that topic.
+    pub position: Position,
+}
+
+/// For each cluster, the position before which a subscription has consumed the messages that were published there.
+/// It means the same in all clusters, because each stores the messages of one source in their original order.
+pub type Frontier = BTreeMap<String, SourcePosition>;
 
 /// A control message of replicated subscriptions. It travels between the copies, and is not stored.
 ///
@@ -22,6 +36,8 @@ pub enum Marker {
     Response(String, Position),
     /// The subscription has consumed everything before this position of the receiver's topic.
     Update(SubscriptionName, Position),
+    /// The subscription has consumed everything before this frontier. Apache Pulsar and release 0.2 ignore it.
+    Consumed(SubscriptionName, Frontier),
 }
 
 /// Why a replicator does not send.

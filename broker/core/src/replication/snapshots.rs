@@ -21,7 +21,9 @@ const KEPT_MAX: usize = 128;
 pub(crate) struct Snapshot {
     /// Counts the snapshots, from 1.
     pub(crate) number: u64,
-    local: Position,
+    /// The end of the local topic when the snapshot was started.
+    pub(crate) start: Position,
+    pub(crate) local: Position,
     pub(crate) remote: BTreeMap<String, Position>,
 }
 
@@ -100,7 +102,12 @@ impl Snapshots {
         }
         let Pending { started, end, remote, .. } = self.pending.take()?;
         (self.next_at, self.covered) = (Some(started + INTERVAL), Some(end));
-        self.keep(Snapshot { number: self.kept.last().map_or(1, |last| last.number + 1), local, remote });
+        self.keep(Snapshot {
+            number: self.kept.last().map_or(1, |last| last.number + 1),
+            start: end,
+            local,
+            remote,
+        });
         None
     }
 

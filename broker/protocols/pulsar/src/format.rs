@@ -5,6 +5,7 @@ use base64::Engine as _;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Header, Kind};
 use geminga_broker_core::format::{EntryEncoder, EntryFormat, EntryInfo, Message, Opaque, Record, Removal};
+use geminga_broker_core::replication::SourcePosition;
 use geminga_broker_core::topic::SequenceIds;
 use geminga_broker_dispatch::ChunkRef;
 use geminga_broker_dispatch::hashing::sticky_hash;
@@ -12,7 +13,7 @@ use geminga_common::ids::{EntryId, LedgerId, Position, TransactionId};
 use geminga_proto::compression::UNCOMPRESSED_BYTES_MAX;
 use geminga_proto::metadata_view::MetadataView;
 use geminga_proto::payload::parse_payload;
-use geminga_proto::replication::source_positions;
+use geminga_proto::replication::{source_incarnation, source_positions};
 
 /// Parses entries that Pulsar clients have published.
 pub struct PulsarFormat;
@@ -49,11 +50,14 @@ impl EntryFormat for PulsarFormat {
         crate::transactions::id_of(view.txnid_most_bits, view.txnid_least_bits)
     }
 
-    fn source(&self, payload: &Bytes) -> Option<(String, Position)> {
+    fn source(&self, payload: &Bytes) -> Option<(String, Option<SourcePosition>)> {
         let parts = parse_payload(payload.clone()).ok()?;
         let cluster = MetadataView::parse(parts.metadata()).ok()?.replicated_from?;
-        let (ledger, entry) = source_positions(parts.metadata()).last()?;
-        Some((cluster.to_owned(), Position::new(LedgerId(ledger), EntryId(entry))))
+        let original = source_positions(parts.metadata()).last().map(|(ledger, entry)| SourcePosition {
+            incarnation: source_incarnation(parts.metadata()),
+            position: Position::new(LedgerId(ledger), EntryId(entry)),
+        });
+        Some((cluster.to_owned(), original))
     }
 
     fn undeclared_last_id(&self, payload: &Bytes, count: u32) -> Option<i64> {

@@ -9,14 +9,17 @@
 //!
 //! An unfinished chunked message has 1 its sequence id, 2 its publish time and 3 the id of its last stored chunk.
 //! Under the name `pulsar.repl.<cluster>`, fields 3 and 5 are the ledger and entry id that the last copy has in
-//! that cluster.
+//! that cluster, and the optional field 6 is the incarnation of the topic there.
 
+use crate::replication::SourcePosition;
 use bytes::Bytes;
+use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_dispatch::ChunkRef;
 use geminga_broker_storage::cursor::record::ATTACHMENT_MAX;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use prost::Message;
 use std::collections::HashMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 /// The most disconnected producers that are remembered, as in Pulsar.
@@ -33,6 +36,8 @@ pub(super) struct Progress {
     /// because key-based batches of such a client interleave: ids 1 and 4 can precede ids 2 and 3.
     in_batch: Option<i64>,
     chunks: Option<Chunks>,
+    /// For another cluster, the incarnation of its topic.
+    incarnation: Option<NonZeroU64>,
 }
 
 /// A chunked message of which the chunks up to `last` were sent.
@@ -53,11 +58,14 @@ impl Progress {
     }
 
     /// Records a copy of another cluster's entry at `source`. Returns `false` if it is a duplicate.
-    pub(super) fn accept_copy(&mut self, source: Position) -> bool {
-        let position = (Some(source.ledger.0 as i64), Some(source.entry.0 as i64));
-        let is_new = position > (self.highest, self.in_batch);
+    pub(super) fn accept_copy(&mut self, source: SourcePosition) -> bool {
+        let position = (Some(source.position.ledger.0 as i64), Some(source.position.entry.0 as i64));
+        let incarnation = source.incarnation.and_then(NonZeroU64::new).or(self.incarnation);
+        let is_recreated = self.incarnation.is_some() && incarnation != self.incarnation;
+        let is_new = is_recreated || position > (self.highest, self.in_batch);
         if is_new {
             (self.highest, self.in_batch) = position;
+            self.incarnation = incarnation;
         }
         is_new
     }
@@ -82,7 +90,7 @@ impl Progress {
                 *self = Self {
                     highest: self.highest.max(Some(sequence)),
                     in_batch: self.in_batch.max(in_batch),
-                    chunks: None,
+                    ..Self::default()
                 }
             }
             Some(chunk) => {
@@ -130,6 +138,8 @@ struct StoredProducer {
     chunks: Option<Chunks>,
     #[prost(int64, optional, tag = "5")]
     in_batch: Option<i64>,
+    #[prost(uint64, tag = "6")]
+    incarnation: u64,
 }
 
 #[derive(Clone, Default)]
@@ -150,15 +160,16 @@ impl Sequences {
     }
 
     /// Encodes the durable state as of `position`, and forgets the disconnected producers that are too old or
-    /// too many.
+    /// too many. Other clusters are never forgotten.
     pub(super) fn snapshot(
         &mut self,
         position: Position,
         now_ms: u64,
         is_connected: impl Fn(&str) -> bool,
     ) -> Bytes {
-        let is_active =
-            |name: &str, producer: &Producer| producer.accepted != producer.stored || is_connected(name);
+        let is_active = |name: &str, producer: &Producer| {
+            producer.accepted != producer.stored || is_connected(name) || is_replicator(name)
+        };
         let mut all: Vec<_> = self.0.drain().map(|(name, it)| (is_active(&name, &it), name, it)).collect();
         all.sort_unstable_by_key(|(is_active, _, producer)| {
             std::cmp::Reverse((*is_active, producer.used_ms))
@@ -167,14 +178,17 @@ impl Sequences {
             StoredSnapshot { ledger: position.ledger.0, entry: position.entry.0, producers: Vec::new() };
         let (mut bytes, mut disconnected) = (32, 0);
         for (is_active, name, producer) in all {
-            let Producer { stored: Progress { highest, in_batch, chunks }, used_ms, .. } = producer;
+            let Producer { stored: Progress { highest, in_batch, chunks, incarnation }, used_ms, .. } =
+                producer;
             disconnected += usize::from(!is_active);
             if !is_active
                 && (disconnected > PRODUCERS_MAX || used_ms.saturating_add(FORGET_AFTER_MS) < now_ms)
             {
                 break;
             }
-            let stored = StoredProducer { name: name.to_string(), used_ms, highest, in_batch, chunks };
+            let incarnation = incarnation.map_or(0, NonZeroU64::get);
+            let stored =
+                StoredProducer { name: name.to_string(), used_ms, highest, in_batch, chunks, incarnation };
             bytes += stored.encoded_len() + 4;
             snapshot.producers.extend((bytes <= ATTACHMENT_MAX).then_some(stored));
             self.0.insert(name, producer);
@@ -187,8 +201,9 @@ impl Sequences {
     pub(super) fn decode(snapshot: &[u8]) -> Option<(Self, Position)> {
         let stored = StoredSnapshot::decode(snapshot.strip_prefix(&[1])?).ok()?;
         let producers = stored.producers.into_iter().map(
-            |StoredProducer { name, used_ms, highest, in_batch, chunks }| {
-                let progress = Progress { highest, in_batch, chunks };
+            |StoredProducer { name, used_ms, highest, in_batch, chunks, incarnation }| {
+                let progress =
+                    Progress { highest, in_batch, chunks, incarnation: NonZeroU64::new(incarnation) };
                 (name.into(), Producer { accepted: progress, stored: progress, used_ms })
             },
         );
@@ -225,6 +240,19 @@ mod tests {
         assert_eq!(snapshot, [1, 8, 3, 16, 4, 26, 7, 10, 1, b'p', 16, 9, 24, 5][..]);
         let (decoded, position) = Sequences::decode(&snapshot).unwrap();
         assert_eq!((decoded.get("p").unwrap().accepted.highest, position), (Some(5), AT));
+    }
+
+    #[test]
+    fn a_cluster_is_remembered_until_its_topic_is_created_again() {
+        let (mut sequences, name) = (Sequences::default(), "pulsar.repl.west".into());
+        let copy = |incarnation| SourcePosition { incarnation, position: AT };
+        sequences.producer(&name).stored.accept_copy(copy(Some(7)));
+        sequences.roll_back();
+        let snapshot = sequences.snapshot(AT, 2 * FORGET_AFTER_MS, |_| false);
+        assert!(snapshot.ends_with(&[24, 3, 40, 4, 48, 7]));
+        let mut progress = Sequences::decode(&snapshot).unwrap().0.producer(&name).stored;
+        let are_new = [Some(7), None, Some(8), Some(8)].map(|it| progress.accept_copy(copy(it)));
+        assert_eq!(are_new, [false, false, true, false]);
     }
 
     #[test]

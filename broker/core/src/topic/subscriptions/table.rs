@@ -11,6 +11,7 @@ use crate::topic::context::Now;
 use crate::topic::continuation::Resume;
 use crate::topic::sink::{ConsumerClosed, ConsumerSink, WriteGrant};
 use crate::topic::state::TopicState;
+use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_dispatch::ConsumerKey;
 use geminga_broker_storage::cursor::{
     self, AttachmentKey, Attachments, CursorId, CursorImage, CursorLog, DurableFloor,
@@ -43,6 +44,8 @@ pub(in crate::topic) struct Subscriptions {
     pub(super) subscribe_counts: SubscribeCounts,
     /// `None` unless the topic is replicated.
     pub(super) replication: Option<Box<Replication>>,
+    /// A producer other than a replicator has connected since the topic was loaded.
+    pub(super) has_had_producer: bool,
     pub(super) cursors: CursorLog,
     pub(super) resume: Resume<Self>,
 }
@@ -68,6 +71,7 @@ impl Subscriptions {
             grants: Vec::new(),
             subscribe_counts: SubscribeCounts::default(),
             replication: None,
+            has_had_producer: false,
             cursors,
             resume,
         };
@@ -116,9 +120,19 @@ impl Subscriptions {
         self.by_name.get_mut(self.by_consumer.get(&key)?)
     }
 
+    /// The number of subscriptions, without those of replicators.
+    pub(in crate::topic) fn count(&self) -> usize {
+        self.iter().filter(|sub| !is_replicator(sub.name.as_str())).count()
+    }
+
     /// The number of consumers, without replicators.
     pub(in crate::topic) fn consumer_count(&self) -> usize {
         self.by_consumer.len().saturating_sub(replication::consumer_count(self))
+    }
+
+    /// Whether no consumer expects a particular schema, or plain bytes.
+    pub(in crate::topic) fn accept_any_schema(&self) -> bool {
+        self.iter().flat_map(|sub| sub.consumers.values()).all(|it| it.spec.sink.accepts_any_schema())
     }
 
     pub(in crate::topic) fn cursor_log(&self) -> CursorLog {

@@ -1,6 +1,6 @@
 //! The wire form of markers: messages with a `marker_type` and a protobuf payload.
 
-use geminga_broker_core::replication::Marker;
+use geminga_broker_core::replication::{Marker, SourcePosition};
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::SubscriptionName;
 use prost::Message;
@@ -31,6 +31,21 @@ struct Positions {
     subject: String,
     #[prost(message, repeated, tag = "2")]
     clusters: Vec<ClusterPosition>,
+    /// Geminga's own field. An update with a frontier has no `clusters`, so other receivers ignore it.
+    #[prost(message, repeated, tag = "2000")]
+    frontier: Vec<SourceEnd>,
+}
+
+#[derive(Message)]
+struct SourceEnd {
+    #[prost(string, tag = "1")]
+    cluster: String,
+    #[prost(uint64, optional, tag = "2")]
+    incarnation: Option<u64>,
+    #[prost(uint64, tag = "3")]
+    ledger: u64,
+    #[prost(uint64, tag = "4")]
+    entry: u64,
 }
 
 #[derive(Message)]
@@ -55,7 +70,7 @@ pub(super) fn encode(marker: &Marker, source: &str, target: &str) -> (i32, Vec<u
     let positions = |subject: &str, cluster: &str, end: &Position| {
         let last = LastEntry { ledger: end.ledger.0, entry: end.entry.0.wrapping_sub(1) };
         let clusters = vec![ClusterPosition { cluster: cluster.to_owned(), last }];
-        Positions { subject: subject.to_owned(), clusters }.encode_to_vec()
+        Positions { subject: subject.to_owned(), clusters, frontier: Vec::new() }.encode_to_vec()
     };
     match marker {
         Marker::Request(id) => {
@@ -63,13 +78,24 @@ pub(super) fn encode(marker: &Marker, source: &str, target: &str) -> (i32, Vec<u
         }
         Marker::Response(id, end) => (RESPONSE, positions(id, source, end)),
         Marker::Update(name, end) => (UPDATE, positions(name.as_str(), target, end)),
+        Marker::Consumed(name, frontier) => {
+            let ends = frontier.iter().map(|(cluster, end)| SourceEnd {
+                cluster: cluster.clone(),
+                incarnation: end.incarnation,
+                ledger: end.position.ledger.0,
+                entry: end.position.entry.0,
+            });
+            let update =
+                Positions { subject: name.to_string(), clusters: Vec::new(), frontier: ends.collect() };
+            (UPDATE, update.encode_to_vec())
+        }
     }
 }
 
 /// The inverse of [`encode`]. `None` if the marker is malformed or says nothing to `target`.
 pub(super) fn decode(kind: i32, payload: &[u8], source: &str, target: &str) -> Option<Marker> {
     let position_in = |cluster: &str| {
-        let Positions { subject, clusters } = Positions::decode(payload).ok()?;
+        let Positions { subject, clusters, .. } = Positions::decode(payload).ok()?;
         let last = clusters.into_iter().find(|it| it.cluster == cluster)?.last;
         Some((subject, Position::new(LedgerId(last.ledger), EntryId(last.entry.wrapping_add(1)))))
     };
@@ -78,11 +104,19 @@ pub(super) fn decode(kind: i32, payload: &[u8], source: &str, target: &str) -> O
         REQUEST => Some(Marker::Request(Request::decode(payload).ok()?.id)),
         RESPONSE => position_in(source).map(|(id, end)| Marker::Response(id, end)),
         UPDATE => {
-            let (name, end) = position_in(target)?;
+            let Some((name, end)) = position_in(target) else { return decode_frontier(payload) };
             Some(Marker::Update(SubscriptionName::parse(&name).ok()?, end))
         }
         _ => None,
     }
+}
+
+fn decode_frontier(payload: &[u8]) -> Option<Marker> {
+    let update = Positions::decode(payload).ok().filter(|it| !it.frontier.is_empty())?;
+    let ends = update.frontier.into_iter().map(|SourceEnd { cluster, incarnation, ledger, entry }| {
+        (cluster, SourcePosition { incarnation, position: Position::new(LedgerId(ledger), EntryId(entry)) })
+    });
+    Some(Marker::Consumed(SubscriptionName::parse(&update.subject).ok()?, ends.collect()))
 }
 
 #[cfg(test)]
@@ -112,7 +146,12 @@ mod tests {
         for _ in 0..2000 {
             let [ledger, entry] = [(); 2].map(|()| rng.next_u64() >> rng.below(64));
             let (id, end) = (entry.to_string(), Position::new(LedgerId(ledger), EntryId(entry)));
-            for marker in [Marker::Request(id.clone()), Marker::Response(id, end), update(ledger, entry)] {
+            let frontier =
+                [(id.clone(), SourcePosition { incarnation: ledger.checked_sub(9), position: end })];
+            let consumed = Marker::Consumed(SubscriptionName::parse("s").unwrap(), frontier.into());
+            for marker in
+                [consumed, Marker::Request(id.clone()), Marker::Response(id, end), update(ledger, entry)]
+            {
                 let (kind, mut payload) = round_trip(marker);
                 let at = rng.below(payload.len() as u64) as usize;
                 payload[at] = rng.next_u64() as u8;

@@ -166,6 +166,7 @@ impl<'a> Sender<'a> {
         let (ledger, entry) = (position.ledger.0, position.entry.0);
         let replica = Replica {
             source: replicator.source(),
+            incarnation: replicator.incarnation(),
             position: (ledger, entry),
             schema_version: schema_version.as_deref(),
         };
@@ -184,7 +185,7 @@ impl<'a> Sender<'a> {
             ..Default::default()
         };
         self.connection.write(|out| encode_send(send, &metadata, parts.payload(), out));
-        let receipt = match self.connection.confirms_positions {
+        let receipt = match self.connection.confirms_positions && replicator.topic().is_persistent() {
             true => SequenceIds { first: ledger, highest: Some(entry) },
             false => SequenceIds { first: view.sequence_id, highest: None },
         };

@@ -31,12 +31,19 @@ pub(super) async fn ensure(
     let (method, suffix) = match partitions(service, &base).await? {
         Some(count) if fits(count) => return Ok(()),
         Some(count) if wanted == 0 => return Err(mismatch(count)),
+        // The producer creates it, so that it disappears again when it is unused.
+        None if wanted == 0 && !topic.is_persistent() => return Ok(()),
         None if wanted == 0 => (Method::PUT, ""),
         // Older releases of Pulsar report a missing topic as one without partitions.
         None | Some(0) => (Method::PUT, "/partitions?createLocalTopicOnly=true"),
         Some(_) => (Method::POST, "/partitions?updateLocalTopicOnly=true"),
     };
-    let path = format!("/admin/v2/persistent/{}/{}{suffix}", base.namespace(), percent_encode(base.local()));
+    let path = format!(
+        "/admin/v2/{}/{}/{}{suffix}",
+        base.domain().as_str(),
+        base.namespace(),
+        percent_encode(base.local())
+    );
     let _permit = pool.creations.acquire().await;
     let changed =
         call(endpoint, method, &path, if wanted == 0 { "{}".to_owned() } else { wanted.to_string() }).await;

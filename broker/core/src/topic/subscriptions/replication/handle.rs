@@ -11,12 +11,14 @@ use crate::topic::replicator::feed::Feed;
 use crate::topic::replicator::{FeedBudget, Outgoing, Progress};
 use crate::topic::request::{Attach, ConsumerSpec};
 use crate::topic::state::TopicState;
+use crate::topic::subscriptions::subscription::Subscription;
 use crate::topic::subscriptions::{Subscriptions, acks, attach};
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
 use geminga_broker_catalog::clusters::Endpoint;
 use geminga_broker_dispatch::ConsumerKey;
 use geminga_broker_schema::{SchemaData, SchemaError, SchemaVersion};
+use geminga_broker_storage::cursor::Acked;
 use geminga_common::names::TopicName;
 use std::sync::Arc;
 use tokio_util::sync::DropGuard;
@@ -26,6 +28,7 @@ use tokio_util::sync::DropGuard;
 pub struct Replicator {
     context: Arc<TopicContext>,
     topic: Arc<TopicName>,
+    incarnation: u64,
     target: Arc<str>,
     resume: Resume<Subscriptions>,
 }
@@ -33,8 +36,13 @@ pub struct Replicator {
 impl Replicator {
     pub(super) fn start(topic: &TopicState, resume: Resume<Subscriptions>, target: String) -> DropGuard {
         let name = format!("replicate {} to {target}", topic.name);
-        let this =
-            Self { context: topic.context.clone(), topic: topic.name.clone(), target: target.into(), resume };
+        let this = Self {
+            context: topic.context.clone(),
+            topic: topic.name.clone(),
+            incarnation: topic.log.created_ms(),
+            target: target.into(),
+            resume,
+        };
         let work = topic.context.replication.as_ref().map(|transport| transport.replicate(this));
         topic.spawn_guarded(name, OptionFuture::from(work).map(drop))
     }
@@ -43,6 +51,12 @@ impl Replicator {
     #[must_use]
     pub fn topic(&self) -> &TopicName {
         &self.topic
+    }
+
+    /// Distinguishes the topic from earlier ones of its name.
+    #[must_use]
+    pub fn incarnation(&self) -> u64 {
+        self.incarnation
     }
 
     /// The name of this cluster.
@@ -118,6 +132,14 @@ impl Replicator {
 fn join(subs: &mut Subscriptions, topic: &TopicState, target: &str, feed: &Arc<Feed>) -> Option<ConsumerKey> {
     let replication = subs.replication.as_mut().filter(|_| !topic.closing)?;
     let link = replication.links.get_mut(target)?;
+    if !topic.name.is_persistent() && subs.by_name.get(&link.subscription).is_none() {
+        subs.by_name.insert(Subscription::new(
+            topic,
+            link.subscription.clone(),
+            None,
+            Acked::below(topic.log.end()),
+        ));
+    }
     let sub = subs.by_name.get_mut(&link.subscription).filter(|sub| !sub.fenced)?;
     let spec = ConsumerSpec::new(feed.clone(), feed.clone(), sub.name.clone());
     let Ok(Attach::Done(key)) = sub.add_consumer(topic, Box::new(spec)) else { return None };

@@ -1,6 +1,6 @@
 //! Replicated subscriptions: sends and answers markers, and moves subscriptions as other clusters report.
 
-use super::{Link, Replication, check_name, flag, link_mut};
+use super::{Link, Replication, check_name, flag, frontiers, link_mut};
 use crate::replication::Marker;
 use crate::reply::Reply;
 use crate::topic::compaction::START;
@@ -47,6 +47,7 @@ pub(in crate::topic) fn received(
         // A position past the end belongs to an earlier topic of this name.
         Marker::Update(_, below) if below > end => {}
         Marker::Update(name, below) => advance(subs, topic, from, name, below),
+        Marker::Consumed(name, frontier) => frontiers::received(subs, topic, name, frontier),
     }
 }
 
@@ -126,5 +127,8 @@ pub(in crate::topic) fn finish_turn(subs: &mut Subscriptions, topic: &TopicState
                 feed.push_marker(Marker::Update(sub.name.clone(), below));
             }
         }
+    }
+    if is_connected {
+        frontiers::report(subs, topic);
     }
 }

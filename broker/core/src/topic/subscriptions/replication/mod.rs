@@ -1,13 +1,16 @@
-//! A topic's replicators. Each consumes the durable subscription `pulsar.repl.<cluster>`.
+//! A topic's replicators. Each consumes the durable subscription `pulsar.repl.<cluster>`. On a
+//! non-persistent topic, that subscription exists only while its replicator is connected.
 //!
 //! | Module | Contents |
 //! |---|---|
 //! | this one | starts and stops replicators as the policy says |
 //! | `handle` | a replicator's access to its topic |
 //! | `markers` | replicated subscriptions |
+//! | `frontiers` | their positions between two snapshots |
 //! | `flag` | turning the replication of a subscription on and off |
 
 pub(in crate::topic) mod flag;
+mod frontiers;
 mod handle;
 pub(in crate::topic) mod markers;
 
@@ -40,7 +43,8 @@ pub(super) struct Replication {
     /// By the name of the other cluster.
     links: BTreeMap<String, Link>,
     snapshots: Snapshots,
-    /// When the next snapshot is due.
+    frontiers: frontiers::Frontiers,
+    /// When the next snapshot or frontier is due.
     pub(super) wake: Option<Mono>,
     /// The check that precedes the deletion of cursors.
     removal: Option<DropGuard>,
@@ -94,15 +98,26 @@ pub(super) fn check_name(name: &SubscriptionName) -> Result<(), TopicError> {
 
 /// Makes the replicators match the policy. Call this at load and after each change of the policies.
 pub(in crate::topic) fn reconcile(subs: &mut Subscriptions, topic: &mut TopicState) {
-    let targets = topic.policies.replication_targets.clone();
-    let has_surplus = !surplus_cursors(subs, &targets).is_empty();
+    let is_persistent = topic.name.is_persistent();
+    let targets = if !is_persistent && subs.has_had_producer {
+        topic.context.namespaces.clusters().of_topic(&topic.name)
+    } else {
+        topic.policies.replication_targets.clone()
+    };
+    let has_surplus = is_persistent && !surplus_cursors(subs, &targets).is_empty();
     if topic.closing || (targets.is_empty() && !has_surplus) {
         subs.replication = None;
         return;
     }
     let mut replication = subs.replication.take().unwrap_or_else(|| {
         let snapshots = Snapshots::new(topic.context.new_producer_name());
-        Box::new(Replication { links: BTreeMap::new(), snapshots, wake: None, removal: None })
+        Box::new(Replication {
+            links: BTreeMap::new(),
+            snapshots,
+            frontiers: frontiers::Frontiers::default(),
+            wake: None,
+            removal: None,
+        })
     });
     if replication.links.extract_if(.., |cluster, _| !targets.contains(cluster)).count() > 0 {
         replication.snapshots.restart();
@@ -111,10 +126,10 @@ pub(in crate::topic) fn reconcile(subs: &mut Subscriptions, topic: &mut TopicSta
         let Some(name) = subscription_name(&cluster) else { continue };
         let link = replication.links.entry(cluster.clone()).or_insert_with(|| Link::new(name, topic.mono()));
         match subs.get(&link.subscription) {
-            Some(sub) if link.task.is_none() && !sub.is_being_deleted => {
+            sub if link.task.is_none() && sub.map_or(!is_persistent, |sub| !sub.is_being_deleted) => {
                 link.task = Some(Replicator::start(topic, subs.resume.clone(), cluster));
             }
-            None if !subs.creating.contains_key(&link.subscription) => {
+            None if is_persistent && !subs.creating.contains_key(&link.subscription) => {
                 create_cursor(subs, topic, link.subscription.clone());
             }
             _ => {}
@@ -122,6 +137,17 @@ pub(in crate::topic) fn reconcile(subs: &mut Subscriptions, topic: &mut TopicSta
     }
     replication.removal = has_surplus.then(|| remove_surplus(subs, topic));
     subs.replication = Some(replication);
+}
+
+/// Starts the replicators of a non-persistent topic with its first own producer. If they started at load, two
+/// clusters would keep loading each other's unused topic.
+pub(in crate::topic) fn producer_added(subs: &mut Subscriptions, topic: &mut TopicState, name: &str) {
+    if !is_replicator(name)
+        && !std::mem::replace(&mut subs.has_had_producer, true)
+        && !topic.name.is_persistent()
+    {
+        reconcile(subs, topic);
+    }
 }
 
 /// A reply that reconciles again after a cursor was created or deleted, and closes the topic if that failed.
