@@ -6,7 +6,7 @@ use geminga_broker_core::replication::{Stall, StallCause::Misconfigured};
 use geminga_common::tls::{Connector, system_ca_file};
 use geminga_common::watched_files::File;
 use geminga_proto::pulsar::AuthData;
-use reqwest::{Certificate, ClientBuilder, Identity};
+use reqwest::ClientBuilder;
 use std::path::Path;
 
 fn read(path: &Path) -> Result<Vec<u8>, Stall> {
@@ -50,11 +50,5 @@ pub(super) fn connector(tls: &TlsFiles) -> Result<Connector, Stall> {
 /// Sets up TLS for an HTTP client. With TLS, the client refuses plain URLs.
 pub(super) fn secure_http(builder: ClientBuilder, tls: Option<&TlsFiles>) -> Result<ClientBuilder, Stall> {
     let Some(tls) = tls else { return Ok(builder.tls_certs_only([])) };
-    // The parser's message may quote a line of the key.
-    let invalid = |_| Misconfigured.with("a certificate or key file is not valid PEM");
-    let roots = Certificate::from_pem_bundle(&read(ca_file(tls)?)?).map_err(invalid)?;
-    let builder = builder.tls_certs_only(roots).https_only(true);
-    let Some(own) = &tls.own else { return Ok(builder) };
-    let pem = [read(&own.cert)?, read(&own.key)?].join(&b'\n');
-    Ok(builder.identity(Identity::from_pem(&pem).map_err(invalid)?))
+    Ok(builder.tls_backend_preconfigured(connector(tls)?.config()).https_only(true))
 }
