@@ -1,6 +1,7 @@
 """Replication between standalone servers. With `--pulsar`, one of them is Apache Pulsar."""
 
 import random
+import shutil
 import time
 import urllib.request
 
@@ -12,9 +13,10 @@ from clients import wire
 from e2e.topics.context import expect
 from harness.presets import tls_only
 from harness.rest import Admin
-from harness.security import token
+from harness.security import token, write_files
 
 from .sites import TIMEOUT_S, Site, World, await_partitions, receive, wait_until
+from .tls_proxy import tls_proxy
 
 pytestmark = pytest.mark.slow(2)
 
@@ -173,6 +175,55 @@ def test_repeated_copies(world: World) -> None:
     east.await_replicated(topic, west)
     expect(east.replicator(topic, west)["msgOutCount"], 40, "messages sent")
     expect(west.contents(topic), numbers(0, 20), "the copies")
+
+
+@pytest.mark.only_geminga
+def test_a_rebuilt_cluster_is_not_deduplicated(world: World) -> None:
+    west, topic = world.standalone("west"), "public/default/t"
+    west.admin("POST", "namespaces/public/default/deduplication", True)
+    west.subscribe(topic).close()
+    for first in 0, 3:
+        server = world.server("east")
+        east = world.site([server.url], server.rest, server.kill)
+        east.admin("PUT", "clusters/west", {"brokerServiceUrl": west.url})
+        east.admin("POST", "tenants/public", {"allowedClusters": ["east", "west"]})
+        east.admin("POST", "namespaces/public/default/replication", ["east", "west"])
+        east.publish(topic, numbers(first, first + 3))
+        east.await_replicated(topic, west)
+        server.kill()
+        shutil.rmtree(world.directory / "east")
+    expect(west.contents(topic), numbers(0, 6), "the copies")
+
+
+def test_non_persistent_topics(world: World) -> None:
+    sites = east, west = world.pair()
+    path = f"non-persistent/{world.namespace}/t"
+    topic = path.replace("/", "://", 1)
+    consumers = [site.subscribe(topic) for site in sites]
+    for source, target, payloads in (east, west, numbers(0, 20)), (west, east, numbers(20, 40)):
+        source.publish(topic, [])
+
+        def is_connected(source: Site = source, target: Site = target) -> bool:
+            return bool(source.admin("GET", f"{path}/stats")["replication"].get(target.name, {}).get("outboundConnection"))
+
+        wait_until(is_connected, "the replicator is connected", timeout=30)
+        source.publish(topic, payloads)
+        for consumer in consumers:
+            expect([receive(consumer).data() for _ in payloads], payloads, "the messages")
+    expect(list(east.admin("GET", f"{path}/stats")["subscriptions"]), ["s"], "the subscriptions")
+
+
+@pytest.mark.only_geminga
+def test_a_proxy_that_ends_tls(world: World) -> None:
+    """Like Pulsar's proxy, a server on the loopback names a plain URL and asks for the service URL to be used."""
+    east, west = world.pair()
+    write_files(world.directory)
+    with tls_proxy(world.directory, west.url) as url:
+        record = {"brokerServiceUrlTls": url, "brokerClientTrustCertsFilePath": str(world.directory / "ca.pem")}
+        east.admin("POST", f"clusters/{west.name}", record)
+        topic = world.topic(east)
+        east.publish(topic, [b"x"])
+        expect(west.subscribe(topic).receive(30_000).data(), b"x", "the copy")
 
 
 def test_transactions(world: World) -> None:

@@ -104,7 +104,7 @@ fn check_consumer(task: &TopicTask, spec: &ConsumerSpec) -> Result<(), TopicErro
         return not_allowed("reading the compacted view");
     }
     let (subs, limit) = (&task.subscriptions, task.topic.policies.limits.subscriptions);
-    if subs.get(&spec.subscription).is_none() && limit.is_some_and(|max| subs.iter().count() as u64 >= max) {
+    if subs.get(&spec.subscription).is_none() && limit.is_some_and(|max| subs.count() as u64 >= max) {
         let text = "Exceed the maximum number of subscriptions of the topic";
         return Err(TopicError::NotAllowed(text.to_owned()));
     }

@@ -335,8 +335,9 @@ impl TopicTask {
             Message::Admin(request) => self.admin(*request),
             Message::Transaction(request, reply) => self.transactions.handle(subs, topic, request, reply),
             Message::IsUnused(reply) => {
-                let is_empty = topic.log.last_confirmed().is_none();
-                reply.send(Ok(is_empty && !self.has_clients()));
+                let is_trimmed = topic.name.is_persistent() && topic.log.stored_bytes() == 0;
+                let is_empty = topic.log.last_confirmed().is_none() || is_trimmed;
+                reply.send(Ok(is_empty && !self.publisher.has_local_producers() && subs.accept_any_schema()));
             }
             #[cfg(any(test, feature = "test-util"))]
             Message::IsSettled(reply) => {
@@ -476,6 +477,7 @@ impl TopicTask {
             if let Some(ledgers) = self.topic.log.ledgers() {
                 ledgers.expect_appends();
             }
+            replication::producer_added(&mut self.subscriptions, &mut self.topic, &spec.name);
             return self.publisher.add(&mut self.topic, spec, reply);
         }
         let mailbox = self.mailbox.clone();
