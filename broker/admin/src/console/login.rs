@@ -78,6 +78,7 @@ pub(super) async fn sign_in(
     mut req: Request,
     body: Body,
 ) -> RestResult<Outcome> {
+    req.limit_unauthenticated_body();
     req.read_form(body).await?;
     let field = |name| req.query_text(name).unwrap_or_default();
     let cookie = match field("token").trim() {

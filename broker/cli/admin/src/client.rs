@@ -5,18 +5,14 @@ use crate::error::coded;
 use crate::refusal::Refusal;
 use crate::resource::Resource;
 use anyhow::{Result, ensure};
-use geminga_common::error::{Code, Coded as _};
+use geminga_common::error::Code;
 use geminga_common::tls;
-use geminga_common::watched_files::File;
-use reqwest::{
-    Certificate, ClientBuilder, Identity, Method, RequestBuilder, Response, StatusCode, Url, header, redirect,
-};
+use reqwest::{ClientBuilder, Method, RequestBuilder, Response, StatusCode, Url, header, redirect};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::error::Error;
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
@@ -233,23 +229,8 @@ fn tls_error<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e io::Error> {
     }
 }
 
-fn with_tls(mut builder: ClientBuilder, credentials: &Credentials) -> Result<ClientBuilder> {
-    // Check the files first: reqwest's errors do not name the file, and may quote a line of the key.
-    credentials.connector()?;
-    let read = |path: &Path| match File::read(path) {
-        Ok(file) => Ok(file.bytes),
-        Err(error) => Err(coded(error.code(), error)),
-    };
-    if let Some(ca) = &credentials.tls_ca_file {
-        builder = builder.tls_certs_only(Certificate::from_pem_bundle(&read(ca)?)?);
-    }
-    if let Some(own) = credentials.key_pair() {
-        let mut pem = read(&own.cert)?;
-        if own.key != own.cert {
-            pem.push(b'\n');
-            pem.extend(read(&own.key)?);
-        }
-        builder = builder.identity(Identity::from_pem(&pem)?);
-    }
-    Ok(builder)
+fn with_tls(builder: ClientBuilder, credentials: &Credentials) -> Result<ClientBuilder> {
+    let connector = credentials.connector()?;
+    let has_files = credentials.tls_ca_file.is_some() || credentials.key_pair().is_some();
+    Ok(if has_files { builder.tls_backend_preconfigured(connector.config()) } else { builder })
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use geminga_common::error::{Code, Coded as _};
-use geminga_common::tls::{Connector, KeyPairFiles};
+use geminga_common::tls::{Connector, KeyPairFiles, system_ca_file};
 use geminga_common::watched_files::File;
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
@@ -10,9 +10,6 @@ use std::path::{Path, PathBuf};
 
 /// The environment variable that holds a token.
 const TOKEN_VARIABLE: &str = "GEMINGA_TOKEN";
-/// Where Linux distributions keep their bundle of trusted CA certificates.
-const SYSTEM_CA_FILES: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// The heading of the connection flags in `--help`.
 pub(crate) const CONNECTION: &str = "Connection";
@@ -110,8 +107,7 @@ impl Credentials {
 
     /// Loads the certificates.
     pub fn connector(&self) -> Result<Connector> {
-        let system = || SYSTEM_CA_FILES.into_iter().map(Path::new).find(|path| path.exists());
-        let ca = self.tls_ca_file.as_deref().or_else(system).with_context(|| {
+        let ca = self.tls_ca_file.as_deref().or(system_ca_file()).with_context(|| {
             format!("{}: this system has no CA certificates. Pass --tls-ca-file", Code::CONFIG_INVALID)
         })?;
         Connector::load(ca, self.key_pair().as_ref(), &[])
