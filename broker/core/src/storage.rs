@@ -9,6 +9,7 @@ use geminga_broker_storage::cursor;
 use geminga_broker_storage::managed_ledger::{self as ml, CacheBudget, side::SideWriters};
 use geminga_common::clock::Clock;
 use geminga_common::ids::OwnerEpoch;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::session::{LeaseStatus, Session};
 use geminga_common::metadata::{Compare, MetadataStore};
@@ -97,6 +98,7 @@ impl Storage {
     }
 
     pub(crate) fn cursor_deps(&self, grant: &Grant) -> cursor::Deps {
+        let level = self.level.clone();
         cursor::Deps {
             ledgers: self.ledgers.clone(),
             metadata: self.gated.clone(),
@@ -108,6 +110,7 @@ impl Storage {
             owner_epoch: grant.epoch,
             tombstones_left: self.tombstones_left.clone(),
             tombstone: ml::record::encode_tombstone,
+            may_split: Arc::new(move || level.allows(Level::EXTENDED_STATE)),
             config: cursor::Config {
                 ledger_bytes_max: self.cursor_ledger_bytes,
                 ..cursor::Config::default()

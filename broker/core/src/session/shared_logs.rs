@@ -8,6 +8,7 @@ use crate::table::Rows;
 use crate::topic::{Attach, Client, DerivedState, LeasedTopic, LogReader, QueueCursor, TopicHandle};
 use geminga_broker_catalog::Namespaces;
 use geminga_broker_cluster::ownership::{BundleOwner, Member};
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{SubscriptionName, TenantName, TopicName};
 use std::sync::Arc;
 
@@ -20,6 +21,12 @@ impl<'a> SharedLogs<'a> {
     #[must_use]
     pub fn namespaces(self) -> &'a Namespaces {
         &self.0.topics.bundles.namespaces
+    }
+
+    /// Whether the cluster level was at least `needed` when it was last read.
+    #[must_use]
+    pub fn has_level(self, needed: Level) -> bool {
+        self.0.topics.context.level.allows(needed)
     }
 
     /// Checks a tenant's connection quota. The connection counts for as long as the returned handle exists.

@@ -7,6 +7,7 @@ use crate::topics::Topics;
 use bytes::Bytes;
 use geminga_broker_cluster::ownership::Grant;
 use geminga_broker_storage::cursor::{CursorLog, WriteError};
+use geminga_common::metadata::cluster_level::Level;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,8 @@ impl Shard {
         let grant = topics.bundles.grant(&id.placement()).await?;
         let log = topics.cursor_logs.get(&grant).await?;
         let (_, attachments) = log.topic(id.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
+        // The previous owner may have written large rows, which this one must be able to write again.
+        topics.context.level.refresh(Level::EXTENDED_STATE).await?;
         let (slots, rows) = Slots::load(attachments, &id)?;
         Ok((Self { id, topics, grant, log, slots: Mutex::new(slots) }, rows))
     }
@@ -49,15 +52,17 @@ impl Shard {
     /// changes are durable. A crash may keep any prefix of them.
     ///
     /// Only the shard's current owner can complete a write that has a change, even the deletion of a missing row.
-    /// If a row exceeds [`ROW_BYTES_MAX`], nothing is written and the error is [`TopicError::Limit`]. Any other
-    /// error ends the shard.
+    /// If a row exceeds [`ROW_BYTES_MAX`] below cluster level 7, nothing is written and the error is
+    /// [`TopicError::Limit`]. Any other error ends the shard.
     pub fn write(
         &self,
         changes: Vec<RowChange>,
     ) -> impl Future<Output = Result<(), TopicError>> + Send + use<> {
         let (reply, result) = Reply::channel();
         let sizes = changes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
-        if let Some(size) = sizes.max().filter(|size| *size > ROW_BYTES_MAX) {
+        if let Some(size) = sizes.max().filter(|size| *size > ROW_BYTES_MAX)
+            && !self.topics.context.level.allows(Level::EXTENDED_STATE)
+        {
             reply.send(Err(TopicError::Limit(format!(
                 "{size} bytes of state exceed the limit of {ROW_BYTES_MAX}"
             ))));

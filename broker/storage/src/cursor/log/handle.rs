@@ -148,9 +148,10 @@ impl CursorLog {
         }
     }
 
-    /// Queues changes to a topic's attachments, each of at most [`ATTACHMENT_MAX`] bytes. `done` is called once
-    /// they and all earlier writes are durable. A full queue does not refuse them, because the caller cannot undo
-    /// them; their clients wait for the results instead.
+    /// Queues changes to a topic's attachments. Below cluster level 7, none may exceed [`ATTACHMENT_MAX`] bytes.
+    ///
+    /// `done` is called once they and all earlier writes are durable. A full queue does not refuse them, because the
+    /// caller cannot undo them; their clients wait for the results instead.
     pub fn attach_all(
         &self,
         topic: TopicId,

@@ -13,6 +13,7 @@ mod deps;
 mod error;
 mod handle;
 mod open;
+mod parts;
 mod queue;
 pub mod rewrite;
 mod salvage;

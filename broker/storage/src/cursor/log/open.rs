@@ -2,6 +2,7 @@
 //! any entry is unreadable, the open fails and the caller retries.
 
 use super::deps::{ATTEMPTS, BACKOFF, Deps};
+use super::parts::Joiner;
 use super::salvage;
 use crate::cursor::ledger_list::{Chain, ChainError};
 use crate::cursor::log_state::{Cursors, Replay, ReplayError};
@@ -160,7 +161,7 @@ async fn replay_ledger(deps: &Deps, ledger: &ClosedLedger, replay: &mut Replay) 
     let Some(last) = ledger.last else { return Ok(()) };
     let view = ledger.view();
     let mut next = EntryId(0);
-    let mut failures = 0;
+    let (mut failures, mut joiner) = (0, Joiner::default());
     while next <= last {
         let read = deps.ledgers.read(&view, next, last, READ_BYTES_MAX, ReadClass::CatchUp).await;
         match read {
@@ -169,7 +170,11 @@ async fn replay_ledger(deps: &Deps, ledger: &ClosedLedger, replay: &mut Replay) 
                     if entry.header.kind != Kind::CursorLog || entry.id != next {
                         return Err(OpenError::NotOurs(ledger.id, entry.id));
                     }
-                    replay.entry(&entry.payload)?;
+                    if let Some(payload) =
+                        joiner.push(entry.payload.into_bytes()).map_err(ReplayError::from)?
+                    {
+                        replay.entry(&payload)?;
+                    }
                     next = next.next();
                 }
                 failures = 0;

@@ -13,6 +13,7 @@
 //! ledger makes it durable.
 
 use super::deps::Deps;
+use super::parts::Joiner;
 use crate::cursor::log_state::Cursors;
 use crate::cursor::record::{self, Cursor, CursorId, CursorImage, Record};
 use crate::cursor::state::Acked;
@@ -94,12 +95,14 @@ pub(super) async fn salvage(deps: &Deps, ledgers: &[ClosedLedger]) -> Result<Cur
     for ledger in ledgers {
         let Some(last) = ledger.last else { continue };
         let view = ledger.view();
-        let mut next = EntryId(0);
+        let (mut next, mut joiner) = (EntryId(0), Joiner::default());
         while next <= last {
             match deps.ledgers.read(&view, next, last, READ_BYTES_MAX, ReadClass::CatchUp).await {
                 Ok(entries) => {
                     for entry in entries {
-                        salvage.entry(&entry.payload);
+                        if let Ok(Some(payload)) = joiner.push(entry.payload.into_bytes()) {
+                            salvage.entry(&payload);
+                        }
                         next = entry.id.next();
                     }
                 }
@@ -110,7 +113,7 @@ pub(super) async fn salvage(deps: &Deps, ledgers: &[ClosedLedger]) -> Result<Cur
                         "cursor log entries are permanently lost; its subscriptions restart at the \
                          earliest message"
                     );
-                    next = ids.last.next();
+                    (next, joiner) = (ids.last.next(), Joiner::default());
                 }
                 Err(ReadError::NoSuchEntry(first)) => {
                     tracing::warn!(

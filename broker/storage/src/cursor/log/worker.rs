@@ -8,6 +8,7 @@
 use super::deps::{ATTEMPTS, Deps};
 use super::error::{Failed, WriteError};
 use super::open::Opened;
+use super::parts;
 use super::queue::{Command, Reply, Shared};
 use super::store::ChainStore;
 use crate::cursor::log_state::{Cursors, ReplayError};
@@ -237,7 +238,7 @@ impl Worker {
         }
         let mut packer = Packer::default();
         records.iter().for_each(|record| packer.push(record));
-        let entries = packer.finish();
+        let entries = parts::split(packer.finish(), (self.store.deps.may_split)());
         self.bytes_since += entries.iter().map(|entry| (entry.len() + HEADER_LEN) as u64).sum::<u64>();
         let last = self.append(entries)?;
         self.group.as_mut().expect("set above").last = last;
@@ -417,7 +418,7 @@ impl Worker {
     }
 
     async fn write_snapshot(&mut self) -> Result<(), Failed> {
-        let entries = self.cursors.snapshot();
+        let entries = parts::split(self.cursors.snapshot(), (self.store.deps.may_split)());
         self.snapshot_bytes = entries.iter().map(|entry| (entry.len() + HEADER_LEN) as u64).sum();
         self.bytes_since = 0;
         let mut slice = Vec::new();
