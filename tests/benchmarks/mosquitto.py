@@ -14,9 +14,9 @@ SETTINGS = "listener {port} 127.0.0.1\nallow_anonymous true\nset_tcp_nodelay tru
 
 
 @contextmanager
-def standalone(directory: Path, port: int = 0) -> Iterator[Service]:
+def standalone(directory: Path, port: int = 0, more_settings: str = "") -> Iterator[Service]:
     port, config, log = port or free_port(), directory / "mosquitto.conf", directory / "mosquitto.log"
-    config.write_text(SETTINGS.format(port=port))
+    config.write_text(SETTINGS.format(port=port) + more_settings)
     command = [str(tools.mosquitto() / "sbin/mosquitto"), "-c", str(config)]
     with log.open("wb") as output, subprocess.Popen(command, stdout=output, stderr=output) as process:
         try:

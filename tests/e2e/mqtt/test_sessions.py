@@ -7,7 +7,7 @@ import pytest
 from harness.names import payloads, unique
 
 from . import wire
-from .clients import TAKEN_OVER, Mqtt, will
+from .clients import TAKEN_OVER, Client, Mqtt, will
 
 
 @pytest.mark.parametrize(("prefix", "qos"), [("", 1), ("", 2), ("$share/group/", 1)])
@@ -109,3 +109,28 @@ def test_a_silent_client_is_disconnected(mqtt: Mqtt) -> None:
     for connection in [mqtt.raw(version=version, keep_alive=1) for version in (4, 5)]:
         connection.until_closed()
         assert time.monotonic() - began > 1
+
+
+def test_a_client_without_an_id_reconnects(mqtt: Mqtt, topic: str) -> None:
+    client = Client("", 5, persistent=False, websocket=False)
+    mqtt.callback(client.close)
+    # By default, Paho sets Clean Start only until it was first accepted.
+    client.connect(next(mqtt.addresses))
+    client.close()
+    client.paho.reconnect()
+    client.paho.loop_start()
+    flags, reason, connack = client.next("connect")
+    assert (reason.value, flags.session_present) == (0, False)
+    assert connack.AssignedClientIdentifier != client.connack.AssignedClientIdentifier and client.drain(topic) == []
+
+
+@pytest.mark.parametrize("level", [3, 4])
+def test_a_bridge_gets_the_retain_flag_and_not_its_own_messages(mqtt: Mqtt, topic: str, level: int) -> None:
+    bridge = Client(unique("bridge"), level, persistent=True, websocket=False)
+    mqtt.callback(bridge.close)
+    bridge.paho.enable_bridge_mode()
+    bridge.connect(next(mqtt.addresses))
+    bridge.subscribe(topic).publish(topic, b"own")
+    mqtt.client().publish(topic, b"other", retain=True)
+    message = bridge.message()
+    assert (message.payload, message.retain) == (b"other", True)

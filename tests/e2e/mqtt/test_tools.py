@@ -1,12 +1,16 @@
-"""Mosquitto's command-line clients."""
+"""Mosquitto's command-line clients, and its bridge."""
 
 import subprocess
+from pathlib import Path
 
 import pytest
 
+from benchmarks import mosquitto
 from harness import tools
 from harness.names import payloads
 from harness.waiting import TIMEOUT_S
+
+from .clients import Mqtt
 
 pytestmark = pytest.mark.long
 
@@ -22,3 +26,14 @@ def test_mosquitto_pub_and_sub(addresses: list[str], topic: str, version: int, q
         assert subscriber.stdout and subscriber.stdout.readline() == b"retained\n"
         subprocess.run(command("pub", addresses[0], "-l"), input=b"\n".join([*payloads(100), b""]), check=True, timeout=TIMEOUT_S)
         assert (subscriber.stdout.read().split(), subscriber.wait()) == (payloads(100), 0)
+
+
+def test_a_default_bridge_forwards_each_message_once(addresses: list[str], mqtt: Mqtt, topic: str, tmp_path: Path) -> None:
+    remote, settings = mqtt.client(), f"connection {topic}\naddress {addresses[0]}\ntopic {topic} both 1\n"
+    remote.publish(topic, b"ready", retain=True)
+    with mosquitto.standalone(tmp_path, more_settings=settings) as service, Mqtt(service.address) as edge:
+        local = edge.client().subscribe(topic)
+        assert local.receive(1) == remote.subscribe(topic).receive(1) == [b"ready"]
+        for sender, payload in zip((local, remote, local, remote), payloads(4), strict=True):
+            sender.publish(topic, payload)
+            assert local.receive(1) == remote.receive(1) == [payload]

@@ -160,6 +160,15 @@ impl LeasedTopic {
         count.await
     }
 
+    /// The index of the first stored message at or after a position.
+    pub async fn index_of(&self, at: Position) -> Result<u64, TopicError> {
+        let index = self.ask(move |_, topic, reply| {
+            let at = topic.log.clamp(at);
+            bounds::index_of(topic, at, reply);
+        });
+        index.await
+    }
+
     /// A subscription's first unacknowledged position, and its properties.
     pub async fn status(
         &self,

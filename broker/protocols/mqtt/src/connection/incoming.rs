@@ -12,11 +12,16 @@ use crate::state::{Admission, Session};
 use crate::wire::Reader;
 use bytes::BytesMut;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 const BATCH_MAX: usize = 512;
+/// Publishes that have waited this long for room no longer delay the pings and acknowledgements behind them.
+const BLOCKED_AFTER: Duration = Duration::from_millis(100);
+/// The most bytes of further publishes that are read meanwhile.
+const READ_AHEAD_BYTES: usize = 256 << 10;
 
 type Confirms = mpsc::Sender<Confirm>;
 
@@ -26,6 +31,13 @@ enum Step {
     Confirm(Confirm),
     /// PUBREL.
     Release(u16, Reason),
+}
+
+/// The packets that are decoded and not yet handled.
+struct Batch {
+    flows: Vec<Flow>,
+    /// The request or error that follows the flows.
+    request: Result<Option<Request>, Reason>,
 }
 
 pub(super) async fn run(
@@ -41,11 +53,12 @@ pub(super) async fn run(
             .map_err(|_| Reason::KeepAliveTimeout)?;
         let (first, mut flows) = (reader.next(silence_max).await?, Vec::new());
         let request = decode_batch(first, reader, &mut decoder, cx.shard.deps.now_ms(), &mut flows);
+        let mut batch = Batch { flows, request };
         // Boxed, so that an idle connection does not keep the memory of these futures.
-        if !flows.is_empty() {
-            Box::pin(handle_flows(cx, flows, confirms)).await?;
+        while !batch.flows.is_empty() {
+            Box::pin(handle_flows(cx, &mut batch, reader, &mut decoder, confirms)).await?;
         }
-        if let Some(request) = request? {
+        if let Some(request) = batch.request? {
             Box::pin(handle_request(cx, request, confirms)).await?;
         }
     }
@@ -70,7 +83,53 @@ fn decode_batch(
     Ok(None)
 }
 
-async fn handle_flows(cx: &Context, flows: Vec<Flow>, confirms: &Confirms) -> Result<(), Reason> {
+/// Under back-pressure, it reads ahead and leaves the packets that must wait in `batch`.
+async fn handle_flows(
+    cx: &Context,
+    batch: &mut Batch,
+    reader: &mut Reader,
+    decoder: &mut Decoder,
+    confirms: &Confirms,
+) -> Result<(), Reason> {
+    let steps = plan_flows(cx, std::mem::take(&mut batch.flows)).await?;
+    let (mut queued, mut bytes) = (pin!(queue_steps(cx, steps, confirms)), 0);
+    if let Ok(result) = timeout(BLOCKED_AFTER, &mut queued).await {
+        return result;
+    }
+    loop {
+        if matches!(batch.request, Ok(Some(Request::Ping))) {
+            cx.output.reply(encode::ping_response);
+            batch.request = Ok(None);
+        }
+        let may_read =
+            matches!(batch.request, Ok(None)) && batch.flows.len() < BATCH_MAX && bytes < READ_AHEAD_BYTES;
+        let read = async {
+            cx.output.ready_to_reply().await;
+            reader.next_small().await
+        };
+        let packet = tokio::select! {
+            biased;
+            result = &mut queued => return result,
+            packet = read, if may_read => packet,
+        };
+        let size = packet.as_ref().map_or(0, BytesMut::len);
+        // A copy, because a slice could keep a whole read in memory.
+        match packet.and_then(|packet| decoder.decode(packet[..].into(), cx.shard.deps.now_ms())) {
+            Ok(Packet::Flow(flow @ (Flow::Publish { .. } | Flow::Ack { kind: Ack::Released, .. }))) => {
+                batch.flows.push(flow);
+                bytes += size;
+            }
+            Ok(Packet::Flow(ack)) => {
+                plan_flows(cx, vec![ack]).await?.into_iter().try_for_each(|it| it.map(drop))?
+            }
+            Ok(Packet::Request(request)) => batch.request = Ok(Some(request)),
+            Err(reason) => batch.request = Err(reason),
+        }
+    }
+}
+
+/// Applies flows to the session, and sends the PUBREL packets, which need not wait for the log.
+async fn plan_flows(cx: &Context, flows: Vec<Flow>) -> Result<Vec<Result<Step, Reason>>, Reason> {
     let publishes = flows.iter().filter(|flow| matches!(flow, Flow::Publish { .. })).count();
     let (has_acks, permission) =
         (publishes < flows.len(), if publishes > 0 { cx.access.check_publish() } else { Ok(()) });
@@ -90,7 +149,20 @@ async fn handle_flows(cx: &Context, flows: Vec<Flow>, confirms: &Confirms) -> Re
     };
     if has_acks {
         cx.handle.signal.work.notify_one();
+        for step in &steps {
+            if let Ok(Step::Release(id, reason)) = *step {
+                cx.output.reply(|out| encode::ack(out, cx.connect.version, Ack::Released, id, reason));
+            }
+        }
     }
+    Ok(steps)
+}
+
+async fn queue_steps(
+    cx: &Context,
+    steps: Vec<Result<Step, Reason>>,
+    confirms: &Confirms,
+) -> Result<(), Reason> {
     for step in steps {
         // After a take-over, a late append could overtake those of the new connection.
         cx.handle.signal.closed.get().map_or(Ok(()), |reason| Err(*reason))?;
@@ -99,10 +171,7 @@ async fn handle_flows(cx: &Context, flows: Vec<Flow>, confirms: &Confirms) -> Re
                 Confirm::Appending(publish, cx.log.append(&cx.shard.shard, &message, once).await)
             }
             Step::Confirm(confirm) => confirm,
-            Step::Release(id, reason) => {
-                cx.output.reply(|out| encode::ack(out, cx.connect.version, Ack::Released, id, reason));
-                continue;
-            }
+            Step::Release(..) => continue,
         };
         confirms.send(confirm).await.map_err(|_| Reason::Closed)?;
     }

@@ -72,14 +72,20 @@ async fn provide(cx: &Context, encoder: &mut PublishEncoder, need: Need) -> Resu
             let fetched = fetch(&cx.log, wanted).await.map_err(report)?;
             cx.with_flows(|session| session.fill(fetched))
         }
-        Need::Retained(scan) => {
+        // Empty pages need no send lock, so the scans keep up with a series of SUBSCRIBE packets.
+        Need::Retained(mut scan) => loop {
             let page = if has_wildcard(&scan.filter) || cx.log.partition_of(&scan.filter) == scan.partition {
                 cx.log.retained(scan.partition, &scan.filter, scan.after.as_deref()).await.map_err(report)?
             } else {
                 RetainedPage { messages: Vec::new(), resume: None }
             };
-            cx.with_flows(|session| session.scans.fill(&scan, page))
-        }
+            let unread = cx.with_flows(|session| {
+                session.scans.fill(&scan, page);
+                session.scans.unread()
+            });
+            let Some(next) = unread? else { return Ok(()) };
+            scan = next;
+        },
         Need::Retransmission(flight) => {
             let stored = read_again(cx, &flight).await.map_err(report)?;
             retransmit(cx, encoder, flight.id as u16, stored).await

@@ -7,6 +7,8 @@ use crate::reason::Reason;
 use crate::shard::ends;
 use crate::state::{ShardState, Subscription};
 use bytestring::ByteString;
+use geminga_broker_core::session::SharedLogs;
+use geminga_common::metadata::cluster_level::Level;
 use rmqtt_codec::v5::RetainHandling;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -71,11 +73,12 @@ async fn add(
     let subscription = Subscription {
         filter: filter.to_string(),
         qos: options.qos.value().min(if is_shared { SHARED_QOS_MAX } else { 2 }).into(),
-        no_local: options.no_local,
-        retain_as_published: options.retain_as_published,
+        no_local: options.no_local || (cx.connect.is_bridge && !is_shared),
+        retain_as_published: options.retain_as_published || cx.connect.is_bridge,
         id,
         from: Vec::new(),
         token: if is_shared { cx.shard.deps.random() } else { 0 },
+        has_own_row: false,
     };
     let handling = if is_shared { RetainHandling::NoAtSubscribe } else { options.retain_handling };
     let is_new = cx.shard.with(|state| insert(cx, state, subscription.clone(), ends, handling))?;
@@ -93,13 +96,15 @@ async fn add(
 fn insert(
     cx: &Context,
     state: &mut ShardState,
-    subscription: Subscription,
+    mut subscription: Subscription,
     ends: &[Option<u64>],
     handling: RetainHandling,
 ) -> Result<bool, Reason> {
     let session = state.sessions.attached(&cx.handle)?;
     let is_new = session.subscriptions.get(&subscription.filter).is_none();
     Reason::QuotaExceeded.unless(!(is_new && session.is_durable && cx.shard.shard.is_full()))?;
+    subscription.has_own_row =
+        session.subscriptions.is_large() && SharedLogs(&cx.shard.deps.core).has_level(Level::EXTENDED_STATE);
     let sends_retained =
         handling == RetainHandling::AtSubscribe || (handling == RetainHandling::AtSubscribeNew && is_new);
     state.subscribe(&cx.handle, subscription, ends, sends_retained).map(|()| is_new)

@@ -168,6 +168,11 @@ impl Log {
         Ok(Batch { messages: response.messages(|at| at < next && indexes.binary_search(&at).is_ok()), next })
     }
 
+    /// The index below which a policy or an administrator has dropped the queued messages.
+    pub(crate) async fn floor(&self, partition: u32) -> Result<u64, LogError> {
+        Ok(self.fetch(partition, &[]).await?.next)
+    }
+
     /// Durably replaces a shard's hold, unless a later call has done so, and returns the partition's end.
     pub(crate) async fn hold(&self, partition: u32, shard: &Shard, hold: Hold) -> Result<u64, LogError> {
         let stamp = (shard.epoch(), self.local.core().next_id());

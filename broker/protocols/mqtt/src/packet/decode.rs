@@ -1,6 +1,6 @@
 //! Decodes and validates the packets of clients.
 
-use super::layout::{prepare, variable_integer};
+use super::layout::{BRIDGE, prepare, variable_integer};
 use super::types::{ALIASES_MAX, Ack, Connect, Flow, Packet, Request, UserInfo, Version};
 use crate::message::Message;
 use crate::names::is_valid_name;
@@ -16,12 +16,16 @@ use tokio_util::codec::Decoder as _;
 
 const CLIENT_ID_BYTES_MAX: usize = 512;
 
+/// The protocol level of a CONNECT packet, which may be incomplete or malformed.
+fn level_of(packet: &[u8]) -> Option<u8> {
+    let (_, size) = variable_integer(packet.get(1..)?).ok()??;
+    let body = &packet[1 + size..];
+    body.strip_prefix(b"\0\x04MQTT").or_else(|| body.strip_prefix(b"\0\x06MQIsdp"))?.first().copied()
+}
+
 /// The version in which to answer a CONNECT packet, which may be incomplete or malformed.
 pub(crate) fn version_of(packet: &[u8]) -> Version {
-    match variable_integer(packet.get(1..).unwrap_or_default()) {
-        Ok(Some((_, size))) if packet[1 + size..].starts_with(b"\0\x04MQTT\x05") => Version::V5,
-        _ => Version::V3,
-    }
+    if level_of(packet).is_some_and(|level| level & !BRIDGE == 5) { Version::V5 } else { Version::V3 }
 }
 
 fn decode(mut packet: BytesMut, version: Version) -> Result<v5::Packet, Reason> {
@@ -93,12 +97,14 @@ fn upgrade_connect(connect: v3::Connect) -> v5::Connect {
 /// Decodes the first packet of a connection.
 pub(crate) fn decode_connect(packet: BytesMut) -> Result<(Connect, UserInfo), Reason> {
     let version = version_of(&packet);
+    let is_bridge = version == Version::V3 && level_of(&packet).is_some_and(|level| level & BRIDGE != 0);
     let v5::Packet::Connect(packet) = decode(packet, version)? else { return Err(Reason::ProtocolError) };
     Reason::BadAuthenticationMethod.unless(packet.auth_method.is_none())?;
     Reason::ProtocolError.unless(packet.auth_data.is_none())?;
     Reason::InvalidClientId.unless(packet.client_id.len() <= CLIENT_ID_BYTES_MAX)?;
     let connect = Connect {
         version,
+        is_bridge,
         client_id: packet.client_id.to_string(),
         is_id_assigned: packet.client_id.is_empty(),
         clean_start: packet.clean_start,

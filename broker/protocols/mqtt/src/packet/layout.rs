@@ -2,13 +2,19 @@
 //!
 //! The codec ignores some reserved bits and trailing bytes, does not check text, and allocates for any number of
 //! properties and filters. It also rejects a Message Expiry Interval of 0, which is therefore changed to 1 second.
+//! In CONNECT it rejects the bridge flag, and an empty client id without Clean Start, which version 5 allows.
 
 use super::types::Version;
 use crate::names::is_valid_text;
 use crate::reason::Reason;
 
-/// The most properties, and the most filters, in one packet.
-const ITEMS_MAX: usize = 2048;
+/// The most properties in one packet.
+const PROPERTIES_MAX: usize = 2048;
+/// The most filters in one packet.
+const FILTERS_MAX: usize = 32 << 10;
+/// A bridge from another broker sets this bit in its protocol level.
+pub(super) const BRIDGE: u8 = 0x80;
+const CLEAN_START: u8 = 0x02;
 
 /// The value and the size of a Variable Byte Integer, or `None` if it is incomplete.
 pub(super) fn variable_integer(bytes: &[u8]) -> Result<Option<(usize, usize)>, Reason> {
@@ -82,11 +88,11 @@ impl<'a> Fields<'a> {
         Reason::Malformed.unless(self.rest.is_empty())
     }
 
-    fn repeat(&mut self, item: impl Fn(&mut Self) -> Result<(), Reason>) -> Result<(), Reason> {
+    fn repeat(&mut self, max: usize, item: impl Fn(&mut Self) -> Result<(), Reason>) -> Result<(), Reason> {
         let mut count = 0;
         while !self.rest.is_empty() {
             count += 1;
-            Reason::PacketTooLarge.unless(count <= ITEMS_MAX)?;
+            Reason::PacketTooLarge.unless(count <= max)?;
             item(self)?;
         }
         Ok(())
@@ -94,7 +100,7 @@ impl<'a> Fields<'a> {
 
     fn properties(&mut self) -> Result<(), Reason> {
         let length = if self.version == Version::V5 { self.integer()? } else { 0 };
-        Self { rest: self.take(length)?, version: self.version }.repeat(Self::property)
+        Self { rest: self.take(length)?, version: self.version }.repeat(PROPERTIES_MAX, Self::property)
     }
 
     fn optional_properties(&mut self, offset: usize) -> Result<(), Reason> {
@@ -129,16 +135,22 @@ impl<'a> Fields<'a> {
     }
 
     fn connect(&mut self) -> Result<(), Reason> {
-        match (&*self.binary()?, self.byte()?) {
+        let (name, level) = (self.binary()?, &mut self.take(1)?[0]);
+        *level &= !BRIDGE;
+        match (&*name, *level) {
             (b"MQTT", 4 | 5) | (b"MQIsdp", 3) => {}
             (b"MQTT" | b"MQIsdp", _) => return Err(Reason::UnsupportedVersion),
             _ => return Err(Reason::Malformed),
         }
-        let flags = self.take(3)?[0];
+        let flags = &mut self.take(3)?[0];
         let [has_will, has_will_options, has_password, has_user] =
-            [0x04, 0x38, 0x40, 0x80].map(|bits| flags & bits != 0);
+            [0x04, 0x38, 0x40, 0x80].map(|bits| *flags & bits != 0);
         Reason::Malformed.unless(has_will || !has_will_options)?;
         self.properties()?;
+        // An assigned id has no earlier session, so the flag makes no difference.
+        if self.version == Version::V5 && self.rest.starts_with(&[0, 0]) {
+            *flags |= CLEAN_START;
+        }
         self.text()?;
         if has_will {
             self.properties()?;
@@ -158,7 +170,7 @@ impl<'a> Fields<'a> {
     fn filters(&mut self, have_options: bool) -> Result<(), Reason> {
         self.take(2)?;
         self.properties()?;
-        self.repeat(|fields| {
+        self.repeat(FILTERS_MAX, |fields| {
             fields.text()?;
             let options = if have_options { fields.byte()? } else { 0 };
             Reason::Malformed.unless(options <= 2 || fields.version == Version::V5)

@@ -24,6 +24,9 @@ pub(crate) enum Version {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Connect {
     pub(crate) version: Version,
+    /// A bridge of version 3. Its subscriptions have No Local and Retain As Published.
+    #[serde(default)]
+    pub(crate) is_bridge: bool,
     pub(crate) client_id: String,
     /// Whether the server chooses the client id.
     pub(crate) is_id_assigned: bool,

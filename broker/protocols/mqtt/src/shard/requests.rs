@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const MEMBER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+const FLOORS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The shard of a client id, or of the full filter of a shared subscription.
 pub(crate) fn shard_of(namespace: &NamespaceName, name: &str) -> ShardId {
@@ -58,10 +59,24 @@ fn answer(state: &mut ShardState, request: Request, now_ms: u64) -> Bytes {
     }
 }
 
+/// The floor of each partition, unless the shard has no subscribers or a partition does not answer.
+async fn floors(shard: &Coordinator) -> Option<Vec<u64>> {
+    let log_id = shard.tail.borrow().log_id?;
+    let log = shard.deps.logs.existing(shard.namespace()).await.ok()?.filter(|log| log.id() == log_id)?;
+    let floors = try_join_all((0..log.partitions()).map(|partition| log.floor(partition)));
+    let floors = tokio::time::timeout(FLOORS_TIMEOUT, floors).await.ok()?.ok();
+    floors.filter(|_| shard.tail.borrow().log_id == Some(log_id))
+}
+
 impl state_table::Coordinator for Coordinator {
     fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
         Box::pin(async move {
             let request = decode(&request)?;
+            if let Request::List(page) = &request
+                && let Some(floors) = floors(&self).await
+            {
+                self.with(|state| state.sessions.drop_below(page, &floors));
+            }
             let answer = self.with(|state| answer(state, request, self.deps.now_ms()));
             self.sync().await.map(|()| answer).map_err(|_| TopicError::NotReady)
         })

@@ -231,6 +231,17 @@ impl Backlog {
         merged.into_iter().for_each(|(_, message)| self.load(message));
     }
 
+    /// Removes the unloaded messages below these indexes, and returns whether there were any.
+    pub(super) fn drop_below(&mut self, floors: &[u64]) -> bool {
+        let had_any = self.first_unloaded().any(|(partition, index)| index < index_of(floors, partition));
+        for (partition, &floor) in self.partitions.iter_mut().zip(floors) {
+            partition.listed.remove_range(..floor);
+            partition.skip_overflow_to(floor);
+            partition.overflow_count = partition.overflow_count.min(partition.end.saturating_sub(floor));
+        }
+        had_any
+    }
+
     pub(super) fn count(&self) -> u64 {
         self.loaded.len() as u64
             + self.partitions.iter().map(|it| it.listed.len() + it.overflow_count).sum::<u64>()

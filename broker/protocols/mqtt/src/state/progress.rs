@@ -35,6 +35,10 @@ impl ShardState {
                 }
                 self.sessions.insert(name, row, true);
             }
+            (rows::SUBSCRIPTION, ..) => match self.sessions.key_of(name.split_once('\0')?.0) {
+                Some(key) => self.sessions.subscribe(key, decode(value)?),
+                None => self.changes.delete(letter, name),
+            },
             (rows::WILL, ..) => {
                 let will: Will = decode(value)?;
                 let expiry_secs =

@@ -21,7 +21,6 @@ fn next_partition(below: &[u64], start: u32) -> Option<u32> {
 
 impl Scans {
     pub(super) fn start(&mut self, filter: &str, below: Vec<u64>) {
-        self.cancel(filter);
         if let Some(partition) = next_partition(&below, 0) {
             self.queue.push_back(Scan { filter: filter.to_owned(), below, partition, after: None });
         }
@@ -48,6 +47,11 @@ impl Scans {
                 self.advance();
             }
         }
+    }
+
+    /// The scan whose next page must be read.
+    pub(crate) fn unread(&self) -> Option<Scan> {
+        self.queue.front().filter(|_| self.page.is_empty()).cloned()
     }
 
     pub(super) fn front(&self) -> Option<&Arc<Stored>> {

@@ -6,6 +6,7 @@
 //! | Letter | Name | Value | Written |
 //! |---|---|---|---|
 //! | `S` | client id | [`SessionRow`] | before CONNACK, SUBACK and UNSUBACK; at disconnect |
+//! | `s` | client id, a zero byte, filter | [`Subscription`] | before SUBACK and UNSUBACK; from cluster level 7 on |
 //! | `f` | client id | [`FlowsRow`] | before each step of QoS 2; otherwise every second |
 //! | `b` | client id | [`BacklogRow`] | at a checkpoint; before SUBACK and UNSUBACK |
 //! | `G` | `$share/group/filter` | [`GroupRow`] | when the members change |
@@ -22,6 +23,7 @@ use std::collections::BTreeMap;
 
 const VERSION: u8 = 1;
 pub(super) const SESSION: u8 = b'S';
+pub(super) const SUBSCRIPTION: u8 = b's';
 pub(super) const FLOWS: u8 = b'f';
 pub(super) const BACKLOG: u8 = b'b';
 pub(super) const GROUP: u8 = b'G';
@@ -91,6 +93,9 @@ pub(crate) struct Subscription {
     /// Distinguishes a shared subscription from earlier ones of the same client id and filter.
     #[prost(uint64, tag = "7")]
     pub(crate) token: u64,
+    /// Whether it is stored apart from the session's row, so that a large session is not rewritten for each filter.
+    #[prost(bool, tag = "8")]
+    pub(crate) has_own_row: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -166,19 +166,23 @@ impl Session {
         }
     }
 
-    /// Writes the session's own row and its flows.
-    pub(super) fn save(&self, changes: &mut Changes) {
+    /// Writes the session's own row, its flows and its changed subscriptions.
+    pub(super) fn save(&mut self, changes: &mut Changes) {
         if self.is_durable {
+            let inline = self.subscriptions.all().iter().filter(|it| !it.has_own_row);
             let row = SessionRow {
                 role: self.role.clone(),
                 producer: self.inbound.producer,
                 expiry_secs: self.expiry_secs,
                 disconnected_ms: self.disconnected_ms,
-                subscriptions: self.subscriptions.all().iter().map(|it| (**it).clone()).collect(),
+                subscriptions: inline.map(|it| (**it).clone()).collect(),
             };
             // Flows go first, so that no crash keeps a subscription without its scan of retained messages.
             self.save_flows(changes);
             changes.put(rows::SESSION, &self.client_id, &row);
+            self.subscriptions.save_own_rows(&self.client_id, changes);
+        } else {
+            self.subscriptions.unsaved = Vec::new();
         }
     }
 

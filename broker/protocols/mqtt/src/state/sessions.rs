@@ -91,6 +91,7 @@ impl Sessions {
             for letter in [rows::SESSION, rows::FLOWS, rows::BACKLOG] {
                 changes.delete(letter, &session.client_id);
             }
+            session.subscriptions.delete_own_rows(&session.client_id, changes);
         }
     }
 
@@ -132,6 +133,15 @@ impl Sessions {
                 if let Some(attachment) = &session.attachment {
                     attachment.signal.work.notify_one();
                 }
+            }
+        }
+    }
+
+    /// Removes the queued messages below these indexes from the sessions of a page.
+    pub(crate) fn drop_below(&mut self, page: &Page, floors: &[u64]) {
+        for (_, key) in self.keys.range(page.from.clone()..).take(page.limit) {
+            if let Some(session) = self.by_key.get_mut(key) {
+                session.is_backlog_dirty |= session.backlog.drop_below(floors);
             }
         }
     }

@@ -159,7 +159,10 @@ impl ShardState {
         new.from = self.start_after(ends);
         let (session, mut below) = (self.sessions.attached(handle)?, new.from.clone());
         if let Some(old) = session.subscriptions.get(&new.filter) {
-            (new.from, new.token) = (old.from.clone(), old.token);
+            (new.from, new.token, new.has_own_row) = (old.from.clone(), old.token, old.has_own_row);
+            if sends_retained {
+                session.scans.cancel(&new.filter);
+            }
         } else {
             session.subscriptions.check_room(&new)?;
             for ((partition, from), end) in (0..).zip(&mut below).zip(ends) {
@@ -173,6 +176,7 @@ impl ShardState {
         if sends_retained {
             session.scans.start(&new.filter, below);
         }
+        session.subscriptions.unsaved.extend(new.has_own_row.then(|| new.filter.clone()));
         self.sessions.subscribe(handle.key, new);
         Ok(())
     }

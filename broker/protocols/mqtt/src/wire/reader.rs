@@ -93,6 +93,17 @@ impl Reader {
         Ok(Some(packet))
     }
 
+    /// Waits for the next packet. It never completes for a packet that needs a budget. Cancel-safe.
+    pub(crate) async fn next_small(&mut self) -> Result<BytesMut, Reason> {
+        while packet_size(&self.input)?.is_none_or(|size| size <= SMALL_PACKET_MAX) {
+            if let Some(packet) = self.buffered()? {
+                return Ok(packet);
+            }
+            poll_fn(|cx| self.poll_fill(cx)).await?;
+        }
+        std::future::pending().await
+    }
+
     /// Waits for the next packet, and releases the budget of the previous one. Fails if nothing arrives for
     /// `silence_max`.
     pub(crate) async fn next(&mut self, silence_max: Option<Duration>) -> Result<BytesMut, Reason> {

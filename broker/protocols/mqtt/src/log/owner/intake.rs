@@ -5,16 +5,17 @@
 
 use super::partition::Partition;
 use super::partitions::Partitions;
-use super::retained::row_size;
+use super::retained::{ENTRY_BYTES_MAX, row_size};
 use super::state::Admission;
 use crate::format::Summary;
 use crate::log::layout::PartitionId;
 use crate::log::types::{LogError, Outcome};
 use crate::log::wire::Append;
 use geminga_bookie_client::entry::Kind;
-use geminga_broker_core::session::Appender;
+use geminga_broker_core::session::{Appender, SharedLogs};
 use geminga_broker_core::topic::{Appended, BatchRefusal, NewBatch};
 use geminga_broker_core::{Reply, TopicError};
+use geminga_common::metadata::cluster_level::Level;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -72,7 +73,12 @@ impl Intake {
             Some(partition) => partition.clone(),
             None => self.partition.insert(self.partitions.get(&self.id).await?).clone(),
         };
-        let size = if summary.message.retain { row_size(&entry) } else { entry.len() };
+        let needs_unsplit_row =
+            summary.message.retain && !SharedLogs(self.partitions.core()).has_level(Level::EXTENDED_STATE);
+        if needs_unsplit_row && entry.len() > ENTRY_BYTES_MAX {
+            return Err(LogError::TooLarge);
+        }
+        let size = if needs_unsplit_row { row_size(&entry) } else { entry.len() };
         // A duplicate is confirmed even if the topic now refuses new messages.
         let (answers, appender) = (self.answers.clone(), self.prepare(&partition, size).await);
         loop {

@@ -2,11 +2,14 @@
 
 use crate::log::wire::{IndexedEntry, RESPONSE_BYTES, Response};
 use geminga_bookie_client::entry::Kind;
+use geminga_broker_catalog::reserved::HOLD_SUBSCRIPTION;
 use geminga_broker_core::TopicError;
 use geminga_broker_core::session::SharedLog;
 use geminga_broker_core::topic::{LogQuery, LogReader};
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::error::Code;
+use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,6 +32,8 @@ struct Pool {
     idle: VecDeque<(u64, LogReader)>,
     paused_until: Option<Mono>,
     next_warning: Option<Mono>,
+    /// The latest result of [`Reads::floor`], with its position.
+    floor: Option<(Position, u64)>,
 }
 
 pub(super) struct Reads {
@@ -50,9 +55,27 @@ impl Reads {
         self.read_up_to(from, RESPONSE_BYTES).await
     }
 
+    /// The first index that the hold keeps. A policy or an administrator has dropped the queued messages below it.
+    async fn floor(&self) -> Result<u64, TopicError> {
+        let name = SubscriptionName::parse(HOLD_SUBSCRIPTION).expect("a valid subscription name");
+        let (topic, known) = (self.log.leased(), self.pool.lock().floor);
+        let (position, _) = topic.status(name).await?;
+        if let Some((_, index)) = known.filter(|(at, _)| *at == position) {
+            return Ok(index);
+        }
+        match topic.index_of(position).await {
+            Ok(index) => Ok(self.pool.lock().floor.insert((position, index)).1),
+            // An unreadable entry must not stop the sessions that do not need it.
+            Err(_) => Ok(known.map_or(0, |(_, index)| index)),
+        }
+    }
+
+    /// Without indexes, `next` is the floor.
     pub(super) async fn fetch(&self, mut indexes: &[u64]) -> Result<Response, TopicError> {
-        let (mut response, mut bytes) = (Response::default(), 0);
-        let end = indexes.last().map_or(0, |last| last + 1);
+        let floor = self.floor().await?;
+        let end = indexes.last().map_or(floor, |last| last + 1);
+        let (mut response, mut bytes) = (Response::at(floor.min(end)), 0);
+        indexes = &indexes[indexes.partition_point(|at| *at < floor)..];
         for _ in 0..FETCH_READS_MAX {
             let Some(&first) = indexes.first().filter(|_| bytes < RESPONSE_BYTES) else { break };
             let is_dense = indexes.get(1).is_some_and(|second| *second <= first + FETCH_GAP_MAX);

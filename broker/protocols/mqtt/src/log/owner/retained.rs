@@ -11,8 +11,8 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 pub(super) const KEY: u8 = b'r';
-/// The largest retained entry. It must fit into a row together with its name.
-const ENTRY_BYTES_MAX: usize = 640 << 10;
+/// The largest retained entry below cluster level 7. It must fit into a row together with its name.
+pub(super) const ENTRY_BYTES_MAX: usize = 640 << 10;
 const TABLE_BYTES_MAX: usize = 32 << 20;
 /// About the memory that a message takes beyond its entry.
 const OVERHEAD: usize = 128;
@@ -46,9 +46,6 @@ impl Retained {
     /// Fails if there is no room for an entry. A full table still accepts deletions, and replacements up to an eighth
     /// beyond its limit.
     pub(super) fn check(&self, entry: &Bytes) -> Outcome {
-        if entry.len() > ENTRY_BYTES_MAX {
-            return Err(LogError::TooLarge);
-        }
         let may_replace = |old: &Item| {
             entry.len() <= old.stored.entry.len() || self.bytes < TABLE_BYTES_MAX + TABLE_BYTES_MAX / 8
         };
@@ -152,7 +149,6 @@ mod tests {
     #[test]
     fn a_full_table_refuses_only_new_names() {
         let mut table = Retained::default();
-        assert_eq!(table.check(&entry("a", ENTRY_BYTES_MAX)), Err(LogError::TooLarge));
         (0..64).for_each(|n| table.apply(n, &entry(&n.to_string(), TABLE_BYTES_MAX / 64)));
         assert!(matches!(table.check(&entry("new", 1)), Err(LogError::QuotaExceeded(_))));
         assert_eq!((table.check(&entry("1", 1)), table.check(&entry("new", 0))), (Ok(()), Ok(())));

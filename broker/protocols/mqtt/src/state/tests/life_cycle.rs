@@ -148,6 +148,7 @@ fn rows_match_their_golden_bytes() {
     let subscriptions = vec![Subscription {
         filter: a(),
         qos: 2,
+        has_own_row: false,
         no_local: true,
         retain_as_published: true,
         id: 5,
