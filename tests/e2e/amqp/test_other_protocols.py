@@ -71,3 +71,18 @@ def test_a_queue_attaches_to_an_existing_partition(stable_cluster: Cluster, chan
     channel.queue_delete(queue)
     stats = stable_cluster.rest(BROKERS[0], "GET", f"{path}-partition-1/stats")
     assert (stats["msgInCounter"], stats["subscriptions"]) == (3, {})
+
+
+def test_aborted_records_take_no_room(stable_cluster: Cluster, channel: Channel) -> None:
+    queues = [channel.queue(), channel.queue(x_max_length=3)]
+    with Kafka(stable_cluster.bootstrap) as kafka:
+        producer = kafka.transactional()
+        producer.begin_transaction()
+        for queue in queues:
+            channel.publish(queue, b"first")
+            send(producer, queue, numbered(5))
+            channel.publish(queue, b"last")
+        producer.abort_transaction(TIMEOUT_S)
+    for queue in queues:
+        channel.await_depth(queue, 2)
+        assert channel.drain(queue) == [b"first", b"last"]

@@ -177,3 +177,28 @@ def test_priorities(channel: Channel, other: Channel, durable: bool) -> None:
         channel.publish(queue, body, priority=priority)
     other.consume(queue)
     assert bodies(other.receive(6)) == payloads(6)
+
+
+@pytest.mark.parametrize("replaces_keys", [False, True])
+def test_a_dead_letter_follows_its_hidden_keys(channel: Channel, durable: bool, replaces_keys: bool) -> None:
+    exchange = channel.exchange("direct")
+    options: dict[str, Any] = {"x_dead_letter_routing_key": "open"} if replaces_keys else {}
+    source = channel.queue(durable=durable, x_dead_letter_exchange=exchange, **options)
+    hidden, shown = channel.bound(exchange, "hidden"), channel.bound(exchange, "open")
+    channel.publish("open", b"x", headers={"BCC": [source, "hidden"]})
+    channel.basic_reject(channel.get(source).tag, requeue=False)
+    channel.await_depth(shown, 1)
+    channel.await_depth(hidden, 0 if replaces_keys else 1)
+    assert "hidden" not in str(channel.get(shown).properties.headers)
+
+
+# RabbitMQ can lose them.
+@pytest.mark.usefixtures("binary")
+def test_dead_letters_outlast_their_exclusive_queue(channel: Channel, other: Channel) -> None:
+    target, count = other.queue(), 80
+    source = channel.queue(durable=False, exclusive=True, x_dead_letter_exchange="", x_dead_letter_routing_key=target)
+    channel.publish(source, *[bytes(100_000)] * count)
+    tags = [channel.get(source).tag for _ in range(count)]
+    channel.basic_nack(tags[-1], multiple=True, requeue=False)
+    channel.connection.close()
+    other.await_depth(target, count)

@@ -150,3 +150,18 @@ def test_storage_quota(secure: Server, amqp: Amqp) -> None:
     with pytest.raises(NackError):
         wait_until(lambda: channel.publish(queue, bytes(20_000)), "a message is refused")
     assert channel.get(queue).body == bytes(20_000)
+
+
+def test_prefix_mode_needs_a_grant_of_the_subscription(secure: Server, amqp: Amqp) -> None:
+    namespace = secure.create_tenant("prefixed")
+    for role in ("worker", "other"):
+        secure.rest("POST", f"namespaces/{namespace}/permissions/{role}", ["produce", "consume"])
+    secure.rest("POST", f"namespaces/{namespace}/subscriptionAuthMode", "Prefix")
+    admin, worker, other = (login(amqp, role, namespace) for role in ("admin", "worker", "other"))
+    admin.publish(queue := admin.queue(), b"x")
+    with worker.refused(ACCESS_REFUSED):
+        worker.get(queue)
+    secure.rest("POST", f"namespaces/{namespace}/permissions/subscription/__amqp", ["worker"])
+    with other.refused(ACCESS_REFUSED):
+        other.get(queue)
+    assert worker.drain(queue) == [b"x"]

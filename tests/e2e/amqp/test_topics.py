@@ -44,3 +44,14 @@ def test_a_restart_ends_temporary_queues_and_leaves_durable_ones_active(server: 
         assert durable in str(server.rest("GET", TOPICS))
         queues = TOPICS.replace("persistent", "namespaces") + "/amqpQueues?limit=1000"
         wait_until(lambda: temporary not in str(server.rest("GET", queues)), "the temporary queue is deleted")
+
+
+def test_a_queue_can_be_deleted_after_its_topic(server: Server) -> None:
+    namespace = server.create_tenant(unique("tenant"))
+    with Amqp(server.address) as amqp:
+        channel = amqp.channel(virtual_host=namespace)
+        queue = channel.queue()
+        server.rest("POST", f"namespaces/{namespace}/autoTopicCreation", {"allowAutoTopicCreation": False})
+        server.rest("DELETE", f"persistent/{namespace}/{queue}?force=true")
+        channel.queue_delete(queue)
+        assert not channel.exists(queue)

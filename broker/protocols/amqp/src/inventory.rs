@@ -74,7 +74,7 @@ impl Source<AmqpQueue> for Vhosts {
         let vhost = self.open(namespace);
         answer(async move {
             let Some(entry) = vhost.find(name).await? else { return Ok(false) };
-            vhost.delete(&entry, DeleteIf::default()).await.map(|_| true)
+            vhost.delete(&entry, DeleteIf::default(), 0).await.map(|_| true)
         })
     }
 }

@@ -17,6 +17,7 @@ use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::DropGuard;
 
@@ -26,6 +27,8 @@ const WINDOW_BYTES: [usize; 2] = [2 << 20, 64 << 20];
 const MESSAGE_OVERHEAD: usize = 256;
 /// The bytes that may be on their way to one consumer.
 const CONSUMER_BYTES: i64 = 512 << 10;
+/// How long a call waits for the messages of other clients, which a publish rate can delay for minutes.
+const OTHERS_WAIT: Duration = Duration::from_secs(1);
 
 /// A broker's access to the queues of one protocol.
 pub struct Queues {
@@ -48,12 +51,11 @@ impl Queues {
         let windows = [own, tenants.entry(spec.topic.tenant().clone()).or_insert(of_tenant).clone()];
         let (owners, state, tasks) = (self.owners.clone(), Shared::default(), self.owners.core.tasks());
         let stop = tasks.token().child_token();
-        let handle =
-            QueueHandle(Arc::new(Inner { state: state.clone(), windows, _stop: stop.clone().drop_guard() }));
+        let inner = Arc::new(Inner { state: state.clone(), windows, _stop: stop.clone().drop_guard() });
         tasks.spawn("queue handle", OnFailure::Log, async move {
             stop.run_until_cancelled(driver::run(&owners, &spec, &state)).await;
         });
-        handle
+        QueueHandle { inner, client: 0 }
     }
 }
 
@@ -66,7 +68,10 @@ struct Inner {
 /// Uses a queue from any broker. Methods wait while the queue moves, and each sees the messages that were published
 /// through this handle before it. Cheap to clone.
 #[derive(Clone)]
-pub struct QueueHandle(Arc<Inner>);
+pub struct QueueHandle {
+    inner: Arc<Inner>,
+    client: u64,
+}
 
 /// Completes when a message is stored. Dropping it does not withdraw the message.
 pub struct Receipt {
@@ -84,18 +89,25 @@ impl Future for Receipt {
 }
 
 impl QueueHandle {
+    /// A handle on the same link whose calls wait only briefly for the messages of other clients.
+    #[must_use]
+    pub fn for_client(&self, client: u64) -> Self {
+        Self { inner: self.inner.clone(), client }
+    }
+
     /// Waits for room in the publish windows, then queues a message. A crash of the queue's broker may store it twice.
     pub async fn publish(&self, payload: Bytes) -> Receipt {
         let size = payload.len() + MESSAGE_OVERHEAD;
         let take = |nth: usize| {
-            let permit = self.0.windows[nth].clone().acquire_many_owned(size.min(WINDOW_BYTES[nth]) as u32);
+            let permit =
+                self.inner.windows[nth].clone().acquire_many_owned(size.min(WINDOW_BYTES[nth]) as u32);
             tokio::task::unconstrained(permit).map(|it| it.expect("a window is never closed"))
         };
         let _window = [take(0).await, take(1).await];
-        let ((reply, result), mut state) = (oneshot::channel(), self.0.state.lock());
+        let ((reply, result), mut state) = (oneshot::channel(), self.inner.state.lock());
         let id = state.next_id();
         state.send(Command::Publish(id), payload.clone());
-        state.unconfirmed.insert(id, Unconfirmed { payload, reply, _window });
+        state.unconfirmed.insert(id, Unconfirmed { client: self.client, payload, reply, _window });
         Receipt { result, _queue: self.clone() }
     }
 
@@ -103,12 +115,18 @@ impl QueueHandle {
         &self,
         call: Call,
         consumer: Option<Attached>,
-    ) -> (u64, impl Future<Output = Result<(Stats, Option<Delivery>), QueueError>> + use<>) {
-        let ((reply, answer), mut state) = (oneshot::channel(), self.0.state.lock());
+    ) -> (u64, impl Future<Output = Result<(Stats, Option<Delivery>), QueueError>>) {
+        let ((reply, mut answer), mut state) = (oneshot::channel(), self.inner.state.lock());
         let id = state.next_id();
         state.consumers.extend(consumer.map(|consumer| (id, consumer)));
-        state.calls.insert(id, (call, reply));
-        state.send_calls();
+        state.add_call(id, call, reply);
+        let answer = async move {
+            if let Ok(answer) = tokio::time::timeout(OTHERS_WAIT, &mut answer).await {
+                return answer;
+            }
+            self.inner.state.lock().overtake_others(id, self.client);
+            answer.await
+        };
         (id, answer.map(|answer| answer.unwrap_or(Err(QueueError::Unavailable))))
     }
 
@@ -157,7 +175,7 @@ impl QueueHandle {
 
     /// Loads the queue in the background, so that its timers run.
     pub fn keep_loaded(&self) {
-        self.0.state.lock().next_id();
+        self.inner.state.lock().next_id();
     }
 }
 
@@ -176,7 +194,7 @@ impl Consumer {
 
     /// Allows more deliveries. Return the size of each payload as `bytes` once it has left memory.
     pub fn credit(&self, messages: u32, bytes: usize) {
-        let (mut state, bytes) = (self.queue.0.state.lock(), bytes as i64);
+        let (mut state, bytes) = (self.queue.inner.state.lock(), bytes as i64);
         let Some(consumer) = state.consumers.get_mut(&self.id) else { return };
         consumer.options.credit = consumer.options.credit.saturating_add(messages);
         consumer.bytes += bytes;
@@ -186,7 +204,7 @@ impl Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        let mut state = self.queue.0.state.lock();
+        let mut state = self.queue.inner.state.lock();
         state.send(Command::Cancel(self.id), Bytes::new());
         state.calls.remove(&self.id);
         state.consumers.remove(&self.id);

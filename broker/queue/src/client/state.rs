@@ -5,7 +5,7 @@ use crate::mailbox::Mailbox;
 use crate::types::{ConsumerOptions, Outcome, QueueError, Stats};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 
@@ -58,9 +58,17 @@ pub enum Event {
 }
 
 pub(super) struct Unconfirmed {
+    pub(super) client: u64,
     pub(super) payload: Bytes,
     pub(super) reply: Reply<()>,
     pub(super) _window: [OwnedSemaphorePermit; 2],
+}
+
+pub(super) struct PendingCall {
+    call: Call,
+    reply: Reply<(Stats, Option<Delivery>)>,
+    /// The call is sent when the messages with lower ids than this are confirmed.
+    barrier: u64,
 }
 
 pub(super) struct Attached {
@@ -74,13 +82,13 @@ pub(super) struct Attached {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) unconfirmed: BTreeMap<u64, Unconfirmed>,
-    pub(super) calls: BTreeMap<u64, (Call, Reply<(Stats, Option<Delivery>)>)>,
+    pub(super) calls: BTreeMap<u64, PendingCall>,
     pub(super) consumers: BTreeMap<u64, Attached>,
     /// Notified when a link is needed.
     pub(super) demand: Arc<Notify>,
     pub(super) link: Option<Sink<Command>>,
-    /// The highest id among the calls sent on this link.
-    sent_call: u64,
+    /// The barriers and ids of the calls that were not sent on this link.
+    unsent: BTreeSet<(u64, u64)>,
     last_id: u64,
 }
 
@@ -102,23 +110,41 @@ impl State {
     }
 
     /// A call waits for the earlier messages of the handle, so that it sees them.
-    pub(super) fn send_calls(&mut self) {
-        let barrier = self.unconfirmed.keys().next().copied().unwrap_or(u64::MAX);
-        while let Some((&id, &(call, _))) =
-            self.calls.range(self.sent_call + 1..).next().filter(|it| *it.0 < barrier)
-        {
-            self.send(Command::Call(id, call), Bytes::new());
-            self.sent_call = id;
+    pub(super) fn add_call(&mut self, id: u64, call: Call, reply: Reply<(Stats, Option<Delivery>)>) {
+        self.calls.insert(id, PendingCall { call, reply, barrier: id });
+        self.unsent.insert((id, id));
+        self.send_calls();
+    }
+
+    /// Lets a call wait only for the earlier messages of its own client.
+    pub(super) fn overtake_others(&mut self, id: u64, client: u64) {
+        let Some(call) = self.calls.get_mut(&id) else { return };
+        let own = self.unconfirmed.range(..id).rfind(|(_, it)| it.client == client);
+        call.barrier = own.map_or(0, |(id, _)| id + 1);
+        if self.unsent.remove(&(id, id)) {
+            self.unsent.insert((call.barrier, id));
+            self.send_calls();
+        }
+    }
+
+    fn send_calls(&mut self) {
+        let oldest = self.unconfirmed.keys().next().copied().unwrap_or(u64::MAX);
+        while let Some(&(_, id)) = self.unsent.first().filter(|(barrier, _)| *barrier <= oldest) {
+            self.unsent.pop_first();
+            if let Some(pending) = self.calls.get(&id) {
+                self.send(Command::Call(id, pending.call), Bytes::new());
+            }
         }
     }
 
     pub(super) fn connected(&mut self, link: Sink<Command>) {
-        self.calls.retain(|_, (_, reply)| !reply.is_closed());
+        self.calls.retain(|_, it| !it.reply.is_closed());
         for (id, it) in self.consumers.iter().filter(|(id, _)| !self.calls.contains_key(id)) {
             link(Command::Call(*id, Call::Consume(it.options, it.bytes)), Bytes::new());
         }
         self.unconfirmed.iter().for_each(|(id, it)| link(Command::Publish(*id), it.payload.clone()));
-        (self.link, self.sent_call) = (Some(link), 0);
+        self.link = Some(link);
+        self.unsent = self.calls.iter().map(|(id, it)| (it.barrier, *id)).collect();
         self.send_calls();
     }
 
@@ -131,7 +157,7 @@ impl State {
                 .for_each(|it| drop(it.reply.send(Err(error.clone()))));
             std::mem::take(&mut self.calls)
                 .into_values()
-                .for_each(|(_, reply)| drop(reply.send(Err(error.clone()))));
+                .for_each(|it| drop(it.reply.send(Err(error.clone()))));
             std::mem::take(&mut self.consumers)
                 .into_values()
                 .for_each(|it| it.inbox.put((it.key, Event::Cancelled)));
@@ -156,7 +182,7 @@ impl State {
             }
             Notice::Answer(id, answer) => {
                 let answer = answer.map(|(stats, delivered)| (stats, delivered.map(deliver)));
-                if let Some((_, reply)) = self.calls.remove(&id) {
+                if let Some(PendingCall { reply, .. }) = self.calls.remove(&id) {
                     let _may_be_unwanted = reply.send(answer);
                 } else if answer.is_err()
                     && let Some(consumer) = self.consumers.remove(&id)

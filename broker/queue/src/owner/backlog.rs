@@ -1,7 +1,8 @@
 //! The messages that wait for a consumer or for dead-lettering.
 //!
 //! A durable queue scans its topic only as far as it must: to the first ready message, or to the end if it has
-//! priorities or a byte limit. Of a scanned message it keeps one bit, and the payload only while the cache has room.
+//! priorities or a byte limit, or seems to exceed its length limit. Of a scanned message it keeps one bit,
+//! and the payload only while the cache has room.
 
 use super::memory::Memory;
 use super::store::{Location, Store};
@@ -151,7 +152,10 @@ impl<'a> Backlog<'a> {
 
     /// Loads the first ready message.
     pub(super) async fn head(&mut self) -> Result<Option<&Item>, QueueError> {
-        let scans_all = self.spec.settings.max_priority > 0 || self.spec.settings.max_bytes.is_some();
+        // Unscanned messages may be aborted, and must not push others out of a full queue.
+        let scans_all = self.spec.settings.max_priority > 0
+            || self.spec.settings.max_bytes.is_some()
+            || self.exceeds_limit((0, 0));
         loop {
             while let Some(store) = &mut self.store
                 && store.unscanned() > 0

@@ -126,7 +126,7 @@ impl Store {
         self.end.saturating_sub(self.scanned.0)
     }
 
-    /// Whether [`Self::unscanned`] may include acknowledged messages.
+    /// Whether [`Self::unscanned`] may include acknowledged or aborted messages.
     pub(super) fn is_inexact(&self) -> bool {
         !self.is_located || self.status.last_touched >= Some(self.scanned.1)
     }

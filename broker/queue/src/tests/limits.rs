@@ -18,6 +18,7 @@ conformance!(any:
     an_unused_queue_expires,
     deletion_waits_for_dead_letters,
     a_pipelining_publisher_keeps_to_the_rate,
+    a_throttled_publisher_delays_only_its_own_calls,
 );
 
 async fn the_shorter_time_to_live_applies(mut it: Fixture) {
@@ -123,6 +124,19 @@ async fn a_pipelining_publisher_keeps_to_the_rate(it: Fixture) {
     owner.set_policies(|policies| policies.publish_max_message_rate.clear()).await;
     elapse(3000).await;
     assert_eq!(receipts.pop().unwrap().now_or_never(), Some(Ok(())));
+}
+
+async fn a_throttled_publisher_delays_only_its_own_calls(it: Fixture) {
+    let (owner, queue) = (&it.brokers[0].0.server, it.handle());
+    let rate = (owner.core.config().cluster.clone(), PublishRate { messages: 10, bytes: -1 });
+    owner.set_policies(|policies| policies.publish_max_message_rate.extend([rate.clone()])).await;
+    for _ in 0..199 {
+        drop(it.send(&queue, "a").await);
+    }
+    let mut last = it.send(&queue, "a").await;
+    queue.for_client(1).stats().await.unwrap();
+    assert_eq!((&mut last).now_or_never(), None);
+    assert_eq!(queue.stats().await.unwrap().ready, 200);
 }
 
 async fn deletion_waits_for_dead_letters(mut it: Fixture) {

@@ -51,7 +51,7 @@ pub struct QueueEntry {
 pub struct CursorStatus {
     /// All entries below are acknowledged.
     pub floor: Position,
-    /// No entry above is acknowledged, even in part.
+    /// No entry above is aborted or acknowledged, even in part.
     pub last_touched: Option<Position>,
     /// Whether the topic has other subscriptions, or entries under a retention.
     pub is_shared: bool,
@@ -106,10 +106,11 @@ impl QueueCursor {
         self.handle.resume(Message::Subscriptions).run(move |subs, topic| {
             let is_retained = topic.policies.keeps_entries() && topic.log.first_position() < topic.log.end();
             let is_shared = is_retained || subs.by_name.values().nth(1).is_some();
+            let last_aborted = topic.transactions.as_ref().and_then(|buffer| buffer.aborted().last());
             let acks = subs.get(&name).map(|sub| &sub.acks).ok_or_else(|| not_found(&name));
             reply.send(acks.map(|it| CursorStatus {
                 floor: it.floor(),
-                last_touched: it.last_touched(),
+                last_touched: it.last_touched().max(last_aborted),
                 is_shared,
             }));
         });

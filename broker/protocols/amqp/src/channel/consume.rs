@@ -70,7 +70,7 @@ pub(super) async fn consume(
     };
     let key = consumer_key(deliveries.channel, cx.core.next_id());
     let options = ConsumerOptions { exclusive: consume.exclusive, priority, credit: credit.into() };
-    let consumer = cx.writer.call(cx.vhost.handle(&entry).consume(options, &cx.inbox, key)).await?;
+    let consumer = cx.writer.call(cx.handle(&entry).consume(options, &cx.inbox, key)).await?;
     let queue = entry.declared.name.clone();
     deliveries
         .consumers
@@ -90,7 +90,7 @@ pub(super) async fn get(
         )));
     }
     let entry = cx.queue(queue, TopicOperation::Consume).await?;
-    match cx.writer.call(cx.vhost.handle(&entry).get()).await? {
+    match cx.writer.call(cx.handle(&entry).get()).await? {
         Some((delivery, remaining)) => deliveries.answer_get(cx, delivery, remaining, no_ack),
         None => cx.writer.out.basic(deliveries.channel, AMQPMethod::GetEmpty(GetEmpty {})),
     }

@@ -10,7 +10,7 @@ use crate::writer::Writer;
 use amq_protocol::types::FieldTable;
 use geminga_broker_auth::TopicOperation;
 use geminga_broker_core::Core;
-use geminga_broker_queue::{Inbox, Stats};
+use geminga_broker_queue::{Inbox, QueueHandle, Stats};
 use geminga_common::budget::Budget;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::OnFailure;
@@ -81,6 +81,10 @@ impl<'a> Context<'a> {
         self.writer.call(self.vhost.topology.read(read)).await
     }
 
+    pub(super) fn handle(&self, entry: &QueueEntry) -> QueueHandle {
+        self.vhost.handle(entry).for_client(self.owner.connection)
+    }
+
     /// Finds a queue that this connection may use for an operation.
     pub(super) async fn queue(
         &mut self,
@@ -120,7 +124,7 @@ impl<'a> Context<'a> {
             return self.declare_passively(&queue.name).await;
         }
         self.has_exclusive_queues |= queue.owner.is_some();
-        self.writer.call(self.vhost.declare(&queue)).await
+        self.writer.call(self.vhost.declare(&queue, self.owner.connection)).await
     }
 
     pub(super) async fn declare_passively(
@@ -128,14 +132,14 @@ impl<'a> Context<'a> {
         name: &str,
     ) -> Result<(Arc<QueueEntry>, Stats), Exception> {
         let entry = self.queue(name, TopicOperation::Lookup).await?;
-        let stats = self.writer.call(self.vhost.handle(&entry).touch()).await?;
+        let stats = self.writer.call(self.handle(&entry).touch()).await?;
         Ok((entry, stats))
     }
 
     /// Deletes the exclusive queues, so that the client's next connection can declare them again.
     pub(crate) async fn close(&mut self) {
         if self.has_exclusive_queues {
-            let request = self.vhost.topology.request(Request::CloseConnection(self.owner));
+            let request = self.vhost.close_connection(self.owner);
             self.has_exclusive_queues = self.writer.call(request).await.is_err();
         }
     }
@@ -144,9 +148,9 @@ impl<'a> Context<'a> {
 impl Drop for Context<'_> {
     fn drop(&mut self) {
         if self.has_exclusive_queues {
-            let (vhost, request) = (self.vhost.clone(), Request::CloseConnection(self.owner));
+            let (vhost, owner) = (self.vhost.clone(), self.owner);
             self.core.tasks().spawn("amqp exclusive queues", OnFailure::Log, async move {
-                let _or_the_vhost_has_ended = vhost.topology.request(request).await;
+                let _or_the_vhost_has_ended = vhost.close_connection(owner).await;
             });
         }
     }

@@ -123,13 +123,15 @@ pub(super) async fn queue_method(
         }
         Purge(it) => {
             let entry = cx.queue(last.resolve(&it.queue), Consume).await?;
-            let message_count = count(cx.writer.call(cx.vhost.handle(&entry).purge()).await?);
+            let message_count = count(cx.writer.call(cx.handle(&entry).purge()).await?);
             (it.nowait, PurgeOk(queue::PurgeOk { message_count }))
         }
         Delete(it) => {
             let condition = DeleteIf { unused: it.if_unused, empty: it.if_empty };
             let message_count = match if_found(cx.queue(last.resolve(&it.queue), Consume).await)? {
-                Some(entry) => count(cx.writer.call(cx.vhost.delete(&entry, condition)).await?),
+                Some(entry) => {
+                    count(cx.writer.call(cx.vhost.delete(&entry, condition, cx.owner.connection)).await?)
+                }
                 None => 0,
             };
             (it.nowait, DeleteOk(queue::DeleteOk { message_count }))

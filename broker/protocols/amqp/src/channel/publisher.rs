@@ -8,6 +8,8 @@ use crate::format::Message;
 use crate::topology::{QueueEntry, route};
 use crate::wire::{Envelope, Property};
 use bytes::Bytes;
+use geminga_broker_core::session::SharedLogs;
+use geminga_common::metadata::cluster_level::Level;
 use std::future::poll_fn;
 use std::sync::Arc;
 
@@ -18,11 +20,13 @@ pub(super) struct Publisher {
     targets: Vec<Arc<QueueEntry>>,
 }
 
-fn without_bcc(message: &Message<'_>) -> Bytes {
+/// Removes the header `BCC`. Its keys are stored apart if the cluster level allows that.
+fn hide_bcc(cx: &Context<'_>, message: &Message<'_>, keys: &[u8]) -> Bytes {
     let mut properties = message.parsed_properties();
     let headers = properties.headers().without(&["BCC"]);
     properties.set(Property::Headers, Some(&headers));
-    Message { properties: &properties.encode(), ..*message }.encode()
+    let bcc = SharedLogs(cx.core).has_level(Level::EXTENDED_STATE).then_some(keys);
+    Message { bcc, properties: &properties.encode(), ..*message }.encode()
 }
 
 impl Publisher {
@@ -71,11 +75,12 @@ impl Publisher {
                 out.content(self.channel, message.properties, message.body);
             }
         }
-        let has_bcc = message.parsed_properties().headers().get("BCC").is_some();
-        let payload = if has_bcc { without_bcc(&message) } else { published.payload };
+        let payload = match message.parsed_properties().headers().get("BCC") {
+            Some(keys) => hide_bcc(cx, &message, keys.bytes),
+            None => published.payload,
+        };
         for target in self.targets.drain(..) {
-            self.confirms
-                .add_copy(cx.writer.blocked(cx.vhost.handle(&target).publish(payload.clone())).await?);
+            self.confirms.add_copy(cx.writer.blocked(cx.handle(&target).publish(payload.clone())).await?);
         }
         self.confirms.end_message();
         if self.confirms.is_full() {

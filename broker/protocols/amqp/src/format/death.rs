@@ -53,6 +53,7 @@ impl Death<'_> {
             arrival_ms: self.now_ms,
             exchange: self.exchange,
             routing_key: self.routing_key.unwrap_or(message.routing_key),
+            bcc: message.bcc.filter(|_| self.routing_key.is_none()),
             properties: &properties.encode(),
             body: message.body,
         };

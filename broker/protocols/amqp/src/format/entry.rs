@@ -3,11 +3,12 @@
 //! | Bytes | Field of a message (big endian) |
 //! |---|---|
 //! | 1 | version: 1 |
-//! | 1 | 1 for a dead letter, else 0 |
+//! | 1 | flags: 1 for a dead letter; 2 if it has `BCC` keys, from cluster level 7 on |
 //! | 4 | index within the entry |
 //! | 8 | time of arrival, in milliseconds since 1970 |
 //! | 1 + n | exchange |
 //! | 1 + n | routing key |
+//! | 4 + n | only with flag 2: the items of the `BCC` array |
 //! | 4 + n | property flags and values, as in a content header |
 //! | 4 + n | body |
 
@@ -15,6 +16,8 @@ use crate::wire::{Fields, Properties, put_long, put_short};
 use bytes::{BufMut as _, Bytes};
 
 const VERSION: u8 = 1;
+const DEAD_LETTER: u8 = 1;
+const HAS_BCC: u8 = 2;
 const FIXED_BYTES: usize = 24;
 
 /// A stored message.
@@ -26,6 +29,8 @@ pub(crate) struct Message<'a> {
     pub(crate) arrival_ms: u64,
     pub(crate) exchange: &'a str,
     pub(crate) routing_key: &'a str,
+    /// The routing keys that consumers must not see. A dead letter is routed by them too.
+    pub(crate) bcc: Option<&'a [u8]>,
     pub(crate) properties: &'a [u8],
     pub(crate) body: &'a [u8],
 }
@@ -33,12 +38,14 @@ pub(crate) struct Message<'a> {
 impl<'a> Message<'a> {
     pub(super) fn read(fields: &mut Fields<'a>) -> Option<Self> {
         fields.u8().filter(|version| *version == VERSION)?;
+        let flags = fields.u8().filter(|flags| flags & !(DEAD_LETTER | HAS_BCC) == 0)?;
         Some(Self {
-            is_dead_letter: fields.u8().filter(|flag| *flag <= 1)? == 1,
+            is_dead_letter: flags & DEAD_LETTER != 0,
             nth: fields.u32()?,
             arrival_ms: fields.u64()?,
             exchange: fields.text()?,
             routing_key: fields.text()?,
+            bcc: if flags & HAS_BCC == 0 { None } else { Some(fields.long()?) },
             properties: fields.long()?,
             body: fields.long()?,
         })
@@ -55,17 +62,21 @@ impl<'a> Message<'a> {
 
     /// The encoded size without the body.
     pub(crate) fn head_size(&self) -> usize {
-        FIXED_BYTES + self.exchange.len() + self.routing_key.len() + self.properties.len()
+        let bcc = self.bcc.map_or(0, |keys| 4 + keys.len());
+        FIXED_BYTES + bcc + self.exchange.len() + self.routing_key.len() + self.properties.len()
     }
 
     /// Writes everything but the body, which the caller appends.
     pub(crate) fn put_head(&self, out: &mut Vec<u8>, body_size: usize) {
         out.put_u8(VERSION);
-        out.put_u8(self.is_dead_letter.into());
+        out.put_u8(u8::from(self.is_dead_letter) | self.bcc.map_or(0, |_| HAS_BCC));
         out.put_u32(self.nth);
         out.put_u64(self.arrival_ms);
         put_short(out, self.exchange.as_bytes());
         put_short(out, self.routing_key.as_bytes());
+        if let Some(keys) = self.bcc {
+            put_long(out, keys);
+        }
         put_long(out, self.properties);
         out.put_u32(body_size as u32);
     }

@@ -73,8 +73,17 @@ pub(super) fn put_record(record: &Record<'_>, arrival_ms: u64, out: &mut Vec<u8>
     properties.set(Property::Priority, priority.as_ref().map(std::slice::from_ref));
     properties.set(Property::Headers, Some(&headers[..]).filter(|headers| !headers.is_empty()));
     let (properties, body) = (&properties.encode(), record.value.unwrap_or_default());
-    Message { is_dead_letter: false, nth: record.nth, arrival_ms, exchange, routing_key, properties, body }
-        .put(out);
+    Message {
+        is_dead_letter: false,
+        nth: record.nth,
+        arrival_ms,
+        exchange,
+        routing_key,
+        bcc: None,
+        properties,
+        body,
+    }
+    .put(out);
 }
 
 fn is_free_text(property: Property) -> bool {

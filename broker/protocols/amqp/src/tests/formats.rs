@@ -24,9 +24,14 @@ fn an_entry_matches_its_golden_bytes() {
         arrival_ms: 3,
         exchange: "e",
         routing_key: "k",
+        bcc: None,
         properties: &[0, 0],
         body: b"hi",
     };
+    let with_bcc = Message { bcc: Some(b"V"), ..message };
+    let golden = b"\x01\x03\0\0\0\x02\0\0\0\0\0\0\0\x03\x01e\x01k\0\0\0\x01V\0\0\0\x02\0\0\0\0\0\x02hi";
+    assert_eq!(split(&with_bcc.encode()).unwrap()[0].1, &golden[..]);
+    assert_eq!(Message::decode(golden), Some(with_bcc));
     let golden = b"\x01\x01\0\0\0\x02\0\0\0\0\0\0\0\x03\x01e\x01k\0\0\0\x02\0\0\0\0\0\x02hi";
     assert_eq!((&message.encode()[..], Message::decode(golden)), (&golden[..], Some(message)));
     assert!((0..golden.len()).all(|length| Message::decode(&golden[..length]).is_none()));

@@ -4,8 +4,12 @@ use super::replica::Replica;
 use crate::error::{Exception, ReplyCode};
 use crate::format::{Death, Message, cycle_queues};
 use crate::names::{SUBSCRIPTION, topic_of};
-use crate::topology::{Queue, QueueArguments, QueueEntry, Request, route};
+use crate::topology::{Owner, Queue, QueueArguments, QueueEntry, Request, route};
+use crate::wire::{Table, Value};
 use bytes::Bytes;
+use futures::future::join_all;
+use geminga_broker_core::Core;
+use geminga_broker_core::session::SharedLogs;
 use geminga_broker_queue::{DeathReason, DeleteIf, QueueError, QueueHandle, QueueSpec, Queues, Stats};
 use geminga_common::names::NamespaceName;
 use std::convert::Infallible;
@@ -14,6 +18,8 @@ use std::time::Duration;
 
 const WAKE_INTERVAL: Duration = Duration::from_secs(2);
 const DEAD_LETTER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Longer than a queue waits for its dead letters.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(12);
 
 pub(crate) struct Vhost {
     pub(crate) namespace: NamespaceName,
@@ -21,6 +27,7 @@ pub(crate) struct Vhost {
     pub(crate) process: u64,
     pub(crate) topology: Replica,
     pub(super) queues: Arc<Queues>,
+    pub(super) core: Arc<Core>,
 }
 
 impl Vhost {
@@ -49,14 +56,18 @@ impl Vhost {
     }
 
     /// Stores the declaration, then creates the queue. After a crash in between, its first use creates it.
-    pub(crate) async fn declare(&self, queue: &Queue) -> Result<(Arc<QueueEntry>, Stats), Exception> {
+    pub(crate) async fn declare(
+        &self,
+        queue: &Queue,
+        client: u64,
+    ) -> Result<(Arc<QueueEntry>, Stats), Exception> {
         loop {
             let declared = self.topology.request(Request::DeclareQueue(queue.clone())).await;
             let Some(entry) = self.find(&queue.name).await? else {
                 declared?;
                 continue;
             };
-            match (self.handle(&entry).touch().await, entry.declared.id == queue.id) {
+            match (self.handle(&entry).for_client(client).touch().await, entry.declared.id == queue.id) {
                 // An earlier queue of this name was just deleting itself.
                 (Err(QueueError::Deleted), false) => self.undeclare(&queue.name, entry.declared.id).await?,
                 (Err(error @ QueueError::Refused(_)), true) => {
@@ -68,13 +79,43 @@ impl Vhost {
         }
     }
 
-    /// Returns the number of messages that the queue had.
-    pub(crate) async fn delete(&self, entry: &QueueEntry, condition: DeleteIf) -> Result<u64, Exception> {
-        let count = match self.handle(entry).delete(condition).await {
+    /// Returns the number of messages that the queue had. `client` is the connection, or 0.
+    pub(crate) async fn delete(
+        &self,
+        entry: &QueueEntry,
+        condition: DeleteIf,
+        client: u64,
+    ) -> Result<u64, Exception> {
+        let count = match self.handle(entry).for_client(client).delete(condition).await {
             Err(QueueError::Deleted) => 0,
+            Err(QueueError::Refused(_)) if self.lacks_topic(&entry.declared).await => 0,
             result => result?,
         };
         self.undeclare(&entry.declared.name, entry.declared.id).await.map(|()| count)
+    }
+
+    async fn lacks_topic(&self, queue: &Queue) -> bool {
+        let topic = topic_of(&self.namespace, &queue.name);
+        matches!(SharedLogs(&self.core).namespaces().topic_stored(&topic).await, Ok(false))
+    }
+
+    /// Deletes the exclusive queues of a connection, after their dead letters are stored.
+    pub(crate) async fn close_connection(&self, owner: Owner) -> Result<(), Exception> {
+        let has_dead_letters = |queue: &Queue| {
+            queue.owner == Some(owner) && queue.arguments.table().get("x-dead-letter-exchange").is_some()
+        };
+        let queues: Vec<_> = self
+            .topology
+            .latest()
+            .queues
+            .values()
+            .filter(|it| has_dead_letters(&it.declared))
+            .cloned()
+            .collect();
+        let deletions =
+            join_all(queues.iter().map(|it| self.delete(it, DeleteIf::default(), owner.connection)));
+        let _undeclared_either_way = tokio::time::timeout(CLOSE_TIMEOUT, deletions).await;
+        self.topology.request(Request::CloseConnection(owner)).await
     }
 
     /// Completes when each message is durable in its target queues, unless their length limits reject it.
@@ -100,7 +141,12 @@ impl Vhost {
                 &Message::decode(&payload).ok_or_else(|| ReplyCode::InternalError.with("corrupt message"))?,
             );
             let message = Message::decode(&payload).unwrap_or_default();
-            let headers = message.parsed_properties().headers();
+            let (mut headers, mut with_bcc) = (message.parsed_properties().headers(), Vec::new());
+            if let Some(bytes) = message.bcc {
+                with_bcc.extend_from_slice(headers.0);
+                Value { tag: b'A', bytes }.put_named(&mut with_bcc, "BCC");
+                headers = Table(&with_bcc);
+            }
             let routed = self.topology.read(|topology| {
                 route(topology, exchange, message.routing_key, headers, &mut targets);
                 Ok(())

@@ -60,8 +60,13 @@ impl Vhosts {
 
     fn follow(&self, namespace: NamespaceName) -> Arc<Vhost> {
         let ((topology, calls), process) = (Replica::new(self.core.clock().clone()), self.core.process());
-        let vhost =
-            Arc::new(Vhost { namespace: namespace.clone(), process, topology, queues: self.queues.clone() });
+        let vhost = Arc::new(Vhost {
+            namespace: namespace.clone(),
+            process,
+            topology,
+            queues: self.queues.clone(),
+            core: self.core.clone(),
+        });
         let (this, coordinators, open) = (vhost.clone(), self.coordinators.clone(), self.open.clone());
         self.core.tasks().spawn("amqp virtual host", OnFailure::Log, async move {
             let core = &coordinators.core;
