@@ -104,3 +104,20 @@ def test_a_body_is_refused_by_its_declared_size(http: Http, path: str, error: st
     http.headers["Content-Length"] = str(1 << 40)
     with pytest.raises(NsqError, match=f"^413 {error}:"):
         http.post(path, topic="t")
+
+
+def test_an_ephemeral_topic_ends_with_its_last_channel(connect: Connections, http: Http, topic: str) -> None:
+    kept, ended = f"{topic}-kept#ephemeral", f"{topic}#ephemeral"
+    for name, channel in ((kept, "main"), (ended, "main#ephemeral")):
+        with connect().subscribe(name, channel) as client:
+            client.publish(name, b"x")
+    wait_until(lambda: ended not in str(http.get("/stats", format="json")), "the topic is deleted")
+    assert list(http.channels(kept)) == ["main"]
+
+
+def test_depth_counts_the_messages_of_a_batch(connect: Connections, http: Http, topic: str) -> None:
+    consumer = connect().subscribe(topic, ready=1)
+    for _ in range(3):
+        http.post("/mpub", b"x\n" * 700, topic=topic)
+    consumer.message()
+    wait_until(lambda: http.channels(topic)["main"]["depth"] == 2099, "all other messages wait")

@@ -55,7 +55,7 @@ def test_commands_from_before_the_tls_handshake_end_the_connection(connect: Conn
     assert len(client.until_closed()) == 1
 
 
-def test_nothing_but_ping_works_without_credentials(secure: Server, connect: Connections) -> None:
+def test_nothing_but_ping_and_lookup_works_without_credentials(secure: Server, connect: Connections) -> None:
     for line in ("PUB t", "MPUB t", "DPUB t 1", "SUB t c"):
         assert refusal(connect().call, line) == "E_AUTH_FIRST"
     for secret in ("-", "admin:guess", token("admin")[:-8] + "A" * 8, token("admin", exp=1000)):
@@ -64,8 +64,26 @@ def test_nothing_but_ping_works_without_credentials(secure: Server, connect: Con
     http.post("/pub", b"x", topic="t")
     http.headers.clear()
     assert http.get("/ping") == "OK" and refusal(http.post, "/pub", b"x", topic="t") == "401"
-    for path in ("/info", "/stats", "/lookup", "/topics", "/channels", "/nodes"):
+    for path in ("/info", "/stats", "/topics", "/channels", "/nodes"):
         assert refusal(http.get, path, topic="t") == "401"
+
+
+@pytest.mark.parametrize("secret", ["", "-"])
+def test_a_lookup_without_a_secret_names_this_broker(secure: Server, connect: Connections, topic: str, secret: str) -> None:
+    connect(token("app")).subscribe(topic)
+    http, full = Http(secure.address_of("nsq-http"), secret), http_as(secure, "app").get("/lookup", topic=topic)
+    assert full["channels"] == ["main"]
+    assert http.get("/lookup", topic=topic) == http.get("/lookup", topic="missing") == full | {"channels": []}
+    assert refusal(http.get, "/lookup") == "400"
+    certified = Http(f"localhost:{secure.port_of['nsq-https']}", secret, secure.tls_context(with_certificate=True))
+    assert certified.get("/lookup", topic=topic) == full
+
+
+def test_no_body_is_awaited_before_login(secure: Server) -> None:
+    for size in (100_000, 1 << 40):
+        http = Http(secure.address_of("nsq-http"))
+        http.headers["Content-Length"] = str(size)
+        assert refusal(http.post, "/pub", topic="t") == "401"
 
 
 def test_a_role_has_only_its_grants(secure: Server, connect: Connections, topic: str) -> None:
@@ -121,6 +139,10 @@ def test_password_deadline_and_namespace(binary: str, tmp_path: Path, monkeypatc
             assert silent.until_closed() == [b"E_AUTH_FIRST"]
             client.publish("t", b"x")
         assert server.rest("GET", "persistent/shop/main") == ["persistent://shop/main/t"]
+        for secret, status in (("shop-admin:a:b", ""), ("shop-admin:wrong", "401")):
+            assert refusal(Http(server.address_of("nsq-http"), secret).get, "/lookup", topic="t") == status
+        without_grant = Http(f"localhost:{server.port_of['nsq-https']}", tls=server.tls_context(with_certificate=True))
+        assert without_grant.get("/lookup", topic="missing")["producers"]
 
 
 def test_a_secure_server_requires_tls(binary: str, tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ use crate::owner::{Owners, STATUS_AGE_MAX};
 use crate::types::{Properties, SubscribeOptions, TopicStats, is_paused, set_paused, topic_properties};
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
-use geminga_broker_catalog::{DomainMode, NamespaceError};
+use geminga_broker_catalog::{DomainMode, InactiveDeleteMode, InactiveTopicPolicies, NamespaceError};
 use geminga_broker_core::session::SharedLogs;
 use geminga_broker_core::topic::{Client, Start, UNCLAIMED_SUBSCRIPTION};
 use geminga_broker_core::{Core, Session, TopicError};
@@ -24,6 +24,8 @@ use std::time::Duration;
 
 /// The most partitions that an administrative request reaches at a time.
 const CALLS_MAX: usize = 16;
+/// How long an ephemeral topic outlasts its last client and subscription.
+const EPHEMERAL_SECONDS: i32 = 5;
 
 /// A broker's service for leases. Every broker needs one, because it serves the clients of the others.
 pub struct Leases(Arc<Owners>);
@@ -171,6 +173,24 @@ impl Topic {
             count => (count?, Creation::ByPolicy),
         };
         self.call((0, count), creation, Request::Ping).await.map(drop)
+    }
+
+    /// Has the topic deleted once it has no client and no subscription, unless it has its own policy for that.
+    pub async fn make_ephemeral(&self) -> Result<()> {
+        self.authorize(TopicOperation::Lookup, None)?;
+        let namespaces = SharedLogs(&self.owners.core).namespaces();
+        let update = namespaces.update_topic_record(&self.name, |record| {
+            record.policies.inactive.get_or_insert(InactiveTopicPolicies {
+                inactive_topic_delete_mode: Some(InactiveDeleteMode::DeleteWhenNoSubscriptions),
+                max_inactive_duration_seconds: EPHEMERAL_SECONDS,
+                delete_while_inactive: true,
+            });
+            Ok(())
+        });
+        if namespaces.topic_record(&self.name).is_none_or(|record| record.policies.inactive.is_none()) {
+            update.boxed().await.map_err(|error| TopicError::namespace(&self.name, error))?;
+        }
+        Ok(())
     }
 
     /// The topic's properties, from the metadata cache.

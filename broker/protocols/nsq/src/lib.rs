@@ -8,6 +8,7 @@ mod metrics;
 mod names;
 mod nodes;
 mod publishers;
+mod secret;
 mod server;
 mod tcp;
 mod wire;

@@ -24,23 +24,36 @@ pub(super) struct Call<'a> {
     pub(super) query: &'a str,
 }
 
+fn parameter_in<'a>(query: &'a str, name: &str) -> Option<Cow<'a, str>> {
+    form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value)
+}
+
+fn name_in(
+    query: &str,
+    parameter: &str,
+    missing: &'static str,
+    invalid: &'static str,
+) -> Result<Name, HttpError> {
+    let text = parameter_in(query, parameter).ok_or_else(|| HttpError::bad_request(missing))?;
+    Name::parse(text.as_bytes()).ok_or_else(|| HttpError::bad_request(invalid))
+}
+
+pub(super) fn topic_in(query: &str) -> Result<Name, HttpError> {
+    name_in(query, "topic", "MISSING_ARG_TOPIC", "INVALID_TOPIC")
+}
+
 impl<'a> Call<'a> {
     pub(super) fn parameter(self, name: &str) -> Option<Cow<'a, str>> {
-        form_urlencoded::parse(self.query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value)
-    }
-
-    fn name(self, parameter: &str, missing: &'static str, invalid: &'static str) -> Result<Name, HttpError> {
-        let text = self.parameter(parameter).ok_or_else(|| HttpError::bad_request(missing))?;
-        Name::parse(text.as_bytes()).ok_or_else(|| HttpError::bad_request(invalid))
+        parameter_in(self.query, name)
     }
 
     pub(super) fn topic(self) -> Result<Name, HttpError> {
-        self.name("topic", "MISSING_ARG_TOPIC", "INVALID_TOPIC")
+        topic_in(self.query)
     }
 
     pub(super) fn topic_and_channel(self) -> Result<(Name, Name), HttpError> {
-        let topic = self.name("topic", "MISSING_ARG_TOPIC", "INVALID_ARG_TOPIC")?;
-        Ok((topic, self.name("channel", "MISSING_ARG_CHANNEL", "INVALID_ARG_CHANNEL")?))
+        let topic = name_in(self.query, "topic", "MISSING_ARG_TOPIC", "INVALID_ARG_TOPIC")?;
+        Ok((topic, name_in(self.query, "channel", "MISSING_ARG_CHANNEL", "INVALID_ARG_CHANNEL")?))
     }
 
     /// The topics of the namespace that have NSQ names.

@@ -6,6 +6,7 @@ use super::publish::Producer;
 use super::{lookup, stats};
 use crate::context::Context;
 use crate::error::HttpError;
+use crate::secret::{NO_SECRET, credentials};
 use bytes::Bytes;
 use geminga_broker_auth::Credentials;
 use geminga_broker_core::session::WatchedLogin;
@@ -112,8 +113,15 @@ impl<'a> Connection<'a> {
         if matches!(route, Route::Ping) {
             return stats::ping(cx);
         }
-        let Caller { login, producer, .. } = self.authenticate(head.headers.get(AUTHORIZATION)).await?;
-        let call = Call { cx, session: login.session(), query: head.uri.query().unwrap_or_default() };
+        let (authorization, query) = (head.headers.get(AUTHORIZATION), head.uri.query().unwrap_or_default());
+        if matches!(route, Route::Lookup)
+            && cx.requires_authentication()
+            && matches!(self.credentials(authorization), Credentials::None | Credentials::Certificate(_))
+        {
+            return Box::pin(self.lookup_without_secret(query)).await;
+        }
+        let Caller { login, producer, .. } = self.authenticate(authorization).await?;
+        let call = Call { cx, session: login.session(), query };
         cx.permit.set_active();
         match route {
             Route::Publish => producer.publish_one(call, body).await,
@@ -129,7 +137,31 @@ impl<'a> Connection<'a> {
         }
     }
 
+    /// Most clients send their secret only with `AUTH`. Unless their certificate allows more, they learn nothing
+    /// about the topic.
+    async fn lookup_without_secret(&mut self, query: &str) -> Result<Reply, HttpError> {
+        let cx = self.cx;
+        if self.certificate.is_some()
+            && let Ok(caller) = self.authenticate(None).await
+        {
+            cx.permit.set_active();
+            match lookup::lookup(Call { cx, session: caller.login.session(), query }).await {
+                Err(error) if error.status == StatusCode::FORBIDDEN => {}
+                result => return result,
+            }
+        }
+        lookup::this_broker(cx, query).await
+    }
+
     /// The header takes precedence over a client certificate.
+    fn credentials(&self, authorization: Option<&HeaderValue>) -> Credentials {
+        match authorization.map(|value| Credentials::from_authorization(value.as_bytes())) {
+            None => credentials(NO_SECRET, self.certificate.as_ref()),
+            Some(Credentials::Token(secret)) => credentials(&secret, self.certificate.as_ref()),
+            Some(other) => other,
+        }
+    }
+
     async fn authenticate(
         &mut self,
         authorization: Option<&HeaderValue>,
@@ -140,10 +172,7 @@ impl<'a> Connection<'a> {
         {
             return Ok(self.caller.insert(caller));
         }
-        let credentials = match authorization {
-            Some(value) => Credentials::from_authorization(value.as_bytes()),
-            None => self.certificate.clone().map_or(Credentials::None, Credentials::Certificate),
-        };
+        let credentials = self.credentials(authorization);
         let login = WatchedLogin::new(self.cx.core(), credentials, self.cx.address).await?;
         Ok(self.caller.insert(Caller {
             authorization: authorization.cloned(),

@@ -1,6 +1,7 @@
 //! The routes of nsqlookupd: `/lookup`, `/topics`, `/channels` and `/nodes`.
 
-use super::call::{Call, Reply};
+use super::call::{Call, Reply, topic_in};
+use crate::context::Context;
 use crate::error::HttpError;
 use crate::names::Name;
 use geminga_broker_lease::{LeaseError, Topic};
@@ -20,6 +21,13 @@ pub(super) async fn lookup(call: Call<'_>) -> Result<Reply, HttpError> {
     }
     let (channels, producers) = (channels_of(&topic).await?, call.cx.shared.nodes.among(&owners).await);
     Ok(Reply::Json(json!({"channels": channels, "producers": producers})))
+}
+
+/// Names this broker, whether or not the topic exists.
+pub(super) async fn this_broker(cx: Context<'_>, query: &str) -> Result<Reply, HttpError> {
+    topic_in(query)?;
+    let producers = cx.shared.nodes.among(&[]).await;
+    Ok(Reply::Json(json!({"channels": [], "producers": producers})))
 }
 
 pub(super) async fn topics(call: Call<'_>) -> Result<Reply, HttpError> {

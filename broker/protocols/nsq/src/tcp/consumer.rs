@@ -44,8 +44,11 @@ impl<'a> Consumer<'a> {
         let options =
             SubscribeOptions { name: channel.subscription(), durable, fifo: false, start: Start::Unclaimed };
         let (session, client) = handshake.identity().await?;
-        let topic = cx.topic(session, topic).await.map_err(failed)?;
+        let (is_ephemeral, topic) = (topic.is_ephemeral(), cx.topic(session, topic).await.map_err(failed)?);
         let receiver = topic.receiver(client, options, timeout).await.map_err(failed)?;
+        if is_ephemeral {
+            topic.make_ephemeral().await.map_err(failed)?;
+        }
         let sample = handshake.settings.sample_rate.map(|percent| (percent, Rng::from_system()));
         Ok(Self {
             cx,

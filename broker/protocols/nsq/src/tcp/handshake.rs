@@ -2,17 +2,15 @@
 
 use crate::context::Context;
 use crate::error::{Code, ProtocolError};
+use crate::secret::{NO_SECRET, credentials};
 use crate::wire::{Command, Frames, Settings};
-use geminga_broker_auth::{AuthError, Credentials, Principal};
+use geminga_broker_auth::{AuthError, Principal};
 use geminga_broker_core::Session;
 use geminga_broker_core::session::WatchedLogin;
 use geminga_broker_core::topic::Client;
 use geminga_common::tls::PeerCertificate;
 use std::sync::Arc;
 use tokio::time::Instant;
-
-/// Clients insist on sending a secret. This one selects the client certificate, or else the anonymous role.
-const NO_SECRET: &[u8] = b"-";
 
 pub(super) struct Handshake<'a> {
     pub(super) settings: Settings,
@@ -83,13 +81,7 @@ impl<'a> Handshake<'a> {
     }
 
     async fn log_in(&mut self, secret: &[u8]) -> Result<(&Session, &Arc<dyn Client>), AuthError> {
-        let credentials = match str::from_utf8(secret).ok().and_then(|text| text.split_once(':')) {
-            _ if secret == NO_SECRET => {
-                self.certificate.clone().map_or(Credentials::None, Credentials::Certificate)
-            }
-            Some((user, password)) => Credentials::from_secret(user, password.as_bytes()),
-            None => Credentials::from_secret("", secret),
-        };
+        let credentials = credentials(secret, self.certificate.as_ref());
         let login = WatchedLogin::new(self.cx.core(), credentials, self.cx.address).await?;
         let client = self.cx.shared.leases.client(self.cx.address, &self.settings.user_agent);
         self.cx.permit.set_active();
