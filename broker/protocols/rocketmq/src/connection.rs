@@ -3,6 +3,7 @@
 use crate::calls::{Call, CheckBack};
 use crate::client::{Client, Deps};
 use crate::grpc::Budgets;
+use crate::names;
 use crate::wire::{Code, Status};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -81,7 +82,7 @@ impl Connection<'_> {
                 continue;
             }
             let identity = identity(request.headers());
-            let is_same = |(known, client): &&([String; 3], Arc<Client>)| {
+            let is_same = |(known, client): &&([String; 4], Arc<Client>)| {
                 *known == identity && !client.ended.is_cancelled()
             };
             let client = match clients.iter().rfind(is_same) {
@@ -107,10 +108,10 @@ impl Connection<'_> {
     /// Adds a client. Also returns the task that maintains it and watches its credentials.
     async fn log_in(
         &self,
-        identity: [&str; 3],
-        clients: &mut Vec<([String; 3], Arc<Client>)>,
+        identity: [&str; 4],
+        clients: &mut Vec<([String; 4], Arc<Client>)>,
     ) -> Result<(Arc<Client>, BoxFuture<'static, ()>), Status> {
-        let ([id, access_key, token], core) = (identity, &self.deps.core);
+        let ([id, access_key, token, namespace], core) = (identity, &self.deps.core);
         let credentials = match (access_key, token) {
             ("", "") => self.certificate.clone().map_or(Credentials::None, Credentials::Certificate),
             (_, "") => {
@@ -121,6 +122,8 @@ impl Connection<'_> {
         };
         let mut login = WatchedLogin::new(core, credentials, self.peer.address()).await?;
         Code::ClientIdRequired.unless(!id.is_empty(), "the header x-mq-client-id is missing")?;
+        // The Node client names the namespace of a consumer only in this header.
+        let namespace = names::namespace(namespace, self.namespace)?;
         core.require_level(Level::QUEUES, "the RocketMQ protocol").await?;
         clients.retain(|(_, client)| !client.ended.is_cancelled());
         if clients.len() >= CLIENTS_MAX {
@@ -131,12 +134,8 @@ impl Connection<'_> {
                 unused.ok_or_else(|| Code::TooManyRequests.with("a connection may have 64 clients"))?;
             clients.remove(unused).1.ended.cancel();
         }
-        let client = Arc::new(Client::new(
-            self.deps.clone(),
-            login.session().clone(),
-            self.peer.clone(),
-            self.namespace.clone(),
-        ));
+        let client =
+            Arc::new(Client::new(self.deps.clone(), login.session().clone(), self.peer.clone(), namespace));
         clients.push((identity.map(str::to_owned), client.clone()));
         let watched = client.clone();
         let task = async move {
@@ -160,14 +159,14 @@ async fn beside<T>(tasks: &mut Tasks<'_>, mut work: BoxFuture<'_, T>) -> T {
     }
 }
 
-/// The client id, the access key and the security token of a call. Missing ones are empty.
-fn identity(headers: &HeaderMap) -> [&str; 3] {
+/// The client id, the access key, the security token and the namespace of a call. Missing ones are empty.
+fn identity(headers: &HeaderMap) -> [&str; 4] {
     let header =
         |name| headers.get(name).and_then(|value| str::from_utf8(value.as_bytes()).ok()).unwrap_or_default();
     let credential = header("authorization").split_once("Credential=").map_or("", |(_, rest)| rest);
     // Some clients append `/region/service` to the access key.
     let access_key = credential.split([',', '/']).next().unwrap_or_default();
-    [header("x-mq-client-id"), access_key, header("x-mq-session-token")]
+    [header("x-mq-client-id"), access_key, header("x-mq-session-token"), header("x-mq-namespace")]
 }
 
 #[cfg(test)]
@@ -180,7 +179,7 @@ mod tests {
             let value =
                 format!("MQv2-HMAC-SHA1 Credential={credential}, SignedHeaders=x-mq-date-time, Signature=00");
             let headers = HeaderMap::from_iter([(hyper::header::AUTHORIZATION, value.try_into().unwrap())]);
-            assert_eq!(identity(&headers), ["", "ey.a.b", ""]);
+            assert_eq!(identity(&headers), ["", "ey.a.b", "", ""]);
         }
     }
 }

@@ -21,12 +21,16 @@ pub(crate) fn in_namespace(namespace: &NamespaceName, local: &str) -> Result<Top
         .map_err(|error| Code::IllegalTopic.with(error.to_string()))
 }
 
+pub(crate) fn namespace(name: &str, default: &NamespaceName) -> Result<NamespaceName, Status> {
+    if name.is_empty() {
+        return Ok(default.clone());
+    }
+    NamespaceName::parse(name)
+        .map_err(|_| Code::IllegalTopic.with("the namespace must be empty or tenant/namespace"))
+}
+
 pub(crate) fn topic(resource: &Resource, default: &NamespaceName) -> Result<TopicName, Status> {
-    let namespace = match resource.resource_namespace.as_str() {
-        "" => default.clone(),
-        name => NamespaceName::parse(name)
-            .map_err(|_| Code::IllegalTopic.with("the namespace must be empty or tenant/namespace"))?,
-    };
+    let namespace = namespace(&resource.resource_namespace, default)?;
     let topic = in_namespace(&namespace, checked(&resource.name, TOPIC_BYTES_MAX, Code::IllegalTopic)?)?;
     Code::IllegalTopic.unless(topic.partition_index().is_none(), "name the topic instead of a partition")?;
     Ok(topic)

@@ -6,6 +6,7 @@ use crate::connection::Connection;
 use crate::grpc::Budgets;
 use crate::half::HalfMessages;
 use crate::metrics::Metrics;
+use crate::validation::body_max;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
 use geminga_broker_lease::Leases;
@@ -46,6 +47,7 @@ impl RocketMqServer {
             leases: leases.clone(),
             half_messages,
             metrics,
+            body_max: body_max(core.config()),
             dead_letter_log: Default::default(),
         });
         let budget =

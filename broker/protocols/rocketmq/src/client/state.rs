@@ -25,6 +25,8 @@ pub(crate) struct Deps {
     pub(crate) leases: Arc<Leases>,
     pub(crate) half_messages: Arc<HalfMessages>,
     pub(crate) metrics: Arc<Metrics>,
+    /// The largest body of a message.
+    pub(crate) body_max: usize,
     pub(crate) dead_letter_log: LogLimiter,
 }
 
