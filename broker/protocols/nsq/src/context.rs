@@ -6,6 +6,7 @@ use crate::nodes::Nodes;
 use geminga_broker_core::{Core, Session};
 use geminga_broker_lease::{LeaseError, Leases, Topic};
 use geminga_common::connections::ConnectionPermit;
+use geminga_common::log_limit::LogLimiter;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metrics::{self, Labels, Registration};
 use geminga_common::names::NamespaceName;
@@ -19,6 +20,7 @@ pub(crate) struct Shared {
     pub(crate) metrics: Arc<Metrics>,
     /// In seconds since 1970.
     pub(crate) start_time: u64,
+    pub(crate) tls_failure_log: LogLimiter,
     _registration: Option<Registration>,
 }
 
@@ -33,6 +35,7 @@ impl Shared {
             nodes: Nodes::start(core),
             metrics,
             start_time: core.clock().wall_ms() / 1000,
+            tls_failure_log: LogLimiter::default(),
             _registration: has_port.then(|| metrics::register(move |page| counters.add_to(page, &labels))),
         }
     }

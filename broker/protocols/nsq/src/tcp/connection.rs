@@ -21,6 +21,13 @@ const SHRINK_INTERVAL: Duration = Duration::from_secs(30);
 /// A client is disconnected when it has left this many heartbeats unanswered.
 const MISSED_HEARTBEATS_MAX: u8 = 2;
 
+fn log_tls_failure(cx: Context<'_>, error: &io::Error) {
+    if let Some(suppressed) = cx.shared.tls_failure_log.admit(cx.core().clock().mono()) {
+        let (code, error) = (geminga_common::error::Code::TLS_HANDSHAKE, geminga_common::tls::explain(error));
+        tracing::warn!(%code, cx.address, %error, suppressed, "a TLS handshake failed");
+    }
+}
+
 /// Serves one connection until it ends.
 pub(crate) async fn serve(cx: Context<'_>, socket: TcpStream, tls: Option<&Acceptor>, requires_tls: bool) {
     let _counted = cx.shared.metrics.connections.clone();
@@ -41,6 +48,7 @@ pub(crate) async fn serve(cx: Context<'_>, socket: TcpStream, tls: Option<&Accep
         transport =
             match Box::pin(transport.upgrade(tls.filter(|_| settings.tls), settings.compression)).await {
                 Ok(upgraded) => upgraded,
+                Err(error) if settings.tls => return log_tls_failure(cx, &error),
                 Err(error) => return tracing::debug!(cx.address, %error, "cannot upgrade an NSQ connection"),
             };
         connection.handshake.certificate = transport.certificate();
