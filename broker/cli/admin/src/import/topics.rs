@@ -11,7 +11,7 @@ use futures::StreamExt as _;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
 use geminga_proto::admin::PartitionedTopicMetadata;
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 const PARALLEL_TOPICS: usize = 8;
@@ -64,6 +64,7 @@ async fn copy(job: &mut Job<'_>, name: &str) -> Result<()> {
     if topic.is_persistent() {
         policies::copy_properties(job, &resource).await?;
         copy_subscription_rates(job, &resource).await?;
+        list_termination(job, &resource).await?;
     }
     policies::copy(job, &Topic { topic }).await
 }
@@ -94,6 +95,24 @@ async fn create(job: &mut Job<'_>, topic: &TopicName) -> Result<bool> {
             Ok(false)
         }
     }
+}
+
+/// Lists a terminated topic. Terminating it on the target would refuse the messages that have yet to be copied.
+async fn list_termination(job: &mut Job<'_>, topic: &Resource) -> Result<()> {
+    let metadata: PartitionedTopicMetadata = job.source.get(&topic.at("partitions")).await?;
+    let path = topic.at(if metadata.partitions > 0 { "partitioned-internalStats" } else { "internalStats" });
+    let is_terminated = |stats: &Value| {
+        let partitions = stats["partitions"].as_object().into_iter().flat_map(|all| all.values());
+        partitions.chain([stats]).any(|it| it["state"] == "Terminated")
+    };
+    if is_terminated(&policies::of_source(job, &path).await?) && !is_terminated(&job.existing(&path).await?) {
+        job.record(
+            Outcome::Skip,
+            "terminated",
+            "run `geminga admin topics terminate` once its messages are copied",
+        );
+    }
+    Ok(())
 }
 
 /// Also lists the subscriptions that the target lacks.

@@ -28,6 +28,7 @@ const SHOP: &str = "tenants create shop --admin-role boss
     schemas upload shop/eu/orders --type int64
     topics policies remove shop/eu/orders schema-compatibility
     subscriptions create shop/eu/orders billing
+    topics terminate 'shop/eu/a b%c' --yes
     namespaces policies set shop/eu max-topics 1";
 
 fn admin(cli: &Cli, lines: &str) -> Result<()> {
@@ -46,8 +47,11 @@ fn shop() -> Result<(Cli, Cli, String)> {
 fn an_import_does_what_its_dry_run_lists_and_can_be_repeated() -> Result<()> {
     let (source, target, import) = shop()?;
     let tenants = target.ok("admin tenants list")?;
-    let skipped =
-        ["skip shop/us inactive-topic-deletion", "skip persistent://shop/eu/orders subscription billing"];
+    let skipped = [
+        "skip shop/us inactive-topic-deletion",
+        "skip persistent://shop/eu/orders subscription billing",
+        "a b%c terminated",
+    ];
     target.shows(&format!("{import} --dry-run"), &skipped)?;
     let plan = target.json(&format!("{import} --dry-run"))?;
     assert_eq!(target.ok("admin tenants list")?, tenants);
