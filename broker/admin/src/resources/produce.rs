@@ -117,7 +117,8 @@ async fn produce(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Js
         let invalid = |reason| RestError::bad_request(format!("message {index} is invalid: {reason}"));
         let text = message.payload.take().ok_or_else(|| invalid("it has no payload".to_owned()))?;
         contexts.push(message.context.take());
-        let message = encoding.encode(text).and_then(|payload| message.with_payload(payload, now_ms));
+        let payload = if message.null_value { Ok(text.into()) } else { encoding.encode(text) };
+        let message = payload.and_then(|payload| message.with_payload(payload, now_ms));
         messages.push(message.map_err(invalid)?);
         Publisher::check_size(&gateway, &messages[index])?;
     }

@@ -36,6 +36,8 @@ pub(crate) struct Record {
     pub(crate) properties: BTreeMap<String, String>,
     pub(crate) event_time: Option<u64>,
     pub(crate) value: Vec<u8>,
+    /// The message is a tombstone, and `value` is empty.
+    pub(crate) is_null: bool,
 }
 
 /// A line that could not be read, parsed or published.
@@ -149,15 +151,16 @@ fn parse_json(text: &[u8], line: u64) -> Result<Record, String> {
     let JsonLine { key, properties, event_time, value, encoding, .. } =
         serde_json::from_slice(text).map_err(invalid)?;
     let string = value.get().starts_with('"').then(|| serde_json::from_str::<String>(value.get()));
+    let is_null = value.get() == "null";
     let value = match (string.transpose().map_err(invalid)?, encoding) {
-        (None, _) if value.get() == "null" => Vec::new(),
+        (None, _) if is_null => Vec::new(),
         (string, Some(ValueEncoding::Base64)) => {
             string.and_then(|it| STANDARD.decode(it).ok()).ok_or("the value is not valid base64")?
         }
         (Some(string), _) => string.into_bytes(),
         (None, _) => value.get().into(),
     };
-    Ok(Record { line, key, properties: properties.unwrap_or_default(), event_time, value })
+    Ok(Record { line, key, properties: properties.unwrap_or_default(), event_time, value, is_null })
 }
 
 #[cfg(test)]
@@ -177,7 +180,7 @@ mod tests {
             first(br#"{"value": {"b": 1.50, "a": []}}"#, Format::Json).unwrap().value,
             br#"{"b": 1.50, "a": []}"#
         );
-        assert_eq!(first(br#"{"key": "k", "value": null}"#, Format::Json).unwrap().value, b"");
+        assert!(first(br#"{"key": "k", "value": null}"#, Format::Json).unwrap().is_null);
     }
 
     #[test]
@@ -220,7 +223,7 @@ mod tests {
             value in prop_oneof![any::<Vec<u8>>(), "(?s).*".prop_map(String::into_bytes)],
             cut: prop::sample::Index,
         ) {
-            let record = Record { line: 1, key: key.clone(), properties: properties.clone(), event_time, value: value.clone() };
+            let record = Record { line: 1, key: key.clone(), properties: properties.clone(), event_time, value: value.clone(), is_null: false };
             let message = Message { id: "1:2:-1".to_owned(), publish_time: 5, event_time, key, properties, value: Some(value) };
             let line = message.json().unwrap().into_bytes();
             prop_assert_eq!(first(&line, Format::Json), Ok(record));

@@ -76,6 +76,8 @@ struct Run {
 #[serde(rename_all = "camelCase")]
 struct Outgoing<'a> {
     payload: &'a str,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    null_value: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<&'a str>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -88,6 +90,7 @@ impl<'a> Outgoing<'a> {
     fn new(record: &'a Record, payload: &'a str) -> Self {
         Self {
             payload,
+            null_value: record.is_null,
             key: record.key.as_deref(),
             properties: &record.properties,
             event_time: record.event_time,

@@ -39,6 +39,8 @@ struct Command {
 struct Delivery<'a> {
     message_id: String,
     payload: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    null_value: bool,
     properties: BTreeMap<&'a str, &'a str>,
     publish_time: String,
     redelivery_count: u32,
@@ -56,6 +58,7 @@ impl<'a> Delivery<'a> {
         Self {
             message_id: message.id.encode(),
             payload: STANDARD.encode(&message.payload),
+            null_value: metadata.null_value(),
             properties: pairs(&metadata.properties),
             publish_time: iso_java(metadata.publish_time as i64),
             redelivery_count: message.redelivery_count,

@@ -64,6 +64,7 @@ const INITIAL_POSITION: Query =
 const QUEUE: Query = integer("receiverQueueSize", "The most unacknowledged messages, up to 1000.");
 const PRIORITY: Query = integer("priorityLevel", "Lower levels are served first.");
 const PULL_MODE: Query = Query::flag("pullMode", "Send messages only for permits.");
+const READ_COMPACTED: Query = Query::flag("readCompacted", "Read the compacted view (Geminga extension).");
 const ACK_TIMEOUT: Query =
     integer("ackTimeoutMillis", "The time until an unacknowledged message is redelivered.");
 const NACK_DELAY: Query = integer(
@@ -98,6 +99,7 @@ pub const CONSUMER: &[Query] = &[
     CONSUMER_NAME,
     TYPE,
     MODE,
+    READ_COMPACTED,
     INITIAL_POSITION,
     QUEUE,
     PRIORITY,
@@ -208,6 +210,7 @@ impl<'a> Parameters<'a> {
                 kind: self.choice(TYPE, &[Exclusive, Failover, Shared, KeyShared])?,
                 durable: self.choice(MODE, &[!is_reader, false])?,
                 priority: self.number(PRIORITY, 0..=INT_MAX)?.unwrap_or(0) as i32,
+                reads_compacted: self.flag(READ_COMPACTED)?,
                 start: self.choice(INITIAL_POSITION, &[Start::Latest, Start::Earliest])?,
             },
             queue_size: self.number(QUEUE, 0..=INT_MAX)?.unwrap_or(QUEUE_MAX).clamp(1, QUEUE_MAX) as u32,

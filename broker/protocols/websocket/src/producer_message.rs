@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 pub struct ProducerMessage {
     /// The value as text. On a WebSocket, its bytes in base64.
     pub payload: Option<String>,
+    /// Geminga extension: the message is a tombstone. Its payload must be empty.
+    pub null_value: bool,
     /// Any text, which the answer repeats.
     pub context: Option<String>,
     /// The message's key, which selects its partition.
@@ -54,6 +56,9 @@ impl ProducerMessage {
         if self.sequence_id.is_some_and(|id| id > i64::MAX as u64) {
             return Err("sequenceId must be below 2^63".to_owned());
         }
+        if self.null_value && !payload.is_empty() {
+            return Err("a message with nullValue must have an empty payload".to_owned());
+        }
         let delayed = self.deliver_after_ms.filter(|ms| *ms > 0).map(|ms| now_ms.saturating_add(ms));
         let deliver_at = delayed.or(self.deliver_at.filter(|at| *at > 0));
         let local =
@@ -68,6 +73,7 @@ impl ProducerMessage {
                 .collect(),
             partition_key: self.key,
             event_time,
+            null_value: self.null_value.then_some(true),
             deliver_at_time: deliver_at.map(|at| i64::try_from(at).unwrap_or(i64::MAX)),
             replicate_to: local.or(self.replication_clusters).unwrap_or_default(),
             ..Default::default()

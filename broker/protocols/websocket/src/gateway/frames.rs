@@ -100,6 +100,8 @@ pub(crate) struct ConsumerOptions {
     pub(crate) kind: SubscriptionKind,
     pub(crate) durable: bool,
     pub(crate) priority: i32,
+    #[serde(default)]
+    pub(crate) reads_compacted: bool,
     pub(crate) start: Start,
 }
 

@@ -150,6 +150,7 @@ fn consumer_spec(sink: &Arc<ChannelSink>, options: ConsumerOptions) -> Result<Co
         },
         durable: options.durable,
         priority: options.priority,
+        reads_compacted: options.reads_compacted,
         initial,
         start,
         ..ConsumerSpec::new(sink.clone(), sink.clone(), subscription)

@@ -240,6 +240,7 @@ fn encode_batch(entry: &[Outgoing]) -> Bytes {
             properties: metadata.properties.clone(),
             partition_key: metadata.partition_key.clone(),
             payload_size: payload.len() as i32,
+            null_value: metadata.null_value,
             event_time: metadata.event_time,
             sequence_id: Some(metadata.sequence_id),
             ..Default::default()
