@@ -7,7 +7,7 @@ const REFRESH_MS = 5000;
 
 /**
  * @typedef {[number | null, number]} Bucket A latency's upper bound in seconds, and its count.
- * @typedef {{messagesIn: number, messagesOut: number, backlog: number}} Activity
+ * @typedef {{messagesIn: number, messagesOut: number, backlogMessages: number}} Activity
  * @typedef {{id: string, error?: string, activity: Activity, publishLatency: Bucket[]}} Broker
  * @typedef {{time: number, activity: Activity, brokers: Broker[]}} Sample
  * @typedef {{time: number, values: (number | null)[]}} Point
@@ -55,7 +55,7 @@ function measure(before, now) {
       buckets[index] = [upper, (buckets[index]?.[1] ?? 0) + Math.max(0, count - old.publishLatency[index][1])];
     });
   }
-  return { rate: rates, latency: [percentile(buckets, 0.5), percentile(buckets, 0.99)], backlog: [now.activity.backlog] };
+  return { rate: rates, latency: [percentile(buckets, 0.5), percentile(buckets, 0.99)], backlog: [now.activity.backlogMessages] };
 }
 
 /**
@@ -107,7 +107,7 @@ function draw(id, labels, points) {
 
 /** @param {HTMLElement} warning Shown while the server does not answer. */
 async function runCharts(warning) {
-  const labels = { rate: ["in", "out"], latency: ["median", "p99"], backlog: ["entries"] };
+  const labels = { rate: ["in", "out"], latency: ["median", "p99"], backlog: ["messages"] };
   /** @type {Sample[]} */
   let samples = [];
   for (;;) {

@@ -128,6 +128,8 @@ pub struct StatsOptions {
     pub subscription_backlog_size: bool,
     /// Fill `earliestMsgPublishTimeInBacklog`, which reads an entry per subscription.
     pub earliest_time_in_backlog: bool,
+    /// Add the fields that count messages and the consumers of every protocol.
+    pub extended: bool,
 }
 
 /// The result of scanning a backlog.
@@ -137,6 +139,12 @@ pub struct BacklogAnalysis {
     pub entries: u64,
     /// The number of messages in the backlog entries that were scanned.
     pub messages: u64,
+    /// The entries of which the subscription's filter accepts no message.
+    pub rejected_entries: u64,
+    /// The messages that the filter rejects.
+    pub rejected_messages: u64,
+    /// The messages that the filter accepts, and that are not acknowledged.
+    pub unacked: u64,
     /// The number of Pulsar marker messages (internal control messages) in the scanned backlog.
     pub markers: u64,
     /// Whether the backlog scan stopped at its entry limit, so that the counts are incomplete.
@@ -153,7 +161,7 @@ pub struct MessageCount {
     /// The number of entries that hold them.
     pub entries: u64,
     /// If false, both numbers are lower bounds: the backlog has more than 1000 gaps or partly acknowledged
-    /// batches.
+    /// batches, or a filter and more than 10000 entries; or some messages are only in the compacted view.
     pub exact: bool,
 }
 

@@ -12,20 +12,21 @@ use serde::de::DeserializeOwned;
 use std::time::Duration;
 
 pub(crate) const LOCAL: Query = Query::flag("local", "Answer for this broker only.");
-/// The time that one broker has to answer.
-const TIMEOUT: Duration = Duration::from_secs(15);
+/// The usual time that a broker has to answer.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs `local` on this broker, and sends `GET target` to the others. Returns each broker's answer or the
 /// reason why there is none, sorted by broker.
 pub(crate) async fn ask<T: DeserializeOwned>(
     rest: &Rest,
     target: &str,
+    limit: Duration,
     local: impl Future<Output = T>,
 ) -> RestResult<Vec<(Member, Result<T, String>)>> {
     let cluster = rest.backend.0.cluster();
     let mut others = cluster.live_members().await?;
     others.retain(|member| member != cluster.member());
-    let (own, bodies) = tokio::join!(local, ask_others(rest, others, target));
+    let (own, bodies) = tokio::join!(local, ask_others(rest, others, target, limit));
     let mut answers = Vec::new();
     for (member, body) in bodies {
         let parse =
@@ -42,12 +43,13 @@ async fn ask_others(
     rest: &Rest,
     mut others: Vec<Member>,
     target: &str,
+    limit: Duration,
 ) -> Vec<(Member, Result<Bytes, String>)> {
     others.sort_by(|a, b| a.name().cmp(b.name()));
     let call = &Call::new(Method::GET, target.to_owned(), None);
     let answers = others.into_iter().map(|member| async move {
-        let answer = tokio::time::timeout(TIMEOUT, ask_one(rest, &member, call)).await;
-        (member, answer.unwrap_or_else(|_| Err(format!("no answer within {} s", TIMEOUT.as_secs()))))
+        let answer = tokio::time::timeout(limit, ask_one(rest, &member, call)).await;
+        (member, answer.unwrap_or_else(|_| Err(format!("no answer within {} s", limit.as_secs_f32()))))
     });
     join_all(answers).await
 }

@@ -4,7 +4,7 @@
 //! topic, which the owner authorizes like any other.
 
 use crate::api::{ApiError, ApiFuture, PartialPosition, StatsOptions, Target};
-use crate::browse::{self, PageRequest};
+use crate::browse::{self, PageRequest, Redriven};
 use crate::concurrent::try_buffered;
 use crate::forward::{self, Call};
 use crate::position::PositionBody;
@@ -197,11 +197,12 @@ impl<'a> FanOut<'a> {
     pub(crate) async fn topic_stats(self, topic: &TopicName, options: StatsOptions) -> ApiResult<TopicStats> {
         let suffix = format!(
             "/stats?excludePublishers={}&excludeConsumers={}&subscriptionBacklogSize={}&getEarliestTimeInBacklog={}\
-             &groups=false",
+             &extended={}&groups=false",
             options.exclude_publishers,
             options.exclude_consumers,
             options.subscription_backlog_size,
-            options.earliest_time_in_backlog
+            options.earliest_time_in_backlog,
+            options.extended
         );
         self.run(topic, RestCall::new(Method::GET, suffix), &|| {
             self.rest.backend.topic_stats(topic, options).boxed()
@@ -250,6 +251,19 @@ impl<'a> FanOut<'a> {
         let remote = RestCall::new(Method::POST, "/redrive").on(name).body(json!(request));
         let response = self.rest.forwarder.send(owner, &self.rest.session, &remote.to_call(topic)).await?;
         Ok(remote.result(topic, &response)?)
+    }
+
+    /// Acknowledges redriven messages durably.
+    pub(crate) async fn record_redriven(
+        self,
+        topic: &TopicName,
+        name: &SubscriptionName,
+        all: &[Redriven],
+    ) -> ApiResult {
+        let remote = RestCall::new(Method::POST, "/redriven").on(name).body(json!(all));
+        let request =
+            move |reply| AdminRequest::Ack(name.clone(), all.iter().map(Redriven::acked_id).collect(), reply);
+        self.run(topic, remote, &|| self.rest.backend.request(topic, Some(name), request)).await
     }
 
     pub(crate) async fn subscriptions(self, topic: &TopicName) -> ApiResult<Vec<String>> {

@@ -8,6 +8,11 @@ pub(crate) fn number(value: u64) -> String {
     }
 }
 
+/// A number of messages, such as `about 20 messages`.
+pub(crate) fn messages(estimate: geminga_broker_core::MessageEstimate) -> String {
+    format!("{}{}", if estimate.is_exact { "" } else { "about " }, count(estimate.messages, "message"))
+}
+
 /// A number with its noun, such as `1 entry` or `2 entries`.
 pub(crate) fn count(value: u64, noun: &str) -> String {
     match (value, noun.strip_suffix("ry")) {

@@ -39,6 +39,7 @@ mod fan_out;
 mod forward;
 #[cfg(feature = "test-util")]
 pub mod fuzz;
+mod group_load;
 mod header_case;
 mod human;
 mod maps;

@@ -6,6 +6,7 @@ mod groups;
 mod offload;
 mod replication;
 mod storage;
+mod stored;
 mod tenants;
 mod topics;
 mod transactions;
@@ -15,21 +16,26 @@ use crate::state::Rest;
 use geminga_broker_auth::{Permission, Resource};
 use geminga_broker_core::SERVER_VERSION;
 use geminga_broker_core::groups::LocalGroups;
+use geminga_broker_core::unloaded_stats::UnloadedTopics;
 use geminga_common::metrics::{self, Labels, Page};
 use geminga_common::names::TopicName;
 
 /// The page that the caller may see: everything, or only the series of the tenants that it administers.
 pub(super) async fn scrape(rest: &Rest) -> String {
     if rest.session.allows(Permission::Metrics, &Resource::Cluster) {
-        let (stats, groups) = tokio::join!(rest.backend.snapshot(), rest.backend.0.groups().local());
-        return render(rest, &stats, &groups);
+        let (loaded, unloaded) = rest.backend.0.reported_topics(None).await;
+        let (stats, groups) = tokio::join!(rest.backend.stats_of(loaded), rest.backend.0.groups().local());
+        return render(rest, &stats, &unloaded, &groups);
     }
     let mut visible = rest.namespaces.tenants();
     visible.retain(|tenant| rest.session.allows(Permission::Metrics, &Resource::Tenant(tenant.clone())));
     let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
     if !visible.is_empty() {
-        let (mut stats, groups) = tokio::join!(rest.backend.snapshot(), rest.backend.0.groups().local());
-        stats.retain(|(topic, _)| visible.contains(topic.tenant()));
+        let (mut loaded, mut unloaded) = rest.backend.0.reported_topics(None).await;
+        loaded.retain(|topic| visible.contains(topic.name().tenant()));
+        unloaded.topics.retain(|topic| visible.contains(topic.name.tenant()));
+        let (stats, groups) = tokio::join!(rest.backend.stats_of(loaded), rest.backend.0.groups().local());
+        stored::add(&mut page, &labels, rest, &stats, &unloaded);
         topics::add(&mut page, &labels, &stats, rest.metrics_level);
         let groups = groups.iter().filter(|(namespace, _)| visible.contains(namespace.tenant()));
         groups::add(&mut page, &labels, groups, rest.metrics_level);
@@ -40,10 +46,17 @@ pub(super) async fn scrape(rest: &Rest) -> String {
     page.encode()
 }
 
-/// Renders the whole page from the stats of the loaded topics.
-fn render(rest: &Rest, stats: &[(TopicName, TopicStats)], groups: &LocalGroups) -> String {
+/// Renders the whole page.
+fn render(
+    rest: &Rest,
+    stats: &[(TopicName, TopicStats)],
+    unloaded: &UnloadedTopics,
+    groups: &LocalGroups,
+) -> String {
     let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
     topics::add(&mut page, &labels, stats, rest.metrics_level);
+    stored::add(&mut page, &labels, rest, stats, unloaded);
+    stored::add_broker(&mut page, &labels, stats, unloaded);
     topics::add_broker(&mut page, &labels, stats);
     tenants::add(&mut page, &labels, &rest.backend.0.tenant_usage_on_broker());
     groups::add(&mut page, &labels, groups.iter(), rest.metrics_level);

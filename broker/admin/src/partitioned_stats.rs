@@ -1,6 +1,8 @@
 //! Sums the stats of partitions into the stats of their partitioned topic.
 
-use super::stats::{ConsumerStats, PublisherStats, ReplicatorStats, SubscriptionStats, TopicStats};
+use super::stats::{
+    ConsumerStats, ExtendedStats, PublisherStats, ReplicatorStats, SubscriptionStats, TopicStats,
+};
 
 impl TopicStats {
     /// Adds a partition's stats to those of the whole topic.
@@ -19,6 +21,7 @@ impl TopicStats {
         self.average_msg_size =
             if self.msg_rate_in > 0.0 { self.msg_throughput_in / self.msg_rate_in } else { 0.0 };
         self.msg_chunk_published |= part.msg_chunk_published;
+        add_extended(&mut self.extended, part.extended);
         self.storage_size += part.storage_size;
         self.backlog_size += part.backlog_size;
         self.backlog_quota_limit_size = self.backlog_quota_limit_size.max(part.backlog_quota_limit_size);
@@ -68,6 +71,15 @@ impl TopicStats {
                 }
             }
         }
+    }
+}
+
+/// A consumer usually reads all partitions, and counts once.
+fn add_extended(whole: &mut Option<ExtendedStats>, part: Option<ExtendedStats>) {
+    if let Some(part) = part {
+        let whole = whole.get_or_insert_default();
+        let connected_consumers = part.connected_consumers.saturating_sub(whole.connected_consumers);
+        *whole += ExtendedStats { connected_consumers, ..part };
     }
 }
 
@@ -149,6 +161,7 @@ impl SubscriptionStats {
         self.chunked_message_rate += part.chunked_message_rate;
         self.msg_drop_rate = self.msg_drop_rate.into_iter().chain(part.msg_drop_rate).reduce(|a, b| a + b);
         self.msg_backlog += part.msg_backlog;
+        add_extended(&mut self.extended, part.extended);
         self.backlog_size = if part.backlog_size < 0 { -1 } else { self.backlog_size + part.backlog_size };
         self.earliest_msg_publish_time_in_backlog =
             earliest(self.earliest_msg_publish_time_in_backlog, part.earliest_msg_publish_time_in_backlog);

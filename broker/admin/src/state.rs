@@ -14,6 +14,7 @@ use geminga_common::connections::PortLimiters;
 use std::sync::Arc;
 
 /// Access to the broker for one request. It exists only after the request has been authorized.
+#[derive(Clone)]
 pub(crate) struct Rest {
     /// The caller's session, for handlers that filter their response by permission.
     pub(crate) session: Session,

@@ -75,6 +75,9 @@ pub struct TopicStats {
     /// Geminga extension: present if consumer groups read the topic and it has no retention.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention_warning: Option<String>,
+    /// Geminga extension: present with `extended=true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub extended: Option<ExtendedStats>,
     /// Offloaded ledgers whose bookie copies await deletion, for `/metrics`.
     #[serde(skip)]
     pub offload_releases_waiting: u64,
@@ -84,6 +87,29 @@ pub struct TopicStats {
     /// Rates of storage writes and reads, for `/metrics`.
     #[serde(skip)]
     pub storage_rates: Option<Box<geminga_broker_core::topic::snapshot::StorageRates>>,
+}
+
+/// The messages and consumers of a topic or a subscription, in every protocol.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ExtendedStats {
+    /// Unacknowledged messages. For a topic, the sum over its subscriptions and consumer groups.
+    pub backlog_messages: u64,
+    /// Whether `backlogMessages` is an estimate.
+    pub backlog_is_estimate: bool,
+    /// Includes the consumers of work queues and, for a topic, the members of consumer groups.
+    pub connected_consumers: u64,
+    /// Whether the oldest messages are only in the compacted view.
+    pub needs_read_compacted: bool,
+}
+
+impl std::ops::AddAssign for ExtendedStats {
+    fn add_assign(&mut self, other: Self) {
+        self.backlog_messages += other.backlog_messages;
+        self.backlog_is_estimate |= other.backlog_is_estimate;
+        self.connected_consumers += other.connected_consumers;
+        self.needs_read_compacted |= other.needs_read_compacted;
+    }
 }
 
 /// The last compaction.
@@ -198,6 +224,9 @@ pub struct SubscriptionStats {
     /// Geminga extension: permanently lost entries skipped since the topic was loaded. Absent if none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_entries: Option<u64>,
+    /// Geminga extension: present with `extended=true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub extended: Option<ExtendedStats>,
 }
 
 /// A consumer.

@@ -11,6 +11,7 @@ mod replication;
 mod routing;
 mod schemas;
 mod settings;
+mod unattended;
 
 use fixture::{object_store, server, server_with};
 use geminga_broker_core::iso_time as time;

@@ -6,6 +6,7 @@ use crate::storage::Storage;
 use geminga_bookie_client::placement::PlacementStats;
 use geminga_bookie_client::record::{Fragment, LedgerRecord};
 use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
+use geminga_bookie_client::rpc::{BookieRef, ControlError};
 use geminga_broker_catalog::NamespaceError;
 use geminga_broker_cluster::bookies::BookieAdmin;
 use geminga_broker_cluster::ownership::Member;
@@ -170,6 +171,22 @@ impl Cluster {
     #[must_use]
     pub fn repairs(&self) -> Option<repair::RepairStats> {
         self.repair.as_ref().map(|_| self.repair_status.stats())
+    }
+
+    /// The bookies that hold a lease, but do not answer this broker within `limit`.
+    pub async fn silent_bookies(&self, limit: Duration) -> Vec<String> {
+        let Some(access) = &self.repair else { return Vec::new() };
+        let (view, mut probes) = (access.registry.view(), Vec::new());
+        for (id, known) in &view.bookies {
+            let Some(record) = known.live.as_ref().and(known.record.as_ref()) else { continue };
+            let bookie = BookieRef { id: id.clone(), incarnation: record.incarnation };
+            // Any ledger id works: a bookie answers once its journal holds all earlier writes.
+            probes.push(async move {
+                let answer = tokio::time::timeout(limit, access.rpc.stat(&bookie, LedgerId(0))).await;
+                (!matches!(answer, Ok(Ok(_) | Err(ControlError::Tombstoned)))).then(|| bookie.id.to_string())
+            });
+        }
+        futures::future::join_all(probes).await.into_iter().flatten().collect()
     }
 
     /// Repair stats from a fresh audit of the bookies and the metadata store; `None` with a single bookie.

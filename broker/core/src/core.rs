@@ -115,6 +115,7 @@ impl Core {
             tables: Default::default(),
             publish_latency: Default::default(),
             metrics: Default::default(),
+            unloaded: Default::default(),
             boot: deps.boot,
             ids: AtomicU64::new(1),
             config: config.clone(),

@@ -2,7 +2,7 @@
 
 use crate::error::TopicError;
 use futures::future::BoxFuture;
-use geminga_common::names::NamespaceName;
+use geminga_common::names::{NamespaceName, TopicName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -94,6 +94,11 @@ pub trait Source<T>: Send + Sync {
         namespace: &'a NamespaceName,
         page: Page,
     ) -> BoxFuture<'a, Result<Vec<T>, TopicError>>;
+
+    /// Counts this broker's consumers that have no subscription on their topic. A topic may be listed repeatedly.
+    fn local_consumers(&self) -> Vec<(TopicName, u64)> {
+        Vec::new()
+    }
 
     /// Deletes an item, even if it is in use, and returns whether it existed. A built-in exchange is refused with
     /// [`TopicError::Precondition`].

@@ -13,6 +13,7 @@
 //! | `topics`, `bundles`, `cursor_logs`, `storage` | loading a topic, and the things that a load needs |
 //! | `cluster`, `health`, `level`, `size_limits` | the state of the cluster as this broker sees it |
 //! | [`topic`] | the task that owns a loaded topic; the sink traits that protocols implement |
+//! | [`unloaded_stats`] | the size and backlog of topics that are not loaded |
 //! | [`topic_metadata`] | what is removed together with a topic |
 //! | [`table`] | durable keyed rows for the state of a protocol's clients |
 //! | [`groups`], [`inventory`] | consumer groups, MQTT sessions and AMQP queues, for administration |
@@ -42,6 +43,7 @@ pub mod iso_time;
 mod level;
 pub mod mailbox;
 mod maintenance;
+mod message_estimate;
 mod meter;
 mod metrics;
 mod policies;
@@ -65,6 +67,7 @@ mod topics;
 pub mod topology;
 pub mod transaction;
 mod transaction_router;
+pub mod unloaded_stats;
 pub mod usage;
 
 pub use self::core::Core;
@@ -75,6 +78,7 @@ pub use deps::{Deps, IsDiskFull, LowestEntryLimit, Plugins};
 pub use error::TopicError;
 pub use escaped_names::escaped_topic;
 pub use health::Unhealthy;
+pub use message_estimate::MessageEstimate;
 pub use policies::{Exceeded, schema_compatibility};
 pub use reply::Reply;
 pub use session::Session;

@@ -79,6 +79,8 @@ pub struct Tier {
     blobs: Arc<dyn BlobStore>,
     clock: Arc<dyn Clock>,
     check_slots: Semaphore,
+    /// The same store as `blobs`; `None` in simulations.
+    guarded: Option<Arc<GuardedStore>>,
 }
 
 /// Opens the disk cache, if one is configured. On failure, logs a warning and continues without it.
@@ -131,7 +133,7 @@ impl Tier {
         let inner = store::open(config, clock.clone(), &meters, pool.clone())?;
         let store = Arc::new(MeasuredStore { inner, calls: meters.calls().clone(), clock: clock.clone() });
         let place = StoreLocation { cluster: cluster.to_owned(), here: config.location() };
-        let guarded = GuardedStore::new(store, meta, clock.clone(), Rng::from_system(), place);
+        let guarded = Arc::new(GuardedStore::new(store, meta, clock.clone(), Rng::from_system(), place));
         let late = BlobError::Failed { key: config.location(), reason: "timed out".to_owned() };
         match tokio::time::timeout(CHECK_MAX, guarded.check()).await.unwrap_or(Err(late)) {
             Ok(_) => {}
@@ -146,7 +148,8 @@ impl Tier {
         }
         let disk = disk_cache(config, &clock, tasks, &pool).await;
         let (rng, running) = (Rng::from_system(), (tasks.clone(), pool, disk));
-        Ok(Some(Self::assemble(Arc::new(guarded), config.clone(), cluster, clock, rng, running, meters)))
+        let tier = Self::assemble(guarded.clone(), config.clone(), cluster, clock, rng, running, meters);
+        Ok(Some(Arc::new(Self { guarded: Some(guarded), ..tier })))
     }
 
     /// Creates the tiered storage for the object store `blobs`. It runs entirely on the caller's runtime,
@@ -161,7 +164,7 @@ impl Tier {
         tasks: &TaskGroup,
     ) -> Arc<Self> {
         let meters = Meters::new(clock.clone());
-        Self::assemble(
+        Arc::new(Self::assemble(
             blobs,
             config,
             cluster,
@@ -169,7 +172,7 @@ impl Tier {
             rng,
             (tasks.clone(), LowPriorityPool::inline(), None),
             meters,
-        )
+        ))
     }
 
     fn assemble(
@@ -180,12 +183,12 @@ impl Tier {
         rng: Rng,
         (tasks, pool, disk): (TaskGroup, LowPriorityPool, Option<DiskCache>),
         meters: Meters,
-    ) -> Arc<Self> {
+    ) -> Self {
         let limits = ReaderLimits {
             cache_bytes: config.cache.0 as usize,
             in_flight_bytes: config.read_in_flight_max.0,
         };
-        Arc::new(Self {
+        Self {
             offloader: Offloader::new(
                 blobs.clone(),
                 clock.clone(),
@@ -202,7 +205,17 @@ impl Tier {
             blobs,
             clock,
             check_slots: Semaphore::new(CONCURRENT_CHECKS_MAX),
-        })
+            guarded: None,
+        }
+    }
+
+    /// Reads the store's identity, without claiming an unused store.
+    ///
+    /// # Errors
+    /// The store is unreachable, or is not this cluster's.
+    pub async fn probe(&self) -> Result<(), BlobError> {
+        let Some(guarded) = &self.guarded else { return Ok(()) };
+        guarded.check().await.map(drop)
     }
 
     /// Returns the Pulsar offload driver name for this kind of store.

@@ -1,7 +1,8 @@
-//! Implements the cursors' view of a topic, [`Log`], for [`ManagedLedger`].
+//! Implements the cursors' view of a topic, [`Log`], for [`ManagedLedger`] and for a stored [`State`].
 
 use crate::cursor::{Log, Span};
 use crate::managed_ledger::ManagedLedger;
+use crate::managed_ledger::state::State;
 use geminga_common::ids::{LedgerId, Position};
 
 impl Log for ManagedLedger {
@@ -11,5 +12,15 @@ impl Log for ManagedLedger {
 
     fn end(&self) -> Position {
         self.end_position()
+    }
+}
+
+impl Log for State {
+    fn span_from(&self, from: LedgerId) -> Option<Span> {
+        self.entries_from(from).map(|(ledger, entries)| Span { ledger, entries })
+    }
+
+    fn end(&self) -> Position {
+        State::end(self)
     }
 }

@@ -62,6 +62,9 @@ pub struct MessagePage {
     pub next: String,
     /// Whether stored messages follow `next`.
     pub has_more: bool,
+    /// Set if a search among the newest messages ran out of time, so that older matches may be missing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub timed_out: bool,
 }
 
 /// Selects the dead letters to publish again. A message must meet all conditions.

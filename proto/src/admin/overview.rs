@@ -1,9 +1,9 @@
-//! Summaries of the cluster and of a namespace's topics. Making them loads no topic.
+//! Summaries of the cluster and of a namespace's topics.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The sum of the stats of some loaded topics.
+/// The sum of the stats of some topics.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Activity {
@@ -31,6 +31,29 @@ pub struct Activity {
     pub backlog: u64,
     /// Stored bytes, before replication.
     pub storage_bytes: u64,
+    /// The number of topics that are not loaded, counting each partition.
+    #[serde(default)]
+    pub unloaded_topics: u64,
+    /// Unacknowledged messages of all subscriptions, plus the stored messages that consumer groups have yet to commit.
+    #[serde(default)]
+    pub backlog_messages: u64,
+    /// Whether `backlogMessages` is an estimate, or lacks some topics or groups.
+    #[serde(default = "reported_only_entries")]
+    pub backlog_is_estimate: bool,
+    /// Consumer groups.
+    #[serde(default)]
+    pub groups: u64,
+    /// The consumers of subscriptions and work queues, and the members of consumer groups.
+    #[serde(default)]
+    pub connected_consumers: u64,
+    /// Connected MQTT clients with a subscription. `connectedConsumers` includes them.
+    #[serde(default)]
+    pub mqtt_subscribers: u64,
+}
+
+/// A broker of release 0.2 does not count messages.
+fn reported_only_entries() -> bool {
+    true
 }
 
 impl std::ops::AddAssign for Activity {
@@ -47,6 +70,12 @@ impl std::ops::AddAssign for Activity {
         self.throughput_out += other.throughput_out;
         self.backlog += other.backlog;
         self.storage_bytes += other.storage_bytes;
+        self.unloaded_topics += other.unloaded_topics;
+        self.backlog_messages += other.backlog_messages;
+        self.backlog_is_estimate |= other.backlog_is_estimate;
+        self.groups += other.groups;
+        self.connected_consumers += other.connected_consumers;
+        self.mqtt_subscribers += other.mqtt_subscribers;
     }
 }
 
@@ -65,7 +94,7 @@ pub struct BrokerOverview {
     pub version: String,
     /// The number of bundles that the broker owns.
     pub bundles: u64,
-    /// The broker's loaded topics.
+    /// The broker's topics and consumer groups.
     pub activity: Activity,
     /// The histogram of publish latency since the broker started: each bucket's upper bound in seconds, null
     /// for the last, and its own count.
@@ -96,7 +125,7 @@ pub struct TopicSummary {
     pub name: String,
     /// The number of partitions; 0 for a non-partitioned topic.
     pub partitions: u32,
-    /// The sum over the loaded partitions; null if none is loaded.
+    /// The sum over the partitions; null if none was ever used, or their stats are not available.
     pub activity: Option<Activity>,
 }
 

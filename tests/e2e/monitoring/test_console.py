@@ -110,7 +110,7 @@ def cluster_pages(page, server):
         click(page, "link", link)
         expect(page.locator("main")).to_contain_text(text)
     click(page, "link", "Overview")
-    expect(page.locator("#backlog .legend")).to_have_text("6 entries")
+    expect(page.locator("#backlog .legend")).to_have_text("6 messages")
     expect(page.locator("[data-cause=healthy]")).to_be_visible()
     background = "getComputedStyle(document.body).backgroundColor"
     light = page.evaluate(background)

@@ -17,6 +17,14 @@ def console(context, page):
         return response.read().decode()
 
 
+def test_a_silent_bookie_is_not_healthy(context, cluster):
+    wait_until(lambda: "healthy" in causes(context), "the cluster is healthy")
+    with cluster.suspended("bookie-1"):
+        found = causes(context)
+    assert found & {"bookie_unreachable", "bookie_down"} and "healthy" not in found, found
+    wait_until(lambda: "healthy" in causes(context), "the cluster has recovered")
+
+
 def test_cluster_state(context, cluster):
     topic = context.topic()
     producer = context.producer(topic)

@@ -44,7 +44,7 @@ def with_policy(context: Context, name, value):
 def test_explain_no_consumer(context):
     topic = context.topic()
     context.publish(topic, RECORDS)
-    explained(context, topic, "no_consumer", "Subscription keep", "30 entries")
+    explained(context, topic, "no_consumer", "Subscription keep", "30 messages")
     expect(context.request("GET", f"{topic}/explain?subscription=other")[0], 404, "an unknown subscription")
     expect(context.call("GET", f"{topic}/subscriptions"), ["keep"], "subscriptions")
 
@@ -80,7 +80,7 @@ def test_explain_unacknowledged(context):
     consumer = context.subscribe(topic, consumer_name="forgetful")
     context.publish(topic, RECORDS[:2])
     receive(consumer)
-    explained(context, topic, "unacknowledged", "2 entries", "forgetful", subscription="sub")
+    explained(context, topic, "unacknowledged", "2 messages", "forgetful", subscription="sub")
 
 
 def test_explain_delayed(context, binary):
@@ -210,7 +210,7 @@ def test_browse_list_and_explain_partitions(context):
     expect([listed["topics"][0]["activity"][name] for name in ["backlog", "subscriptions"]], [30, 1], "activity")
     context.unload(plain)
     found = get(context, f"namespaces/{context.namespace}/topicList", search="topic-")
-    expect((found["total"], found["topics"][0]["activity"]), (1, None), "an unloaded topic")
+    expect((found["total"], found["topics"][0]["activity"]["topics"]), (1, 0), "an unloaded topic")
     expect(len(context.call("GET", f"{plain}/ledgers")["ledgers"]), 0, "ledgers of an empty topic")
 
 
@@ -282,3 +282,15 @@ def test_redrive_ends_and_leaves_other_topics_alone(context):
     while answer["next"]:
         answer = context.call("POST", path, {"to": topic, "limit": 4, "from": answer["next"]})
     expect(len(context.read(topic)), len(RECORDS), "copies, without those that arrived during the redrive")
+
+
+def test_redrive_marks_its_subscription(context):
+    topic, dead_letters = context.topic(), context.topic()
+    context.call("PUT", f"{dead_letters}/subscription/keep/properties", {"team": "a"})
+    context.publish(dead_letters, RECORDS)
+    for name, others in [("new", {}), ("keep", {"team": "a"})]:
+        path = f"{dead_letters}/subscription/{name}"
+        context.call("POST", f"{path}/redrive", {"to": topic})
+        expect(context.call("GET", f"{path}/properties"), others | {"geminga.redrive": "true"}, "properties")
+    for batch in ([3, 3], [0, 2**31]):
+        expect(context.request("POST", f"{path}/redriven", [{"ledgerId": 1, "entryId": 0, "batch": batch}])[0], 400, "a bad id")

@@ -1,56 +1,98 @@
 //! Counts messages from the message indexes of the first and last entry of each run of entries.
 
+use super::backlog_analysis;
 use super::topic_requests::Backend;
 use crate::api::{ApiError, MessageCount};
 use futures::{StreamExt as _, TryStreamExt as _};
+use geminga_broker_core::MessageEstimate;
+use geminga_broker_core::topic::snapshot::Snapshot;
 use geminga_broker_core::topic::{AdminRequest, BacklogRange, UnackedRuns};
 use geminga_common::error::Code;
-use geminga_common::ids::Position;
 use geminga_common::names::{SubscriptionName, TopicName};
+use std::time::Duration;
 
 const PARALLEL_READS: usize = 16;
+/// After this time, the remaining backlogs keep their estimates.
+const EXACT_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) async fn count(
-    backend: &Backend,
-    topic: &TopicName,
-    backlog: Option<(&SubscriptionName, BacklogRange)>,
-) -> Result<MessageCount, ApiError> {
-    let found = match backlog {
-        Some((name, range)) => {
-            let request = |reply| AdminRequest::UnackedRuns(name.clone(), range, reply);
-            backend.request(topic, Some(name), request).await?
-        }
-        None => {
-            let entries = backend.snapshot_of(topic).await?.ledger.entries;
-            let ends = backend.nth(topic, true, 1).await?.zip(backend.nth(topic, false, 1).await?);
-            UnackedRuns { runs: ends.into_iter().collect(), entries, ..UnackedRuns::default() }
+/// Replaces the estimated message counts of a snapshot by exact ones, as far as that is quick.
+pub(crate) async fn make_exact(backend: &Backend, topic: &TopicName, snapshot: &mut Snapshot) {
+    let count_all = async {
+        for sub in &mut snapshot.subscriptions {
+            if !sub.backlog_messages.is_exact
+                && !snapshot
+                    .ledger
+                    .ledgers
+                    .iter()
+                    .any(|ledger| ledger.offloaded && ledger.id == sub.floor.ledger)
+                && let Ok(MessageCount { messages, exact: true, .. }) =
+                    unacked(backend, topic, &sub.name, BacklogRange::default()).await
+            {
+                sub.backlog_messages = MessageEstimate { messages, is_exact: true };
+            }
         }
     };
-    let mut messages = u64::from(found.in_last_batch);
-    let runs = found.runs.into_iter().map(|(first, last)| between(backend, topic, first, last));
-    let sizes: Vec<u64> = futures::stream::iter(runs).buffered(PARALLEL_READS).try_collect().await?;
-    messages += sizes.iter().sum::<u64>();
-    for (at, unacked) in found.partly_acked {
-        messages -= between(backend, topic, at, at).await?.saturating_sub(unacked.into());
-    }
-    Ok(MessageCount { messages, entries: found.entries, exact: !found.is_cut })
+    let _may_time_out = tokio::time::timeout(EXACT_TIMEOUT, count_all).await;
 }
 
-/// The number of messages in the entries `first..=last`.
-async fn between(
+pub(super) async fn stored(backend: &Backend, topic: &TopicName) -> Result<MessageCount, ApiError> {
+    let snapshot = backend.snapshot_of(topic).await?;
+    let ends = backend.nth(topic, true, 1).await?.zip(backend.nth(topic, false, 1).await?);
+    let all = UnackedRuns {
+        runs: ends.into_iter().collect(),
+        entries: snapshot.ledger.entries,
+        ..Default::default()
+    };
+    let log = count(backend, topic, &all).await?;
+    Ok(match snapshot.compaction.view.filter(|_| !snapshot.only_compacted.is_empty()) {
+        Some((_, kept, _)) => {
+            MessageCount { messages: log.messages.max(kept), entries: log.entries.max(kept), exact: false }
+        }
+        None => log,
+    })
+}
+
+pub(super) async fn unacked(
     backend: &Backend,
     topic: &TopicName,
-    first: Position,
-    last: Position,
-) -> Result<u64, ApiError> {
-    let header = async |at| match backend.entry(topic, at).await? {
-        Some(read) => Ok(read.entry.header),
-        None => Err(ApiError::Unavailable(format!(
-            "{}: entry {at} of {topic} was deleted during the count; try again",
-            Code::SERVICE_NOT_READY
-        ))),
+    name: &SubscriptionName,
+    mut range: BacklogRange,
+) -> Result<MessageCount, ApiError> {
+    // A seek to an index that the batch does not have goes to the start of the batch.
+    if let Some((at, index @ 1..)) = range.before
+        && backend.entry(topic, at).await?.is_none_or(|read| index >= read.entry.header.messages)
+    {
+        range.before = Some((at, 0));
+    }
+    let request = |reply| AdminRequest::UnackedRuns(name.clone(), range, reply);
+    let found = backend.request(topic, Some(name), request).await?;
+    let Some(&(_, last)) = found.runs.last().filter(|_| found.is_filtered) else {
+        return count(backend, topic, &found).await;
     };
-    let start = header(first).await?;
-    let end = if last == first { start } else { header(last).await? };
-    Ok((end.first_index.0 + u64::from(end.messages)).saturating_sub(start.first_index.0))
+    let scan = backlog_analysis::analyze(backend, topic, name, None, Some(last)).await?;
+    let messages = scan.unacked + u64::from(found.in_last_batch);
+    // The scan stops at an open transaction.
+    Ok(MessageCount {
+        messages,
+        entries: found.entries,
+        exact: !found.is_cut && scan.entries >= found.entries,
+    })
+}
+
+async fn count(backend: &Backend, topic: &TopicName, found: &UnackedRuns) -> Result<MessageCount, ApiError> {
+    let header = |at| async move {
+        match backend.entry(topic, at).await? {
+            Some(read) => Ok((at, read.entry.header)),
+            None => Err(ApiError::Unavailable(format!(
+                "{}: entry {at} of {topic} was deleted during the count; try again",
+                Code::SERVICE_NOT_READY
+            ))),
+        }
+    };
+    let reads = futures::stream::iter(found.entries_to_read()).map(header).buffered(PARALLEL_READS);
+    Ok(MessageCount {
+        messages: found.messages(&reads.try_collect().await?),
+        entries: found.entries,
+        exact: !found.is_cut,
+    })
 }

@@ -9,5 +9,6 @@ mod stats;
 mod topic_requests;
 mod topic_stats;
 
+pub(crate) use message_count::make_exact;
 pub use topic_requests::Backend;
 pub(crate) use topic_requests::api_error;

@@ -10,7 +10,7 @@ use geminga_broker_cluster::TlsUrls;
 use geminga_broker_cluster::ownership::Member;
 use geminga_broker_core::TopicError;
 use geminga_broker_core::topic::snapshot::CompactionStatus;
-use geminga_broker_core::topic::{AdminRequest as Request, DelayedMessages};
+use geminga_broker_core::topic::{AdminRequest as Request, DelayedMessages, TopicHandle};
 use geminga_broker_core::usage::TenantUsage;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::error::Coded as _;
@@ -113,9 +113,14 @@ impl Backend {
 
     /// The stats of all loaded topics. Reads no entries, and omits topics that do not respond in time.
     pub async fn snapshot(&self) -> Vec<(TopicName, TopicStats)> {
+        self.stats_of(self.0.loaded_topics()).await
+    }
+
+    /// Like [`Self::snapshot`], for some of the loaded topics.
+    pub(crate) async fn stats_of(&self, topics: Vec<TopicHandle>) -> Vec<(TopicName, TopicStats)> {
         let mut all = Vec::new();
         self.0
-            .snapshot_all(|name, snapshot| all.push((name.clone(), stats::topic_stats(&self.0, &snapshot))))
+            .snapshot_each(topics, |name, it| all.push((name.clone(), stats::topic_stats(&self.0, &it))))
             .await;
         all
     }
@@ -397,7 +402,10 @@ impl Backend {
         topic: &TopicName,
         backlog: Option<(&SubscriptionName, geminga_broker_core::topic::BacklogRange)>,
     ) -> Result<crate::api::MessageCount, ApiError> {
-        super::message_count::count(self, topic, backlog).await
+        match backlog {
+            Some((name, range)) => super::message_count::unacked(self, topic, name, range).await,
+            None => super::message_count::stored(self, topic).await,
+        }
     }
 
     /// Counts the entries and messages in a subscription's backlog by reading them, starting at `from`.
@@ -407,7 +415,7 @@ impl Backend {
         subscription: &SubscriptionName,
         from: Option<Position>,
     ) -> Result<BacklogAnalysis, ApiError> {
-        backlog_analysis::analyze(self, topic, subscription, from).await
+        backlog_analysis::analyze(self, topic, subscription, from, None).await
     }
 
     /// The user-defined properties of a subscription.

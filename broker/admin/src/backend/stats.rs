@@ -32,8 +32,8 @@ pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
     TopicStats {
         msg_rate_in,
         msg_throughput_in,
-        msg_rate_out: subscriptions.iter().map(|sub| sub.rates[0]).sum(),
-        msg_throughput_out: subscriptions.iter().map(|sub| sub.rates[1]).sum(),
+        msg_rate_out: topic.rates_out[0],
+        msg_throughput_out: topic.rates_out[1],
         msg_drop_rate: subscriptions.iter().filter_map(|sub| sub.drop_rate).reduce(|a, b| a + b),
         bytes_in_counter: topic.publishing.bytes_in,
         msg_in_counter: topic.publishing.messages_in,

@@ -3,7 +3,7 @@
 
 use super::topic_requests::Backend;
 use crate::api::{ApiError, StatsOptions};
-use crate::stats::TopicStats;
+use crate::stats::{ExtendedStats, TopicStats};
 use geminga_broker_core::topic::snapshot::Snapshot;
 use geminga_common::names::TopicName;
 use std::time::Duration;
@@ -25,6 +25,10 @@ pub(super) async fn collect(
         oldest.time.ms = read.entry.header.timestamp_ms;
     }
     let mut stats = super::stats::topic_stats(&admin.0, &snapshot);
+    if options.extended {
+        super::message_count::make_exact(admin, topic, &mut snapshot).await;
+        add_extended(&snapshot, &mut stats);
+    }
     if options.earliest_time_in_backlog {
         add_earliest_times(admin, topic, &snapshot, &mut stats).await?;
     }
@@ -40,6 +44,21 @@ pub(super) async fn collect(
         }
     }
     Ok(stats)
+}
+
+fn add_extended(snapshot: &Snapshot, stats: &mut TopicStats) {
+    let total = stats.extended.insert(ExtendedStats::default());
+    total.needs_read_compacted = !snapshot.only_compacted.is_empty();
+    for sub in snapshot.user_subscriptions() {
+        if let Some(stats) = stats.subscriptions.get_mut(sub.name.as_str()) {
+            *total += *stats.extended.insert(ExtendedStats {
+                backlog_messages: sub.backlog_messages.messages,
+                backlog_is_estimate: !sub.backlog_messages.is_exact,
+                connected_consumers: sub.connected,
+                needs_read_compacted: sub.needs_compacted,
+            });
+        }
+    }
 }
 
 async fn add_earliest_times(

@@ -14,7 +14,7 @@ mod scan;
 
 pub(crate) use cursor::Cursor;
 pub(crate) use page::{PAGE_BYTES_MAX, PageRequest, Start, read_page};
-pub(crate) use redrive::{Redrive, RunningRedrives};
+pub(crate) use redrive::{Redrive, Redriven, RunningRedrives};
 pub(crate) use scan::{SCAN_TIME_MAX, Selection};
 
 /// The most messages of one request.

@@ -70,8 +70,9 @@ pub(crate) async fn read_page(
     let mut scan = Scan::new(backend, topic, request.subscription, request.selection);
     let (mut page, mut first) = (Collected::default(), Cursor::start(topic.partition_index()));
     if let Some(ms) = request.since_ms {
-        first.position = backend.request(topic, None, |reply| AdminRequest::FindTime(ms, reply)).await?;
+        first.position = backend.request(topic, None, |reply| AdminRequest::FindBrowsed(ms, reply)).await?;
     }
+    let mut timed_out = false;
     let stop = match request.start {
         Start::At(from) => {
             let collect = |found| {
@@ -87,29 +88,38 @@ pub(crate) async fn read_page(
             let last = Position::new(LedgerId(i64::MAX as u64), EntryId(0));
             let end =
                 scan.forward(Cursor { position: last, ..first }, None, |_| ControlFlow::Break(())).await?;
-            page = newest(&mut scan, first, end.next.position, request).await?;
+            (page, timed_out) = newest(&mut scan, first, end.next.position, request).await?;
             end
         }
     };
     let messages = page.0.into_iter().map(|(message, _)| message).collect();
-    Ok(MessagePage { messages, scanned: scan.scanned, next: stop.next.to_string(), has_more: stop.has_more })
+    Ok(MessagePage {
+        messages,
+        scanned: scan.scanned,
+        next: stop.next.to_string(),
+        has_more: stop.has_more,
+        timed_out,
+    })
 }
 
-/// Collects the newest messages between `first` and `until`, in growing steps towards the start.
+/// Collects the newest messages between `first` and `until`, in growing steps towards the start. Also returns
+/// whether the time ran out.
 async fn newest(
     scan: &mut Scan<'_>,
     first: Cursor,
     mut until: Position,
     request: &PageRequest<'_>,
-) -> Result<Collected, ApiError> {
+) -> Result<(Collected, bool), ApiError> {
     let (ledgers, mut page, mut step) = (scan.ledgers().await?, Collected::default(), 1);
     // A step that stopped early would leave a gap.
     scan.stops_in_time = false;
     while !page.is_full(request.limit)
-        && !scan.is_out_of_time()
         && until > first.position
         && let Some(position) = step_back(&ledgers, until, step)
     {
+        if scan.is_out_of_time() {
+            return Ok((page, true));
+        }
         let mut earlier = Collected::default();
         let collect = |found| {
             earlier.push(found, request.value_bytes_max);
@@ -122,7 +132,7 @@ async fn newest(
         page.keep_newest(request.limit);
         (until, step) = (position, STEP_BACK_MAX.min(step * 2));
     }
-    Ok(page)
+    Ok((page, false))
 }
 
 fn render(Found { message, unreadable }: Found, value_bytes_max: usize) -> BrowsedMessage {

@@ -4,15 +4,16 @@
 use super::cursor::Cursor;
 use super::page::PAGE_BYTES_MAX;
 use super::scan::{Found, Scan, Selection};
-use crate::api::{ApiError, Target};
+use crate::api::{ApiError, ApiFuture, Target};
 use crate::backend::Backend;
 use crate::concurrent::join_all;
 use crate::response::{RestError, RestResult};
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_broker_catalog::NamespaceError;
 use geminga_broker_core::Session;
-use geminga_broker_core::topic::{AckedId, AdminRequest};
+use geminga_broker_core::topic::{AckedId, REDRIVE_PROPERTY};
 use geminga_broker_schema::{SchemaData, SchemaVersion};
+use geminga_broker_storage::cursor::state::BATCH_WORDS_MAX;
 use geminga_broker_websocket::gateway::{
     EntryId as WireId, Gateway, MessageId, NewMessage, Publisher, PublisherOptions,
 };
@@ -22,6 +23,8 @@ use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::admin::RedriveResult;
 use geminga_proto::pulsar::{KeyValue, MessageMetadata};
 use parking_lot::Mutex;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -73,6 +76,8 @@ pub(crate) struct Redrive {
     pub(crate) limit: usize,
     pub(crate) to: Option<TopicName>,
     pub(crate) is_dry_run: bool,
+    /// Acknowledges messages, even if the partition has moved since they were read.
+    pub(crate) record: Box<dyn Fn(Vec<Redriven>) -> ApiFuture<'static, ()> + Send + Sync>,
 }
 
 impl Redrive {
@@ -90,11 +95,7 @@ impl Redrive {
         }
         // A redrive that sends nothing, such as one on the wrong topic, must not leave a subscription behind.
         if !self.is_dry_run && !groups.is_empty() {
-            let (topic, name) = (&self.topic, &self.subscription);
-            match self.backend.create_subscription(topic, name, Target::Earliest, BTreeMap::new()).await {
-                Err(ApiError::Conflict(_)) => {}
-                other => other?,
-            }
+            self.prepare_subscription().await?;
         }
         for (to, letters) in groups {
             let schema_of = |letter: &Found| letter.message.metadata.schema_version.clone();
@@ -108,6 +109,22 @@ impl Redrive {
             result.redriven.insert(to.to_string(), letters.len() as u64);
         }
         Ok(result)
+    }
+
+    /// Creates the subscription if it is missing, and marks it so that it does not expire.
+    async fn prepare_subscription(&self) -> Result<(), ApiError> {
+        let (backend, topic, name) = (&self.backend, &self.topic, &self.subscription);
+        let mut mark = BTreeMap::from([(REDRIVE_PROPERTY.to_owned(), "true".to_owned())]);
+        match backend.create_subscription(topic, name, Target::Earliest, mark.clone()).await {
+            Err(ApiError::Conflict(_)) => {}
+            created => return created,
+        }
+        let mut properties = backend.subscription_properties(topic, name).await?;
+        if properties.contains_key(REDRIVE_PROPERTY) {
+            return Ok(());
+        }
+        properties.append(&mut mark);
+        backend.set_subscription_properties(topic, name, properties).await
     }
 
     fn start(&self) -> RestResult<Running> {
@@ -228,11 +245,9 @@ impl Redrive {
         let results = join_all(letters.iter().map(|letter| publisher.send(self.copy(letter)))).await;
         publisher.close().await;
         let sent = letters.iter().zip(&results).filter(|(_, result)| result.is_ok());
-        let ids = sent.flat_map(|(letter, _)| acked_ids(letter)).collect();
-        let (name, backend) = (&self.subscription, &self.backend);
-        let request = |reply| AdminRequest::Ack(name.clone(), ids, reply);
-        let acknowledged: Result<(), ApiError> = backend.request(&self.topic, Some(name), request).await;
-        acknowledged
+        let ids = sent.flat_map(|(letter, _)| entries_of(letter)).collect();
+        (self.record)(ids)
+            .await
             .map_err(|error| ApiError::Unavailable(format!("copies were sent but not recorded: {error}")))?;
         Ok(results.into_iter().try_for_each(|result| result.map(drop))?)
     }
@@ -242,14 +257,39 @@ fn position(WireId(ledger, entry): WireId) -> Position {
     Position::new(LedgerId(ledger), EntryId(entry))
 }
 
-/// The acknowledgements for a message: of its chunks, of its entry, or of its place in a batch.
-fn acked_ids(Found { message, .. }: &Found) -> impl Iterator<Item = AckedId> {
-    let whole = |entry| AckedId { position: position(entry), batch_size: 0, ack_set: Vec::new() };
-    let mut own = whole(message.id.entry);
-    if let Some((index, size)) = message.id.batch {
-        own.batch_size = size;
-        own.ack_set = (0..size).step_by(64).map(|first| u64::MAX >> (64 - (size - first).min(64))).collect();
-        own.ack_set[index as usize / 64] &= !(1 << (index % 64));
+/// An entry, or one message of a batch, whose copy is durable.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct Redriven {
+    ledger_id: u64,
+    entry_id: u64,
+    /// The message's index and the size of its batch.
+    batch: Option<[u32; 2]>,
+}
+
+impl Redriven {
+    /// Whether one redrive request can have sent these messages.
+    pub(crate) fn are_valid(all: &[Self]) -> bool {
+        let mut batches = all.iter().filter_map(|it| it.batch).enumerate();
+        batches.all(|(nth, [index, size])| {
+            nth < super::MESSAGES_MAX && index < size && size as usize <= BATCH_WORDS_MAX * 64
+        })
     }
+
+    pub(crate) fn acked_id(&self) -> AckedId {
+        let [index, size] = self.batch.unwrap_or_default();
+        let mut ack_set: Vec<_> =
+            (0..size).step_by(64).map(|first| u64::MAX >> (64 - (size - first).min(64))).collect();
+        if let Some(word) = ack_set.get_mut(index as usize / 64) {
+            *word &= !(1 << (index % 64));
+        }
+        AckedId { position: position(WireId(self.ledger_id, self.entry_id)), batch_size: size, ack_set }
+    }
+}
+
+/// A message's chunks, its entry, or its place in a batch.
+fn entries_of(Found { message, .. }: &Found) -> impl Iterator<Item = Redriven> {
+    let whole = |WireId(ledger_id, entry_id)| Redriven { ledger_id, entry_id, batch: None };
+    let own = Redriven { batch: message.id.batch.map(Into::into), ..whole(message.id.entry) };
     message.chunks.iter().copied().map(whole).chain([own])
 }

@@ -8,7 +8,8 @@ use crate::response::{RestError, RestResult};
 use geminga_broker_core::filter::Filter;
 use geminga_broker_core::format::Message;
 use geminga_broker_core::topic::{AdminRequest, BrowseRange};
-use geminga_broker_storage::managed_ledger::{LedgerStats, ReadEntry};
+use geminga_broker_storage::cursor::Span;
+use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_broker_websocket::gateway::{Chunks, Entry, EntryHead, EntryId as WireId, MessageId, Received};
 use geminga_common::ids::{EntryId, Position};
 use geminga_common::names::{SubscriptionName, TopicName};
@@ -149,8 +150,20 @@ impl<'a> Scan<'a> {
         }
     }
 
-    pub(super) async fn ledgers(&self) -> Result<Vec<LedgerStats>, ApiError> {
-        Ok(self.backend.snapshot_of(self.topic).await?.ledger.ledgers)
+    /// The ledgers that have entries in the log or in the compacted view.
+    pub(super) async fn ledgers(&self) -> Result<Vec<Span>, ApiError> {
+        let topic = self.backend.snapshot_of(self.topic).await?;
+        let stored = topic.ledger.ledgers.iter().map(|it| Span { ledger: it.id, entries: it.entries });
+        Ok(topic.only_compacted.into_iter().filter(|_| self.subscription.is_none()).chain(stored).collect())
+    }
+
+    /// The entry at a position, in the log or in the compacted view.
+    async fn entry(&self, from: Position) -> Result<Option<ReadEntry>, ApiError> {
+        let until = Some(Position::new(from.ledger, from.entry.next()));
+        let range = BrowseRange { subscription: None, from, until, entries_max: 1 };
+        let mut read =
+            self.backend.request(self.topic, None, |reply| AdminRequest::Browse(range, reply)).await?;
+        Ok(read.entries.pop().map(|(entry, _)| entry))
     }
 
     fn parse(&self, read: ReadEntry, ack_set: Vec<u64>) -> Result<Entry, String> {
@@ -208,11 +221,15 @@ impl<'a> Scan<'a> {
             && gap < CHUNK_GAP_MAX
             && bytes <= geminga_proto::compression::UNCOMPRESSED_BYTES_MAX
             && let Some(previous) = step_back(&ledgers, at, 1)
-            && let Some(read) = self.backend.entry(self.topic, previous).await?
         {
-            let size = read.entry.payload.len();
-            match self.parse(read, Vec::new()) {
-                Ok(chunk) if chunk.metadata.uuid == uuid && chunk.metadata.chunk_id() == wanted => {
+            match self
+                .entry(previous)
+                .await?
+                .map(|read| (read.entry.payload.len(), self.parse(read, Vec::new())))
+            {
+                Some((size, Ok(chunk)))
+                    if chunk.metadata.uuid == uuid && chunk.metadata.chunk_id() == wanted =>
+                {
                     found.push(chunk);
                     (wanted, bytes) = (wanted - 1, bytes + size);
                 }
@@ -228,10 +245,10 @@ impl<'a> Scan<'a> {
 
 /// The position at most `entries` before `at`, within the ledger of the entry just before `at`. `None` at the
 /// start of the topic.
-pub(super) fn step_back(ledgers: &[LedgerStats], at: Position, entries: u64) -> Option<Position> {
-    let earlier = &ledgers[..ledgers.partition_point(|ledger| ledger.id <= at.ledger)];
-    earlier.iter().rev().find_map(|ledger| {
-        let end = if ledger.id == at.ledger { at.entry.0.min(ledger.entries) } else { ledger.entries };
-        (end > 0).then(|| Position::new(ledger.id, EntryId(end.saturating_sub(entries))))
+pub(super) fn step_back(ledgers: &[Span], at: Position, entries: u64) -> Option<Position> {
+    let earlier = &ledgers[..ledgers.partition_point(|span| span.ledger <= at.ledger)];
+    earlier.iter().rev().find_map(|span| {
+        let end = if span.ledger == at.ledger { at.entry.0.min(span.entries) } else { span.entries };
+        (end > 0).then(|| Position::new(span.ledger, EntryId(end.saturating_sub(entries))))
     })
 }

@@ -72,7 +72,7 @@ pub(super) async fn detail(visit: &Visit<'_>) -> RestResult<Outcome> {
     let ledgers = async {
         if is_partitioned { Value::Null } else { get(&format!("ledgers?offset={}", visit.offset())).await }
     };
-    let stats = get(if is_partitioned { "partitioned-stats" } else { "stats" });
+    let stats = get(if is_partitioned { "partitioned-stats?extended=true" } else { "stats?extended=true" });
     let (stats, explain, ledgers, groups) = tokio::join!(stats, get("explain"), ledgers, get("groups"));
     Ok(Outcome::Page(
         "topic",

@@ -1,33 +1,55 @@
 //! The checks of the cluster. Each broker checks itself and its topics; the one that was asked adds the bookies.
+//!
+//! Every check has a deadline, and one that fails or misses it is at least a warning.
 
 use super::facts::finding;
-use super::subscription::STUCK_MS;
+use super::topic_checks::{self, Explain};
 use crate::bookie_status::BookieStatus;
-use crate::concurrent::join_all;
-use crate::human::{count, shell_word, size};
+use crate::human::{count, size};
 use crate::response::RestResult;
 use crate::state::Rest;
 use geminga_broker_cluster::ownership::Member;
-use geminga_broker_core::topic::snapshot::Snapshot;
 use geminga_broker_storage::repair::RepairStats;
 use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
 use geminga_proto::admin::{Diagnosis, Finding};
-use std::cmp::Reverse;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
 
-/// The most topics that one broker explains.
-const TOPICS_MAX: usize = 10;
-/// The age at which a backlog is worth a look.
-const OLD_BACKLOG_MS: u64 = 10 * 60_000;
+/// The time for the whole answer.
+pub(crate) const TIMEOUT: Duration = Duration::from_millis(4500);
+/// The time for another broker's answer.
+pub(crate) const BROKER_TIMEOUT: Duration = Duration::from_secs(4);
+/// The time for the checks on one broker.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(3500);
+const SCAN_POLL: Duration = Duration::from_millis(50);
 
 fn list_bookies() -> Option<String> {
     Some("geminga admin bookies list".to_owned())
 }
 
 /// The findings of this broker; none if all is well.
-pub(crate) async fn this_broker(rest: &Rest) -> Diagnosis {
+pub(crate) async fn this_broker(rest: &Rest, explain: Explain) -> Diagnosis {
     let (name, mut findings) = (rest.backend.this_broker().broker_id, Vec::new());
-    let (health, topics) = tokio::join!(rest.backend.health(), topics(rest));
-    if let Err(error) = health {
+    let deadline = Instant::now() + CHECK_TIMEOUT;
+    let object_store = async {
+        let Some(tier) = rest.backend.0.tier() else { return Ok(()) };
+        tier.probe().await
+    };
+    let (health, store, silent, topics) = tokio::join!(
+        failure(deadline, rest.backend.health()),
+        failure(deadline, object_store),
+        rest.backend.0.cluster().silent_bookies(CHECK_TIMEOUT),
+        topic_checks::check(rest, explain, &name, deadline)
+    );
+    for bookie in silent {
+        let text = format!("Bookie {bookie} is registered, but does not answer broker {name}.");
+        findings.push(finding("bookie_unreachable", Warning, text, list_bookies()));
+    }
+    if let Some(error) = store {
+        let text = format!("Broker {name} cannot use the object store: {error}.");
+        findings.push(finding("object_store_unavailable", Warning, text, None));
+    }
+    if let Some(error) = health {
         let text = format!("Broker {name} cannot write a message and read it back: {error}.");
         findings.push(finding("broker_unhealthy", Critical, text, list_bookies()));
     }
@@ -35,11 +57,24 @@ pub(crate) async fn this_broker(rest: &Rest) -> Diagnosis {
         let text = format!("Broker {name} last placed a ledger on only {degraded}.");
         findings.push(finding("placement_degraded", Warning, text, list_bookies()));
     }
-    findings.extend(
-        rest.backend.0.cluster().repairs().filter(|stats| stats.leader).and_then(|stats| repair(&stats)),
-    );
+    let repairs = || rest.backend.0.cluster().repairs().filter(|stats| stats.leader);
+    while repairs().is_some_and(|stats| stats.scanning) && Instant::now() < deadline {
+        sleep(SCAN_POLL).await;
+    }
+    findings.extend(repairs().and_then(|stats| repair(&stats)));
     findings.extend(topics);
     Diagnosis { findings }
+}
+
+/// Why a check did not succeed by the deadline.
+async fn failure(
+    deadline: Instant,
+    check: impl Future<Output = Result<(), impl ToString>>,
+) -> Option<String> {
+    match timeout_at(deadline, check).await {
+        Ok(result) => result.err().map(|error| error.to_string()),
+        Err(_) => Some(format!("no answer within {} s", CHECK_TIMEOUT.as_secs_f32())),
+    }
 }
 
 fn repair(stats: &RepairStats) -> Option<Finding> {
@@ -49,63 +84,17 @@ fn repair(stats: &RepairStats) -> Option<Finding> {
         return Some(finding("repair_stuck", Critical, text, list_bookies()));
     }
     let due = stats.due + stats.open_due;
+    if due == 0 && stats.scanning {
+        let text =
+            "Repair has not finished its scan, so it is not known whether copies are missing.".to_owned();
+        return Some(finding("repair_unchecked", Warning, text, list_bookies()));
+    }
     let text = format!(
         "Copies are missing in {}. Repair has copied {} so far.",
         count(due, "ledger"),
         size(stats.bytes)
     );
     (due > 0).then(|| finding("under_replicated", Warning, text, list_bookies()))
-}
-
-/// Whether a topic deserves an explanation, and a rank that puts blocked topics before large backlogs.
-fn suspicion(topic: &Snapshot, now_ms: u64) -> Option<(bool, u64)> {
-    let is_blocked = topic.publish_wait().is_some()
-        || topic.replicators.iter().any(|replicator| replicator.stall.is_some())
-        || topic.offload.wait.is_some()
-        || topic.first_open_transaction.as_ref().is_some_and(|open| open.enrolled_ms + STUCK_MS < now_ms)
-        || topic.subscriptions.iter().any(|sub| {
-            let consumers = &sub.dispatcher.consumers;
-            sub.read_error.is_some()
-                || sub.dispatcher.blocked_on_unacked
-                || consumers.iter().any(|it| it.blocked_on_unacked)
-        });
-    let is_old = topic.oldest_backlog.as_ref().is_some_and(|oldest| oldest.time.ms + OLD_BACKLOG_MS < now_ms);
-    (is_blocked || is_old)
-        .then(|| (is_blocked, topic.subscriptions.iter().map(|sub| sub.backlog_bytes).sum()))
-}
-
-/// The main finding of each suspicious topic. One tenant's problem is at most a warning for the cluster.
-async fn topics(rest: &Rest) -> Vec<Finding> {
-    let (now_ms, mut suspects) = (rest.clock.wall_ms(), Vec::new());
-    let rank = |name: &_, topic| {
-        suspects.extend(suspicion(&topic, now_ms).map(|rank| (Reverse(rank), Clone::clone(name))))
-    };
-    let unanswered = rest.backend.0.snapshot_each(rest.backend.0.loaded_topics(), rank).await;
-    suspects.sort();
-    let explained: Vec<_> = suspects
-        .iter()
-        .take(TOPICS_MAX)
-        .map(async |(_, name)| {
-            let all = super::topic(&rest.backend, name, None).await.ok()?.findings;
-            let main =
-                all.into_iter().filter(|it| it.severity >= Warning).min_by_key(|it| Reverse(it.severity))?;
-            let command = Some(format!("geminga admin explain {}", shell_word(name.as_str())));
-            Some(Finding { severity: Warning, text: format!("{name}: {}", main.text), command, ..main })
-        })
-        .collect();
-    let mut findings: Vec<_> = join_all(explained).await.into_iter().flatten().collect();
-    if unanswered > 0 {
-        let (topics, broker) = (count(unanswered as u64, "topic"), rest.backend.this_broker().broker_id);
-        let text =
-            format!("Broker {broker} has {topics} that did not answer in time and could not be checked.");
-        findings.push(finding("topics_unresponsive", Warning, text, None));
-    }
-    if let Some(more) = suspects.len().checked_sub(TOPICS_MAX).filter(|more| *more > 0) {
-        let (more, broker) = (count(more as u64, "more topic"), rest.backend.this_broker().broker_id);
-        let text = format!("Broker {broker} has {more} with a limit reached or an old backlog.");
-        findings.push(finding("more_topics", Info, text, None));
-    }
-    findings
 }
 
 fn bookie(bookie: &BookieStatus) -> Option<Finding> {
@@ -141,10 +130,11 @@ fn bookie(bookie: &BookieStatus) -> Option<Finding> {
 pub(crate) fn cluster(
     brokers: RestResult<Vec<(Member, Result<Diagnosis, String>)>>,
     bookies: RestResult<Vec<BookieStatus>>,
+    leader: RestResult<Option<Member>>,
 ) -> Diagnosis {
-    let (brokers, bookies) = match (brokers, bookies) {
-        (Ok(brokers), Ok(bookies)) => (brokers, bookies),
-        (Err(error), _) | (_, Err(error)) => {
+    let (brokers, bookies, leader) = match (brokers, bookies, leader) {
+        (Ok(brokers), Ok(bookies), Ok(leader)) => (brokers, bookies, leader),
+        (Err(error), ..) | (_, Err(error), _) | (.., Err(error)) => {
             let text = format!("The metadata store cannot be read: {}.", error.reason.trim_end_matches('.'));
             return Diagnosis { findings: vec![finding("metadata_unavailable", Critical, text, None)] };
         }
@@ -154,6 +144,10 @@ pub(crate) fn cluster(
         n => format!("Checked {} and {}.", count(brokers.len() as u64, "broker"), count(n, "bookie")),
     };
     let mut findings: Vec<_> = bookies.iter().filter_map(bookie).collect();
+    if leader.is_none() {
+        let text = "No broker leads repair, so it is not known whether copies are missing.".to_owned();
+        findings.push(finding("repair_unchecked", Warning, text, None));
+    }
     for (member, answer) in brokers {
         findings.extend(answer.map_or_else(
             |reason| {

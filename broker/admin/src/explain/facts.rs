@@ -1,7 +1,7 @@
 //! Collects the state of one topic that the rules read.
 
 use crate::api::ApiError;
-use crate::backend::Backend;
+use crate::backend::{Backend, make_exact};
 use crate::concurrent::join_all;
 use crate::human;
 use geminga_broker_core::topic::AdminRequest;
@@ -40,7 +40,8 @@ impl Facts {
         name: &TopicName,
         only: Option<&SubscriptionName>,
     ) -> Result<Self, ApiError> {
-        let topic = backend.snapshot_of(name).await?;
+        let mut topic = backend.snapshot_of(name).await?;
+        make_exact(backend, name, &mut topic).await;
         let mut facts = Self {
             name: name.clone(),
             rules: backend.request(name, None, AdminRequest::Rules).await?,

@@ -5,7 +5,7 @@
 //! | `facts` | collects the state of one topic |
 //! | `subscription`, `replication`, `producers`, `storage` | pure rules from that state to findings |
 //! | `groups` | the consumer groups of a topic |
-//! | `doctor` | the checks of the cluster |
+//! | `doctor`, `topic_checks` | the checks of the cluster, and of a broker's topics |
 //!
 //! `docs/operations/troubleshooting.md` lists the causes. Their names are part of the REST API.
 
@@ -16,6 +16,7 @@ mod producers;
 mod replication;
 mod storage;
 mod subscription;
+mod topic_checks;
 
 use crate::api::ApiError;
 use crate::backend::Backend;

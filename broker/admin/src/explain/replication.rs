@@ -1,7 +1,7 @@
 //! Why a replicator sends nothing, or falls behind.
 
 use super::facts::{Facts, finding};
-use crate::human::{count, duration, shell_word, size};
+use crate::human::{count, duration, messages, shell_word, size};
 use geminga_broker_catalog::clusters::target_cluster;
 use geminga_broker_core::quota::RateScope;
 use geminga_broker_core::replication::{Stall, StallCause};
@@ -38,7 +38,7 @@ pub(super) fn explain(facts: &Facts, sub: &SubscriptionSnapshot) -> Option<Vec<F
     let age = facts.backlog_age(sub);
     let oldest = age.map(|ms| format!(" The oldest is {} old.", duration(ms))).unwrap_or_default();
     let backlog =
-        format!("Its backlog is {} ({}).{oldest}", count(sub.backlog, "entry"), size(sub.backlog_bytes));
+        format!("Its backlog is {} ({}).{oldest}", messages(sub.backlog_messages), size(sub.backlog_bytes));
     let state = if let Some(Stall { cause, detail }) = &replicator.stall {
         let severity = if *cause == StallCause::Connecting { Info } else { Critical };
         let text = format!("is stalled: {}. {backlog} {}", detail.trim_end_matches('.'), remedy(*cause));

@@ -1,9 +1,11 @@
 //! Why a subscription gets nothing, or falls behind.
 
 use super::facts::{Facts, finding};
-use crate::human::{count, duration, number, shell_word, size};
+use crate::human::{count, duration, messages, number, shell_word, size};
+use geminga_broker_catalog::reserved::HOLD_SUBSCRIPTION;
 use geminga_broker_core::filter::{FILTER_PROPERTY, jms_selector};
 use geminga_broker_core::quota::RateScope;
+use geminga_broker_core::topic::ROCKETMQ_SUBSCRIPTION;
 use geminga_broker_core::topic::snapshot::SubscriptionSnapshot;
 use geminga_broker_dispatch::{ConsumerStats, SubscriptionType, WaitReason};
 use geminga_proto::admin::Finding;
@@ -22,7 +24,8 @@ struct Rules<'a> {
 pub(super) fn explain(facts: &Facts, sub: &SubscriptionSnapshot) -> Vec<Finding> {
     let rules = Rules { facts, sub };
     let state = rules
-        .blocked()
+        .served_elsewhere()
+        .or_else(|| rules.blocked())
         .or_else(|| rules.in_transaction())
         .or_else(|| rules.limited())
         .or_else(|| rules.unselected())
@@ -51,7 +54,7 @@ impl Rules<'_> {
     }
 
     fn backlog(&self) -> String {
-        format!("{} ({})", count(self.sub.backlog, "entry"), size(self.sub.backlog_bytes))
+        format!("{} ({})", messages(self.sub.backlog_messages), size(self.sub.backlog_bytes))
     }
 
     /// A sentence with a leading space, or nothing if the age is unknown.
@@ -64,6 +67,20 @@ impl Rules<'_> {
 
     fn is_progressing(&self) -> bool {
         self.facts.now_ms.saturating_sub(self.sub.last_acked_ms) < PROGRESS_MS
+    }
+
+    /// The state of a subscription whose messages do not pass the topic's dispatcher.
+    fn served_elsewhere(&self) -> Option<Finding> {
+        let readers = match self.sub.name.as_str() {
+            HOLD_SUBSCRIPTION => "MQTT sessions".to_owned(),
+            ROCKETMQ_SUBSCRIPTION => "undecided RocketMQ transactions".to_owned(),
+            _ if self.sub.consumers.is_empty() && self.sub.connected > 0 => {
+                format!("a queue with {}", count(self.sub.connected, "consumer"))
+            }
+            _ => return None,
+        };
+        let text = format!("keeps {} for {readers}.{}", self.backlog(), self.oldest());
+        Some(self.say("kept_for_protocol", Info, &text, None))
     }
 
     /// Causes that stop delivery until someone acts.
@@ -243,7 +260,8 @@ impl Rules<'_> {
             let holder = sub.dispatcher.consumers.iter().max_by_key(|it| (it.unacked_messages, it.active));
             let text = format!(
                 "has delivered everything, but {} not acknowledged, most of them by {}.{oldest}",
-                count(sub.backlog, "entry") + if sub.backlog == 1 { " is" } else { " are" },
+                messages(sub.backlog_messages)
+                    + if sub.backlog_messages.messages == 1 { " is" } else { " are" },
                 holder.map(describe).unwrap_or_default()
             );
             self.say("unacknowledged", if is_stuck { Warning } else { Info }, &text, self.command("peek", ""))

@@ -1,4 +1,4 @@
-//! Metrics of namespaces, topics and subscriptions.
+//! Metrics of loaded topics and their subscriptions. Sizes and backlogs are in `stored`.
 
 use super::super::stats::{SubscriptionStats, TopicStats};
 use super::{offload, replication, storage};
@@ -15,15 +15,6 @@ const TOPIC: &[Metric<TopicStats>] = &[
     Metric::gauge("pulsar_rate_out", "Messages delivered per second.", |s| s.msg_rate_out),
     Metric::gauge("pulsar_throughput_in", "Bytes published per second.", |s| s.msg_throughput_in),
     Metric::gauge("pulsar_throughput_out", "Bytes delivered per second.", |s| s.msg_throughput_out),
-    Metric::gauge("pulsar_storage_size", "Stored bytes, without replicas.", |s| s.storage_size as f64),
-    Metric::gauge("pulsar_storage_logical_size", "Stored bytes, without replicas.", |s| {
-        s.storage_size as f64
-    }),
-    Metric::gauge("pulsar_storage_backlog_size", "Backlog in bytes.", |s| s.backlog_size as f64),
-    Metric::gauge("pulsar_storage_offloaded_size", "Bytes in the object store.", |s| {
-        s.offloaded_storage_size as f64
-    }),
-    Metric::gauge("pulsar_msg_backlog", "Backlog, summed over all subscriptions.", backlog),
     Metric::counter("pulsar_in_bytes_total", "Bytes published.", |s| s.bytes_in_counter as f64),
     Metric::counter("pulsar_in_messages_total", "Messages published.", |s| s.msg_in_counter as f64),
     Metric::counter("pulsar_out_bytes_total", "Bytes delivered.", |s| s.bytes_out_counter as f64),
@@ -42,8 +33,6 @@ const BROKER: &[Metric<TopicStats>] = &[
     Metric::gauge("pulsar_broker_rate_out", "Messages delivered per second.", |s| s.msg_rate_out),
     Metric::gauge("pulsar_broker_throughput_in", "Bytes published per second.", |s| s.msg_throughput_in),
     Metric::gauge("pulsar_broker_throughput_out", "Bytes delivered per second.", |s| s.msg_throughput_out),
-    Metric::gauge("pulsar_broker_storage_size", "Stored bytes, without replicas.", |s| s.storage_size as f64),
-    Metric::gauge("pulsar_broker_msg_backlog", "Backlog, summed over all subscriptions.", backlog),
 ];
 
 const NAMESPACE: &[Metric<TopicStats>] = &[
@@ -59,24 +48,10 @@ const NAMESPACE: &[Metric<TopicStats>] = &[
 ];
 
 /// Values whose sum over topics means nothing.
-const SINGLE_TOPIC: &[Metric<TopicStats>] = &[
-    Metric::gauge("pulsar_average_msg_size", "Average message size in bytes.", |s| s.average_msg_size),
-    Metric::gauge("pulsar_storage_backlog_quota_limit", "Backlog quota in bytes, or -1.", |s| {
-        s.backlog_quota_limit_size as f64
-    }),
-];
-
-const BACKLOG_AGE: &[Metric<TopicStats>] = &[Metric::gauge(
-    "pulsar_storage_backlog_age_seconds",
-    "Age of the oldest backlog message, or -1.",
-    |s| s.oldest_backlog_message_age_seconds as f64,
-)];
+const SINGLE_TOPIC: &[Metric<TopicStats>] =
+    &[Metric::gauge("pulsar_average_msg_size", "Average message size in bytes.", |s| s.average_msg_size)];
 
 const SUBSCRIPTION: &[Metric<SubscriptionStats>] = &[
-    Metric::gauge("pulsar_subscription_back_log", "Backlog.", |s| s.msg_backlog as f64),
-    Metric::gauge("pulsar_subscription_back_log_no_delayed", "Backlog without delayed messages.", |s| {
-        s.msg_backlog_no_delayed as f64
-    }),
     Metric::gauge("pulsar_subscription_delayed", "Delayed messages.", |s| s.msg_delayed as f64),
     Metric::gauge("pulsar_subscription_in_replay", "Messages awaiting redelivery.", |s| {
         s.msg_in_replay as f64
@@ -99,9 +74,6 @@ const SUBSCRIPTION: &[Metric<SubscriptionStats>] = &[
         "1 while the limit on unacknowledged messages stops delivery.",
         |s| f64::from(s.blocked_subscription_on_unacked_msgs),
     ),
-    Metric::gauge("pulsar_subscription_consumers_count", "Connected consumers.", |s| {
-        s.consumers.len() as f64
-    }),
     Metric::counter("pulsar_subscription_total_msg_expired", "Messages expired.", |s| {
         s.total_msg_expired as f64
     }),
@@ -177,10 +149,6 @@ fn consumers(topic: &TopicStats) -> f64 {
     topic.subscriptions.values().map(|s| s.consumers.len()).sum::<usize>() as f64
 }
 
-fn backlog(topic: &TopicStats) -> f64 {
-    topic.subscriptions.values().map(|s| s.msg_backlog).sum::<u64>() as f64
-}
-
 fn add_topic(page: &mut Page, labels: &Labels, stats: &TopicStats) {
     add_topics(page, labels, &[stats]);
     page.add_all(SINGLE_TOPIC, labels, stats);
@@ -191,12 +159,9 @@ fn add_topic(page: &mut Page, labels: &Labels, stats: &TopicStats) {
     }
 }
 
-/// Adds the sums over topics, and the age of the oldest backlog.
+/// Adds the sums over topics.
 fn add_topics(page: &mut Page, labels: &Labels, topics: &[&TopicStats]) {
     page.add_sums(TOPIC, labels, topics);
-    if let Some(oldest) = topics.iter().max_by_key(|topic| topic.oldest_backlog_message_age_seconds) {
-        page.add_all(BACKLOG_AGE, labels, *oldest);
-    }
     storage::add_topics(page, labels, topics);
     replication::add_topics(page, labels, topics);
     offload::add_topics(page, labels, topics);

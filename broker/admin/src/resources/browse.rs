@@ -194,6 +194,7 @@ impl<'a> Browser<'a> {
             for part in each(some.to_vec(), read).await? {
                 page.messages.extend(part.messages);
                 page.scanned += part.scanned;
+                page.timed_out |= part.timed_out;
             }
             page.messages.sort_by_key(|message| message.publish_time);
             let mut bytes = 0;

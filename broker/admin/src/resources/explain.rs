@@ -7,6 +7,7 @@ use crate::api::ApiError;
 use crate::every_broker::{self, LOCAL};
 use crate::explain::{self, doctor};
 use crate::extract::KnownTopic;
+use crate::fan_out::FanOut;
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
@@ -26,7 +27,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .doc("Say why consumers get nothing, producers are slow or data stays (Geminga extension)"),
         Route::new(GET, "/admin/v2/doctor", Permission::SuperUser, check_cluster)
             .query(&[LOCAL])
-            .doc("Check the brokers, bookies and loaded topics (Geminga extension)"),
+            .doc("Check the brokers, bookies and topics (Geminga extension)"),
     ]
 }
 
@@ -64,16 +65,23 @@ async fn explain_topic(
 }
 
 async fn check_cluster(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<Diagnosis>> {
+    let local = doctor::this_broker(rest, |rest, topic| Box::pin(FanOut::new(rest).explain(topic, None)));
     if req.flag(LOCAL) {
-        return Ok(Json(doctor::this_broker(rest).await));
+        return Ok(Json(local.await));
     }
-    let brokers = every_broker::ask(rest, "/admin/v2/doctor?local=true", doctor::this_broker(rest));
+    let brokers = every_broker::ask(rest, "/admin/v2/doctor?local=true", doctor::BROKER_TIMEOUT, local);
     let bookies = async {
         match rest.backend.0.cluster().bookie_admin() {
             Some(admin) => super::bookies::describe_all(admin).await,
             None => Ok(Vec::new()),
         }
     };
-    let (brokers, bookies) = tokio::join!(brokers, bookies);
-    Ok(Json(doctor::cluster(brokers, bookies)))
+    let leader = async { Ok(rest.backend.0.cluster().leader().await?) };
+    let (brokers, bookies, leader) = tokio::join!(in_time(brokers), in_time(bookies), in_time(leader));
+    Ok(Json(doctor::cluster(brokers, bookies, leader)))
+}
+
+async fn in_time<T>(read: impl Future<Output = RestResult<T>>) -> RestResult<T> {
+    let late = |_| ApiError::Unavailable("it did not answer in time".to_owned());
+    tokio::time::timeout(doctor::TIMEOUT, read).await.map_err(late)?
 }

@@ -3,9 +3,11 @@
 
 use super::topics::{or_unused, refuse_partitioned};
 use super::{namespace_path, topic_path};
-use crate::concurrent::try_buffered;
-use crate::every_broker::{self, LOCAL};
+use crate::backend::make_exact;
+use crate::concurrent::{join_all, try_buffered};
+use crate::every_broker::{self, LOCAL, TIMEOUT};
 use crate::extract::{KnownNamespace, KnownTopic};
+use crate::group_load::{self, GroupLoad};
 use crate::maps::CollectMap as _;
 use crate::paths;
 use crate::query::{Query, QueryKind};
@@ -16,6 +18,7 @@ use crate::state::Rest;
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_catalog::DomainMode;
 use geminga_broker_core::topic::snapshot::Snapshot;
+use geminga_broker_core::unloaded_stats::UnloadedTopic;
 use geminga_common::names::{NamespaceName, TopicName};
 use geminga_proto::admin::{Activity, BrokerOverview, ClusterOverview, TopicPage, TopicSummary};
 use schemars::JsonSchema;
@@ -30,6 +33,8 @@ const LIMIT: Query =
 const FIRST: Query = Query::new("first", QueryKind::Text, "The lowest full name of a topic.");
 const LAST: Query = Query::new("last", QueryKind::Text, "The highest full name of a topic.");
 const TOPICS_MAX: usize = 100_000;
+/// The most loaded topics of one page whose entries a broker reads to count messages.
+const COUNTED_MAX: usize = 100;
 const LEDGERS_PER_PAGE: usize = 50;
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -40,10 +45,10 @@ pub(crate) fn routes() -> Vec<Route> {
             .doc("Get the traffic and backlog of all brokers (Geminga extension)"),
         Route::new(GET, namespace_path("/topicList"), list, topic_list)
             .query(&[SEARCH, OFFSET, LIMIT])
-            .doc("List a page of topics with their activity, without loading any (Geminga extension)"),
+            .doc("List a page of topics with their activity (Geminga extension)"),
         Route::new(GET, namespace_path("/topicActivity"), list, topic_activity)
             .query(&[SEARCH, FIRST, LAST])
-            .doc("Get the activity of the topics that this broker has loaded (Geminga extension)"),
+            .doc("Get the activity of the topics that this broker reports (Geminga extension)"),
         Route::new(GET, topic_path("/ledgers"), Permission::Topic(TopicOperation::GetStats), ledgers)
             .query(&[OFFSET])
             .doc("List 50 ledgers of a topic with their locations, newest first (Geminga extension)"),
@@ -61,17 +66,45 @@ fn activity(topic: &Snapshot) -> Activity {
         messages_in: topic.publishing.messages_in,
         messages_out: topic.messages_out,
         rate_in,
-        rate_out: subscriptions.iter().fold(0.0, |sum, sub| sum + sub.rates[0]),
+        rate_out: topic.rates_out[0],
         throughput_in,
-        throughput_out: subscriptions.iter().fold(0.0, |sum, sub| sum + sub.rates[1]),
+        throughput_out: topic.rates_out[1],
         backlog: subscriptions.iter().map(|sub| sub.backlog).sum(),
         storage_bytes: topic.ledger.bytes,
+        backlog_messages: subscriptions.iter().map(|sub| sub.backlog_messages.messages).sum(),
+        backlog_is_estimate: subscriptions.iter().any(|sub| !sub.backlog_messages.is_exact),
+        connected_consumers: subscriptions.iter().map(|sub| sub.connected).sum(),
+        ..Activity::default()
     }
+}
+
+fn unloaded_activity(topic: &UnloadedTopic) -> Activity {
+    Activity {
+        unloaded_topics: 1,
+        subscriptions: topic.subscriptions.len() as u64,
+        backlog: topic.subscriptions.iter().map(|sub| sub.entries).sum(),
+        backlog_messages: topic.subscriptions.iter().map(|sub| sub.messages.messages).sum(),
+        backlog_is_estimate: topic.subscriptions.iter().any(|sub| !sub.messages.is_exact),
+        storage_bytes: topic.storage_bytes,
+        ..Activity::default()
+    }
+}
+
+fn session_activity(subscribers: u64) -> Activity {
+    Activity { connected_consumers: subscribers, mqtt_subscribers: subscribers, ..Activity::default() }
 }
 
 async fn this_broker(rest: &Rest) -> ClusterOverview {
     let (admin, mut total) = (&rest.backend.0, Activity::default());
-    admin.snapshot_all(|_, topic| total += activity(&topic)).await;
+    let (loaded, unloaded) = admin.reported_topics(None).await;
+    let (unanswered, groups) = tokio::join!(
+        admin.snapshot_each(loaded, |_, topic| total += activity(&topic)),
+        admin.groups().local()
+    );
+    unloaded.topics.iter().for_each(|topic| total += unloaded_activity(topic));
+    groups.iter().flat_map(|(_, groups)| groups).for_each(|group| total += group_load::of_group(group));
+    admin.session_consumers().into_iter().for_each(|(_, count)| total += session_activity(count));
+    total.backlog_is_estimate |= unanswered > 0 || unloaded.incomplete.is_some();
     let bucket = |(bound, count): &(f64, u64)| (bound.is_finite().then_some(*bound), *count);
     let broker = BrokerOverview {
         id: admin.cluster().member().name().to_owned(),
@@ -96,7 +129,7 @@ async fn overview(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<Cluster
         ..Default::default()
     };
     for (member, answer) in
-        every_broker::ask(rest, "/admin/v2/overview?local=true", this_broker(rest)).await?
+        every_broker::ask(rest, "/admin/v2/overview?local=true", TIMEOUT, this_broker(rest)).await?
     {
         match answer {
             Ok(part) => {
@@ -104,6 +137,7 @@ async fn overview(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<Cluster
                 all.brokers.extend(part.brokers);
             }
             Err(error) => {
+                all.activity.backlog_is_estimate = true;
                 let id = member.name().to_owned();
                 all.brokers.push(BrokerOverview { id, error: Some(error), ..Default::default() });
             }
@@ -125,29 +159,50 @@ fn listed_name(rest: &Rest, topic: &TopicName) -> TopicName {
     if is_partition { topic.base() } else { topic.clone() }
 }
 
-/// Adds a partition's activity to that of its topic. The partitions have the same subscriptions.
+/// Adds a partition's activity to that of its topic. The partitions have the same subscriptions, and
+/// usually the same consumers.
 fn add_partition(sum: &mut Activity, part: Activity) {
     let subscriptions = sum.subscriptions.max(part.subscriptions);
+    let of_partition = |it: &Activity| it.connected_consumers.saturating_sub(it.mqtt_subscribers);
+    let consumers = of_partition(sum).max(of_partition(&part));
     *sum += part;
-    sum.subscriptions = subscriptions;
+    (sum.subscriptions, sum.connected_consumers) = (subscriptions, consumers + sum.mqtt_subscribers);
 }
 
-async fn loaded_here(rest: &Rest, range: &TopicRange<'_>) -> BTreeMap<String, Activity> {
-    let mut topics = rest.backend.0.loaded_topics();
-    topics.retain(|topic| {
-        let name = (topic.name().namespace() == range.namespace).then(|| listed_name(rest, topic.name()));
-        name.is_some_and(|name| {
-            name.local().contains(range.search)
-                && range.first <= name.as_str()
-                && range.last.is_none_or(|last| name.as_str() <= last)
-                && rest.session.allows(Permission::Topic(TopicOperation::GetStats), &Resource::Topic(name))
-        })
-    });
-    let mut sums = BTreeMap::new();
-    let add = |name: &TopicName, topic| {
-        add_partition(sums.entry(listed_name(rest, name).to_string()).or_default(), activity(&topic));
+async fn reported_here(rest: &Rest, range: &TopicRange<'_>) -> BTreeMap<String, Activity> {
+    let (mut loaded, mut unloaded) = rest.backend.0.reported_topics(Some(range.namespace)).await;
+    let is_shown = |topic: &TopicName| {
+        let name = listed_name(rest, topic);
+        name.local().contains(range.search)
+            && range.first <= name.as_str()
+            && range.last.is_none_or(|last| name.as_str() <= last)
+            && rest.session.allows(Permission::Topic(TopicOperation::GetStats), &Resource::Topic(name))
     };
-    rest.backend.0.snapshot_each(topics, add).await;
+    loaded.retain(|topic| is_shown(topic.name()));
+    unloaded.topics.retain(|topic| is_shown(&topic.name));
+    let (mut sums, mut estimated) = (BTreeMap::<_, Activity>::new(), Vec::new());
+    let mut add = |name: &TopicName, part| {
+        add_partition(sums.entry(listed_name(rest, name).to_string()).or_default(), part)
+    };
+    unloaded.topics.iter().for_each(|topic| add(&topic.name, unloaded_activity(topic)));
+    for (topic, count) in rest.backend.0.session_consumers() {
+        if topic.namespace() == range.namespace && is_shown(&topic) {
+            add(&topic, session_activity(count));
+        }
+    }
+    let unanswered = rest.backend.0.snapshot_each(loaded, |name, topic| match activity(&topic) {
+        part if part.backlog_is_estimate && estimated.len() < COUNTED_MAX => {
+            estimated.push((name.clone(), topic))
+        }
+        part => add(name, part),
+    });
+    let is_incomplete = unanswered.await > 0 || unloaded.incomplete.is_some();
+    let counted = estimated.into_iter().map(|(name, mut topic)| async move {
+        make_exact(&rest.backend, &name, &mut topic).await;
+        (name, activity(&topic))
+    });
+    join_all(counted).await.into_iter().for_each(|(name, part)| add(&name, part));
+    sums.values_mut().for_each(|sum| sum.backlog_is_estimate |= is_incomplete);
     sums
 }
 
@@ -157,7 +212,7 @@ async fn topic_activity(
     KnownNamespace { name, .. }: &KnownNamespace,
 ) -> RestResult<Json<BTreeMap<String, Activity>>> {
     let [search, first] = [SEARCH, FIRST].map(|parameter| req.query(parameter).unwrap_or(""));
-    Ok(Json(loaded_here(rest, &TopicRange { namespace: name, search, first, last: req.query(LAST) }).await))
+    Ok(Json(reported_here(rest, &TopicRange { namespace: name, search, first, last: req.query(LAST) }).await))
 }
 
 async fn topic_list(
@@ -184,7 +239,10 @@ async fn topic_list(
     let query =
         paths::query([(SEARCH.name, Some(search)), (FIRST.name, Some(range.first)), (LAST.name, range.last)]);
     let target = format!("{}/topicActivity{query}", paths::namespace(namespace));
-    for (member, answer) in every_broker::ask(rest, &target, loaded_here(rest, &range)).await? {
+    let answers = every_broker::ask(rest, &target, TIMEOUT, reported_here(rest, &range)).await?;
+    // This may assign bundles, so it must not run while the brokers report their topics.
+    let groups = GroupLoad::query(&rest.backend, namespace, None).await;
+    for (member, answer) in answers {
         let Ok(parts) = answer else {
             page.unreachable_brokers.push(member.name().to_owned());
             continue;
@@ -193,6 +251,11 @@ async fn topic_list(
             if let Ok(index) = page.topics.binary_search_by(|topic| topic.name.cmp(&name)) {
                 add_partition(page.topics[index].activity.get_or_insert_default(), part);
             }
+        }
+    }
+    for topic in &mut page.topics {
+        if let Some(sum) = &mut topic.activity {
+            *sum += groups.of(&TopicName::parse(&topic.name)?);
         }
     }
     Ok(Json(page))

@@ -5,13 +5,13 @@
 
 use super::browse::require_persistent;
 use super::topic_path;
-use super::topics::{each_target, or_unused, partitions_of};
+use super::topics::{each_target, or_unused, partitions_of, refuse_partitioned};
 use crate::api::ApiError;
-use crate::browse::{Cursor, MESSAGES_MAX, PageRequest, Redrive, Selection, Start};
+use crate::browse::{Cursor, MESSAGES_MAX, PageRequest, Redrive, Redriven, Selection, Start};
 use crate::extract::KnownTopic;
 use crate::fan_out::FanOut;
 use crate::request::Request;
-use crate::response::{Json, RestError, RestResult};
+use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{POST, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{Permission, TopicOperation};
@@ -29,7 +29,29 @@ pub(crate) fn routes() -> Vec<Route> {
             .optional_body::<RedriveRequest>()
             .not_idempotent()
             .doc("Publish dead letters to their original topics and acknowledge them (Geminga extension)"),
+        Route::new(
+            POST,
+            topic_path("/subscription/{subscription}/redriven"),
+            Permission::Topic(TopicOperation::Consume),
+            record,
+        )
+        .body::<Vec<Redriven>>()
+        .doc("Acknowledge dead letters that the partition's previous owner has redriven (Geminga extension)"),
     ]
+}
+
+async fn record(rest: &Rest, req: &Request, KnownTopic(topic): &KnownTopic) -> RestResult {
+    require_persistent(topic)?;
+    refuse_partitioned(rest, topic, "message ids belong to one partition. Name it")?;
+    let all: Vec<Redriven> = req.body_as()?.unwrap_or_default();
+    if !Redriven::are_valid(&all) {
+        return Err(RestError::bad_request(format!(
+            "{}: name at most {MESSAGES_MAX} messages of batches, each with an index below its batch's size",
+            Code::BAD_REQUEST
+        )));
+    }
+    FanOut::single(rest).record_redriven(topic, &req.subscription()?, &all).await?;
+    Ok(NoContent)
 }
 
 /// The end of each partition.
@@ -90,6 +112,7 @@ async fn redrive(
     }
     let (from, end, later) = plan(rest, topic, &request).await?;
     let partition = from.partition.map_or_else(|| topic.clone(), |index| topic.base().partition(index));
+    let target = (rest.clone(), partition.clone(), subscription.clone());
     let job = Redrive {
         backend: rest.backend.clone(),
         session: rest.session.clone(),
@@ -104,6 +127,10 @@ async fn redrive(
         limit,
         to: request.to.as_deref().map(TopicName::parse).transpose()?,
         is_dry_run: request.dry_run,
+        record: Box::new(move |all| {
+            let (rest, topic, name) = target.clone();
+            Box::pin(async move { FanOut::new(&rest).record_redriven(&topic, &name, &all).await })
+        }),
     };
     let mut result = match rest.backend.topic(&partition).await {
         Ok(_) => run_to_end(rest, job).await?,

@@ -165,7 +165,9 @@ pub(super) async fn announce(
     }
     let query = paths::query([(RELOAD.name, Some("true")), (TOPIC.name, topic.map(TopicName::local))]);
     let target = format!("{}/replication{query}", paths::namespace(namespace));
-    for (broker, answer) in every_broker::ask(rest, &target, async { Clusters::new() }).await? {
+    for (broker, answer) in
+        every_broker::ask(rest, &target, every_broker::TIMEOUT, async { Clusters::new() }).await?
+    {
         answer.map_err(|reason| {
             let broker = broker.name();
             ApiError::Unavailable(format!(

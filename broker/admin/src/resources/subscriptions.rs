@@ -344,8 +344,10 @@ async fn analyze(
     Ok(Json(BacklogReport {
         aborted: scan.aborted,
         entries: scan.entries,
-        filter_accepted_entries: scan.entries,
-        filter_accepted_messages: scan.messages,
+        filter_accepted_entries: scan.entries - scan.rejected_entries,
+        filter_accepted_messages: scan.messages - scan.rejected_messages,
+        filter_rejected_entries: scan.rejected_entries,
+        filter_rejected_messages: scan.rejected_messages,
         first_message_id: scan.span.map(|(first, _)| first.to_string()),
         last_message_id: scan.span.map(|(_, last)| last.to_string()),
         marker_messages: scan.markers,

@@ -6,13 +6,14 @@ use super::topic_path;
 use super::topics::{hide_partitioned, or_unused, partitions, partitions_of};
 use crate::api::StatsOptions;
 use crate::fan_out::{FanOut, each};
+use crate::group_load::GroupLoad;
 use crate::maps::JsonMap;
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{Json, RestError, RestResult, SortedJson};
 use crate::route::{GET, Route};
 use crate::state::Rest;
-use crate::stats::{InternalStats, TopicStats};
+use crate::stats::{ExtendedStats, InternalStats, TopicStats};
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_common::names::TopicName;
 use geminga_proto::admin::PartitionedTopicMetadata;
@@ -30,7 +31,10 @@ const BACKLOG_SIZE: Query = Query::new(
 );
 const PER_PARTITION: Query =
     Query::new("perPartition", QueryKind::Flag { default: true }, "Include the stats of each partition.");
-const OPTIONS: &[Query] = &[EXCLUDE_PUBLISHERS, EXCLUDE_CONSUMERS, BACKLOG_SIZE, EARLIEST_TIME, WITH_GROUPS];
+const EXTENDED: Query =
+    Query::flag("extended", "Count messages, and the consumers of every protocol (Geminga extension).");
+const OPTIONS: &[Query] =
+    &[EXCLUDE_PUBLISHERS, EXCLUDE_CONSUMERS, BACKLOG_SIZE, EARLIEST_TIME, WITH_GROUPS, EXTENDED];
 
 pub(crate) fn routes() -> Vec<Route> {
     let (at, permission) = (topic_path, Permission::Topic(TopicOperation::GetStats));
@@ -105,13 +109,44 @@ fn options(req: &Request) -> StatsOptions {
         exclude_consumers: req.flag(EXCLUDE_CONSUMERS),
         subscription_backlog_size: req.flag(BACKLOG_SIZE),
         earliest_time_in_backlog: req.flag(EARLIEST_TIME),
+        extended: req.flag(EXTENDED),
+    }
+}
+
+async fn group_load(rest: &Rest, req: &Request, topic: &TopicName) -> Option<GroupLoad> {
+    if !req.flag(EXTENDED) || !req.flag(WITH_GROUPS) {
+        return None;
+    }
+    Some(GroupLoad::query(&rest.backend, topic.namespace(), Some(topic)).await)
+}
+
+fn add_groups(stats: &mut TopicStats, groups: Option<&GroupLoad>, topic: &TopicName) {
+    if let Some(load) = groups.map(|groups| groups.of(topic)) {
+        let total = stats.extended.get_or_insert_default();
+        total.backlog_messages += load.backlog_messages;
+        total.backlog_is_estimate |= load.backlog_is_estimate;
+        total.connected_consumers += load.connected_consumers;
+    }
+}
+
+/// A broker of release 0.2 has no extended stats, so its entries stand in for messages.
+fn estimate_extended(stats: &mut TopicStats) {
+    let total = stats.extended.insert(ExtendedStats::default());
+    for sub in stats.subscriptions.values_mut() {
+        *total += *sub.extended.insert(ExtendedStats {
+            backlog_messages: sub.msg_backlog,
+            backlog_is_estimate: sub.msg_backlog > 0,
+            connected_consumers: sub.consumers.len() as u64,
+            needs_read_compacted: false,
+        });
     }
 }
 
 async fn stats(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<TopicStats>> {
     hide_partitioned(rest, topic)?;
     let stats = rest.backend.topic_stats(topic, options(req)).await;
-    let stats = or_unused(rest, topic, stats, TopicStats::unused)?;
+    let mut stats = or_unused(rest, topic, stats, TopicStats::unused)?;
+    add_groups(&mut stats, group_load(rest, req, topic).await.as_ref(), topic);
     Ok(Json(TopicStats { retention_warning: retention_warning(rest, req, topic).await, ..stats }))
 }
 
@@ -156,12 +191,18 @@ async fn partitioned_stats(
     total.topic_creation_time_stamp =
         rest.namespaces.partitioned(topic).and_then(|it| it.created_ms).unwrap_or(0);
     let mut partitions = JsonMap::default();
-    for (stats, partition) in answers.await? {
+    let (answers, groups) = (answers.await?, group_load(rest, req, topic).await);
+    for (mut stats, partition) in answers {
+        if req.flag(EXTENDED) && stats.extended.is_none() {
+            estimate_extended(&mut stats);
+        }
         total.add(&stats);
+        add_groups(&mut stats, groups.as_ref(), &partition);
         if req.flag(PER_PARTITION) {
             partitions.insert(partition.to_string(), stats);
         }
     }
+    add_groups(&mut total, groups.as_ref(), topic);
     total.retention_warning = retention_warning(rest, req, topic).await;
     Ok(SortedJson(PartitionedStats { total, metadata: stored_metadata(rest, topic), partitions }))
 }

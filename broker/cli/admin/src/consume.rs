@@ -167,20 +167,32 @@ impl Args {
                 "Subscription {name} exists, so it continues where it is, regardless of --from."
             ));
         }
+        let is_new_at_start = existing.is_null() && position == "Earliest";
+        let needs_view =
+            (if is_new_at_start { &stats } else { existing })["extended"]["needsReadCompacted"] == true;
         let kind = match self.kind.as_deref().or(existing["type"].as_str()) {
             Some("failover" | "Failover") => "Failover",
             Some("shared" | "Shared") => "Shared",
             Some("key-shared" | "Key_Shared") => "Key_Shared",
             // The broker forgets the type when it unloads the topic. Only Shared keeps delayed messages waiting.
-            Some("None") => "Shared",
+            Some("None") if !needs_view => "Shared",
             _ => "Exclusive",
         };
+        let reads_view = needs_view && matches!(kind, "Exclusive" | "Failover");
+        if reads_view {
+            note("Reading the compacted view, because only that has the oldest messages.");
+        } else if needs_view {
+            note(
+                "The oldest messages are only in the compacted view, which a shared subscription cannot read.",
+            );
+        }
         let resource = Resource::topic_in("/ws/v2/consumer", &self.topic).with_subscription(name);
         let resource = resource.with("subscriptionType", kind).with("subscriptionInitialPosition", position);
         client
             .websocket(
                 &resource
                     .with("pullMode", true)
+                    .with_optional("readCompacted", reads_view.then_some(true))
                     .with("receiverQueueSize", self.count.unwrap_or(WINDOW).min(WINDOW)),
             )
             .await
@@ -237,6 +249,8 @@ fn browsed(message: BrowsedMessage) -> Result<Message> {
 struct Delivery {
     message_id: String,
     payload: String,
+    #[serde(default)]
+    null_value: bool,
     properties: BTreeMap<String, String>,
     publish_time: String,
     event_time: Option<String>,
@@ -258,7 +272,7 @@ impl Delivery {
             event_time: self.event_time.as_deref().and_then(millis),
             key: self.key,
             properties: self.properties,
-            value: Some(STANDARD.decode(self.payload)?),
+            value: (!self.null_value).then_some(STANDARD.decode(self.payload)?),
         })
     }
 }

@@ -56,6 +56,16 @@ pub(crate) fn text(value: &Value) -> String {
     }
 }
 
+/// A cell with the `backlogMessages` of an object. An older server reports only entries.
+pub(crate) fn backlog(value: &Value) -> String {
+    let counts = value.get("extended").unwrap_or(value);
+    match (counts.get("backlogMessages"), value.get("msgBacklog").or(value.get("backlog"))) {
+        (Some(messages), _) if counts["backlogIsEstimate"] == true => format!("~{messages}"),
+        (Some(messages), _) => messages.to_string(),
+        (None, entries) => entries.map(|entries| format!("{entries} entries")).unwrap_or_default(),
+    }
+}
+
 /// A cell with the length of an array.
 pub(crate) fn length(value: &Value) -> String {
     items(value).len().to_string()

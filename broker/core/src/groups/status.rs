@@ -142,3 +142,12 @@ pub struct GroupPartition {
     /// Whether retention or compaction keeps messages. A group's offsets keep none.
     pub has_retention: bool,
 }
+
+impl GroupPartition {
+    /// The part of the lag that is still stored. `None` if the partition did not answer.
+    #[must_use]
+    pub fn unread(&self) -> Option<u64> {
+        let Some(committed) = self.committed_offset else { return Some(0) };
+        Some(self.end_offset?.saturating_sub(committed.max(self.start_offset?)))
+    }
+}

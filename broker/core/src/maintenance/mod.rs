@@ -10,6 +10,7 @@
 //! | `side_ledgers` | deletes side ledgers that were never completed |
 //! | `non_persistent` | frees non-persistent topics whose clients did not return after an unload |
 //! | `replicated_topics` | keeps replicated topics loaded |
+//! | `survey` | reads the size and backlog of topics that are not loaded, on request |
 //! | `unloaded_topics` | applies policies to topics that are not loaded |
 
 mod bookies;
@@ -20,6 +21,7 @@ mod object_store;
 pub(crate) mod orphans;
 mod replicated_topics;
 mod side_ledgers;
+pub(crate) mod survey;
 pub(crate) mod unloaded_topics;
 
 use crate::balancing::{Balancing, failure_detector, leader};

@@ -11,6 +11,7 @@ use crate::inventory::{Inventory, Slot, Source};
 use crate::session::GroupAdmin;
 use crate::topic::snapshot::Snapshot;
 use crate::topic::{AdminRequest, TopicHandle};
+use crate::unloaded_stats::UnloadedTopics;
 use crate::usage::TenantUsage;
 use futures::StreamExt as _;
 use geminga_broker_auth::{Gate, RefusalCounts};
@@ -23,9 +24,9 @@ use geminga_common::ids::LedgerId;
 use geminga_common::metadata::MetaError;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metrics::{HistogramSnapshot, Labels, Page};
-use geminga_common::names::{TenantName, TopicName};
+use geminga_common::names::{NamespaceName, TenantName, TopicName};
 use geminga_offload::Tier;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,6 +67,12 @@ impl Admin {
     ) -> Result<Option<Arc<dyn Source<T>>>, TopicError> {
         let is_allowed = self.core.topics.context.level.refresh(Level::QUEUES).await?;
         Ok(slot(self.core.inventory()).get().filter(|_| is_allowed))
+    }
+
+    /// The connected MQTT subscribers whose sessions are on this broker; see [`Source::local_consumers`].
+    #[must_use]
+    pub fn session_consumers(&self) -> Vec<(TopicName, u64)> {
+        self.core.inventory().mqtt_sessions.get().map(|source| source.local_consumers()).unwrap_or_default()
     }
 
     /// Consumer groups and their lag.
@@ -174,6 +181,24 @@ impl Admin {
     #[must_use]
     pub fn loaded_topics(&self) -> Vec<TopicHandle> {
         self.core.topics.loaded()
+    }
+
+    /// The loaded and the unloaded topics that this broker reports, in one namespace or in all. Each topic of the
+    /// cluster is reported by one broker. This takes at most a second.
+    pub async fn reported_topics(&self, only: Option<&NamespaceName>) -> (Vec<TopicHandle>, UnloadedTopics) {
+        crate::maintenance::survey::refresh(&self.core.topics).await;
+        let (mut loaded, mut unloaded) =
+            (self.loaded_topics(), self.core.topics.context.unloaded.known(only));
+        loaded.retain(|topic| only.is_none_or(|namespace| topic.name().namespace() == namespace));
+        let names: HashSet<_> = loaded.iter().map(TopicHandle::name).collect();
+        unloaded.topics.retain(|topic| !names.contains(&topic.name));
+        (loaded, unloaded)
+    }
+
+    /// A topic's backlog quota in bytes.
+    #[must_use]
+    pub fn backlog_quota(&self, name: &TopicName) -> Option<u64> {
+        self.core.topics.context.policies.resolve(name).backlog.size.map(|quota| quota.limit)
     }
 
     /// A topic, if it is loaded on this broker.

@@ -6,10 +6,11 @@ use super::message::Message;
 use super::request::AdminRequest;
 use super::snapshot::{OldestBacklog, QuotaSnapshot, RulesSnapshot, Snapshot, SubscriptionSnapshot};
 use super::subscriptions::replication::flag;
-use super::subscriptions::{self, admin, browse, delayed_admin, replication};
+use super::subscriptions::{self, admin, browse, delayed_admin, queue_report, replication};
 use super::task::{RecordChange, TopicTask};
 use crate::error::TopicError;
 use crate::reply::Reply;
+use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_catalog::reserved::COMPACTION_SUBSCRIPTION;
 use geminga_broker_storage::cursor::WriteError;
 use geminga_broker_storage::managed_ledger::EntryTime;
@@ -58,6 +59,7 @@ impl TopicTask {
             AdminRequest::Entry(position, reply) => topic.read_entry(position, reply),
             AdminRequest::IsCommitted(at, reply) => reply.send(Ok(topic.is_committed(at))),
             AdminRequest::FindTime(time_ms, reply) => topic.find_by_time(time_ms, reply),
+            AdminRequest::FindBrowsed(time_ms, reply) => topic.find_for_reader(time_ms, true, reply),
             AdminRequest::Terminate(reply) => self.terminate(reply),
             AdminRequest::Truncate(reply) => {
                 admin::skip_everything(subs, topic);
@@ -166,18 +168,30 @@ impl TopicTask {
     fn snapshot(&mut self) -> Snapshot {
         let offload = self.offloader.snapshot(&mut self.topic);
         let topic = &self.topic;
-        let subscriptions: Vec<_> =
-            self.subscriptions.iter().map(|sub| subscriptions::snapshot(sub, topic)).collect();
+        let (mut messages_out, mut bytes_out) = self.delivery.totals();
+        let mut rates_out =
+            self.delivery.read_by_index.as_ref().map_or([0.0; 2], |it| it.rates(topic.mono()));
+        let mut subscriptions = Vec::new();
+        for sub in self.subscriptions.iter() {
+            let mut snapshot = subscriptions::snapshot(sub, topic);
+            let [messages, bytes] = queue_report::add_to(&mut snapshot, sub, topic.mono());
+            (messages_out, bytes_out) = (messages_out + messages, bytes_out + bytes);
+            if !is_replicator(snapshot.name.as_str()) {
+                rates_out = [0, 1].map(|n| rates_out[n] + snapshot.rates[n]);
+            }
+            subscriptions.push(snapshot);
+        }
         let (ledger, rules) = (topic.log.stats(), &topic.policies.backlog);
         let mut publishing = self.publisher.snapshot(topic);
         if publishing.last_publish_ms == 0 {
             publishing.last_publish_ms = ledger.last_publish_ms;
         }
-        let (messages_out, bytes_out) = self.delivery.totals();
         Snapshot {
             publishing,
             messages_out,
             bytes_out,
+            rates_out,
+            only_compacted: browse::only_compacted(topic).to_vec(),
             oldest_backlog: self.oldest_backlog(&subscriptions),
             created_ms: topic.log.created_ms(),
             properties: topic.log.properties().clone(),

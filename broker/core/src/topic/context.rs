@@ -11,6 +11,7 @@ use crate::quota::Quotas;
 use crate::table;
 use crate::topic::conversion::ConversionCache;
 use crate::transaction::Transport;
+use crate::unloaded_stats::UnloadedStats;
 use geminga_broker_catalog::Namespaces;
 use geminga_broker_schema::SchemaRegistry;
 use geminga_common::clock::{Clock, Mono};
@@ -62,6 +63,7 @@ pub(crate) struct TopicContext {
     /// The time from the arrival of consecutive sends at a topic to their last receipt.
     pub(crate) publish_latency: LatencyHistogram,
     pub(crate) metrics: BrokerMetrics,
+    pub(crate) unloaded: UnloadedStats,
     /// An id of this broker process, unique for each start of any broker in the cluster.
     pub(crate) boot: u64,
     pub(crate) ids: AtomicU64,

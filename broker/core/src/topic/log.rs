@@ -63,6 +63,8 @@ topic_log! {
     /// ledger.
     fn entries_between(&self, from: Position, to: Position) -> u64;
     fn size_between(&self, from: Position, to: Position) -> u64;
+    /// Exact for whole ledgers, and estimated within one.
+    fn messages_between(&self, from: Position, to: Position) -> u64;
     /// An entry's time stamp or an estimate, without a read.
     fn entry_time(&self, at: Position) -> Option<EntryTime>;
 

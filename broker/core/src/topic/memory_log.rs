@@ -157,6 +157,10 @@ impl TopicLog for MemoryLog {
         self.clamp(to).entry.0.saturating_sub(self.clamp(from).entry.0)
     }
 
+    fn messages_between(&self, from: Position, to: Position) -> u64 {
+        TopicLog::entries_between(self, from, to)
+    }
+
     fn size_between(&self, _: Position, _: Position) -> u64 {
         0
     }

@@ -70,6 +70,7 @@ pub(crate) use subscriptions::queue_cursor::is_reserved;
 pub use subscriptions::queue_cursor::{
     AMQP_SUBSCRIPTION, CursorStatus, QueueCursor, QueueEntry, ROCKETMQ_SUBSCRIPTION,
 };
+pub use subscriptions::queue_report::QueueReporter;
 pub use subscriptions::unacked_runs::{BacklogRange, UnackedRuns};
 pub use subscriptions::unclaimed::UNCLAIMED_SUBSCRIPTION;
 pub(crate) use suspended::SuspendedClients;

@@ -293,6 +293,21 @@ pub struct BrowsedEntries {
     pub is_at_end: bool,
 }
 
+/// A subscription with this property records redrives, and never expires.
+pub const REDRIVE_PROPERTY: &str = "geminga.redrive";
+
+/// An entry of a subscription's backlog.
+pub struct BacklogEntry {
+    /// Its position.
+    pub position: Position,
+    /// The number of its messages.
+    pub messages: u32,
+    /// How many of them pass the subscription's filter.
+    pub accepted: u32,
+    /// How many of those are unacknowledged.
+    pub unacked: u32,
+}
+
 /// An administrative operation on a topic.
 pub enum AdminRequest {
     /// Returns the state from which stats are rendered.
@@ -347,11 +362,13 @@ pub enum AdminRequest {
     Peek(SubscriptionName, u64, Reply<Option<ReadEntry>>),
     /// Reads some consecutive unacknowledged entries of a subscription, starting at or after a position. The
     /// result is empty if there are none.
-    ReadBacklog(SubscriptionName, Option<Position>, Reply<Vec<ReadEntry>>),
+    ReadBacklog(SubscriptionName, Option<Position>, Reply<Vec<BacklogEntry>>),
     /// Finds the entry that holds a message index, or else the next entry.
     FindIndex(u64, Reply<Option<Position>>),
     /// Finds the first entry published at or after a time, in milliseconds since 1970.
     FindTime(u64, Reply<Position>),
+    /// Like `FindTime`, among the entries that `Browse` reads.
+    FindBrowsed(u64, Reply<Position>),
     /// Returns the id of the last message.
     LastMessage(Reply<LastMessage>),
     /// Closes the topic on this broker: answers pending sends, stores acknowledgements and closes the ledger.

@@ -6,6 +6,7 @@
 use super::access_mode::AccessMode;
 use super::state::TopicState;
 pub use super::storage_rates::StorageRates;
+use crate::message_estimate::MessageEstimate;
 pub use crate::policies::Exceeded;
 use crate::policies::Rates;
 use crate::quota::RateScope;
@@ -13,6 +14,7 @@ use crate::replication::ReplicatorSnapshot;
 use crate::transaction::{BufferCounts, CoordinatorStats, OpenTransaction};
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_dispatch::{ConsumerKey, DispatcherStats, SubscriptionType, WaitReason};
+use geminga_broker_storage::cursor::Span;
 use geminga_broker_storage::managed_ledger as ml;
 use geminga_broker_storage::managed_ledger::offload::LedgerTotals;
 use geminga_common::ids::{LedgerId, Position};
@@ -26,6 +28,10 @@ pub struct Snapshot {
     /// Messages delivered. Like `bytes_out`, it includes subscriptions that no longer exist.
     pub messages_out: u64,
     pub bytes_out: u64,
+    /// Messages and bytes per second that go to the readers of every protocol.
+    pub rates_out: [f64; 2],
+    /// The trimmed ledgers of which the compacted view still has entries.
+    pub only_compacted: Vec<Span>,
     pub oldest_backlog: Option<OldestBacklog>,
     pub created_ms: u64,
     pub properties: BTreeMap<String, String>,
@@ -206,6 +212,11 @@ pub struct SubscriptionSnapshot {
     pub replicated: bool,
     /// Unacknowledged entries.
     pub backlog: u64,
+    pub backlog_messages: MessageEstimate,
+    /// The next unacknowledged entries are only in the compacted view.
+    pub needs_compacted: bool,
+    /// The number of consumers, including those of a work queue, which `consumers` does not list.
+    pub connected: u64,
     /// The first unacknowledged position.
     pub floor: Position,
     pub mark_delete: (u64, i64),

@@ -261,6 +261,7 @@ impl TopicTask {
             || policies.compaction_threshold.is_some()
             || policies.subscription_expiry_ms.is_some();
         on_exit(Exit { ownership_in_doubt: self.ownership_in_doubt, had_timer });
+        self.topic.context.unloaded.invalidate(&self.topic.name);
         self.after_exit.drain(..).for_each(|(reply, result)| reply.send(result));
         if let Some((reply, mut clients)) = self.suspension.take().map(|suspension| *suspension) {
             clients.producers = self.publisher.take_suspended();

@@ -94,17 +94,20 @@ impl Query {
         let value_bytes = if *out == Output::Json { WHOLE_VALUES } else { PREVIEW_BYTES };
         let mut pages = Pages::new(resource, self.from, &self.selection, value_bytes);
         let (mut messages, mut scanned, mut progress) = (Vec::new(), 0, Progress::counting());
-        let has_more = loop {
+        let (has_more, timed_out) = loop {
             let page = pages.next(client, self.limit - messages.len() as u64).await?;
             messages.extend(page.messages);
             if !page.has_more || messages.len() as u64 >= self.limit {
-                break page.has_more;
+                break (page.has_more, page.timed_out);
             }
             scanned += page.scanned;
             progress.update(scanned, None, format!("{scanned} messages searched, {} found", messages.len()));
         };
         drop(progress);
         out.list(&json!(messages), COLUMNS)?;
+        if timed_out {
+            note("The search ran out of time. Pass --from earliest or a time to find older matches.");
+        }
         if has_more && *out == Output::Table {
             note("More messages follow. Raise --limit, or pass --from.");
         }

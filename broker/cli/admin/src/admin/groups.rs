@@ -45,7 +45,7 @@ pub struct Group {
     group: SubscriptionName,
 }
 
-const COLUMNS: &[Column] = &[
+pub(super) const COLUMNS: &[Column] = &[
     ("GROUP", "name", text),
     ("STATE", "state", text),
     ("PROTOCOL", "groupType", text),

@@ -2,14 +2,16 @@
 
 use crate::client::Client;
 use crate::error::coded;
-use crate::output::{Column, details, items, named_items, note, section};
+use crate::output::{Column, Output, details, items, named_items, note, section};
 use crate::partitions::{each, is_partitioned, partitions};
+use crate::refusal::unless;
 use crate::resource::Resource;
 use crate::session::Session;
-use crate::units::{length, rate, size, text, throughput, time};
+use crate::units::{backlog, length, rate, size, text, throughput, time};
 use anyhow::Result;
 use geminga_common::error::Code;
 use geminga_common::names::{SubscriptionName, TopicName};
+use reqwest::StatusCode;
 use serde_json::{Value, json};
 
 const TOPIC: &[Column] = &[
@@ -20,7 +22,8 @@ const TOPIC: &[Column] = &[
     ("Bytes out", "msgThroughputOut", throughput),
     ("Storage", "storageSize", size),
     ("Offloaded", "offloadedStorageSize", size),
-    ("Backlog", "backlogSize", size),
+    ("Backlog messages", "", backlog),
+    ("Backlog size", "backlogSize", size),
     ("Last publish", "lastPublishTimeStamp", time),
     ("Producers wait for", "publishWaitReason", text),
     ("Broker", "ownerBroker", text),
@@ -29,7 +32,7 @@ const PARTITIONS: &[Column] = &[
     ("PARTITION", "name", text),
     ("IN", "msgRateIn", rate),
     ("OUT", "msgRateOut", rate),
-    ("BACKLOG", "backlogSize", size),
+    ("BACKLOG", "", backlog),
     ("STORAGE", "storageSize", size),
     ("BROKER", "ownerBroker", text),
 ];
@@ -43,8 +46,8 @@ const PRODUCERS: &[Column] = &[
 const SUBSCRIPTIONS: &[Column] = &[
     ("SUBSCRIPTION", "name", text),
     ("TYPE", "type", kind),
-    ("CONSUMERS", "consumers", length),
-    ("BACKLOG ENTRIES", "msgBacklog", text),
+    ("CONSUMERS", "", consumers),
+    ("BACKLOG", "", backlog),
     ("UNACKED", "unackedMessages", text),
     ("DELAYED", "msgDelayed", text),
     ("OUT", "msgRateOut", rate),
@@ -53,6 +56,7 @@ const SUBSCRIPTIONS: &[Column] = &[
 const SUBSCRIPTION: &[Column] = &[
     ("Type", "type", kind),
     ("Durable", "durable", text),
+    ("Backlog messages", "", backlog),
     ("Backlog entries", "msgBacklog", text),
     ("Backlog size", "backlogSize", size),
     ("Unacknowledged", "unackedMessages", text),
@@ -97,13 +101,30 @@ fn kind(value: &Value) -> String {
     if value == "None" { String::new() } else { text(value) }
 }
 
+fn consumers(subscription: &Value) -> String {
+    subscription["extended"]
+        .get("connectedConsumers")
+        .map_or_else(|| length(&subscription["consumers"]), text)
+}
+
 pub(crate) async fn read(client: &Client, topic: &TopicName) -> Result<Value> {
     let is_partitioned = is_partitioned(topic, &partitions(client, topic).await?);
-    client.get(&Resource::topic(topic).at(if is_partitioned { "partitioned-stats" } else { "stats" })).await
+    let resource = Resource::topic(topic).at(if is_partitioned { "partitioned-stats" } else { "stats" });
+    client.get(&resource.with("extended", true)).await
 }
 
 pub(super) async fn topic(Session { client, out }: &Session, topic: &TopicName) -> Result<()> {
     let stats = read(client, topic).await?;
+    let mut groups = None;
+    if *out == Output::Table {
+        let answer = unless(
+            StatusCode::NOT_FOUND,
+            client.get::<Vec<Value>>(&Resource::topic(topic).at("groups")).await,
+        );
+        groups = answer
+            .inspect_err(|error| note(format_args!("Consumer groups are not shown: {error}")))
+            .unwrap_or(None);
+    }
     out.show(&stats, || {
         if let Some(warning) = stats["retentionWarning"].as_str() {
             note(format_args!("Warning: {warning}."));
@@ -112,6 +133,7 @@ pub(super) async fn topic(Session { client, out }: &Session, topic: &TopicName) 
             + &section(&named_items(&stats["partitions"]), PARTITIONS)
             + &section(items(&stats["publishers"]), PRODUCERS)
             + &section(&named_items(&stats["subscriptions"]), SUBSCRIPTIONS)
+            + &section(&groups.unwrap_or_default(), super::groups::COLUMNS)
             + &section(&named_items(&stats["replication"]), REPLICATORS)
     })
 }

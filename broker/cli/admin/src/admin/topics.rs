@@ -8,7 +8,7 @@ use crate::output::{Column, items, note};
 use crate::partitions::{is_partitioned, partitions};
 use crate::resource::Resource;
 use crate::session::Session;
-use crate::units::{plural, rate, size, text};
+use crate::units::{backlog, plural, rate, size, text};
 use anyhow::Result;
 use geminga_common::names::{NamespaceName, TopicName};
 use reqwest::Method;
@@ -19,7 +19,7 @@ const PAGE_MAX: usize = 100_000;
 
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Verb {
-    /// List the topics of a namespace. A topic that is not loaded has no figures.
+    /// List the topics of a namespace. The backlog counts the messages of all subscriptions and consumer groups.
     #[command(alias = "ls")]
     List {
         /// The namespace, as `TENANT/NAME`.
@@ -96,9 +96,11 @@ const COLUMNS: &[Column] = &[
     ("TOPIC", "name", text),
     ("PARTITIONS", "partitions", |count| if *count == 0 { String::new() } else { text(count) }),
     ("SUBSCRIPTIONS", "activity.subscriptions", text),
+    ("GROUPS", "activity.groups", text),
+    ("CONSUMERS", "activity.connectedConsumers", text),
     ("IN", "activity.rateIn", rate),
     ("OUT", "activity.rateOut", rate),
-    ("BACKLOG ENTRIES", "activity.backlog", text),
+    ("BACKLOG", "activity", backlog),
     ("STORAGE", "activity.storageBytes", size),
 ];
 

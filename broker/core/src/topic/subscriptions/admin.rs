@@ -3,10 +3,10 @@
 use super::filtering::{self, Filtering};
 use super::subscription::Subscription;
 use super::table::Subscriptions;
-use super::{acks, attach, persist, replication};
+use super::{acks, attach, persist, replication, selectors};
 use crate::error::TopicError;
 use crate::reply::Reply;
-use crate::topic::request::{ExpireLimit, SeekTarget};
+use crate::topic::request::{BacklogEntry, ExpireLimit, SeekTarget};
 use crate::topic::state::TopicState;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_storage::cursor::{self, CursorImage};
@@ -251,7 +251,7 @@ pub(in crate::topic) fn read_backlog(
     topic: &mut TopicState,
     name: &SubscriptionName,
     from: Option<Position>,
-    reply: Reply<Vec<ReadEntry>>,
+    reply: Reply<Vec<BacklogEntry>>,
 ) {
     let Some(sub) = subs.get(name) else { return reply.send(Err(not_found(name))) };
     let from = from.map_or(sub.acks.floor(), |from| from.max(sub.acks.floor()));
@@ -259,5 +259,25 @@ pub(in crate::topic) fn read_backlog(
     let Some(run) = run else { return reply.send(Ok(Vec::new())) };
     let limit = ReadLimit { entries: run.entries as usize, ..BACKLOG_READ };
     let outcome = topic.log.read(run.first, limit, ReadClass::CatchUp);
-    topic.when_read(outcome, reply);
+    let name = name.clone();
+    let read = subs.resume.reply(move |subs, topic, read: Result<Vec<ReadEntry>, TopicError>| {
+        let Some(sub) = subs.get(&name) else { return reply.send(Err(not_found(&name))) };
+        reply.send(read.map(|entries| describe(sub, topic, &entries)));
+    });
+    topic.when_read(outcome, read);
+}
+
+/// Describes at least the first entry. It stops when the filter has unpacked as much as one read returns.
+fn describe(sub: &Subscription, topic: &TopicState, entries: &[ReadEntry]) -> Vec<BacklogEntry> {
+    let (filtering, mut bytes) = (sub.filtering.as_ref().filter(|it| it.drops_messages()), 0);
+    let describe = |read: &ReadEntry| {
+        (bytes < BACKLOG_READ.bytes).then(|| {
+            let (position, messages) = (read.position, read.entry.header.messages);
+            bytes += filtering.map_or(0, |_| selectors::inspect(topic, read).1);
+            let accepted = filtering.map_or(messages, |it| it.count(topic, read));
+            let unacked = sub.acks.unacked_in_batch(position).map_or(accepted, |left| left.min(accepted));
+            BacklogEntry { position, messages, accepted, unacked }
+        })
+    };
+    entries.iter().map_while(describe).collect()
 }

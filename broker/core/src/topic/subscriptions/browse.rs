@@ -3,19 +3,36 @@
 use super::table::Subscriptions;
 use super::{acks, admin};
 use crate::error::TopicError;
+use crate::format::NATIVE;
 use crate::reply::Reply;
+use crate::topic::conversion::{self, Origin};
 use crate::topic::request::{AckedId, BrowseRange, BrowsedEntries};
 use crate::topic::state::TopicState;
 use geminga_bookie_client::rpc::ReadClass;
+use geminga_broker_storage::cursor::Span;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit};
-use geminga_common::ids::Position;
+use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::SubscriptionName;
+use std::ops::Range;
 
 const READ_BYTES_MAX: usize = 1 << 20;
 
 type Read = Result<Vec<ReadEntry>, ReadError>;
 
-/// Reads the next entries of a range. It skips those that are trimmed, permanently lost, aborted or acknowledged.
+/// The trimmed ledgers of which the compacted view still has entries.
+pub(in crate::topic) fn only_compacted(topic: &TopicState) -> &[Span] {
+    let spans = topic.compacted.as_ref().map_or(&[][..], |view| &view.summary.spans);
+    let first = topic.log.span_from(LedgerId(0));
+    &spans[..spans.partition_point(|span| first.is_none_or(|first| span.ledger < first.ledger))]
+}
+
+/// Whether the compacted view has entries from `from` on that the log lacks.
+pub(super) fn is_only_compacted(topic: &TopicState, from: Position) -> bool {
+    only_compacted(topic).last().is_some_and(|last| from < Position::new(last.ledger, EntryId(last.entries)))
+}
+
+/// Reads the next entries of a range. It skips those that are permanently lost, aborted or acknowledged. Without a
+/// subscription, the compacted view stands in for trimmed ledgers.
 pub(in crate::topic) fn read(
     subs: &Subscriptions,
     topic: &mut TopicState,
@@ -23,10 +40,18 @@ pub(in crate::topic) fn read(
     reply: Reply<BrowsedEntries>,
 ) {
     let end = range.until.map_or(topic.stable_end(), |until| until.min(topic.stable_end()));
-    let mut from = topic.log.clamp(range.from);
+    let in_view = topic.batches.as_ref().map_or(range.from, |index| index.truncated.1.max(range.from));
+    let in_view = topic.positions(true).clamp(in_view);
+    if range.subscription.is_none() && in_view < end && is_only_compacted(topic, in_view) {
+        return read_view(topic, in_view..end, range.entries_max, reply);
+    }
+    let mut from = topic.positions(false).clamp(range.from);
     if let Some(name) = &range.subscription {
         let Some(sub) = subs.get(name) else { return reply.send(Err(admin::not_found(name))) };
-        from = sub.acks.next_unacked_run(from, end, 1, &topic.log).map_or(end, |run| run.first);
+        from = sub
+            .acks
+            .next_unacked_run(topic.log.clamp(range.from), end, 1, &topic.log)
+            .map_or(end, |run| run.first);
     }
     if from >= end {
         return reply.send(Ok(BrowsedEntries { entries: Vec::new(), next: end, is_at_end: true }));
@@ -38,6 +63,36 @@ pub(in crate::topic) fn read(
     });
     let outcome = topic.log.read(from, limit, ReadClass::CatchUp);
     topic.after_native_read(outcome, |read| done.send(Ok(read)));
+}
+
+/// Reads entries of the compacted view that precede the log.
+fn read_view(
+    topic: &mut TopicState,
+    range: Range<Position>,
+    entries_max: usize,
+    reply: Reply<BrowsedEntries>,
+) {
+    let Some(reader) = topic.view_reader() else { return reply.send(Err(TopicError::NotReady)) };
+    let (until, view) = (topic.log.first_position().min(range.end), reader.view.ledger);
+    let done = topic.resume.reply(move |(), topic, read: Result<Vec<(ReadEntry, _)>, _>| {
+        let is_replaced = topic.compacted.as_ref().is_none_or(|current| current.ledger != view);
+        // The ledger of a replaced view is deleted. The request is then repeated.
+        reply.send(read.map_err(|error| if is_replaced { TopicError::NotReady } else { error }).map(
+            |entries| {
+                let next = entries.last().map_or(until, |(last, _)| last.after());
+                BrowsedEntries { entries, next, is_at_end: next >= range.end }
+            },
+        ));
+    });
+    let context = topic.context.clone();
+    let read = async move {
+        let block = reader.read(range.start).await.map_err(|error| TopicError::storage(&error))?;
+        let wanted = block.into_iter().take_while(|entry| entry.read.position < until).take(entries_max);
+        let (entries, kept): (_, Vec<_>) = wanted.map(|entry| (entry.read, entry.kept)).unzip();
+        let entries = conversion::convert(&context, entries, Origin::CompactedView, NATIVE).await;
+        Ok(entries.map_err(|error| TopicError::read(&error))?.into_iter().zip(kept).collect())
+    };
+    topic.spawn(format!("compacted view of {}", topic.name), async move { done.send(read.await) });
 }
 
 fn unacknowledged(

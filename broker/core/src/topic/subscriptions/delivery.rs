@@ -65,6 +65,8 @@ pub(in crate::topic) struct Delivery {
     limiter: Option<Box<RateLimiter>>,
     messages_out: u64,
     bytes_out: u64,
+    /// The messages and bytes that were read without a subscription.
+    pub(in crate::topic) read_by_index: Option<Box<Meter<2>>>,
     // Buffers that are reused between reads.
     metas: Vec<EntryMeta>,
     /// For each of `metas`, the index of its entry in the result of the read.
@@ -87,6 +89,7 @@ impl Delivery {
             limiter: None,
             messages_out: 0,
             bytes_out: 0,
+            read_by_index: None,
             metas: Vec::new(),
             origins: Vec::new(),
             ack_sets: BTreeMap::new(),
@@ -129,13 +132,12 @@ impl Delivery {
     ) -> Option<Mono> {
         self.messages_out += amount.messages;
         self.bytes_out += amount.bytes;
+        let now = topic.mono();
+        let meter = self.read_by_index.get_or_insert_with(|| Box::new(Meter::new(now)));
+        meter.add([amount.messages, amount.bytes], now);
         topic.quotas.count(Direction::Dispatch, amount);
         let mut throttle = Throttle::default();
-        throttle.charge(
-            &mut OuterLimits { topic: &mut self.limiter, shared: &topic.quotas },
-            amount,
-            topic.mono(),
-        );
+        throttle.charge(&mut OuterLimits { topic: &mut self.limiter, shared: &topic.quotas }, amount, now);
         throttle.held_until()
     }
 

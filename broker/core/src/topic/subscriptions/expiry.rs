@@ -12,6 +12,7 @@ use crate::reply::Reply;
 use crate::topic::context::Now;
 use crate::topic::continuation::Resume;
 use crate::topic::is_reserved;
+use crate::topic::request::REDRIVE_PROPERTY;
 use crate::topic::state::TopicState;
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_storage::cursor::{CursorImage, CursorLog, LOST_CURSORS};
@@ -22,6 +23,8 @@ use std::time::Duration;
 
 /// The property that holds the start of the idle time, in milliseconds since 1970. Users never see it.
 const IDLE_SINCE: &str = "geminga.idleSince";
+/// The default subscription of redrives, which release 0.2 creates without [`REDRIVE_PROPERTY`].
+const UNMARKED_REDRIVE: &str = "redrive";
 /// No subscription expires this soon after its topic was loaded, because its consumer may have caused the load.
 const LOAD_GRACE: Duration = Duration::from_secs(30);
 /// The time before a failed write is repeated.
@@ -65,13 +68,19 @@ pub(crate) fn is_expiry_due(
     by_ms: u64,
 ) -> bool {
     let since_ms = image.properties.get(IDLE_SINCE).and_then(|text| text.parse::<u64>().ok());
-    can_expire(name, image.replicated)
+    can_expire(name, &image.properties, image.replicated)
         && since_ms.is_none_or(|since| since.saturating_add(expiry_ms) <= by_ms)
 }
 
-/// Replicators and replicated subscriptions never expire, as in Pulsar. Neither do the broker's own.
-fn can_expire(name: &SubscriptionName, is_replicated: bool) -> bool {
-    !is_replicated && !is_replicator(name.as_str()) && name.as_str() != LOST_CURSORS && !is_reserved(name)
+/// Replicators and replicated subscriptions never expire, as in Pulsar. Neither do the broker's own, nor
+/// those that record redrives: they never have a consumer.
+fn can_expire(name: &SubscriptionName, properties: &BTreeMap<String, String>, is_replicated: bool) -> bool {
+    let records_redrives = properties.contains_key(REDRIVE_PROPERTY) || name.as_str() == UNMARKED_REDRIVE;
+    !records_redrives
+        && !is_replicated
+        && !is_replicator(name.as_str())
+        && name.as_str() != LOST_CURSORS
+        && !is_reserved(name)
 }
 
 /// Tracks the idle times of a topic's subscriptions.
@@ -103,7 +112,7 @@ impl Expiry {
                 && sub.is_durable()
                 && !sub.fenced
                 && !topic.closing
-                && can_expire(&sub.name, sub.replicated)
+                && can_expire(&sub.name, &sub.properties, sub.replicated)
         };
         let mut expired = Vec::new();
         subs.by_name.for_each_active(|sub| {

@@ -54,7 +54,7 @@ impl Filtering {
         }
     }
 
-    fn drops_messages(&self) -> bool {
+    pub(super) fn drops_messages(&self) -> bool {
         !self.stored.is_empty() || self.of_subscribers.is_some()
     }
 
@@ -69,6 +69,17 @@ impl Filtering {
 
     pub(super) fn is_exhausted(&self) -> bool {
         self.turn_bytes >= TURN_BYTES
+    }
+
+    /// The number of an entry's messages that would be delivered.
+    pub(super) fn count(&self, topic: &TopicState, read: &ReadEntry) -> u32 {
+        let ((location, _), mut count) = (selectors::inspect(topic, read), 0);
+        let unpacked = topic.context.formats.unpack(read, &mut |_, message| {
+            count += u32::from(
+                self.stored.iter().chain(&self.of_subscribers).all(|it| it.matches_at(message, location)),
+            );
+        });
+        unpacked.map_or(read.entry.header.messages, |()| count)
     }
 
     /// The entry with only its matching messages; `None` if there are none.

@@ -22,6 +22,7 @@
 //! | `unclaimed` | the placeholder that keeps messages for the first subscription |
 //! | `seek` | moving a subscription |
 //! | `leased` | operations for protocols that lease single messages |
+//! | `queue_report` | the consumers and deliveries of a work queue, for stats |
 //! | `browse` | reading and acknowledging without a consumer |
 //! | `admin`, `delayed_admin`, `queries` | administrative changes; delayed messages; stats and the last message id |
 
@@ -42,6 +43,7 @@ pub(super) mod leased;
 mod persist;
 mod queries;
 pub(super) mod queue_cursor;
+pub(super) mod queue_report;
 mod read_backoff;
 mod redelivery_counts;
 pub(super) mod replication;

@@ -185,6 +185,8 @@ pub(in crate::topic) struct Subscription {
     /// replicated, so that a follower does not undo a seek in the other cluster.
     pub(super) is_consumed_here: bool,
     pub(super) filtering: Option<Box<Filtering>>,
+    /// Set if a work queue delivers the messages.
+    pub(super) queue: Option<super::queue_report::SharedReport>,
     /// Redelivery counts that wait for a Shared or Key_Shared dispatcher.
     pub(super) saved_counts: Vec<(Position, u32)>,
     pub(super) throttle: Throttle,
@@ -236,6 +238,7 @@ impl Subscription {
             aborted_batches: BTreeMap::new(),
             is_consumed_here: false,
             filtering: None,
+            queue: None,
             saved_counts: Vec::new(),
             throttle,
             fenced: false,

@@ -1,11 +1,16 @@
 //! Describes a backlog as runs of entries, so that its messages can be counted without reading all of them.
 
 use super::admin::not_found;
+use super::subscription::Subscription;
 use super::table::Subscriptions;
 use crate::error::TopicError;
+use crate::message_estimate::MessageEstimate;
 use crate::topic::state::TopicState;
+use geminga_bookie_client::entry::Header;
+use geminga_broker_storage::cursor::{AckState, Log};
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The most runs, and the most partly acknowledged batches, in one answer.
 const RUNS_MAX: usize = 1000;
@@ -32,6 +37,19 @@ pub struct UnackedRuns {
     pub in_last_batch: u32,
     /// Whether the list stops before the end of the range, because the backlog is too fragmented.
     pub is_cut: bool,
+    /// Whether the subscription has a filter, which may reject some of the messages.
+    pub is_filtered: bool,
+}
+
+fn is_filtered(sub: &Subscription) -> bool {
+    sub.filtering.as_ref().is_some_and(|it| it.drops_messages())
+}
+
+pub(super) fn estimate(sub: &Subscription, topic: &TopicState) -> MessageEstimate {
+    let log = &topic.log;
+    MessageEstimate::of_backlog(&sub.acks, log, is_filtered(sub), |from| {
+        log.messages_between(from, log.end())
+    })
 }
 
 pub(in crate::topic) fn list(
@@ -40,35 +58,62 @@ pub(in crate::topic) fn list(
     name: &SubscriptionName,
     range: BacklogRange,
 ) -> Result<UnackedRuns, TopicError> {
-    let (acks, log) = (&subs.get(name).ok_or_else(|| not_found(name))?.acks, &topic.log);
-    let (end, index) = range.before.unwrap_or((log.end(), 0));
-    let (mut found, mut from, limit) =
-        (UnackedRuns::default(), acks.floor(), range.entries.unwrap_or(u64::MAX));
-    while let Some(run) = acks.next_unacked_run(from, end, limit - found.entries, log) {
-        let batches = acks.acked().batches.range(run.first..=run.last());
-        let batches: Vec<_> = batches
-            .take(RUNS_MAX + 1)
-            .filter_map(|(at, _)| Some((*at, acks.unacked_in_batch(*at)?)))
-            .collect();
-        if found.runs.len() == RUNS_MAX || found.partly_acked.len() + batches.len() > RUNS_MAX {
-            return Ok(UnackedRuns { is_cut: true, ..found });
-        }
-        match found.runs.last_mut() {
-            // Message indexes continue across ledgers, so a run can too.
-            Some((_, last)) if acks.acked_entries_between(*last, run.first, log) == 0 => *last = run.last(),
-            _ => found.runs.push((run.first, run.last())),
-        }
-        found.partly_acked.extend(batches);
-        found.entries += run.entries;
-        from = log.next(run.last());
+    let sub = subs.get(name).ok_or_else(|| not_found(name))?;
+    Ok(UnackedRuns { is_filtered: is_filtered(sub), ..UnackedRuns::of(&sub.acks, &topic.log, range) })
+}
+
+impl UnackedRuns {
+    /// The entries whose headers [`Self::messages`] needs.
+    #[must_use]
+    pub fn entries_to_read(&self) -> BTreeSet<Position> {
+        let ends = self.runs.iter().flat_map(|(first, last)| [*first, *last]);
+        ends.chain(self.partly_acked.iter().map(|(at, _)| *at)).collect()
     }
-    if found.entries < limit && acks.next_unacked(end, log) == Some(end) {
-        let unacked = |word: (usize, &u64)| {
-            let bits = index.saturating_sub(word.0 as u32 * 64);
-            (word.1 & 1_u64.checked_shl(bits).map_or(u64::MAX, |bit| bit - 1)).count_ones()
+
+    /// The number of unacknowledged messages, without regard to a filter.
+    #[must_use]
+    pub fn messages(&self, headers: &BTreeMap<Position, Header>) -> u64 {
+        let between = |first: &Position, last: &Position| {
+            let end = headers[last].first_index.0 + u64::from(headers[last].messages);
+            end.saturating_sub(headers[first].first_index.0)
         };
-        found.in_last_batch =
-            acks.remaining(end).map_or(index, |set| set.iter().enumerate().map(unacked).sum());
+        let acked = self.partly_acked.iter().map(|(at, left)| between(at, at).saturating_sub((*left).into()));
+        let in_runs: u64 = self.runs.iter().map(|(first, last)| between(first, last)).sum();
+        in_runs.saturating_sub(acked.sum()) + u64::from(self.in_last_batch)
     }
-    Ok(found)
+
+    pub(crate) fn of(acks: &AckState, log: &impl Log, range: BacklogRange) -> Self {
+        let (end, index) = range.before.unwrap_or((log.end(), 0));
+        let (mut found, mut from, limit) =
+            (UnackedRuns::default(), acks.floor(), range.entries.unwrap_or(u64::MAX));
+        while let Some(run) = acks.next_unacked_run(from, end, limit - found.entries, log) {
+            let batches = acks.acked().batches.range(run.first..=run.last());
+            let batches: Vec<_> = batches
+                .take(RUNS_MAX + 1)
+                .filter_map(|(at, _)| Some((*at, acks.unacked_in_batch(*at)?)))
+                .collect();
+            if found.runs.len() == RUNS_MAX || found.partly_acked.len() + batches.len() > RUNS_MAX {
+                return Self { is_cut: true, ..found };
+            }
+            match found.runs.last_mut() {
+                // Message indexes continue across ledgers, so a run can too.
+                Some((_, last)) if acks.acked_entries_between(*last, run.first, log) == 0 => {
+                    *last = run.last()
+                }
+                _ => found.runs.push((run.first, run.last())),
+            }
+            found.partly_acked.extend(batches);
+            found.entries += run.entries;
+            from = log.next(run.last());
+        }
+        if found.entries < limit && acks.next_unacked(end, log) == Some(end) {
+            let unacked = |word: (usize, &u64)| {
+                let bits = index.saturating_sub(word.0 as u32 * 64);
+                (word.1 & 1_u64.checked_shl(bits).map_or(u64::MAX, |bit| bit - 1)).count_ones()
+            };
+            found.in_last_batch =
+                acks.remaining(end).map_or(index, |set| set.iter().enumerate().map(unacked).sum());
+        }
+        found
+    }
 }

@@ -25,6 +25,6 @@ mod worker;
 pub use deps::{Config, Deps, EncodeTombstone};
 pub use error::{Failed, WriteError};
 pub use handle::CursorLog;
-pub use open::OpenError;
+pub use open::{OpenError, read_closed};
 pub use queue::{Done, QueueFull, Subscriptions};
 pub use salvage::LOST_CURSORS;

@@ -7,7 +7,7 @@ use super::salvage;
 use crate::cursor::ledger_list::{Chain, ChainError};
 use crate::cursor::log_state::{Cursors, Replay, ReplayError};
 use geminga_bookie_client::entry::Kind;
-use geminga_bookie_client::ledgers::{ReadError, RecoverError, Recovered};
+use geminga_bookie_client::ledgers::{Ledgers, ReadError, RecoverError, Recovered};
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::ids::{EntryId, LedgerId};
@@ -61,7 +61,7 @@ pub(super) async fn open(deps: &Deps, bundle: &Bundle) -> Result<Opened, OpenErr
     let mut rounds = 1..ATTEMPTS;
     loop {
         let (chain, revision) = closed_chain(deps, &key).await?;
-        let replayed = replay_all(deps, &chain).await;
+        let replayed = replay_all(&*deps.ledgers, &chain).await;
         // Repair may have moved a ledger to other bookies during the replay. Retry with the current record.
         if matches!(replayed, Err(OpenError::Read { .. }))
             && rounds.next().is_some()
@@ -107,11 +107,19 @@ async fn replayed_or_salvaged(
     Ok(cursors)
 }
 
-async fn replay_all(deps: &Deps, chain: &Chain) -> Result<Replay, OpenError> {
+/// The cursors in a log's closed ledgers. This writes nothing, so it needs no ownership of the bundle.
+///
+/// # Errors
+/// The ledgers cannot be read completely.
+pub async fn read_closed(ledgers: &dyn Ledgers, chain: &Chain) -> Result<Cursors, OpenError> {
+    Ok(replay_all(ledgers, chain).await?.finish())
+}
+
+async fn replay_all(ledgers: &dyn Ledgers, chain: &Chain) -> Result<Replay, OpenError> {
     let mut replay = Replay::default();
     for ledger in &chain.closed {
         replay.begin_ledger();
-        replay_ledger(deps, ledger, &mut replay).await?;
+        replay_ledger(ledgers, ledger, &mut replay).await?;
     }
     Ok(replay)
 }
@@ -157,13 +165,17 @@ async fn fold(
     }
 }
 
-async fn replay_ledger(deps: &Deps, ledger: &ClosedLedger, replay: &mut Replay) -> Result<(), OpenError> {
+async fn replay_ledger(
+    ledgers: &dyn Ledgers,
+    ledger: &ClosedLedger,
+    replay: &mut Replay,
+) -> Result<(), OpenError> {
     let Some(last) = ledger.last else { return Ok(()) };
     let view = ledger.view();
     let mut next = EntryId(0);
     let (mut failures, mut joiner) = (0, Joiner::default());
     while next <= last {
-        let read = deps.ledgers.read(&view, next, last, READ_BYTES_MAX, ReadClass::CatchUp).await;
+        let read = ledgers.read(&view, next, last, READ_BYTES_MAX, ReadClass::CatchUp).await;
         match read {
             Ok(entries) => {
                 for entry in entries {
