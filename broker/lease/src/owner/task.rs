@@ -7,6 +7,7 @@ use crate::link::{LeaseRequest, Notice, Outlet, Request, Response};
 use crate::types::{Delivery, Poll, SubscribeOptions, SubscriptionStats, is_paused, topic_properties};
 use geminga_broker_core::Core;
 use geminga_broker_core::mailbox::Inbox;
+use geminga_broker_core::topic::QueueReporter;
 use geminga_common::clock::Mono;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -85,6 +86,7 @@ impl Task {
 
     async fn serve(&mut self, inbox: &Inbox<Input>) -> Result<()> {
         self.read_status().await?;
+        let mut reporter = QueueReporter::new(&self.backlog.feed.reader.topic.0, self.options.name.clone());
         let (mut inputs, mut timer_at) = (Vec::new(), self.now);
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         loop {
@@ -100,6 +102,8 @@ impl Task {
             self.backlog.window.expire(self.now);
             self.serve_polls().await?;
             self.backlog.flush();
+            // The dispatcher counts this task as one consumer.
+            reporter.set_consumers(self.links.len().saturating_sub(1));
             if self.is_finished() {
                 return Ok(());
             }

@@ -40,6 +40,8 @@ pub(super) struct Dispatch<'a> {
     /// Only kept with a delivery limit.
     counts: BTreeMap<u64, u32>,
     rate: QueueRate,
+    /// The messages and bytes that were delivered since the last report.
+    unreported: [u64; 2],
     pub(super) paused_until: Mono,
     refused: (Vec<Bytes>, usize),
     /// The messages that `dead_lettering` is storing.
@@ -58,6 +60,7 @@ impl<'a> Dispatch<'a> {
             requeued: RoaringTreemap::new(),
             counts: BTreeMap::new(),
             rate: QueueRate::dispatch(core, &spec.topic, spec.subscription.clone()),
+            unreported: [0; 2],
             paused_until: Mono::ZERO,
             refused: (Vec::new(), 0),
             dying: Vec::new(),
@@ -119,6 +122,14 @@ impl<'a> Dispatch<'a> {
         Ok(Duration::ZERO)
     }
 
+    /// Passes the number of consumers and the new deliveries to the topic's stats.
+    pub(super) fn report(&mut self, now: Mono) {
+        if let Some(store) = &mut self.backlog.store {
+            store.reporter.set_consumers(self.consumers.len());
+            store.reporter.delivered(std::mem::take(&mut self.unreported), now);
+        }
+    }
+
     fn is_redelivered(&self, index: u64) -> bool {
         index < self.loaded_end || self.requeued.contains(index)
     }
@@ -127,6 +138,7 @@ impl<'a> Dispatch<'a> {
         let mut item = self.backlog.pop()?;
         let (index, payload) = (item.index, item.take_payload());
         self.paused_until = self.rate.charge(payload.len(), now);
+        self.unreported = [self.unreported[0] + 1, self.unreported[1] + payload.len() as u64];
         let count = self.counts.get(&index).copied().unwrap_or(0);
         Some((item, Delivered { index, redelivered: self.is_redelivered(index), count }, payload))
     }

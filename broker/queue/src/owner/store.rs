@@ -5,7 +5,7 @@ use crate::types::{QueueError, QueueSpec};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_core::session::{SharedLog, SharedLogs};
-use geminga_broker_core::topic::{AckedId, Client, CursorStatus, LogReader, QueueCursor};
+use geminga_broker_core::topic::{AckedId, Client, CursorStatus, LogReader, QueueCursor, QueueReporter};
 use geminga_broker_core::{Core, Reply, TopicError};
 use geminga_common::ids::Position;
 use std::collections::BTreeMap;
@@ -56,6 +56,7 @@ pub(super) struct Chunk {
 
 pub(super) struct Store {
     cursor: QueueCursor,
+    pub(super) reporter: QueueReporter,
     pub(super) reader: LogReader,
     is_own_topic: bool,
     /// Whether this load has created the topic.
@@ -91,6 +92,7 @@ impl Store {
         Ok((
             log,
             Self {
+                reporter: cursor.reporter(),
                 cursor,
                 reader,
                 is_own_topic,

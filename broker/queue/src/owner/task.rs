@@ -130,6 +130,7 @@ impl<'a> Task<'a> {
             self.delete_if_due().await?;
             wait = self.advance().await?.min(self.next_timer().saturating_sub(self.now()));
             self.store().into_iter().for_each(Store::flush);
+            self.dispatch.report(self.now());
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::acks;
 use super::admin::{BACKLOG_READ, committed_run, not_found};
+use super::queue_report::QueueReporter;
 use super::subscription::Subscription;
 use super::table::Subscriptions;
 use crate::error::TopicError;
@@ -98,6 +99,12 @@ impl QueueCursor {
                 None => reply.send(Err(not_found(&name))),
             }
         });
+    }
+
+    /// Lets the subscription's stats show the queue's consumers and deliveries.
+    #[must_use]
+    pub fn reporter(&self) -> QueueReporter {
+        QueueReporter::new(&self.handle, self.name.clone())
     }
 
     /// The current state.

@@ -1,6 +1,7 @@
 //! Requests to the shards on any broker, as JSON.
 
 use super::coordinator::Coordinator;
+use crate::log::topic_of;
 use crate::state::{Member, ShardState};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, try_join_all};
@@ -8,7 +9,7 @@ use geminga_broker_core::TopicError;
 use geminga_broker_core::inventory::{MqttSession, Page, Source};
 use geminga_broker_core::state_table::{self, StateTable};
 use geminga_broker_core::table::{ShardId, Table};
-use geminga_common::names::NamespaceName;
+use geminga_common::names::{NamespaceName, TopicName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -123,6 +124,13 @@ impl Source<MqttSession> for Requests {
             sessions.truncate(page.limit);
             Ok(sessions)
         })
+    }
+
+    fn local_consumers(&self) -> Vec<(TopicName, u64)> {
+        let count = |shard: &Arc<Coordinator>| {
+            (topic_of(shard.namespace()), shard.with(|it| it.sessions.subscribers()))
+        };
+        self.0.loaded().iter().map(count).collect()
     }
 
     fn delete<'a>(

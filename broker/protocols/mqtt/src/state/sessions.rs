@@ -36,6 +36,14 @@ impl Sessions {
         self.keys.len()
     }
 
+    /// The number of connected clients that have a subscription.
+    pub(crate) fn subscribers(&self) -> u64 {
+        self.by_key
+            .values()
+            .filter(|it| it.attachment.is_some() && !it.subscriptions.all().is_empty())
+            .count() as u64
+    }
+
     pub(super) fn key_of(&self, client_id: &str) -> Option<u64> {
         self.keys.get(client_id).copied()
     }
