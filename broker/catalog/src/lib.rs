@@ -23,6 +23,7 @@ pub mod clusters;
 mod codec;
 mod creation;
 mod error;
+pub mod kafka_configs;
 mod keyed_lock;
 pub mod lenient_json;
 mod listing;

@@ -116,7 +116,7 @@ pub struct TopicRecord {
     pub policies: TopicPolicies,
     /// User-defined properties.
     pub properties: BTreeMap<String, String>,
-    /// The topic configs that Kafka clients have set. The core enforces only the policies derived from them.
+    /// The topic configs that Kafka clients have set. It is not empty once they use the topic.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka_configs: BTreeMap<String, String>,
 }
@@ -124,10 +124,5 @@ pub struct TopicRecord {
 impl TopicRecord {
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
-    }
-
-    /// Whether a Kafka client has asked that retention deletes all records, compacted or not.
-    pub fn has_delete_policy(&self) -> bool {
-        self.kafka_configs.get("cleanup.policy").is_some_and(|policy| policy.contains("delete"))
     }
 }

@@ -202,7 +202,7 @@ async fn a_threshold_starts_a_compaction_and_deletion_removes_the_view() {
 }
 
 #[tokio::test]
-async fn under_the_delete_policy_the_view_expires_with_the_next_entry() {
+async fn under_the_delete_policy_the_view_expires_with_its_entries() {
     let bench = Workbench::for_compaction().await;
     bench.publish(singles(&[("a", "1")])).await;
     bench.compact().await;
@@ -212,10 +212,15 @@ async fn under_the_delete_policy_the_view_expires_with_the_next_entry() {
         record.kafka_configs.insert("cleanup.policy".into(), "delete".into());
         Ok(())
     });
+    bench.trimmed().await;
     updated.await.unwrap();
-    bench.trimmed().await;
     assert_eq!(bench.read_view().await, [pair("a", 1)]);
-    bench.publish(singles(&[("a", "2")])).await;
-    bench.trimmed().await;
+    let retention = geminga_broker_catalog::Retention { time_minutes: 1, size_mb: -1 };
+    let updated = bench.server.admin.namespaces().update_topic_record(&name, |record| {
+        record.kafka_configs.insert("retention.ms".into(), "0".into());
+        record.policies.retention = Some(retention);
+        Ok(())
+    });
+    updated.await.unwrap();
     eventually("the view is deleted", async || bench.snapshot().await.compaction.view.is_none()).await;
 }

@@ -64,7 +64,12 @@ async fn start(retention_minutes: i32) -> Workbench {
 
 async fn retain(bench: &Workbench, time_minutes: i32) {
     let retention = || Retention { time_minutes, size_mb: time_minutes.into() };
-    bench.server.set_policies(|policies| policies.retention_policies = Some(retention())).await;
+    let name = topic("t");
+    let updated = bench.server.admin.namespaces().update_topic_record(&name, |record| {
+        record.policies.retention = Some(retention());
+        Ok(())
+    });
+    updated.await.unwrap();
 }
 
 type Stored = Result<Result<u64, BatchRefusal>, TopicError>;

@@ -8,12 +8,13 @@
 //! | block | for each entry: p, the 32-byte header, v word count, 8-byte little-endian words, v length, payload |
 //! | trailer | for each block: p of its last entry, v timestamp of that entry |
 //! | summary | byte version 1, p horizon, v entries, v last batch index + 1, v count, then (v ledger id gap, v last kept entry id) pairs |
+//! | optional end of the summary, which release 0.2 ignores | v time of the horizon or 0; optionally p and v time of the oldest tombstones |
 //!
 //! The words have a bit for each message of a batch that was kept. There are none if all were kept.
 
 use crate::codec::{Reader, put_bytes, put_position, put_varint};
 use crate::cursor::Span;
-pub use crate::managed_ledger::side::summary::Summary;
+pub use crate::managed_ledger::side::summary::{Summary, ViewTimes};
 use crate::managed_ledger::side::{FinishedSide, Footer, Purpose, SideError, SideReader, SideWriter};
 use crate::managed_ledger::{Entry, ReadEntry};
 use bytes::Bytes;
@@ -44,8 +45,8 @@ pub struct ViewWriter {
 impl ViewWriter {
     /// Starts the view of the entries below `horizon`.
     #[must_use]
-    pub fn new(ledger: SideWriter, horizon: Position) -> Self {
-        let summary = Summary { horizon, entries: 0, last_batch_index: None, spans: Vec::new() };
+    pub fn new(ledger: SideWriter, horizon: Position, times: ViewTimes) -> Self {
+        let summary = Summary { horizon, entries: 0, last_batch_index: None, spans: Vec::new(), times };
         Self { ledger, block: Vec::new(), trailer: Vec::new(), summary, last_timestamp_ms: 0 }
     }
 
@@ -172,6 +173,34 @@ impl BlockIndex {
         Ok(found)
     }
 
+    /// Finds the last entry before which the view's ledger has at most `offset` bytes.
+    ///
+    /// # Errors
+    /// The ledger cannot be read or is corrupt.
+    pub async fn find_by_offset(
+        &self,
+        ledger: &SideReader,
+        offset: u64,
+    ) -> Result<Option<Position>, SideError> {
+        let (mut blocks, mut before) = (0..self.last.len(), 0);
+        while blocks.len() > 1 {
+            let middle = blocks.start.midpoint(blocks.end);
+            match ledger.block_offset(&self.footer, middle).await? {
+                start if start <= offset => (blocks.start, before) = (middle, start),
+                _ => blocks.end = middle,
+            }
+        }
+        let (mut encoded, mut found) = (Vec::new(), None);
+        for entry in self.block(ledger, blocks.start).await? {
+            if before + encoded.len() as u64 > offset {
+                break;
+            }
+            put_entry(&mut encoded, &entry);
+            found = Some(entry.read.position);
+        }
+        Ok(found)
+    }
+
     async fn block(&self, ledger: &SideReader, index: usize) -> Result<Vec<CompactedEntry>, SideError> {
         if index == self.last.len() {
             return Ok(Vec::new());
@@ -204,7 +233,13 @@ mod tests {
         let read =
             ReadEntry { position: at(7, 1), entry: Entry { header, payload: Bytes::from_static(b"ab") } };
         (
-            Summary { horizon: at(7, 4), entries: 6, last_batch_index: Some(2), spans },
+            Summary {
+                horizon: at(7, 4),
+                entries: 6,
+                last_batch_index: Some(2),
+                spans,
+                times: ViewTimes::default(),
+            },
             CompactedEntry { read, kept: vec![5] },
         )
     }
@@ -213,6 +248,10 @@ mod tests {
     fn the_format_is_stable() {
         let (summary, entry) = samples();
         assert_eq!(summary.encode(), [1, 7, 4, 6, 3, 2, 3, 4, 4, 1][..]);
+        let times = ViewTimes { horizon_ms: Some(9), tombstones: Some((at(3, 2), 8)) };
+        let timed = Summary { times, ..summary.clone() };
+        assert_eq!(timed.encode(), [&summary.encode()[..], &[9, 3, 2, 8]].concat());
+        assert_eq!(Summary::decode(&timed.encode()), Ok(timed));
         assert_eq!(Summary::decode(&summary.encode()), Ok(summary));
         let mut block = Vec::new();
         put_entry(&mut block, &entry);

@@ -71,6 +71,25 @@ def test_compaction_serves_consumers(context: Context) -> None:
     expect([record(receive(consumer)) for _ in range(2)], records("b=2 a=3"), "messages after reconnecting")
 
 
+@pytest.mark.only_geminga
+@pytest.mark.parametrize("by_index", [False, True])
+def test_partly_compacted_batches_can_be_acknowledged(context: Context, by_index: bool) -> None:
+    topic = context.topic()
+    context.publish(topic, records("a=1 b=1 a=2 c=1 c=2"), batching=True)
+    compact(context, topic)
+    options = {"is_read_compacted": True, "batch_index_ack_enabled": by_index}
+    consumer = context.subscribe(topic, **options)
+    view = [receive(consumer) for _ in range(3)]
+    expect(view[-1].message_id().batch_index(), consumer.get_last_message_id().batch_index(), "last batch index")
+    consumer.acknowledge(view[1])
+    consumer.close()
+    consumer = context.subscribe(topic, **options)
+    for expected in records("b=1 c=2" if by_index else "b=1 a=2 c=2"):
+        expect(record(message := receive(consumer)), expected, "unacknowledged message")
+        consumer.acknowledge(message)
+    wait_until(lambda: context.backlog(topic) == 0, "the batch is acknowledged")
+
+
 def test_compaction_serves_table_views(context: Context) -> None:
     topic = context.topic()
     context.publish(topic, records("a=1 b=1 a=2 c=1 b="))

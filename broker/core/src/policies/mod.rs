@@ -1,10 +1,12 @@
 //! The policies in effect on a topic. A topic's own value overrides its namespace's, which overrides the broker's
 //! default.
 
+mod cleanup;
 mod resolver;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use cleanup::Cleanup;
 pub(crate) use resolver::PolicyResolver;
 pub use resolver::schema_compatibility;
 
@@ -189,13 +191,23 @@ pub(crate) struct TopicPolicies {
     pub(crate) deduplication: Option<DeduplicationRules>,
     /// The size in bytes of the entries after the compacted view at which a compaction starts.
     pub(crate) compaction_threshold: Option<u64>,
-    /// A compacted view holds no entries back, and is deleted once retention has removed a later entry.
-    pub(crate) view_expires: bool,
+    /// Set if Kafka clients use the topic.
+    pub(crate) cleanup: Option<Box<Cleanup>>,
     /// The quorum of new ledgers, unless the broker's default applies.
     pub(crate) quorum: Option<QuorumSpec>,
 }
 
 impl TopicPolicies {
+    /// The retention of a compacted view and the entries after it. Without one, they are kept.
+    pub(crate) fn view_retention(&self) -> Option<Retention> {
+        self.cleanup.as_ref()?.view_retention
+    }
+
+    /// Set if Kafka's rules decide when the topic is compacted.
+    pub(crate) fn timed_compaction(&self) -> Option<&Cleanup> {
+        self.cleanup.as_deref().filter(|it| it.compacts)
+    }
+
     /// Whether retention or compaction keeps entries that no subscription needs.
     pub(crate) fn keeps_entries(&self) -> bool {
         self.backlog.retention != Retention::NONE || self.compaction_threshold.is_some()

@@ -63,7 +63,7 @@ impl PolicyResolver {
         let replication_targets = self.namespaces.clusters().targets(name);
         let compaction_threshold =
             positive(levels.first(|t| t.compaction_threshold, |n| n.compaction_threshold));
-        TopicPolicies {
+        let mut policies = TopicPolicies {
             limits: levels.limits(),
             encryption_required: levels.namespace.is_some_and(|n| n.encryption_required),
             message_size_max: positive(levels.topic.and_then(|t| t.max_message_size)),
@@ -90,10 +90,13 @@ impl PolicyResolver {
             schema: levels.schema(),
             deduplication: levels.deduplication().filter(|_| name.is_persistent()),
             compaction_threshold,
-            view_expires: compaction_threshold.is_none()
-                && records.topic.as_ref().is_some_and(|record| record.has_delete_policy()),
+            cleanup: None,
             quorum: levels.first(|t| t.persistence.as_ref()?.quorum(), |n| n.persistence.as_ref()?.quorum()),
+        };
+        if let Some(record) = records.topic.as_ref().filter(|it| !it.kafka_configs.is_empty()) {
+            super::cleanup::apply(&mut policies, record, levels.namespace.and_then(|n| n.retention_policies));
         }
+        policies
     }
 }
 

@@ -28,6 +28,11 @@ macro_rules! topic_log {
 
             /// The managed ledger behind the log, for offloading and bookie failures; `None` if it has none.
             fn ledgers(&mut self) -> Option<&mut ManagedLedger>;
+
+            /// A lower bound of the timestamps from a position on.
+            fn ledger_start_ms(&self, _at: Position) -> Option<u64> {
+                None
+            }
         }
 
         impl TopicLog for ManagedLedger {
@@ -36,6 +41,10 @@ macro_rules! topic_log {
 
             fn ledgers(&mut self) -> Option<&mut ManagedLedger> {
                 Some(self)
+            }
+
+            fn ledger_start_ms(&self, at: Position) -> Option<u64> {
+                ManagedLedger::ledger_start_ms(self, at)
             }
         }
     };

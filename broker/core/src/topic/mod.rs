@@ -10,7 +10,7 @@
 //! | `indexed` | idempotent batches, and reads by message index without a subscription |
 //! | [`replicator`] | the interface of the protocol that copies messages to other clusters |
 //! | `conversion` | converts entries for readers of another protocol |
-//! | `retention` | TTL, backlog quotas, trimming |
+//! | `retention` | TTL, backlog quotas, hiding of expired entries, trimming |
 //! | `offloader` | uploads to the object store, release of bookie copies |
 //! | `compaction` | the compacted view |
 //! | `transactions` | the transactions that use the topic, and the coordinator that it may host |

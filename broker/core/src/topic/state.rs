@@ -7,6 +7,7 @@ use super::delay_index::DelayIndex;
 use super::indexed::batch_index::BatchIndex;
 use super::indexed::bounds::Readers;
 use super::log::TopicLog;
+use super::retention::LogStart;
 use super::storage_rates::StorageMeter;
 use crate::error::TopicError;
 use crate::format::NATIVE;
@@ -51,6 +52,10 @@ pub(super) struct TopicState {
     pub(super) has_chunks: bool,
     pub(super) compacted: Option<Arc<CompactedView>>,
     pub(super) is_compacting: bool,
+    /// The entries that retention hides. It moves only on request.
+    pub(super) start: LogStart,
+    /// These are answered once `start` is up to date.
+    pub(super) start_requests: Vec<Reply<()>>,
     /// The position of the durable deduplication snapshot. Later entries must not be trimmed.
     pub(super) deduplication_hold: Option<Position>,
     pub(super) delay_index: DelayIndex,
@@ -83,6 +88,8 @@ impl TopicState {
             quotas: context.quotas.of_namespace(name.namespace()),
             compacted: log.ledgers().and_then(|ledgers| CompactedView::of(ledgers)),
             is_compacting: false,
+            start: LogStart::NONE,
+            start_requests: Vec::new(),
             deduplication_hold: None,
             delay_index: DelayIndex::default(),
             transactions: None,
@@ -123,14 +130,15 @@ impl TopicState {
     pub(super) fn compaction_hold(&self) -> Option<Position> {
         let is_planned =
             self.is_compacting || (self.policies.compaction_threshold.is_some() && self.stores_state());
-        let view = self.compacted.as_ref().filter(|_| is_planned || !self.policies.view_expires);
+        let view = self.compacted.as_ref().filter(|_| is_planned || self.policies.view_retention().is_none());
         view.map(|view| view.summary.horizon).or(is_planned.then_some(START))
     }
 
     /// The topic's positions, with or without those that only its compacted view still has.
     pub(super) fn positions(&self, with_compacted: bool) -> Positions<'_> {
         let view = self.compacted.as_ref().filter(|_| with_compacted);
-        Positions { log: &*self.log, compacted: view.map_or(&[], |view| &view.summary.spans) }
+        let start = if view.is_some() { self.start.view } else { self.start.log };
+        Positions { start, log: &*self.log, compacted: view.map_or(&[], |view| &view.summary.spans) }
     }
 
     /// The position at which readers stop: the first entry of an open transaction, or the end of the log.
@@ -271,7 +279,7 @@ impl TopicState {
 
     /// Reads one entry; `None` if the log does not hold that position.
     pub(super) fn read_entry(&mut self, position: Position, reply: Reply<Option<ReadEntry>>) {
-        if !self.log.holds(position) {
+        if !self.log.holds(position) || position < self.start.log {
             return reply.send(Ok(None));
         }
         let outcome = self.log.read_at(&[position], 0);
@@ -288,19 +296,29 @@ impl TopicState {
 
     /// Finds the first entry published at or after a time, or else the end of the log.
     pub(super) fn find_by_time(&mut self, time_ms: u64, reply: Reply<Position>) {
-        let token = self.log.find_by_time(time_ms);
-        self.searches.insert(token, reply);
+        let (token, first) = (self.log.find_by_time(time_ms), self.positions(false).first());
+        self.searches.insert(token, Reply::new(move |found| reply.send(found.map(|at| first.max(at)))));
+    }
+
+    /// Finds the last entry from which the log has at least `bytes`, or else its first entry.
+    pub(super) fn find_by_size(&mut self, bytes: u64, reply: Reply<Position>) {
+        if let Some(ledgers) = self.log.ledgers() {
+            self.searches.insert(ledgers.find_by_size(bytes), reply);
+        }
     }
 
     /// Like [`Self::find_by_time`]. With `with_compacted`, also searches the entries that only the compacted
     /// view still has.
     pub(super) fn find_for_reader(&mut self, time_ms: u64, with_compacted: bool, reply: Reply<Position>) {
         let found = self.resume.reply(move |(), topic, found| match (found, topic.view_reader()) {
-            (Ok(found), Some(view)) if with_compacted && found <= topic.log.first_position() => {
+            (Ok(found), Some(view)) if with_compacted && found <= topic.positions(false).first() => {
+                let start = topic.start.view;
                 topic.spawn(format!("search in {}", topic.name), async move {
                     let earlier =
                         view.find_by_time(time_ms).await.map_err(|error| TopicError::storage(&error));
-                    reply.send(earlier.map(|earlier| earlier.map_or(found, |earlier| earlier.min(found))));
+                    reply.send(
+                        earlier.map(|earlier| earlier.map_or(found, |earlier| earlier.max(start).min(found))),
+                    );
                 });
             }
             (found, _) => reply.send(found),

@@ -19,8 +19,8 @@ use super::non_persistent::{self, NonPersistent};
 use super::offloader::Offloader;
 use super::publisher::{Publisher, SnapshotStore, append_batch, publish_allowed};
 use super::quota_rollover::QuotaRollover;
-use super::request::{Admitted, Attach, ProducerSpec};
-use super::retention::Retention;
+use super::request::{AdminRequest, Admitted, Attach, ConsumerRequest, ProducerSpec};
+use super::retention::{LogStart, Retention, Rule};
 use super::state::{TopicState, configure_log};
 use super::subscriptions::{self, Delivery, Expiry, Subscriptions, replication};
 use super::suspended::SuspendedClients;
@@ -158,6 +158,8 @@ impl TopicTask {
             size,
             resume(&mailbox, Message::State),
         );
+        let start = attachments.get(&AttachmentKey::LogStart).and_then(|stored| LogStart::decode(stored));
+        topic.start = start.unwrap_or(LogStart::NONE);
         delay_index::load(&mut topic);
         let snapshots =
             SnapshotStore { cursors: cursors.clone(), resume: resume(&mailbox, Message::Publisher) };
@@ -279,6 +281,12 @@ impl TopicTask {
         let policies = self.topic.context.policies.resolve(&self.topic.name);
         let policies = non_persistent::adapt_policies(&self.topic.name, policies);
         configure_log(&mut *self.topic.log, &policies);
+        if (policies.backlog.retention, &policies.cleanup)
+            != (self.topic.policies.backlog.retention, &self.topic.policies.cleanup)
+        {
+            self.retention.retention_changed(Rule::of(&self.topic));
+            self.compactor.rules_changed();
+        }
         let old = std::mem::replace(&mut self.topic.policies, policies);
         self.topic.quotas = self.topic.context.quotas.of_namespace(self.topic.name.namespace());
         if old.backlog != self.topic.policies.backlog {
@@ -297,6 +305,12 @@ impl TopicTask {
             && matches!(message, Message::AddProducer(..) | Message::Subscribe(..))
         {
             return held.requests.push(message);
+        }
+        if self.may_see_expired(&message)
+            && self.retention.is_start_outdated(&self.topic, &self.subscriptions)
+        {
+            let mailbox = self.mailbox.clone();
+            return self.topic.start_requests.push(Reply::new(move |_| mailbox.put(message)));
         }
         // The frequent messages activate only the subscriptions that they concern.
         if !matches!(
@@ -318,6 +332,19 @@ impl TopicTask {
         self.settle(result);
     }
 
+    /// Whether a request can reach entries that no subscription needs.
+    fn may_see_expired(&self, message: &Message) -> bool {
+        use AdminRequest::{Browse, CreateSubscription, Entry, FindTime, Seek};
+        match message {
+            Message::Subscribe(spec, _) => self.subscriptions.get(&spec.subscription).is_none(),
+            Message::Consumer(_, request) => matches!(request, ConsumerRequest::Seek(..)),
+            Message::Admin(request) => {
+                matches!(**request, Browse(..) | CreateSubscription(..) | Entry(..) | FindTime(..) | Seek(..))
+            }
+            _ => false,
+        }
+    }
+
     fn route(&mut self, message: Message) -> Result<(), TopicError> {
         let (topic, subs) = (&mut self.topic, &mut self.subscriptions);
         match message {
@@ -329,7 +356,10 @@ impl TopicTask {
             }
             Message::LogOutput(output) => self.handle_output(output),
             Message::RecordDeleted(result, reply) => non_persistent::record_deleted(self, result, reply),
-            Message::Consumer(key, request) => subscriptions::handle(subs, topic, key, request),
+            Message::Consumer(key, mut request) => {
+                subs.translate_view_acks(topic, key, &mut request);
+                subscriptions::handle(subs, topic, key, request);
+            }
             Message::AddProducer(spec, reply) => self.add_producer(spec, reply),
             Message::RemoveProducer(key, reply) => self.publisher.remove(topic, key, reply),
             Message::Subscribe(spec, reply) => subscriptions::subscribe(subs, topic, spec, reply),

@@ -112,6 +112,8 @@ pub enum AttachmentKey {
     Transaction(transactions::Key),
     /// The snapshot of the topic's idempotent producers and first message index.
     BatchIndex,
+    /// The first entry that retention has not hidden.
+    LogStart,
     /// The highest record times in one of the topic's ledgers.
     RecordTimes(LedgerId),
     /// A row of a state table, by its slot.
@@ -190,6 +192,7 @@ impl Record {
                 match key {
                     AttachmentKey::Deduplication => out.push(1),
                     AttachmentKey::BatchIndex => out.push(4),
+                    AttachmentKey::LogStart => out.push(7),
                     AttachmentKey::RecordTimes(ledger) => transactions::put_varints(out, &[5, ledger.0]),
                     AttachmentKey::Row(slot) => transactions::put_varints(out, &[6, *slot]),
                     AttachmentKey::RedeliveryCounts(id) => {
@@ -230,6 +233,7 @@ impl Record {
                     4 => AttachmentKey::BatchIndex,
                     5 => AttachmentKey::RecordTimes(LedgerId(r.varint()?)),
                     6 => AttachmentKey::Row(r.varint()?),
+                    7 => AttachmentKey::LogStart,
                     _ => return Err(DecodeError::Damaged("unknown attachment")),
                 };
                 Record::Attach(topic, key, Bytes::copy_from_slice(r.bytes()?))

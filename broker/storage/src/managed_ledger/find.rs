@@ -1,17 +1,16 @@
-//! Searches by publish time and by message index.
+//! Searches by publish time, by message index and by size.
 //!
-//! Both increase along the topic. A binary search over the first entries of the ledgers, which the topic
+//! All increase along the topic. A binary search over the first entries of the ledgers, which the topic
 //! record describes, finds the ledger. A second binary search, with single-entry reads, finds the entry. For
 //! a ledger that is only in the object store, the object's index gives the block instead, so the search takes
-//! two requests whatever the ledger's size.
+//! two requests whatever the ledger's size. That index has no sizes.
 
 use super::entry::ReadEntry;
 use super::error::ReadError;
 use super::event::{Event, EventKind, Token};
 use super::read_source::{LedgerSource, Sources};
-use geminga_bookie_client::entry::Header;
 use geminga_bookie_client::rpc::ReadClass;
-use geminga_common::ids::{EntryId, LedgerId, Position};
+use geminga_common::ids::{EntryId, LedgerId, MessageIndex, Position};
 use geminga_common::tasks::OnFailure;
 use geminga_offload::format::footer::Footer;
 
@@ -22,35 +21,44 @@ pub(super) enum Goal {
     Time(u64),
     /// The entry that holds a message index, or the first above it.
     Index(u64),
+    /// The entry that holds a byte of a ledger.
+    Byte(LedgerId, u64),
 }
 
 impl Goal {
-    fn is_reached(self, header: &Header) -> bool {
+    fn is_reached(self, read: &ReadEntry) -> bool {
+        let header = &read.entry.header;
         match self {
             Goal::Time(ms) => header.timestamp_ms >= ms,
             Goal::Index(index) => header.first_index.0 + u64::from(header.messages) > index,
+            Goal::Byte(_, offset) => header.bytes_before + read.entry.size() as u64 > offset,
+        }
+    }
+
+    /// Whether a ledger or block with this first entry is known to start before the target.
+    fn is_after(self, first_ms: u64, first_index: MessageIndex) -> bool {
+        match self {
+            Goal::Time(ms) => first_ms < ms,
+            Goal::Index(index) => first_index.0 <= index,
+            Goal::Byte(..) => false,
         }
     }
 
     /// The entry range of the offloaded object's last block that starts before the target. The target is in
     /// that block, or is the first entry of the next one.
     fn block(self, index: &Footer) -> (u64, u64) {
-        let behind = index.rows.partition_point(|row| match self {
-            Goal::Time(ms) => row.first_publish_ms < ms,
-            Goal::Index(index) => row.first_index.0 <= index,
-        });
+        let behind = index.rows.partition_point(|row| self.is_after(row.first_publish_ms, row.first_index));
         let low = behind.checked_sub(1).map_or(0, |nth| index.rows[nth].first.0);
         (low, index.rows.get(behind).map_or(index.entries, |row| row.first.0))
     }
 }
 
-/// Starts a search for an entry by publish time or message index. The result arrives as an event with
-/// `token`.
+/// Starts a search. The result arrives as an event with `token`.
 pub(super) fn start(sources: Sources<'_>, token: Token, goal: Goal) {
-    let spans = sources.state.search_span(|first_ms, first_index| match goal {
-        Goal::Time(ms) => first_ms < ms,
-        Goal::Index(index) => first_index.0 <= index,
-    });
+    let spans = match goal {
+        Goal::Byte(ledger, _) => Vec::from_iter(sources.state.entries_from(ledger)),
+        _ => sources.state.search_span(|first_ms, first_index| goal.is_after(first_ms, first_index)),
+    };
     let spans: Vec<_> = spans.into_iter().map(|(id, n)| (id, n, sources.of(id))).collect();
     let events = sources.cx.events.clone();
     sources.cx.deps.tasks.spawn("topic search", OnFailure::StopProcess, async move {
@@ -64,7 +72,7 @@ async fn search(
     goal: Goal,
 ) -> Result<Option<Position>, ReadError> {
     for (id, entries, source) in spans {
-        let found = match source.object_index().await? {
+        let found = match source.object_index().await?.filter(|_| !matches!(goal, Goal::Byte(..))) {
             Some(index) => search_block(&source, goal, goal.block(&index)).await?,
             None => binary_search(&source, goal, entries).await?,
         };
@@ -81,7 +89,7 @@ async fn binary_search(source: &LedgerSource, goal: Goal, entries: u64) -> Resul
     while low < high {
         let middle = low + (high - low) / 2;
         match first_not_lost(source, middle, high).await? {
-            Some(found) if !goal.is_reached(&found.entry.header) => low = found.position.entry.0 + 1,
+            Some(found) if !goal.is_reached(&found) => low = found.position.entry.0 + 1,
             // If the probed entries are lost, continue in the lower half. A reader that starts there skips
             // them.
             _ => high = middle,
@@ -113,7 +121,7 @@ async fn search_block(source: &LedgerSource, goal: Goal, (low, high): (u64, u64)
     let mut next = low;
     while next < high {
         let run = source.read(EntryId(next), EntryId(high - 1), BLOCK_BYTES, ReadClass::CatchUp).await?;
-        if let Some(hit) = run.iter().find(|read| goal.is_reached(&read.entry.header)) {
+        if let Some(hit) = run.iter().find(|read| goal.is_reached(read)) {
             return Ok(hit.position.entry.0);
         }
         next += run.len() as u64;

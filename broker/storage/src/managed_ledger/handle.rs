@@ -273,6 +273,13 @@ impl ManagedLedger {
         self.find(Goal::Index(index))
     }
 
+    /// Searches for the last entry from which at least `bytes` remain, or else the first entry. The result is an
+    /// [`Output::Found`].
+    pub fn find_by_size(&mut self, bytes: u64) -> Token {
+        let (ledger, offset) = self.state().byte_leaving(bytes);
+        self.find(Goal::Byte(ledger, offset))
+    }
+
     fn find(&mut self, goal: Goal) -> Token {
         let token = self.tokens.issue();
         find::start(self.sources(), token, goal);

@@ -276,6 +276,12 @@ impl ManagedLedger {
         stats::entry_time(self.state(), &self.cx.cache, at)
     }
 
+    /// The timestamp of the first entry of the ledger that holds `at` or the next entry.
+    #[must_use]
+    pub fn ledger_start_ms(&self, at: Position) -> Option<u64> {
+        self.state().ledger_start_ms(at)
+    }
+
     /// The batch size of the last entry, if known. 0 means an unbatched message.
     #[must_use]
     pub fn last_batch(&self) -> Option<u32> {

@@ -628,6 +628,24 @@ impl State {
         retention.time_ms.filter(|_| consumed).map(|time| first.closed_ms.saturating_add(time))
     }
 
+    /// The ledger, and the offset in it, that is `bytes` before the end.
+    pub(super) fn byte_leaving(&self, bytes: u64) -> (LedgerId, u64) {
+        let skip = self.totals().1.saturating_sub(bytes);
+        let after = self.sums.partition_point(|sum| sum.1 <= skip);
+        match (self.open_with_entries().zip(skip.checked_sub(self.totals_closed().1)), after.checked_sub(1)) {
+            (Some((open, offset)), _) => (open.id, offset),
+            (None, Some(nth)) => (self.segments[nth].id(), skip - self.sums[nth].1),
+            (None, None) => (self.end().ledger, 0),
+        }
+    }
+
+    /// The timestamp of the first entry of the ledger that holds `at` or the next entry.
+    #[must_use]
+    pub fn ledger_start_ms(&self, at: Position) -> Option<u64> {
+        let closed = self.segment(self.clamp(at).ledger).map(|it| it.first_publish_ms);
+        closed.or_else(|| self.open.as_ref()?.first_publish_ms)
+    }
+
     /// The first position that is at most `bytes` from the end. Within a ledger, it is estimated from the
     /// mean entry size.
     #[must_use]

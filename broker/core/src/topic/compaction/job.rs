@@ -7,7 +7,8 @@ use crate::format::{EntryFormats, NATIVE, Opaque, Removal};
 use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::scan::LogScan;
-use geminga_broker_storage::compacted::{CompactedEntry, ViewWriter};
+use crate::topic::state::TopicState;
+use geminga_broker_storage::compacted::{CompactedEntry, ViewTimes, ViewWriter};
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_broker_storage::managed_ledger::side::{FinishedSide, SideError, SideFactory};
 use geminga_common::error::Code;
@@ -27,12 +28,35 @@ pub(super) struct Job {
     pub(super) name: Arc<TopicName>,
     pub(super) topic: Resume<()>,
     pub(super) ledgers: SideFactory,
-    pub(super) previous: Option<ViewReader>,
+    /// The previous view, and its first entry that is still wanted.
+    pub(super) previous: Option<(ViewReader, Position)>,
     /// The first entry of the log that `previous` does not cover.
     pub(super) from: Position,
     pub(super) horizon: Position,
-    /// The first entry of the log.
-    pub(super) first: Position,
+    pub(super) horizon_ms: Option<u64>,
+    pub(super) tombstones: Tombstones,
+}
+
+/// Which tombstones a compaction removes. Kafka's consumers must see a tombstone even if they lag.
+#[derive(Clone, Copy)]
+pub(super) struct Tombstones {
+    expired_below: Position,
+    /// Those of Pulsar's producers are removed at once, because Kafka's clients do not use the topic.
+    removes_native: bool,
+    /// The oldest tombstones of the previous view, if they must stay.
+    waiting: Option<(Position, u64)>,
+}
+
+impl Tombstones {
+    pub(super) fn of(topic: &TopicState) -> Self {
+        let Some(rules) = &topic.policies.cleanup else {
+            return Self { expired_below: topic.log.first_position(), removes_native: true, waiting: None };
+        };
+        let mut waiting = topic.compacted.as_ref().and_then(|view| view.summary.times.tombstones);
+        let expired =
+            waiting.take_if(|(_, since_ms)| since_ms.saturating_add(rules.tombstone_ms) <= topic.wall_ms());
+        Self { expired_below: expired.map_or(START, |(below, _)| below), removes_native: false, waiting }
+    }
 }
 
 /// A complete view that its topic does not list yet.
@@ -49,8 +73,10 @@ fn failed(error: SideError) -> TopicError {
 impl Job {
     pub(super) async fn run(self) -> Result<Compacted, TopicError> {
         let _slot = self.context.compactions.acquire().await;
-        let kept = self.select().await?;
-        let mut writer = ViewWriter::new(self.ledgers.create().await.map_err(failed)?, self.horizon);
+        let (kept, has_tombstones) = self.select().await?;
+        let oldest = self.tombstones.waiting.unwrap_or((self.horizon, self.context.clock.wall_ms()));
+        let times = ViewTimes { horizon_ms: self.horizon_ms, tombstones: has_tombstones.then_some(oldest) };
+        let mut writer = ViewWriter::new(self.ledgers.create().await.map_err(failed)?, self.horizon, times);
         let (mut source, mut rewrite) = (self.source(), Rewrite { kept, output: Vec::new(), removed: 0 });
         while source.fill().await? {
             rewrite = source.step(rewrite, Rewrite::add).await?;
@@ -61,9 +87,17 @@ impl Job {
         Ok(Compacted { ledger: writer.finish().await.map_err(failed)?, removed: rewrite.removed })
     }
 
-    async fn select(&self) -> Result<RoaringTreemap, TopicError> {
-        let (mut pass, mut is_needed) =
-            (Pass { selection: Selection::new(KEYS_MAX), first: self.first, malformed: None }, true);
+    /// The messages to keep, and whether tombstones may be among them.
+    async fn select(&self) -> Result<(RoaringTreemap, bool), TopicError> {
+        let (mut pass, mut is_needed) = (
+            Pass {
+                selection: Selection::new(KEYS_MAX),
+                tombstones: self.tombstones,
+                has_tombstones: false,
+                malformed: None,
+            },
+            true,
+        );
         while is_needed {
             let mut source = self.source();
             while source.fill().await? {
@@ -78,13 +112,13 @@ impl Job {
                 "compaction keeps entries that it cannot unpack"
             );
         }
-        Ok(pass.selection.into_kept())
+        Ok((pass.selection.into_kept(), pass.has_tombstones))
     }
 
     fn source(&self) -> Source {
         Source {
             context: self.context.clone(),
-            previous: self.previous.clone().map(|view| (view, START)),
+            previous: self.previous.clone(),
             log: LogScan::new(self.topic.clone(), self.from, self.horizon),
             entries: VecDeque::new(),
         }
@@ -147,8 +181,9 @@ impl Source {
 /// A pass that finds the messages to keep.
 struct Pass {
     selection: Selection,
-    /// The first entry of the log.
-    first: Position,
+    tombstones: Tombstones,
+    /// A tombstone was too young to be removed.
+    has_tombstones: bool,
     /// The first entry that is malformed, and why.
     malformed: Option<(Position, String)>,
 }
@@ -156,10 +191,12 @@ struct Pass {
 impl Pass {
     fn add(&mut self, formats: &EntryFormats, read: ReadEntry) -> usize {
         let info = formats.inspect(&read, false).unwrap_or_default();
-        // Kafka's consumers must see a tombstone even if they lag, so it stays for the log's retention time.
-        let may_expire = read.entry.header.kind == NATIVE || read.position < self.first;
+        let Tombstones { expired_below, removes_native, .. } = self.tombstones;
+        let may_expire =
+            (removes_native && read.entry.header.kind == NATIVE) || read.position < expired_below;
         let unpacked = formats.unpack(&read, &mut |nth, message| {
             if let Some(key) = message.key_bytes() {
+                self.has_tombstones |= !may_expire && message.is_tombstone();
                 self.selection.add(
                     read.indexes().start + u64::from(nth),
                     key,

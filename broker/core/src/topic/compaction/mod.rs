@@ -7,13 +7,16 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `job` | one compaction, on a background task |
+//! | `schedule` | when a compaction is due |
 //! | `selection` | the choice of the messages to keep |
 //! | `view` | the current view, and the positions that its readers see |
 
 mod job;
+mod schedule;
 mod selection;
 mod view;
 
+pub(crate) use schedule::Progress;
 pub(super) use view::{CompactedView, Positions, START, ViewReader};
 
 use super::continuation::Resume;
@@ -23,7 +26,7 @@ use crate::error::TopicError;
 use crate::reply::Reply;
 use geminga_broker_storage::managed_ledger::side::SideChange;
 use geminga_common::ids::Position;
-use job::{Compacted, Job};
+use job::{Compacted, Job, Tombstones};
 use tokio_util::sync::DropGuard;
 
 /// The shortest time between a compaction and the next automatic one, in milliseconds.
@@ -33,6 +36,8 @@ const RETRY_MS: u64 = 30_000;
 
 enum Phase {
     Idle,
+    /// Retention is being applied, and the horizon is being searched.
+    Planning,
     /// A job is running. Dropping the guard cancels it.
     Running {
         _job: DropGuard,
@@ -51,24 +56,13 @@ pub(super) struct Compactor {
     next_ms: u64,
     /// Entries below this position were deleted by a truncation, though they may not be trimmed yet.
     truncated: Position,
-    /// The first entry after a view that expires.
-    after_view: Option<Position>,
     resume: Resume<Self>,
 }
 
 impl Compactor {
     pub(super) fn new(resume: Resume<Self>) -> Self {
         let (stats, truncated) = (CompactionSnapshot::default(), START);
-        Self {
-            phase: Phase::Idle,
-            jobs: 0,
-            stats,
-            started_ms: 0,
-            next_ms: 0,
-            truncated,
-            after_view: None,
-            resume,
-        }
+        Self { phase: Phase::Idle, jobs: 0, stats, started_ms: 0, next_ms: 0, truncated, resume }
     }
 
     pub(super) fn snapshot(&self, topic: &TopicState) -> CompactionSnapshot {
@@ -76,60 +70,125 @@ impl Compactor {
         CompactionSnapshot { view, ..self.stats.clone() }
     }
 
+    /// The first entry that is neither deleted nor expired.
+    fn first_kept(&self, topic: &TopicState) -> Position {
+        let deleted = topic.batches.as_ref().map_or(START, |index| index.truncated.1);
+        self.truncated.max(deleted).max(topic.start.view)
+    }
+
     /// The first entry that the next compaction reads from the log.
     fn uncompacted(&self, topic: &TopicState) -> Position {
-        topic.compacted.as_ref().map_or(self.truncated, |view| view.summary.horizon.max(self.truncated))
+        topic.compacted.as_ref().map_or(START, |view| view.summary.horizon).max(self.first_kept(topic))
     }
 
-    /// When an automatic compaction is due, in milliseconds since 1970.
+    fn progress(&self, topic: &TopicState, horizon: Position) -> Progress {
+        let from = self.uncompacted(topic);
+        Progress {
+            view: topic.compacted.as_ref().map(|view| (view.summary.times, view.bytes)),
+            dirty_bytes: topic.log.size_between(from, horizon),
+            dirty_since_ms: topic.log.ledger_start_ms(from),
+        }
+    }
+
+    pub(super) fn rules_changed(&mut self) {
+        self.next_ms = 0;
+    }
+
+    /// When [`Self::run`] may have work, in milliseconds since 1970.
     pub(super) fn wake_ms(&self, topic: &TopicState) -> Option<u64> {
-        let threshold = topic.policies.compaction_threshold?;
-        let is_due = matches!(self.phase, Phase::Idle)
-            && topic.stores_state()
-            && topic.log.size_between(self.uncompacted(topic), topic.stable_end()) > threshold;
-        is_due.then_some(self.next_ms)
-    }
-
-    /// Deletes a view that expires once a later entry is trimmed. Earlier entries prove nothing, because they may
-    /// have been trimmed under the short retention of a compacted log.
-    fn expire_view(&mut self, topic: &mut TopicState) {
-        if !(topic.policies.view_expires && topic.compacted.is_some() && matches!(self.phase, Phase::Idle)) {
-            self.after_view = None;
-        } else if self.after_view.is_none() {
-            self.after_view =
-                Some(topic.log.clamp(self.uncompacted(topic))).filter(|it| *it < topic.log.end());
-        } else if self.after_view.take_if(|it| *it < topic.log.first_position()).is_some() {
-            self.discard(topic, false, Reply::channel().0);
+        let is_used = topic.policies.compaction_threshold.is_some() || topic.compacted.is_some();
+        if !(is_used && matches!(self.phase, Phase::Idle) && topic.stores_state()) {
+            return None;
         }
+        let due_ms = self.progress(topic, topic.stable_end()).due_ms(&topic.policies)?;
+        Some(due_ms.max(self.next_ms))
     }
 
-    /// Starts an automatic compaction, or deletes the view, if that is due.
+    /// Starts an automatic compaction, or deletes an expired view, if that is due.
     pub(super) fn run(&mut self, topic: &mut TopicState) {
-        self.expire_view(topic);
-        if self.wake_ms(topic).is_some_and(|at_ms| at_ms <= topic.wall_ms()) && self.start(topic).is_err() {
-            self.next_ms = topic.wall_ms() + RETRY_MS;
+        if !topic.closing && self.wake_ms(topic).is_some_and(|at_ms| at_ms <= topic.wall_ms()) {
+            self.plan(topic, false);
         }
     }
 
-    /// Starts to compact all entries before the first open transaction.
+    /// Starts to compact all entries before the first open transaction that have the minimum age.
     pub(super) fn start(&mut self, topic: &mut TopicState) -> Result<(), TopicError> {
-        if !matches!(self.phase, Phase::Idle) {
+        if !matches!(self.phase, Phase::Idle | Phase::Planning) {
             return Err(TopicError::Conflict("Compaction already in progress".to_owned()));
         }
         if topic.closing {
             return Err(TopicError::NotReady);
         }
-        let Some(ledgers) = topic.side_factory() else {
+        if !topic.stores_state() {
             return Err(TopicError::NotAllowed("only persistent topics can be compacted".to_owned()));
-        };
-        let (from, horizon) = (self.uncompacted(topic), topic.stable_end());
-        if topic.log.clamp(from) >= horizon {
-            self.stats.status = CompactionStatus::Success;
-            return Ok(());
         }
-        let (context, name, previous) = (topic.context.clone(), topic.name.clone(), topic.view_reader());
-        let first = topic.log.first_position();
-        let job = Job { first, context, name, topic: topic.resume.clone(), ledgers, previous, from, horizon };
+        self.stats.status = CompactionStatus::Running;
+        self.plan(topic, true);
+        Ok(())
+    }
+
+    fn plan(&mut self, topic: &mut TopicState, is_requested: bool) {
+        let (end, lag_ms) = (topic.stable_end(), topic.policies.timed_compaction().map(|it| it.lag_min_ms));
+        let horizon_ms = lag_ms.map(|ms| topic.wall_ms().saturating_sub(ms).max(1));
+        let (expires, searched_ms) =
+            (topic.policies.view_retention().is_some(), horizon_ms.filter(|_| lag_ms > Some(0)));
+        if !expires && searched_ms.is_none() {
+            return self.planned(topic, end, horizon_ms, is_requested);
+        }
+        (self.jobs, self.phase) = (self.jobs + 1, Phase::Planning);
+        let (id, state) = (self.jobs, topic.resume.clone());
+        let found = self.resume.reply(move |this, topic, horizon| match horizon {
+            _ if id != this.jobs || !matches!(this.phase, Phase::Planning) => {}
+            Ok(horizon) => this.planned(topic, end.min(horizon), horizon_ms, is_requested),
+            Err(error) => this.finish(topic, Err(error)),
+        });
+        let search = state.reply(move |(), topic, _: Result<(), _>| match searched_ms {
+            Some(ms) => topic.find_by_time(ms, found),
+            None => found.send(Ok(end)),
+        });
+        // Through the mailbox, because retention may have run already in this turn.
+        state.run(|(), topic| topic.start_requests.push(search));
+    }
+
+    fn planned(
+        &mut self,
+        topic: &mut TopicState,
+        horizon: Position,
+        horizon_ms: Option<u64>,
+        is_requested: bool,
+    ) {
+        self.phase = Phase::Idle;
+        let (from, now_ms) = (self.uncompacted(topic), topic.wall_ms());
+        let is_due =
+            self.progress(topic, horizon).compaction_ms(&topic.policies).is_some_and(|ms| ms <= now_ms);
+        if is_due || (is_requested && topic.log.clamp(from) < horizon) {
+            return self.start_job(topic, horizon.max(from), horizon_ms);
+        }
+        let lag_ms = topic.policies.timed_compaction().map_or(u64::MAX, |it| it.lag_min_ms);
+        self.next_ms = now_ms + (lag_ms / 10).clamp(PAUSE_MIN_MS, RETRY_MS);
+        if topic.compacted.as_ref().is_some_and(|view| view.summary.horizon <= self.first_kept(topic)) {
+            self.discard(topic, false, Reply::channel().0);
+        }
+        if is_requested {
+            self.stats.status = CompactionStatus::Success;
+        }
+    }
+
+    fn start_job(&mut self, topic: &mut TopicState, horizon: Position, horizon_ms: Option<u64>) {
+        let Some(ledgers) = topic.side_factory().filter(|_| !topic.closing) else {
+            return self.finish(topic, Err(TopicError::NotReady));
+        };
+        let job = Job {
+            context: topic.context.clone(),
+            name: topic.name.clone(),
+            topic: topic.resume.clone(),
+            ledgers,
+            previous: topic.view_reader().map(|view| (view, self.first_kept(topic))),
+            from: self.uncompacted(topic),
+            horizon,
+            horizon_ms,
+            tombstones: Tombstones::of(topic),
+        };
         (self.jobs, self.started_ms) = (self.jobs + 1, topic.wall_ms());
         let (id, resume) = (self.jobs, self.resume.clone());
         let job = topic.spawn_guarded(format!("compaction of {}", topic.name), async move {
@@ -142,7 +201,6 @@ impl Compactor {
         });
         (self.phase, self.stats.status) = (Phase::Running { _job: job }, CompactionStatus::Running);
         (topic.is_compacting, topic.trim_due) = (true, true);
-        Ok(())
     }
 
     fn commit(&mut self, topic: &mut TopicState, result: Result<Compacted, TopicError>) {

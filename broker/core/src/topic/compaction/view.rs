@@ -59,6 +59,11 @@ impl ViewReader {
         self.index().await?.find_by_index(&self.ledger, index).await
     }
 
+    /// The last entry from which the view has at least `bytes`.
+    pub(in crate::topic) async fn find_by_size(&self, bytes: u64) -> Result<Option<Position>, SideError> {
+        self.index().await?.find_by_offset(&self.ledger, self.view.bytes.saturating_sub(bytes)).await
+    }
+
     /// The first entry that was published at or after a time.
     pub(in crate::topic) async fn find_by_time(&self, time_ms: u64) -> Result<Option<Position>, SideError> {
         self.index().await?.find_by_time(&self.ledger, time_ms).await
@@ -72,6 +77,8 @@ pub(in crate::topic) struct Positions<'a> {
     pub(in crate::topic) log: &'a dyn TopicLog,
     /// The original ledgers of the compacted view; empty for a reader of the plain log.
     pub(in crate::topic) compacted: &'a [Span],
+    /// Retention hides the entries below this position from new readers.
+    pub(in crate::topic) start: Position,
 }
 
 impl Positions<'_> {
@@ -81,6 +88,7 @@ impl Positions<'_> {
 
     /// The nearest position that holds an entry, or the end.
     pub(in crate::topic) fn clamp(&self, position: Position) -> Position {
+        let position = position.max(self.start);
         let settled = self.settle(position);
         if self.holds(settled) { settled } else { self.log.clamp(position) }
     }

@@ -62,7 +62,7 @@ pub(crate) struct BatchIndex {
     /// The position of the durable snapshot.
     hold: Position,
     /// A protocol recovers its own state from the entries from here on. The stored value may be lower.
-    pinned: Option<Position>,
+    pub(in crate::topic) pinned: Option<Position>,
     applied: Position,
     phase: Phase,
     /// The number of reads and writes in progress.
@@ -226,7 +226,7 @@ pub(in crate::topic) fn unload(topic: &mut TopicState) {
 
 /// Raises the first index, and replies when that is durable. The index must be ready.
 pub(super) fn truncate(topic: &mut TopicState, to: (u64, Position), reply: Reply<()>) {
-    if topic.compaction_hold().is_some() {
+    if topic.compaction_hold().is_some() && topic.policies.view_retention().is_none() {
         return reply
             .send(Err(TopicError::NotAllowed("records of a compacted topic cannot be deleted".into())));
     }

@@ -7,6 +7,7 @@ use crate::reply::Reply;
 use crate::topic::compaction::ViewReader;
 use crate::topic::continuation::Resume;
 use crate::topic::conversion::Origin;
+use crate::topic::retention::Rule;
 use crate::topic::state::TopicState;
 use crate::topic::subscriptions::Delivery;
 use geminga_bookie_client::rpc::ReadClass;
@@ -37,6 +38,8 @@ pub(super) struct Chunk {
     pub(super) next: Bookmark,
     /// A dispatch rate is exceeded until then.
     pub(super) paused_until: Option<Mono>,
+    /// Retention may have to hide the first entry.
+    pub(super) may_be_expired: bool,
 }
 
 enum Step {
@@ -65,6 +68,17 @@ pub(super) async fn locate(topic: &Resume<()>, index: u64) -> Result<Position, T
     let Some(view) = view else { return Ok(at) };
     let earlier = view.find_by_index(index).await.map_err(|error| TopicError::storage(&error))?;
     Ok(earlier.map_or(at, |earlier| earlier.min(at)))
+}
+
+/// Whether Kafka's rules have made the topic's view, so that it replaces the original entries for Kafka's clients.
+pub(super) fn has_timed_view(topic: &TopicState) -> bool {
+    topic.compacted.as_ref().is_some_and(|view| view.summary.times.horizon_ms.is_some())
+}
+
+/// The position below which reads use the compacted view, if there is one.
+pub(super) fn view_end(topic: &TopicState, is_preferred: bool) -> Option<Position> {
+    let (horizon, first) = (topic.compacted.as_ref()?.summary.horizon, topic.positions(false).first());
+    Some(if is_preferred { horizon.max(first) } else { first })
 }
 
 impl Read {
@@ -102,26 +116,17 @@ impl Read {
         resume: Resume<Delivery>,
         reply: Reply<Step>,
     ) {
-        let first = topic.log.first_position();
-        if let Some(view) = &topic.compacted {
-            let until = if self.query.prefers_compacted { view.summary.horizon.max(first) } else { first };
-            if self.at < until {
-                return reply.send(
-                    topic
-                        .view_reader()
-                        .map(|view| Step::View(Box::new(view), until))
-                        .ok_or(TopicError::NotReady),
-                );
-            }
-        } else if self.query.from < super::bounds::known(topic).first {
+        if self.query.from < super::bounds::known(topic).first {
             // The reader learns of the trim from the bounds.
-            let next = (self.query.from, self.at);
-            return reply.send(Ok(Step::Done(Chunk {
-                entries: Vec::new(),
-                origin: Origin::Log,
-                next,
-                paused_until: None,
-            })));
+            let (entries, next) = (Vec::new(), (self.query.from, self.at));
+            let chunk =
+                Chunk { entries, origin: Origin::Log, next, paused_until: None, may_be_expired: false };
+            return reply.send(Ok(Step::Done(chunk)));
+        }
+        let is_preferred = self.query.prefers_compacted || (self.is_metered && has_timed_view(topic));
+        if let Some(until) = view_end(topic, is_preferred).filter(|until| self.at < *until) {
+            let view = topic.view_reader().ok_or(TopicError::NotReady);
+            return reply.send(view.map(|view| Step::View(Box::new(view), until)));
         }
         let limit = ReadLimit { entries: ENTRIES_MAX, bytes: self.query.bytes_max };
         match topic.log.read(self.at, limit, ReadClass::Tail) {
@@ -174,6 +179,9 @@ impl Read {
         };
         let paused_until =
             self.is_metered.then(|| delivery.charge_without_subscription(topic, amount)).flatten();
-        Chunk { entries, origin, next, paused_until }
+        let first = entries.first().filter(|_| self.is_metered);
+        let may_be_expired =
+            first.is_some_and(|first| Rule::of(topic).is_some_and(|it| it.may_hide(topic, first)));
+        Chunk { entries, origin, next, paused_until, may_be_expired }
     }
 }

@@ -93,6 +93,12 @@ impl LogReader {
         self.topic.ask(bounds::current).await
     }
 
+    /// The first index that retention keeps now. The bounds can lag behind it until this is called.
+    pub async fn first_index(&self) -> Result<u64, TopicError> {
+        self.topic.ask(|topic, reply| topic.start_requests.push(reply)).await?;
+        Ok(self.bounds().await?.first)
+    }
+
     /// If the last read exceeded a dispatch rate, the time before which the caller must not read again.
     #[must_use]
     pub fn paused_until(&self) -> Option<Mono> {
@@ -122,8 +128,11 @@ impl LogReader {
             None => Box::pin(locate(&self.topic, query.from)).await?,
         };
         self.bookmarks[0] = (query.from, at);
-        let Chunk { mut entries, origin, mut next, paused_until } =
+        let Chunk { mut entries, origin, mut next, paused_until, may_be_expired } =
             Read { query, at, limit, is_metered: kind.is_some() }.run(&self.delivery).await?;
+        if may_be_expired && query.from < Box::pin(self.first_index()).await? {
+            return Ok(LogEntries { entries: Vec::new(), next: query.from });
+        }
         let count = entries.len();
         if let Some(kind) = kind {
             entries = conversion::convert(&self.context, entries, origin, kind)
@@ -140,7 +149,7 @@ impl LogReader {
     /// Finds the first message whose time is at least `time_ms`, or with `None` the first with the highest time.
     pub async fn index_at(&self, time_ms: Option<u64>) -> Result<Option<TimedIndex>, TopicError> {
         self.topic.ask(batch_index::when_ready).await?;
-        search::by_time(&self.context, &self.topic, time_ms).await
+        search::by_time(&self.context, &self.topic, self.first_index().await?, time_ms).await
     }
 
     /// The idempotent producers that the topic remembers.

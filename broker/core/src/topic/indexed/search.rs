@@ -1,113 +1,144 @@
 //! Finds the first message at or after a time.
 //!
-//! It looks in three places, in order: the compacted view where the log is trimmed, the entries from before the
-//! topic had a batch index (by publish time), and the blocks that the index selects.
+//! It looks in three places, in order: the compacted view, the entries from before the topic had a batch index
+//! (by publish time), and the blocks that the index selects.
 
-use super::bounds;
+use super::read::{has_timed_view, locate, view_end};
 use super::types::TimedIndex;
 use crate::error::TopicError;
 use crate::format::{EntryFormats, NATIVE};
-use crate::topic::compaction::START;
+use crate::topic::compaction::ViewReader;
 use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::scan::LogScan;
-use crate::topic::state::TopicState;
 use geminga_broker_storage::managed_ledger::ReadEntry;
-use geminga_common::ids::Position;
+use geminga_common::ids::{EntryId, Position};
 use std::ops::Range;
 
-type Found = Result<Option<TimedIndex>, TopicError>;
+#[derive(Clone, Copy)]
+struct Goal {
+    /// The lowest index and time that match.
+    lowest: TimedIndex,
+    /// Each match raises the lowest time, and the search goes on.
+    wants_highest: bool,
+    found: Option<TimedIndex>,
+}
+
+impl Goal {
+    fn is_reached(&self) -> bool {
+        self.found.is_some() && !self.wants_highest
+    }
+
+    fn offer(&mut self, index: u64, time_ms: u64) {
+        if !self.is_reached() && index >= self.lowest.index && time_ms >= self.lowest.time_ms {
+            (self.found, self.lowest.time_ms) =
+                (Some(TimedIndex { index, time_ms }), time_ms.saturating_add(1));
+        }
+    }
+
+    fn offer_entry(&mut self, formats: &EntryFormats, read: &ReadEntry) {
+        let (indexes, time_ms) = (read.indexes(), formats.highest_time(read));
+        if self.is_reached() || indexes.end <= self.lowest.index || time_ms < self.lowest.time_ms {
+            return;
+        }
+        let mut offer_each = || {
+            formats.decode(read, &mut |record| {
+                record
+                    .time_ms
+                    .into_iter()
+                    .for_each(|ms| self.offer(indexes.start + u64::from(record.nth), ms));
+            })
+        };
+        if read.entry.header.kind == NATIVE || offer_each().is_err() {
+            self.offer(indexes.start.max(self.lowest.index), time_ms);
+        }
+    }
+}
 
 struct Search<'a> {
     context: &'a TopicContext,
     topic: &'a Resume<()>,
-    /// The lowest index and time that match.
-    lowest: TimedIndex,
+    goal: Goal,
 }
 
-pub(super) async fn by_time(context: &TopicContext, topic: &Resume<()>, time_ms: Option<u64>) -> Found {
+/// Searches the messages from the index `first` on. Without a time, it finds the highest.
+pub(super) async fn by_time(
+    context: &TopicContext,
+    topic: &Resume<()>,
+    first: u64,
+    time_ms: Option<u64>,
+) -> Result<Option<TimedIndex>, TopicError> {
+    let start = locate(topic, first).await?;
     let state = topic.ask(move |topic, reply| {
+        let in_log = view_end(topic, has_timed_view(topic)).map_or(start, |end| end.max(start));
         let since = topic.batches.as_ref().map_or(topic.log.end(), |index| index.since);
-        let lowest = TimedIndex {
-            index: bounds::known(topic).first,
-            time_ms: time_ms.unwrap_or_else(|| highest(topic)),
+        // The first block can have hidden messages, so only later ones show which time is reached for certain.
+        let certain_ms = match &topic.batches {
+            Some(index) if since < topic.log.end() => index.times.highest(topic.log.next(in_log)),
+            _ if in_log < since => topic.log.ledgers().map(|ledgers| ledgers.last_stamp_ms()),
+            _ => None,
         };
-        reply.send(Ok((lowest, topic.log.first_position()..since, topic.view_reader())));
+        reply.send(Ok((in_log..since, certain_ms, topic.view_reader())));
     });
-    let (lowest, unindexed, view) = state.await?;
-    let (search, mut from) = (Search { context, topic, lowest }, START);
-    while let Some(view) = view.as_ref().filter(|_| from < unindexed.start) {
-        let block = view.read(from).await.map_err(|error| TopicError::storage(&error))?;
-        from = block.last().map_or(unindexed.start, |last| last.read.after());
-        let trimmed =
-            block.into_iter().map(|it| it.read).filter(|it| it.position < unindexed.start).collect();
-        if let Some(found) = search.among(trimmed).await? {
-            return Ok(Some(found));
-        }
+    let (unindexed, certain_ms, view) = state.await?;
+    let lowest = TimedIndex { index: first, time_ms: time_ms.or(certain_ms).unwrap_or(0) };
+    let mut search =
+        Search { context, topic, goal: Goal { lowest, wants_highest: time_ms.is_none(), found: None } };
+    if let Some(view) = view {
+        search.view(&view, start..unindexed.start).await?;
     }
-    if !unindexed.is_empty() {
-        let start = topic.ask(move |topic, reply| topic.find_by_time(lowest.time_ms, reply)).await?;
-        if let Some(found) = search.scan(start..unindexed.end).await? {
-            return Ok(Some(found));
-        }
+    if !unindexed.is_empty() && !search.goal.is_reached() {
+        let found = topic.ask(move |topic, reply| topic.find_by_time(lowest.time_ms, reply)).await?;
+        search.scan(found.max(unindexed.start)..unindexed.end).await?;
     }
-    search.blocks(unindexed.start).await
-}
-
-fn highest(topic: &mut TopicState) -> u64 {
-    let indexed = topic.batches.as_ref().and_then(|index| index.times.highest(topic.log.first_position()));
-    indexed.or_else(|| topic.log.ledgers().map(|ledgers| ledgers.last_stamp_ms())).unwrap_or(0)
+    search.blocks(unindexed.start).await?;
+    Ok(search.goal.found)
 }
 
 impl Search<'_> {
-    async fn blocks(&self, mut from: Position) -> Found {
-        let time_ms = self.lowest.time_ms;
-        loop {
+    async fn view(&mut self, view: &ViewReader, mut range: Range<Position>) -> Result<(), TopicError> {
+        while !range.is_empty() && !self.goal.is_reached() {
+            let block = view.read(range.start).await.map_err(|error| TopicError::storage(&error))?;
+            range.start = block.last().map_or(range.end, |last| last.read.after());
+            self.among(block.into_iter().map(|it| it.read).filter(|it| it.position < range.end).collect())
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn blocks(&mut self, start: Position) -> Result<(), TopicError> {
+        let mut from = Position::new(start.ledger, EntryId(0));
+        while !self.goal.is_reached() {
+            let time_ms = self.goal.lowest.time_ms;
             let block = self.topic.ask(move |topic, reply| {
                 let block = topic.batches.as_ref().and_then(|index| index.times.find(from, time_ms));
                 reply.send(Ok(block.map(|block| block.start..block.end.min(topic.log.end()))));
             });
-            let Some(block) = block.await?.filter(|block| !block.is_empty()) else { return Ok(None) };
+            let Some(block) = block.await?.filter(|block| !block.is_empty()) else { break };
             from = block.end;
-            if let Some(found) = self.scan(block).await? {
-                return Ok(Some(found));
-            }
+            self.scan(block.start.max(start)..block.end).await?;
         }
+        Ok(())
     }
 
-    async fn scan(&self, range: Range<Position>) -> Found {
+    async fn scan(&mut self, range: Range<Position>) -> Result<(), TopicError> {
         let mut scan = LogScan::new(self.topic.clone(), range.start, range.end);
-        loop {
-            let entries = scan.next().await?;
-            if entries.is_empty() {
-                return Ok(None);
-            }
-            if let Some(found) = self.among(entries).await? {
-                return Ok(Some(found));
+        while !self.goal.is_reached() {
+            match scan.next().await? {
+                entries if entries.is_empty() => break,
+                entries => self.among(entries).await?,
             }
         }
+        Ok(())
     }
 
-    async fn among(&self, entries: Vec<ReadEntry>) -> Found {
-        let (formats, lowest) = (self.context.formats.clone(), self.lowest);
-        let find = async move { entries.iter().find_map(|entry| within(&formats, entry, lowest)) };
-        self.context.background.run(find).await.map_err(|_| TopicError::NotReady)
+    async fn among(&mut self, entries: Vec<ReadEntry>) -> Result<(), TopicError> {
+        let (formats, mut goal) = (self.context.formats.clone(), self.goal);
+        let find = async move {
+            entries.iter().for_each(|entry| goal.offer_entry(&formats, entry));
+            goal
+        };
+        self.goal = self.context.background.run(find).await.map_err(|_| TopicError::NotReady)?;
+        Ok(())
     }
-}
-
-fn within(formats: &EntryFormats, read: &ReadEntry, lowest: TimedIndex) -> Option<TimedIndex> {
-    let (indexes, time_ms) = (read.indexes(), formats.highest_time(read));
-    if indexes.end <= lowest.index || time_ms < lowest.time_ms {
-        return None;
-    }
-    let (whole, mut found) = (Some(TimedIndex { index: indexes.start.max(lowest.index), time_ms }), None);
-    if read.entry.header.kind == NATIVE {
-        return whole;
-    }
-    let decoded = formats.decode(read, &mut |record| {
-        let index = indexes.start + u64::from(record.nth);
-        let time_ms = record.time_ms.filter(|time_ms| index >= lowest.index && *time_ms >= lowest.time_ms);
-        found = found.or(time_ms.map(|time_ms| TimedIndex { index, time_ms }));
-    });
-    decoded.map_or(whole, |()| found)
 }

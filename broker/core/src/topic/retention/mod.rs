@@ -2,7 +2,13 @@
 //!
 //! Expired entries are acknowledged like any others: written to the cursor log first, and trimmed only after that.
 
+mod adoption;
+mod expired;
+mod log_start;
 mod planner;
+
+pub(super) use expired::Rule;
+pub(super) use log_start::LogStart;
 
 use super::continuation::Resume;
 use super::state::TopicState;
@@ -11,13 +17,18 @@ use crate::error::TopicError;
 use crate::policies::Exceeded;
 use geminga_broker_storage::managed_ledger::{self as ml, ReadEntry, ReadOutcome};
 use geminga_common::ids::Position;
+use log_start::StartMover;
 use planner::{Action, Planner, View};
 
 /// The most times that one call of `enforce` asks the planner for actions and carries them out.
 const ROUNDS_MAX: usize = 8;
+const ADOPTION_RETRY_MS: u64 = 30_000;
 
 pub(super) struct Retention {
     planner: Planner,
+    start: StartMover,
+    /// When [`adoption::check`] may run next; `None` once it has found no Kafka batch.
+    adoption_ms: Option<u64>,
     /// Retention keeps no ledger that ends below this position, because the topic was truncated.
     truncated: Option<Position>,
     /// Set when a search for expired entries has finished. Holds the position to expire up to, if any.
@@ -27,7 +38,14 @@ pub(super) struct Retention {
 
 impl Retention {
     pub(super) fn new(resume: Resume<Self>) -> Self {
-        Self { planner: Planner::new(), truncated: None, expiry_found: None, resume }
+        Self {
+            planner: Planner::new(),
+            start: StartMover::default(),
+            adoption_ms: Some(0),
+            truncated: None,
+            expiry_found: None,
+            resume,
+        }
     }
 
     /// When [`Self::enforce`] must run again, in milliseconds since 1970.
@@ -49,12 +67,36 @@ impl Retention {
         self.planner.rules_changed();
     }
 
+    /// `old` is the rule from before the change.
+    pub(super) fn retention_changed(&mut self, old: Option<Rule>) {
+        self.start.rule_changed(old);
+    }
+
+    /// Whether a request that could see expired entries must wait in `start_requests`.
+    pub(super) fn is_start_outdated(&self, topic: &TopicState, subs: &Subscriptions) -> bool {
+        self.start.is_outdated(topic, subs)
+    }
+
+    fn check_adoption(&mut self, topic: &TopicState) {
+        if self.adoption_ms.is_some_and(|at_ms| adoption::is_needed(topic) && at_ms <= topic.wall_ms()) {
+            self.adoption_ms = Some(topic.wall_ms() + ADOPTION_RETRY_MS);
+            let checked = self.resume.reply(|this, _, is_adopted| {
+                if is_adopted == Ok(false) {
+                    this.adoption_ms = None;
+                }
+            });
+            adoption::check(topic, checked);
+        }
+    }
+
     /// Applies TTL, backlog quotas and retention; the topic's task calls this whenever it wakes. Returns a
     /// quota that has just been exceeded, for which producers must be closed.
     pub(super) fn enforce(&mut self, topic: &mut TopicState, subs: &mut Subscriptions) -> Option<Exceeded> {
         if topic.closing {
             return None;
         }
+        self.check_adoption(topic);
+        self.start.run(topic, subs, &self.resume);
         if let Some(below) = self.expiry_found.take() {
             let expired = below.map_or(0, |below| expire_all(subs, topic, below));
             self.planner.expired(expired > 0, topic.wall_ms());
@@ -154,10 +196,16 @@ impl Retention {
         let holds =
             [topic.deduplication_hold, first_open, topic.batches.as_ref().map(|index| index.trim_floor())];
         let floor = holds.into_iter().flatten().chain(subs.trim_floor()).min();
-        let truncated = self.truncated.max(topic.batches.as_ref().map(|index| index.truncated.1));
+        let truncated = self
+            .truncated
+            .max(topic.batches.as_ref().map(|index| index.truncated.1))
+            .max(Some(topic.start.log));
         // A ledger that received entries after the truncation follows retention, as do all later ledgers.
         match truncated.filter(|to| topic.log.first_ledger_ends_before(*to)) {
             Some(to) => (Some(floor.map_or(to, |floor| floor.min(to))), ml::Retention::NONE),
+            None if self.adoption_ms.is_some() && adoption::is_needed(topic) => {
+                (floor, ml::Retention::FOREVER)
+            }
             None => {
                 (floor.into_iter().chain(topic.compaction_hold()).min(), topic.policies.backlog.retention)
             }

@@ -2,17 +2,24 @@
 //!
 //! Entries and messages that compaction has removed are acknowledged as the read passes them, because no
 //! consumer will.
+//!
+//! Most clients never acknowledge a batch of which they were told to skip a part. Their durable subscriptions get
+//! the kept messages as a smaller, *renumbered* batch, and acknowledgements of its parts are translated back.
 
 use super::subscription::Subscription;
 use super::table::Subscriptions;
-use crate::format::NATIVE;
+use crate::error::TopicError;
+use crate::format::{NATIVE, Removal};
 use crate::topic::compaction::ViewReader;
 use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::conversion::{self, Origin};
+use crate::topic::request::ConsumerRequest;
 use crate::topic::state::TopicState;
+use geminga_broker_dispatch::{ConsumerKey, Members};
 use geminga_broker_storage::compacted::CompactedEntry;
 use geminga_broker_storage::cursor::Log as _;
+use geminga_broker_storage::cursor::state::bits_in_use;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadLimit};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::ids::{LedgerId, Position};
@@ -23,6 +30,7 @@ pub(super) struct Block {
     /// The view's ledger.
     view: LedgerId,
     from: Position,
+    is_renumbered: bool,
     /// The view's next entries from `from` on, which are none at its end. `None` while they are being read.
     entries: Option<Vec<CompactedEntry>>,
 }
@@ -46,7 +54,9 @@ pub(super) fn read(
 ) -> Option<(Vec<ReadEntry>, Position)> {
     let view = topic.compacted.as_ref()?;
     let block = sub.compacted.as_ref().filter(|block| block.view == view.ledger && block.from <= from);
-    let entries = block.and_then(|block| block.entries.as_ref());
+    let is_renumbered = renumbers(sub);
+    let entries =
+        block.filter(|block| block.is_renumbered == is_renumbered).and_then(|block| block.entries.as_ref());
     let Some(entries) =
         entries.filter(|entries| entries.last().is_none_or(|last| last.read.position >= from))
     else {
@@ -61,6 +71,11 @@ pub(super) fn read(
         }
         if next < read.position {
             sub.acks.ack_range(next, read.position, &log);
+        }
+        if is_renumbered && !kept.is_empty() {
+            sub.renumbered.insert(read.position, members(read, kept));
+        } else {
+            sub.renumbered.remove(&read.position);
         }
         if !kept.is_empty() {
             sub.acks.ack_batch(read.position, kept, read.entry.header.messages, &log);
@@ -77,12 +92,15 @@ pub(super) fn read(
 
 fn load(sub: &mut Subscription, topic: &mut TopicState, resume: &Resume<Subscriptions>, from: Position) {
     let Some(reader) = topic.view_reader() else { return };
-    let view = reader.view.ledger;
-    sub.compacted = Some(Block { view, from, entries: None });
+    let (view, is_renumbered) = (reader.view.ledger, renumbers(sub));
+    sub.compacted = Some(Block { view, from, is_renumbered, entries: None });
     let (name, incarnation, resume) = (sub.name.clone(), sub.incarnation, resume.clone());
     let context = topic.context.clone();
     topic.spawn(format!("compacted view of {}", topic.name), async move {
-        let read = read_native(&context, &reader, from).await;
+        let read = match read_native(&context, &reader, from).await {
+            Ok(entries) if is_renumbered => renumber(&context, entries).await,
+            read => read,
+        };
         resume.run(move |subs, topic| {
             let Some(sub) = subs.get_same(&name, incarnation) else { return };
             sub.compacted = None;
@@ -91,7 +109,7 @@ fn load(sub: &mut Subscription, topic: &mut TopicState, resume: &Resume<Subscrip
                 _ if topic.compacted.as_ref().is_none_or(|current| current.ledger != view) => {}
                 Ok(entries) => {
                     sub.read_succeeded(topic);
-                    sub.compacted = Some(Block { view, from, entries: Some(entries) });
+                    sub.compacted = Some(Block { view, from, is_renumbered, entries: Some(entries) });
                 }
                 Err((code, text)) => sub.read_failed(topic, code, &text),
             }
@@ -109,4 +127,75 @@ async fn read_native(
     let entries = conversion::convert(context, entries, Origin::CompactedView, NATIVE).await;
     let entries = entries.map_err(|error| (error.code(), error.to_string()))?;
     Ok(entries.into_iter().zip(kept).map(|(read, kept)| CompactedEntry { read, kept }).collect())
+}
+
+/// Whether the subscription's active consumer gets renumbered batches.
+pub(super) fn renumbers(sub: &Subscription) -> bool {
+    let active = || sub.consumers.get(&sub.dispatcher.active_consumer()?);
+    sub.reads_compacted
+        && sub.is_durable()
+        && active().is_some_and(|it| !it.spec.sink.acknowledges_partial_batches())
+}
+
+fn members(read: &ReadEntry, kept: &[u64]) -> Members {
+    Members::new(read.entry.header.messages, |_| true, Some(kept))
+}
+
+/// Leaves the removed messages out of the payloads. The headers keep the original counts.
+async fn renumber(
+    context: &TopicContext,
+    mut entries: Vec<CompactedEntry>,
+) -> Result<Vec<CompactedEntry>, (Code, String)> {
+    let formats = context.formats.clone();
+    let repack = async move {
+        for CompactedEntry { read, kept } in entries.iter_mut().filter(|entry| !entry.kept.is_empty()) {
+            let members = members(read, kept);
+            let payload = formats.repack(read, &|nth| members.contains(nth), Removal::Omit);
+            read.entry.payload = payload.map_err(|error| (Code::MESSAGE_UNREADABLE, error.to_string()))?;
+        }
+        Ok(entries)
+    };
+    context.background.run(repack).await.map_err(|_| (Code::INTERNAL, "the broker is stopping".to_owned()))?
+}
+
+impl Subscriptions {
+    /// Rewrites acknowledgements of parts of renumbered batches in terms of the stored ones. It leaves out those
+    /// that belong to an earlier delivery, whose numbering is unknown.
+    pub(in crate::topic) fn translate_view_acks(
+        &mut self,
+        topic: &TopicState,
+        key: ConsumerKey,
+        request: &mut ConsumerRequest,
+    ) {
+        let (view, ack) = match (&topic.compacted, request) {
+            (Some(view), ConsumerRequest::Ack(ack)) => (view, ack),
+            (Some(view), ConsumerRequest::AckIn(request)) => (view, &mut request.1),
+            _ => return,
+        };
+        let Some(sub) = self.of_consumer(key) else { return };
+        let spec = sub.consumers.get(&key).map(|it| &it.spec).filter(|it| it.reads_compacted && it.durable);
+        if spec.is_none_or(|it| it.sink.acknowledges_partial_batches()) {
+            return;
+        }
+        let (count, undelivered) = (ack.ids.len(), sub.dispatcher.read_position()..view.summary.horizon);
+        ack.ids.retain_mut(|id| match sub.renumbered.get(&id.position) {
+            _ if id.ack_set.is_empty() => {
+                sub.renumbered.remove(&id.position);
+                true
+            }
+            Some(members) => {
+                let is_current = bits_in_use(&id.ack_set).max(id.batch_size) <= members.count();
+                (id.ack_set, id.batch_size) = (members.widen(&id.ack_set), members.batch_size);
+                is_current
+            }
+            None => !undelivered.contains(&id.position),
+        });
+        if let Some(receipt) = ack.receipt.take_if(|_| ack.ids.len() < count) {
+            let text = "the acknowledgement refers to an earlier delivery, so it was not applied";
+            receipt.send(Err(TopicError::Precondition(text.to_owned())));
+        }
+        while let Some(first) = sub.renumbered.first_entry().filter(|first| sub.acks.is_acked(*first.key())) {
+            first.remove();
+        }
+    }
 }

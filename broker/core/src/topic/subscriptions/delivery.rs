@@ -259,6 +259,7 @@ impl Dispatch<'_> {
         {
             self.sub.reads_compacted = active.spec.reads_compacted;
         }
+        self.skip_hidden();
         // Wait out the backoff after a failed read. The first condition avoids reading the clock if there is
         // none.
         if self.sub.read_backoff.retry_at().is_some() && !self.sub.read_backoff.may_read(self.topic.mono()) {
@@ -294,6 +295,14 @@ impl Dispatch<'_> {
         // The limit on reads is reached. Each may have covered only a few entries between acknowledged ones,
         // so more may be ready.
         self.shared.has_more |= self.sub.reading.is_none();
+    }
+
+    /// A seek can move a cursor to expired entries that only readers of the compacted view may still get.
+    fn skip_hidden(&mut self) {
+        let (old_floor, log) = (self.sub.acks.floor(), self.sub.log(self.topic));
+        if old_floor < log.start && self.sub.is_durable() && self.sub.acks.advance_floor(log.start, &log) {
+            acks::after_change(self.sub, self.durable, self.topic, old_floor, self.topic.now());
+        }
     }
 
     /// Shrinks the read that the dispatcher has requested to what the rate limits allow. If they allow none
@@ -443,6 +452,9 @@ impl Dispatch<'_> {
     /// Filters the entries of a read and delivers the rest. `next` is where the read stopped.
     fn offer(&mut self, read: ReadId, entries: &[ReadEntry], next: Position) {
         let old_floor = self.sub.acks.floor();
+        if !self.sub.renumbered.is_empty() {
+            entries.iter().for_each(|entry| drop(self.sub.renumbered.remove(&entry.position)));
+        }
         let committed = transactional::without_aborted(self.sub, self.topic, entries);
         let (selected, next) = match (filtering::apply(self.sub, self.topic, &committed, next), committed) {
             (Some(filtered), _) => filtered,
@@ -488,6 +500,17 @@ impl Dispatch<'_> {
                 }
                 shared.ack_sets.insert(entry.position, left);
             }
+            let mut batch_size = entry.entry.header.messages;
+            if let Some(members) = sub.renumbered.get(&entry.position) {
+                batch_size = members.count();
+                let left = shared
+                    .ack_sets
+                    .get(&entry.position)
+                    .map(Vec::as_slice)
+                    .or(sub.acks.remaining(entry.position));
+                let left = left.filter(|_| unacked < batch_size).map(|left| members.narrow(left));
+                shared.part_ack_sets.insert(shared.metas.len() as u32, left.unwrap_or_default());
+            }
             // A malformed entry is dispatched like one without a key; the client decides what to do with it.
             let hash_key = sub.kind != SubscriptionType::Shared;
             let info = inspects
@@ -500,7 +523,7 @@ impl Dispatch<'_> {
             shared.metas.push(EntryMeta {
                 position: entry.position,
                 messages: unacked,
-                acked_messages: entry.entry.header.messages - unacked,
+                acked_messages: batch_size.saturating_sub(unacked),
                 sticky_hash: info.key_hash,
                 deliver_at_ms: info.deliver_at_ms,
                 chunk: info.chunk,

@@ -1,5 +1,6 @@
 //! Read-only requests: stats and the last message id.
 
+use super::compacted_reader::renumbers;
 use super::subscription::{Consumer, Subscription};
 use super::table::Subscriptions;
 use crate::error::TopicError;
@@ -27,12 +28,27 @@ pub(in crate::topic) fn last_message(
     let sub = subscription.and_then(|name| subs.get(name));
     let mark_delete = sub.map(|sub| mark_delete(sub, topic));
     let empty = LastMessage { position: None, batch_index: None, mark_delete };
+    // A reader would wait forever for a message that retention hides from it.
+    let first = sub.map(|sub| sub.log(topic).start.min(sub.acks.floor()));
+    let is_readable = |position: &_| Some(*position) >= first;
     let view = topic.compacted.as_ref().filter(|_| sub.is_some_and(|sub| sub.reads_compacted));
     if let Some(view) = view.filter(|view| topic.last_committed() < Some(view.summary.horizon)) {
         let batch_index = view.summary.last_batch_index.map(|index| index as i32);
-        return reply.send(Ok(LastMessage { position: view.summary.last(), batch_index, mark_delete }));
+        let last =
+            LastMessage { position: view.summary.last().filter(is_readable), batch_index, mark_delete };
+        let Some(position) = last.position else { return reply.send(Ok(empty)) };
+        let reader = topic.view_reader().filter(|_| batch_index.is_some() && sub.is_some_and(renumbers));
+        let Some(reader) = reader else { return reply.send(Ok(last)) };
+        return topic.spawn(format!("last message of {}", topic.name), async move {
+            let read = reader.read(position).await.map_err(|error| TopicError::storage(&error));
+            reply.send(read.map(|block| {
+                let kept: u32 =
+                    block.iter().flat_map(|entry| &entry.kept).map(|word| word.count_ones()).sum();
+                LastMessage { batch_index: kept.checked_sub(1).map(|it| it as i32).or(batch_index), ..last }
+            }));
+        });
     }
-    let Some(position) = topic.last_committed() else { return reply.send(Ok(empty)) };
+    let Some(position) = topic.last_committed().filter(is_readable) else { return reply.send(Ok(empty)) };
     let last = move |batch_size: u32| LastMessage {
         position: Some(position),
         batch_index: batch_size.checked_sub(1).map(|index| index as i32),

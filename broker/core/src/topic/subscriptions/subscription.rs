@@ -18,6 +18,7 @@ use crate::topic::request::{Attach, ConsumerSpec};
 use crate::topic::sink::WriteGrant;
 use crate::topic::snapshot::Mode;
 use crate::topic::state::TopicState;
+use geminga_broker_dispatch::Members;
 use geminga_broker_dispatch::{
     self as dispatch, AddError, ConsumerKey, Dispatcher, Effect, ReadId, SubscriptionType, TopicInfo,
     WaitReason,
@@ -176,6 +177,8 @@ pub(in crate::topic) struct Subscription {
     /// Whether the active consumer, or else the last one, reads the compacted view.
     pub(super) reads_compacted: bool,
     pub(super) compacted: Option<Block>,
+    /// The unacknowledged batches of the view that were last delivered without their removed messages.
+    pub(super) renumbered: BTreeMap<Position, Members>,
     pub(super) delays: DelayReader,
     /// Entries that were not delivered because open transactions had acknowledged them.
     pub(super) withheld: Holes,
@@ -233,6 +236,7 @@ impl Subscription {
             read_backoff: ReadBackoff::default(),
             reads_compacted: false,
             compacted: None,
+            renumbered: BTreeMap::new(),
             delays: DelayReader::default(),
             withheld: Holes::default(),
             aborted_batches: BTreeMap::new(),

@@ -66,6 +66,14 @@ impl SideReader {
         self.read(index.checked_sub(1).map_or(0, |before| footer.ends[before])..end).await
     }
 
+    /// The size of the ledger before a block.
+    pub(crate) async fn block_offset(&self, footer: &Footer, index: usize) -> Result<u64, SideError> {
+        let Some(id) = index.checked_sub(1).map(|before| EntryId(footer.ends[before])) else { return Ok(0) };
+        let read = self.bookies.read(&self.view, id, id, 1, ReadClass::CatchUp).await;
+        let entries = read.map_err(|error| SideError::Read(self.view.id, error))?;
+        Ok(entries.first().ok_or(SideError::Corrupt)?.header.bytes_before)
+    }
+
     async fn read(&self, mut ids: Range<u64>) -> Result<Bytes, SideError> {
         let mut bytes = Vec::new();
         while !ids.is_empty() {

@@ -19,6 +19,17 @@ pub struct Summary {
     pub last_batch_index: Option<u32>,
     /// The original ledgers of the view's entries, each up to its last kept entry.
     pub spans: Vec<Span>,
+    /// The times that Kafka's rules for compaction need.
+    pub times: ViewTimes,
+}
+
+/// When the parts of a view were compacted, in milliseconds since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ViewTimes {
+    /// The time of the horizon, if Kafka's rules have chosen it.
+    pub horizon_ms: Option<u64>,
+    /// The tombstones below this position have been in a view since this time. `None` if none waits for its removal.
+    pub tombstones: Option<(Position, u64)>,
 }
 
 impl Summary {
@@ -37,6 +48,13 @@ impl Summary {
         for span in &self.spans {
             put_varint(&mut out, span.ledger.0 - std::mem::replace(&mut previous, span.ledger.0));
             put_varint(&mut out, span.entries - 1);
+        }
+        if self.times != ViewTimes::default() {
+            put_varint(&mut out, self.times.horizon_ms.unwrap_or(0));
+        }
+        if let Some((below, since_ms)) = self.times.tombstones {
+            put_position(&mut out, below);
+            put_varint(&mut out, since_ms);
         }
         out.into()
     }
@@ -57,6 +75,13 @@ impl Summary {
             ledger = ledger.saturating_add(reader.varint()?);
             spans.push(Span { ledger: LedgerId(ledger), entries: reader.varint()?.saturating_add(1) });
         }
-        Ok(Self { horizon, entries, last_batch_index, spans })
+        let mut times = ViewTimes::default();
+        if !reader.is_empty() {
+            times.horizon_ms = Some(reader.varint()?).filter(|ms| *ms > 0);
+        }
+        if !reader.is_empty() {
+            times.tombstones = Some((reader.position()?, reader.varint()?));
+        }
+        Ok(Self { horizon, entries, last_batch_index, spans, times })
     }
 }

@@ -1,0 +1,192 @@
+//! Hides expired entries before their ledgers can be deleted.
+//!
+//! The start moves on demand: before a request that could see expired entries, and before a retention is replaced.
+//! Quiet topics and readers at the tail therefore cause no search. It never passes an entry that a subscription
+//! needs, and it is stored, so that a longer retention brings nothing back.
+
+use super::expired::{self, Found, Rule};
+use crate::error::TopicError;
+use crate::topic::compaction::START;
+use crate::topic::continuation::Resume;
+use crate::topic::state::TopicState;
+use crate::topic::subscriptions::Subscriptions;
+use bytes::Bytes;
+use geminga_broker_storage::cursor::{AttachmentKey, WriteError};
+use geminga_common::ids::{EntryId, LedgerId, Position};
+use geminga_common::metadata::cluster_level::Level;
+use std::time::Duration;
+
+const VERSION: u8 = 1;
+/// The shortest time between two searches under one retention.
+const PAUSE_MS: u64 = 1000;
+/// After a search has failed, requests see the previous start for this long instead of waiting.
+const RETRY_MS: u64 = 30_000;
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The first entries that retention does not hide.
+///
+/// It is stored as the byte 1 (version), then the ledger and entry ids of `log` and `view`, and `index`, each as
+/// 8 bytes, big endian.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::topic) struct LogStart {
+    pub(in crate::topic) log: Position,
+    /// For readers of the compacted view. It is below `log` if the view outlives the retention.
+    pub(in crate::topic) view: Position,
+    /// The message index at `view`.
+    pub(in crate::topic) index: u64,
+}
+
+impl LogStart {
+    pub(in crate::topic) const NONE: Self = Self { log: START, view: START, index: 0 };
+
+    fn encode(self) -> Bytes {
+        let words = [self.log.ledger.0, self.log.entry.0, self.view.ledger.0, self.view.entry.0, self.index];
+        [VERSION].into_iter().chain(words.into_iter().flat_map(u64::to_be_bytes)).collect()
+    }
+
+    pub(in crate::topic) fn decode(stored: &[u8]) -> Option<Self> {
+        let words: [[u8; 8]; 5] = stored.strip_prefix(&[VERSION])?.as_chunks().0.try_into().ok()?;
+        let words = words.map(u64::from_be_bytes);
+        let position = |nth: usize| Position::new(LedgerId(words[nth]), EntryId(words[nth + 1]));
+        Some(Self { log: position(0), view: position(2), index: words[4] })
+    }
+}
+
+/// Moves a topic's [`LogStart`].
+#[derive(Default)]
+pub(super) struct StartMover {
+    /// A search or the write of its result is in progress.
+    is_working: bool,
+    found: Option<Box<(Rule, Found)>>,
+    /// The previous retention, at the time when it was replaced.
+    replaced: Option<Box<Rule>>,
+    /// A lower bound of the timestamps of the entries that are not hidden.
+    oldest_ms: u64,
+    /// The end of the log when the size was last within the retention.
+    sized_at: Option<Position>,
+    not_before_ms: u64,
+}
+
+/// The first entry that must stay readable whatever its age.
+fn limit(topic: &TopicState, subs: &Subscriptions) -> Position {
+    let uncompacted = topic.compaction_hold().filter(|_| topic.policies.view_retention().is_none());
+    let holds = [subs.trim_floor(), uncompacted, topic.batches.as_ref().and_then(|index| index.pinned)];
+    holds.into_iter().flatten().fold(topic.stable_end(), Position::min)
+}
+
+impl StartMover {
+    /// `old` is the rule that has just been replaced.
+    pub(super) fn rule_changed(&mut self, old: Option<Rule>) {
+        self.replaced = self.replaced.take().or(old.map(Box::new));
+        (self.oldest_ms, self.sized_at, self.not_before_ms) = (0, None, 0);
+    }
+
+    /// Whether a request that could see expired entries must wait.
+    pub(super) fn is_outdated(&self, topic: &TopicState, subs: &Subscriptions) -> bool {
+        !topic.closing && (self.is_working || self.replaced.is_some() || self.due(topic, subs).is_some())
+    }
+
+    fn due(&self, topic: &TopicState, subs: &Subscriptions) -> Option<Rule> {
+        let rule = Rule::of(topic).filter(|_| topic.wall_ms() >= self.not_before_ms)?;
+        self.exceeded(rule, topic, subs)
+    }
+
+    /// The limits of a rule that may be exceeded, if any.
+    fn exceeded(&self, mut rule: Rule, topic: &TopicState, subs: &Subscriptions) -> Option<Rule> {
+        let first = topic.positions(rule.covers_view).first();
+        let in_log = topic.log.ledger_start_ms(first).filter(|_| first >= topic.log.first_position());
+        rule.before_ms.take_if(|ms| *ms <= self.oldest_ms.max(in_log.unwrap_or(0)));
+        rule.bytes.take_if(|max| self.sized_at == Some(topic.log.end()) || topic.log.stored_bytes() <= *max);
+        (rule.before_ms.or(rule.bytes).is_some() && first < limit(topic, subs)).then_some(rule)
+    }
+
+    pub(super) fn run(
+        &mut self,
+        topic: &mut TopicState,
+        subs: &Subscriptions,
+        resume: &Resume<super::Retention>,
+    ) {
+        if let Some(found) = self.found.take() {
+            self.apply(*found, topic, subs, resume.clone());
+        }
+        if self.is_working || (topic.start_requests.is_empty() && self.replaced.is_none()) {
+            return;
+        }
+        let replaced = self.replaced.take().and_then(|rule| self.exceeded(*rule, topic, subs));
+        let Some(rule) = replaced.or_else(|| self.due(topic, subs)) else {
+            return topic.start_requests.drain(..).for_each(|reply| reply.send(Ok(())));
+        };
+        self.is_working = true;
+        let (limit, end, is_current) = (limit(topic, subs), topic.log.end(), replaced.is_none());
+        let done = resume.reply(move |retention, topic, found: Result<Found, TopicError>| {
+            let this = &mut retention.start;
+            match found {
+                Ok(found) => {
+                    if is_current && this.replaced.is_none() {
+                        this.sized_at = (found.position < limit).then_some(end);
+                        (this.oldest_ms, this.not_before_ms) = (found.time_ms, topic.wall_ms() + PAUSE_MS);
+                    }
+                    this.found = Some(Box::new((rule, found)));
+                }
+                Err(error) => {
+                    tracing::warn!(topic = %topic.name, %error, "cannot find the expired messages; they stay readable for now");
+                    (this.is_working, this.not_before_ms) = (false, topic.wall_ms() + RETRY_MS);
+                }
+            }
+        });
+        let search = tokio::time::timeout(SEARCH_TIMEOUT, expired::find(topic.resume.clone(), rule, limit));
+        topic.spawn(format!("retention of {}", topic.name), async move {
+            done.send(search.await.unwrap_or(Err(TopicError::NotReady)));
+        });
+    }
+
+    fn apply(
+        &mut self,
+        (rule, found): (Rule, Found),
+        topic: &mut TopicState,
+        subs: &Subscriptions,
+        resume: Resume<super::Retention>,
+    ) {
+        let old = topic.start;
+        // A subscription or a compaction may have started during the search.
+        if found.position > limit(topic, subs) {
+            (self.oldest_ms, self.sized_at) = (0, None);
+        } else {
+            topic.start.log = old.log.max(found.position);
+            if rule.covers_view && found.position > old.view {
+                (topic.start.view, topic.start.index) = (found.position, found.index);
+            }
+        }
+        self.is_working = topic.start != old && topic.context.level.allows(Level::EXTENDED_STATE);
+        if self.is_working {
+            let done = move |result: Result<(), WriteError>| {
+                resume.try_run(move |retention, topic| {
+                    let this = &mut retention.start;
+                    this.is_working = false;
+                    // A slow write must not start another search for the requests that it has delayed.
+                    if this.not_before_ms > 0 {
+                        this.not_before_ms = topic.wall_ms() + PAUSE_MS;
+                    }
+                    result.map_err(|error| TopicError::storage(&error))
+                });
+            };
+            let change = (AttachmentKey::LogStart, topic.start.encode());
+            subs.cursor_log().attach_all(topic.log.topic_id(), [change], Box::new(done));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_matches_its_golden_bytes() {
+        let at = |ledger, entry| Position::new(LedgerId(ledger), EntryId(entry));
+        let start = LogStart { log: at(5, 4), view: at(3, 2), index: 9 };
+        let golden = [vec![1], [5, 4, 3, 2, 9].map(|low| [0, 0, 0, 0, 0, 0, 0, low]).concat()].concat();
+        assert_eq!(start.encode(), golden);
+        assert_eq!(LogStart::decode(&golden), Some(start));
+        assert!((0..golden.len()).all(|end| LogStart::decode(&golden[..end]).is_none()));
+    }
+}
