@@ -91,3 +91,36 @@ def test_configs_are_topic_policies(server: Server, kafka: Kafka) -> None:
     assert server.rest("GET", f"{TOPICS}/{topic}/retention")["retentionTimeInMinutes"] == 60
     server.rest("POST", f"{TOPICS}/{topic}/retention", {"retentionTimeInMinutes": 2, "retentionSizeInMB": -1})
     wait_until(lambda: config(kafka, topic, "retention.ms") == "120000", "the policy shows as a config")
+
+
+# Every topic config of Kafka 4.4. Kafka accepts remote storage only if it has a plug-in for that.
+ALL_CONFIGS = """
+cleanup.policy=compact,delete compression.gzip.level=5 compression.lz4.level=3 compression.type=lz4 compression.zstd.level=-5
+delete.retention.ms=7 errors.deadletterqueue.group.enable=true file.delete.delay.ms=7 flush.messages=7 flush.ms=7
+follower.replication.throttled.replicas=* index.interval.bytes=7 leader.replication.throttled.replicas=0:1,1:2
+local.retention.bytes=7 local.retention.ms=7 max.compaction.lag.ms=70 max.decompressed.message.bytes=7000
+max.message.bytes=2000000000 message.timestamp.after.max.ms=7 message.timestamp.before.max.ms=7
+message.timestamp.type=LogAppendTime min.cleanable.dirty.ratio=0.01 min.compaction.lag.ms=7 min.insync.replicas=2 preallocate=true
+remote.copy.lag.bytes=7 remote.copy.lag.ms=7 remote.log.copy.disable=true remote.log.delete.on.disable=true
+remote.storage.enable=false retention.bytes=700 retention.ms=700 segment.bytes=2000000 segment.index.bytes=700
+segment.jitter.ms=7 segment.ms=700 unclean.leader.election.enable=true
+"""
+
+
+def test_every_config_reads_back_and_can_be_reset(kafka: Kafka) -> None:
+    configs = dict(word.split("=") for word in ALL_CONFIGS.split())
+    topic, plain = kafka.topic(**configs), kafka.topic()
+    assert {name: config(kafka, topic, name) for name in configs} == configs
+    with refused("INVALID_CONFIG"):
+        alter(kafka, topic, "min.compaction.lag.ms", "71")
+    for name in [*configs, "no.such.config"]:
+        alter(kafka, plain, name, None)
+
+
+def test_the_replication_factor_reads_back(server: Server, kafka: Kafka) -> None:
+    topic = unique("topic")
+    result(kafka.admin.create_topics([NewTopic(topic, 1, 3)]))
+    alter(kafka, topic, "min.insync.replicas", "2")
+    assert kafka.write(topic, numbered(1)) == [0]
+    (partition,) = result(kafka.admin.describe_topics(TopicCollection([topic]))).partitions
+    assert (len(partition.replicas), len(partition.isr)) == (3, 3)

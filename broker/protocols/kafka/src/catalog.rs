@@ -4,9 +4,11 @@
 
 pub(crate) use crate::configs::TopicSettings;
 use crate::refusal::UNAVAILABLE;
-use geminga_broker_catalog::{NamespaceError, TopicDescription, TopicDirectory, TopicRecord};
-use geminga_broker_core::Core;
+use geminga_broker_auth::{Permission, Resource, TopicOperation};
+use geminga_broker_catalog::{NamespaceError, TopicDescription, TopicDirectory, TopicRecord, kafka_configs};
 use geminga_broker_core::topology::Topology;
+use geminga_broker_core::{Core, Session, TopicError};
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{Domain, NamespaceName, TopicName};
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;
@@ -64,6 +66,20 @@ impl TopicInfo {
             record: description.record,
             partition_names: OnceLock::new(),
         }
+    }
+
+    /// Gives a topic that another protocol has created the retention of a Kafka topic. Call it before a client
+    /// writes or reads.
+    pub(crate) async fn adopt(&self, session: &Session) -> Result<(), TopicError> {
+        if !self.record.kafka_configs.is_empty() {
+            return Ok(());
+        }
+        let admin =
+            session.admin(Permission::Topic(TopicOperation::Lookup), &Resource::Topic(self.topic.clone()))?;
+        admin.require_level(Level::KAFKA, "the Kafka protocol").await?;
+        kafka_configs::adopt(admin.namespaces(), &self.topic)
+            .await
+            .map_err(|error| TopicError::namespace(&self.topic, error))
     }
 
     /// The core's topic for each partition.

@@ -80,7 +80,9 @@ async fn find_offset(
     let (limit, response) = (bounds.limit(committed_only), ListOffsetsPartitionResponse::default());
     let (index, time) = match asked.timestamp {
         LATEST => (limit, -1),
-        EARLIEST => (bounds.first, -1),
+        EARLIEST => {
+            (reader.first_index().await.map_err(|it| partition_error::of_read(cx, reader.topic(), &it))?, -1)
+        }
         time @ (HIGHEST_TIME | 0..) => match reader.index_at(time.try_into().ok()).await {
             Ok(Some(found)) if found.index < limit => (found.index, found.time_ms as i64),
             Ok(_) => return Ok(response),

@@ -52,6 +52,7 @@ pub(crate) fn of_batch(error: BatchError) -> ResponseError {
         BatchError::Checksum => ResponseError::CorruptMessage,
         BatchError::TooLarge(_) => ResponseError::MessageTooLarge,
         BatchError::UnknownCodec => ResponseError::UnsupportedCompressionType,
+        BatchError::Timestamp(_) => ResponseError::InvalidTimestamp,
         BatchError::Invalid(_) => ResponseError::InvalidRecord,
     }
 }

@@ -26,6 +26,8 @@ use uuid::Uuid;
 const INLINE_BYTES_MAX: usize = 2 << 20;
 /// The most partitions that one request loads at a time.
 const OPENING_MAX: usize = 64;
+/// The first version of the request that may hold zstd batches.
+const ZSTD_VERSION: i16 = 7;
 
 /// What the connection does when a request's batches are stored or refused.
 pub(crate) enum Produced {
@@ -120,12 +122,17 @@ impl Producers {
         let missing: BTreeSet<_> = data.partition_data.iter().map(|it| it.index).filter(is_missing).collect();
         let refused =
             if missing.is_empty() { BTreeMap::new() } else { Box::pin(self.open(cx, &topic, missing)).await };
-        let append_time = topic.settings.log_append_time.then(|| cx.shared.core.clock().wall_ms() as i64);
-        Ok(Target {
-            rules: Rules { requires_keys: topic.settings.requires_keys, append_time },
-            topic,
-            refused,
-        })
+        let (settings, now_ms) = (topic.settings, cx.shared.core.clock().wall_ms());
+        let [before, after] = settings.time_limits;
+        let rules = Rules {
+            requires_keys: settings.requires_keys,
+            append_time: settings.log_append_time.then_some(now_ms as i64),
+            times: (!settings.log_append_time)
+                .then_some((now_ms.saturating_sub(before), now_ms.saturating_add(after))),
+            record_bytes_max: settings.record_bytes_max,
+            refuses_zstd: cx.version < ZSTD_VERSION,
+        };
+        Ok(Target { rules, topic, refused })
     }
 
     async fn open(
@@ -134,6 +141,9 @@ impl Producers {
         topic: &TopicInfo,
         partitions: BTreeSet<i32>,
     ) -> BTreeMap<i32, Failure> {
+        if let Err(error) = topic.adopt(&cx.session).await {
+            return partitions.into_iter().map(|index| (index, error.clone().into())).collect();
+        }
         self.0.retain(|_, appender| !appender.is_closed());
         let open = |index| async move {
             let added =

@@ -46,7 +46,10 @@ pub(crate) async fn alter_incrementally(
         distinct(&request.resources, |it| (it.resource_type, it.resource_name.clone()))
     {
         let (kind, name) = (resource.resource_type, resource.resource_name.clone());
-        if outcome.is_ok() {
+        // Only topics have configs that can be set, so there is nothing else to reset.
+        let is_no_change =
+            kind != TOPIC_RESOURCE && resource.configs.iter().all(|it| it.config_operation == DELETE);
+        if outcome.is_ok() && !is_no_change {
             let edit = |inherited, record: &TopicRecord| apply(inherited, record, &resource.configs);
             outcome = alter(cx, kind, &name, request.validate_only, edit).await;
         }
@@ -80,13 +83,16 @@ fn apply(
     let mut configs = inherited.read(record);
     for (change, is_distinct) in distinct(changes, |change| change.name.clone()) {
         is_distinct?;
+        if change.config_operation == DELETE {
+            configs.remove(change.name.as_str());
+            continue;
+        }
         let config = definition(&change.name)?;
-        let current = configs.remove(config.name).unwrap_or_else(|| inherited.default_of(record, config));
+        let current = configs.remove(config.name).unwrap_or_else(|| inherited.default_of(config));
         let given = config.parse(change.value.as_deref());
         let value = match (change.config_operation, config.kind) {
-            (DELETE, _) => continue,
             (SET, _) => given?.to_owned(),
-            (operation @ (APPEND | SUBTRACT), Kind::List(_)) => {
+            (operation @ (APPEND | SUBTRACT), Kind::List(_) | Kind::Replicas) => {
                 let (current, given): (BTreeSet<_>, BTreeSet<_>) =
                     (items(&current).collect(), items(given?).collect());
                 Vec::from_iter(if operation == APPEND { &current | &given } else { &current - &given })
@@ -100,7 +106,7 @@ fn apply(
             }
             (operation, _) => return Err(invalid_request(format!("unknown config operation {operation}"))),
         };
-        configs.insert(config.name.to_owned(), value);
+        configs.insert(config.name.to_owned(), config.parse(Some(&value))?.to_owned());
     }
     Ok(configs)
 }

@@ -19,6 +19,9 @@ use kafka_protocol::messages::create_topics_response::{CreatableTopicConfigs, Cr
 use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use std::sync::Arc;
 
+/// Metadata lists this many brokers for each partition.
+const REPLICATION_FACTOR_MAX: i16 = 100;
+
 pub(crate) async fn create_topics(cx: &Context, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let mut response = CreateTopicsResponse::default();
     for (wanted, checked) in distinct(&request.topics, |topic| topic.name.clone()) {
@@ -51,7 +54,8 @@ async fn create(
     let partitions = partition_count(wanted)?.or(default_partitions).unwrap_or(1);
     let configs = parse_configs(wanted.configs.iter().map(|config| (&config.name, &config.value)))?;
     let inherited = inherited(cx, &admin);
-    let record = inherited.new_record(configs)?;
+    let factor = replication_factor(wanted)?;
+    let record = inherited.new_record(configs, factor)?;
     let describe = |it: Described| {
         CreatableTopicConfigs::default()
             .with_name(it.name.into())
@@ -60,7 +64,7 @@ async fn create(
     };
     let result = CreatableTopicResult::default()
         .with_num_partitions(partitions as i32)
-        .with_replication_factor(1)
+        .with_replication_factor(factor)
         .with_configs(Some(topic_configs(inherited, &record).into_iter().map(describe).collect()));
     if validate_only {
         admin.namespaces().reserve_topics(&cx.namespace, partitions).await?;
@@ -91,16 +95,22 @@ fn partition_count(wanted: &CreatableTopic) -> Result<Option<u32>, Refusal> {
             ));
         }
     }
-    if wanted.replication_factor == 0 || wanted.replication_factor < -1 {
-        return Err(Refusal::new(
-            ResponseError::InvalidReplicationFactor,
-            "the replication factor must be positive, or -1",
-        ));
-    }
     match count as u32 {
         _ if count == -1 => Ok(None),
         count @ 1..=PARTITIONS_MAX => Ok(Some(count)),
         count => Err(NamespaceError::PartitionCount(count).into()),
+    }
+}
+
+fn replication_factor(wanted: &CreatableTopic) -> Result<i16, Refusal> {
+    let assigned = wanted.assignments.first().map(|it| it.broker_ids.len().try_into().unwrap_or(i16::MAX));
+    match assigned.unwrap_or(wanted.replication_factor) {
+        -1 => Ok(1),
+        factor @ 1..=REPLICATION_FACTOR_MAX => Ok(factor),
+        _ => Err(Refusal::new(
+            ResponseError::InvalidReplicationFactor,
+            format!("the replication factor must be 1 to {REPLICATION_FACTOR_MAX}, or -1"),
+        )),
     }
 }
 
@@ -128,7 +138,7 @@ pub(crate) async fn auto_create(cx: &Context, topic: &TopicName) -> Result<Arc<T
             cx.session.admin(Permission::Topic(TopicOperation::Lookup), &Resource::Topic(topic.clone()))?;
         let rule = admin.namespaces().auto_creation(&cx.namespace).ok().filter(|rule| rule.allowed);
         let partitions = rule.ok_or(ResponseError::UnknownTopicOrPartition)?.partitions.unwrap_or(1);
-        store(&admin, topic, partitions, None, inherited(cx, &admin).new_record(Configs::new())?).await
+        store(&admin, topic, partitions, None, inherited(cx, &admin).new_record(Configs::new(), 1)?).await
     };
     match create.await.map_err(|refusal| refusal.error) {
         Ok(info) => Ok(Arc::new(info)),

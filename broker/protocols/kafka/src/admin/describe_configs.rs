@@ -104,7 +104,7 @@ pub(super) fn topic_configs(inherited: Inherited, record: &TopicRecord) -> Vec<D
     let described = DEFINITIONS.iter().map(|config| {
         let (value, source) = match set.remove(config.name) {
             Some(value) => (value, SOURCE_TOPIC),
-            None => (inherited.default_of(record, config), SOURCE_DEFAULT),
+            None => (inherited.default_of(config), SOURCE_DEFAULT),
         };
         Described {
             name: config.name,
@@ -114,7 +114,7 @@ pub(super) fn topic_configs(inherited: Inherited, record: &TopicRecord) -> Vec<D
             documentation: Some(config.documentation()),
         }
     });
-    described.collect()
+    described.filter(|it| it.source == SOURCE_TOPIC || !it.name.starts_with("internal.")).collect()
 }
 
 /// The limits of this broker and, for a client with a grant on its namespace, the defaults of new topics there.
@@ -138,7 +138,7 @@ fn broker_configs(cx: &Context) -> Result<Vec<Described>, Refusal> {
         let (rule, inherited) = (admin.namespaces().auto_creation(&cx.namespace)?, inherited(cx, &admin));
         values.push(("auto.create.topics.enable", Kind::Boolean, rule.allowed.to_string()));
         values.push(("num.partitions", Kind::Int(1), rule.partitions.unwrap_or(1).to_string()));
-        for default in topic_configs(inherited, &inherited.new_record(Configs::new())?) {
+        for default in topic_configs(inherited, &inherited.new_record(Configs::new(), 1)?) {
             let names = TOPIC_DEFAULTS.iter().find(|(name, _)| *name == default.name);
             values.extend(names.map(|(_, name)| (*name, default.kind, default.value)));
         }

@@ -9,7 +9,7 @@ use std::io::{Read, Write as _};
 const GZIP: u16 = 1;
 const SNAPPY: u16 = 2;
 const LZ4: u16 = 3;
-const ZSTD: u16 = 4;
+pub(super) const ZSTD: u16 = 4;
 
 /// Java's clients split Snappy data into blocks, after this magic number and two version numbers of 4 bytes.
 const SNAPPY_STREAM_MAGIC: &[u8] = b"\x82SNAPPY\0";
@@ -33,6 +33,31 @@ pub(crate) fn decompress<'a>(
         ZSTD => read(&mut zstd::stream::read::Decoder::with_buffer(body).map_err(|_| CORRUPT)?),
         _ => Err(BatchError::UnknownCodec),
     }
+}
+
+/// Refuses data that [`decompress`] reads, but Java's clients do not.
+pub(super) fn check_framing(batch: &BatchHeader, body: &[u8]) -> Result<(), BatchError> {
+    if batch.attributes & CODEC == LZ4 && after_lz4_frame(body) != Some(&[]) {
+        return Err(BatchError::Invalid("LZ4 data must be one complete frame with independent blocks"));
+    }
+    Ok(())
+}
+
+fn after_lz4_frame(body: &[u8]) -> Option<&[u8]> {
+    const INDEPENDENT_BLOCKS: u8 = 1 << 5;
+    const BLOCK_CHECKSUMS: u8 = 1 << 4;
+    const CONTENT_SIZE: u8 = 1 << 3;
+    const CONTENT_CHECKSUM: u8 = 1 << 2;
+    const UNCOMPRESSED: u32 = 1 << 31;
+    let mut rest = body.strip_prefix(b"\x04\x22\x4d\x18")?;
+    let flags = rest.try_get_u8().ok().filter(|flags| flags & INDEPENDENT_BLOCKS != 0)?;
+    let optional = |flag: u8, size: usize| if flags & flag == 0 { 0 } else { size };
+    // The block size and the header's checksum take a byte each.
+    rest = rest.get(2 + optional(CONTENT_SIZE, 8)..)?;
+    while let size @ 1.. = rest.try_get_u32_le().ok()? & !UNCOMPRESSED {
+        rest = rest.get(size as usize + optional(BLOCK_CHECKSUMS, 4)..)?;
+    }
+    rest.get(optional(CONTENT_CHECKSUM, 4)..)
 }
 
 fn snappy(body: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {

@@ -23,6 +23,8 @@ pub(crate) enum BatchError {
     TooLarge(usize),
     #[error("the batch has an unknown compression type")]
     UnknownCodec,
+    #[error("the time {0} of a record is outside the limits of the topic")]
+    Timestamp(u64),
     #[error("invalid batch: {0}")]
     Invalid(&'static str),
 }

@@ -12,8 +12,19 @@ const HEADERS_MAX: i64 = 1 << 16;
 
 type Headers<'a> = Vec<(&'a str, Option<&'a [u8]>)>;
 
-fn number(input: &mut &[u8]) -> Option<i64> {
+fn long(input: &mut &[u8]) -> Option<i64> {
     decode_varint(input).ok().map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
+}
+
+/// Every number but the time has 32 bits, and Java's clients read at most five bytes of it.
+fn number(input: &mut &[u8]) -> Option<i64> {
+    let before = input.len();
+    long(input).filter(|_| before - input.len() <= 5)
+}
+
+/// The size of an encoded record without its length.
+pub(super) fn declared_size(mut encoded: &[u8]) -> usize {
+    number(&mut encoded).unwrap_or(0) as usize
 }
 
 /// The outer `None` is an error.
@@ -30,7 +41,7 @@ fn take<'a: 'h, 'h>(
     headers: &'h mut Headers<'a>,
 ) -> Option<Record<'h>> {
     let body = &mut nullable(input)??.get(1..)?;
-    let own_time = batch.base_time.wrapping_add(number(body)?);
+    let own_time = batch.base_time.wrapping_add(long(body)?);
     let (nth, key, value) = (u32::try_from(number(body)?).ok()?, nullable(body)?, nullable(body)?);
     headers.clear();
     for _ in 0..number(body).filter(|count| (0..=HEADERS_MAX).contains(count))? {

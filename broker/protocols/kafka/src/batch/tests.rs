@@ -84,7 +84,7 @@ fn a_header_that_lies_is_refused() {
     let good = batch(0, |_| {});
     assert!((0..good.len()).all(|length| is_invalid(good.slice(..length), Rules::default())));
     assert!(is_invalid(good.repeat(2).into(), Rules::default()));
-    assert!(is_invalid(good.clone(), Rules { requires_keys: true, append_time: None }));
+    assert!(is_invalid(good.clone(), Rules { requires_keys: true, ..Rules::default() }));
     let mut flipped = good.to_vec();
     flipped[HEADER_LEN + 20] ^= 1;
     assert_eq!(validate(&flipped.into(), Rules::default(), 0).err(), Some(BatchError::Checksum));

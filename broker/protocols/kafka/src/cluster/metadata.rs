@@ -1,7 +1,7 @@
 //! Topics and their partition leaders: Metadata and DescribeTopicPartitions.
 //!
-//! A partition's leader is the owner of its bundle. It is also reported as the only replica, because the copies are
-//! on bookies.
+//! A partition's leader is the owner of its bundle. The copies are on bookies, so any broker can take over. The
+//! replicas are the leader and the next brokers, up to the replication factor; they repeat if there are too few.
 
 use super::brokers::{Broker, Brokers, NO_BROKER, cluster_id};
 use crate::catalog::{TopicInfo, topic_name};
@@ -86,14 +86,23 @@ async fn find_name(cx: &Context, name: &str, is_fresh: bool, creations: &mut Opt
     }
 }
 
-fn partition(brokers: &Brokers, index: usize, leader: Option<Leader>) -> MetadataResponsePartition {
+fn partition(
+    brokers: &Brokers,
+    topic: &TopicInfo,
+    index: usize,
+    leader: Option<Leader>,
+) -> MetadataResponsePartition {
     let answer = MetadataResponsePartition::default().with_partition_index(index as i32);
     match leader.and_then(|leader| Some((brokers.find(&leader.broker)?.id, leader.epoch.0 as i32))) {
-        Some((id, epoch)) => answer
-            .with_leader_id(id)
-            .with_leader_epoch(epoch)
-            .with_replica_nodes(vec![id])
-            .with_isr_nodes(vec![id]),
+        Some((id, epoch)) => {
+            let ids = brokers.0.iter().map(|broker| broker.id).cycle().skip_while(|other| *other != id);
+            let replicas: Vec<_> = ids.take(topic.settings.replication_factor).collect();
+            answer
+                .with_leader_id(id)
+                .with_leader_epoch(epoch)
+                .with_replica_nodes(replicas.clone())
+                .with_isr_nodes(replicas)
+        }
         None => answer.with_leader_id(NO_BROKER).with_error_code(ResponseError::LeaderNotAvailable.code()),
     }
 }
@@ -125,7 +134,8 @@ pub(crate) async fn metadata(cx: &Context, request: MetadataRequest) -> Metadata
         response.topics.push(match (found, wanted) {
             (Ok(info), _) => {
                 let own = leaders.by_ref().take(info.partitions as usize).enumerate();
-                topic.partitions = own.map(|(index, leader)| partition(&brokers, index, leader)).collect();
+                topic.partitions =
+                    own.map(|(index, leader)| partition(&brokers, &info, index, leader)).collect();
                 if request.include_topic_authorized_operations {
                     topic.topic_authorized_operations = acl_operations::on_topic(cx, &info.topic);
                 }
@@ -206,7 +216,7 @@ async fn page(
         cx.shared.catalog.topology.leaders(&cx.namespace, &info.partition_names()[first..end]).await;
     let brokers = Brokers::of(cx);
     let describe = |(index, leader)| {
-        let found = partition(&brokers, index, leader);
+        let found = partition(&brokers, info, index, leader);
         DescribeTopicPartitionsResponsePartition::default()
             .with_partition_index(found.partition_index)
             .with_leader_id(found.leader_id)

@@ -4,4 +4,5 @@ mod definitions;
 mod policies;
 
 pub(crate) use definitions::{DEFINITIONS, Kind, definition, items};
-pub(crate) use policies::{Configs, Inherited, TopicSettings};
+pub(crate) use geminga_broker_catalog::kafka_configs::Configs;
+pub(crate) use policies::{Inherited, TopicSettings};

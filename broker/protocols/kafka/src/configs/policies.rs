@@ -4,45 +4,29 @@
 //! since, the policy is reported instead of the text.
 
 use super::definitions::{
-    CLEANUP_POLICY, COMPACTION_LAG, DELETE_RETENTION, Definition, MESSAGE_BYTES, RETENTION_BYTES,
-    RETENTION_TIME, SEGMENT_BYTES, TIMESTAMP_TYPE, definition, invalid, items,
+    Definition, MESSAGE_BYTES, RECORD_BYTES, TIME_AFTER, TIME_BEFORE, TIMESTAMP_TYPE, invalid,
 };
 use crate::refusal::Refusal;
+use geminga_broker_catalog::kafka_configs::{
+    CLEANUP_POLICY, Config, Configs, DEFAULT_RETENTION, DELETE_RETENTION, INTERNAL_SEGMENT_BYTES,
+    MAX_COMPACTION_LAG, MIB, MIN_COMPACTION_LAG, MINUTE_MS, REPLICATION_FACTOR, RETENTION_BYTES,
+    RETENTION_TIME, SEGMENT_BYTES, compaction_threshold, compacts, deletes, inherited_retention, to_units,
+};
 use geminga_broker_catalog::{Retention, TopicRecord};
-use std::collections::BTreeMap;
 
-const MINUTE_MS: i64 = 60_000;
-const MIB: i64 = 1 << 20;
 const UNLIMITED: i64 = -1;
-/// Committed offsets keep no data, so a topic that is created through Kafka needs a retention.
-const DEFAULT_RETENTION: Retention = Retention { time_minutes: 7 * 24 * 60, size_mb: UNLIMITED };
-const COMPACTION_THRESHOLD_MAX: i64 = 64 * MIB;
 
-/// The configs that are set on a topic, by name.
-pub(crate) type Configs = BTreeMap<String, String>;
-
-fn text<'a>(configs: &'a Configs, name: &str) -> &'a str {
-    configs.get(name).map_or_else(|| definition(name).map_or("", |known| known.default), String::as_str)
-}
-
-fn number(configs: &Configs, name: &str) -> Option<i64> {
-    text(configs, name).parse().ok()
-}
-
-fn has_policy(configs: &Configs, policy: &str) -> bool {
-    items(text(configs, CLEANUP_POLICY)).any(|item| item == policy)
+fn number(configs: &Configs, config: Config) -> Option<i64> {
+    config.number(configs)
 }
 
 fn only_compacts(configs: &Configs) -> bool {
-    has_policy(configs, "compact") && !has_policy(configs, "delete")
+    compacts(configs) && !deletes(configs)
 }
 
-/// Rounds up to at least one unit. A value that a policy cannot hold becomes unlimited.
-fn to_units(value: i64, unit: i64) -> i32 {
-    u64::try_from(value)
-        .ok()
-        .and_then(|value| value.div_ceil(unit as u64).max(1).try_into().ok())
-        .unwrap_or(-1)
+/// The policy for `max.message.bytes`, in which 0 would mean unlimited.
+fn message_size_policy(configs: &Configs) -> Option<i32> {
+    MESSAGE_BYTES.number(configs).map(|bytes: i32| bytes.max(1))
 }
 
 /// The values of `retention.ms` and `retention.bytes`.
@@ -57,23 +41,32 @@ fn lost_compaction(record: &TopicRecord) -> bool {
         && record.policies.compaction_threshold.is_none_or(|bytes| bytes <= 0)
 }
 
-/// The configs that produce and fetch enforce.
+/// The configs that produce, fetch and metadata use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct TopicSettings {
     pub(crate) requires_keys: bool,
     /// Readers get the compacted view even where the log still has all records.
     pub(crate) reads_compacted: bool,
     pub(crate) log_append_time: bool,
+    /// How far a record's time may be before and after the broker's, in milliseconds.
+    pub(crate) time_limits: [u64; 2],
+    pub(crate) record_bytes_max: Option<usize>,
+    pub(crate) replication_factor: usize,
 }
 
 impl TopicSettings {
     pub(crate) fn of(record: &TopicRecord) -> Self {
         let configs = &record.kafka_configs;
-        let compacts = has_policy(configs, "compact") && !lost_compaction(record);
+        let compacts = compacts(configs) && !lost_compaction(record);
         Self {
             requires_keys: compacts,
-            reads_compacted: compacts && only_compacts(configs) && number(configs, COMPACTION_LAG) == Some(0),
-            log_append_time: text(configs, TIMESTAMP_TYPE) == "LogAppendTime",
+            reads_compacted: compacts
+                && only_compacts(configs)
+                && number(configs, MIN_COMPACTION_LAG) == Some(0),
+            log_append_time: TIMESTAMP_TYPE.text(configs) == "LogAppendTime",
+            time_limits: [TIME_BEFORE, TIME_AFTER].map(|limit| limit.number(configs).unwrap_or(u64::MAX)),
+            record_bytes_max: RECORD_BYTES.number(configs),
+            replication_factor: REPLICATION_FACTOR.number(configs).unwrap_or(1),
         }
     }
 }
@@ -88,14 +81,14 @@ pub(crate) struct Inherited {
 impl Inherited {
     /// A namespace's retention of zero is the same as none.
     pub(crate) fn new(retention: Option<Retention>, message_bytes: usize) -> Self {
-        Self { retention: retention.filter(|it| it.time_minutes != 0 && it.size_mb != 0), message_bytes }
+        Self { retention: retention.filter(|it| *it == inherited_retention(retention)), message_bytes }
     }
 
     /// The retention in effect with these configs.
     fn retention_for(self, configs: &Configs) -> Retention {
-        if !has_policy(configs, "delete") {
+        if !deletes(configs) {
             // The compacted view is kept regardless. The log has to keep only tombstones and recent records.
-            let log_ms = number(configs, DELETE_RETENTION).max(number(configs, COMPACTION_LAG));
+            let log_ms = number(configs, DELETE_RETENTION).max(number(configs, MIN_COMPACTION_LAG));
             let log_ms = log_ms.filter(|_| only_compacts(configs)).unwrap_or(UNLIMITED);
             return Retention { time_minutes: to_units(log_ms, MINUTE_MS), size_mb: UNLIMITED };
         }
@@ -110,41 +103,46 @@ impl Inherited {
 
     /// The topic's own retention policy. `None` lets it follow the namespace's.
     fn retention_policy(self, configs: &Configs) -> Option<Retention> {
-        let is_set = configs.contains_key(RETENTION_TIME) || configs.contains_key(RETENTION_BYTES);
-        (is_set || self.retention.is_none() || !has_policy(configs, "delete"))
-            .then(|| self.retention_for(configs))
+        let is_set = configs.contains_key(RETENTION_TIME.name) || configs.contains_key(RETENTION_BYTES.name);
+        (is_set || self.retention.is_none() || !deletes(configs)).then(|| self.retention_for(configs))
     }
 
     /// The record of a new topic.
-    pub(crate) fn new_record(self, configs: Configs) -> Result<TopicRecord, Refusal> {
+    pub(crate) fn new_record(
+        self,
+        configs: Configs,
+        replication_factor: i16,
+    ) -> Result<TopicRecord, Refusal> {
         let mut record = TopicRecord::default();
+        record.kafka_configs.insert(REPLICATION_FACTOR.name.to_owned(), replication_factor.to_string());
         record.policies.retention = self.retention_policy(&Configs::new());
         self.write(&mut record, configs).map(|()| record)
     }
 
     /// Replaces a topic's configs. A policy changes only if a config behind it does.
     pub(crate) fn write(self, record: &mut TopicRecord, mut configs: Configs) -> Result<(), Refusal> {
+        if number(&configs, MIN_COMPACTION_LAG) > number(&configs, MAX_COMPACTION_LAG) {
+            return Err(invalid(format!("{} exceeds {}", MIN_COMPACTION_LAG.name, MAX_COMPACTION_LAG.name)));
+        }
+        let factor = REPLICATION_FACTOR.text(&record.kafka_configs);
+        configs.insert(REPLICATION_FACTOR.name.to_owned(), factor.to_owned());
         let before = self.read(record);
         if only_compacts(&before) {
             // Only an explicit policy lets the compacted view expire.
-            configs.entry(CLEANUP_POLICY.to_owned()).or_insert_with(|| "delete".to_owned());
+            configs.entry(CLEANUP_POLICY.name.to_owned()).or_insert_with(|| "delete".to_owned());
         }
-        let changed = |names: &[&str]| names.iter().any(|name| before.get(*name) != configs.get(*name));
+        let changed = |some: &[Config]| some.iter().any(|it| before.get(it.name) != configs.get(it.name));
         if changed(&[MESSAGE_BYTES]) {
-            let (bytes, max) = (number(&configs, MESSAGE_BYTES), self.message_bytes);
-            if let Some(bytes) = bytes.filter(|bytes| *bytes > max as i64) {
-                return Err(invalid(format!(
-                    "{MESSAGE_BYTES} is {bytes}, but the broker's max_message_size is {max}"
-                )));
-            }
-            record.policies.max_message_size = bytes.map(|bytes| bytes as i32);
+            record.policies.max_message_size = message_size_policy(&configs);
         }
-        if changed(&[CLEANUP_POLICY, RETENTION_TIME, RETENTION_BYTES, DELETE_RETENTION, COMPACTION_LAG]) {
+        if changed(&[CLEANUP_POLICY, RETENTION_TIME, RETENTION_BYTES, DELETE_RETENTION, MIN_COMPACTION_LAG]) {
             record.policies.retention = self.retention_policy(&configs);
         }
-        if changed(&[CLEANUP_POLICY, SEGMENT_BYTES]) && (only_compacts(&before) || only_compacts(&configs)) {
-            let bytes = number(&configs, SEGMENT_BYTES).filter(|_| only_compacts(&configs));
-            record.policies.compaction_threshold = bytes.map(|bytes| bytes.min(COMPACTION_THRESHOLD_MAX));
+        if changed(&[CLEANUP_POLICY, SEGMENT_BYTES, INTERNAL_SEGMENT_BYTES])
+            && (only_compacts(&before) || only_compacts(&configs))
+        {
+            record.policies.compaction_threshold =
+                compaction_threshold(&configs).filter(|_| only_compacts(&configs));
         }
         record.kafka_configs = configs;
         Ok(())
@@ -153,19 +151,23 @@ impl Inherited {
     /// The configs that are set on a topic.
     pub(crate) fn read(self, record: &TopicRecord) -> Configs {
         let mut configs = record.kafka_configs.clone();
+        configs.remove(REPLICATION_FACTOR.name);
         if lost_compaction(record) {
-            configs.remove(CLEANUP_POLICY);
+            configs.remove(CLEANUP_POLICY.name);
         }
         let message_bytes = record.policies.max_message_size.filter(|bytes| *bytes > 0);
-        let mut overrides = vec![(MESSAGE_BYTES, message_bytes.map(i64::from))];
-        if has_policy(&configs, "delete") {
+        let mut overrides = Vec::new();
+        if message_bytes != message_size_policy(&configs) {
+            overrides.push((MESSAGE_BYTES, message_bytes.map(i64::from)));
+        }
+        if deletes(&configs) {
             let expected = retention_values(self.retention_for(&configs));
             for (index, name) in [RETENTION_TIME, RETENTION_BYTES].into_iter().enumerate() {
                 let actual = record.policies.retention.map(|own| retention_values(own)[index]);
                 overrides.extend((actual != Some(expected[index])).then_some((name, actual)));
             }
         }
-        for (name, value) in overrides {
+        for (Config { name, .. }, value) in overrides {
             configs.remove(name);
             configs.extend(value.map(|value| (name.to_owned(), value.to_string())));
         }
@@ -173,13 +175,12 @@ impl Inherited {
     }
 
     /// The value of a config that is not set on the topic.
-    pub(crate) fn default_of(self, record: &TopicRecord, config: &Definition) -> String {
+    pub(crate) fn default_of(self, config: &Definition) -> String {
         let [time, bytes] = retention_values(self.retention.unwrap_or(DEFAULT_RETENTION));
         match config.name {
-            MESSAGE_BYTES => self.message_bytes.to_string(),
-            RETENTION_TIME if self.retention.or(record.policies.retention).is_none() => "0".to_owned(),
-            RETENTION_TIME => time.to_string(),
-            RETENTION_BYTES => bytes.to_string(),
+            name if name == MESSAGE_BYTES.name => self.message_bytes.to_string(),
+            name if name == RETENTION_TIME.name => time.to_string(),
+            name if name == RETENTION_BYTES.name => bytes.to_string(),
             _ => config.default.to_owned(),
         }
     }

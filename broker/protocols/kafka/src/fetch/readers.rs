@@ -95,6 +95,7 @@ async fn authorize(cx: &Context, asked: &FetchTopic) -> Result<Arc<TopicInfo>, R
 async fn open(cx: &Context, topic: &TopicInfo, partition: &mut Partition) {
     let reader = async {
         let name = topic.partition(partition.key.1)?;
+        topic.adopt(&cx.session).await.map_err(|error| partition_error::of_read(cx, &name, &error))?;
         Logs(&cx.session)
             .reader(&name, &cx.client)
             .await

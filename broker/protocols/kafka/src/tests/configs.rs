@@ -35,7 +35,7 @@ fn configs_become_policies_and_are_read_back_unchanged() {
         (None, "cleanup.policy=", retention(-1, -1), None),
     ] {
         let inherited = Inherited::new(of_namespace, 1000);
-        let record = inherited.new_record(configs(text)).unwrap();
+        let record = inherited.new_record(configs(text), 1).unwrap();
         assert_eq!(
             (record.policies.retention, record.policies.compaction_threshold),
             (kept, threshold),
@@ -51,7 +51,7 @@ fn policies_from_the_rest_api_are_shown_and_survive_other_changes() {
     inherited.write(&mut record, configs("flush.ms=1")).unwrap();
     assert_eq!(
         encode(&record),
-        r#"{"v":1,"r":{"policies":{},"properties":{},"kafka_configs":{"flush.ms":"1"}}}"#
+        r#"{"v":1,"r":{"policies":{},"properties":{},"kafka_configs":{"flush.ms":"1","replication.factor":"1"}}}"#
     );
     (record.policies.retention, record.policies.compaction_threshold) = (retention(3, -1), Some(7));
     assert_eq!(inherited.read(&record), configs("flush.ms=1 retention.ms=180000"));
@@ -86,8 +86,8 @@ async fn only_valid_changes_by_an_admin_take_effect() {
         ("unknown", "1"),
         ("retention.ms", "-2"),
         ("cleanup.policy", "keep"),
-        ("compression.type", "gzip"),
-        ("max.message.bytes", "2000000000"),
+        ("compression.type", "zip"),
+        ("max.message.bytes", "3000000000"),
     ] {
         let errors = [alter(cx, 0, key, value).await, create(cx, "u", 1, &[(key, value)]).await.error_code];
         assert_eq!(errors, [InvalidConfig.code(); 2], "{key}");
@@ -105,7 +105,7 @@ async fn only_valid_changes_by_an_admin_take_effect() {
         let info = cx.topic("t").await.unwrap();
         assert_eq!(
             (&info.record.kafka_configs, info.settings.reads_compacted),
-            (&configs(expected), operation == 3)
+            (&configs(&format!("{expected} replication.factor=1")), operation == 3)
         );
     }
 }
