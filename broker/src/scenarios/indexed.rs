@@ -130,6 +130,19 @@ async fn a_repeated_batch_gets_its_first_index_through_crashes_and_trimming() {
 }
 
 #[tokio::test]
+async fn a_topic_with_batches_of_an_older_release_gets_a_retention_before_it_is_trimmed() {
+    let bench = Workbench::start(Config::default()).await;
+    bench.topic().await;
+    append(&bench, batch(&[("k", "kept", 1)])).await.unwrap();
+    bench.crash().await;
+    bench.topic().await;
+    let record = || bench.server.admin.namespaces().topic_record(&topic("t"));
+    eventually("the topic is adopted", async || record().is_some_and(|it| !it.kafka_configs.is_empty()))
+        .await;
+    assert_eq!(read(&bench, 0, false).await.unwrap(), "0=kept");
+}
+
+#[tokio::test]
 async fn the_duplicate_of_a_batch_that_fails_is_not_confirmed() {
     let (server, name) = (Server::start().await, super::topic());
     let ops = vec![cluster_level::set_to_supported(&Keys::new("standalone"))];

@@ -54,6 +54,7 @@ def test_topics_of_other_protocols_keep_records_once_kafka_clients_use_them(serv
     wait_until(lambda: [earliest(kafka, topic) for topic in (written, read, unused)][-1] == 10, "the unused topic is trimmed")
     for topic in (written, read):
         assert (kafka.read(topic), config(kafka, topic, "retention.ms")) == (numbered(10), str(WEEK_MS))
+        assert server.rest("GET", f"{TOPICS}/{topic}/retention?applied=true")["retentionTimeInMinutes"] == WEEK_MS // 60_000
 
 
 def test_records_outlive_the_retention_policy_of_their_namespace(server: Server) -> None:
@@ -70,11 +71,12 @@ def test_records_outlive_the_retention_policy_of_their_namespace(server: Server)
 
 
 def test_expired_records_are_hidden_from_every_first_reader(server: Server, kafka: Kafka) -> None:
-    topics = [kafka.topic(retention_ms=19_000) for _ in range(4)]
+    topics = [kafka.topic(retention_ms=19_000) for _ in range(5)]
     checks = [
         lambda topic: earliest(kafka, topic) == 2,
         lambda topic: kafka.offset(topic, OffsetSpec.for_timestamp(1)) == 2,
         lambda topic: [one.key for one in pulsar_read(server.url, topic)] == [b"c"],
+        lambda topic: server.rest("GET", f"{TOPICS}/{topic}-partition-0/messageid/1")["entryId"] > 0,
         lambda topic: OFFSET_OUT_OF_RANGE in [kafka.enter_context(Connection(kafka.address)).fetch_error(topic) for _ in "12"],
     ]
     for topic, check in zip(topics, checks, strict=True):

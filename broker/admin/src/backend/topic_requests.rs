@@ -82,6 +82,15 @@ impl Backend {
         Ok(entry)
     }
 
+    /// For each ledger, the first entry that retention keeps, and the number of entries from there on.
+    pub(super) async fn retained(&self, name: &TopicName) -> Result<Vec<(Position, u64)>, ApiError> {
+        let start = self.request(name, None, Request::FirstEntry).await?;
+        let ledgers =
+            self.snapshot_of(name).await?.ledger.ledgers.into_iter().filter(|it| it.id >= start.ledger);
+        let starts = ledgers.map(|it| (start.max(Position::new(it.id, EntryId(0))), it.entries));
+        Ok(starts.map(|(first, entries)| (first, entries.saturating_sub(first.entry.0))).collect())
+    }
+
     /// The position of the n-th entry (from 1) from the start or the end, clamped to the stored range.
     pub(super) async fn nth(
         &self,
@@ -89,15 +98,15 @@ impl Backend {
         from_start: bool,
         nth: u64,
     ) -> Result<Option<Position>, ApiError> {
-        let ledgers = self.snapshot_of(name).await?.ledger.ledgers;
-        let total: u64 = ledgers.iter().map(|ledger| ledger.entries).sum();
+        let ledgers = self.retained(name).await?;
+        let total: u64 = ledgers.iter().map(|(_, entries)| entries).sum();
         let nth = nth.max(1).min(total.max(1));
         let mut skip = if from_start { nth - 1 } else { total.saturating_sub(nth) };
-        for ledger in ledgers {
-            if skip < ledger.entries {
-                return Ok(Some(Position::new(ledger.id, EntryId(skip))));
+        for (first, entries) in ledgers {
+            if skip < entries {
+                return Ok(Some(Position::new(first.ledger, EntryId(first.entry.0 + skip))));
             }
-            skip -= ledger.entries;
+            skip -= entries;
         }
         Ok(None)
     }

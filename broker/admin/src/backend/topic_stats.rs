@@ -48,7 +48,7 @@ pub(super) async fn collect(
 
 fn add_extended(snapshot: &Snapshot, stats: &mut TopicStats) {
     let total = stats.extended.insert(ExtendedStats::default());
-    total.needs_read_compacted = !snapshot.only_compacted.is_empty();
+    total.needs_read_compacted = snapshot.needs_compacted;
     for sub in snapshot.user_subscriptions() {
         if let Some(stats) = stats.subscriptions.get_mut(sub.name.as_str()) {
             *total += *stats.extended.insert(ExtendedStats {

@@ -4,7 +4,7 @@ use super::ledger_placement::default_persistence;
 use super::policies::object;
 use super::policy_table::{NAMESPACE, Row};
 use crate::state::Rest;
-use geminga_broker_catalog::{DispatchRate, Policies, SubscribeRate};
+use geminga_broker_catalog::{DispatchRate, Policies, SubscribeRate, kafka_configs};
 use geminga_broker_core::schema_compatibility;
 use geminga_common::names::TopicName;
 use serde_json::{Value, json};
@@ -15,6 +15,11 @@ pub(super) fn inherited(rest: &Rest, topic: &TopicName, row: &Row) -> Option<Val
         return Some(json!(schema_compatibility(&rest.namespaces, topic)));
     }
     let policies = rest.namespaces.policies(topic.namespace())?;
+    if row.path == "retention"
+        && rest.namespaces.topic_record(topic).is_some_and(|it| !it.kafka_configs.is_empty())
+    {
+        return Some(json!(kafka_configs::inherited_retention(policies.retention_policies)));
+    }
     of_namespace(rest, &policies, row.path)
         .or_else(|| object(&rest.namespaces.settings().get().topic_defaults).remove(row.field))
         .or_else(|| built_in(rest, row.path))

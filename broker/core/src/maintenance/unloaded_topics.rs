@@ -6,6 +6,7 @@
 
 use crate::error::TopicError;
 use crate::policies::BacklogRules;
+use crate::topic::compaction::Progress;
 use crate::topic::{is_expiry_due, is_reserved};
 use crate::topics::Topics;
 use futures::StreamExt as _;
@@ -123,13 +124,14 @@ fn candidate(topics: &Topics, stored: &Record) -> Option<Candidate> {
     let (state, _) = record::decode(&stored.value).ok()?;
     let (now_ms, first) = (topics.context.clock.wall_ms(), state.segments().first());
     let policies = topics.context.policies.resolve(&name);
+    let by_ms = now_ms + EVERY.as_millis() as u64;
     let offloads = topics.context.tier.is_some() && policies.offload.has_due(state.segments(), now_ms);
-    let is_due = offloads || policies.compaction_threshold.is_some_and(|max| uncompacted_bytes(&state) > max);
+    let is_due = offloads || compaction_progress(&state).due_ms(&policies).is_some_and(|ms| ms <= by_ms);
     let trimmable =
         first.filter(|_| state.trim_choice(None, policies.backlog.retention, now_ms, 1) > 0).map(last_entry);
     // Load a topic whose messages expire before the next scan now, so that its own timer expires them on
     // time.
-    let expiring = last_expiring(&policies.backlog, state.segments(), now_ms + EVERY.as_millis() as u64);
+    let expiring = last_expiring(&policies.backlog, state.segments(), by_ms);
     let is_retained = (policies.keeps_entries() && first.is_some())
         || state.side.iter().any(|side| side.purpose == Purpose::Compacted);
     let candidate = Candidate {
@@ -146,12 +148,6 @@ fn candidate(topics: &Topics, stored: &Record) -> Option<Candidate> {
     (is_due || trimmable.is_some() || expiring.is_some() || has_lifetime).then_some(candidate)
 }
 
-fn uncompacted_bytes(state: &State) -> u64 {
-    let view = state.side.iter().find(|side| side.purpose == Purpose::Compacted);
-    let horizon = view.and_then(|side| Summary::decode(&side.summary).ok()).map(|summary| summary.horizon);
-    state.totals().1 - horizon.map_or(0, |horizon| state.rank(horizon).1)
-}
-
 fn last_entry(ledger: &Segment) -> Position {
     Position::new(ledger.id(), ledger.last())
 }
@@ -166,4 +162,15 @@ fn last_expiring(rules: &BacklogRules, ledgers: &[Segment], by_ms: u64) -> Optio
             || max_bytes.is_some_and(|limit| bytes > limit)
     };
     ledgers.iter().rev().find(expires).map(last_entry)
+}
+
+fn compaction_progress(state: &State) -> Progress {
+    let side = state.side.iter().find(|side| side.purpose == Purpose::Compacted);
+    let view = side.and_then(|side| Some((Summary::decode(&side.summary).ok()?, side.ledger.length)));
+    let from = view.as_ref().map_or(state.first(), |(summary, _)| summary.horizon);
+    Progress {
+        view: view.map(|(summary, bytes)| (summary.times, bytes)),
+        dirty_bytes: state.totals().1 - state.rank(from).1,
+        dirty_since_ms: state.ledger_start_ms(from),
+    }
 }

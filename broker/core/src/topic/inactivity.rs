@@ -40,7 +40,8 @@ fn is_inactive(
         return false;
     }
     // Committed offsets would point past the end of a partition that starts again at index 0.
-    if topic.batches.is_some() || topic.readers.is_some() {
+    let has_offsets = topic.policies.cleanup.is_some() && topic.log.last_confirmed().is_some();
+    if has_offsets || topic.batches.is_some() || topic.readers.is_some() {
         return false;
     }
     if subs.has_queue() {

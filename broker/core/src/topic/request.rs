@@ -367,6 +367,8 @@ pub enum AdminRequest {
     FindIndex(u64, Reply<Option<Position>>),
     /// Finds the first entry published at or after a time, in milliseconds since 1970.
     FindTime(u64, Reply<Position>),
+    /// Finds the first entry of the log that retention keeps, or else its end.
+    FirstEntry(Reply<Position>),
     /// Like `FindTime`, among the entries that `Browse` reads.
     FindBrowsed(u64, Reply<Position>),
     /// Returns the id of the last message.

@@ -32,6 +32,8 @@ pub struct Snapshot {
     pub rates_out: [f64; 2],
     /// The trimmed ledgers of which the compacted view still has entries.
     pub only_compacted: Vec<Span>,
+    /// Whether only the compacted view has some of the readable entries.
+    pub needs_compacted: bool,
     pub oldest_backlog: Option<OldestBacklog>,
     pub created_ms: u64,
     pub properties: BTreeMap<String, String>,

@@ -334,12 +334,15 @@ impl TopicTask {
 
     /// Whether a request can reach entries that no subscription needs.
     fn may_see_expired(&self, message: &Message) -> bool {
-        use AdminRequest::{Browse, CreateSubscription, Entry, FindTime, Seek};
+        use AdminRequest::{Browse, CreateSubscription, Entry, FindTime, FirstEntry, Seek};
         match message {
             Message::Subscribe(spec, _) => self.subscriptions.get(&spec.subscription).is_none(),
             Message::Consumer(_, request) => matches!(request, ConsumerRequest::Seek(..)),
             Message::Admin(request) => {
-                matches!(**request, Browse(..) | CreateSubscription(..) | Entry(..) | FindTime(..) | Seek(..))
+                matches!(
+                    **request,
+                    Browse(..) | CreateSubscription(..) | Entry(..) | FindTime(..) | FirstEntry(_) | Seek(..)
+                )
             }
             _ => false,
         }

@@ -11,7 +11,7 @@ use crate::topic::state::TopicState;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_storage::cursor::Span;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit};
-use geminga_common::ids::{EntryId, LedgerId, Position};
+use geminga_common::ids::{LedgerId, Position};
 use geminga_common::names::SubscriptionName;
 use std::ops::Range;
 
@@ -26,9 +26,10 @@ pub(in crate::topic) fn only_compacted(topic: &TopicState) -> &[Span] {
     &spans[..spans.partition_point(|span| first.is_none_or(|first| span.ledger < first.ledger))]
 }
 
-/// Whether the compacted view has entries from `from` on that the log lacks.
-pub(super) fn is_only_compacted(topic: &TopicState, from: Position) -> bool {
-    only_compacted(topic).last().is_some_and(|last| from < Position::new(last.ledger, EntryId(last.entries)))
+/// Whether the compacted view has entries from `from` on that are trimmed or expired in the log.
+pub(in crate::topic) fn is_only_compacted(topic: &TopicState, from: Position) -> bool {
+    let (from, first) = (topic.positions(true).clamp(from), topic.positions(false).first());
+    from < first && topic.compacted.as_ref().is_some_and(|view| view.summary.last() >= Some(from))
 }
 
 /// Reads the next entries of a range. It skips those that are permanently lost, aborted or acknowledged. Without a
@@ -73,7 +74,7 @@ fn read_view(
     reply: Reply<BrowsedEntries>,
 ) {
     let Some(reader) = topic.view_reader() else { return reply.send(Err(TopicError::NotReady)) };
-    let (until, view) = (topic.log.first_position().min(range.end), reader.view.ledger);
+    let (until, view) = (topic.positions(false).first().min(range.end), reader.view.ledger);
     let done = topic.resume.reply(move |(), topic, read: Result<Vec<(ReadEntry, _)>, _>| {
         let is_replaced = topic.compacted.as_ref().is_none_or(|current| current.ledger != view);
         // The ledger of a replaced view is deleted. The request is then repeated.
