@@ -36,8 +36,12 @@ const SLOW_LOAD: Duration = Duration::from_secs(5);
 type Loading = Shared<BoxFuture<'static, Result<TopicHandle, TopicError>>>;
 
 enum Slot {
-    /// The topic is being loaded. The number distinguishes this load from others of the same topic.
-    Loading(u64, Loading),
+    /// The topic is being loaded. `id` distinguishes this load from others of the same topic.
+    Loading {
+        id: u64,
+        creates: bool,
+        result: Loading,
+    },
     Ready(TopicHandle),
 }
 
@@ -106,16 +110,19 @@ impl Topics {
         create: bool,
     ) -> Result<TopicHandle, TopicError> {
         loop {
-            let (id, loading, started_here) = {
+            let (loading, load_creates) = {
                 let mut slots = self.slots.lock();
                 match slots.get(name) {
                     Some(Slot::Ready(handle)) => return Ok(handle.clone()),
-                    Some(Slot::Loading(id, loading)) => (*id, loading.clone(), false),
+                    Some(Slot::Loading { creates, result, .. }) => (result.clone(), *creates),
                     None if self.context.draining.is_cancelled() => return Err(TopicError::NotReady),
                     None => {
                         let id = self.context.next_id();
                         let loading = self.clone().measured_load(name.clone(), create, id).boxed().shared();
-                        slots.insert(name.clone(), Slot::Loading(id, loading.clone()));
+                        slots.insert(
+                            name.clone(),
+                            Slot::Loading { id, creates: create, result: loading.clone() },
+                        );
                         // Load the topic in its own task, so that the load finishes even if the caller is
                         // cancelled.
                         self.context.tasks.spawn(
@@ -123,21 +130,16 @@ impl Topics {
                             OnFailure::Log,
                             loading.clone().map(drop),
                         );
-                        (id, loading, true)
+                        (loading, create)
                     }
                 }
             };
-            let result = loading.await;
-            if result.is_err() {
-                let mut slots = self.slots.lock();
-                if slots.get(name).is_some_and(|slot| slot.is_load(id)) {
-                    slots.remove(name);
-                }
-            }
-            match result {
+            match loading.await {
                 // This call joined a load by a caller that may not create the topic. Retry with a load that
                 // may.
-                Err(TopicError::NotFound(_)) if create && !started_here => {}
+                Err(TopicError::NotFound(_)) if create && !load_creates => {}
+                // A refused creation, such as during a deletion, is no answer for a caller that creates nothing.
+                Err(_) if load_creates && !create => {}
                 result => return result,
             }
         }
@@ -150,8 +152,14 @@ impl Topics {
         id: u64,
     ) -> impl Future<Output = Result<TopicHandle, TopicError>> {
         let (context, started) = (self.context.clone(), self.context.clock.mono());
+        let (topics, key) = (self.clone(), name.clone());
         traced(span!("topic.load", topic = %name), self.load(name, create, id)).inspect(move |result| {
             context.metrics.topic_loads.record(result, context.clock.mono().saturating_sub(started));
+            // The callers may all be cancelled, and a later one must not get this error.
+            let mut slots = topics.slots.lock();
+            if result.is_err() && slots.get(&key).is_some_and(|slot| slot.is_load(id)) {
+                slots.remove(&key);
+            }
         })
     }
 
@@ -330,11 +338,11 @@ impl Slot {
     fn handle(&self) -> Option<TopicHandle> {
         match self {
             Self::Ready(handle) => Some(handle.clone()),
-            Self::Loading(..) => None,
+            Self::Loading { .. } => None,
         }
     }
 
     fn is_load(&self, id: u64) -> bool {
-        matches!(self, Self::Loading(other, _) if *other == id)
+        matches!(self, Self::Loading { id: other, .. } if *other == id)
     }
 }
