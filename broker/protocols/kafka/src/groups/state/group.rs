@@ -258,10 +258,31 @@ impl Group {
         }
     }
 
-    /// Deletes the old offsets of a group that is not in use, and finally the group.
+    /// Deletes the old offsets of topics to which no member subscribes. Does nothing while that is not known.
+    fn expire_unsubscribed(&mut self, step: &mut Step<'_>) {
+        let now_ms = step.wall_ms;
+        let is_old = |row: &OffsetRow| {
+            now_ms.saturating_sub(row.commit_ms) >= row.retention_ms.unwrap_or(OFFSET_RETENTION_MS)
+        };
+        let mut old = HashMap::<String, (Uuid, HashSet<i32>)>::new();
+        for ((topic, index), row) in self.offsets.committed.iter().filter(|(_, row)| is_old(row)) {
+            let id = Uuid::from_slice(&row.topic_id).unwrap_or_default();
+            let (first_id, indexes) = old.entry(topic.clone()).or_insert_with(|| (id, HashSet::new()));
+            indexes.extend((*first_id == id).then_some(*index));
+        }
+        if !old.is_empty() && self.state() == GroupState::Stable {
+            let topics = old.iter().map(|(name, offsets)| (name.as_str(), offsets.clone())).collect();
+            let _kept_unless_consumers = self.delete_offsets(&topics, step);
+        }
+    }
+
+    /// Deletes the old offsets that are not in use, and finally the group.
     pub(crate) fn expire(&mut self, step: &mut Step<'_>) {
-        if self.has_members() || self.reserved_ids() > 0 || !self.offsets.pending.is_empty() {
+        if self.reserved_ids() > 0 || !self.offsets.pending.is_empty() {
             return;
+        }
+        if self.has_members() {
+            return self.expire_unsubscribed(step);
         }
         let (now_ms, empty_since_ms) = (step.wall_ms, self.row().written_ms);
         let is_expired = |_: &NamedPartition, row: &OffsetRow| {

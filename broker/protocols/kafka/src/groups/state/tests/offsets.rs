@@ -81,3 +81,20 @@ fn members_protect_a_group_and_its_offsets_from_tools() {
     assert_eq!(h.commit(sender("a", 1), None, 9), Err(GroupIdNotFound));
     assert!(h.rows().is_empty());
 }
+
+#[test]
+fn a_stable_group_keeps_only_the_old_offsets_of_its_topics() {
+    for (metadata, kept) in [("\0\0\0\0\0\x01\0\x01t", 2), ("\0\0\0\0\0\x01\0\x01u", 0), ("malformed", 2)] {
+        let (mut h, mut member) = (Harness::default(), join("a"));
+        h.commit(sender("", -1), None, 1).unwrap();
+        h.pass(7 * DAY - 8);
+        member.row.protocols[0].metadata = metadata.into();
+        h.join(member).unwrap();
+        h.pass(4);
+        h.sync("a", 1, &[]).unwrap();
+        h.pass(3);
+        assert_eq!(h.committed().len(), 2);
+        h.pass(1);
+        assert_eq!(h.committed().len(), kept, "{metadata:?}");
+    }
+}
