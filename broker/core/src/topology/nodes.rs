@@ -7,15 +7,21 @@
 use crate::core::Core;
 use crate::storage::Storage;
 use geminga_broker_catalog::{NamespaceError, RecordCache, decode, encode};
+use geminga_common::clock::{Clock, Mono};
 use geminga_common::metadata::{Compare, MetaError, Op, Txn, TxnOutcome, list_all};
 use geminga_common::tasks::OnFailure;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Once this many ids are given out, a new broker takes the id of a stopped one.
 const REUSE_IDS_FROM: usize = 1024;
+/// How long a failed broker is still listed: Kafka's `broker.session.timeout.ms`. librdkafka looks for another
+/// coordinator only when a connection attempt ends, and makes no attempts to a broker that is not listed.
+const FAILED_LISTED_FOR: Duration = Duration::from_secs(9);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The advertised address of a port.
@@ -52,30 +58,71 @@ pub struct Node {
     pub broker: String,
     /// Its ports.
     pub endpoints: Endpoints,
+    /// The broker is shutting down, so the end of its record is no failure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_stopping: bool,
+}
+
+/// The nodes that run or have failed recently, by id, each with the time at which its record ended.
+#[derive(Default)]
+struct History(BTreeMap<i32, (Arc<Node>, Option<Mono>)>);
+
+impl History {
+    fn update(&mut self, running: Vec<Arc<Node>>, now: Mono) {
+        self.0.retain(|_, (node, ended)| {
+            !node.is_stopping && now < *ended.get_or_insert(now) + FAILED_LISTED_FOR
+        });
+        self.0.extend(running.into_iter().map(|node| (node.id, (node, None))));
+    }
+
+    fn failed(&self, running: &[Arc<Node>], now: Mono) -> Vec<Arc<Node>> {
+        let recent = self.0.values().filter(|(_, ended)| ended.is_none_or(|at| now < at + FAILED_LISTED_FOR));
+        let is_missing =
+            |node: &Node| running.iter().all(|it| it.id != node.id && it.endpoints != node.endpoints);
+        recent.map(|(node, _)| node).filter(|node| !node.is_stopping && is_missing(node)).cloned().collect()
+    }
 }
 
 /// An in-memory list of the nodes.
 pub struct Nodes {
     own: Arc<Node>,
     registered: Arc<RecordCache<Node>>,
+    history: Arc<Mutex<History>>,
+    clock: Arc<dyn Clock>,
 }
 
 impl Nodes {
     /// Gets this broker's node id and announces its ports. Retries until the metadata store answers.
     pub async fn join(core: &Core, endpoints: Endpoints) -> Self {
         let storage = core.topics.storage.clone();
-        let registered = RecordCache::new(storage.keys.broker_kafka(""));
-        let mut own = Node { id: 0, broker: core.cluster.member().id.clone(), endpoints };
+        let registered = RecordCache::<Node>::new(storage.keys.broker_kafka(""));
+        let mut own = Node { id: 0, broker: core.cluster.member().id.clone(), endpoints, is_stopping: false };
+        let (history, context) = (Arc::<Mutex<History>>::default(), &core.topics.context);
         if core.balancing.in_cluster() {
             own.id = retry(|| node_id(&storage, &own.broker)).await;
             let generation = retry(|| register(&storage, &own)).await;
-            retry(|| registered.start(&storage.metadata, &storage.tasks, || ())).await;
-            let (stop, node) = (core.tasks().token(), own.clone());
+            let (cache, history, clock) = (registered.clone(), history.clone(), context.clock.clone());
+            let update = move || {
+                history.lock().update(cache.collect_under("", |_, node| Some(node.clone())), clock.mono())
+            };
+            retry(|| registered.start(&storage.metadata, &storage.tasks, update.clone())).await;
+            update();
+            let (stop, draining, node) = (core.tasks().token(), context.draining.clone(), own.clone());
+            let announce = async move {
+                draining.run_until_cancelled(stay_registered(&storage, &node, generation)).await;
+                let _best_effort = register(&storage, &Node { is_stopping: true, ..node }).await;
+            };
             core.tasks().spawn("kafka registration", OnFailure::StopProcess, async move {
-                stop.run_until_cancelled(stay_registered(&storage, &node, generation)).await;
+                stop.run_until_cancelled(announce).await;
             });
         }
-        Self { own: Arc::new(own), registered }
+        Self { own: Arc::new(own), registered, history, clock: context.clock.clone() }
+    }
+
+    /// The nodes that have failed in the last few seconds. `running` is the result of [`Self::all`].
+    #[must_use]
+    pub fn recently_failed(&self, running: &[Arc<Node>]) -> Vec<Arc<Node>> {
+        self.history.lock().failed(running, self.clock.mono())
     }
 
     /// This broker.
@@ -163,9 +210,24 @@ mod tests {
     fn the_stored_form_of_a_node_does_not_change() {
         let endpoints = Endpoints { plain: Some(Endpoint { host: "a".into(), port: 2 }), tls: None };
         assert_eq!(
-            encode(&Node { id: 3, broker: "a:1".into(), endpoints }),
+            encode(&Node { id: 3, broker: "a:1".into(), endpoints, is_stopping: false }),
             r#"{"v":1,"r":{"id":3,"broker":"a:1","endpoints":{"plain":{"host":"a","port":2},"tls":null}}}"#
         );
+    }
+
+    #[test]
+    fn a_failed_node_is_listed_for_a_while_and_a_stopped_one_is_not() {
+        let endpoints = Endpoints { plain: None, tls: None };
+        let node = |id, is_stopping| {
+            Arc::new(Node { id, broker: String::new(), endpoints: endpoints.clone(), is_stopping })
+        };
+        let (mut history, at) = (History::default(), Duration::from_secs);
+        history.update(vec![node(0, false), node(1, true)], at(0));
+        assert_eq!(history.failed(&[node(0, false)], at(50)), []);
+        history.update(Vec::new(), at(100));
+        history.update(Vec::new(), at(105));
+        assert_eq!(history.failed(&[], at(108)), [node(0, false)]);
+        assert_eq!(history.failed(&[], at(109)), []);
     }
 
     #[tokio::test]

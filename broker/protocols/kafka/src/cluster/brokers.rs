@@ -24,14 +24,16 @@ pub(super) struct Broker {
     pub(super) host: StrBytes,
     pub(super) port: i32,
     node: Arc<Node>,
+    is_running: bool,
 }
 
-/// The running brokers that have the kind of port, plain or TLS, by which the client came.
+/// The brokers that have the kind of port, plain or TLS, by which the client came. Those that have just failed
+/// come last, and are never a leader, a coordinator or the controller.
 pub(super) struct Brokers(pub(super) Vec<Broker>);
 
 impl Brokers {
     pub(super) fn of(cx: &Context) -> Self {
-        let reachable = |node: Arc<Node>| {
+        let reachable = |(node, is_running): (Arc<Node>, bool)| {
             let endpoint =
                 if cx.is_tls { node.endpoints.tls.clone()? } else { node.endpoints.plain.clone()? };
             Some(Broker {
@@ -39,13 +41,16 @@ impl Brokers {
                 host: endpoint.host.into(),
                 port: endpoint.port.into(),
                 node,
+                is_running,
             })
         };
-        Self(cx.ports.nodes.all().into_iter().filter_map(reachable).collect())
+        let running = cx.ports.nodes.all();
+        let failed = cx.ports.nodes.recently_failed(&running).into_iter().map(|node| (node, false));
+        Self(running.into_iter().map(|node| (node, true)).chain(failed).filter_map(reachable).collect())
     }
 
     pub(super) fn find(&self, member_id: &str) -> Option<&Broker> {
-        self.0.iter().find(|broker| broker.node.broker == member_id)
+        self.0.iter().find(|broker| broker.is_running && broker.node.broker == member_id)
     }
 
     /// Every broker serves admin requests, but clients expect all brokers to name the same controller.
@@ -76,7 +81,7 @@ pub(crate) async fn describe_cluster(
     response
         .with_cluster_id(cluster_id(cx))
         .with_controller_id(brokers.controller())
-        .with_brokers(brokers.0.into_iter().map(describe).collect())
+        .with_brokers(brokers.0.into_iter().filter(|it| it.is_running).map(describe).collect())
 }
 
 pub(crate) async fn find_coordinator(

@@ -1,7 +1,7 @@
 //! Authenticates a connection, and ends it when its credentials no longer hold.
 //!
 //! SASL is optional on every port. A client that skips it is authenticated by its certificate, or as the anonymous
-//! role. Grants need no monitoring, because every request checks them.
+//! role. Every request checks its grants, and a Fetch watches them while it waits.
 
 use super::End;
 use super::sasl::{MECHANISMS, Mechanism, Presented};

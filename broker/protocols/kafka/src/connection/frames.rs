@@ -19,6 +19,8 @@ const FRAME_START: usize = 64 << 10;
 const FRAME_GROWTH: usize = 4;
 /// Each [`PROGRESS_BYTES`] of an incomplete frame must arrive within this time.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
+/// A produce request that waits less than this is stored even if its client has left.
+const ABANDONED_AFTER: Duration = Duration::from_secs(5);
 const PROGRESS_BYTES: usize = 512 << 10;
 
 pub(super) struct Frames {
@@ -108,6 +110,12 @@ impl Frames {
             output = work => Ok(output),
             Err(end) = self.read_ahead() => Err(end),
         }
+    }
+
+    /// Fails if a request has waited for long and its client has disconnected. Such a client repeats the request.
+    pub(super) async fn abandoned(&mut self) -> Result<Infallible, End> {
+        tokio::time::sleep(ABANDONED_AFTER).await;
+        self.read_ahead().await
     }
 
     async fn read_ahead(&mut self) -> Result<Infallible, End> {

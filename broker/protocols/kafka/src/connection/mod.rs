@@ -14,16 +14,18 @@ use crate::fetch::Readers;
 use crate::limits::frame_max;
 use crate::produce::Producers;
 use crate::request::Request;
+use crate::transaction_requests::offsets_overdue;
 use crate::wire::{self, ResponseHeader, WireError};
 use access::Access;
 use bytes::Bytes;
 use frames::Frames;
+use futures::future::{BoxFuture, OptionFuture};
 use geminga_broker_auth::AuthError;
 use geminga_broker_core::Session;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::tls::Stream;
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::{ApiKey, ApiVersionsRequest};
+use kafka_protocol::messages::{AddOffsetsToTxnRequest, ApiKey, ApiVersionsRequest, ProduceRequest};
 use peer::Peer;
 use responses::Responses;
 use std::convert::Infallible;
@@ -67,6 +69,8 @@ struct Connection<'a> {
     access: Access<'a>,
     producers: Producers,
     readers: Readers,
+    /// Set if the latest request was AddOffsetsToTxn. Closing the connection wakes a client that hangs after it.
+    offsets_overdue: Option<BoxFuture<'static, ()>>,
 }
 
 /// Serves a client until the connection ends.
@@ -99,6 +103,7 @@ pub(crate) async fn serve(
         access,
         producers: Producers::default(),
         readers: Readers::default(),
+        offsets_overdue: None,
     };
     let end = tokio::select! {
         biased;
@@ -121,7 +126,12 @@ impl Connection<'_> {
     async fn run(&mut self) -> Result<Infallible, End> {
         loop {
             self.responses.wait_for_capacity().await?;
-            let frame = self.next_frame().await?;
+            let overdue = OptionFuture::from(self.offsets_overdue.take());
+            let frame = tokio::select! {
+                biased;
+                frame = self.next_frame() => frame?,
+                Some(()) = overdue => return Err(End::Timeout("the offsets of a transaction")),
+            };
             if self.access.expects_bare_token() {
                 self.access.bare_token(&mut self.cx, &frame).await?;
                 self.responses.push_empty_frame();
@@ -160,7 +170,7 @@ impl Connection<'_> {
 
     async fn handle(&mut self, request: Request) -> Result<(), End> {
         let Request { api, version, client_id, body, response_header } = request;
-        let Self { cx, peer, frames, responses, access, producers, readers } = self;
+        let Self { cx, peer, frames, responses, access, producers, readers, .. } = self;
         cx.ports.metrics.count_request(api.key);
         cx.version = version;
         if cx.client_id.as_bytes() != client_id {
@@ -170,11 +180,21 @@ impl Connection<'_> {
         if !matches!(api.handler, Handler::Produce) {
             responses.flush().await?;
         }
+        if api.key == ApiKey::AddOffsetsToTxn && peer.is_librdkafka() {
+            let request: AddOffsetsToTxnRequest = wire::decode(body.clone(), version)?;
+            self.offsets_overdue =
+                Some(Box::pin(offsets_overdue(cx.clone(), request.transactional_id.to_string())));
+        }
         let _busy = peer.begin_request();
         let (response, outcome) = match api.handler {
             Handler::Produce => {
-                let request = wire::decode(body, version)?;
-                let produced = responses.send_during(producers.start(cx, request)).await?;
+                let request: ProduceRequest = wire::decode(body, version)?;
+                let (expects_answer, queued) = (request.acks != 0, producers.start(cx, request));
+                let produced = tokio::select! {
+                    biased;
+                    produced = responses.send_during(queued) => produced?,
+                    Err(end) = frames.abandoned(), if expects_answer => return Err(end),
+                };
                 responses.push_produce(response_header, version, produced);
                 return Ok(());
             }

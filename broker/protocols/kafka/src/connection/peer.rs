@@ -42,6 +42,12 @@ impl Peer {
         }
     }
 
+    pub(super) fn is_librdkafka(&self) -> bool {
+        self.software
+            .get()
+            .is_some_and(|name| name.contains("rdkafka") || name.starts_with("confluent-kafka"))
+    }
+
     pub(super) fn begin_request(&self) -> Busy<'_> {
         self.activity.fetch_add(1, Relaxed);
         Busy(self)

@@ -4,4 +4,6 @@ mod admin;
 mod producers;
 
 pub(crate) use admin::{describe, list};
-pub(crate) use producers::{add_offsets, add_partitions, end, init_producer_id, verify_offset_commit};
+pub(crate) use producers::{
+    add_offsets, add_partitions, end, init_producer_id, offsets_overdue, verify_offset_commit,
+};

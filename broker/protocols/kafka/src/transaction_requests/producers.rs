@@ -21,8 +21,11 @@ use kafka_protocol::messages::{
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 const NAME_BYTES_MAX: usize = 1024;
+/// Above the second that librdkafka leaves between two searches for a coordinator.
+const OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn identity(id: ProducerId, epoch: i16) -> Identity {
     Identity { id: id.0, epoch: epoch.into() }
@@ -159,9 +162,22 @@ pub(crate) async fn add_offsets(cx: &Context, request: AddOffsetsToTxnRequest) -
                 producer.groups.push(group);
             }
         };
-        add(cx, (&request.transactional_id, sender), store).await
+        let (coordinator, _) = add(cx, (&request.transactional_id, sender), store).await?;
+        coordinator.awaited_offsets.lock().insert(request.transactional_id.to_string());
+        Ok(())
     };
     AddOffsetsToTxnResponse::default().with_error_code(code(cx, 2, &added.await))
+}
+
+/// Completes if the offsets that an AddOffsetsToTxn has announced do not reach their group in time.
+///
+/// librdkafka keeps a group's coordinator in a cache even after it has discarded that broker. It then waits without
+/// a timeout, and looks for the coordinator again only when one of its connections opens or closes.
+pub(crate) async fn offsets_overdue(cx: Context, name: String) {
+    tokio::time::sleep(OFFSETS_TIMEOUT).await;
+    if !coordinator(&cx, &name).await.is_ok_and(|it| it.awaited_offsets.lock().remove(&name)) {
+        std::future::pending::<()>().await;
+    }
 }
 
 pub(crate) async fn end(cx: &Context, request: EndTxnRequest) -> EndTxnResponse {

@@ -73,6 +73,8 @@ pub(crate) struct Coordinator {
     pub(crate) shard: Arc<Shard>,
     /// By transactional id, including changes that are not yet durable.
     pub(crate) producers: Mutex<HashMap<String, Producer>>,
+    /// The transactional ids that have added a group, and have not sent it offsets since.
+    pub(crate) awaited_offsets: Mutex<HashSet<String>>,
     completed: Notify,
 }
 
@@ -93,7 +95,14 @@ impl Coordinator {
             || TopicError::Persistence(Code::RECORD_UNREADABLE, "cannot decode a transactional id".into());
         let producers =
             Mutex::new(rows.into_iter().map(decode).collect::<Option<_>>().ok_or_else(unreadable)?);
-        let this = Arc::new(Self { core, groups, shard, producers, completed: Notify::new() });
+        let this = Arc::new(Self {
+            core,
+            groups,
+            shard,
+            producers,
+            awaited_offsets: Mutex::default(),
+            completed: Notify::new(),
+        });
         this.producers.lock().iter().for_each(|(name, producer)| this.deliver_decision(name, producer));
         this.spawn(this.clone().run_timeouts());
         Ok(this)
@@ -146,6 +155,7 @@ impl Coordinator {
     /// If the producer's transaction is decided, starts to send that to its participants once it is durable.
     fn deliver_decision(self: &Arc<Self>, name: &str, producer: &Producer) {
         let Some((id, outcome)) = producer.unfinished().zip(producer.decision()) else { return };
+        self.awaited_offsets.lock().remove(name);
         let names = producer.topics.values().flat_map(|partitions| partitions.names.values());
         let topics: Vec<_> = names.filter_map(|name| TopicName::parse(name).ok()).collect();
         let (this, name, groups) = (self.clone(), name.to_owned(), producer.groups.clone());
@@ -218,6 +228,7 @@ impl Coordinator {
         let producers = self.producers.lock();
         let producer = producers.get(name).ok_or(ResponseError::InvalidProducerIdMapping)?;
         producer.check(role, sender)?;
+        self.awaited_offsets.lock().remove(name);
         let is_added = producer.decision().is_none() && producer.groups.contains(group);
         producer.unfinished().filter(|_| is_added).ok_or(ResponseError::InvalidTxnState)
     }
