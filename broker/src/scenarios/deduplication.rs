@@ -19,7 +19,7 @@ fn metadata(sequence_id: u64) -> MessageMetadata {
 
 async fn submit(producer: &Producer, sends: impl IntoIterator<Item = MessageMetadata>) {
     let entries = sends.into_iter().map(|metadata| entry(&[pair("", "v")], metadata));
-    producer.publish(entries.collect(), None, producer.reserve(0).await);
+    producer.send(None, entries.collect(), None).await;
 }
 
 /// Whether each send was stored.
@@ -128,7 +128,7 @@ async fn a_batch_that_declares_only_its_first_id_is_stored_if_it_is_partly_new()
     {
         let (client, producer) = bench.producer("p").await;
         let batch = entry(&vec![pair("", "v"); count], metadata(first));
-        producer.publish(vec![batch], None, producer.reserve(0).await);
+        producer.send(None, vec![batch], None).await;
         assert_eq!(matches!(client.next().await, Event::Receipt(..)), is_new, "{count} from {first}");
         bench.crash().await;
         let (_, producer) = bench.producer("p").await;

@@ -159,7 +159,7 @@ async fn a_delay_above_the_limit_is_refused() {
         entry(&[pair("k", "v")], metadata)
     };
     let (client, producer) = bench.producer("").await;
-    producer.publish(vec![delayed(1, 5_000), delayed(2, 5_001)], None, producer.reserve(0).await);
+    producer.send(None, vec![delayed(1, 5_000), delayed(2, 5_001)], None).await;
     assert!(matches!(client.next().await, Event::Receipt(1, _)));
     assert!(matches!(client.next().await, Event::SendFailed(2)));
     assert_eq!(bench.snapshot().await.ledger.entries, 1);

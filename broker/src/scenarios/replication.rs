@@ -83,7 +83,7 @@ async fn copy(bench: &Workbench, copies: &[(&str, u64, Option<&str>)]) -> Vec<bo
         };
         raw_entry(&metadata, b"v")
     });
-    producer.publish(entries.collect(), None, producer.reserve(0).await);
+    producer.send(None, entries.collect(), None).await;
     for _ in copies {
         stored.push(matches!(client.next().await, Event::Receipt(..)));
     }

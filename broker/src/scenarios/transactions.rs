@@ -53,12 +53,7 @@ async fn send(bench: &Workbench, id: Option<TransactionId>, value: &str) -> Opti
         MessageMetadata { txnid_most_bits, txnid_least_bits, ..Default::default() },
     );
     let (client, producer) = bench.producer("").await;
-    producer.publish_in(
-        id.map(|id| bench.server.session.in_transaction(id)),
-        vec![entry],
-        None,
-        producer.reserve(0).await,
-    );
+    producer.send(id.map(|id| bench.server.session.in_transaction(id)), vec![entry], None).await;
     producer.close(None);
     if let Event::Receipt(_, position) = client.next().await { Some(position) } else { None }
 }

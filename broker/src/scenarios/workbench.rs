@@ -156,7 +156,7 @@ impl Workbench {
 
     pub(super) async fn publish(&self, entries: Vec<NewEntry>) -> Vec<Position> {
         let ((client, producer), count, mut positions) = (self.producer("").await, entries.len(), Vec::new());
-        producer.publish(entries, None, producer.reserve(0).await);
+        producer.send(None, entries, None).await;
         while positions.len() < count {
             let Event::Receipt(_, position) = client.next().await else { panic!("no receipt") };
             positions.push(position);

@@ -6,7 +6,6 @@ use super::page::PAGE_BYTES_MAX;
 use super::scan::{Found, Scan, Selection};
 use crate::api::{ApiError, ApiFuture, Target};
 use crate::backend::Backend;
-use crate::concurrent::join_all;
 use crate::response::{RestError, RestResult};
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_broker_catalog::NamespaceError;
@@ -29,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The property in which clients record the topic that a dead letter came from.
 const REAL_TOPIC: &str = "REAL_TOPIC";
@@ -46,6 +46,8 @@ const RETRY_PROPERTIES: [&str; 7] = [
 ];
 /// Below the time that a forwarding broker waits for the answer.
 const SEND_TIMEOUT: Duration = Duration::from_secs(15);
+/// After this time, a request that a publish rate slows leaves its remaining messages to the next request.
+const PUBLISH_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The partitions and subscriptions that this broker is redriving. Two requests would send the same messages.
 #[derive(Clone, Default)]
@@ -97,16 +99,25 @@ impl Redrive {
         if !self.is_dry_run && !groups.is_empty() {
             self.prepare_subscription().await?;
         }
+        let (until, mut left) =
+            (Instant::now() + PUBLISH_TIME_MAX, groups.values().map(Vec::len).sum::<usize>());
         for (to, letters) in groups {
             let schema_of = |letter: &Found| letter.message.metadata.schema_version.clone();
-            for run in letters.chunk_by(|a, b| schema_of(a) == schema_of(b)).filter(|_| !self.is_dry_run) {
-                self.publish(&to, run).await.map_err(|error| {
+            for run in letters.chunk_by(|a, b| schema_of(a) == schema_of(b)) {
+                let sent = if self.is_dry_run { Ok(run.len()) } else { self.publish(&to, run, until).await };
+                let sent = sent.map_err(|error| {
                     let reason =
                         format!("cannot redrive to {to}: {}. Repeat the request to continue", error.reason);
                     RestError::new(error.status, reason)
                 })?;
+                *result.redriven.entry(to.to_string()).or_default() += sent as u64;
+                left -= sent;
+                if left > 0 && !self.is_dry_run && Instant::now() >= until {
+                    // The next request scans the same messages, without those that are now acknowledged.
+                    let (scanned, next) = (result.redriven.values().sum(), Some(self.from.to_string()));
+                    return Ok(RedriveResult { scanned, next, skipped: BTreeMap::new(), ..result });
+                }
             }
-            result.redriven.insert(to.to_string(), letters.len() as u64);
         }
         Ok(result)
     }
@@ -231,8 +242,8 @@ impl Redrive {
         Ok(Some(stored.ok_or_else(missing)?.schema))
     }
 
-    /// Publishes messages of one schema version, and acknowledges those that are durable.
-    async fn publish(&self, to: &TopicName, letters: &[Found]) -> RestResult<()> {
+    /// Publishes messages of one schema version, and acknowledges those that are durable. Returns their number.
+    async fn publish(&self, to: &TopicName, letters: &[Found], until: Instant) -> RestResult<usize> {
         let schema = self.schema(&letters[0]).await?;
         let options = PublisherOptions {
             schema,
@@ -242,14 +253,15 @@ impl Redrive {
         };
         // Each producer needs its own name.
         let mut publisher = Publisher::open(self.gateway.with_new_id(), to.clone(), options).await?;
-        let results = join_all(letters.iter().map(|letter| publisher.send(self.copy(letter)))).await;
+        let results =
+            publisher.send_all(letters.iter().map(|letter| self.copy(letter)).collect(), Some(until)).await;
         publisher.close().await;
         let sent = letters.iter().zip(&results).filter(|(_, result)| result.is_ok());
         let ids = sent.flat_map(|(letter, _)| entries_of(letter)).collect();
         (self.record)(ids)
             .await
             .map_err(|error| ApiError::Unavailable(format!("copies were sent but not recorded: {error}")))?;
-        Ok(results.into_iter().try_for_each(|result| result.map(drop))?)
+        Ok(results.into_iter().try_fold(0, |sent, result| result.map(|_| sent + 1))?)
     }
 }
 

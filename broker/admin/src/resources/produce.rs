@@ -1,7 +1,6 @@
 //! HTTP produce: publishes the messages of one request, and answers when each is durable or has failed.
 
 use super::produce_encoding::{Encoding, parse_schema};
-use crate::concurrent::join_all;
 use crate::request::{Request, number};
 use crate::response::{Json, RestError, RestResult};
 use crate::route::{POST, Route};
@@ -138,7 +137,10 @@ async fn produce(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Js
     };
     let mut publisher = Publisher::open(gateway, topic, options).await?;
     let schema_version = publisher.schema_version.map_or(-1, |version| version as i64);
-    let results = join_all(messages.into_iter().map(|message| publisher.send(message))).await;
+    let mut results = publisher.send_all(messages, None).await;
+    results.resize_with(contexts.len(), || {
+        Err(Failure::temporary("not sent, because an earlier message failed"))
+    });
     publisher.close().await;
     let answer = |(result, context): (Result<MessageId, Failure>, _)| PublishResult {
         message_id: result.as_ref().ok().map(ToString::to_string),

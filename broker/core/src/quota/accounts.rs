@@ -218,6 +218,7 @@ impl Quotas {
 }
 
 /// The limits that a topic shares with the other topics of its tenant and of its resource group.
+#[derive(Clone)]
 pub(crate) struct SharedQuotas {
     tenant: Arc<TenantAccount>,
     group: Option<Arc<Limiters>>,

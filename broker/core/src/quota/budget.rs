@@ -226,7 +226,7 @@ impl BudgetShare {
 }
 
 /// Bytes of the publish budget. Dropping the permit releases them.
-pub struct PublishPermit {
+pub(crate) struct PublishPermit {
     share: BudgetShare,
     bytes: u64,
     /// The period in which the bytes were granted.

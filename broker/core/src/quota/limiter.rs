@@ -1,6 +1,6 @@
 //! Rate limiters: one token bucket for messages and one for bytes.
 //!
-//! A bucket can go into debt. Work is charged after it is done, and the caller then waits until the debt is
+//! A bucket can go into debt. Work is charged whatever its size, and later work waits until the debt is
 //! paid. A rate therefore holds over time even if one batch is larger than the bucket.
 //!
 //! If several brokers enforce one rate, each earns an equal share of its tokens, and a broker that needs more
@@ -240,6 +240,15 @@ impl RateLimiter {
                 bucket.used += count as f64;
             }
         }
+    }
+
+    /// Returns the tokens of work that was not done.
+    pub(crate) fn refund(&mut self, amount: Amount) {
+        self.receive([amount.messages as f64, amount.bytes as f64], self.refilled);
+    }
+
+    pub(crate) fn rate(&self) -> Rate {
+        self.rate
     }
 
     /// The time until both buckets hold `tokens`, or `None` if they do now.

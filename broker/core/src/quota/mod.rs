@@ -6,13 +6,14 @@
 //! | `limiter` | token buckets |
 //! | `limits` | the names of the rate limits |
 //! | `accounts` | the limiters and counters of each tenant and resource group on this broker |
+//! | `publish_rates` | the wait of every producer for the publish rates |
 //! | `budget` | the publish budget, shared fairly between tenants |
 //! | `connections` | the connections of a tenant |
 //! | `storage` | the stored bytes of each tenant, by bundle |
 //! | `peers` | requests to other brokers |
 //!
-//! The records that hold the limits are in [`geminga_broker_catalog`]. A topic applies the rates in
-//! `topic::publisher::throttle` and `topic::subscriptions::throttle`, once per batch.
+//! The records that hold the limits are in [`geminga_broker_catalog`]. A topic applies the dispatch rates in
+//! `topic::subscriptions::throttle`, once per batch.
 
 mod accounts;
 pub(crate) mod activity;
@@ -21,13 +22,14 @@ mod connections;
 pub(crate) mod limiter;
 mod limits;
 pub(crate) mod peers;
+mod publish_rates;
 pub(crate) mod storage;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use accounts::{Direction, Quotas, SharedQuotas};
-pub(crate) use budget::BudgetShare;
-pub use budget::PublishPermit;
+pub(crate) use budget::{BudgetShare, PublishPermit};
 pub(crate) use limiter::{Amount, Rate, RateLimiter, Unit, Wait};
 pub use limits::RateScope;
+pub(crate) use publish_rates::PublishRates;
 pub(crate) use storage::TopicSize;

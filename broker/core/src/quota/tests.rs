@@ -126,16 +126,13 @@ impl Broker {
     /// Sends messages, and returns whether the broker paused the producer for them.
     async fn is_paused_after(&self, name: &TopicName, count: usize) -> bool {
         let client = Recorder::new();
-        self.server.send(&self.producer(name, &client).await.unwrap(), payloads(count)).await;
-        let mut is_paused = false;
-        loop {
-            match client.next().await {
-                Event::Throttled => is_paused = true,
-                Event::Receipt(id, _) if id + 1 == count as u64 => return is_paused,
-                Event::Receipt(..) => {}
-                other => panic!("{other:?} instead of a receipt"),
-            }
+        let producer = self.producer(name, &client).await.unwrap();
+        let before = self.snapshot(name).await.publishing.throttled_times;
+        self.server.send(&producer, payloads(count)).await;
+        for _ in 0..count {
+            assert!(matches!(client.next().await, Event::Receipt(..)));
         }
+        self.snapshot(name).await.publishing.throttled_times > before
     }
 }
 
@@ -204,7 +201,7 @@ async fn a_batch_counts_with_all_its_messages_and_is_never_stuck() {
         is_delayed: false,
         encrypted: false,
     };
-    producer.publish((0..3).map(batch).collect(), None, producer.reserve(0).await);
+    producer.send(None, (0..3).map(batch).collect(), None).await;
     while !matches!(sender.next().await, Event::Receipt(2, _)) {}
     for (ms, expected) in [(0, 1), (2000, 0), (200, 1), (2800, 0), (200, 1)] {
         broker.advance(ms).await;

@@ -2,18 +2,17 @@
 
 use super::{Producer, Session};
 use crate::error::TopicError;
+use crate::quota::Amount;
 use crate::reply::Reply;
 use crate::topic::{
     Activation, Appended, BatchRefusal, Client, LogReader, NewBatch, NewOwner, ProducerSink, ProducerSpec,
     SequenceIds, TopicHandle,
 };
 use geminga_broker_auth::TopicOperation;
-use geminga_common::clock::Mono;
 use geminga_common::ids::Position;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TopicName;
 use geminga_common::tasks::{OnFailure, TaskGroup};
-use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -44,7 +43,7 @@ impl Logs<'_> {
         appender.index_batches().await.map(|()| appender)
     }
 
-    /// Opens a reader. The caller must check the permission to consume again before each read.
+    /// Opens a reader. The caller must check the permission to consume again after each read.
     pub async fn reader(&self, name: &TopicName, client: &Arc<dyn Client>) -> Result<LogReader, TopicError> {
         let topic = self.open(TopicOperation::Consume, name).await?;
         let client = self.0.core.topics.context.quotas.admit(name.namespace().tenant(), client).await?;
@@ -62,6 +61,16 @@ impl Logs<'_> {
         self.0.check_topic(TopicOperation::Trim, reader.topic())?;
         reader.truncate(index).await
     }
+}
+
+/// How a batch relates to the client's earlier batches.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct AppendOptions {
+    /// No batch before it in its sequence is in doubt, so a producer that the topic does not know may start with it.
+    pub may_be_first: bool,
+    /// An earlier batch of the same request has waited for the rates of the tenant and of the resource group. This
+    /// one is only charged to them, because a request that takes too long is repeated as a whole.
+    pub continues_request: bool,
 }
 
 /// A producer whose batches are answered with their message index. Dropping it closes the producer.
@@ -104,17 +113,36 @@ impl Appender {
         self.events.is_closed.load(Relaxed)
     }
 
-    /// If a publish rate was exceeded since the last call, the time before which the caller must not append.
+    /// Whether a publish rate is exceeded, so that the next append is going to wait.
     #[must_use]
-    pub fn take_pause(&self) -> Option<Mono> {
-        self.events.paused_until.lock().take()
+    pub fn is_throttled(&self) -> bool {
+        self.producer.rates.holding().is_some()
     }
 
-    /// Waits for the publish budget and queues a batch. `reply` is called once it is durable. After an error, the
-    /// batch may be stored all the same.
-    pub async fn append(&self, batch: NewBatch, reply: Reply<Result<Appended, BatchRefusal>>) {
-        let permit = self.producer.reserve(batch.payload.len() as u64).await;
-        self.producer.topic.append((self.producer.key, self.role.clone()), batch, permit, reply);
+    /// Waits for the publish rates and the publish budget, and queues a batch. `reply` is called once it is
+    /// durable. After an error, the batch may be stored all the same. A cancelled call stores nothing.
+    pub fn append(
+        &self,
+        batch: NewBatch,
+        reply: Reply<Result<Appended, BatchRefusal>>,
+    ) -> impl Future<Output = ()> {
+        self.append_with(batch, AppendOptions::default(), reply)
+    }
+
+    /// Like [`Self::append`], with options.
+    pub async fn append_with(
+        &self,
+        batch: NewBatch,
+        options: AppendOptions,
+        reply: Reply<Result<Appended, BatchRefusal>>,
+    ) {
+        let Producer { topic, key, budget, rates, .. } = &self.producer;
+        let amount = Amount { messages: batch.messages.into(), bytes: batch.payload.len() as u64 };
+        if rates.is_set() && !self.is_closed() {
+            rates.admit(amount, options.continues_request).await;
+        }
+        let permit = budget.take(amount.bytes).await;
+        topic.append((*key, self.role.clone()), batch, options.may_be_first, permit, reply);
     }
 }
 
@@ -128,7 +156,6 @@ impl Drop for Appender {
 #[derive(Default)]
 struct Events {
     is_closed: AtomicBool,
-    paused_until: Mutex<Option<Mono>>,
 }
 
 impl ProducerSink for Events {
@@ -139,10 +166,6 @@ impl ProducerSink for Events {
     fn failed(&self, _: &[SequenceIds], _: &str) {}
 
     fn activated(&self, _: Activation) {}
-
-    fn throttle(&self, until: Mono) {
-        *self.paused_until.lock() = Some(until);
-    }
 
     fn closed(&self, _: &TopicError) {
         self.is_closed.store(true, Relaxed);

@@ -21,7 +21,7 @@ pub use admin::Admin;
 pub use caller::Caller;
 pub use group_admin::GroupAdmin;
 pub use login::{Login, LoginRequest};
-pub use logs::{Appender, Logs};
+pub use logs::{AppendOptions, Appender, Logs};
 pub use producer_consumer::{Consumer, Producer};
 pub use queue_rates::QueueRate;
 pub use shared_logs::{SharedLog, SharedLogs};
@@ -145,6 +145,22 @@ impl Session {
         let Some(gate) = &self.core.gate else { return Ok(()) };
         gate.check(&self.principal, &self.client, permission, resource)
             .map_err(|it| TopicError::Forbidden(it.0))
+    }
+
+    /// Completes with the error of `check`, which runs now and after each change of grants. A request that waits
+    /// for messages must race with this. It never completes if authentication is off.
+    pub async fn revoked<E>(&self, check: impl Fn() -> Result<(), E>) -> E {
+        if let Some(mut changes) = self.core.access_changes() {
+            loop {
+                if let Err(refusal) = check() {
+                    return refusal;
+                }
+                if changes.changed().await.is_err() {
+                    break;
+                }
+            }
+        }
+        std::future::pending().await
     }
 
     fn check_topic(&self, operation: TopicOperation, name: &TopicName) -> Result<(), TopicError> {
@@ -276,10 +292,11 @@ impl Session {
             None if is_replicator => None,
             schema => schemas::for_producer(&self.core, name, schema).await?,
         };
+        let rates = topic.publish_rates();
         let admitted = self.attach(&*spec.client, || topic.add_producer(spec.clone())).await?;
         let budget = context.quotas.budget_of(name.namespace().tenant());
         let admitted = admitted.ok_or(TopicError::ProducerBusy(spec.name))?;
-        Ok(Producer::new(topic, admitted, schema_version, budget))
+        Ok(Producer::new(topic, admitted, schema_version, budget, rates.await?))
     }
 
     /// Adds a consumer to a subscription, which is created if the topic's policies allow that.

@@ -1,10 +1,10 @@
 //! The handles of a producer and of a consumer.
 //!
-//! Only [`Producer::reserve`] waits. Every other method puts one request into the topic's mailbox, and
+//! Only [`Producer::send`] waits. Every other method puts one request into the topic's mailbox, and
 //! results arrive through a sink or a [`Reply`]. Dropping a handle does not detach the client. Its owner must
 //! call `close`, unless the sink has reported `closed`.
 
-use crate::quota::{BudgetShare, PublishPermit};
+use crate::quota::{Amount, BudgetShare, PublishRates};
 use crate::replication::Marker;
 use crate::reply::Reply;
 use crate::topic::snapshot::ConsumerStats;
@@ -19,12 +19,16 @@ use geminga_common::ids::Position;
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::sync::Arc;
 
+/// The bytes that a send counts against the publish budget in addition to its entry.
+const SEND_OVERHEAD: usize = 256;
+
 /// A producer on a topic. Cheap to clone.
 #[derive(Clone)]
 pub struct Producer {
     pub(super) topic: TopicHandle,
     pub(super) key: ProducerKey,
-    budget: BudgetShare,
+    pub(super) budget: BudgetShare,
+    pub(super) rates: Arc<PublishRates>,
     /// The producer's name, which is generated if the client gave none.
     pub name: Arc<str>,
     /// The version of the producer's schema, if it has one.
@@ -44,12 +48,14 @@ impl Producer {
         admitted: Admitted,
         schema_version: Option<SchemaVersion>,
         budget: BudgetShare,
+        rates: Arc<PublishRates>,
     ) -> Self {
         let Admitted { key, name, topic_epoch, last_sequence_id, ready } = admitted;
         Self {
             topic,
             key,
             budget,
+            rates,
             name: name.into(),
             schema_version,
             topic_epoch,
@@ -70,28 +76,43 @@ impl Producer {
         self.topic.name()
     }
 
-    /// Waits until the tenant's share of the publish budget has room for `bytes`. This is the back-pressure
-    /// on producers, so read nothing more from the client in the meantime. Cancel-safe.
-    pub async fn reserve(&self, bytes: u64) -> PublishPermit {
-        self.budget.take(bytes).await
-    }
-
-    /// Appends entries in order. `permit` comes from [`Self::reserve`], and is held until all
-    /// are answered. `rejection` is a later send that the protocol refused; its error is sent after the
-    /// receipts of these entries.
-    pub fn publish(&self, entries: Vec<NewEntry>, rejection: Option<Rejection>, permit: PublishPermit) {
-        self.publish_in(None, entries, rejection, permit);
-    }
-
-    /// Like [`Self::publish`]. If a transaction is given, the entries are rejected unless it is open and has
-    /// added the topic.
-    pub fn publish_in(
+    /// Queues entries in order, as fast as the publish rates and the tenant's share of the publish budget allow.
+    /// This is the back-pressure on producers, so read nothing more from the client in the meantime. If the call is
+    /// cancelled, only the first entries may have been queued.
+    ///
+    /// With a transaction, the entries are rejected unless it is open and has added the topic. `rejection` is a
+    /// later send that the protocol refused; its error is sent after the receipts of these entries.
+    pub async fn send(
         &self,
         transaction: Option<InTransaction>,
         entries: Vec<NewEntry>,
         rejection: Option<Rejection>,
-        permit: PublishPermit,
     ) {
+        if !self.rates.is_set() || entries.is_empty() {
+            return self.queue(transaction, entries, rejection).await;
+        }
+        let amount_of =
+            |it: &NewEntry| Amount { messages: it.messages.into(), bytes: it.payload.len() as u64 };
+        let mut rest = entries.into_iter();
+        loop {
+            let (count, amount) = self.rates.next_turn(rest.as_slice().iter().map(amount_of));
+            self.rates.admit(amount, false).await;
+            if count == rest.len() {
+                return self.queue(transaction, rest.collect(), rejection).await;
+            }
+            self.queue(transaction.clone(), rest.by_ref().take(count).collect(), None).await;
+        }
+    }
+
+    async fn queue(
+        &self,
+        transaction: Option<InTransaction>,
+        entries: Vec<NewEntry>,
+        rejection: Option<Rejection>,
+    ) {
+        let sends = entries.len() + usize::from(rejection.is_some());
+        let bytes = entries.iter().map(|entry| entry.payload.len()).sum::<usize>() + sends * SEND_OVERHEAD;
+        let permit = self.budget.take(bytes as u64).await;
         self.topic.publish(self.key, transaction, entries, rejection, permit);
     }
 

@@ -4,6 +4,7 @@
 use super::{Appender, Producer, schemas};
 use crate::core::Core;
 use crate::error::TopicError;
+use crate::quota::Direction;
 use crate::table::Rows;
 use crate::topic::{Attach, Client, DerivedState, LeasedTopic, LogReader, QueueCursor, TopicHandle};
 use geminga_broker_catalog::Namespaces;
@@ -50,6 +51,14 @@ impl<'a> SharedLogs<'a> {
     #[must_use]
     pub fn message_size_max(self, name: &TopicName) -> Option<u64> {
         self.0.topics.context.policies.resolve(name).message_size_max
+    }
+
+    /// Whether a topic, its resource group or its tenant has a publish rate.
+    #[must_use]
+    pub fn has_publish_rate(self, name: &TopicName) -> bool {
+        let context = &self.0.topics.context;
+        context.policies.resolve(name).rates.publish.is_some()
+            || context.quotas.of_namespace(name.namespace()).has_rate(Direction::Publish)
     }
 
     /// Whether a topic is loaded on this broker.
@@ -142,8 +151,9 @@ impl SharedLog {
         schemas::for_producer(&self.core, name, None).await?;
         let (topic, budget) = (self.topic.clone(), context.quotas.budget_of(name.tenant()));
         let add = |spec| async move {
+            let rates = topic.publish_rates();
             match topic.add_producer(spec).await? {
-                Attach::Done(admitted) => Ok(Producer::new(topic, admitted, None, budget)),
+                Attach::Done(admitted) => Ok(Producer::new(topic, admitted, None, budget, rates.await?)),
                 Attach::HeldBy(_) => Err(TopicError::NotReady),
             }
         };

@@ -86,6 +86,16 @@ impl WatchedLogin {
         }
     }
 
+    /// Like [`Self::changed`], but returns at once whether the checks are due.
+    pub fn take_change(&mut self) -> bool {
+        let Some(changes) = &mut self.changes else { return false };
+        let has_changed = changes.has_changed().unwrap_or(false);
+        if has_changed {
+            changes.mark_unchanged();
+        }
+        has_changed || (self.expires_ms.is_some() && self.time_left().is_zero())
+    }
+
     /// Fails if the credentials have expired or are no longer accepted. It verifies them only after a change.
     pub async fn check(&mut self) -> Result<(), LoginEnded> {
         let Some(version) = self.changes.as_ref().map(|changes| *changes.borrow()) else { return Ok(()) };

@@ -143,7 +143,7 @@ impl TestCore {
             is_delayed: false,
             encrypted: false,
         });
-        producer.publish(entries.collect(), None, producer.reserve(0).await);
+        producer.send(None, entries.collect(), None).await;
     }
 
     /// Publishes the payloads through a new producer, and returns their positions.
@@ -169,7 +169,6 @@ pub enum Event {
     Receipt(u64, Position),
     Duplicate(u64),
     SendFailed(u64),
-    Throttled,
     Activated(Option<u64>),
     ProducerClosed(TopicError),
     /// A delivered entry: its position, payload and redelivery count.
@@ -257,10 +256,6 @@ impl ProducerSink for Recorder {
 
     fn failed(&self, sends: &[SequenceIds], _: &str) {
         self.record(sends.iter().map(|ids| Event::SendFailed(ids.first)));
-    }
-
-    fn throttle(&self, _: Mono) {
-        self.record([Event::Throttled]);
     }
 
     fn activated(&self, activation: Activation) {

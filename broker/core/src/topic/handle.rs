@@ -12,7 +12,7 @@ use super::subscriptions::replication::markers;
 use super::suspended::SuspendedClients;
 use crate::error::TopicError;
 use crate::mailbox::Mailbox;
-use crate::quota::PublishPermit;
+use crate::quota::{PublishPermit, PublishRates};
 use crate::replication::Marker;
 use crate::reply::Reply;
 use crate::transaction::{Request, Response};
@@ -73,6 +73,15 @@ impl TopicHandle {
         self.ask(|reply| Message::AddProducer(Box::new(spec), reply)).await
     }
 
+    /// Sends its request at once, so the result is ready when a later request is answered.
+    pub(crate) fn publish_rates(
+        &self,
+    ) -> impl Future<Output = Result<Arc<PublishRates>, TopicError>> + Send + use<> {
+        let (reply, rates) = Reply::channel();
+        self.resume(Message::Publisher).run(|publisher, _| reply.send(Ok(publisher.rates.clone())));
+        rates
+    }
+
     pub(crate) fn publish(
         &self,
         producer: ProducerKey,
@@ -102,10 +111,18 @@ impl TopicHandle {
         &self,
         (producer, role): (ProducerKey, Arc<str>),
         batch: NewBatch,
+        may_be_first: bool,
         permit: PublishPermit,
         reply: Reply<Result<Appended, BatchRefusal>>,
     ) {
-        self.mailbox.put(Message::Append(Box::new(Append { producer, role, batch, permit, reply })));
+        self.mailbox.put(Message::Append(Box::new(Append {
+            producer,
+            role,
+            batch,
+            may_be_first,
+            permit,
+            reply,
+        })));
     }
 
     pub(crate) fn marker(&self, from: String, marker: Marker) {

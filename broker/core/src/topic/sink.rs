@@ -10,7 +10,6 @@ use bytes::Bytes;
 use geminga_bookie_client::entry::Header;
 use geminga_broker_cluster::TlsUrls;
 use geminga_broker_cluster::ownership::Member;
-use geminga_common::clock::Mono;
 use geminga_common::ids::Position;
 
 /// The broker that serves a topic after a hand-over or a split.
@@ -64,9 +63,6 @@ pub trait ProducerSink: Send + Sync {
     fn rejection(&self, _send: SequenceIds, _reason: &str) -> Option<Rejection> {
         None
     }
-
-    /// The publish rate is exceeded: accept no more sends from the client before `until`.
-    fn throttle(&self, until: Mono);
 
     /// A producer that waited for exclusive access may now publish. This can be called before
     /// `Session::producer` has returned.

@@ -35,8 +35,12 @@ impl Subscription {
     pub async fn poll(&self, poll: Poll) -> Result<Vec<Delivery>> {
         let poll = Poll { wait: poll.wait.max(WAIT_MIN), ..poll };
         let found = tokio::time::timeout(poll.wait.saturating_add(ANSWER_TIMEOUT), self.search(poll));
-        let deliveries = found.await.unwrap_or(Ok(Vec::new()))?;
-        // The permission may have been revoked during the wait.
+        let deliveries = tokio::select! {
+            biased;
+            found = found => found.unwrap_or(Ok(Vec::new()))?,
+            refusal = self.0.access.session.revoked(|| self.0.access.check()) => return Err(refusal),
+        };
+        // A message can arrive before the notice of a revocation does.
         self.0.access.check().inspect_err(|_| self.return_unseen(deliveries.iter()))?;
         Ok(deliveries)
     }

@@ -93,7 +93,7 @@ impl Owners {
         let log = self.load(open).await?;
         match open.role {
             Role::Publish { keeps_unclaimed } => {
-                publishing::serve(&self.core, &log, (open.partition, keeps_unclaimed), commands, outlet).await
+                publishing::serve(&log, (open.partition, keeps_unclaimed), commands, outlet).await
             }
             _ => {
                 admin::serve(&log.leased(), &self.running, &self.background, commands.1, outlet).boxed().await

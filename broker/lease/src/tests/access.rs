@@ -76,6 +76,6 @@ async fn a_revocation_applies_to_open_handles_and_waiting_polls() {
         revoked.publish(&batch("a"), PublishOptions::default()).await,
         Err(LeaseError::Forbidden(_))
     ));
+    assert!(matches!(tokio::time::timeout(LEASE / 2, poll).await, Ok(Err(LeaseError::Forbidden(_)))));
     admin.publish(&batch("b"), PublishOptions::default()).await.unwrap();
-    assert!(matches!(poll.await, Err(LeaseError::Forbidden(_))));
 }

@@ -62,6 +62,11 @@ impl Access {
         Ok(self.session.check(Permission::Topic(operation), &self.queue(queue))?)
     }
 
+    /// Completes when the client may no longer consume from a queue.
+    pub(crate) async fn consume_revoked(&self, queue: &str) -> Exception {
+        self.session.revoked(|| self.check_queue(TopicOperation::Consume, queue)).await
+    }
+
     /// A client may give a new queue the prefix `amq.` only to attach it to an existing partition.
     pub(crate) async fn check_reserved_name(&self, queue: &Queue) -> Result<(), Exception> {
         let name = &queue.name;

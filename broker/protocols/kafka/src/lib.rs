@@ -27,6 +27,7 @@ mod tests;
 mod topic_changes;
 mod transaction_requests;
 mod transactions;
+mod unconfirmed;
 mod wire;
 
 pub use format::KafkaFormat;

@@ -5,11 +5,12 @@ use crate::batch::validate::{Rules, validate};
 use crate::catalog::TopicInfo;
 use crate::context::Context;
 use crate::partition_error;
+use crate::unconfirmed::Unconfirmed;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use geminga_broker_auth::TopicOperation;
-use geminga_broker_core::session::{Appender, Logs};
+use geminga_broker_core::session::{AppendOptions, Appender, Logs};
 use geminga_broker_core::topic::{Appended, BatchRefusal, NewBatch};
 use geminga_broker_core::{Reply, TopicError};
 use geminga_proto::compression::UNCOMPRESSED_BYTES_MAX;
@@ -54,7 +55,7 @@ impl From<TopicError> for Failure {
 
 /// The producers of one connection, by topic id and partition.
 #[derive(Default)]
-pub(crate) struct Producers(BTreeMap<(Uuid, i32), Appender>);
+pub(crate) struct Producers(BTreeMap<(Uuid, i32), Appender>, Unconfirmed);
 
 /// A topic of a request, with the partitions that have no producer.
 struct Target {
@@ -71,15 +72,19 @@ impl Producers {
         request: ProduceRequest,
     ) -> BoxFuture<'static, Produced> {
         let (acks, mut topics) = (request.acks, Vec::with_capacity(request.topic_data.len()));
+        let (unconfirmed, mut continues_request) = (self.1.clone(), false);
         for data in request.topic_data {
             let (target, mut partitions) = (self.prepare(cx, acks, &data).await, Vec::new());
             for partition in data.partition_data {
                 let (index, (reply, stored)) = (partition.index, Reply::channel());
+                let (end, may_be_first) = unconfirmed.insert(&data.name, &partition);
+                let options = AppendOptions { may_be_first, continues_request };
                 let queued = match &target {
-                    Ok(target) => self.append(cx, target, partition, reply).await,
+                    Ok(target) => self.append(cx, target, partition, options, reply).await,
                     Err(code) => Err((*code).into()),
                 };
-                partitions.push((index, queued.map(|()| stored)));
+                continues_request |= queued.is_ok();
+                partitions.push((index, end, queued.map(|()| stored)));
             }
             // A copy of the name, so that a refused request's frame is freed.
             let name = StrBytes::from_string(data.name.to_string());
@@ -89,11 +94,14 @@ impl Producers {
             let (mut response, mut has_failed) = (ProduceResponse::default(), false);
             for (name, append_time, partitions) in topics {
                 let mut topic = TopicProduceResponse::default().with_name(name.into());
-                for (index, queued) in partitions {
+                for (index, end, queued) in partitions {
                     let refused =
                         |why: BatchRefusal| Failure(partition_error::of_refusal(&why), Some(why.to_string()));
                     let result = async move { queued?.await?.map_err(refused) }.await;
                     has_failed |= result.is_err();
+                    if let Some(end) = end.filter(|_| result.is_ok()) {
+                        unconfirmed.remove(end);
+                    }
                     topic.partition_responses.push(answer(result, append_time).with_index(index));
                 }
                 response.responses.push(topic);
@@ -166,6 +174,7 @@ impl Producers {
         cx: &Context,
         target: &Target,
         data: PartitionProduceData,
+        options: AppendOptions,
         reply: Reply<Result<Appended, BatchRefusal>>,
     ) -> Result<(), Failure> {
         let Some(appender) = self.0.get(&(target.topic.id, data.index)) else {
@@ -178,10 +187,7 @@ impl Producers {
         // A request may hold many compressed batches, and other connections share this thread.
         tokio::task::coop::consume_budget().await;
         let batch = check(cx, data.records.unwrap_or_default(), target.rules).await?;
-        if let Some(until) = appender.take_pause() {
-            tokio::time::sleep(until.saturating_sub(cx.shared.core.clock().mono())).await;
-        }
-        appender.append(batch, reply).await;
+        appender.append_with(batch, options, reply).await;
         Ok(())
     }
 }

@@ -177,18 +177,15 @@ impl Connection<'_> {
     async fn run(&mut self, socket: &mut ReadHalf) -> End {
         let Context { core, peer, .. } = self.cx.clone();
         let mut ticks = tokio::time::interval(core.config().keep_alive_interval());
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         ticks.tick().await; // the first tick is immediate
         let mut keepalive = Keepalive::default();
         let mut handshake_timeout = std::pin::pin!(tokio::time::sleep(core.config().handshake_timeout()));
         loop {
             let (length, now) = (frame::needed(&self.buffer), core.clock().mono());
-            let (pause, is_throttled) = peer.pause_left(now);
-            // If a publish rate limit applies, read little, or one read could hold minutes' worth of
-            // messages.
-            let read_max = if is_throttled { CHUNK_MIN } else { usize::MAX };
             let backlog = peer.outbox.wait_if_above(UNREAD_MAX);
-            let reading = pause.is_none() && backlog.is_none();
-            peer.set_held_back(pause.is_some());
+            let reading = backlog.is_none();
+            peer.set_held_back(false);
             let check_again = if reading {
                 let Ok(after) = self.partial_frame.check(self.buffer.len(), length, now) else {
                     return End::TooSlow;
@@ -198,12 +195,11 @@ impl Connection<'_> {
                 self.partial_frame.suspend();
                 None
             };
-            let mut space = reserve(&mut self.read_ahead, &mut self.buffer, length, read_max);
+            let mut space = reserve(&mut self.read_ahead, &mut self.buffer, length);
             tokio::select! {
                 biased;
                 () = peer.closing().cancelled() => return End::ClosedByBroker,
-                () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => peer.mark_active(),
-                _ = OptionFuture::from(backlog), if !reading && pause.is_none() => {}
+                _ = OptionFuture::from(backlog), if !reading => {}
                 () = &mut handshake_timeout, if peer.handshake().is_none() => return End::NoConnect,
                 () = self.permit.evicted(), if peer.handshake().is_none() => return End::Evicted,
                 () = tokio::time::sleep(check_again.unwrap_or_default()), if check_again.is_some() => {}
@@ -213,11 +209,6 @@ impl Connection<'_> {
                         self.read_ahead.read(bytes);
                         if let Err(end) = self.handle_read().await {
                             return end;
-                        }
-                        if is_throttled {
-                            // Let the topic count these messages, so that its rate limit can pause the very
-                            // next read.
-                            tokio::task::yield_now().await;
                         }
                     }
                     Err(error) => return End::Io(error),
@@ -238,6 +229,8 @@ impl Connection<'_> {
         // Pass the parsed sends to their topics even if a later frame was invalid.
         self.sends.flush(&self.cx).await;
         result?;
+        // The client was not read while its sends waited.
+        self.cx.peer.mark_active();
         if self.cx.peer.handshake().is_none() && self.cx.peer.outbox.queued() > HANDSHAKE_OUTBOX_MAX {
             return Err(End::Violation("too many PINGs before CONNECT"));
         }
@@ -350,15 +343,10 @@ impl Connection<'_> {
     }
 }
 
-/// Reserves space for the next read of at most `at_once` bytes, for a frame of `needed` bytes.
-fn reserve<'a>(
-    ahead: &mut ReadAhead,
-    buffer: &'a mut BytesMut,
-    needed: usize,
-    at_once: usize,
-) -> Limit<&'a mut BytesMut> {
+/// Reserves space for the next read, for a frame of `needed` bytes.
+fn reserve<'a>(ahead: &mut ReadAhead, buffer: &'a mut BytesMut, needed: usize) -> Limit<&'a mut BytesMut> {
     let have = buffer.len();
-    let plan = ahead.plan(have, needed, buffer.capacity(), at_once);
+    let plan = ahead.plan(have, needed, buffer.capacity());
     if let Some(room) = plan.room {
         geminga_common::copies::note(have);
         buffer.reserve(room);

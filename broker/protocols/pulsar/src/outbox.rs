@@ -172,6 +172,10 @@ impl Outbox {
         self.finish();
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.queue.lock().closed
+    }
+
     /// Waits for frames and moves all of them into the empty `batch`. Returns `false` once the outbox is closed and empty.
     pub(crate) async fn take(self: &Arc<Self>, batch: &mut Batch) -> bool {
         let has_waiting_consumers = loop {

@@ -14,7 +14,7 @@ use geminga_common::ids::{ConsumerId, ProducerId, RequestId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
 use std::ops::{Deref, Range};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -118,8 +118,6 @@ pub(crate) struct Peer {
     closing: CancellationToken,
     /// Cancelled once all producers and consumers have been removed from their topics.
     detached: CancellationToken,
-    /// The monotonic time, in nanoseconds, until which the connection is not read; 0 if it was never paused.
-    paused_until: AtomicU64,
     /// The broker is not reading the connection because of a publish rate limit, the limit on messages that
     /// wait for storage (`publish_budget`), or the request limit.
     held_back: AtomicBool,
@@ -162,7 +160,6 @@ impl Peer {
             slots: Mutex::default(),
             closing: CancellationToken::new(),
             detached: CancellationToken::new(),
-            paused_until: AtomicU64::new(0),
             held_back: AtomicBool::new(false),
             keeps_socket: AtomicBool::new(false),
             active: AtomicBool::new(false),
@@ -255,19 +252,6 @@ impl Peer {
         self.close();
         self.detached.cancel();
         self.outbox.finish();
-    }
-
-    pub(crate) fn pause_reading(&self, until: Mono) {
-        let nanos = u64::try_from(until.saturating_sub(Mono::ZERO).as_nanos()).unwrap_or(u64::MAX);
-        self.paused_until.fetch_max(nanos, Ordering::Relaxed);
-    }
-
-    /// Returns how much longer reading is paused by a publish rate limit, and whether it has ever been
-    /// paused.
-    pub(crate) fn pause_left(&self, now: Mono) -> (Option<Duration>, bool) {
-        let nanos = self.paused_until.load(Ordering::Relaxed);
-        let until = Mono::ZERO + Duration::from_nanos(nanos);
-        ((now < until).then(|| until.saturating_sub(now)), nanos > 0)
     }
 
     /// Records whether the broker has stopped reading this connection to apply back-pressure. The client's

@@ -51,7 +51,7 @@ fn confirm_again(cx: &Context, request: RequestId, mut producer: Producer) {
         let (sender, answered) = oneshot::channel();
         let barrier =
             Rejection { closes_producer: false, respond: Box::new(|| sender.send(()).unwrap_or(())) };
-        producer.publish(Vec::new(), Some(barrier), producer.reserve(0).await);
+        producer.send(None, Vec::new(), Some(barrier)).await;
         match answered.await {
             Ok(()) => respond::producer_success(&cx.peer, request, &producer),
             Err(_) => respond::refusal(&cx.peer, request, &TopicError::NotReady),

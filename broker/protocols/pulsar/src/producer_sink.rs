@@ -10,7 +10,7 @@ use crate::respond;
 use geminga_broker_core::session::Producer;
 use geminga_broker_core::topic::{Activation, NewOwner, ProducerSink, Rejection, SequenceIds};
 use geminga_broker_core::{Core, TopicError};
-use geminga_common::clock::{Clock, Mono};
+use geminga_common::clock::Clock;
 use geminga_common::ids::{Position, ProducerId, RequestId};
 use geminga_proto::encode;
 use geminga_proto::pulsar::ServerError;
@@ -130,10 +130,6 @@ impl ProducerSink for PulsarProducerSink {
             let sequence_id = ids.first.max(ids.highest.unwrap_or(0));
             respond::send_error(&self.peer, self.id, sequence_id, ServerError::PersistenceError, reason);
         }
-    }
-
-    fn throttle(&self, until: Mono) {
-        self.peer.pause_reading(until);
     }
 
     fn activated(&self, activation: Activation) {

@@ -59,8 +59,8 @@ impl ReadAhead {
     }
 
     /// Plans the next read. `have` bytes of a frame of `needed` bytes (4 while its length is unknown) are in
-    /// a buffer chunk of `capacity` bytes. The read is limited to `at_once` bytes.
-    pub(crate) fn plan(&mut self, have: usize, needed: usize, capacity: usize, at_once: usize) -> Plan {
+    /// a buffer chunk of `capacity` bytes.
+    pub(crate) fn plan(&mut self, have: usize, needed: usize, capacity: usize) -> Plan {
         let known = needed > 4;
         let end = if known { needed } else { self.frame.max(needed) };
         let whole = if known { end } else { end + SLACK };
@@ -72,7 +72,7 @@ impl ReadAhead {
         let room = (!fits).then(|| whole.max(self.chunk) - have);
         let capacity = room.map_or(capacity, |room| capacity.max(have + room));
         let wanted = if aligned { self.aligned(end, capacity) } else { capacity } - have;
-        self.limit = wanted.min(at_once).max(1);
+        self.limit = wanted.max(1);
         Plan { room, limit: self.limit }
     }
 
@@ -110,7 +110,7 @@ mod tests {
             total += size;
             while have < size {
                 let needed = if have >= 4 { size } else { 4 };
-                let plan = ahead.plan(have, needed, capacity, usize::MAX);
+                let plan = ahead.plan(have, needed, capacity);
                 if let Some(room) = plan.room {
                     moved += have;
                     capacity = have + room;
@@ -163,7 +163,7 @@ mod tests {
     fn a_stranger_gets_no_larger_chunk() {
         let mut ahead = ReadAhead::new();
         for _ in 0..10 {
-            let plan = ahead.plan(0, 4, 0, usize::MAX);
+            let plan = ahead.plan(0, 4, 0);
             assert_eq!(plan, Plan { room: Some(CHUNK_MIN), limit: CHUNK_MIN });
             ahead.read(plan.limit);
         }

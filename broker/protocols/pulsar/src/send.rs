@@ -22,12 +22,12 @@ use geminga_proto::pulsar::MessageMetadata;
 use prost::Message as _;
 use std::time::Duration;
 
-/// The bytes that a send counts against `publish_budget` in addition to its payload.
-const SEND_OVERHEAD: usize = 256;
 /// The length of the magic number and the checksum, which precede the checksummed bytes.
 const CHECKSUM_BLOCK: usize = 6;
 /// How long sends of a producer that the broker has closed are dropped, before they count as a protocol violation.
 const CLOSED_GRACE: Duration = Duration::from_secs(30);
+/// How often a client is pinged while its sends wait. Its own pings are not read then.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 const UNREADABLE_METADATA: (Reason, &str) =
     (Reason::Malformed, "the message's metadata cannot be read; it was not stored");
 
@@ -48,7 +48,6 @@ struct Group {
     entries: Vec<NewEntry>,
     /// The answer to a rejected send or a marker that follows `entries`. No further sends are added after it.
     rejection: Option<Rejection>,
-    bytes: usize,
 }
 
 impl SendBuffer {
@@ -66,10 +65,8 @@ impl SendBuffer {
             None => check(&send, &frame.rest, group.is_replicator)
                 .map_err(|(reason, text)| (reason, text.to_owned())),
         };
-        group.bytes += SEND_OVERHEAD;
         match checked {
             Ok(mut entry) => {
-                group.bytes += frame.rest.len();
                 if group.is_replicator
                     && let Some(answer) = inbound::intercept(cx, id, &group.producer, &mut entry)
                 {
@@ -117,20 +114,32 @@ impl SendBuffer {
             transaction,
             entries: Vec::with_capacity(1),
             rejection: None,
-            bytes: 0,
         });
         Ok(self.groups.last_mut())
     }
 
-    /// Passes the sends to their topics. Waits while unstored messages fill their tenant's share of
-    /// `publish_budget`, which is the back-pressure on producers.
+    /// Passes the sends to their topics. Waits for the publish rates and for `publish_budget`, which is
+    /// the back-pressure on producers.
     pub(crate) async fn flush(&mut self, cx: &Context) {
         coalescing::record_read(self.groups.iter().map(|group| group.entries.len()).sum());
         for group in self.groups.drain(..) {
-            let permit = group.producer.reserve(group.bytes as u64).await;
             let transaction = group.transaction.map(|id| cx.session.in_transaction(id));
-            group.producer.publish_in(transaction, group.entries, group.rejection, permit);
+            tokio::select! {
+                biased;
+                () = group.producer.send(transaction, group.entries, group.rejection) => {}
+                // The client repeats its unanswered sends on its next connection, so no later one may be stored.
+                () = ping_until_closed(cx) => return cx.peer.detach(),
+            }
         }
+    }
+}
+
+/// Shows the client that the broker is alive. If the client has left, a write fails and closes the connection.
+async fn ping_until_closed(cx: &Context) {
+    while Box::pin(tokio::time::timeout(PING_INTERVAL, cx.peer.closing().cancelled())).await.is_err()
+        && !cx.peer.outbox.is_closed()
+    {
+        cx.peer.outbox.frame(geminga_proto::encode::ping);
     }
 }
 

@@ -24,7 +24,8 @@ impl Failure {
         Self { status: status.as_u16(), reason: reason.into(), is_temporary: false }
     }
 
-    pub(crate) fn temporary(reason: impl Into<String>) -> Self {
+    /// A failure after which the client may try again.
+    pub fn temporary(reason: impl Into<String>) -> Self {
         Self { is_temporary: true, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, reason) }
     }
 

@@ -1,4 +1,4 @@
-//! Appends a queue's messages, one entry each, and confirms them. It also applies the publish rate.
+//! Appends a queue's messages, one entry each, and confirms them.
 
 use crate::link::{Notice, Sink};
 use crate::mailbox::Mailbox;
@@ -18,17 +18,6 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-const FIRST_BATCH_MESSAGES: usize = 16;
-
-/// The size limit of the next batch. A topic accepts a whole batch and caps the pause after it, so a publish rate
-/// holds only if batches are small compared to it.
-fn next_limit(limit: usize, written: usize, pause: Duration) -> usize {
-    match pause.as_millis() {
-        0..100 => limit.max(written * 2),
-        100..1000 => written.div_ceil(2),
-        _ => 1,
-    }
-}
 
 pub(super) struct Publish {
     pub(super) id: u64,
@@ -104,7 +93,6 @@ struct Task {
 
 impl Task {
     async fn run(mut self, jobs: Mailbox<Job>, closing: CancellationToken) -> Option<()> {
-        let mut limit = FIRST_BATCH_MESSAGES;
         loop {
             let (mut messages, mut flushes) = (VecDeque::new(), Vec::new());
             for job in closing.run_until_cancelled(jobs.take_all()).await? {
@@ -115,12 +103,8 @@ impl Task {
             }
             // Only the newest appends can fail, so repeating them keeps the order.
             while !messages.is_empty() {
-                let count = messages.len().min(limit);
-                let mut batch: Vec<_> = messages.drain(..count).collect();
-                let pause = self.write(&mut batch).await?.saturating_sub(self.core.clock().mono());
-                limit = next_limit(limit, count, pause);
-                let pause = if batch.is_empty() { pause } else { pause.max(RETRY_INTERVAL) };
-                batch.into_iter().rev().for_each(|failed| messages.push_front(failed));
+                let pause =
+                    self.write(&mut messages, &closing).await?.saturating_sub(self.core.clock().mono());
                 if !pause.is_zero() {
                     closing.run_until_cancelled(tokio::time::sleep(pause)).await?;
                 }
@@ -128,12 +112,18 @@ impl Task {
         }
     }
 
-    /// Leaves the messages to repeat, and returns the end of the pause. `None` if the topic is unloaded.
-    async fn write(&mut self, messages: &mut Vec<Publish>) -> Option<Mono> {
+    /// Writes messages until a publish rate is exceeded, so that no confirm waits for later messages. Leaves the
+    /// others and those to repeat, and returns when to continue. `None` if the topic is unloaded or the queue closes.
+    async fn write(&mut self, messages: &mut VecDeque<Publish>, closing: &CancellationToken) -> Option<Mono> {
         let Some(log) = &self.log else {
-            let now = self.core.clock().mono();
-            messages.iter().for_each(|message| message.confirm(Ok(())));
-            return messages.drain(..).map(|message| self.rate.charge(message.payload.len(), now)).max();
+            let (now, mut until) = (self.core.clock().mono(), Mono::ZERO);
+            while until <= now
+                && let Some(message) = messages.pop_front()
+            {
+                until = self.rate.charge(message.payload.len(), now);
+                message.confirm(Ok(()));
+            }
+            return Some(until);
         };
         let appender = match self.appender.take().filter(|appender| !appender.is_closed()) {
             Some(appender) => appender,
@@ -146,8 +136,10 @@ impl Task {
                 Err(_) => return None,
             },
         };
-        let (mut appends, max_time_ms) = (Vec::with_capacity(messages.len()), self.core.clock().wall_ms());
-        for message in messages.drain(..) {
+        let (mut appends, max_time_ms) = (Vec::new(), self.core.clock().wall_ms());
+        while (appends.is_empty() || !appender.is_throttled())
+            && let Some(message) = messages.pop_front()
+        {
             if let Some(text) = self.core.size_limits().refusal(message.payload.len()) {
                 message.confirm(Err(QueueError::Refused(text)));
                 continue;
@@ -161,19 +153,27 @@ impl Task {
                 sequence: None,
                 is_transactional: false,
             };
-            appender.append(batch, reply).await;
+            tokio::select! {
+                biased;
+                () = appender.append(batch, reply) => {}
+                () = closing.cancelled(), if appends.is_empty() => return None,
+            }
             appends.push((message, result));
         }
+        let mut failed = Vec::new();
         for (message, result) in appends {
             match tokio::task::unconstrained(result).await {
                 Ok(stored) => {
                     message.confirm(stored.map(drop).map_err(|it| QueueError::Refused(it.to_string())))
                 }
-                Err(_) => messages.push(message),
+                Err(_) => failed.push(message),
             }
         }
-        let pause = appender.take_pause().unwrap_or_default();
-        self.appender = messages.is_empty().then_some(appender);
-        Some(pause)
+        if failed.is_empty() {
+            self.appender = Some(appender);
+            return Some(Mono::ZERO);
+        }
+        failed.into_iter().rev().for_each(|message| messages.push_front(message));
+        Some(self.core.clock().mono() + RETRY_INTERVAL)
     }
 }

@@ -56,7 +56,7 @@ pub(in crate::topic) struct Producers {
     stored: HashMap<u64, Producer>,
     /// The state after the pending batches too. It overrides `stored`.
     accepted: HashMap<u64, Producer>,
-    /// Until a producer is forgotten, an unknown one must start at sequence number 0.
+    /// Until a producer is forgotten, [`Self::check`] expects sequence number 0 from an unknown one.
     pub(super) has_forgotten: bool,
 }
 
@@ -67,6 +67,10 @@ impl Producers {
             accepted: HashMap::new(),
             has_forgotten,
         }
+    }
+
+    pub(in crate::topic) fn knows(&self, producer: u64) -> bool {
+        self.accepted.contains_key(&producer) || self.stored.contains_key(&producer)
     }
 
     /// Returns the index of the original if the batch is a duplicate, and `None` if it is to be stored.

@@ -5,6 +5,8 @@ use super::read::{Bookmark, Chunk, Read, locate};
 use super::types::{Bounds, LogEntries, LogQuery, ProducerProgress, TimedIndex};
 use super::{batch_index, search};
 use crate::error::TopicError;
+use crate::quota::Amount;
+use crate::reply::Reply;
 use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::message::Message;
@@ -42,7 +44,11 @@ impl LogReader {
             Some(epoch) => reply.send(Ok((topic.context.clone(), bounds::subscribe(topic), epoch))),
             None => reply.send(Err(TopicError::NotAllowed("the topic is not persistent".to_owned()))),
         });
+        // A new reader waits for the debt of earlier ones, or reconnecting would escape the dispatch rates.
+        let (reply, pause) = Reply::channel();
+        delivery.run(|it, topic| reply.send(Ok(it.charge_without_subscription(topic, Amount::default()))));
         let (context, published, owner_epoch) = opened.await?;
+        let paused_until = pause.await?;
         let Published { bounds, end } = *published.borrow();
         let bookmarks = [(bounds.end, end); 2];
         Ok(Self {
@@ -53,7 +59,7 @@ impl LogReader {
             published,
             owner_epoch,
             bookmarks,
-            paused_until: None,
+            paused_until,
             consumer,
         })
     }
@@ -99,7 +105,7 @@ impl LogReader {
         Ok(self.bounds().await?.first)
     }
 
-    /// If the last read exceeded a dispatch rate, the time before which the caller must not read again.
+    /// If a dispatch rate is exceeded, the time before which the caller must not read again.
     #[must_use]
     pub fn paused_until(&self) -> Option<Mono> {
         self.paused_until

@@ -22,6 +22,8 @@ pub(in crate::topic) struct Append {
     /// The role that must own the batch's transaction.
     pub(in crate::topic) role: Arc<str>,
     pub(in crate::topic) batch: NewBatch,
+    /// An unknown producer may start with this batch, whatever its sequence number.
+    pub(in crate::topic) may_be_first: bool,
     pub(in crate::topic) permit: PublishPermit,
     pub(in crate::topic) reply: Answer,
 }
@@ -49,14 +51,14 @@ impl PendingBatch {
 }
 
 pub(in crate::topic) fn append_batch(publisher: &mut Publisher, topic: &mut TopicState, append: Append) {
-    let Append { producer: key, role, batch, permit, reply } = append;
+    let Append { producer: key, role, batch, may_be_first, permit, reply } = append;
     let Some(producer) = publisher.producers.get_mut(key).filter(|it| it.may_send()) else { return };
     if topic.log.is_terminated() || topic.policies.encryption_required {
         // The client learns the reason when it is added again.
         return publisher.close(key, &TopicError::NotReady);
     }
     let delayed = delay_of(topic, &batch);
-    let (transaction, original) = match check(topic, &batch, &role, delayed.as_ref()) {
+    let (transaction, original) = match check(topic, &batch, may_be_first, &role, delayed.as_ref()) {
         Ok(checked) => checked,
         Err(refusal) => return reply.send(Ok(Err(refusal))),
     };
@@ -78,7 +80,7 @@ pub(in crate::topic) fn append_batch(publisher: &mut Publisher, topic: &mut Topi
     if let Some((batches, sequence)) = topic.batches.as_mut().zip(sequence) {
         batches.producers.accept(sequence, messages, index);
     }
-    publisher.count(topic, &*run.sink, amount, now);
+    publisher.count(topic, amount, now);
     (run.batch, run.permit) =
         (Some(PendingBatch { index, position: None, messages, max_time_ms, sequence, reply }), Some(permit));
     publisher.pending.push(run, topic);
@@ -94,6 +96,7 @@ fn delay_of(topic: &TopicState, batch: &NewBatch) -> Option<DelayedSend> {
 fn check(
     topic: &TopicState,
     batch: &NewBatch,
+    may_be_first: bool,
     role: &str,
     delayed: Option<&DelayedSend>,
 ) -> Result<(Option<TransactionId>, Option<u64>), BatchRefusal> {
@@ -114,6 +117,7 @@ fn check(
     let transaction =
         batch.is_transactional.then(|| open().ok_or(BatchRefusal::NoTransaction)).transpose()?;
     let known = topic.batches.as_ref().zip(batch.sequence);
+    let known = known.filter(|(index, sequence)| !may_be_first || index.producers.knows(sequence.producer));
     Ok((
         transaction,
         known.map_or(Ok(None), |(index, sequence)| index.producers.check(sequence, batch.messages))?,

@@ -9,7 +9,6 @@ mod pending_sends;
 mod producers;
 mod send_policies;
 mod sequences;
-mod throttle;
 
 pub(super) use batches::{Append, append_batch};
 pub(super) use deduplication::SnapshotStore;
@@ -23,7 +22,7 @@ use super::snapshot::{PublisherSnapshot, PublishingSnapshot};
 use super::state::TopicState;
 use crate::error::TopicError;
 use crate::meter::Meter;
-use crate::quota::{Amount, Direction, PublishPermit};
+use crate::quota::{Amount, Direction, PublishPermit, PublishRates};
 use crate::reply::Reply;
 use bytes::Bytes;
 use deduplication::Deduplication;
@@ -39,7 +38,6 @@ use pending_sends::{DelayedSend, PendingSends, Run};
 use producers::{Producers, Verdict};
 use std::collections::HashMap;
 use std::sync::Arc;
-use throttle::Throttle;
 
 /// With deduplication, the longest producer name in bytes.
 const NAME_MAX: usize = 1024;
@@ -83,7 +81,8 @@ pub(super) struct Publisher {
     deduplication: Option<Box<Deduplication>>,
     snapshots: SnapshotStore,
     storing_epochs: HashMap<ml::Token, PendingExclusive>,
-    throttle: Throttle,
+    /// Producers wait for these before their sends reach the topic.
+    pub(super) rates: Arc<PublishRates>,
     counters: Counters,
     /// Counters and rates of published messages and bytes.
     traffic: Meter<2>,
@@ -104,7 +103,7 @@ impl Publisher {
             appends_messages: 0,
             pending: PendingSends::default(),
             storing_epochs: HashMap::new(),
-            throttle: Throttle::default(),
+            rates: Arc::new(PublishRates::new(topic.context.clock.clone())),
             counters: Counters::default(),
             traffic: Meter::new(now),
             disk_was_full: topic.context.disk_full.lock().contains(&topic.name),
@@ -115,7 +114,7 @@ impl Publisher {
     }
 
     pub(super) fn policies_changed(&mut self, topic: &mut TopicState) {
-        self.throttle.configure(topic.policies.rates.publish, topic.mono());
+        self.rates.configure(topic.policies.rates.publish, Some(topic.quotas.clone()));
         if topic.policies.deduplication.is_none() {
             let Some(mut deduplication) = self.deduplication.take() else { return };
             deduplication.release_producers(&Ok(()));
@@ -367,7 +366,7 @@ impl Publisher {
         producer.traffic.add([messages, bytes, chunks], now);
         let sink = producer.spec.sink.clone();
         let name = self.deduplication.is_some().then(|| producer.name.clone());
-        self.count(topic, &*sink, Amount { messages, bytes }, now);
+        self.count(topic, Amount { messages, bytes }, now);
         let mut run = Run::new(key, sink, entries.len(), now);
         run.transaction = transaction.filter(|_| !entries.is_empty()).map(|it| it.id);
         run.span = geminga_common::span!(
@@ -383,15 +382,12 @@ impl Publisher {
         self.finish_answered_runs(topic);
     }
 
-    /// Counts received messages in the stats and against the publish rates.
-    fn count(&mut self, topic: &TopicState, sink: &dyn ProducerSink, amount: Amount, now: Mono) {
+    /// Counts received messages in the stats and in the tenant's usage.
+    fn count(&mut self, topic: &TopicState, amount: Amount, now: Mono) {
         self.counters.messages += amount.messages;
         self.counters.bytes += amount.bytes;
         self.traffic.add([amount.messages, amount.bytes], now);
         topic.quotas.count(Direction::Publish, amount);
-        if let Some(until) = self.throttle.take(&topic.quotas, amount, now) {
-            sink.throttle(until);
-        }
         if let Some(deduplication) = &mut self.deduplication {
             deduplication.count_bytes(amount.bytes);
         }
@@ -597,9 +593,15 @@ impl Publisher {
             publishers: publishers.collect(),
             disk_full: self.disk_was_full,
             storage_quota_reached: topic.storage_limit().is_some(),
-            throttled_by: self.throttle.holding(now),
-            throttled_times: self.throttle.times(),
+            throttled_by: self.rates.holding(),
+            throttled_times: self.rates.times(),
         }
+    }
+}
+
+impl Drop for Publisher {
+    fn drop(&mut self) {
+        self.rates.close();
     }
 }
 

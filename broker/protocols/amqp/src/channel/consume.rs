@@ -90,7 +90,14 @@ pub(super) async fn get(
         )));
     }
     let entry = cx.queue(queue, TopicOperation::Consume).await?;
-    match cx.writer.call(cx.handle(&entry).get()).await? {
+    let handle = cx.handle(&entry);
+    // The request can wait behind publishes.
+    let found = tokio::select! {
+        biased;
+        refusal = cx.access.consume_revoked(queue) => return Err(refusal),
+        found = cx.writer.call(handle.get()) => found?,
+    };
+    match found {
         Some((delivery, remaining)) => deliveries.answer_get(cx, delivery, remaining, no_ack),
         None => cx.writer.out.basic(deliveries.channel, AMQPMethod::GetEmpty(GetEmpty {})),
     }

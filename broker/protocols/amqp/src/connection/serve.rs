@@ -156,6 +156,10 @@ impl Connection<'_> {
                 }
                 reader.input.advance(frame.size());
             }
+            // A frame may have waited for long, and no delivery may follow a revocation.
+            if self.login.watched.take_change() {
+                self.check_access().await?;
+            }
             let may_read = self.cx.writer.out.bytes.len() < output_max;
             let write = poll_fn(|task| {
                 self.channels.poll_queues(&mut self.cx, task);
@@ -168,17 +172,20 @@ impl Connection<'_> {
                 }
                 read = reader.fill(), if may_read => silent_ticks = read.map(|()| 0)?,
                 _ = ticks.tick(), if heartbeat.is_some() => silent_ticks += 1,
-                () = self.login.watched.changed() => {
-                    self.login.check().await?;
-                    self.cx.access.refresh().map_err(|error| ReplyCode::ConnectionForced.with(error.text))?;
-                    self.channels.check_access(&mut self.cx);
-                }
+                () = self.login.watched.changed() => self.check_access().await?,
                 () = &mut ended => return Err(Exception::unavailable()),
             }
             if silent_ticks > SILENT_TICKS_MAX {
                 return Err(disconnected());
             }
         }
+    }
+
+    async fn check_access(&mut self) -> Result<(), Exception> {
+        self.login.check().await?;
+        self.cx.access.refresh().map_err(|error| ReplyCode::ConnectionForced.with(error.text))?;
+        self.channels.check_access(&mut self.cx);
+        Ok(())
     }
 
     async fn frame(&mut self, frame: &Frame<'_>) -> Result<ControlFlow<()>, Exception> {

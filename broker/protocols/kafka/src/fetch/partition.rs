@@ -49,6 +49,12 @@ impl Partition {
         self.reader.as_deref_mut().filter(|_| self.error.is_none())
     }
 
+    /// Discards everything that has been read.
+    pub(super) fn refuse(&mut self, code: ResponseError) {
+        (self.error, self.reader, self.bounds) = (Some(code), None, None);
+        self.batches.clear();
+    }
+
     /// Updates the bounds, and checks the offset against them.
     pub(super) async fn refresh(&mut self, cx: &Context) {
         let from = self.query.from;

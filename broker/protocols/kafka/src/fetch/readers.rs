@@ -23,7 +23,7 @@ use uuid::Uuid;
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// The most partitions that one request loads or reads at a time.
 const CONCURRENCY: usize = 16;
-/// Permissions are checked once per request, so a request must end.
+/// The longest wait, during which the connection's later requests are not served.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// A reader is dropped when no request has named it for this long.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -40,10 +40,25 @@ impl Readers {
         }
         let mut partitions =
             Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum());
-        for topic in &request.topics {
-            self.add_topic(cx, topic, request.isolation_level != 0, &mut partitions).await;
+        let mut authorized = Vec::with_capacity(request.topics.len());
+        for asked in &request.topics {
+            let (topic, start) = (authorize(cx, asked).await, partitions.len());
+            self.add_topic(cx, asked, &topic, request.isolation_level != 0, &mut partitions).await;
+            authorized.extend(topic.map(|topic| (topic, start..partitions.len())));
         }
-        collect(cx, &request, &mut partitions).await;
+        let may_read = |info: &TopicInfo| cx.allows_topic(TopicOperation::Consume, &info.topic);
+        let check = || authorized.iter().all(|(topic, _)| may_read(topic)).then_some(()).ok_or(());
+        tokio::select! {
+            biased;
+            () = collect(cx, &request, &mut partitions) => {}
+            () = cx.session.revoked(check) => {}
+        }
+        // A record can arrive before the notice of a revocation does.
+        for (topic, range) in authorized {
+            if let Err(code) = cx.check_topic(TopicOperation::Consume, &topic.topic) {
+                partitions[range].iter_mut().for_each(|partition| partition.refuse(code));
+            }
+        }
         let body = response::encode(cx.version, None, &request.topics, &partitions);
         let now = cx.shared.core.clock().mono();
         self.0.retain(|_, (_, used)| now < *used + IDLE_MAX);
@@ -55,10 +70,11 @@ impl Readers {
         &mut self,
         cx: &Context,
         asked: &FetchTopic,
+        topic: &Result<Arc<TopicInfo>, ResponseError>,
         committed_only: bool,
         all: &mut Vec<Partition>,
     ) {
-        let (topic, start) = (authorize(cx, asked).await, all.len());
+        let start = all.len();
         let (id, prefers_compacted) =
             topic.as_ref().map_or((Uuid::nil(), false), |it| (it.id, it.settings.reads_compacted));
         all.extend(asked.partitions.iter().map(|asked| {
@@ -73,7 +89,7 @@ impl Readers {
         let Ok(topic) = topic else { return };
         let mut missing: Vec<_> = all[start..].iter_mut().filter(|it| it.reader.is_none()).collect();
         for group in missing.chunks_mut(CONCURRENCY) {
-            join_all(group.iter_mut().map(|partition| open(cx, &topic, partition))).await;
+            join_all(group.iter_mut().map(|partition| open(cx, topic, partition))).await;
         }
         for (partition, asked) in all[start..].iter_mut().zip(&asked.partitions) {
             if let Some(reader) = &partition.reader {

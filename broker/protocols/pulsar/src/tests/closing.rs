@@ -239,13 +239,8 @@ async fn a_producer_whose_connection_is_paused_keeps_its_name() {
     let mut producer = producer(1);
     producer.producer.as_mut().unwrap().producer_name = Some("p".into());
     assert_eq!(holder.request(&producer).await.r#type(), Type::ProducerSuccess);
-    // One more read happens before the pause takes effect.
-    for sequence_ids in [0..20, 20..21] {
-        send(&mut holder, sequence_ids.clone()).await;
-        for _ in sequence_ids {
-            assert_eq!(holder.next().await.unwrap().r#type(), Type::SendReceipt);
-        }
-    }
+    send(&mut holder, 0..60).await;
+    assert_eq!(holder.next().await.unwrap().r#type(), Type::SendReceipt);
     assert_eq!(
         rival.request(&producer).await.error.expect("the name is held").error(),
         ServerError::ProducerBusy

@@ -123,9 +123,6 @@ impl Coordinator {
             Some(appender) if !appender.is_closed() => appender,
             closed => closed.insert(self.log.appender().await?),
         };
-        if let Some(until) = appender.take_pause() {
-            tokio::time::sleep(until.saturating_sub(self.clock.mono())).await;
-        }
         appender.append(batch, insert).await;
         drop(slot);
         Ok(stored.await?.map(drop).map_err(LeaseError::from)?)

@@ -17,6 +17,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The queued bytes from which a consumer gets no more entries.
 const FULL_BYTES: usize = 1 << 20;
+/// The most bytes that are read only to find the end of a channel. A producer has fewer unanswered.
+const READ_AHEAD_MAX: usize = 16 << 20;
 const READ_BYTES: usize = 8 << 10;
 /// An end that has sent nothing for this long sends a ping. Its peer gives up after three such intervals.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
@@ -165,6 +167,17 @@ impl Channel {
                 return Err(ErrorKind::UnexpectedEof.into());
             }
         }
+    }
+
+    /// Completes when the other end has closed the channel, even if frames are still to be received. Cancel-safe.
+    pub(super) async fn ended(&mut self) {
+        while self.input.len() < READ_AHEAD_MAX {
+            self.input.reserve(READ_BYTES);
+            if self.reader.read_buf(&mut self.input).await.unwrap_or(0) == 0 {
+                return;
+            }
+        }
+        std::future::pending::<()>().await;
     }
 
     /// Writes the queued frames, and waits until the other end has closed the channel too.

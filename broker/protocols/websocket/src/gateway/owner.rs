@@ -16,18 +16,14 @@ use geminga_broker_core::topic::{
 };
 use geminga_broker_core::{Core, Reply, Session, TopicError};
 use geminga_broker_dispatch::SubscriptionType;
-use geminga_common::clock::Mono;
 use geminga_common::connections::ConnectionLimiter;
 use geminga_common::error::Code;
 use geminga_common::ids::Position;
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_common::tls::Stream;
-use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The bytes that a send counts against `publish_budget` in addition to its entry.
-const SEND_OVERHEAD: usize = 256;
 /// The bytes by which an entry may exceed the largest message, as on the Pulsar port.
 const ENTRY_SLACK: usize = 10 << 10;
 
@@ -71,7 +67,6 @@ pub(super) async fn serve(core: &Core, session: &Session, attach: Attach, mut ch
         connection: attach.connection,
         address: format!("/{}", attach.address),
         outbox: channel.outbox.clone(),
-        paused_until: Mutex::new(Mono::ZERO),
     });
     let result = match attach.role {
         Role::Producer { name, schema } => produce(core, session, &sink, name, schema, &mut channel).await,
@@ -102,12 +97,8 @@ async fn produce(
     while let Ok((Frame::Send { first, highest, messages, publish_ms, is_delayed, encrypted }, entry)) =
         channel.receive().await
     {
-        sink.obey_rate_limit(core).await;
-        let permit = producer.reserve((entry.len() + SEND_OVERHEAD) as u64).await;
-        if let Some(reason) = size_refusal(core, entry.len()) {
-            producer.publish(Vec::new(), Some(sink.refusal(StatusCode::PAYLOAD_TOO_LARGE, &reason)), permit);
-            continue;
-        }
+        let refusal =
+            size_refusal(core, entry.len()).map(|it| sink.refusal(StatusCode::PAYLOAD_TOO_LARGE, &it));
         let ids = SequenceIds { first, highest };
         let entry = NewEntry {
             ids,
@@ -118,7 +109,13 @@ async fn produce(
             encrypted,
             is_delayed,
         };
-        producer.publish(vec![entry], None, permit);
+        let entries = if refusal.is_none() { vec![entry] } else { Vec::new() };
+        tokio::select! {
+            biased;
+            () = producer.send(None, entries, refusal) => {}
+            // The other end has reported the waiting sends as failed, or repeats them on another channel.
+            () = channel.ended() => break,
+        }
     }
     let (reply, closed) = Reply::channel();
     producer.close(Some(reply));
@@ -217,7 +214,6 @@ struct ChannelSink {
     connection: u64,
     address: String,
     outbox: Arc<Outbox>,
-    paused_until: Mutex<Mono>,
 }
 
 impl ChannelSink {
@@ -231,18 +227,6 @@ impl ChannelSink {
         let (outbox, answer) =
             (self.outbox.clone(), Frame::Sent(Err(Failure::new(status, reason.to_owned()))));
         Rejection { closes_producer: false, respond: Box::new(move || outbox.push(&answer)) }
-    }
-
-    async fn obey_rate_limit(&self, core: &Core) {
-        if *self.paused_until.lock() == Mono::ZERO {
-            return;
-        }
-        // Let the topic count the previous send first, so that its limit can delay this one.
-        tokio::task::yield_now().await;
-        let pause = self.paused_until.lock().saturating_sub(core.clock().mono());
-        if !pause.is_zero() {
-            tokio::time::sleep(pause).await;
-        }
     }
 }
 
@@ -281,10 +265,6 @@ impl ProducerSink for ChannelSink {
 
     fn rejection(&self, _: SequenceIds, reason: &str) -> Option<Rejection> {
         Some(self.refusal(StatusCode::PRECONDITION_FAILED, reason))
-    }
-
-    fn throttle(&self, until: Mono) {
-        *self.paused_until.lock() = until;
     }
 
     /// These producers never wait for exclusive access.

@@ -8,6 +8,7 @@ use super::unpack::MessageId;
 use crate::error::Failure;
 use axum::http::StatusCode;
 use futures::future::BoxFuture;
+use geminga_broker_core::session::SharedLogs;
 use geminga_broker_schema::SchemaData;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
@@ -23,6 +24,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// The most sends that a caller may have unanswered.
 pub const PENDING_MAX: usize = 10_000;
+
+/// [`Publisher::send_all`] sizes its rounds so that they take about this long.
+const ROUND_TIME: Duration = Duration::from_secs(1);
 
 /// The hash that maps a key to a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -212,6 +216,33 @@ impl Publisher {
             drop(self.queues[&index].try_send(Outgoing { message, needs_sequence_id, deadline, reply }));
         }
         async { result.await.unwrap_or_else(|_| Err(Failure::temporary("the broker is stopping"))) }
+    }
+
+    /// Sends messages in order, and returns the results of those that it has sent.
+    ///
+    /// Under a publish rate it sends them in rounds, so that no message spends its send timeout behind the others.
+    /// It starts no round after `until`, or after a temporary failure.
+    pub async fn send_all(
+        &mut self,
+        messages: Vec<NewMessage>,
+        until: Option<Instant>,
+    ) -> Vec<Result<MessageId, Failure>> {
+        let is_limited = SharedLogs(&self.gateway.core).has_publish_rate(&self.topic);
+        let (total, mut rest) = (messages.len(), messages.into_iter());
+        let (mut results, mut count) = (Vec::with_capacity(total), if is_limited { 1 } else { total });
+        loop {
+            let (began, mut has_failed) = (Instant::now(), false);
+            let round: Vec<_> = rest.by_ref().take(count).map(|message| self.send(message)).collect();
+            for sent in round {
+                let result = sent.await;
+                has_failed |= result.as_ref().is_err_and(|failure| failure.is_temporary);
+                results.push(result);
+            }
+            if results.len() == total || has_failed || until.is_some_and(|until| Instant::now() >= until) {
+                return results;
+            }
+            count = if began.elapsed() < ROUND_TIME { count * 2 } else { count.div_ceil(2) };
+        }
     }
 
     /// Gives the queued messages a few seconds to be stored, and detaches from all partitions.

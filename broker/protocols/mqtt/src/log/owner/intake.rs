@@ -129,9 +129,6 @@ impl Intake {
             Some(appender) => appender,
             missing => missing.insert(Box::pin(partition.log.appender()).await?),
         };
-        if let Some(until) = appender.take_pause() {
-            tokio::time::sleep(until.saturating_sub(core.clock().mono())).await;
-        }
         Ok(appender)
     }
 }

@@ -1,0 +1,43 @@
+//! The idempotent batches of a connection that are in flight or have failed.
+//!
+//! A producer that a partition does not know may start at any sequence number, because the topic may have been
+//! created again. But it must not start with the successor of a failed batch, or the partition would refuse the
+//! repeat of that batch for good.
+
+use crate::batch::header::BatchHeader;
+use kafka_protocol::messages::produce_request::PartitionProduceData;
+use parking_lot::Mutex;
+use std::collections::HashSet;
+use std::hash::BuildHasher as _;
+use std::sync::Arc;
+
+/// Failed batches that are never repeated stay until there are this many.
+const BATCHES_MAX: usize = 1 << 15;
+
+/// The hash of a batch's partition and producer, and the sequence number after the batch.
+pub(crate) type BatchEnd = (u64, u32);
+
+#[derive(Clone, Default)]
+pub(crate) struct Unconfirmed(Arc<Mutex<HashSet<BatchEnd>>>);
+
+impl Unconfirmed {
+    /// Records a batch if it has a sequence. Also returns whether a producer may start with it.
+    pub(crate) fn insert(&self, topic: &str, data: &PartitionProduceData) -> (Option<BatchEnd>, bool) {
+        let header = data.records.as_ref().and_then(|batch| BatchHeader::parse(batch).ok());
+        let Some(header) = header.filter(|header| header.producer >= 0) else { return (None, false) };
+        let (mut ends, first) = (self.0.lock(), header.base_sequence as u32);
+        let stream = ends.hasher().hash_one((topic, data.index, header.producer, header.epoch));
+        let may_be_first = !ends.contains(&(stream, first));
+        if ends.len() >= BATCHES_MAX {
+            ends.clear();
+        }
+        let end = (stream, first.wrapping_add(header.records) & i32::MAX as u32);
+        ends.insert(end);
+        (Some(end), may_be_first)
+    }
+
+    /// Records that a batch is stored.
+    pub(crate) fn remove(&self, end: BatchEnd) {
+        self.0.lock().remove(&end);
+    }
+}
