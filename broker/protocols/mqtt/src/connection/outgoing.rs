@@ -7,7 +7,6 @@ use crate::names::has_wildcard;
 use crate::packet::Ack;
 use crate::packet::encode::{self, Envelope, PublishEncoder};
 use crate::reason::Reason;
-use crate::shard::fetch;
 use crate::state::{Flight, Need};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -69,7 +68,7 @@ async fn provide(cx: &Context, encoder: &mut PublishEncoder, need: Need) -> Resu
     match need {
         Need::Nothing | Need::Signal => Ok(()),
         Need::Backlog(wanted) => {
-            let fetched = fetch(&cx.log, wanted).await.map_err(report)?;
+            let fetched = cx.shard.fetch(&cx.log, wanted).await.map_err(report)?;
             cx.with_flows(|session| session.fill(fetched))
         }
         // Empty pages need no send lock, so the scans keep up with a series of SUBSCRIBE packets.
@@ -98,7 +97,7 @@ async fn read_again(cx: &Context, flight: &Flight) -> Result<Option<Arc<Stored>>
     let messages = match &flight.retained_topic {
         _ if flight.is_released => return Ok(None),
         Some(topic) => cx.log.retained(flight.partition, topic, None).await?.messages,
-        None => cx.log.fetch(flight.partition, &[flight.index]).await?.messages,
+        None => cx.shard.read(&cx.log, flight.partition, &[flight.index]).await?.messages,
     };
     Ok(messages.into_iter().find(|stored| stored.index == flight.index))
 }

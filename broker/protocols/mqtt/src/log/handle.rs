@@ -5,7 +5,7 @@ use super::owner::Partitions;
 use super::reader::Reader;
 use super::route::Route;
 use super::rules::{self, Rule};
-use super::types::{Batch, Hold, LogError, Receipt, RetainedPage};
+use super::types::{Batch, Floor, Hold, LogError, Receipt, RetainedPage};
 use super::wire::Request;
 use super::writer::{Reserved, Writer};
 use crate::format::{EntryBuilder, Once};
@@ -168,9 +168,10 @@ impl Log {
         Ok(Batch { messages: response.messages(|at| at < next && indexes.binary_search(&at).is_ok()), next })
     }
 
-    /// The index below which a policy or an administrator has dropped the queued messages.
-    pub(crate) async fn floor(&self, partition: u32) -> Result<u64, LogError> {
-        Ok(self.fetch(partition, &[]).await?.next)
+    /// Where the queued messages of a partition start.
+    pub(crate) async fn floor(&self, partition: u32) -> Result<Floor, LogError> {
+        let response = self.reader(partition)?.ask(Request::Fetch { indexes: Vec::new() }).await?;
+        Ok(Floor { index: response.next, time_ms: response.expired_ms })
     }
 
     /// Durably replaces a shard's hold, unless a later call has done so, and returns the partition's end.

@@ -177,3 +177,14 @@ async fn a_retained_message_is_not_trimmed_before_its_checkpoint() {
     }
     assert_eq!(payloads(&it.log.retained(0, "a", None).await.unwrap().messages), ["1"]);
 }
+
+#[tokio::test]
+async fn the_floor_has_the_time_below_which_the_ttl_has_passed() {
+    let it = Fixture::start().await;
+    assert_eq!(it.log.floor(0).await.unwrap().time_ms, 0);
+    it.broker.set_policies(|it| it.message_ttl_in_seconds = Some(60)).await;
+    it.partition().await.unload().await;
+    let limit_ms = || it.broker.core.clock().wall_ms() - 60_000;
+    let (earliest_ms, floor) = (limit_ms(), it.log.floor(0).await.unwrap());
+    assert!((earliest_ms..=limit_ms()).contains(&floor.time_ms));
+}

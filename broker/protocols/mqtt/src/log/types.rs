@@ -81,6 +81,15 @@ pub(crate) struct Batch {
     pub(crate) next: u64,
 }
 
+/// Where the queued messages of a partition start.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Floor {
+    /// The first index that the log keeps for sessions. Only a policy or an administrator moves it past a hold.
+    pub(crate) index: u64,
+    /// Messages that arrived before this time have expired.
+    pub(crate) time_ms: u64,
+}
+
 /// Some of the retained messages that match a filter, in the order of their names.
 #[derive(Debug)]
 pub(crate) struct RetainedPage {

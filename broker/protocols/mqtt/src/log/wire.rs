@@ -62,6 +62,9 @@ pub(super) struct Response {
     /// The name after which the next page of retained messages starts.
     #[prost(string, optional, tag = "3")]
     pub(super) resume: Option<String>,
+    /// For a fetch without indexes, the time of arrival before which messages have expired.
+    #[prost(uint64, tag = "4")]
+    pub(super) expired_ms: u64,
 }
 
 impl Response {

@@ -1,7 +1,7 @@
 //! A loaded shard: locks its state, and writes the rows that each change produces.
 
 use super::deps::Deps;
-use crate::log::{Log, LogError};
+use crate::log::{Batch, Log, LogError};
 use crate::names::has_wildcard;
 use crate::reason::Reason;
 use crate::state::{Fetched, ShardState, Wanted};
@@ -92,6 +92,40 @@ impl Coordinator {
         self.write(change).0
     }
 
+    /// Like [`Self::with`], for a change that uses indexes of a log. Fails if that log has been replaced.
+    pub(super) fn with_log<T>(
+        &self,
+        log: &Log,
+        change: impl FnOnce(&mut ShardState) -> T,
+    ) -> Result<T, LogError> {
+        self.with(|state| (state.log_id() == log.id()).then(|| change(state))).ok_or(LogError::Deleted)
+    }
+
+    /// Like [`Log::fetch`], for queued messages, which may be parked.
+    pub(crate) async fn read(&self, log: &Log, partition: u32, indexes: &[u64]) -> Result<Batch, LogError> {
+        let is_parked =
+            || self.with(|state| indexes.first().is_some_and(|at| *at < state.parked.boundary(partition)));
+        if !is_parked() {
+            let batch = log.fetch(partition, indexes).await?;
+            // The messages can have left the log during the read.
+            if !is_parked() {
+                return Ok(batch);
+            }
+        }
+        let floor = log.floor(partition).await?;
+        self.with_log(log, |state| {
+            state.parked.apply_floor(partition, floor, &mut state.changes);
+            state.parked.read(partition, indexes)
+        })
+    }
+
+    /// Runs the reads of a backlog.
+    pub(crate) async fn fetch(&self, log: &Log, wanted: Vec<Wanted>) -> Result<Vec<Fetched>, LogError> {
+        let read =
+            |read: Wanted| async move { self.read(log, read.0, &read.1).await.map(|batch| (read, batch)) };
+        try_join_all(wanted.into_iter().map(read)).await
+    }
+
     /// Changes the state, and waits until the change is durable.
     pub(crate) async fn commit<T>(&self, change: impl FnOnce(&mut ShardState) -> T) -> Result<T, Reason> {
         let (result, write) = self.write(change);
@@ -146,14 +180,4 @@ pub(crate) async fn ends(log: &Log, filters: &[&str]) -> Result<Vec<Option<u64>>
         if is_used { log.end(partition).await.map(Some) } else { Ok(None) }
     });
     try_join_all(ends).await
-}
-
-/// Runs the reads of a backlog.
-pub(crate) async fn fetch(log: &Log, wanted: Vec<Wanted>) -> Result<Vec<Fetched>, LogError> {
-    try_join_all(
-        wanted
-            .into_iter()
-            .map(|read| async move { log.fetch(read.0, &read.1).await.map(|batch| (read, batch)) }),
-    )
-    .await
 }

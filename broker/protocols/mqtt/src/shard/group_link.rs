@@ -8,7 +8,7 @@
 //! A position is a partition (4 bytes) and an index (8 bytes), big endian. The consumer's window bounds both
 //! directions.
 
-use super::coordinator::{Coordinator, ends, fetch};
+use super::coordinator::{Coordinator, ends};
 use super::requests::shard_of;
 use super::service::Shards;
 use crate::log::Log;
@@ -156,7 +156,7 @@ impl<'a> Consumer<'a> {
                 });
             }
             if let Some(wanted) = wanted {
-                let fetched = fetch(&self.log, wanted).await.ok()?;
+                let fetched = self.shard.fetch(&self.log, wanted).await.ok()?;
                 self.shard.with(|state| {
                     state.groups.named(self.name).map(|group| group.fill(&self.signal, fetched))
                 });

@@ -5,6 +5,7 @@
 //! | `service` | loads shards and finds their owners |
 //! | `coordinator` | a loaded shard: its state, and the writing of its rows |
 //! | `tail` | reads and holds the log |
+//! | `parking` | copies queued messages out of the log |
 //! | `timers` | expiry, wills and periodic writes |
 //! | `requests` | requests to shards on any broker, including the inventory |
 //! | `group_link` | the streams between a shared subscription and its members |
@@ -14,12 +15,13 @@ mod access;
 mod coordinator;
 mod deps;
 pub(crate) mod group_link;
+mod parking;
 mod requests;
 mod service;
 mod tail;
 mod timers;
 
 pub(crate) use access::Access;
-pub(crate) use coordinator::{Coordinator, ends, fetch};
+pub(crate) use coordinator::{Coordinator, ends};
 pub(crate) use requests::shard_of;
 pub(crate) use service::Shards;

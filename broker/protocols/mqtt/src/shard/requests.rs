@@ -60,23 +60,21 @@ fn answer(state: &mut ShardState, request: Request, now_ms: u64) -> Bytes {
     }
 }
 
-/// The floor of each partition, unless the shard has no subscribers or a partition does not answer.
-async fn floors(shard: &Coordinator) -> Option<Vec<u64>> {
+/// Removes the dropped messages from a page, unless the shard has no subscribers or a partition does not answer.
+async fn apply_floors(shard: &Coordinator, page: &Page) -> Option<()> {
     let log_id = shard.tail.borrow().log_id?;
     let log = shard.deps.logs.existing(shard.namespace()).await.ok()?.filter(|log| log.id() == log_id)?;
     let floors = try_join_all((0..log.partitions()).map(|partition| log.floor(partition)));
-    let floors = tokio::time::timeout(FLOORS_TIMEOUT, floors).await.ok()?.ok();
-    floors.filter(|_| shard.tail.borrow().log_id == Some(log_id))
+    let floors = tokio::time::timeout(FLOORS_TIMEOUT, floors).await.ok()?.ok()?;
+    shard.with_log(&log, |state| state.apply_floors(page, &floors)).ok()
 }
 
 impl state_table::Coordinator for Coordinator {
     fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
         Box::pin(async move {
             let request = decode(&request)?;
-            if let Request::List(page) = &request
-                && let Some(floors) = floors(&self).await
-            {
-                self.with(|state| state.sessions.drop_below(page, &floors));
+            if let Request::List(page) = &request {
+                apply_floors(&self, page).await;
             }
             let answer = self.with(|state| answer(state, request, self.deps.now_ms()));
             self.sync().await.map(|()| answer).map_err(|_| TopicError::NotReady)

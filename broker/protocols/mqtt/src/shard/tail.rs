@@ -1,6 +1,7 @@
 //! Reads and holds the log for as long as a shard has subscribers.
 
 use super::coordinator::Coordinator;
+use super::parking;
 use crate::log::{Hold, Log, LogError};
 use crate::state::ShardState;
 use futures::future::{select_all, try_join_all};
@@ -47,6 +48,7 @@ async fn follow(shard: &Coordinator) -> Result<(), LogError> {
     let readers = (0..).zip(positions).map(|(partition, from)| Box::pin(read(shard, log, partition, from)));
     tokio::select! {
         (error, ..) = select_all(readers) => return Err(error),
+        Err(error) = parking::run(shard, log) => return Err(error),
         result = checkpoints(shard, log) => result?,
     }
     hold_all(Hold::Release).await?;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 const LOADED_BYTES_MAX: usize = 256 << 10;
 /// New messages are listed in the bitmaps up to this number.
 const LISTED_MAX: u64 = 4096;
-const FETCH_INDEXES_MAX: usize = 1024;
+pub(super) const FETCH_INDEXES_MAX: usize = 1024;
 const FETCH_PARTITIONS_MAX: usize = 4;
 
 /// A partition and an index.
@@ -231,15 +231,52 @@ impl Backlog {
         merged.into_iter().for_each(|(_, message)| self.load(message));
     }
 
-    /// Removes the unloaded messages below these indexes, and returns whether there were any.
-    pub(super) fn drop_below(&mut self, floors: &[u64]) -> bool {
-        let had_any = self.first_unloaded().any(|(partition, index)| index < index_of(floors, partition));
-        for (partition, &floor) in self.partitions.iter_mut().zip(floors) {
-            partition.listed.remove_range(..floor);
-            partition.skip_overflow_to(floor);
-            partition.overflow_count = partition.overflow_count.min(partition.end.saturating_sub(floor));
-        }
+    /// Removes a partition's unloaded messages below an index, unless they are parked. Returns whether there were any.
+    pub(super) fn drop_below(&mut self, (number, floor): Position, parked: &RoaringTreemap) -> bool {
+        let is_affected = |it: &&mut Partition| it.first_unloaded().is_some_and(|first| first < floor);
+        let Some(partition) = self.partitions.get_mut(number as usize).filter(is_affected) else {
+            return false;
+        };
+        let mut dropped = &partition.listed - parked;
+        dropped.remove_range(floor..);
+        let had_any = !dropped.is_empty() || partition.overflow_from.is_some_and(|from| from < floor);
+        partition.listed -= dropped;
+        partition.skip_overflow_to(floor);
+        partition.overflow_count = partition.overflow_count.min(partition.end.saturating_sub(floor));
         had_any
+    }
+
+    /// Adds a partition's loaded and listed messages to `indexes`, and returns the start of its overflow range.
+    pub(super) fn add_queued(&self, number: u32, indexes: &mut RoaringTreemap) -> Option<u64> {
+        let partition = self.partitions.get(number as usize)?;
+        indexes.extend(self.loaded.iter().filter(|it| it.partition == number).map(|it| it.stored.index));
+        *indexes |= &partition.listed;
+        partition.overflow_from
+    }
+
+    /// The next read of an overflow range, if no client is going to read it and its matches fit into the bitmaps.
+    pub(super) fn unlisted(&self) -> Option<Wanted> {
+        let (number, range) =
+            (0..).zip(&self.partitions).find_map(|(number, it)| Some((number, it.overflow_from?..it.end)))?;
+        (self.live_from.is_none() && self.count() < LISTED_MAX)
+            .then(|| (number, range.take(FETCH_INDEXES_MAX).collect()))
+    }
+
+    /// Lists the matches in the result of [`Self::unlisted`], unless a client has connected or read further since.
+    pub(super) fn list(
+        &mut self,
+        ((number, indexes), batch): Fetched,
+        is_match: impl Fn(u32, &Stored) -> bool,
+    ) {
+        let is_offline = self.live_from.is_none();
+        let partition = self.partition(number);
+        if is_offline && partition.overflow_from == indexes.first().copied() {
+            for stored in batch.messages.iter().filter(|stored| is_match(number, stored)) {
+                partition.listed.insert(stored.index);
+                partition.overflow_count = partition.overflow_count.saturating_sub(1);
+            }
+            partition.skip_overflow_to(batch.next);
+        }
     }
 
     pub(super) fn count(&self) -> u64 {

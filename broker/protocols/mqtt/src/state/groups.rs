@@ -12,6 +12,7 @@ use crate::names::matches;
 use crate::packet::encode::Envelope;
 use crate::packet::split_shared;
 use crate::reason::Reason;
+use roaring::RoaringTreemap;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -245,8 +246,18 @@ impl Groups {
         }
     }
 
-    pub(super) fn oldest(&self) -> impl Iterator<Item = Position> {
-        self.by_key.values().flat_map(|group| group.backlog.oldest().chain(group.unacked()))
+    pub(super) fn backlogs(&self) -> impl Iterator<Item = &Backlog> {
+        self.by_key.values().map(|group| &group.backlog)
+    }
+
+    pub(super) fn unacked(&self) -> impl Iterator<Item = Position> {
+        self.by_key.values().flat_map(Group::unacked)
+    }
+
+    pub(super) fn drop_below(&mut self, floor: Position, parked: &RoaringTreemap) {
+        for group in self.by_key.values_mut() {
+            group.is_dirty |= group.backlog.drop_below(floor, parked);
+        }
     }
 
     pub(super) fn save_backlogs(&mut self, changes: &mut Changes) {

@@ -6,6 +6,7 @@
 //! | `sessions`, `session` | the sessions by client id; one session |
 //! | `subscriptions`, `trie` | the filters of a session and of the shard |
 //! | `backlog`, `retained` | messages that wait to be sent |
+//! | `parked` | queued messages that were copied out of the log |
 //! | `inbound`, `outbound` | packet ids in use, in each direction |
 //! | `groups` | shared subscriptions |
 //! | `wills` | will messages |
@@ -15,6 +16,7 @@ mod backlog;
 mod groups;
 mod inbound;
 mod outbound;
+mod parked;
 mod progress;
 mod retained;
 mod rows;

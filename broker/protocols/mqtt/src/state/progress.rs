@@ -1,14 +1,17 @@
-//! A shard's progress through the log: matching, checkpoints and recovery.
+//! A shard's progress through the log: matching, checkpoints, parking and recovery.
 //!
 //! A checkpoint writes flows, then backlogs, then the positions. A crash may keep any prefix of these rows. The
 //! next owner matches again from the stored positions, and each backlog ignores the messages that it has seen.
 
-use super::backlog::Backlog;
-use super::rows::{self, ProgressRow, SessionRow, Will, decode};
+use super::backlog::{Backlog, Position};
+use super::parked::Plan;
+use super::rows::{self, ProgressRow, SessionRow, Will, decode, index_of};
 use super::shard::ShardState;
-use crate::log::Stored;
+use crate::log::{Floor, Stored};
 use crate::reason::Reason;
+use geminga_broker_core::inventory::Page;
 use geminga_broker_core::table::Rows;
+use roaring::RoaringTreemap;
 use std::sync::Arc;
 
 impl ShardState {
@@ -20,12 +23,14 @@ impl ShardState {
             state.restore(*letter, str::from_utf8(name).ok()?, value, now_ms)?;
         }
         state.saved_progress = state.progress.clone();
+        state.parked.boundaries.clone_from(&state.progress.boundaries);
         Some(state)
     }
 
     fn restore(&mut self, letter: u8, name: &str, value: &[u8], now_ms: u64) -> Option<()> {
         match (letter, self.sessions.named(name), self.groups.named(name)) {
             (rows::PROGRESS, ..) => self.progress = decode(value)?,
+            (rows::PARKED, ..) => self.parked.insert(decode(value)?),
             (rows::GROUP, ..) => _ = self.groups.get_or_insert(name, decode(value)?),
             (rows::SESSION, ..) => {
                 let mut row: SessionRow = decode(value)?;
@@ -65,6 +70,10 @@ impl ShardState {
         !self.progress.positions.is_empty()
     }
 
+    pub(crate) fn log_id(&self) -> u64 {
+        self.progress.log_id
+    }
+
     /// Records the namespace's current log. All state from the time of another log ends, because it may belong to
     /// a deleted namespace of the same name.
     pub(crate) fn adopt(&mut self, log_id: u64, now_ms: u64) {
@@ -77,7 +86,8 @@ impl ShardState {
             self.detach(key, Reason::AdministrativeAction, now_ms);
             self.sessions.remove(key, &mut self.changes);
         }
-        (self.progress, self.replay_end) = (ProgressRow { log_id, positions: Vec::new() }, Vec::new());
+        self.parked.clear(&mut self.changes);
+        (self.progress, self.replay_end) = (ProgressRow { log_id, ..ProgressRow::default() }, Vec::new());
         self.checkpoint();
     }
 
@@ -91,6 +101,7 @@ impl ShardState {
     /// Records that the shard has released its holds.
     pub(crate) fn unbind(&mut self) {
         self.progress.positions.clear();
+        self.parked.clear(&mut self.changes);
         self.checkpoint();
     }
 
@@ -116,6 +127,9 @@ impl ShardState {
         // The reader of a replaced log may not have stopped yet.
         let Some(position) = self.progress.positions.get_mut(partition as usize) else { return };
         *position = next;
+        if let Some(last) = messages.last() {
+            self.parked.record_latest((partition, last.index));
+        }
         self.sessions.offer(partition, messages);
         self.groups.offer(partition, messages);
     }
@@ -132,18 +146,62 @@ impl ShardState {
     pub(crate) fn checkpoint(&mut self) -> Vec<u64> {
         self.flush();
         self.sessions.by_key.values_mut().for_each(|session| session.save_backlog(&mut self.changes));
+        self.progress.boundaries.clone_from(&self.parked.boundaries);
         if self.progress != self.saved_progress {
             self.saved_progress = self.progress.clone();
             self.changes.put(rows::PROGRESS, "", &self.progress);
         }
         let mut needed = self.progress.positions.clone();
-        let sessions =
-            self.sessions.by_key.values().flat_map(|it| it.backlog.oldest().chain(it.outbound.positions()));
-        for (partition, index) in sessions.chain(self.groups.oldest()) {
+        for (partition, index) in self.oldest() {
             if let Some(lowest) = needed.get_mut(partition as usize) {
-                *lowest = index.min(*lowest);
+                *lowest = index.max(self.parked.boundary(partition)).min(*lowest);
             }
         }
         needed
+    }
+
+    fn backlogs(&self) -> impl Iterator<Item = &Backlog> {
+        self.sessions.by_key.values().map(|it| &it.backlog).chain(self.groups.backlogs())
+    }
+
+    fn unacked(&self) -> impl Iterator<Item = Position> {
+        self.sessions.by_key.values().flat_map(|it| it.outbound.positions()).chain(self.groups.unacked())
+    }
+
+    /// Positions that include the oldest queued message of each partition.
+    fn oldest(&self) -> impl Iterator<Item = Position> {
+        self.backlogs().flat_map(Backlog::oldest).chain(self.unacked())
+    }
+
+    /// Removes the messages that a policy or an administrator has dropped from the groups and the sessions of a page.
+    pub(crate) fn apply_floors(&mut self, page: &Page, floors: &[Floor]) {
+        for (partition, &floor) in (0..).zip(floors) {
+            self.parked.apply_floor(partition, floor, &mut self.changes);
+            let below = (partition, floor.index.max(self.parked.boundary(partition)));
+            let parked = self.parked.indexes(partition);
+            self.sessions.drop_below(page, below, &parked);
+            self.groups.drop_below(below, &parked);
+        }
+    }
+
+    /// Whether a message is parked, or is queued below these indexes.
+    pub(crate) fn needs_parking(&self, below: &[u64]) -> bool {
+        !self.parked.is_empty() || self.oldest().any(|(partition, index)| index < index_of(below, partition))
+    }
+
+    /// Chooses the messages to park. `below` must be a result of `Parked::latest` from before the floors were
+    /// read, so that clearing the backlog since then has left floors above the new boundaries.
+    pub(crate) fn plan_parking(&mut self, below: &[u64], floors: &[Floor]) -> Vec<Plan> {
+        self.apply_floors(&Page { from: String::new(), limit: usize::MAX }, floors);
+        // A parked message is deleted only after the rows that refer to it.
+        self.checkpoint();
+        let plan = |(partition, floor): (u32, &Floor)| {
+            let mut queued: RoaringTreemap =
+                self.unacked().filter(|at| at.0 == partition).map(|at| at.1).collect();
+            let overflow_from = self.backlogs().filter_map(|it| it.add_queued(partition, &mut queued)).min();
+            let range = (floor.index, index_of(below, partition));
+            self.parked.plan(partition, queued, range, overflow_from, &mut self.changes)
+        };
+        (0..).zip(floors).map(plan).collect()
     }
 }

@@ -12,6 +12,7 @@
 //! | `G` | `$share/group/filter` | [`GroupRow`] | when the members change |
 //! | `g` | `$share/group/filter` | [`BacklogRow`] | every second |
 //! | `W` | the will's id, in decimal | [`Will`] | before CONNACK; at disconnect |
+//! | `M` | partition, `/`, index, in decimal | [`ParkedRow`] | before the boundary passes it; from cluster level 7 on |
 //! | `P` | empty | [`ProgressRow`] | last in a checkpoint |
 //!
 //! A row with a small letter sorts after the row of its session or group, and is deleted after it.
@@ -29,6 +30,7 @@ pub(super) const BACKLOG: u8 = b'b';
 pub(super) const GROUP: u8 = b'G';
 pub(super) const GROUP_BACKLOG: u8 = b'g';
 pub(super) const WILL: u8 = b'W';
+pub(super) const PARKED: u8 = b'M';
 pub(super) const PROGRESS: u8 = b'P';
 
 /// Changes that must be written in this order.
@@ -221,6 +223,18 @@ pub(crate) struct Will {
     pub(crate) due_ms: Option<u64>,
 }
 
+/// A queued message that the log need not keep.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ParkedRow {
+    #[prost(uint32, tag = "1")]
+    pub(crate) partition: u32,
+    #[prost(uint64, tag = "2")]
+    pub(crate) index: u64,
+    /// In the entry format.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(crate) entry: Bytes,
+}
+
 /// It has positions whenever the shard may hold the log.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ProgressRow {
@@ -229,4 +243,7 @@ pub(crate) struct ProgressRow {
     /// The other rows account for all messages below these indexes.
     #[prost(uint64, repeated, tag = "2")]
     pub(crate) positions: Vec<u64>,
+    /// Queued messages below these indexes are parked or dropped. Empty below cluster level 7.
+    #[prost(uint64, repeated, tag = "3")]
+    pub(crate) boundaries: Vec<u64>,
 }

@@ -1,6 +1,6 @@
 //! The sessions of a shard, indexed by client id, filter and expiry time.
 
-use super::backlog::Loaded;
+use super::backlog::{Loaded, Position};
 use super::rows::{self, Changes, SessionRow, Subscription};
 use super::session::{Session, Signal};
 use super::subscriptions::envelope;
@@ -8,6 +8,7 @@ use super::trie::Trie;
 use crate::log::Stored;
 use crate::reason::Reason;
 use geminga_broker_core::inventory::{MqttSession, Page};
+use roaring::RoaringTreemap;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -145,11 +146,16 @@ impl Sessions {
         }
     }
 
-    /// Removes the queued messages below these indexes from the sessions of a page.
-    pub(crate) fn drop_below(&mut self, page: &Page, floors: &[u64]) {
+    /// The client ids of the sessions for which [`Session::unlisted`] has a read.
+    pub(crate) fn unlisted(&self) -> Vec<String> {
+        self.by_key.values().filter(|it| it.unlisted().is_some()).map(|it| it.client_id.clone()).collect()
+    }
+
+    /// Removes the messages below a position from the sessions of a page, unless they are parked.
+    pub(super) fn drop_below(&mut self, page: &Page, floor: Position, parked: &RoaringTreemap) {
         for (_, key) in self.keys.range(page.from.clone()..).take(page.limit) {
             if let Some(session) = self.by_key.get_mut(key) {
-                session.is_backlog_dirty |= session.backlog.drop_below(floors);
+                session.is_backlog_dirty |= session.backlog.drop_below(floor, parked);
             }
         }
     }

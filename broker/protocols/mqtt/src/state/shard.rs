@@ -1,6 +1,7 @@
 //! The state of a shard, and the life cycle of its sessions.
 
 use super::groups::Groups;
+use super::parked::Parked;
 use super::rows::{Changes, GroupRow, Member, ProgressRow, SessionRow, Subscription, Will, index_of};
 use super::session::{Attachment, Session, Signal};
 use super::sessions::{Handle, Sessions};
@@ -25,6 +26,7 @@ pub(crate) struct ShardState {
     pub(crate) sessions: Sessions,
     pub(crate) groups: Groups,
     pub(crate) wills: Wills,
+    pub(crate) parked: Parked,
     /// The driver writes these after each call.
     pub(crate) changes: Changes,
     /// The log, and the next index to match in each partition.
@@ -166,6 +168,7 @@ impl ShardState {
         } else {
             session.subscriptions.check_room(&new)?;
             for ((partition, from), end) in (0..).zip(&mut below).zip(ends) {
+                let end = end.map(|end| end.max(self.parked.first_unplanned(partition)));
                 if let Some(end) = end.filter(|end| end < from && !new.is_shared()) {
                     *from = session.backlog.match_again(partition, end..*from);
                     session.is_backlog_dirty = true;

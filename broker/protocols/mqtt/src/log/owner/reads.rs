@@ -5,7 +5,7 @@ use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::reserved::HOLD_SUBSCRIPTION;
 use geminga_broker_core::TopicError;
 use geminga_broker_core::session::SharedLog;
-use geminga_broker_core::topic::{LogQuery, LogReader};
+use geminga_broker_core::topic::{AdminRequest, LogQuery, LogReader};
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::error::Code;
 use geminga_common::ids::Position;
@@ -55,7 +55,7 @@ impl Reads {
         self.read_up_to(from, RESPONSE_BYTES).await
     }
 
-    /// The first index that the hold keeps. A policy or an administrator has dropped the queued messages below it.
+    /// The first index that the hold keeps. Queued messages below it are parked or dropped.
     async fn floor(&self) -> Result<u64, TopicError> {
         let name = SubscriptionName::parse(HOLD_SUBSCRIPTION).expect("a valid subscription name");
         let (topic, known) = (self.log.leased(), self.pool.lock().floor);
@@ -73,7 +73,11 @@ impl Reads {
     /// Without indexes, `next` is the floor.
     pub(super) async fn fetch(&self, mut indexes: &[u64]) -> Result<Response, TopicError> {
         let floor = self.floor().await?;
-        let end = indexes.last().map_or(floor, |last| last + 1);
+        let Some(end) = indexes.last().map(|last| last + 1) else {
+            let age_ms = self.log.leased().0.admin(AdminRequest::Rules).await?.expire_after_ms;
+            let expired_ms = age_ms.map_or(0, |age_ms| self.clock.wall_ms().saturating_sub(age_ms));
+            return Ok(Response { expired_ms, ..Response::at(floor) });
+        };
         let (mut response, mut bytes) = (Response::at(floor.min(end)), 0);
         indexes = &indexes[indexes.partition_point(|at| *at < floor)..];
         for _ in 0..FETCH_READS_MAX {

@@ -1,18 +1,23 @@
 //! A shard whose writes become durable only on request, and whose log is trimmed as early as the shard allows.
 
-use crate::log::{Batch, Stored};
+use crate::log::{Batch, Floor, Stored};
 use crate::message::Message;
 use crate::packet::Connect;
+use crate::state::parked::Plan;
 use crate::state::{Client, Fetched, Handle, ShardState, Subscription, Wanted};
 use geminga_broker_core::table::Rows;
 use std::sync::Arc;
+
+/// The topic name that marks a message of an aborted transaction. Reads and the floor skip it.
+pub(super) const ABORTED: &str = "b/aborted";
 
 #[derive(Default)]
 pub(super) struct World {
     pub(super) state: ShardState,
     pub(super) rows: Rows,
     pub(super) log: [Vec<Arc<Stored>>; 2],
-    held: Vec<u64>,
+    pub(super) held: Vec<u64>,
+    plans: Vec<Plan>,
     pub(super) now_ms: u64,
 }
 
@@ -47,13 +52,15 @@ impl World {
     }
 
     pub(super) fn checkpoint(&mut self) {
-        self.held = self.state.checkpoint();
+        self.held =
+            self.state.checkpoint().into_iter().zip(&self.held).map(|(new, old)| new.max(*old)).collect();
         self.sync();
     }
 
     /// Recovers with only the first `kept` of the queued changes.
     pub(super) fn crash(&mut self, kept: usize) {
         self.state.changes.0.truncate(kept);
+        self.plans.clear();
         self.sync();
         self.state = ShardState::recover(&self.rows, self.now_ms).unwrap();
         self.state.bind(7, 2, self.now_ms);
@@ -89,11 +96,59 @@ impl World {
     pub(super) fn tail(&mut self, partition: usize, count: usize) {
         let from = self.state.progress.positions[partition];
         let next = self.ends()[partition].min(from + count as u64);
-        let messages: Vec<_> = (from..next).map(|index| self.read(partition as u32, index)).collect();
+        let mut messages: Vec<_> = (from..next).map(|index| self.read(partition as u32, index)).collect();
+        messages.retain(|it| it.message.topic != ABORTED);
         self.state.offer(partition as u32, &messages, next);
     }
 
+    /// Appends and matches messages that no subscription wants.
+    pub(super) fn add_noise(&mut self, partition: usize, count: usize) {
+        (0..count).for_each(|_| self.append(partition, "b", 1));
+        self.tail(partition, self.log[partition].len());
+    }
+
+    pub(super) fn floors(&self, time_ms: u64) -> Vec<Floor> {
+        let floor = |(&held, log): (&u64, &Vec<Arc<Stored>>)| {
+            let aborted = log[held as usize..].iter().take_while(|it| it.message.topic == ABORTED);
+            Floor { index: held + aborted.count() as u64, time_ms }
+        };
+        self.held.iter().zip(&self.log).map(floor).collect()
+    }
+
+    /// Takes one step of parking, and returns whether more follow.
+    pub(super) fn park_step(&mut self) -> bool {
+        match self.plans.pop() {
+            None => self.plans = self.state.plan_parking(&self.state.parked.latest(), &self.floors(0)),
+            Some(plan) if plan.wanted().is_empty() || self.state.parked.is_full() => {
+                self.state.parked.finish(&plan)
+            }
+            Some(mut plan) => {
+                // Messages that were acknowledged since the plan was made may be trimmed.
+                let (indexes, at) = (plan.wanted(), plan.partition as usize);
+                let indexes = &indexes[..indexes.len().min(3)];
+                let kept = indexes.iter().filter(|index| **index >= self.held[at]);
+                let messages = kept.map(|index| self.read(plan.partition, *index)).collect();
+                let batch = Batch { messages, next: indexes.last().unwrap() + 1 };
+                self.state.parked.fill(&mut plan, &batch, &mut self.state.changes);
+                self.plans.push(plan);
+            }
+        }
+        !self.plans.is_empty()
+    }
+
+    pub(super) fn park(&mut self) {
+        while self.park_step() {}
+        self.checkpoint();
+    }
+
+    pub(super) fn parked_rows(&self) -> usize {
+        self.rows.keys().filter(|key| key.starts_with(b"M")).count()
+    }
+
     pub(super) fn read(&self, partition: u32, index: u64) -> Arc<Stored> {
+        if index < self.state.parked.boundary(partition) {
+            return self.state.parked.read(partition, &[index]).messages.pop().expect("a parked message");
+        }
         assert!(index >= self.held[partition as usize], "message {index} was trimmed");
         self.log[partition as usize][index as usize].clone()
     }

@@ -199,5 +199,5 @@ fn rows_match_their_golden_bytes() {
         due_ms: Some(0),
     };
     golden(&row, "01 0801 120161 1a0162 220163 2a0164 3006 3800");
-    golden(&ProgressRow { log_id: 1, positions: vec![2] }, "01 0801 120102");
+    golden(&ProgressRow { log_id: 1, positions: vec![2], boundaries: Vec::new() }, "01 0801 120102");
 }

@@ -2,4 +2,5 @@
 
 mod harness;
 mod life_cycle;
+mod parking;
 mod simulation;

@@ -1,6 +1,6 @@
 //! Delivers random traffic through disconnects, and through crashes that keep a random prefix of the queued rows.
 
-use super::harness::World;
+use super::harness::{ABORTED, World};
 use crate::log::Stored;
 use crate::names::{is_valid_filter, matches};
 use crate::packet::Ack;
@@ -76,18 +76,27 @@ impl Subscriber {
     }
 }
 
-fn run(seed: u64, backlog: usize, steps: usize) {
+/// Returns the most messages that were parked at a time. `noise` is the length of the runs of other messages.
+fn run(seed: u64, backlog: usize, steps: usize, noise: usize) -> usize {
     let (mut rng, mut world, mut client) = (Rng::seeded(seed), World::new(), Subscriber::default());
     let mut handle = world.connect();
     world.subscribe(&handle);
     let append = |world: &mut World, rng: &mut Rng| {
-        world.append(rng.below(2) as usize, ["a", "a/b", "b"][rng.below(3) as usize], 1 + rng.below(2) as u8)
+        world.append(
+            rng.below(2) as usize,
+            ["a", "a/b", "b", ABORTED][rng.below(4) as usize],
+            1 + rng.below(2) as u8,
+        )
     };
     (0..backlog).for_each(|_| append(&mut world, &mut rng));
     (0..2).for_each(|partition| world.tail(partition, backlog));
     world.checkpoint();
+    let mut parked = 0;
     for _ in 0..steps {
-        match rng.below(100) {
+        parked = parked.max(world.parked_rows());
+        match rng.below(if noise > 0 { 140 } else { 100 }) {
+            100..106 => world.add_noise(rng.below(2) as usize, noise),
+            106.. => _ = world.park_step(),
             0..12 => append(&mut world, &mut rng),
             12..24 => world.tail(rng.below(2) as usize, 5),
             24..40 => _ = client.serve(&mut world, &handle),
@@ -98,7 +107,7 @@ fn run(seed: u64, backlog: usize, steps: usize) {
             96 => world.checkpoint(),
             step => {
                 if step > 97 {
-                    world.crash(rng.below(4) as usize);
+                    world.crash(rng.below(world.state.changes.0.len() as u64 + 1) as usize);
                 }
                 (client.inbox, client.outbox) = Default::default();
                 handle = world.connect();
@@ -112,21 +121,29 @@ fn run(seed: u64, backlog: usize, steps: usize) {
     {}
     for (log, received) in world.log.iter().zip(client.received) {
         assert!(
-            log.iter().filter(|it| it.message.topic != "b").map(|it| it.index).eq(received),
+            log.iter().filter(|it| it.message.topic.starts_with('a')).map(|it| it.index).eq(received),
             "seed {seed}"
         );
     }
     assert_eq!(world.state.checkpoint(), world.ends(), "seed {seed}");
+    (0..2).for_each(|_| world.park());
+    assert_eq!(world.parked_rows(), 0, "seed {seed}");
+    parked
 }
 
 #[test]
 fn messages_arrive_in_order_and_those_with_qos_2_once() {
-    (0..100).for_each(|seed| run(seed, 0, 1000));
+    (0..100).for_each(|seed| _ = run(seed, 0, 1000, 0));
+}
+
+#[test]
+fn parking_neither_loses_nor_reorders_messages() {
+    assert!((0..100).all(|seed| run(seed, 0, 1000, 40) > 0));
 }
 
 #[test]
 fn a_backlog_beyond_the_bitmap_is_complete() {
-    run(1, 10_000, 1000);
+    run(1, 10_000, 1000, 40);
 }
 
 #[test]

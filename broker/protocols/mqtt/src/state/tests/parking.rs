@@ -1,0 +1,111 @@
+//! Which messages are parked, and what removes them.
+
+use super::harness::World;
+use crate::state::{Member, Subscription};
+use geminga_broker_core::inventory::Page;
+use std::sync::Arc;
+
+/// An offline session whose messages are the first of partition 0.
+fn offline(queued: usize, noise: usize) -> World {
+    let mut world = World::new();
+    let handle = world.connect();
+    world.subscribe(&handle);
+    world.state.disconnect(&handle, false, world.now_ms);
+    (0..queued).for_each(|_| world.append(0, "a", 1));
+    world.add_noise(0, noise);
+    world
+}
+
+fn pending(world: &mut World, expired_ms: u64) -> u64 {
+    let page = Page { from: String::new(), limit: 1 };
+    world.state.apply_floors(&page, &world.floors(expired_ms));
+    world.state.sessions.list(&page)[0].pending
+}
+
+#[test]
+fn rows_match_their_golden_bytes_and_end_with_their_log() {
+    let mut world = offline(2, 98);
+    world.park();
+    assert_eq!(world.rows[&b"M0/1"[..]], b"\x01\x10\x01\x1a\x0b\x01\x0a\x08\x0a\x01a\x12\x01\0\x18\x01"[..]);
+    assert_eq!(world.rows[&b"P"[..]], b"\x01\x08\x07\x12\x02\x64\0\x1a\x01\x63"[..]);
+    world.commit(|state| state.adopt(8, 0));
+    assert_eq!((world.parked_rows(), world.state.parked.boundary(0)), (0, 0));
+}
+
+#[test]
+fn a_dense_backlog_stays_in_the_log_until_it_is_sparse() {
+    let mut world = offline(10, 90);
+    for (held, parked) in [(0, 0), (199, 10), (299, 10)] {
+        world.park();
+        world.crash(0);
+        assert_eq!((world.held[0], world.parked_rows(), pending(&mut world, 0)), (held, parked, 10));
+        world.add_noise(0, 100);
+    }
+}
+
+#[test]
+fn the_log_keeps_the_messages_that_do_not_fit() {
+    let mut world = offline(10, 200);
+    for stored in &mut world.log[0][..10] {
+        Arc::make_mut(stored).message.payload = vec![0; 1 << 20].into();
+    }
+    world.park();
+    assert_eq!((world.held[0], world.parked_rows(), pending(&mut world, 0)), (8, 8, 10));
+}
+
+#[test]
+fn parked_messages_expire_one_by_one() {
+    let mut world = offline(2, 100);
+    Arc::make_mut(&mut world.log[0][1]).message.time_ms = 5;
+    world.park();
+    assert_eq!([0, 5, 6].map(|expired_ms| pending(&mut world, expired_ms)), [2, 1, 0]);
+}
+
+#[test]
+fn a_backlog_that_is_cleared_at_any_step_stays_empty_and_holds_nothing() {
+    for steps in 0..9 {
+        let mut world = offline(2, 100);
+        (0..steps).for_each(|_| _ = world.park_step());
+        world.held = world.ends();
+        world.park();
+        world.crash(0);
+        world.add_noise(0, 100);
+        world.park();
+        assert_eq!((world.held[0], world.parked_rows(), pending(&mut world, 0)), (202, 0, 0), "{steps}");
+    }
+}
+
+#[test]
+fn a_group_keeps_a_parked_message_that_a_session_no_longer_needs() {
+    let mut world = offline(0, 0);
+    world.state.join("$share/g/a", &Member::default(), 1, &[]).unwrap();
+    (0..2).for_each(|_| world.append(0, "a", 1));
+    world.add_noise(0, 98);
+    world.park();
+    assert!(world.state.delete("c", 0));
+    for _ in 0..2 {
+        world.park();
+        assert_eq!((world.held[0], world.parked_rows()), (99, 2));
+        world.crash(0);
+    }
+}
+
+#[test]
+fn a_range_that_a_new_subscription_left_unread_is_listed_and_parked() {
+    let mut world = offline(0, 10);
+    world.park();
+    world.append(0, "c", 1);
+    world.add_noise(0, 289);
+    let (handle, new) =
+        (world.connect(), Subscription { filter: "c".into(), qos: 1, ..Subscription::default() });
+    world.state.subscribe(&handle, new, &[Some(0)], false).unwrap();
+    world.state.disconnect(&handle, false, world.now_ms);
+    world.park();
+    assert_eq!((world.held[0], world.state.sessions.unlisted()), (10, vec!["c".to_owned()]));
+    while let Some(read) = world.state.sessions.named("c").unwrap().unlisted() {
+        let fetched = world.fetch(vec![read]).remove(0);
+        world.state.sessions.named("c").unwrap().list(fetched);
+    }
+    world.park();
+    assert_eq!((world.held[0], world.parked_rows(), pending(&mut world, 0)), (299, 1, 1));
+}

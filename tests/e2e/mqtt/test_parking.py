@@ -1,0 +1,61 @@
+"""Offline sessions keep their own messages, and not the log around them."""
+
+from pathlib import Path
+
+import pytest
+
+from harness.names import payloads
+from harness.presets import variables
+from harness.server import PLAIN_PORTS, Server
+from harness.waiting import wait_until
+
+from .clients import Client, Mqtt
+
+QUEUED = [b"in flight", b"queued", bytes(900 << 10)]
+TENANTS = ("kept", "cleared", "expired")
+
+
+def connect(mqtt: Mqtt, namespace: str, name: str) -> Client:
+    return mqtt.client(name, persistent=True, login=(namespace, "none"))
+
+
+def leave_messages(mqtt: Mqtt, namespace: str) -> None:
+    connect(mqtt, namespace, "worker").subscribe("$share/group/commands").close()
+    device = mqtt.client("device", persistent=True, login=(namespace, "none"), ReceiveMaximum=1).subscribe("commands")
+    device.paho.manual_ack_set(True)
+    publisher = connect(mqtt, namespace, "publisher")
+    publisher.publish("commands", *QUEUED)
+    assert device.receive(1) == QUEUED[:1]
+    device.close()
+    publisher.publish("telemetry", *payloads(100))
+
+
+@pytest.mark.full
+@pytest.mark.slow(1)
+def test_queued_messages_outlive_their_ledgers(binary: str, tmp_path: Path) -> None:
+    settings = variables("standalone_broker", ledger_entries="10")
+    with (
+        Server(binary, tmp_path / "data", ports=["mqtt", *PLAIN_PORTS], environment=settings) as server,
+        Mqtt(server.address) as mqtt,
+    ):
+
+        def stored(namespace: str) -> int:
+            return int(server.rest("GET", f"persistent/{namespace}/mqtt-partition-0/stats")["storageSize"])
+
+        def pending(namespace: str) -> int:
+            return sum(session["pending"] for session in server.rest("GET", f"namespaces/{namespace}/mqttSessions"))
+
+        kept, cleared, expired = namespaces = [server.create_tenant(tenant) for tenant in TENANTS]
+        for namespace in namespaces:
+            server.rest("PUT", f"persistent/{namespace}/mqtt/partitions", 1)
+            leave_messages(mqtt, namespace)
+        wait_until(lambda: max(map(stored, namespaces)) < 100_000, "the ledgers are deleted", 120)
+        assert list(map(pending, namespaces)) == [2, 2, 2]
+        server.rest("POST", f"namespaces/{cleared}/clearBacklog")
+        server.restart()
+        server.rest("POST", f"namespaces/{expired}/messageTTL", 25)
+        wait_until(lambda: pending(expired) == 0, "the messages have expired")
+        for namespace, expected in ((expired, []), (cleared, []), (kept, QUEUED)):
+            connect(mqtt, namespace, "publisher").publish("commands", b"later")
+            for name in ("device", "worker"):
+                assert connect(mqtt, namespace, name).receive(len(expected) + 1) == [*expected, b"later"]
