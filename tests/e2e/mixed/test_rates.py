@@ -99,6 +99,12 @@ def test_publish_rate(server: Server, topic: str, publish: Callable[[Server, str
     assert published(server) - before == COUNT
 
 
+def test_a_large_batch_does_not_stall_small_senders(server: Server, topic: str) -> None:
+    with quota(server, publishRateInMsgs=10), wire.Connection(server.address_of("kafka")) as connection:
+        assert connection.produce(topic, wire.batch(numbered(2000))) == (0, 0)
+        http(server, topic, 3)
+
+
 def test_removing_a_rate_ends_the_wait(server: Server, topic: str) -> None:
     before = published(server)
     with ThreadPoolExecutor() as pool:
@@ -129,3 +135,13 @@ def test_new_kafka_connections_obey_the_dispatch_rate(server: Server, topic: str
             with wire.Connection(kafka.address) as connection:
                 assert connection.fetch_error(topic) == 0
     assert server.rest("GET", f"{TOPICS}/{topic}/stats")["msgOutCounter"] == 1
+
+
+@pytest.mark.long
+def test_an_amqp_channel_closes_after_more_than_a_minute_of_waiting(server: Server, topic: str) -> None:
+    before = published(server)
+    with quota(server, publishRateInMsgs=RATE), Amqp(server.address_of("amqp")) as amqp:
+        channel = amqp.channel(confirms=False)
+        channel.publish(channel.queue(topic), *payloads(70 * RATE))
+        channel.close()
+    assert published(server) - before == 70 * RATE

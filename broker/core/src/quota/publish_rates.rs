@@ -1,7 +1,7 @@
 //! Applies the publish rates of a topic, its resource group and its tenant, before messages reach the topic.
 //!
 //! A sender is charged at once, and then waits until the debt from before its charge is paid. Senders therefore
-//! pass in the order of their arrival, and a batch that is larger than a bucket delays only its successors.
+//! pass in the order of their arrival, except that small batches can overtake the debt of a large one.
 
 use super::{Amount, Direction, Rate, RateLimiter, RateScope, SharedQuotas};
 use geminga_common::clock::{Clock, Mono};
@@ -49,6 +49,7 @@ struct Charge<'a> {
     amount: Option<Amount>,
     rates: Rates,
     wait: Duration,
+has_overtaken: bool,
 }
 
 impl Drop for Charge<'_> {
@@ -107,30 +108,28 @@ impl PublishRates {
     }
 
     /// Charges every limit, and waits until the messages may be published. With `skips_shared_wait`, only the
-    /// topic's own limit delays them. Cancel-safe.
-    pub(crate) async fn admit(&self, amount: Amount, skips_shared_wait: bool) {
+    /// topic's own limit delays them. Returns whether they have overtaken a debt. Cancel-safe.
+    pub(crate) async fn admit(&self, amount: Amount, skips_shared_wait: bool) -> bool {
         loop {
             let changed = self.changed.notified();
             if !self.is_set() {
-                return;
+return false;
             }
             let mut charge = self.charge(amount, skips_shared_wait);
             // Boxed, so that the timer does not enlarge the future of every send.
             if charge.wait.is_zero() || Box::pin(tokio::time::timeout(charge.wait, changed)).await.is_err() {
                 charge.amount.take();
-                return;
+return charge.has_overtaken;
             }
         }
     }
 
     fn charge(&self, amount: Amount, skips_shared_wait: bool) -> Charge<'_> {
         let (mut state, now) = (self.state.lock(), self.clock.mono());
-        let (mut wait, mut pause) = (Duration::ZERO, None);
+        let (mut wait, mut pause, mut has_overtaken) = (Duration::ZERO, None, false);
         state.each_limiter(|scope, limiter| {
-            if scope == RateScope::Topic || !skips_shared_wait {
-                wait = limiter.wait_for(0, now).map_or(wait, |debt| debt.time.max(wait));
-            }
-            limiter.charge(amount, now);
+            let (own, overtakes) = limiter.enqueue(amount, skips_shared_wait && scope != RateScope::Topic, now);
+(wait, has_overtaken) = (wait.max(own), has_overtaken || overtakes);
             if let Some(debt) = limiter.wait_for(0, now)
                 && pause.is_none_or(|(until, _)| now + debt.time > until)
             {
@@ -139,7 +138,7 @@ impl PublishRates {
         });
         state.times += u64::from(pause.is_some());
         state.pause = pause;
-        Charge { owner: self, amount: Some(amount), rates: state.rates, wait }
+        Charge { owner: self, amount: Some(amount), rates: state.rates, wait, has_overtaken }
     }
 
     /// The limit that the topic's latest messages have exceeded, until its debt is paid.
@@ -179,8 +178,15 @@ mod tests {
         let rates = ten_per_second();
         assert_eq!(wait_of(&rates, 610).await, 0);
         assert_eq!(wait_of(&rates, 500).now_or_never(), None);
-        assert_eq!(futures::join!(wait_of(&rates, 10), wait_of(&rates, 10)), (60, 61));
-    }
+        assert_eq!(futures::join!(wait_of(&rates, 20), wait_of(&rates, 20)), (60, 62));
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_batches_overtake_a_large_one_at_half_the_rate() {
+let rates = ten_per_second();
+wait_of(&rates, 610).await;
+assert_eq!(futures::join!(wait_of(&rates, 10), wait_of(&rates, 10), wait_of(&rates, 20)), (0, 2, 62));
+}
 
     #[tokio::test(start_paused = true)]
     async fn only_a_new_rate_changes_a_wait() {

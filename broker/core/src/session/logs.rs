@@ -1,5 +1,6 @@
 //! A session's access to topics by message index: appends, and reads without a subscription.
 
+use futures::FutureExt as _;
 use super::{Producer, Session};
 use crate::error::TopicError;
 use crate::quota::Amount;
@@ -126,23 +127,22 @@ impl Appender {
         batch: NewBatch,
         reply: Reply<Result<Appended, BatchRefusal>>,
     ) -> impl Future<Output = ()> {
-        self.append_with(batch, AppendOptions::default(), reply)
+        self.append_with(batch, AppendOptions::default(), reply).map(drop)
     }
 
-    /// Like [`Self::append`], with options.
+    /// Like [`Self::append`], with options. Returns whether the request's next batch may set `continues_request`.
     pub async fn append_with(
         &self,
         batch: NewBatch,
         options: AppendOptions,
         reply: Reply<Result<Appended, BatchRefusal>>,
-    ) {
-        let Producer { topic, key, budget, rates, .. } = &self.producer;
+    ) -> bool {
+let Producer { topic, key, budget, rates, .. } = &self.producer;
         let amount = Amount { messages: batch.messages.into(), bytes: batch.payload.len() as u64 };
-        if rates.is_set() && !self.is_closed() {
-            rates.admit(amount, options.continues_request).await;
-        }
+        let has_overtaken = rates.is_set() && !self.is_closed() && rates.admit(amount, options.continues_request).await;
         let permit = budget.take(amount.bytes).await;
         topic.append((*key, self.role.clone()), batch, options.may_be_first, permit, reply);
+!has_overtaken
     }
 }
 

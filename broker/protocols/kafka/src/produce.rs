@@ -83,8 +83,8 @@ impl Producers {
                     Ok(target) => self.append(cx, target, partition, options, reply).await,
                     Err(code) => Err((*code).into()),
                 };
-                continues_request |= queued.is_ok();
-                partitions.push((index, end, queued.map(|()| stored)));
+                continues_request |= matches!(queued, Ok(true));
+                partitions.push((index, end, queued.map(|_| stored)));
             }
             // A copy of the name, so that a refused request's frame is freed.
             let name = StrBytes::from_string(data.name.to_string());
@@ -176,7 +176,7 @@ impl Producers {
         data: PartitionProduceData,
         options: AppendOptions,
         reply: Reply<Result<Appended, BatchRefusal>>,
-    ) -> Result<(), Failure> {
+    ) -> Result<bool, Failure> {
         let Some(appender) = self.0.get(&(target.topic.id, data.index)) else {
             return Err(target
                 .refused
@@ -187,8 +187,7 @@ impl Producers {
         // A request may hold many compressed batches, and other connections share this thread.
         tokio::task::coop::consume_budget().await;
         let batch = check(cx, data.records.unwrap_or_default(), target.rules).await?;
-        appender.append_with(batch, options, reply).await;
-        Ok(())
+        Ok(appender.append_with(batch, options, reply).await)
     }
 }
 
