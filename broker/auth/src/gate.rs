@@ -128,17 +128,21 @@ impl Gate {
     }
 }
 
-/// Wakes the connections at most once per interval, however often the metadata changes.
+/// Wakes the connections when the metadata changes, but at most once per interval.
 async fn follow_changes(
     authenticator: Arc<dyn Authenticator>,
     mut records: watch::Receiver<u64>,
     sender: watch::Sender<u64>,
 ) {
     loop {
-        tokio::time::sleep(RECHECK_INTERVAL).await;
+        let has_changed = tokio::select! {
+            Ok(()) = records.changed() => true,
+            () = tokio::time::sleep(RECHECK_INTERVAL) => false,
+        };
         let version = authenticator.version();
-        if records.borrow_and_update().has_changed() || version != *sender.borrow() {
+if has_changed || version != *sender.borrow() {
             sender.send_replace(version);
+tokio::time::sleep(RECHECK_INTERVAL).await;
         }
     }
 }
