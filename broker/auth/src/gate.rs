@@ -140,9 +140,9 @@ async fn follow_changes(
             () = tokio::time::sleep(RECHECK_INTERVAL) => false,
         };
         let version = authenticator.version();
-if has_changed || version != *sender.borrow() {
+        if has_changed || version != *sender.borrow() {
             sender.send_replace(version);
-tokio::time::sleep(RECHECK_INTERVAL).await;
+            tokio::time::sleep(RECHECK_INTERVAL).await;
         }
     }
 }

@@ -118,3 +118,24 @@ pub async fn adopt(namespaces: &Namespaces, topic: &TopicName) -> Result<(), Nam
     };
     namespaces.update_topic_record(topic, mark).await
 }
+
+/// Follows up on a retention policy that an administrator has set: it replaces the more exact configs.
+pub fn retention_replaced(record: &mut TopicRecord) {
+    let configs = &mut record.kafka_configs;
+    if deletes(configs) && !configs.is_empty() {
+        configs.insert(REPLICATION_FACTOR.name.to_owned(), REPLICATION_FACTOR.text(configs).to_owned());
+        configs.retain(|name, _| name != RETENTION_TIME.name && name != RETENTION_BYTES.name);
+    }
+}
+
+/// Follows up on a compaction threshold that an administrator has changed. The short retention of a compacted log
+/// ends with its compaction.
+pub fn threshold_replaced(record: &mut TopicRecord) {
+    if !deletes(&record.kafka_configs) && record.policies.compaction_threshold.is_none_or(|bytes| bytes <= 0)
+    {
+        record
+            .policies
+            .retention
+            .take_if(|it| (1..DEFAULT_RETENTION.time_minutes).contains(&it.time_minutes));
+    }
+}

@@ -26,6 +26,8 @@ pub struct UnloadedTopic {
     pub name: TopicName,
     /// Stored bytes, without replicas.
     pub storage_bytes: u64,
+    /// The size of the compacted view.
+    pub view_bytes: u64,
     /// The part of `storage_bytes` that is in the object store.
     pub offloaded_bytes: u64,
     /// Its subscriptions, without those of replicators.

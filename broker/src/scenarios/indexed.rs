@@ -231,6 +231,12 @@ async fn compaction_keeps_offsets_and_keeps_tombstones_for_the_retention_time() 
     eventually("the log is trimmed", async || bench.snapshot().await.ledger.entries == 0).await;
     append(&bench, batch(&[("d", "5", 1)])).await.unwrap();
     assert_eq!(read(&bench, 3, true).await.unwrap(), "3=4 4= 5=5");
+    let name = topic("t");
+    let updated = bench.server.admin.namespaces().update_topic_record(&name, |record| {
+        record.kafka_configs.insert("delete.retention.ms".into(), "0".into());
+        Ok(())
+    });
+    updated.await.unwrap();
     bench.compact().await;
     assert_eq!(read(&bench, 0, true).await.unwrap(), "1=2 3=4 5=5");
     assert_eq!(bench.read_view().await, [pair("b", 2), pair("a", 4), pair("d", 5)]);

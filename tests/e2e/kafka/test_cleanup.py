@@ -97,6 +97,22 @@ def test_purged_records_stay_away(server: Server, kafka: Kafka) -> None:
     assert (earliest(kafka, topic), contents(kafka, topic)) == (2, "c=1")
 
 
+def test_changes_through_both_apis_hide_nothing_unasked(server: Server, kafka: Kafka) -> None:
+    def retain(topic: str, minutes: int, size: int) -> None:
+        server.rest("POST", f"{TOPICS}/{topic}/retention", {"retentionTimeInMinutes": minutes, "retentionSizeInMB": size})
+
+    raised, replaced = kafka.topic(), kafka.topic(retention_ms=1000)
+    uncompacted = kafka.topic(cleanup_policy="compact", delete_retention_ms=1000)
+    retain(raised, 0, 0)
+    alter(kafka, raised, "retention.ms", "86400000")
+    retain(replaced, 1, -1)
+    server.rest("DELETE", f"{TOPICS}/{uncompacted}/compactionThreshold")
+    for topic, time_ms in ((raised, 86_400_000), (replaced, 60_000), (uncompacted, WEEK_MS)):
+        assert (config(kafka, topic, "retention.ms"), config(kafka, topic, "retention.bytes")) == (str(time_ms), "-1")
+        kafka.write(topic, records("a=1", 5))
+        assert contents(kafka, topic) == "a=1"
+
+
 def test_a_backlog_outlives_the_retention(server: Server, kafka: Kafka) -> None:
     topic = kafka.topic(retention_ms=1000)
     server.rest("PUT", f"{TOPICS}/{topic}/subscription/slow")
@@ -145,7 +161,7 @@ def test_young_records_are_not_compacted(kafka: Kafka) -> None:
 
 
 def test_retention_applies_to_the_compacted_records(server: Server, kafka: Kafka) -> None:
-    topic, keys = kafka.topic(cleanup_policy="compact,delete"), [*range(10), *[9] * 10]
+    topic, keys = kafka.topic(cleanup_policy="compact,delete", retention_ms=-1), [*range(10), *[9] * 10]
     kafka.write(topic, [Record(b"%d" % key, os.urandom(100_000)) for key in keys], batch_num_messages=1)
     alter(kafka, topic, "max.compaction.lag.ms", "1")
     wait_until(lambda: list(kafka.log(topic)) == [*range(9), 19], "the topic is compacted")

@@ -70,7 +70,7 @@ fn activity(topic: &Snapshot) -> Activity {
         throughput_in,
         throughput_out: topic.rates_out[1],
         backlog: subscriptions.iter().map(|sub| sub.backlog).sum(),
-        storage_bytes: topic.ledger.bytes,
+        storage_bytes: topic.ledger.bytes + topic.compaction.view.map_or(0, |(.., bytes)| bytes),
         backlog_messages: subscriptions.iter().map(|sub| sub.backlog_messages.messages).sum(),
         backlog_is_estimate: subscriptions.iter().any(|sub| !sub.backlog_messages.is_exact),
         connected_consumers: subscriptions.iter().map(|sub| sub.connected).sum(),
@@ -85,7 +85,7 @@ fn unloaded_activity(topic: &UnloadedTopic) -> Activity {
         backlog: topic.subscriptions.iter().map(|sub| sub.entries).sum(),
         backlog_messages: topic.subscriptions.iter().map(|sub| sub.messages.messages).sum(),
         backlog_is_estimate: topic.subscriptions.iter().any(|sub| !sub.messages.is_exact),
-        storage_bytes: topic.storage_bytes,
+        storage_bytes: topic.storage_bytes + topic.view_bytes,
         ..Activity::default()
     }
 }

@@ -18,7 +18,8 @@ use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{ALL_POLICIES, Permission, PolicyOperation};
 use geminga_broker_catalog::{
-    AutoSubscriptionCreation, NamespaceError, Policies, TopicPolicies, TopicRecord, lenient_json,
+    AutoSubscriptionCreation, NamespaceError, Policies, TopicPolicies, TopicRecord, kafka_configs,
+    lenient_json,
 };
 use geminga_common::names::{NamespaceName, TopicName};
 use serde::Serialize;
@@ -367,6 +368,11 @@ async fn set_topic_field(
                 invalid = Some(error.to_string());
                 return Err(NamespaceError::Refused("invalid policy value"));
             }
+        }
+        match row.field {
+            "retention" => kafka_configs::retention_replaced(record),
+            "compaction_threshold" => kafka_configs::threshold_replaced(record),
+            _ => {}
         }
         Ok(())
     });

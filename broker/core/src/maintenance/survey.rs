@@ -20,6 +20,7 @@ use geminga_broker_storage::cursor::ledger_list::Chain;
 use geminga_broker_storage::cursor::log_state::Cursors;
 use geminga_broker_storage::cursor::{self, AckState, CursorImage, CursorLog, Log as _};
 use geminga_broker_storage::managed_ledger::record;
+use geminga_broker_storage::managed_ledger::side::Purpose;
 use geminga_broker_storage::managed_ledger::state::State;
 use geminga_common::error::Code;
 use geminga_common::ids::Position;
@@ -180,6 +181,12 @@ async fn measure_topic(
     Ok(Some(UnloadedTopic {
         name: name.clone(),
         storage_bytes: state.totals().1,
+        view_bytes: state
+            .side
+            .iter()
+            .filter(|it| it.purpose == Purpose::Compacted)
+            .map(|it| it.ledger.length)
+            .sum(),
         offloaded_bytes: state.offloaded_bytes(),
         subscriptions: subscriptions.into(),
     }))

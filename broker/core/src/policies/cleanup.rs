@@ -26,13 +26,18 @@ pub(super) fn apply(
     let policy = own.retention.unwrap_or(configs::inherited_retention(of_namespace));
     // A config is exact, but applies only while the policy is its rounded value: the REST API may change that.
     let exact = |config: Config, units: i64, unit: i64| {
-        let is_current =
-            |value: &i64| configs::deletes(set) && i64::from(configs::to_units(*value, unit)) == units;
+        let is_current = |value: &i64| {
+            own.retention.is_some()
+                && configs::deletes(set)
+                && i64::from(configs::to_units(*value, unit)) == units
+        };
         u64::try_from(config.number(set).filter(is_current).unwrap_or(units.saturating_mul(unit))).ok()
     };
     let retention = Retention {
         time_ms: exact(configs::RETENTION_TIME, policy.time_minutes.into(), MINUTE_MS),
-        size_bytes: exact(configs::RETENTION_BYTES, policy.size_mb, MIB),
+        // Kafka keeps its open segment even at 0.
+        size_bytes: exact(configs::RETENTION_BYTES, policy.size_mb, MIB)
+            .map(|bytes| if bytes == 0 && policy.size_mb > 0 { MIB as u64 } else { bytes }),
     };
     // `compact,delete` stores no threshold, because release 0.2 would then keep the view for ever.
     if let Some(bytes) = configs::compaction_threshold(set)
@@ -57,9 +62,8 @@ pub(super) fn apply(
     };
     policies.backlog.retention = retention;
     if compacts && view_expires {
-        // The view serves the retention, so the original entries can go sooner.
-        policies.backlog.retention.time_ms =
-            Some(retention.time_ms.unwrap_or(u64::MAX).min(cleanup.tombstone_ms));
+        // The view is kept without a time limit, but the original entries need not be.
+        policies.backlog.retention.time_ms.get_or_insert(cleanup.tombstone_ms);
     }
     policies.cleanup = Some(Box::new(cleanup));
 }

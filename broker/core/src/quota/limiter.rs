@@ -137,10 +137,10 @@ pub(crate) struct RateLimiter {
     refilled: Mono,
     /// The part of the rate that this broker earns.
     share: f64,
-/// When the debt of the latest large batch is paid.
-large_until: Mono,
-/// When the next small batch may overtake that debt.
-overtakes_at: Mono,
+    /// When the debt of the latest large batch is paid.
+    large_until: Mono,
+    /// When the next small batch may overtake that debt.
+    overtakes_at: Mono,
 }
 
 impl RateLimiter {
@@ -163,7 +163,14 @@ impl RateLimiter {
                 reserve: 0.0,
             })
         };
-        Self { rate, buckets: rate.per_period.map(bucket), refilled: now, share: 1.0, large_until: Mono::ZERO, overtakes_at: Mono::ZERO }
+        Self {
+            rate,
+            buckets: rate.per_period.map(bucket),
+            refilled: now,
+            share: 1.0,
+            large_until: Mono::ZERO,
+            overtakes_at: Mono::ZERO,
+        }
     }
 
     /// Adds the topic's published messages and bytes per second to a limit that is relative to them.
@@ -246,27 +253,28 @@ impl RateLimiter {
         }
     }
 
-/// Charges a batch. Returns how long it must wait, and whether it overtakes an earlier debt.
-///
-/// A batch is large if it exceeds a bucket or is the rest of a request that has passed. While its debt is paid, small
-/// batches pass at half the rate, so that it does not stall all other senders. They add to the debt.
-pub(crate) fn enqueue(&mut self, amount: Amount, has_passed: bool, now: Mono) -> (Duration, bool) {
-let debt = |this: &mut Self| this.wait_for(0, now).map_or(Duration::ZERO, |wait| wait.time);
-let wait = if has_passed { Duration::ZERO } else { debt(self) };
-self.charge(amount, now);
-let counts = self.buckets.iter().zip([amount.messages, amount.bytes]);
-let seconds = counts.filter_map(|(it, count)| Some(count as f64 / it.as_ref()?.per_second)).fold(0.0, f64::max);
-let turn = self.overtakes_at.max(now);
-if has_passed || seconds > f64::from(self.rate.period_seconds) {
-self.large_until = now + debt(self);
-} else if turn < self.large_until.min(now + wait) {
-self.overtakes_at = turn + Duration::from_secs_f64(2.0 * seconds / self.share);
-return (turn.saturating_sub(now), true);
-}
-(wait, false)
-}
+    /// Charges a batch. Returns how long it must wait, and whether it overtakes an earlier debt.
+    ///
+    /// A batch is large if it exceeds a bucket or is the rest of a request that has passed. While its debt is paid, small
+    /// batches pass at half the rate, so that it does not stall all other senders. They add to the debt.
+    pub(crate) fn enqueue(&mut self, amount: Amount, has_passed: bool, now: Mono) -> (Duration, bool) {
+        let debt = |this: &mut Self| this.wait_for(0, now).map_or(Duration::ZERO, |wait| wait.time);
+        let wait = if has_passed { Duration::ZERO } else { debt(self) };
+        self.charge(amount, now);
+        let counts = self.buckets.iter().zip([amount.messages, amount.bytes]);
+        let seconds =
+            counts.filter_map(|(it, count)| Some(count as f64 / it.as_ref()?.per_second)).fold(0.0, f64::max);
+        let turn = self.overtakes_at.max(now);
+        if has_passed || seconds > f64::from(self.rate.period_seconds) {
+            self.large_until = now + debt(self);
+        } else if turn < self.large_until.min(now + wait) {
+            self.overtakes_at = turn + Duration::from_secs_f64(2.0 * seconds / self.share);
+            return (turn.saturating_sub(now), true);
+        }
+        (wait, false)
+    }
 
-/// Returns the tokens of work that was not done.
+    /// Returns the tokens of work that was not done.
     pub(crate) fn refund(&mut self, amount: Amount) {
         self.receive([amount.messages as f64, amount.bytes as f64], self.refilled);
     }

@@ -49,7 +49,7 @@ struct Charge<'a> {
     amount: Option<Amount>,
     rates: Rates,
     wait: Duration,
-has_overtaken: bool,
+    has_overtaken: bool,
 }
 
 impl Drop for Charge<'_> {
@@ -113,13 +113,13 @@ impl PublishRates {
         loop {
             let changed = self.changed.notified();
             if !self.is_set() {
-return false;
+                return false;
             }
             let mut charge = self.charge(amount, skips_shared_wait);
             // Boxed, so that the timer does not enlarge the future of every send.
             if charge.wait.is_zero() || Box::pin(tokio::time::timeout(charge.wait, changed)).await.is_err() {
                 charge.amount.take();
-return charge.has_overtaken;
+                return charge.has_overtaken;
             }
         }
     }
@@ -128,8 +128,9 @@ return charge.has_overtaken;
         let (mut state, now) = (self.state.lock(), self.clock.mono());
         let (mut wait, mut pause, mut has_overtaken) = (Duration::ZERO, None, false);
         state.each_limiter(|scope, limiter| {
-            let (own, overtakes) = limiter.enqueue(amount, skips_shared_wait && scope != RateScope::Topic, now);
-(wait, has_overtaken) = (wait.max(own), has_overtaken || overtakes);
+            let (own, overtakes) =
+                limiter.enqueue(amount, skips_shared_wait && scope != RateScope::Topic, now);
+            (wait, has_overtaken) = (wait.max(own), has_overtaken || overtakes);
             if let Some(debt) = limiter.wait_for(0, now)
                 && pause.is_none_or(|(until, _)| now + debt.time > until)
             {
@@ -179,14 +180,14 @@ mod tests {
         assert_eq!(wait_of(&rates, 610).await, 0);
         assert_eq!(wait_of(&rates, 500).now_or_never(), None);
         assert_eq!(futures::join!(wait_of(&rates, 20), wait_of(&rates, 20)), (60, 62));
-}
+    }
 
-#[tokio::test(start_paused = true)]
-async fn small_batches_overtake_a_large_one_at_half_the_rate() {
-let rates = ten_per_second();
-wait_of(&rates, 610).await;
-assert_eq!(futures::join!(wait_of(&rates, 10), wait_of(&rates, 10), wait_of(&rates, 20)), (0, 2, 62));
-}
+    #[tokio::test(start_paused = true)]
+    async fn small_batches_overtake_a_large_one_at_half_the_rate() {
+        let rates = ten_per_second();
+        wait_of(&rates, 610).await;
+        assert_eq!(futures::join!(wait_of(&rates, 10), wait_of(&rates, 10), wait_of(&rates, 20)), (0, 2, 62));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_new_rate_changes_a_wait() {

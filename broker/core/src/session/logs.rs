@@ -1,6 +1,5 @@
 //! A session's access to topics by message index: appends, and reads without a subscription.
 
-use futures::FutureExt as _;
 use super::{Producer, Session};
 use crate::error::TopicError;
 use crate::quota::Amount;
@@ -9,6 +8,7 @@ use crate::topic::{
     Activation, Appended, BatchRefusal, Client, LogReader, NewBatch, NewOwner, ProducerSink, ProducerSpec,
     SequenceIds, TopicHandle,
 };
+use futures::FutureExt as _;
 use geminga_broker_auth::TopicOperation;
 use geminga_common::ids::Position;
 use geminga_common::metadata::cluster_level::Level;
@@ -137,12 +137,13 @@ impl Appender {
         options: AppendOptions,
         reply: Reply<Result<Appended, BatchRefusal>>,
     ) -> bool {
-let Producer { topic, key, budget, rates, .. } = &self.producer;
+        let Producer { topic, key, budget, rates, .. } = &self.producer;
         let amount = Amount { messages: batch.messages.into(), bytes: batch.payload.len() as u64 };
-        let has_overtaken = rates.is_set() && !self.is_closed() && rates.admit(amount, options.continues_request).await;
+        let has_overtaken =
+            rates.is_set() && !self.is_closed() && rates.admit(amount, options.continues_request).await;
         let permit = budget.take(amount.bytes).await;
         topic.append((*key, self.role.clone()), batch, options.may_be_first, permit, reply);
-!has_overtaken
+        !has_overtaken
     }
 }
 

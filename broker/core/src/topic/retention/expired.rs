@@ -24,13 +24,12 @@ impl Rule {
     /// `None` if the topic has no retention or an unlimited one.
     pub(in crate::topic) fn of(topic: &TopicState) -> Option<Self> {
         let of_view = topic.policies.view_retention();
+        let has_view = of_view.is_some() && topic.compacted.is_some();
         let retention = of_view.unwrap_or(topic.policies.backlog.retention);
-        (retention != Retention::FOREVER && (retention != Retention::NONE || of_view.is_some())).then(|| {
-            Self {
-                before_ms: retention.time_ms.map(|ms| topic.wall_ms().saturating_sub(ms)),
-                bytes: retention.size_bytes,
-                covers_view: of_view.is_some() || topic.compaction_hold().is_none(),
-            }
+        (retention != Retention::FOREVER && (retention != Retention::NONE || has_view)).then(|| Self {
+            before_ms: retention.time_ms.map(|ms| topic.wall_ms().saturating_sub(ms)),
+            bytes: retention.size_bytes,
+            covers_view: of_view.is_some() || topic.compaction_hold().is_none(),
         })
     }
 
@@ -53,6 +52,14 @@ pub(super) struct Found {
 
 /// Finds the first entry that the rule keeps, or `limit` if that comes first.
 pub(super) async fn find(topic: Resume<()>, rule: Rule, limit: Position) -> Result<Found, TopicError> {
+    match search(topic.clone(), rule, limit).await {
+        // A ledger may have been trimmed, or the view replaced, during the search.
+        Err(_) => Box::pin(search(topic, rule, limit)).await,
+        found => found,
+    }
+}
+
+async fn search(topic: Resume<()>, rule: Rule, limit: Position) -> Result<Found, TopicError> {
     let state = topic.ask(move |topic, reply| {
         let view = topic.view_reader().filter(|_| rule.covers_view);
         reply.send(Ok((topic.positions(rule.covers_view).first(), view)));

@@ -92,10 +92,10 @@ impl Publisher {
     /// Waits for all pending messages, and returns whether they were stored.
     pub(super) async fn flush(&mut self, cx: &mut Context<'_>) -> Result<bool, Exception> {
         let mut stored = poll_fn(|task| self.confirms.poll(task, cx.metrics).map(Ok::<(), Exception>));
-if cx.writer.call(&mut stored).await.is_err() {
-// A publish rate can hold the messages for longer than a call may take.
-cx.writer.blocked(stored).await??;
-}
+        if cx.writer.call(&mut stored).await.is_err() {
+            // A publish rate can hold the messages for longer than a call may take.
+            cx.writer.blocked(stored).await??;
+        }
         Ok(self.confirms.report(self.channel, &mut cx.writer.out))
     }
 }

@@ -135,8 +135,18 @@ impl Inherited {
         if changed(&[MESSAGE_BYTES]) {
             record.policies.max_message_size = message_size_policy(&configs);
         }
-        if changed(&[CLEANUP_POLICY, RETENTION_TIME, RETENTION_BYTES, DELETE_RETENTION, MIN_COMPACTION_LAG]) {
-            record.policies.retention = self.retention_policy(&configs);
+        let mut wanted = configs.clone();
+        let sources: &[Config] = if deletes(&configs) {
+            &[RETENTION_TIME, RETENTION_BYTES]
+        } else {
+            &[CLEANUP_POLICY, DELETE_RETENTION, MIN_COMPACTION_LAG]
+        };
+        if changed(sources) || deletes(&before) != deletes(&configs) {
+            // The zeros of a policy that keeps nothing are no limits to carry over.
+            if record.policies.retention.is_some_and(|it| it.time_minutes == 0) && deletes(&configs) {
+                sources.iter().filter(|it| !changed(&[**it])).for_each(|it| drop(wanted.remove(it.name)));
+            }
+            record.policies.retention = self.retention_policy(&wanted);
         }
         if changed(&[CLEANUP_POLICY, SEGMENT_BYTES, INTERNAL_SEGMENT_BYTES])
             && (only_compacts(&before) || only_compacts(&configs))
@@ -144,7 +154,7 @@ impl Inherited {
             record.policies.compaction_threshold =
                 compaction_threshold(&configs).filter(|_| only_compacts(&configs));
         }
-        record.kafka_configs = configs;
+        record.kafka_configs = wanted;
         Ok(())
     }
 

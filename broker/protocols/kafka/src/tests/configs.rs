@@ -62,6 +62,14 @@ fn policies_from_the_rest_api_are_shown_and_survive_other_changes() {
     );
 }
 
+#[test]
+fn a_retention_that_equals_the_inherited_one_survives_other_changes() {
+    let (inherited, mut record) = (Inherited::new(retention(-1, -1), 1000), TopicRecord::default());
+    record.policies.retention = retention(-1, -1);
+    inherited.write(&mut record, configs("cleanup.policy=delete delete.retention.ms=5")).unwrap();
+    assert_eq!(record.policies.retention, retention(-1, -1));
+}
+
 async fn alter(cx: &Context, operation: i8, key: &'static str, value: &'static str) -> i16 {
     let change = AlterableConfig::default()
         .with_name(key.into())
@@ -105,7 +113,7 @@ async fn only_valid_changes_by_an_admin_take_effect() {
         let info = cx.topic("t").await.unwrap();
         assert_eq!(
             (&info.record.kafka_configs, info.settings.reads_compacted),
-            (&configs(&format!("{expected} replication.factor=1")), operation == 3)
+            (&configs(&format!("{expected} replication.factor=3")), operation == 3)
         );
     }
 }
