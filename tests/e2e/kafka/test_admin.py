@@ -109,7 +109,7 @@ segment.jitter.ms=7 segment.ms=700 unclean.leader.election.enable=true
 
 def test_every_config_reads_back_and_can_be_reset(kafka: Kafka) -> None:
     configs = dict(word.split("=") for word in ALL_CONFIGS.split())
-    topic, plain = kafka.topic(**configs), kafka.topic()
+    topic, plain = kafka.topic(1, "", **configs), kafka.topic()
     assert {name: config(kafka, topic, name) for name in configs} == configs
     with refused("INVALID_CONFIG"):
         alter(kafka, topic, "min.compaction.lag.ms", "71")

@@ -2,6 +2,7 @@
 
 import gzip
 import struct
+from typing import Any
 
 import lz4.frame
 import pytest
@@ -20,20 +21,20 @@ BODY = PLAIN[HEADER_LENGTH:]
 SINGLE = wire.batch([Record(b"k", b"v")])
 
 
-def packed(codec, body, like=PLAIN):
+def packed(codec: int, body: bytes, like: bytes = PLAIN) -> bytes:
     data = patched(like[:HEADER_LENGTH] + body, wire.ATTRIBUTES_AT, bytes([0, codec]))
     return patched(data, wire.LENGTH_AT, int32(len(data) - 12))
 
 
-def lz4_frame(data=BODY, **options):
-    return lz4.frame.compress(data, **{"block_linked": False, "block_size": lz4.frame.BLOCKSIZE_MAX64KB} | options)
+def lz4_frame(data: bytes = BODY, **options: int) -> bytes:
+    return bytes(lz4.frame.compress(data, **{"block_linked": False, "block_size": lz4.frame.BLOCKSIZE_MAX64KB} | options))
 
 
-def snappy_stream(version=1, compatible=1):
-    return b"\x82SNAPPY\0" + int32(version) + int32(compatible) + wire.sized(snappy.compress(BODY))
+def snappy_stream(version: int = 1) -> bytes:
+    return b"\x82SNAPPY\0" + int32(version) + int32(1) + wire.sized(snappy.compress(BODY))
 
 
-def one_record(fields):
+def one_record(fields: bytes) -> bytes:
     return packed(0, bytes([2 * len(fields)]) + fields, SINGLE)
 
 
@@ -77,7 +78,7 @@ def test_an_unusual_batch(kafka: Kafka, name: str) -> None:
 
 
 def test_times_outside_the_limits_are_refused(kafka: Kafka) -> None:
-    limits = {"message_timestamp_before_max_ms": 3 * HOUR_MS, "message_timestamp_after_max_ms": HOUR_MS}
+    limits: dict[str, Any] = {"message_timestamp_before_max_ms": 3 * HOUR_MS, "message_timestamp_after_max_ms": HOUR_MS}
     topic, stamped = kafka.topic(**limits), kafka.topic(message_timestamp_type="LogAppendTime", **limits)
     for hours in (-4, 4):
         records = [Record(b"k", b"v", (), NOW_MS + hours * HOUR_MS)]

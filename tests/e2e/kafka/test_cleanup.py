@@ -25,7 +25,7 @@ def records(text: str, age_s: float = 0) -> list[Record]:
 
 
 def contents(kafka: Kafka, topic: str) -> str:
-    return b" ".join(one.key + b"=" + (one.value or b"") for one in kafka.read(topic) if one.key != b"roll").decode()
+    return b" ".join(b"%s=%s" % (one.key or b"", one.value or b"") for one in kafka.read(topic) if one.key != b"roll").decode()
 
 
 def await_contents(kafka: Kafka, topic: str, expected: str) -> None:

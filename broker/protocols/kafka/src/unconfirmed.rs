@@ -2,7 +2,7 @@
 //!
 //! A producer that a partition does not know may start at any sequence number, because the topic may have been
 //! created again. But it must not start with the successor of a failed batch, or the partition would refuse the
-//! repeat of that batch for good.
+//! repeat of that batch permanently.
 
 use crate::batch::header::BatchHeader;
 use kafka_protocol::messages::produce_request::PartitionProduceData;
