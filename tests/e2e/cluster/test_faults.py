@@ -12,6 +12,7 @@ def test_faults(binary: str, etcd: str, scenario_consumer: str, audit: str, long
     tools.require("strace")
     programs = ["--server", binary, "--consumer", scenario_consumer, "--audit", audit, "--etcd", etcd]
     # Each acknowledgement waits for its receipt, so beside other tests the consumers cannot keep up with the default rate.
+    # On a loaded machine, the consumers' acknowledgements with receipts fall minutes behind at a higher rate.
     size = ["--faults=all"] if long else ["--faults=short", "--rate=100"]
     run_script("e2e.cluster.faults", *programs, *size)
 

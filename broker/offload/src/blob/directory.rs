@@ -6,8 +6,8 @@
 //! after the sweep, can leave a file behind. In a standalone the sweep stalls with it.
 //!
 //! The directory may be on a file system that gets unmounted. Only writing the identity object creates the
-//! directory. After the identity is read, objects are written only to the same device and inode, so nothing
-//! lands under an empty mount point.
+//! directory. After the identity is read, each write first checks that the device and inode are the same. Only
+//! a write at the instant of the unmount can land under the empty mount point.
 
 use super::requests::{self, blob_error, expired, failed, payload};
 use super::{BlobError, BlobStore, ListedObject, Part, StoreFuture, UploadId};
