@@ -15,7 +15,7 @@ from .chart import CHART, TRIAL
 from .kubernetes import ApiServer, Object
 from .sandbox import ROOT, Container, Process, Sandbox, run, tool
 
-FIRST_CHART = "d59176e2"
+FIRST_CHART = ROOT / "tests/upgrade/0.2/chart.tar.xz"
 NAMESPACE = "upgrade"
 CORE = f"api/v1/namespaces/{NAMESPACE}"
 SETS = ("geminga-bookie", "geminga-etcd")
@@ -93,8 +93,7 @@ def labels(value: str) -> str:
 
 def check(sandbox: Sandbox) -> None:
     api = ApiServer(sandbox)
-    run("git", "-C", ROOT, "archive", "-o", sandbox.work / "old.tar", f"{FIRST_CHART}:deploy/helm/geminga")
-    run("tar", "-xf", sandbox.work / "old.tar", "-C", sandbox.directory("old"))
+    run("tar", "-xf", FIRST_CHART, "-C", sandbox.directory("old"))
     os.environ |= {"KUBECONFIG": str(api.kubeconfig), "HOME": str(sandbox.directory("home"))}
     api.wait()
     command = [

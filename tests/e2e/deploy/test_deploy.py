@@ -5,8 +5,6 @@ import pytest
 from harness import tools
 from harness.processes import run_script
 
-from .rollout import FIRST_CHART
-
 pytestmark = [pytest.mark.full, pytest.mark.slow(4)]
 PROGRAMS = {
     "systemd": ["systemd-analyze"],
@@ -23,6 +21,4 @@ def test_deployment(binary: str, part: str) -> None:
     if not tools.succeeds(*NESTED_NAMESPACES.split()):
         raise tools.NotPossible("the deployment files need user, network and process namespaces")
     tools.require(*PROGRAMS[part])
-    if part == "rollout" and not tools.succeeds("git", "-C", tools.REPOSITORY, "cat-file", "-e", FIRST_CHART):
-        raise tools.NotPossible("the chart of release 0.2 needs the git history")
     run_script("e2e.deploy.main", binary, tools.install_etcd("3.6"), part)
