@@ -129,7 +129,7 @@ fn add_groups(stats: &mut TopicStats, groups: Option<&GroupLoad>, topic: &TopicN
     }
 }
 
-/// A broker of release 0.2 has no extended stats, so its entries stand in for messages.
+/// A broker of release 0.2 has no extended stats, so each entry counts as one message.
 fn estimate_extended(stats: &mut TopicStats) {
     let total = stats.extended.insert(ExtendedStats::default());
     for sub in stats.subscriptions.values_mut() {

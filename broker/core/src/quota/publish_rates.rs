@@ -69,7 +69,7 @@ impl PublishRates {
         Self { clock, is_set: AtomicBool::new(false), state: Mutex::default(), changed: Notify::new() }
     }
 
-    /// Sets the limits. If a rate has changed, the senders that wait are charged anew.
+    /// Sets the limits. If a rate has changed, the senders that wait are charged again.
     pub(crate) fn configure(&self, own: Option<Rate>, shared: Option<SharedQuotas>) {
         let (mut state, mut rates) = (self.state.lock(), Rates::default());
         RateLimiter::configure(&mut state.own, own, self.clock.mono());

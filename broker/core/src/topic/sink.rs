@@ -128,7 +128,7 @@ pub trait ConsumerSink: Send + Sync {
     /// Queues entries for the client, in order. It must take all of them.
     fn deliver(&self, info: DeliveryInfo, entries: &mut dyn Iterator<Item = DeliveredEntry<'_>>);
 
-    /// Whether the client acknowledges a batch of which it was told to skip some messages.
+    /// Whether the client acknowledges a batch that was delivered with some messages marked as skipped.
     fn acknowledges_partial_batches(&self) -> bool {
         true
     }

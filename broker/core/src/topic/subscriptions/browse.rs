@@ -33,7 +33,7 @@ pub(in crate::topic) fn is_only_compacted(topic: &TopicState, from: Position) ->
 }
 
 /// Reads the next entries of a range. It skips those that are permanently lost, aborted or acknowledged. Without a
-/// subscription, the compacted view stands in for trimmed ledgers.
+/// subscription, it reads the compacted view where the log is trimmed or expired.
 pub(in crate::topic) fn read(
     subs: &Subscriptions,
     topic: &mut TopicState,

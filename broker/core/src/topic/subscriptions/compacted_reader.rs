@@ -3,7 +3,7 @@
 //! Entries and messages that compaction has removed are acknowledged as the read passes them, because no
 //! consumer will.
 //!
-//! Most clients never acknowledge a batch of which they were told to skip a part. Their durable subscriptions get
+//! Most clients never acknowledge a batch with messages that are marked as skipped. Their durable subscriptions get
 //! the kept messages as a smaller, *renumbered* batch, and acknowledgements of its parts are translated back.
 
 use super::subscription::Subscription;

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 const BATCH_MAX: usize = 512;
 /// Publishes that have waited this long for room no longer delay the pings and acknowledgements behind them.
 const BLOCKED_AFTER: Duration = Duration::from_millis(100);
-/// The most bytes of further publishes that are read meanwhile.
+/// The most bytes of further publishes that are read while a publish is blocked.
 const READ_AHEAD_BYTES: usize = 256 << 10;
 
 type Confirms = mpsc::Sender<Confirm>;
