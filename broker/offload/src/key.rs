@@ -7,6 +7,9 @@ use geminga_common::checksum::crc32c;
 use geminga_common::ids::{LedgerId, TopicId};
 use std::fmt;
 
+/// The ledger id in the key of an archive node, which lists old ledgers of a topic.
+pub const ARCHIVE_NODE: LedgerId = LedgerId(u64::MAX);
+
 /// Random id of one upload attempt. Never reused within a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AttemptId(pub u64);

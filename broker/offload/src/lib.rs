@@ -20,6 +20,7 @@
 //! | [`verify`], `range_source` | read an object back and check it |
 //! | [`unfinished_uploads`] | commits or abandons an upload that a previous owner left behind |
 //! | [`release`] | the last check before bookie copies are deleted |
+//! | [`small`] | objects that are written and read whole |
 //! | [`sweep`] | deletes the objects that metadata lists as garbage |
 //! | [`reader`] | reads entries: range requests, block cache, read-ahead |
 //! | [`disk_cache`] | optional block cache on local disk |
@@ -44,6 +45,7 @@ mod part_buffer;
 mod range_source;
 pub mod reader;
 pub mod release;
+pub mod small;
 pub mod state;
 pub mod state_encoding;
 mod store_calls;

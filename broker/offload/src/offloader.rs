@@ -111,6 +111,10 @@ impl Offloader {
         self.waiting.lock().contains(&topic)
     }
 
+    pub(crate) fn new_attempt_id(&self) -> AttemptId {
+        AttemptId(self.rng.lock().next_u64())
+    }
+
     pub(crate) async fn acquire_slot(&self, topic: TopicId) -> Option<SemaphorePermit<'_>> {
         if let Ok(permit) = self.permits.try_acquire() {
             return Some(permit);
@@ -126,7 +130,7 @@ impl Offloader {
         record: &dyn TopicRecord,
     ) -> Result<Vec<ObjectRef>, OffloadError> {
         let _permit = self.acquire_slot(ledgers[0].0.attributes.topic_id).await;
-        let id = AttemptId(self.rng.lock().next_u64());
+        let id = self.new_attempt_id();
         ledgers.iter_mut().for_each(|(job, _)| job.attributes.attempt = id.0);
         let ids: Vec<_> = ledgers.iter().map(|(job, _)| job.attributes.ledger).collect();
         let attributes = &ledgers[0].0.attributes;

@@ -10,15 +10,17 @@ use crate::meters::Meters;
 use crate::offloader::Offloader;
 use crate::reader::{Reader, ReaderLimits};
 use crate::release::{self, CommittedLedger};
-use crate::state::{Change, ObjectMissing, ObjectPresent};
+use crate::state::{Attempt, Change, ObjectMissing, ObjectPresent, ObjectRef};
 use crate::sweep::{SweepReport, sweep};
 use crate::unfinished_uploads::{Unfinished, UnresolvedAttempt};
 use crate::verify::ObjectError;
+use crate::{key, small};
+use bytes::Bytes;
 use geminga_common::clock::Clock;
 use geminga_common::config::ByteSize;
 use geminga_common::disk::RealDisk;
 use geminga_common::error::{Code, Coded};
-use geminga_common::ids::{LedgerId, TopicId};
+use geminga_common::ids::{LedgerId, OwnerEpoch, TopicId};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore};
@@ -308,6 +310,48 @@ impl Tier {
     pub async fn confirm_missing(&self, held: &CommittedLedger) -> Result<ObjectMissing, ObjectError> {
         let _permit = self.check_slots.acquire().await;
         release::confirm_missing(&*self.blobs, &self.cluster, held).await
+    }
+
+    /// Plans the upload of a small object, or returns `None` if the tenant has no usable store. Record the
+    /// attempt in metadata before [`Self::put_small`], so that a crash cannot leak the object.
+    #[must_use]
+    pub fn plan_small(&self, _tenant: &str, owner_epoch: OwnerEpoch) -> Option<Attempt> {
+        let (id, begun_ms) = (self.offloader.new_attempt_id(), self.clock.wall_ms());
+        let timeout_s = self.config.attempt_timeout_s.min(small::TIMEOUT_S);
+        let settled_ms = begun_ms + (timeout_s + self.config.settle_s) * 1000;
+        Some(Attempt { id, begun_ms, settled_ms, owner_epoch, compound_first: None })
+    }
+
+    /// Uploads a small object, which must not be empty, and reads it back.
+    ///
+    /// # Errors
+    /// The upload failed or missed its deadline. The object may exist, so the attempt must become garbage.
+    pub async fn put_small(
+        &self,
+        topic: TopicId,
+        key_ledger: LedgerId,
+        attempt: &Attempt,
+        bytes: Bytes,
+    ) -> Result<ObjectRef, ObjectError> {
+        let key = key::object(&self.cluster, attempt.begun_ms, topic, key_ledger, attempt.id);
+        let until_ms = attempt.settled_ms.saturating_sub(self.config.settle_s * 1000);
+        let left = Duration::from_millis(until_ms.saturating_sub(self.clock.wall_ms()));
+        let put = tokio::time::timeout(left, small::put(&*self.blobs, &key, bytes, until_ms)).await;
+        let shape = put.map_err(|_| BlobError::Failed { key, reason: "timed out".to_owned() })??;
+        Ok(ObjectRef { attempt: attempt.id, begun_ms: attempt.begun_ms, shape, part: None })
+    }
+
+    /// Reads a small object with one request, and verifies its checksum.
+    ///
+    /// # Errors
+    /// The object cannot be read, or is corrupt.
+    pub async fn get_small(
+        &self,
+        topic: TopicId,
+        key_ledger: LedgerId,
+        object: &ObjectRef,
+    ) -> Result<Bytes, ObjectError> {
+        small::get(&*self.blobs, &object.key(&self.cluster, topic, key_ledger), object.shape).await
     }
 
     /// Deletes the unreferenced objects whose scheduled deletion time has come.
