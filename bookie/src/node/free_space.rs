@@ -21,10 +21,10 @@ pub(super) fn spawn_reporter(config: &crate::Config, deps: &NodeDeps, tasks: &Ta
         loop {
             let (disk, store) = (disk.clone(), config.clone());
             match on_thread(&threads, "bookie-space", move || measure(&*disk, &store)).await {
-                Ok(bytes) if reported.is_none_or(|last| last.abs_diff(bytes) > last / STEP) => {
-                    let ops = vec![FreeSpace { bytes }.put(&keys, &config.id)];
+                Ok(space) if reported.is_none_or(|last| last.abs_diff(space.bytes) > last / STEP) => {
+                    let ops = vec![space.put(&keys, &config.id)];
                     match metadata.txn(Txn { compares: Vec::new(), ops }).await {
-                        Ok(_) => reported = Some(bytes),
+                        Ok(_) => reported = Some(space.bytes),
                         Err(error) => {
                             tracing::warn!(%error, "cannot publish the free disk space; will retry")
                         }
@@ -42,10 +42,11 @@ pub(super) fn spawn_reporter(config: &crate::Config, deps: &NodeDeps, tasks: &Ta
 }
 
 /// Ledgers are spread evenly over the data directories, so the fullest one limits them all.
-fn measure(disk: &dyn geminga_common::disk::Disk, config: &crate::Config) -> Result<u64, OpenError> {
-    let mut least = disk.space(&config.data_dir)?.available;
+fn measure(disk: &dyn geminga_common::disk::Disk, config: &crate::Config) -> Result<FreeSpace, OpenError> {
+    let mut fullest = disk.space(&config.data_dir)?;
     for dir in &config.more_data_dirs {
-        least = least.min(disk.space(dir)?.available);
+        fullest = std::cmp::min_by_key(fullest, disk.space(dir)?, |space| space.available);
     }
-    Ok(least.saturating_mul(1 + config.more_data_dirs.len() as u64))
+    let dirs = 1 + config.more_data_dirs.len() as u64;
+    Ok(FreeSpace { bytes: fullest.available.saturating_mul(dirs), total: fullest.total.saturating_mul(dirs) })
 }

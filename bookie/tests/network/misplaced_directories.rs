@@ -108,7 +108,7 @@ struct Outage {
 }
 
 impl MetadataStore for Outage {
-    geminga_common::delegate_store!(inner: list txn watch leases);
+    geminga_common::delegate_store!(inner: list txn watch leases pace);
 
     fn get<'a>(&'a self, key: &'a str) -> MetaFuture<'a, Option<Record>> {
         Box::pin(async move {

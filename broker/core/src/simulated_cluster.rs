@@ -102,7 +102,7 @@ struct BrokerStore {
 }
 
 impl MetadataStore for BrokerStore {
-    geminga_common::delegate_store!(store: get list watch leases);
+    geminga_common::delegate_store!(store: get list watch leases pace);
 
     fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> {
         if self.tasks.token().is_cancelled() { pending().boxed() } else { self.store.txn(txn) }

@@ -79,7 +79,7 @@ struct FailingStore {
 }
 
 impl MetadataStore for FailingStore {
-    geminga_common::delegate_store!(inner: list txn watch leases);
+    geminga_common::delegate_store!(inner: list txn watch leases pace);
 
     fn get<'a>(&'a self, key: &'a str) -> MetaFuture<'a, Option<Record>> {
         if !self.switches.metadata_down.load(SeqCst) {

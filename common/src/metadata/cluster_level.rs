@@ -56,7 +56,8 @@ impl Level {
     pub const KAFKA: Self = Self(5);
     /// The level from which the messages and state of MQTT and AMQP clients may be stored.
     pub const QUEUES: Self = Self(6);
-    /// The level from which state rows may be split, and topics may store their log start.
+    /// The level from which state rows may be split, topics may store their log start, ledger lists may be
+    /// paged, object stores may be named, and ledgers may move off full bookies.
     pub const EXTENDED_STATE: Self = Self(7);
 
     /// Encodes the level as the metadata store holds it: decimal text.

@@ -194,6 +194,8 @@ async fn listing_pages(f: Fixture) {
     assert_eq!(f.keys("").await.len(), 8);
     let page = async |after: Option<&str>, limit| {
         let records = f.store.list("p/", after, limit).await.expect("list");
+        let keys = f.store.list_keys("p/", after, limit).await.expect("list keys");
+        assert_eq!(keys, records.iter().cloned().map(super::ListedKey::from).collect::<Vec<_>>());
         records.into_iter().map(|r| r.key).collect::<Vec<_>>()
     };
     assert_eq!(page(None, 2).await, ["p/a", "p/b/1"]);

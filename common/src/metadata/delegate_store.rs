@@ -1,12 +1,12 @@
 //! [`delegate_store!`](crate::delegate_store): method delegation for metadata stores that wrap another store.
 
 /// Inside `impl MetadataStore`, delegates the named methods to the store in a field. Useful for wrappers that
-/// gate, count or fail only some calls. The names are `get`, `list`, `txn`, `watch` and `leases` (all three
-/// lease methods).
+/// gate, count or fail only some calls. The names are `get`, `list` (with `list_keys`), `txn`, `watch`,
+/// `leases` (all three lease methods) and `pace` (with `size`).
 ///
 /// ```ignore
 /// impl MetadataStore for GatedStore {
-///     geminga_common::delegate_store!(inner: get list watch leases);
+///     geminga_common::delegate_store!(inner: get list watch leases pace);
 ///     fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> { … }
 /// }
 /// ```
@@ -26,6 +26,22 @@ macro_rules! delegate_store {
             limit: usize,
         ) -> $crate::metadata::MetaFuture<'a, Vec<$crate::metadata::Record>> {
             self.$inner.list(prefix, after, limit)
+        }
+        fn list_keys<'a>(
+            &'a self,
+            prefix: &'a str,
+            after: Option<&'a str>,
+            limit: usize,
+        ) -> $crate::metadata::MetaFuture<'a, Vec<$crate::metadata::ListedKey>> {
+            self.$inner.list_keys(prefix, after, limit)
+        }
+    };
+    (@pace $inner:ident) => {
+        fn pace(&self, bytes: usize) -> std::pin::Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+            self.$inner.pace(bytes)
+        }
+        fn size(&self) -> $crate::metadata::MetaFuture<'_, Option<$crate::metadata::StoreSize>> {
+            self.$inner.size()
         }
     };
     (@txn $inner:ident) => {

@@ -1,4 +1,4 @@
-//! Builds and parses metadata keys. No other file contains key paths.
+//! Builds and parses metadata keys. No other module contains key paths.
 //!
 //! All keys of a cluster are under `/geminga/{cluster}/v1/`:
 //!
@@ -13,6 +13,8 @@
 //! | `kafka_ids` | the node id that Kafka clients see for each broker |
 //! | `evicted` | the broker whose lease a peer revoked last; expires after one lease period |
 //! | `drain/{id}` | an operator's request to empty a bookie |
+//! | `rebalance/{id}` | the progress of moving ledgers off a full bookie; leased |
+//! | `surplus/{id}/{bookie}` | a copy of a ledger that has moved off a full bookie, until it is deleted there |
 //! | `seen/{id}` | a bookie's counter for detecting a restore of older metadata (a rollback), not leased |
 //! | `owner/{tenant}/{ns}/{range}` | the owner of a bundle; leased |
 //! | `bd/{tenant}/{ns}/{range}` | a bundle's epoch counter |
@@ -24,7 +26,8 @@
 //! | `tp/{tenant}/{ns}/{topic}` | policies and properties of one topic, shared by its partitions |
 //! | `cl/{tenant}/{ns}/{range}` | ledgers of a bundle's cursor log |
 //! | `t/{tenant}/{ns}/{hash}/{topic}` | a topic; ordered by hash, so that a bundle is a key range |
-//! | `ts/{topic id}/{chunk}` | overflow chunks of a topic's ledger list |
+//! | `ts/{topic id}/{page}` | a page of a topic's ledger list |
+//! | `dar/{topic id}/{n}` | a trimmed range of a topic's archive, until its objects are scheduled for deletion |
 //! | `l/{id}` | a ledger, while open, recovering or under-replicated |
 //! | `del/{id}` | the tombstone of a ledger that is being deleted |
 //! | `side/{id}` | the broker that is writing a side ledger, until a topic record lists the ledger |
@@ -32,6 +35,7 @@
 //! | `leader/repair` | the leader, which runs repair and balancing; leased |
 //! | `dob/{attempt}` | an object that is scheduled for deletion from the object store |
 //! | `store` | the identity of the cluster's object store |
+//! | `store/{name}` | the identity of a named object store |
 //! | `older` | the highest ledger id from before an accepted metadata rollback |
 //! | `ids`, `tids` | the next block of ledger ids and of topic ids |
 //! | `wm_create`, `wm` | the ledger ids up to which ledger creation and adds, respectively, are rejected |
@@ -45,8 +49,10 @@
 //! percent-encoded local name. Non-persistent topics get the suffix `~np`, which cannot occur in an encoded
 //! name.
 
+mod storage;
+
 use super::Record;
-use crate::ids::{BookieId, LedgerId, TopicId};
+use crate::ids::{BookieId, LedgerId};
 use crate::names::{Bundle, Domain, NamespaceName, TenantName, TopicName};
 use crate::names::{percent_decode, percent_encode, topic_hash};
 use std::sync::Arc;
@@ -531,18 +537,6 @@ impl Keys {
         let [tenant, namespace, hash, topic] = self.segments("t", key)?;
         let topic = topic_of_segments(tenant, namespace, topic)?;
         (format!("{:08x}", topic_hash(&topic)) == hash).then_some(topic)
-    }
-
-    /// The key of one chunk of a topic's ledger list, for a list that does not fit in the topic's record.
-    #[must_use]
-    pub fn topic_segments(&self, topic: TopicId, chunk: u64) -> String {
-        self.at(format_args!("ts/{:020}/{chunk:020}", topic.0))
-    }
-
-    /// The key prefix of the chunks of a topic's ledger list that are stored outside the topic's record.
-    #[must_use]
-    pub fn topic_segments_prefix(&self, topic: TopicId) -> String {
-        self.at(format_args!("ts/{:020}/", topic.0))
     }
 
     /// The key of a ledger's record, which exists while the ledger is open, in recovery or under-replicated.

@@ -1,6 +1,6 @@
 //! A metadata store that records the latency and the failures of another store's calls, and traces them.
 
-use super::{LeaseId, MetaError, MetaFuture, MetadataStore, Record, Txn, TxnOutcome, WatchStream};
+use super::{LeaseId, ListedKey, MetaError, MetaFuture, MetadataStore, Record, Txn, TxnOutcome, WatchStream};
 use crate::clock::Clock;
 use crate::metrics::{self, CallMetrics, CallNames, Labels, Registration};
 use crate::trace;
@@ -75,6 +75,8 @@ impl MeasuredStore {
 }
 
 impl MetadataStore for MeasuredStore {
+    crate::delegate_store!(inner: pace);
+
     fn get<'a>(&'a self, key: &'a str) -> MetaFuture<'a, Option<Record>> {
         self.measure(Operation::Get, Some(key), self.inner.get(key))
     }
@@ -86,6 +88,15 @@ impl MetadataStore for MeasuredStore {
         limit: usize,
     ) -> MetaFuture<'a, Vec<Record>> {
         self.measure(Operation::List, Some(prefix), self.inner.list(prefix, after, limit))
+    }
+
+    fn list_keys<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> MetaFuture<'a, Vec<ListedKey>> {
+        self.measure(Operation::List, Some(prefix), self.inner.list_keys(prefix, after, limit))
     }
 
     fn txn(&self, txn: Txn) -> MetaFuture<'_, TxnOutcome> {

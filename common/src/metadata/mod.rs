@@ -27,7 +27,7 @@ pub mod session;
 mod watches;
 
 pub use measured::MeasuredStore;
-pub use pagination::{Pages, list_all};
+pub use pagination::{Pages, list_all, list_all_keys};
 
 /// A store-wide revision. A committed transaction that writes increments it, but concurrent transactions on
 /// different keys may share one revision. An empty store is at 0.
@@ -53,6 +53,32 @@ pub struct Record {
     pub value: Bytes,
     /// The revision of the transaction that last wrote the key.
     pub mod_revision: Revision,
+}
+
+/// A key without its value.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ListedKey {
+    /// The full key.
+    pub key: String,
+    /// The revision of the transaction that last wrote the key.
+    pub mod_revision: Revision,
+}
+
+impl From<Record> for ListedKey {
+    fn from(record: Record) -> Self {
+        Self { key: record.key, mod_revision: record.mod_revision }
+    }
+}
+
+/// The size of a store that has a quota.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StoreSize {
+    /// Bytes of records and their history.
+    pub used: u64,
+    /// Bytes of the store's file, including its free pages.
+    pub file: u64,
+    /// The file size at which the store refuses writes.
+    pub quota: u64,
 }
 
 /// A condition of a transaction.
@@ -177,7 +203,8 @@ impl Txn {
     }
 
     /// The size of all keys and values.
-    pub(crate) fn bytes(&self) -> usize {
+    #[must_use]
+    pub fn bytes(&self) -> usize {
         let ops = self.ops.iter().map(|op| match op {
             Op::Put { key, value, .. } => key.len() + value.len(),
             Op::Delete { key } => key.len(),
@@ -285,6 +312,25 @@ pub trait MetadataStore: Send + Sync + 'static {
         after: Option<&'a str>,
         limit: usize,
     ) -> MetaFuture<'a, Vec<Record>>;
+    /// As [`Self::list`], without the values. A store for which values have a cost overrides this.
+    fn list_keys<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> MetaFuture<'a, Vec<ListedKey>> {
+        without_values(self.list(prefix, after, limit))
+    }
+    /// Waits until background work may write about `bytes`. The rate falls as the store fills, but never to
+    /// zero, because such work also frees space. Callers are served in order, and may cancel the wait. A store
+    /// that keeps no history does not wait.
+    fn pace(&self, _bytes: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+    /// Measures the store. `None` if it has no quota, or does not show its size to this user.
+    fn size(&self) -> MetaFuture<'_, Option<StoreSize>> {
+        Box::pin(async { Ok(None) })
+    }
     /// Runs a transaction.
     fn txn(&self, txn: Txn) -> MetaFuture<'_, TxnOutcome>;
     /// Returns a stream of the changes, from now on, to all keys that start with `prefix`.
@@ -295,4 +341,8 @@ pub trait MetadataStore: Send + Sync + 'static {
     fn lease_keep_alive(&self, lease: LeaseId) -> MetaFuture<'_, ()>;
     /// Ends a lease and removes its keys.
     fn lease_revoke(&self, lease: LeaseId) -> MetaFuture<'_, ()>;
+}
+
+fn without_values(listing: MetaFuture<'_, Vec<Record>>) -> MetaFuture<'_, Vec<ListedKey>> {
+    Box::pin(async { Ok(listing.await?.into_iter().map(ListedKey::from).collect()) })
 }

@@ -1,6 +1,6 @@
 //! Paginated listing of a prefix.
 
-use super::{MetaError, MetadataStore, Record};
+use super::{ListedKey, MetaError, MetadataStore, Record};
 
 /// Records per page.
 const PAGE: usize = 256;
@@ -31,6 +31,17 @@ impl<'a> Pages<'a> {
         self.after = Some(last.key.clone());
         Ok(Some(page))
     }
+
+    /// As [`Self::next`], without the values.
+    ///
+    /// # Errors
+    /// As [`Self::next`].
+    pub async fn next_keys(&mut self) -> Result<Option<Vec<ListedKey>>, MetaError> {
+        let page = self.store.list_keys(self.prefix, self.after.as_deref(), 4 * PAGE).await?;
+        let Some(last) = page.last() else { return Ok(None) };
+        self.after = Some(last.key.clone());
+        Ok(Some(page))
+    }
 }
 
 /// Lists a whole prefix at one revision.
@@ -39,6 +50,14 @@ impl<'a> Pages<'a> {
 /// As [`MetadataStore::list`].
 pub async fn list_all(store: &dyn MetadataStore, prefix: &str) -> Result<Vec<Record>, MetaError> {
     store.list(prefix, None, usize::MAX).await
+}
+
+/// Lists the keys of a whole prefix at one revision.
+///
+/// # Errors
+/// As [`MetadataStore::list`].
+pub async fn list_all_keys(store: &dyn MetadataStore, prefix: &str) -> Result<Vec<ListedKey>, MetaError> {
+    store.list_keys(prefix, None, usize::MAX).await
 }
 
 #[cfg(test)]

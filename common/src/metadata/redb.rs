@@ -27,7 +27,10 @@
 //!   be deleted. Overdue leases expire before the first request after the outage.
 //! - The caller keeps holding the directory lock.
 
-use super::{LeaseId, MetaError, MetadataStore, Record, Txn, TxnOutcome, WatchStream};
+use super::{
+    LeaseId, ListedKey, MetaError, MetaFuture, MetadataStore, Record, Txn, TxnOutcome, WatchStream,
+    without_values,
+};
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::error::{Code, Coded};
@@ -105,7 +108,7 @@ type Answer<T> = oneshot::Sender<Result<T, MetaError>>;
 
 enum Request {
     Get(String, Answer<Option<Record>>),
-    List { prefix: String, after: Option<String>, limit: usize, answer: Answer<Vec<Record>> },
+    List { prefix: String, after: Option<String>, limit: usize, values: bool, answer: Answer<Vec<Record>> },
     Txn(Txn, Answer<TxnOutcome>),
     Watch(String, Answer<WatchStream>),
     Grant(Duration, Answer<LeaseId>),
@@ -165,7 +168,19 @@ impl MetadataStore for RedbStore {
         limit: usize,
     ) -> BoxFuture<'a, Result<Vec<Record>, MetaError>> {
         let (prefix, after) = (prefix.to_owned(), after.map(ToOwned::to_owned));
-        self.ask(move |answer| Request::List { prefix, after, limit, answer }).boxed()
+        self.ask(move |answer| Request::List { prefix, after, limit, values: true, answer }).boxed()
+    }
+
+    fn list_keys<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> MetaFuture<'a, Vec<ListedKey>> {
+        let (prefix, after) = (prefix.to_owned(), after.map(ToOwned::to_owned));
+        without_values(
+            self.ask(move |answer| Request::List { prefix, after, limit, values: false, answer }).boxed(),
+        )
     }
 
     fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> {

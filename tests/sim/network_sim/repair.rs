@@ -43,6 +43,7 @@ async fn one(sim: &Sim, client: &Client, standings: &BookieStatuses, ledger: Clo
         owner: "",
         status: &|member| standings.of(member),
         copied: &copied,
+        throttle: None,
         note: &|_| async { true }.boxed(),
     };
     let done = repair(&means, ledger.clone()).await;

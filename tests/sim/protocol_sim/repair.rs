@@ -116,6 +116,7 @@ impl Look<'_> {
             owner: "",
             status: &standing,
             copied: &|_, _| (),
+            throttle: None,
             note: &|_| async { true }.boxed(),
         };
         let mut next = ledger.clone();

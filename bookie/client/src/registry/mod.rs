@@ -1,7 +1,7 @@
 //! The bookie registry: a cached view of the bookie records, leases and [`settings`] in the metadata store.
 //!
 //! One task per process watches their key prefixes, lists them and applies the watch events. It lists them
-//! again when a watch ends or reports missed events, and once a minute. While the metadata store is
+//! again when a watch ends or reports missed events, and periodically. While the metadata store is
 //! unavailable, the last view stays in effect, so an outage does not make bookies appear dead.
 
 pub mod record;
@@ -238,7 +238,9 @@ async fn follow(
     let mut lives = meta.watch(&keys.live_bookies_prefix()).await?;
     let mut settings = meta.watch(&Settings::prefix(keys)).await?;
     publish(sender, list(meta, keys).await?);
-    let until = tokio::time::Instant::now() + LIST_AGAIN;
+    // Every namespace may have an affinity. A longer listing is repeated less often, so its cost stays the same.
+    let intervals = 1 + sender.borrow().settings.affinities.len() / 100;
+    let until = tokio::time::Instant::now() + LIST_AGAIN * intervals as u32;
     loop {
         let event = tokio::select! {
             event = records.recv() => event,

@@ -90,6 +90,9 @@ pub struct FreeSpace {
     /// Free bytes when the bookie last reported.
     #[prost(uint64, tag = "1")]
     pub bytes: u64,
+    /// The size of the volumes in bytes; 0 from a bookie of an earlier release.
+    #[prost(uint64, tag = "2")]
+    pub total: u64,
 }
 
 impl FreeSpace {
@@ -184,7 +187,8 @@ mod tests {
         for (op, name, bytes) in [
             (rack.put(&keys, &id), "bookies.rack.b.1", &b"\x01\x0a\x01g\x12\x01r"[..]),
             (affinity.put(&keys, "t/n"), "bookies.affinity.t/n", b"\x01\x0a\x01g\x12\x01h"),
-            (FreeSpace { bytes: 5 }.put(&keys, &id), "bookies.space.b.1", b"\x01\x08\x05"),
+            (FreeSpace { bytes: 5, total: 9 }.put(&keys, &id), "bookies.space.b.1", b"\x01\x08\x05\x10\x09"),
+            (FreeSpace { bytes: 5, total: 0 }.put(&keys, &id), "bookies.space.b.1", b"\x01\x08\x05"),
         ] {
             assert_eq!(op, Op::put(keys.cfg(name), bytes.to_vec()));
             assert!(keys.cfg(name).starts_with(&Settings::prefix(&keys)));

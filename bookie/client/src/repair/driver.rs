@@ -68,6 +68,8 @@ pub struct RepairDeps<'m> {
     /// ([`super::former_holders::record_holder`]), so that deleting the ledger reaches it even if this repair
     /// fails. Returns false if the write failed.
     pub note: &'m (dyn Fn(&BookieRef) -> BoxFuture<'m, bool> + Sync),
+    /// Limits the rate of copying: awaited after each repair RPC, with the bytes that it copied.
+    pub throttle: Option<&'m (dyn Fn(u64) -> BoxFuture<'m, ()> + Sync)>,
 }
 
 /// The result of a repair attempt.
@@ -215,6 +217,9 @@ async fn copy(deps: &RepairDeps<'_>, ledger: &ClosedLedger, job: &Job, to: &Book
             Err(ReplicateError::Call(error)) => return Err(Stuck::Unreachable(to.clone(), error)),
         };
         (deps.copied)(done.entries, done.bytes);
+        if let Some(throttle) = deps.throttle {
+            throttle(done.bytes).await;
+        }
         match done.next {
             None => return Ok(()),
             Some(next) => {

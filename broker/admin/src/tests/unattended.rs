@@ -17,7 +17,7 @@ struct Freezable {
 }
 
 impl MetadataStore for Freezable {
-    geminga_common::delegate_store!(inner: txn watch leases);
+    geminga_common::delegate_store!(inner: txn watch leases pace);
 
     fn get<'a>(&'a self, key: &'a str) -> MetaFuture<'a, Option<Record>> {
         if self.is_frozen.load(SeqCst) { std::future::pending().boxed() } else { self.inner.get(key) }

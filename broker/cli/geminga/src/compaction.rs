@@ -2,7 +2,7 @@
 
 use geminga_common::clock::Clock;
 use geminga_common::metadata::etcd::EtcdStore;
-use geminga_common::metadata::etcd::compaction::{Compactor, Mode, Obstacle};
+use geminga_common::metadata::etcd::compaction::{Compactor, HISTORY_BYTES, Mode, Obstacle};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use serde::{Deserialize, Serialize};
@@ -19,11 +19,13 @@ pub(crate) struct Settings {
     mode: Mode,
     /// History to keep, in milliseconds, 1000 to 604800000.
     history_ms: u64,
+    /// Size at which the history is compacted whatever its age, in bytes, at least 1048576.
+    history_bytes: u64,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { mode: Mode::Auto, history_ms: 3_600_000 }
+        Self { mode: Mode::Auto, history_ms: 3_600_000, history_bytes: HISTORY_BYTES }
     }
 }
 
@@ -34,12 +36,17 @@ impl Settings {
             "GM-6004: etcd_compaction.history_ms is {}; it must be 1000 to 604800000",
             self.history_ms
         );
+        anyhow::ensure!(
+            self.history_bytes >= 1 << 20,
+            "GM-6004: etcd_compaction.history_bytes is {}; it must be at least 1048576",
+            self.history_bytes
+        );
         Ok(())
     }
 }
 
-/// Starts the task that compacts etcd's history. It compacts only while this broker (`member`) is the one
-/// elected to run the cluster's ledger repair.
+/// Starts the task that compacts etcd's history. It compacts by age only while this broker (`member`) is
+/// the one elected to run the cluster's ledger repair.
 pub(crate) fn start(
     settings: &Settings,
     store: Arc<EtcdStore>,
@@ -50,7 +57,8 @@ pub(crate) fn start(
     if settings.mode == Mode::Off {
         return;
     }
-    let mut compactor = Compactor::new(settings.mode, Duration::from_millis(settings.history_ms));
+    let mut compactor = Compactor::new(settings.mode, Duration::from_millis(settings.history_ms))
+        .with_history_bytes(settings.history_bytes);
     let run = async move {
         // Every broker checks at start-up whether compaction is possible, so that the operator need not wait
         // an hour for a warning.
@@ -69,7 +77,7 @@ pub(crate) fn start(
                 }
                 Err(obstacle) => report(obstacle, &mut reported),
             }
-            tokio::time::sleep(compactor.interval()).await;
+            compactor.pause(&store).await;
         }
     };
     let stop = tasks.token();

@@ -35,6 +35,8 @@ pub(crate) struct Settings {
     pub(crate) call_timeout_ms: u64,
     /// How long to wait for etcd at start-up, in milliseconds, 0 to 3600000.
     pub(crate) start_timeout_ms: u64,
+    /// etcd's `--quota-backend-bytes`, at least 1048576. It applies if etcd does not report its quota, as before 3.6.
+    pub(crate) quota_bytes: u64,
 }
 
 impl Default for Settings {
@@ -48,6 +50,7 @@ impl Default for Settings {
             key_file: PathBuf::new(),
             call_timeout_ms: 2_000,
             start_timeout_ms: 30_000,
+            quota_bytes: 2 << 30,
         }
     }
 }
@@ -72,6 +75,11 @@ impl Settings {
             "GM-6004: metadata.call_timeout_ms must be 100 to 10000, metadata.start_timeout_ms at most \
              3600000"
         );
+        anyhow::ensure!(
+            self.quota_bytes >= 1 << 20,
+            "GM-6004: metadata.quota_bytes must be at least 1048576"
+        );
+        config.quota_bytes = self.quota_bytes;
         config.call_timeout = Duration::from_millis(self.call_timeout_ms);
         config.start_timeout = Duration::from_millis(self.start_timeout_ms);
         if !self.user.is_empty() {

@@ -26,7 +26,7 @@ impl GatedStore {
 }
 
 impl MetadataStore for GatedStore {
-    geminga_common::delegate_store!(inner: get list watch leases);
+    geminga_common::delegate_store!(inner: get list watch leases pace);
 
     fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> {
         match self.session.lease_status() {

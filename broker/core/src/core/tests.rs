@@ -174,7 +174,7 @@ struct Hanging {
 }
 
 impl MetadataStore for Hanging {
-    geminga_common::delegate_store!(inner: list txn watch leases);
+    geminga_common::delegate_store!(inner: list txn watch leases pace);
 
     fn get<'a>(&'a self, key: &'a str) -> geminga_common::metadata::MetaFuture<'a, Option<Record>> {
         if *self.key.lock() == key { Box::pin(std::future::pending()) } else { self.inner.get(key) }

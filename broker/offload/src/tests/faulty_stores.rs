@@ -44,7 +44,7 @@ impl FaultyMeta {
 }
 
 impl MetadataStore for FaultyMeta {
-    geminga_common::delegate_store!(inner: get watch leases);
+    geminga_common::delegate_store!(inner: get watch leases pace);
 
     fn list<'a>(
         &'a self,

@@ -214,6 +214,7 @@ impl<'r> Round<'r> {
             owner: &owner_record::name_of(&d.keys, key),
             status: &|member| self.statuses.of(member),
             copied: &copied,
+            throttle: None,
             note: &note,
         };
         let Outcome { ledger: next, mut stuck } = driver::repair(&repair_deps, ledger.clone()).await;

@@ -4,6 +4,9 @@
 //! periodically. The repair leader (the broker that runs repair) compacts to the newest sample that is older
 //! than the history to keep. A broker that takes over that role has samples of its own.
 //!
+//! History is also limited by size. Any broker compacts to its previous sample once etcd has grown by that
+//! limit, or once the broker has itself written as much. Its own writes make it sample sooner.
+//!
 //! Compaction applies to the whole keyspace, and other applications may need their history.
 
 use super::super::keys::ALL_CLUSTERS;
@@ -15,6 +18,13 @@ use etcd_client::{Client, GetOptions};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::time::Duration;
+
+/// The default limit of the history's size.
+pub const HISTORY_BYTES: u64 = 32 << 20;
+/// The longest pause between two measurements of etcd's size.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(15);
+/// The shortest pause between two steps. Watches and listings have at least this long to read a revision.
+const PAUSE_MIN: Duration = Duration::from_millis(80);
 
 /// When to compact.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
@@ -46,26 +56,53 @@ pub enum Obstacle {
     Unavailable(#[from] MetaError),
 }
 
-/// Samples etcd's revision on one broker, and compacts the history that is old enough.
+/// Samples etcd's revision on one broker, and compacts the history that is too old or too large.
 #[derive(Debug)]
 pub struct Compactor {
     mode: Mode,
     history: Duration,
     /// Pairs of a time and a revision that already existed at that time, oldest first.
     samples: VecDeque<(Mono, Revision)>,
+    history_bytes: u64,
+    /// `history_bytes`, or less if etcd's quota is small.
+    growth_max: u64,
+    /// etcd's revision at the previous step, and the bytes that this process had written by then.
+    previous: Option<(Revision, u64)>,
+    /// The bytes that this process had written at the revision of its last compaction by size.
+    written_before: u64,
+    /// etcd's smallest size since that compaction. It starts at 0, because the history is unknown then.
+    smallest: u64,
 }
 
 impl Compactor {
-    /// Creates a compactor that keeps at least the last `history` of etcd's revisions.
+    /// Creates a compactor that keeps the last `history` of etcd's revisions, up to [`HISTORY_BYTES`].
     #[must_use]
     pub fn new(mode: Mode, history: Duration) -> Self {
-        Self { mode, history, samples: VecDeque::new() }
+        Self {
+            mode,
+            history,
+            samples: VecDeque::new(),
+            history_bytes: HISTORY_BYTES,
+            growth_max: HISTORY_BYTES,
+            previous: None,
+            written_before: 0,
+            smallest: 0,
+        }
     }
 
-    /// How often to call `step`: a twelfth of the history to keep, so five minutes for one hour.
+    /// Sets the size at which the history is compacted, whatever its age.
     #[must_use]
-    pub fn interval(&self) -> Duration {
-        self.history / 12
+    pub fn with_history_bytes(self, history_bytes: u64) -> Self {
+        Self { history_bytes, growth_max: history_bytes, ..self }
+    }
+
+    /// Waits until the next [`Self::step`] is due.
+    pub async fn pause(&self, store: &EtcdStore) {
+        let mut written = store.pacer.written.subscribe();
+        let enough = *written.borrow() + self.growth_max / 4;
+        tokio::time::sleep(PAUSE_MIN).await;
+        let longest = (self.history / 12).min(MEASURE_INTERVAL).saturating_sub(PAUSE_MIN);
+        let _timed_out = tokio::time::timeout(longest, written.wait_for(|now| *now >= enough)).await.is_err();
     }
 
     /// Checks that etcd may be compacted: in `Auto` mode it must hold no keys of other applications.
@@ -94,7 +131,8 @@ impl Compactor {
     }
 
     /// Notes etcd's current revision. If `leader` is set (this broker runs repair), also compacts the
-    /// revisions that are older than the history to keep. Returns the revision compacted to, if any.
+    /// revisions that are older than the history to keep. Any broker compacts a history that is too large.
+    /// Returns the revision compacted to, if any.
     ///
     /// # Errors
     /// The reason why a compaction that was due did not happen.
@@ -107,11 +145,29 @@ impl Compactor {
         if self.mode == Mode::Off {
             return Ok(None);
         }
+        let written = *store.pacer.written.borrow();
         let newest = store.revision().await?;
-        let Some(due) = self.sample(now(), newest).filter(|_| leader) else { return Ok(None) };
+        let previous = self.previous.replace((newest, written)).filter(|(revision, _)| *revision <= newest);
+        let by_age = self.sample(now(), newest).filter(|_| leader);
+        // Without a measurement, this process's own writes still count.
+        let size = store.pacer.size().await.ok().flatten();
+        if let Some(size) = size {
+            self.smallest = self.smallest.min(size.used);
+            self.growth_max = self.history_bytes.min(size.quota / 16);
+        }
+        let used = size.map_or(self.smallest, |size| size.used);
+        let growth = (used - self.smallest).max(written - self.written_before);
+        let by_size = previous.filter(|_| growth >= self.growth_max);
+        let Some(due) = by_age.max(by_size.map(|(revision, _)| revision)) else { return Ok(None) };
         self.check(store).await?;
         match store.compact_to(due).await {
-            Ok(()) => Ok(Some(due)),
+            Ok(()) => {
+                if let Some((_, written)) = by_size {
+                    (self.written_before, self.smallest) = (written, used);
+                    store.pacer.compacted(written);
+                }
+                Ok(Some(due))
+            }
             Err(Failure::Denied(_)) => Err(Obstacle::NotPermitted),
             Err(failure) => Err(failure.of_read().into()),
         }
@@ -124,7 +180,9 @@ impl Compactor {
             // etcd was restored from a snapshot and will reuse revision numbers.
             self.samples.clear();
         }
-        self.samples.push_back((now, newest));
+        if self.samples.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= self.history / 12) {
+            self.samples.push_back((now, newest));
+        }
         let mut due = None;
         while self.samples.front().is_some_and(|(at, _)| now.saturating_sub(*at) >= self.history) {
             due = self.samples.pop_front().map(|(_, revision)| revision);

@@ -26,6 +26,8 @@ pub struct Config {
     pub call_timeout: Duration,
     /// How long to wait for etcd at start-up. Default 30 s.
     pub start_timeout: Duration,
+    /// etcd's `--quota-backend-bytes`, which it reports itself only from version 3.6. Default 2 GiB.
+    pub quota_bytes: u64,
 }
 
 /// TLS certificates in PEM format.
@@ -59,6 +61,7 @@ impl Config {
             tls: None,
             call_timeout: Duration::from_secs(2),
             start_timeout: Duration::from_secs(30),
+            quota_bytes: 2 << 30,
         }
     }
 

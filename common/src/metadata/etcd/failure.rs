@@ -98,6 +98,8 @@ impl From<Error> for Failure {
         let text = status.message().to_owned();
         match status.code() as i32 {
             NOT_FOUND => Self::LeaseGone,
+            // Some versions refuse a maintenance call without a status code.
+            _ if text == "auth: permission denied" => Self::Denied(text),
             OUT_OF_RANGE => Self::OutOfRange,
             PERMISSION_DENIED => Self::Denied(text),
             UNAUTHENTICATED => Self::StaleToken(text),

@@ -8,7 +8,8 @@
 //! | `call` | the timeout and retries of one call |
 //! | `failure` | classification of etcd's errors |
 //! | `quota` | rejecting writes while etcd is full |
-//! | `compaction` | compacting old history |
+//! | `compaction` | compacting history by age and size |
+//! | `pacing` | etcd's size, and the rate of background writes |
 //! | `txn` | translation of transactions |
 //! | `batching`, `read_batch`, `txn_batch` | combining concurrent calls into one request |
 //! | `watch` | watches that survive reconnects and compactions |
@@ -38,6 +39,7 @@ mod failure;
 #[cfg(any(test, feature = "test-util"))]
 pub mod local;
 mod member;
+mod pacing;
 mod quota;
 mod read_batch;
 #[cfg(test)]
@@ -48,7 +50,10 @@ mod watch;
 
 pub use config::{Config, Tls};
 
-use super::{LeaseId, MetaError, MetadataStore, Record, Revision, Txn, TxnOutcome, WatchStream};
+use super::{
+    LeaseId, ListedKey, MetaError, MetaFuture, MetadataStore, Record, Revision, StoreSize, Txn, TxnOutcome,
+    WatchStream, without_values,
+};
 use crate::tasks::{OnFailure, TaskGroup};
 use batching::Batcher;
 use call::Calls;
@@ -57,6 +62,7 @@ use failover::Members;
 use failure::Failure;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use pacing::Pacer;
 use parking_lot::Mutex;
 use quota::Quota;
 use read_batch::ReadBatch;
@@ -69,6 +75,8 @@ use txn_batch::TxnBatch;
 /// The most records that one request of a listing asks etcd for. A listing halves the number when a response
 /// exceeds the gRPC client's limit of 4 MiB.
 const PAGE: usize = 512;
+/// As [`PAGE`], for keys alone. etcd still loads the values of a page into its own memory.
+const KEYS_PAGE: usize = 1024;
 /// Attempts per listing: enough to halve the page size down to one record and to restart after compactions.
 const LIST_ATTEMPTS: usize = 24;
 
@@ -107,6 +115,7 @@ pub struct EtcdStore {
     reads: Arc<Batcher<ReadBatch>>,
     txns: Arc<Batcher<TxnBatch>>,
     quota: Arc<Quota>,
+    pacer: Pacer,
     tasks: TaskGroup,
     runtime: tokio::runtime::Handle,
     stop: CancellationToken,
@@ -128,7 +137,7 @@ impl EtcdStore {
     /// If the configuration is invalid, no member responds, or etcd refuses access.
     pub async fn connect(config: Config, tasks: &TaskGroup) -> Result<Self, ConnectError> {
         let (send, started) = tokio::sync::oneshot::channel();
-        let stop = tasks.token();
+        let (stop, quota_bytes) = (tasks.token(), config.quota_bytes);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| {
             ConnectError::Config(format!("cannot create the async runtime for etcd: {error}"))
@@ -155,6 +164,7 @@ impl EtcdStore {
                 handle.clone(),
                 timeout,
             ),
+            pacer: Pacer::new(calls.clone(), quota_bytes),
             calls,
             quota,
             tasks: tasks.clone(),
@@ -218,12 +228,28 @@ impl EtcdStore {
         self.reads.call(key.to_owned(), alone).await.or_else(|error| self.check().and(Err(error)))
     }
 
-    /// Lists up to `limit` records under `prefix` from the key `start` on, all at one revision. Restarts with
+    /// Lists up to `limit` records under `prefix` after `after_key`, all at one revision. Restarts with
     /// half the page size if a response is too large or that revision was compacted.
-    async fn list_from(&self, prefix: &str, start: Vec<u8>, limit: usize) -> Result<Vec<Record>, MetaError> {
-        let mut page = PAGE;
+    async fn list_range(
+        &self,
+        prefix: &str,
+        after_key: Option<&str>,
+        limit: usize,
+        options: GetOptions,
+        mut page: usize,
+    ) -> Result<Vec<Record>, MetaError> {
+        self.check()?;
+        let start = match after_key {
+            Some(key) if key >= prefix => after(key.as_bytes()),
+            _ if prefix.is_empty() => vec![0],
+            _ => prefix.as_bytes().to_vec(),
+        };
+        if limit == 0 || (!prefix.is_empty() && start >= end_of(prefix)) {
+            return Ok(Vec::new());
+        }
+        let range = options.with_range(end_of(prefix));
         for _ in 0..LIST_ATTEMPTS {
-            match self.pages(prefix, &start, limit, page).await {
+            match self.pages(&range, &start, limit, page).await {
                 Ok(records) => return Ok(records),
                 Err(Failure::OutOfRange) => page = (page / 2).max(1),
                 Err(failure) => return Err(failure.of_read()),
@@ -234,18 +260,16 @@ impl EtcdStore {
 
     async fn pages(
         &self,
-        prefix: &str,
+        range: &GetOptions,
         start: &[u8],
         limit: usize,
         page: usize,
     ) -> Result<Vec<Record>, Failure> {
-        let end = end_of(prefix);
         let mut records: Vec<Record> = Vec::new();
         let (mut from, mut revision) = (start.to_vec(), 0);
         loop {
             let wanted = page.min(limit - records.len());
-            let options =
-                GetOptions::new().with_range(end.clone()).with_limit(wanted as i64).with_revision(revision);
+            let options = range.clone().with_limit(wanted as i64).with_revision(revision);
             let call = |client: &Client| {
                 let (mut kv, from, options) = (client.kv_client(), from.clone(), options.clone());
                 async move { kv.get(from, Some(options)).await }
@@ -305,19 +329,26 @@ impl MetadataStore for EtcdStore {
         after_key: Option<&'a str>,
         limit: usize,
     ) -> BoxFuture<'a, Result<Vec<Record>, MetaError>> {
-        async move {
-            self.check()?;
-            let start = match after_key {
-                Some(key) if key >= prefix => after(key.as_bytes()),
-                _ if prefix.is_empty() => vec![0],
-                _ => prefix.as_bytes().to_vec(),
-            };
-            if limit == 0 || (!prefix.is_empty() && start >= end_of(prefix)) {
-                return Ok(Vec::new());
-            }
-            self.list_from(prefix, start, limit).await
-        }
-        .boxed()
+        self.list_range(prefix, after_key, limit, GetOptions::new(), PAGE).boxed()
+    }
+
+    fn list_keys<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> MetaFuture<'a, Vec<ListedKey>> {
+        without_values(
+            self.list_range(prefix, after, limit, GetOptions::new().with_keys_only(), KEYS_PAGE).boxed(),
+        )
+    }
+
+    fn pace(&self, bytes: usize) -> BoxFuture<'_, ()> {
+        self.stop.run_until_cancelled(self.pacer.pace(bytes)).map(drop).boxed()
+    }
+
+    fn size(&self) -> MetaFuture<'_, Option<StoreSize>> {
+        self.pacer.size().boxed()
     }
 
     fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> {

@@ -109,10 +109,16 @@ impl EtcdStore {
     pub(super) async fn run(&self, txn: Txn) -> Result<TxnOutcome, MetaError> {
         self.quota.admit(&txn)?;
         let guesses = self.first_guesses(&txn);
-        if !is_batchable(&txn) {
-            return self.run_alone(txn).await;
+        let bytes = super::pacing::history_bytes(&txn);
+        let outcome = if is_batchable(&txn) {
+            self.txns.call((txn, guesses), |(txn, _)| self.run_alone(txn)).await
+        } else {
+            self.run_alone(txn).await
+        };
+        if matches!(outcome, Ok(TxnOutcome::Committed(_)) | Err(MetaError::Unknown(_))) {
+            self.pacer.count_write(bytes);
         }
-        self.txns.call((txn, guesses), |(txn, _)| self.run_alone(txn)).await
+        outcome
     }
 
     async fn run_alone(&self, txn: Txn) -> Result<TxnOutcome, MetaError> {

@@ -1,6 +1,7 @@
 //! Tests of the metadata key paths.
 
 use super::*;
+use crate::ids::TopicId;
 use crate::names::Bundles;
 
 fn topic(text: &str) -> TopicName {
@@ -46,6 +47,7 @@ fn keys_round_trip() {
     assert_eq!(keys.ledger_of_key(&keys.ledger(ledger)), Some(ledger));
     assert_eq!(keys.tombstone_of_key(&keys.tombstone(ledger)), Some(ledger));
     let bookie = BookieId::new("b1").unwrap();
+    assert_eq!(keys.surplus_copy_of_key(&keys.surplus_copy(ledger, &bookie)), Some((ledger, bookie.clone())));
     let former = keys.former_holder(ledger, &bookie);
     assert!(former.starts_with(&keys.former_holders_prefix(ledger)));
     assert_eq!(keys.former_holder_of_key(&former), Some((ledger, bookie)));
@@ -79,5 +81,5 @@ fn a_bundle_is_a_key_range() {
 fn fixed_width_keeps_number_order() {
     let keys = Keys::new("c1");
     assert!(keys.ledger(LedgerId(9)) < keys.ledger(LedgerId(10)));
-    assert!(keys.topic_segments(TopicId(1), 2) < keys.topic_segments(TopicId(1), 10));
+    assert!(keys.ledger_page(TopicId(1), 2) < keys.ledger_page(TopicId(1), 10));
 }

@@ -257,6 +257,7 @@ pub(super) fn list(
     prefix: &str,
     after: Option<&str>,
     limit: usize,
+    values: bool,
 ) -> Result<Vec<Record>, redb::Error> {
     let from = match after {
         Some(after) if after >= prefix => Bound::Excluded(after),
@@ -268,7 +269,9 @@ pub(super) fn list(
         if found.len() >= limit || !key.value().starts_with(prefix) {
             break;
         }
-        found.push(record(key.value(), stored.value())?);
+        let (mod_revision, value) = decode(stored.value())?;
+        let value = if values { Bytes::copy_from_slice(value) } else { Bytes::new() };
+        found.push(Record { key: key.value().to_owned(), value, mod_revision });
     }
     Ok(found)
 }

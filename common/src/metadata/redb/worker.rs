@@ -210,8 +210,9 @@ impl Worker {
                 Request::Get(key, answer) => {
                     drop(answer.send(self.read(|records| tables::get(records, &key))));
                 }
-                Request::List { prefix, after, limit, answer } => {
-                    let found = self.read(|records| tables::list(records, &prefix, after.as_deref(), limit));
+                Request::List { prefix, after, limit, values, answer } => {
+                    let found =
+                        self.read(|records| tables::list(records, &prefix, after.as_deref(), limit, values));
                     drop(answer.send(found));
                 }
                 Request::Watch(prefix, answer) => drop(answer.send(Ok(self.watches.add(&prefix)))),

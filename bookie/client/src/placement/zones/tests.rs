@@ -293,7 +293,7 @@ fn share(free: [u64; 3], latency_ms: [u64; 3]) -> usize {
     let (mut view, health) = (view(&names), Arc::new(Health::default()));
     for ((name, bytes), millis) in names.into_iter().zip(free).zip(latency_ms) {
         view.bookies.get_mut(&id(name)).unwrap().record.as_mut().unwrap().capacity_bytes = 0;
-        view.settings.free_space.insert(id(name), FreeSpace { bytes });
+        view.settings.free_space.insert(id(name), FreeSpace { bytes, total: 0 });
         health.answered(&id(name), Duration::from_millis(millis), tokio::time::Instant::now());
     }
     let placement = ZonePlacement::new(Registry::fixed(view), Some(health), 1, Rng::seeded(1));

@@ -52,6 +52,7 @@ fn deps<'m>(rpc: &'m MemoryBookies, placement: &'m StaticPlacement) -> RepairDep
         owner: "",
         status: &|_| MemberStatus::Healthy,
         copied: &|_, _| {},
+        throttle: None,
         note: &|_| async { true }.boxed(),
     }
 }

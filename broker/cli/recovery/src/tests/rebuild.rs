@@ -21,7 +21,7 @@ struct Cut {
 }
 
 impl MetadataStore for Cut {
-    geminga_common::delegate_store!(inner: get list watch leases);
+    geminga_common::delegate_store!(inner: get list watch leases pace);
 
     fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> {
         Box::pin(async move {

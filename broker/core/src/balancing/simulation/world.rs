@@ -100,7 +100,7 @@ impl Process {
 }
 
 impl MetadataStore for Process {
-    geminga_common::delegate_store!(store: get list watch leases);
+    geminga_common::delegate_store!(store: get list watch leases pace);
 
     fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> {
         let step = self.step(true, async { self.store.txn(txn).await });

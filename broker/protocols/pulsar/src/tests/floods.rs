@@ -42,7 +42,7 @@ impl Stalling {
 }
 
 impl MetadataStore for Stalling {
-    geminga_common::delegate_store!(inner: list txn watch leases);
+    geminga_common::delegate_store!(inner: list txn watch leases pace);
 
     fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Record>, MetaError>> {
         async move {

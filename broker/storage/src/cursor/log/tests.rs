@@ -107,7 +107,7 @@ impl Faulty {
 use geminga_common::metadata::Op;
 
 impl MetadataStore for Faulty {
-    geminga_common::delegate_store!(inner: list watch leases);
+    geminga_common::delegate_store!(inner: list watch leases pace);
 
     fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Stored>, MetaError>> {
         async move {

@@ -186,8 +186,15 @@ impl<'d> Drains<'d> {
         };
         let (rpc, placement) = (&*d.bookies.rpc, &*d.bookies.placement);
         let status = |_: &BookieRef| MemberStatus::Healthy;
-        let deps =
-            RepairDeps { rpc, placement, owner: &owner, status: &status, copied: &copied, note: &note };
+        let deps = RepairDeps {
+            rpc,
+            placement,
+            owner: &owner,
+            status: &status,
+            copied: &copied,
+            throttle: None,
+            note: &note,
+        };
         let Outcome { ledger: new, stuck } = driver::move_off(&deps, old.clone(), bookie).await;
         let mut why = stuck.map(|stuck| stuck.to_string());
         let mut stored = old.clone();

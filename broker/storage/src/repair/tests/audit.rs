@@ -141,7 +141,7 @@ struct CutOff {
 }
 
 impl MetadataStore for CutOff {
-    geminga_common::delegate_store!(inner: get txn watch leases);
+    geminga_common::delegate_store!(inner: get txn watch leases pace);
 
     fn list<'a>(&'a self, _: &'a str, _: Option<&'a str>, _: usize) -> MetaFuture<'a, Vec<Record>> {
         Box::pin(std::future::pending())

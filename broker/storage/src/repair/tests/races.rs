@@ -11,7 +11,7 @@ struct Overtaken {
 }
 
 impl MetadataStore for Overtaken {
-    geminga_common::delegate_store!(inner: list txn watch leases);
+    geminga_common::delegate_store!(inner: list txn watch leases pace);
 
     fn get<'a>(&'a self, key: &'a str) -> MetaFuture<'a, Option<Record>> {
         Box::pin(async move {

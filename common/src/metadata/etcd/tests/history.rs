@@ -101,3 +101,31 @@ async fn nospace_is_an_unknown_outcome_with_its_own_message() {
     };
     tokio::time::timeout(Duration::from_secs(60), recovered).await.expect("writes succeed again");
 }
+
+#[tokio::test]
+async fn any_broker_compacts_a_young_history_that_is_too_large() {
+    let Some(w) = world("compaction by size").await else { return };
+    let mut admin = Admin::connect(&w.etcd.url()).await;
+    let mut compactor = Compactor::new(Mode::Auto, HOUR).with_history_bytes(1 << 20);
+    let first = admin.put("/geminga/any/v1/k").await;
+    for (bytes, compacts) in [(10, false), (10, false), (1 << 20, true)] {
+        w.put("/geminga/any/v1/k", vec![0; bytes]).await.unwrap();
+        compactor.step(&w.store, || HOUR, false).await.unwrap();
+        assert_eq!(admin.is_compacted(first).await, compacts);
+    }
+}
+
+#[tokio::test]
+async fn background_writes_slow_down_near_the_quota_but_continue() {
+    let Some(binary) = find("pacing", None) else { return };
+    let flags = ["--quota-backend-bytes=8000000", "--backend-batch-limit=1"];
+    let (etcd, tasks) = (LocalEtcd::start_with(&binary, &flags), TaskGroup::new());
+    let config = Config { quota_bytes: 8_000_000, ..Config::plain(vec![etcd.url()]) };
+    let w = World { store: EtcdStore::connect(config, &tasks).await.unwrap(), etcd, tasks };
+    while w.store.size().await.unwrap().unwrap().used < 5_700_000 {
+        w.put("k", vec![0; 50_000]).await.unwrap();
+    }
+    w.store.pace(100).await;
+    w.store.pace(10_000).await;
+    assert!(tokio::time::timeout(Duration::from_millis(300), w.store.pace(1)).await.is_err());
+}
