@@ -51,9 +51,10 @@ def timestamp(seconds: float) -> Fields:
 class Client(ExitStack):
     """One connection and one client id. The token is sent as the access key."""
 
-    def __init__(self, address: str, token: str = "", namespace: str = "", tls: Any = None) -> None:
+    def __init__(self, address: str, token: str = "", namespace: str = "", tls: Any = None, receive_max: int = 4 << 20) -> None:
         super().__init__()
         options = [(f"grpc.{name}", value) for name, value in CHANNEL_OPTIONS.items()]
+        options.append(("grpc.max_receive_message_length", receive_max))
         channel = grpc.secure_channel(address, tls, options) if tls else grpc.insecure_channel(address, options)
         self.channel, self.stub, self.namespace = self.enter_context(channel), MessagingServiceStub(channel), namespace
         host, port = host_and_port(address)

@@ -1,14 +1,27 @@
 """The habits and limits of the official clients."""
 
-from pathlib import Path
+import gzip
+import hashlib
+import os
+from collections.abc import Iterator
 
 import pytest
-from rocketmq.grpc_protocol import service_pb2
+from rocketmq.grpc_protocol import definition_pb2, service_pb2
 
-from harness.presets import variables
+from harness.names import unique
 from harness.server import PLAIN_PORTS, Server
 
 from .clients import Client, bodies, refused
+
+# The language that the Node client names.
+NODE = {"x-mq-language": "HTTP"}
+
+
+@pytest.fixture(scope="module")
+def server(binary: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """A server with the default size limit."""
+    with Server(binary, tmp_path_factory.mktemp("defaults") / "data", ports=["rocketmq", *PLAIN_PORTS]) as started:
+        yield started
 
 
 def test_the_header_alone_can_name_the_namespace(server: Server) -> None:
@@ -25,17 +38,33 @@ def test_the_header_alone_can_name_the_namespace(server: Server) -> None:
             client.route("orders")
 
 
-@pytest.mark.parametrize("is_raised", [False, True])
-def test_the_default_size_limit_fits_a_default_grpc_channel(binary: str, tmp_path: Path, is_raised: bool) -> None:
-    settings = variables("standalone_broker", max_message_size="6 MiB") if is_raised else {}
-    server, topic = Server(binary, tmp_path / "data", ports=["rocketmq", *PLAIN_PORTS], environment=settings), "t" * 127
-    with server, Client(server.address) as client:
-        hello = service_pb2.TelemetryCommand(settings={"client_type": "PRODUCER"})
+def test_a_body_may_have_the_full_message_size(server: Server) -> None:
+    with Client(server.address, receive_max=-1) as client:
+        topic, hello = unique("large"), service_pb2.TelemetryCommand(settings={"client_type": "PRODUCER"})
         limit = next(client.stub.Telemetry(iter([hello]), **client.options())).settings.publishing.max_body_size
+        assert limit == 5 << 20
         with refused("MESSAGE_BODY_TOO_LARGE"):
             client.send(topic, bytes(limit + 1))
-        if is_raised:
-            client.send(topic, bytes(6_000_000))
-        else:
-            client.send(topic, bytes(limit), {"a": "b" * 16_000}, born_host="h" * 8000)
-            assert len(client.consumer(topic, "group").consume(1)[0].body) == limit > 4_000_000
+        client.send(topic, bytes(limit))
+        assert len(client.consumer(topic, "group").consume(1)[0].body) == limit
+
+
+def test_the_node_client_gets_a_large_body_compressed(server: Server) -> None:
+    topic, body = unique("large"), os.urandom(2_250_000).hex().encode()
+    with Client(server.address) as client:
+        client.headers |= NODE
+        client.send(topic, body)
+        (message,) = client.consumer(topic, "group").consume(1)
+    assert message.system_properties.body_encoding == definition_pb2.GZIP
+    assert message.system_properties.body_digest.checksum == hashlib.md5(message.body).hexdigest().upper()
+    assert gzip.decompress(message.body) == body
+
+
+def test_a_body_that_the_node_client_cannot_get_is_reported_and_stays_in_its_group(server: Server) -> None:
+    topic, body = unique("large"), os.urandom(4 << 20)
+    with Client(server.address) as node, Client(server.address, receive_max=-1) as other:
+        node.headers |= NODE
+        node.send(topic, body)
+        with refused("MESSAGE_BODY_TOO_LARGE"):
+            node.consumer(topic, "group").receive(1, invisible_s=0.1)
+        assert bodies(other.consumer(topic, "group").consume(1)) == [body]

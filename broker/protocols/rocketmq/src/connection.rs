@@ -82,7 +82,7 @@ impl Connection<'_> {
                 continue;
             }
             let identity = identity(request.headers());
-            let is_same = |(known, client): &&([String; 4], Arc<Client>)| {
+            let is_same = |(known, client): &&([String; 5], Arc<Client>)| {
                 *known == identity && !client.ended.is_cancelled()
             };
             let client = match clients.iter().rfind(is_same) {
@@ -108,10 +108,10 @@ impl Connection<'_> {
     /// Adds a client. Also returns the task that maintains it and watches its credentials.
     async fn log_in(
         &self,
-        identity: [&str; 4],
-        clients: &mut Vec<([String; 4], Arc<Client>)>,
+        identity: [&str; 5],
+        clients: &mut Vec<([String; 5], Arc<Client>)>,
     ) -> Result<(Arc<Client>, BoxFuture<'static, ()>), Status> {
-        let ([id, access_key, token, namespace], core) = (identity, &self.deps.core);
+        let ([id, access_key, token, namespace, language], core) = (identity, &self.deps.core);
         let credentials = match (access_key, token) {
             ("", "") => self.certificate.clone().map_or(Credentials::None, Credentials::Certificate),
             (_, "") => {
@@ -134,8 +134,13 @@ impl Connection<'_> {
                 unused.ok_or_else(|| Code::TooManyRequests.with("a connection may have 64 clients"))?;
             clients.remove(unused).1.ended.cancel();
         }
-        let client =
-            Arc::new(Client::new(self.deps.clone(), login.session().clone(), self.peer.clone(), namespace));
+        let client = Arc::new(Client::new(
+            self.deps.clone(),
+            login.session().clone(),
+            self.peer.clone(),
+            namespace,
+            language,
+        ));
         clients.push((identity.map(str::to_owned), client.clone()));
         let watched = client.clone();
         let task = async move {
@@ -159,14 +164,20 @@ async fn beside<T>(tasks: &mut Tasks<'_>, mut work: BoxFuture<'_, T>) -> T {
     }
 }
 
-/// The client id, the access key, the security token and the namespace of a call. Missing ones are empty.
-fn identity(headers: &HeaderMap) -> [&str; 4] {
+/// The client id, the access key, the security token, the namespace and the language of a call. Missing ones are empty.
+fn identity(headers: &HeaderMap) -> [&str; 5] {
     let header =
         |name| headers.get(name).and_then(|value| str::from_utf8(value.as_bytes()).ok()).unwrap_or_default();
     let credential = header("authorization").split_once("Credential=").map_or("", |(_, rest)| rest);
     // Some clients append `/region/service` to the access key.
     let access_key = credential.split([',', '/']).next().unwrap_or_default();
-    [header("x-mq-client-id"), access_key, header("x-mq-session-token"), header("x-mq-namespace")]
+    [
+        header("x-mq-client-id"),
+        access_key,
+        header("x-mq-session-token"),
+        header("x-mq-namespace"),
+        header("x-mq-language"),
+    ]
 }
 
 #[cfg(test)]
@@ -179,7 +190,7 @@ mod tests {
             let value =
                 format!("MQv2-HMAC-SHA1 Credential={credential}, SignedHeaders=x-mq-date-time, Signature=00");
             let headers = HeaderMap::from_iter([(hyper::header::AUTHORIZATION, value.try_into().unwrap())]);
-            assert_eq!(identity(&headers), ["", "ey.a.b", "", ""]);
+            assert_eq!(identity(&headers), ["", "ey.a.b", "", "", ""]);
         }
     }
 }

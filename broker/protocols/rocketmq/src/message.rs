@@ -81,11 +81,15 @@ pub(crate) fn to_wire(stored: Message, topic: Resource, mut system: SystemProper
     system.born_timestamp = stored.event_ms.map(timestamp).or(system.store_timestamp);
     system.delivery_timestamp = stored.deliver_at_ms.map(timestamp);
     system.set_message_type(message_type(&system));
-    // RocketMQ also sends MD5, so every client has been tested with its text form.
-    let checksum = format!("{:032X}", u128::from_be_bytes(Md5::digest(&message.body).into()));
-    system.body_digest = Some(Digest { r#type: DigestType::Md5.into(), checksum });
+    system.body_digest = Some(digest(&message.body));
     message.system_properties = Some(system);
     message
+}
+
+/// RocketMQ also sends MD5, so every client has been tested with its text form.
+pub(crate) fn digest(body: &[u8]) -> Digest {
+    let checksum = format!("{:032X}", u128::from_be_bytes(Md5::digest(body).into()));
+    Digest { r#type: DigestType::Md5.into(), checksum }
 }
 
 /// The Java client fails a whole response for a time after the year 9999, which other protocols can store.

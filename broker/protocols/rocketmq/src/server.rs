@@ -6,7 +6,6 @@ use crate::connection::Connection;
 use crate::grpc::Budgets;
 use crate::half::HalfMessages;
 use crate::metrics::Metrics;
-use crate::validation::body_max;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
 use geminga_broker_lease::Leases;
@@ -47,8 +46,8 @@ impl RocketMqServer {
             leases: leases.clone(),
             half_messages,
             metrics,
-            body_max: body_max(core.config()),
             dead_letter_log: Default::default(),
+            oversized_log: Default::default(),
         });
         let budget =
             Budget::new(BROKER_FACTOR * CONNECTION_BYTES.max(2 * core.config().max_message() as u64));

@@ -4,27 +4,18 @@ use crate::grpc::{decode, malformed};
 use crate::message::{PREFIX, message_type};
 use crate::wire::{Code, Message, MessageType, Status, SystemProperties};
 use bytes::Bytes;
-use geminga_broker_core::Config;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 /// The most messages in a request or a response.
 pub(crate) const BATCH_MAX: usize = 1024;
 /// The most encoded bytes of a message besides its body.
 pub(crate) const HEAD_BYTES_MAX: usize = 24 << 10;
-/// The largest body whose delivery fits into the 4 MiB that gRPC clients accept by default.
-const BODY_BYTES_MAX: usize = (4 << 20) - HEAD_BYTES_MAX - (8 << 10);
 const PROPERTY_BYTES_MAX: usize = 16 << 10;
 const PROPERTIES_MAX: usize = 128;
 const GROUP_BYTES_MAX: usize = 63;
 const ID_BYTES_MAX: usize = 128;
 const DELAY_MS_MAX: u64 = 366 * 24 * 3600 * 1000;
 const RECOVERY_MS_MAX: u64 = 3600 * 1000;
-
-/// The largest body. A `max_message_size` that was raised above its default applies in full.
-pub(crate) fn body_max(config: &Config) -> usize {
-    let configured = config.max_message();
-    if configured > Config::default().max_message() { configured } else { configured.min(BODY_BYTES_MAX) }
-}
 
 /// A message without the fields that take memory to decode.
 #[derive(prost::Message)]

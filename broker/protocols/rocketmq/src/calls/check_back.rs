@@ -3,6 +3,7 @@
 //! While a broker has producers, it polls the coordinators of their namespaces. A coordinator therefore needs no list
 //! of producers, and the first poll after a restart loads it.
 
+use super::oversized::{FIELD_BYTES, fit};
 use super::transactions::{PRODUCE, commit, id_text};
 use crate::client::{Client, Deps, Produced};
 use crate::half::{Due, Operation, Request, decode_entry};
@@ -165,10 +166,14 @@ impl CheckBack {
             count => vec![asked[(due.id.wrapping_add(due.check.into()) % count) as usize]],
         };
         for (producer, produced) in asked {
-            let message =
-                Some(to_wire(message.clone(), produced.resource.clone(), SystemProperties::default()));
+            let message = to_wire(message.clone(), produced.resource.clone(), SystemProperties::default());
+            let transaction_id = id_text(due.id);
+            let Ok(message) = fit(&producer.client, message, 3 * FIELD_BYTES + transaction_id.len()).await
+            else {
+                continue;
+            };
             let command =
-                Box::new(RecoverOrphanedTransactionCommand { message, transaction_id: id_text(due.id) });
+                Box::new(RecoverOrphanedTransactionCommand { message: Some(message), transaction_id });
             let is_sent = producer.commands.send_timeout(command, POLL_INTERVAL).await.is_ok();
             self.deps.metrics.count(Counter::Checks, is_sent.into());
         }

@@ -1,5 +1,6 @@
 //! Receives, acknowledges and defers messages, and moves them to a group's dead-letter topic.
 
+use super::oversized::{FIELD_BYTES, fit};
 use crate::client::{Client, Group, OpenTopic, RENEWED_LEASE};
 use crate::grpc::{Budgets, Output, decode};
 use crate::handles::{NO_DEADLINE, parse_receipt, receipt_handle};
@@ -71,7 +72,7 @@ pub(super) async fn receive(
     let status =
         if deliveries.is_empty() { Some(Code::MessageNotFound.with("no new message")) } else { ok() };
     let mut output = Output::of(&ReceiveMessageResponse { status, ..Default::default() });
-    let receipts: Vec<_> = deliveries.iter().map(|it| it.receipt).collect();
+    let (mut receipts, mut refusal) = (Vec::with_capacity(deliveries.len()), None);
     for delivery in deliveries {
         let system = SystemProperties {
             store_timestamp: Some(Time::from_ms(delivery.publish_ms)),
@@ -82,9 +83,18 @@ pub(super) async fn receive(
             delivery_attempt: Some(delivery.receipt.attempt as i32),
             ..SystemProperties::default()
         };
-        let message = Some(message::to_wire(message::identified(delivery), topic.resource.clone(), system));
-        output.push(&ReceiveMessageResponse { message, ..Default::default() });
+        let receipt = delivery.receipt;
+        let message = message::to_wire(message::identified(delivery), topic.resource.clone(), system);
+        match fit(client, message, FIELD_BYTES).await {
+            Ok(message) => {
+                output.push(&ReceiveMessageResponse { message: Some(message), ..Default::default() });
+                receipts.push(receipt);
+            }
+            // The group gets it again when its lease ends.
+            Err(error) => refusal = Some(error),
+        }
     }
+    refusal.filter(|_| receipts.is_empty()).map_or(Ok(()), Err)?;
     output.push(&ReceiveMessageResponse {
         delivery_timestamp: Some(Time::from_ms(leased_ms)),
         ..Default::default()

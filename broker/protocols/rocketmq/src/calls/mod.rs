@@ -3,6 +3,7 @@
 mod check_back;
 mod consume;
 mod dispatch;
+mod oversized;
 mod produce;
 mod routes;
 mod telemetry;

@@ -15,7 +15,8 @@ use crate::wire::{
 use bytes::Bytes;
 
 pub(super) async fn send(client: &Client, check_back: &CheckBack, request: Bytes) -> Result<Output, Status> {
-    let (kind, mut messages) = decode_batch(request, client.deps.body_max, client.now_ms())?;
+    let (kind, mut messages) =
+        decode_batch(request, client.deps.core.config().max_message(), client.now_ms())?;
     let topic = client.topic(messages[0].topic.as_ref())?;
     let settings = topic.settings()?;
     if !settings.accepted_types().contains(&kind) {

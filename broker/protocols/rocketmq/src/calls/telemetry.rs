@@ -56,8 +56,8 @@ fn for_producer(client: &Client, settings: &mut Settings) -> Result<(), Status> 
     for topic in &publishing.topics {
         client.add_produced(&*client.topic(Some(topic))?, false);
     }
-    let body_max = core.size_limits().announced(core.clock().mono()).min(client.deps.body_max);
-    publishing.max_body_size = body_max.try_into().unwrap_or(i32::MAX);
+    publishing.max_body_size =
+        core.size_limits().announced(core.clock().mono()).try_into().unwrap_or(i32::MAX);
     publishing.validate_message_type = true;
     let backoff = ExponentialBackoff {
         initial: Some(Time::from_ms(10)),

@@ -57,7 +57,8 @@ impl Node {
         let leases = Leases::start(&broker.server.core, LowPriorityPool::inline());
         let server = RocketMqServer::start(&broker.server.core, &leases);
         let (session, connection) = (broker.server.session.clone(), leases.client("test", "test"));
-        let client = Client::new(server.deps.clone(), session, connection, NamespaceName::public_default());
+        let client =
+            Client::new(server.deps.clone(), session, connection, NamespaceName::public_default(), "JAVA");
         elapse(1).await;
         Self { broker, server, client: Arc::new(client) }
     }

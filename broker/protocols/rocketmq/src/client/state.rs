@@ -25,9 +25,8 @@ pub(crate) struct Deps {
     pub(crate) leases: Arc<Leases>,
     pub(crate) half_messages: Arc<HalfMessages>,
     pub(crate) metrics: Arc<Metrics>,
-    /// The largest body of a message.
-    pub(crate) body_max: usize,
     pub(crate) dead_letter_log: LogLimiter,
+    pub(crate) oversized_log: LogLimiter,
 }
 
 /// A topic for which a client takes check-backs.
@@ -44,6 +43,8 @@ pub(crate) struct Client {
     pub(crate) session: Session,
     /// Cancelled when the credentials no longer hold, or the connection forgets the client.
     pub(crate) ended: CancellationToken,
+    /// The official Node client, which cannot receive large messages.
+    pub(crate) is_node: bool,
     pub(crate) renewals: Renewals,
     pub(crate) produced: Mutex<HashMap<TopicName, Produced>>,
     connection: Arc<dyn topic::Client>,
@@ -58,10 +59,13 @@ impl Client {
         session: Session,
         connection: Arc<dyn topic::Client>,
         default_namespace: NamespaceName,
+        language: &str,
     ) -> Self {
         let (renewals, (ended, produced, topics)) =
             (Renewals::new(deps.core.tasks().clone()), Default::default());
-        Self { deps, session, ended, renewals, produced, connection, default_namespace, topics }
+        // Release 1.0 of the Node client sends `HTTP`.
+        let is_node = matches!(language, "HTTP" | "NODE_JS");
+        Self { deps, session, ended, is_node, renewals, produced, connection, default_namespace, topics }
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
