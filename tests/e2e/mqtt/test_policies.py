@@ -1,5 +1,7 @@
 """How the administration and the policies of the topic `mqtt` reach sessions."""
 
+import time
+
 import pytest
 
 from harness.names import payloads, unique
@@ -7,7 +9,7 @@ from harness.server import Server
 from harness.waiting import wait_until
 
 from . import wire
-from .clients import Mqtt
+from .clients import Client, Mqtt
 
 
 @pytest.mark.parametrize(("prefix", "is_listed"), [("", True), ("", False), ("$share/group/", False)])
@@ -49,3 +51,21 @@ def test_a_blocked_publisher_can_ping_and_acknowledge(server: Server, topic: str
         server.rest("DELETE", rate)
         answers = [packet.body for packet in early] + [client.expect(wire.PUBACK) for _ in range(count - len(early))]
         assert answers == [wire.u16(packet_id) for packet_id in range(1, count + 1)]
+
+
+def test_a_client_stays_connected_behind_any_amount_of_blocked_publishes(server: Server, topic: str) -> None:
+    namespace, keep_alive_s = server.create_tenant(unique("tenant")), 2
+    rate = f"namespaces/{namespace}/publishRate"
+    server.rest("POST", rate, {"publishThrottlingRateInMsg": 1, "publishThrottlingRateInByte": -1})
+    with Mqtt(server.address) as mqtt:
+        mqtt.client(login=(namespace, "none")).publish(topic, b"first")
+        client = Client(unique("client"), 4, persistent=False, websocket=False)
+        mqtt.callback(client.close)
+        client.paho.username_pw_set(namespace, "none")
+        client.connect(server.address, keepalive=keep_alive_s)
+        for _ in range(3000):
+            client.paho.publish(topic, bytes(1000))
+        time.sleep(3 * keep_alive_s)
+        assert client.paho.is_connected()
+        server.rest("DELETE", rate)
+        client.subscribe(topic)

@@ -3,6 +3,7 @@
 
 use super::confirms::{Confirm, Publish};
 use super::context::Context;
+use super::keep_alive::KeepAlive;
 use super::subscribe::{subscribe, unsubscribe};
 use crate::log::Once;
 use crate::message::Message;
@@ -47,6 +48,7 @@ pub(super) async fn run(
 ) -> Result<Infallible, Reason> {
     let (mut decoder, silence_max) =
         (Decoder::new(cx.connect.version, &cx.connect.client_id), cx.connect.silence_max());
+    let mut keep_alive = KeepAlive::new(silence_max);
     loop {
         timeout(silence_max.unwrap_or(Duration::MAX), cx.output.ready_to_reply())
             .await
@@ -56,10 +58,12 @@ pub(super) async fn run(
         let mut batch = Batch { flows, request };
         // Boxed, so that an idle connection does not keep the memory of these futures.
         while !batch.flows.is_empty() {
-            Box::pin(handle_flows(cx, &mut batch, reader, &mut decoder, confirms)).await?;
+            keep_alive
+                .during(cx, Box::pin(handle_flows(cx, &mut batch, reader, &mut decoder, confirms)))
+                .await?;
         }
         if let Some(request) = batch.request? {
-            Box::pin(handle_request(cx, request, confirms)).await?;
+            keep_alive.during(cx, Box::pin(handle_request(cx, request, confirms))).await?;
         }
     }
 }

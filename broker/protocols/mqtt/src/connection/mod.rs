@@ -5,6 +5,7 @@
 //! | `context` | attaches the connection to its session |
 //! | `serve` | runs the loops below in one task, from CONNACK to DISCONNECT |
 //! | `incoming`, `subscribe` | handle the client's packets |
+//! | `keep_alive` | answers the pings that back-pressure delays |
 //! | `confirms` | acknowledges publishes in order, once they are durable |
 //! | `outgoing` | sends messages |
 //! | `memberships` | receives the messages of shared subscriptions |
@@ -12,6 +13,7 @@
 mod confirms;
 mod context;
 mod incoming;
+mod keep_alive;
 mod memberships;
 mod outgoing;
 mod serve;
