@@ -6,13 +6,15 @@ import pytest
 
 from harness.names import payloads
 from harness.presets import variables
+from harness.rest import metric
 from harness.server import PLAIN_PORTS, Server
 from harness.waiting import wait_until
 
 from .clients import Client, Mqtt
 
 QUEUED = [b"in flight", b"queued", bytes(900 << 10)]
-TENANTS = ("kept", "cleared", "expired")
+TENANTS = ("kept", "cleared", "expired", "abandoned")
+LARGE = [bytes([number]) * (1 << 20) for number in range(12)]
 
 
 def connect(mqtt: Mqtt, namespace: str, name: str) -> Client:
@@ -30,6 +32,14 @@ def leave_messages(mqtt: Mqtt, namespace: str) -> None:
     publisher.publish("telemetry", *payloads(100))
 
 
+def overfill_queues(server: Server, mqtt: Mqtt, namespace: str) -> None:
+    """Leaves one session with too many bytes to park, and one with too many messages."""
+    server.rest("PUT", f"namespaces/{namespace}/property/mqtt.offline-hold-seconds/0")
+    for name, messages in (("large", LARGE), ("long", payloads(4200))):
+        connect(mqtt, namespace, name).subscribe(name).close()
+        connect(mqtt, namespace, "publisher").publish(name, *messages)
+
+
 @pytest.mark.full
 @pytest.mark.slow(1)
 def test_queued_messages_outlive_their_ledgers(binary: str, tmp_path: Path) -> None:
@@ -45,17 +55,25 @@ def test_queued_messages_outlive_their_ledgers(binary: str, tmp_path: Path) -> N
         def pending(namespace: str) -> int:
             return sum(session["pending"] for session in server.rest("GET", f"namespaces/{namespace}/mqttSessions"))
 
-        kept, cleared, expired = namespaces = [server.create_tenant(tenant) for tenant in TENANTS]
+        kept, cleared, expired, abandoned = namespaces = [server.create_tenant(tenant) for tenant in TENANTS]
         for namespace in namespaces:
             server.rest("PUT", f"persistent/{namespace}/mqtt/partitions", 1)
+            if namespace == abandoned:
+                overfill_queues(server, mqtt, namespace)
             leave_messages(mqtt, namespace)
         wait_until(lambda: max(map(stored, namespaces)) < 100_000, "the ledgers are deleted", 120)
-        assert list(map(pending, namespaces)) == [2, 2, 2]
+        assert list(map(pending, namespaces)) == [2, 2, 2, 2 + 5 + 4096]
+        assert metric(server.http, "geminga_mqtt_messages_dropped_total") == [7 + 104]
+        assert server.log.read_text().count("offline MQTT subscriber is full") == 2
         server.rest("POST", f"namespaces/{cleared}/clearBacklog")
         server.restart()
         server.rest("POST", f"namespaces/{expired}/messageTTL", 25)
         wait_until(lambda: pending(expired) == 0, "the messages have expired")
-        for namespace, expected in ((expired, []), (cleared, []), (kept, QUEUED)):
+        for namespace, expected in ((expired, []), (cleared, []), (kept, QUEUED), (abandoned, QUEUED)):
             connect(mqtt, namespace, "publisher").publish("commands", b"later")
             for name in ("device", "worker"):
                 assert connect(mqtt, namespace, name).receive(len(expected) + 1) == [*expected, b"later"]
+        for name, expected in (("large", LARGE[:5]), ("long", payloads(4096))):
+            client = connect(mqtt, abandoned, name)
+            client.publish(name, b"later")
+            assert client.receive(len(expected) + 1) == [*expected, b"later"]

@@ -41,6 +41,7 @@ pub(crate) struct Metrics {
     pub(crate) refused: Counter,
     pub(crate) sent: Counter,
     pub(crate) oversized: Counter,
+    pub(crate) dropped: Counter,
 }
 
 impl Metrics {
@@ -58,5 +59,8 @@ impl Metrics {
         page.counter("geminga_mqtt_messages_sent_total", "PUBLISH packets sent.", labels, self.sent.get());
         let help = "MQTT messages skipped because they exceed a subscriber's Maximum Packet Size.";
         page.counter("geminga_mqtt_messages_oversized_total", help, labels, self.oversized.get());
+        let help =
+            "MQTT messages dropped from the full queues of sessions that have been offline for too long.";
+        page.counter("geminga_mqtt_messages_dropped_total", help, labels, self.dropped.get());
     }
 }

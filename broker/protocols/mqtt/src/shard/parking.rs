@@ -2,6 +2,7 @@
 
 use super::coordinator::Coordinator;
 use crate::log::{Log, LogError};
+use crate::state::offline::{self, Dropped};
 use futures::future::try_join_all;
 use geminga_broker_core::session::SharedLogs;
 use geminga_common::metadata::cluster_level::Level;
@@ -13,45 +14,94 @@ use tokio::time::sleep;
 const INTERVAL: Duration = Duration::from_secs(15);
 /// The most reads of overflow ranges per interval.
 const LIST_READS_MAX: usize = 256;
-const NO_ROOM: &str = "no room to park queued messages, so offline sessions hold the log. \
-                       Set a message TTL or delete unused sessions.";
+/// The namespace property that says how long an offline queue may hold the log.
+const HOLD_PROPERTY: &str = "mqtt.offline-hold-seconds";
+const HOLD_DEFAULT_MS: u64 = 7 * 24 * 3600 * 1000;
+/// How often the queues of a quiet log are checked during that time.
+const CHECKS_PER_HOLD: u64 = 64;
 
 pub(super) async fn run(shard: &Coordinator, log: &Log) -> Result<Infallible, LogError> {
-    let mut handled = Vec::new();
+    let mut handled = None;
     loop {
         let below = shard.with_log(log, |state| state.parked.latest())?;
         sleep(INTERVAL).await;
-        if below != handled && SharedLogs(&shard.deps.core).has_level(Level::EXTENDED_STATE) {
-            if shard.with(|state| state.needs_parking(&below)) {
-                list_overflows(shard, log).await?;
-                park(shard, log, &below).await?;
-            }
-            handled = below;
+        let hold_ms = hold_ms(shard);
+        let round = (below, shard.deps.now_ms() / (hold_ms / CHECKS_PER_HOLD).max(1));
+        if handled.as_ref() == Some(&round) || !SharedLogs(&shard.deps.core).has_level(Level::EXTENDED_STATE)
+        {
+            continue;
+        }
+        if handled.is_none() {
+            find_latest(shard, log).await?;
+        }
+        let mut is_complete = true;
+        if shard.with(|state| state.needs_parking(&round.0)) {
+            is_complete = list_overflows(shard, log).await?;
+            while !park(shard, log, &round.0, hold_ms).await?
+                && report(shard, shard.with_log(log, offline::make_room)?)
+            {}
+        }
+        handled = is_complete.then_some(round);
+    }
+}
+
+/// A negative or invalid value sets no limit, so that a typing error drops no message.
+fn hold_ms(shard: &Coordinator) -> u64 {
+    let Some(policies) = SharedLogs(&shard.deps.core).namespaces().policies(shard.namespace()) else {
+        return u64::MAX;
+    };
+    match policies.properties.get(HOLD_PROPERTY).map(|text| text.parse::<i64>()) {
+        None => HOLD_DEFAULT_MS,
+        Some(Ok(seconds)) => u64::try_from(seconds).map_or(u64::MAX, |it| it.saturating_mul(1000)),
+        Some(Err(error)) => {
+            shard.deps.warn(shard.namespace(), &format!("invalid property {HOLD_PROPERTY}: {error}"));
+            u64::MAX
         }
     }
 }
 
-async fn list_overflows(shard: &Coordinator, log: &Log) -> Result<(), LogError> {
-    let mut reads = 0..LIST_READS_MAX;
-    for client_id in shard.with(|state| state.sessions.unlisted()) {
-        while let Some(read) = shard.with(|state| state.sessions.named(&client_id)?.unlisted())
-            && reads.next().is_some()
-        {
-            let batch = log.fetch(read.0, &read.1).await?;
-            shard.with_log(log, |state| state.sessions.named(&client_id).map(|it| it.list((read, batch))))?;
+/// Lets parking continue after a load without new messages, which a quota may block until the log is freed.
+async fn find_latest(shard: &Coordinator, log: &Log) -> Result<(), LogError> {
+    for (partition, index) in shard.with_log(log, |state| state.quiet_ends())? {
+        if !log.fetch(partition, &[index]).await?.messages.is_empty() {
+            shard.with_log(log, |state| state.parked.record_latest((partition, index)))?;
         }
     }
     Ok(())
 }
 
-async fn park(shard: &Coordinator, log: &Log, below: &[u64]) -> Result<(), LogError> {
+/// Returns whether the reads of one interval were enough.
+async fn list_overflows(shard: &Coordinator, log: &Log) -> Result<bool, LogError> {
+    let mut reads = 0..LIST_READS_MAX;
+    for queue in shard.with(|state| offline::unlisted(state)) {
+        while let Some(read) = shard.with(|state| offline::next_read(state, queue)) {
+            if reads.next().is_none() {
+                return Ok(false);
+            }
+            let batch = log.fetch(read.0, &read.1).await?;
+            shard.with_log(log, |state| offline::list(state, queue, (read, batch)))?;
+        }
+    }
+    Ok(true)
+}
+
+/// Returns whether there was enough room.
+async fn park(shard: &Coordinator, log: &Log, below: &[u64], hold_ms: u64) -> Result<bool, LogError> {
     let floors = try_join_all((0..log.partitions()).map(|partition| log.floor(partition))).await?;
-    for mut plan in shard.with_log(log, |state| state.plan_parking(below, &floors))? {
+    // A TTL is the administrator's own limit.
+    let hold_ms = if floors.iter().any(|floor| floor.time_ms > 0) { u64::MAX } else { hold_ms };
+    let (mut plans, dropped) =
+        shard.with_log(log, |state| state.plan_parking(below, &floors, hold_ms, shard.deps.now_ms()))?;
+    report(shard, dropped);
+    // Otherwise a busy partition could always take the room first.
+    plans.sort_by_key(|plan| !plan.is_overdue);
+    let mut has_room = true;
+    for mut plan in plans {
         while let indexes = plan.wanted()
             && !indexes.is_empty()
         {
             if shard.shard.is_full() || shard.with(|state| state.parked.is_full()) {
-                shard.deps.warn(shard.namespace(), &NO_ROOM);
+                has_room = false;
                 break;
             }
             let batch = log.fetch(plan.partition, &indexes).await?;
@@ -59,5 +109,18 @@ async fn park(shard: &Coordinator, log: &Log, below: &[u64]) -> Result<(), LogEr
         }
         shard.with_log(log, |state| state.parked.finish(&plan))?;
     }
-    Ok(())
+    Ok(has_room)
+}
+
+/// Returns whether a message was dropped.
+fn report(shard: &Coordinator, dropped: Dropped) -> bool {
+    shard.deps.metrics.dropped.add(dropped.messages as usize);
+    for subscriber in dropped.newly_full {
+        tracing::warn!(
+            namespace = %shard.namespace(), ?subscriber,
+            "the queue of an offline MQTT subscriber is full, and its newer messages are dropped. \
+             To keep such messages, raise the namespace property {HOLD_PROPERTY}."
+        );
+    }
+    dropped.messages > 0
 }

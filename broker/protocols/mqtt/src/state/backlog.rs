@@ -75,6 +75,10 @@ pub(super) struct Backlog {
     live_from: Option<Vec<u64>>,
     /// The partition at which the next fetch starts, so that all partitions make progress.
     next_fetched: usize,
+    /// Its clients have been offline for so long that it may no longer hold the log.
+    pub(super) is_abandoned: bool,
+    /// Messages were dropped since it was abandoned, so no further ones are listed.
+    pub(super) is_full: bool,
 }
 
 impl Backlog {
@@ -88,6 +92,7 @@ impl Backlog {
 
     pub(super) fn connect(&mut self, live_from: Vec<u64>) {
         self.live_from.get_or_insert(live_from);
+        (self.is_abandoned, self.is_full) = (false, false);
     }
 
     pub(super) fn disconnect(&mut self) {
@@ -131,15 +136,19 @@ impl Backlog {
             self.load(message);
             return true;
         }
-        let listed: u64 = self.partitions.iter().map(|it| it.listed.len()).sum();
+        let may_list = self.may_list();
         let partition = self.partition(number);
-        if listed < LISTED_MAX && partition.overflow_from.is_none() {
+        if may_list && partition.overflow_from.is_none() {
             partition.listed.insert(index);
         } else {
             partition.overflow_from.get_or_insert(index);
             partition.overflow_count += 1;
         }
         true
+    }
+
+    fn may_list(&self) -> bool {
+        !self.is_full && self.partitions.iter().map(|it| it.listed.len()).sum::<u64>() < LISTED_MAX
     }
 
     /// Adds a range that the shard has already matched, for a new subscription. Returns the index from which that
@@ -243,7 +252,28 @@ impl Backlog {
         partition.listed -= dropped;
         partition.skip_overflow_to(floor);
         partition.overflow_count = partition.overflow_count.min(partition.end.saturating_sub(floor));
+        self.is_full &= !had_any;
         had_any
+    }
+
+    pub(super) fn listed(&self) -> impl Iterator<Item = Position> {
+        (0..)
+            .zip(&self.partitions)
+            .flat_map(|(number, it)| it.listed.iter().map(move |index| (number, index)))
+    }
+
+    /// Whether it has an overflow range that the bitmaps have no room for.
+    pub(super) fn has_excess(&self) -> bool {
+        self.partitions.iter().any(|it| it.overflow_from.is_some())
+            && (self.is_full || self.count() >= LISTED_MAX)
+    }
+
+    /// Removes the overflow ranges, and each partition's listed messages from an index on.
+    pub(super) fn truncate(&mut self, end_of: impl Fn(u32) -> u64) {
+        for (number, partition) in (0..).zip(&mut self.partitions) {
+            partition.listed.remove_range(end_of(number)..);
+            partition.skip_overflow_to(u64::MAX);
+        }
     }
 
     /// Adds a partition's loaded and listed messages to `indexes`, and returns the start of its overflow range.
@@ -254,11 +284,11 @@ impl Backlog {
         partition.overflow_from
     }
 
-    /// The next read of an overflow range, if no client is going to read it and its matches fit into the bitmaps.
+    /// The next read of an overflow range, if no client is going to read it and the bitmaps have room.
     pub(super) fn unlisted(&self) -> Option<Wanted> {
         let (number, range) =
             (0..).zip(&self.partitions).find_map(|(number, it)| Some((number, it.overflow_from?..it.end)))?;
-        (self.live_from.is_none() && self.count() < LISTED_MAX)
+        (self.live_from.is_none() && self.may_list())
             .then(|| (number, range.take(FETCH_INDEXES_MAX).collect()))
     }
 

@@ -34,13 +34,14 @@ struct Consumer {
 
 #[derive(Default)]
 pub(crate) struct Group {
-    name: String,
+    pub(super) name: String,
     from: Vec<u64>,
     members: BTreeSet<Member>,
     consumers: Vec<Consumer>,
     next_consumer: usize,
     pub(super) backlog: Backlog,
-    is_dirty: bool,
+    pub(super) is_dirty: bool,
+    offline_ms: Option<u64>,
 }
 
 fn filter_of(name: &str) -> &str {
@@ -99,6 +100,21 @@ impl Group {
         }
     }
 
+    pub(super) fn list(&mut self, fetched: Fetched) {
+        let filter = filter_of(&self.name);
+        self.is_dirty = true;
+        self.backlog.list(fetched, |_, it| it.message.qos > 0 && matches(filter, &it.message.topic));
+    }
+
+    /// Since when it has had no consumer. The time starts with the first call that finds none.
+    pub(super) fn offline_since(&mut self, now_ms: u64, changes: &mut Changes) -> Option<u64> {
+        if self.consumers.is_empty() && self.offline_ms.is_none() {
+            self.offline_ms = Some(now_ms);
+            self.save(changes);
+        }
+        self.offline_ms
+    }
+
     pub(crate) fn acknowledge(&mut self, signal: &Arc<Signal>, positions: &[Position]) {
         let Some(consumer) = self.find(signal).map(|at| &mut self.consumers[at]) else { return };
         for position in positions {
@@ -140,7 +156,11 @@ impl Group {
         changes.put(
             rows::GROUP,
             &self.name,
-            &GroupRow { from: self.from.clone(), members: self.members.iter().cloned().collect() },
+            &GroupRow {
+                from: self.from.clone(),
+                members: self.members.iter().cloned().collect(),
+                offline_ms: self.offline_ms,
+            },
         );
     }
 
@@ -153,6 +173,7 @@ impl Group {
     ) -> Result<Arc<Signal>, Reason> {
         Reason::QuotaExceeded.unless(self.members.len() < MEMBERS_MAX || self.members.contains(member))?;
         self.members.insert(member.clone());
+        self.offline_ms = None;
         self.save(changes);
         let earlier = self.consumers.iter().find(|it| it.member == *member).map(|it| it.signal.clone());
         let (signal, window) = (Arc::<Signal>::default(), WINDOW_MAX.min(receive_max.into()));
@@ -175,7 +196,7 @@ impl Group {
 /// The groups of a shard, by their full filter.
 #[derive(Default)]
 pub(crate) struct Groups {
-    by_key: HashMap<u64, Group>,
+    pub(super) by_key: HashMap<u64, Group>,
     keys: HashMap<String, u64>,
     last_key: u64,
     trie: Trie<()>,
@@ -203,6 +224,7 @@ impl Groups {
         self.by_key.entry(key).or_insert_with(|| Group {
             name: name.to_owned(),
             from: row.from,
+            offline_ms: row.offline_ms,
             members: row.members.into_iter().collect(),
             ..Group::default()
         })

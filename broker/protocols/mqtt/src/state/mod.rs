@@ -7,6 +7,7 @@
 //! | `subscriptions`, `trie` | the filters of a session and of the shard |
 //! | `backlog`, `retained` | messages that wait to be sent |
 //! | `parked` | queued messages that were copied out of the log |
+//! | `offline` | the limits of queues without a connected client |
 //! | `inbound`, `outbound` | packet ids in use, in each direction |
 //! | `groups` | shared subscriptions |
 //! | `wills` | will messages |
@@ -15,6 +16,7 @@
 mod backlog;
 mod groups;
 mod inbound;
+pub(crate) mod offline;
 mod outbound;
 mod parked;
 mod progress;

@@ -154,6 +154,19 @@ impl Outbound {
             .map(|it| (it.partition, it.index))
     }
 
+    /// Stops retransmitting the messages of the log that are not kept. QoS 2 continues with PUBREL.
+    pub(super) fn retain(&mut self, is_kept: impl Fn(Position) -> bool) {
+        for at in (0..self.count()).rev() {
+            let flight = &mut self.entries[at].flight;
+            let id = flight.id as u16;
+            match flight.qos {
+                _ if flight.retained_topic.is_some() || is_kept((flight.partition, flight.index)) => {}
+                2 => flight.is_released = true,
+                _ => self.remove(id),
+            }
+        }
+    }
+
     pub(super) fn save(&self, row: &mut FlowsRow) {
         (row.flights, row.last_id) = (self.stored().cloned().collect(), self.last_id.into());
     }

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// No message is added from this size on.
-const BYTES_MAX: usize = 8 << 20;
+pub(super) const BYTES_MAX: usize = 8 << 20;
 /// About the memory that a message and its row take beyond the entry.
 const OVERHEAD: usize = 200;
 /// The size at which a read is complete.
@@ -30,6 +30,8 @@ pub(crate) struct Plan {
     pub(crate) partition: u32,
     indexes: RoaringTreemap,
     until: u64,
+    /// Its first message is in an abandoned queue.
+    pub(crate) is_overdue: bool,
 }
 
 impl Plan {
@@ -74,7 +76,7 @@ impl Parked {
         index_of(&self.boundaries, partition)
     }
 
-    pub(super) fn record_latest(&mut self, (partition, index): Position) {
+    pub(crate) fn record_latest(&mut self, (partition, index): Position) {
         raise(&mut self.latest, partition, index);
     }
 
@@ -90,6 +92,11 @@ impl Parked {
 
     pub(super) fn indexes(&self, partition: u32) -> RoaringTreemap {
         self.entries.range((partition, 0)..(partition + 1, 0)).map(|((_, index), _)| *index).collect()
+    }
+
+    /// The room that a message takes, if it is parked.
+    pub(super) fn size_of(&self, position: Position) -> Option<usize> {
+        self.entries.get(&position).map(|entry| entry.len() + OVERHEAD)
     }
 
     pub(super) fn insert(&mut self, row: ParkedRow) {
@@ -125,10 +132,11 @@ impl Parked {
     }
 
     /// Removes the messages that are not `queued`, and chooses those to park among the indexes `floor..until`.
+    /// Dense messages stay in the log, unless the first is in an abandoned queue.
     pub(super) fn plan(
         &mut self,
         partition: u32,
-        mut queued: RoaringTreemap,
+        (mut queued, abandoned): (RoaringTreemap, RoaringTreemap),
         (floor, mut until): (u64, u64),
         overflow_from: Option<u64>,
         changes: &mut Changes,
@@ -141,11 +149,14 @@ impl Parked {
             until = queued.max().unwrap_or(0);
         }
         queued.remove_range(until..);
-        if let Some(first) = queued.min().filter(|first| until - first < queued.len() * SPARSENESS_MIN) {
+        let is_overdue = queued.min().is_some_and(|first| abandoned.contains(first));
+        if let Some(first) = queued.min().filter(|first| until - first < queued.len() * SPARSENESS_MIN)
+            && !is_overdue
+        {
             (queued, until) = (RoaringTreemap::new(), first);
         }
         raise(&mut self.planned, partition, until);
-        Plan { partition, indexes: queued, until }
+        Plan { partition, indexes: queued, until, is_overdue }
     }
 
     /// Parks the result of reading [`Plan::wanted`], as far as there is room.

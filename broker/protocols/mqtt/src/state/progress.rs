@@ -4,6 +4,7 @@
 //! next owner matches again from the stored positions, and each backlog ignores the messages that it has seen.
 
 use super::backlog::{Backlog, Position};
+use super::offline::{self, Dropped};
 use super::parked::Plan;
 use super::rows::{self, ProgressRow, SessionRow, Will, decode, index_of};
 use super::shard::ShardState;
@@ -189,10 +190,29 @@ impl ShardState {
         !self.parked.is_empty() || self.oldest().any(|(partition, index)| index < index_of(below, partition))
     }
 
+    /// The last matched indexes of the partitions that have queued messages, but have had no message since the load.
+    pub(crate) fn quiet_ends(&self) -> Vec<Position> {
+        let latest = self.parked.latest();
+        let is_quiet =
+            |partition| index_of(&latest, partition) == 0 && self.oldest().any(|at| at.0 == partition);
+        (0..)
+            .zip(&self.progress.positions)
+            .filter_map(|(partition, next)| Some((partition, next.checked_sub(1)?)))
+            .filter(|at| is_quiet(at.0))
+            .collect()
+    }
+
     /// Chooses the messages to park. `below` must be a result of `Parked::latest` from before the floors were
     /// read, so that clearing the backlog since then has left floors above the new boundaries.
-    pub(crate) fn plan_parking(&mut self, below: &[u64], floors: &[Floor]) -> Vec<Plan> {
+    pub(crate) fn plan_parking(
+        &mut self,
+        below: &[u64],
+        floors: &[Floor],
+        hold_ms: u64,
+        now_ms: u64,
+    ) -> (Vec<Plan>, Dropped) {
         self.apply_floors(&Page { from: String::new(), limit: usize::MAX }, floors);
+        let dropped = offline::abandon(self, hold_ms, now_ms);
         // A parked message is deleted only after the rows that refer to it.
         self.checkpoint();
         let plan = |(partition, floor): (u32, &Floor)| {
@@ -200,8 +220,9 @@ impl ShardState {
                 self.unacked().filter(|at| at.0 == partition).map(|at| at.1).collect();
             let overflow_from = self.backlogs().filter_map(|it| it.add_queued(partition, &mut queued)).min();
             let range = (floor.index, index_of(below, partition));
-            self.parked.plan(partition, queued, range, overflow_from, &mut self.changes)
+            let abandoned = offline::abandoned_indexes(self, partition);
+            self.parked.plan(partition, (queued, abandoned), range, overflow_from, &mut self.changes)
         };
-        (0..).zip(floors).map(plan).collect()
+        ((0..).zip(floors).map(plan).collect(), dropped)
     }
 }

@@ -189,6 +189,9 @@ pub(crate) struct GroupRow {
     pub(crate) from: Vec<u64>,
     #[prost(message, repeated, tag = "2")]
     pub(crate) members: Vec<Member>,
+    /// When parking first found it without a connected member. Only from cluster level 7 on.
+    #[prost(uint64, optional, tag = "3")]
+    pub(crate) offline_ms: Option<u64>,
 }
 
 /// A session's part in a shared subscription.
@@ -246,4 +249,7 @@ pub(crate) struct ProgressRow {
     /// Queued messages below these indexes are parked or dropped. Empty below cluster level 7.
     #[prost(uint64, repeated, tag = "3")]
     pub(crate) boundaries: Vec<u64>,
+    /// When parking first ran. Earlier time offline does not count, so raising the cluster level drops nothing at once.
+    #[prost(uint64, optional, tag = "4")]
+    pub(crate) parking_since_ms: Option<u64>,
 }

@@ -143,12 +143,7 @@ impl Session {
         });
     }
 
-    /// The read that [`Self::list`] needs next. Only listed messages can be parked.
-    pub(crate) fn unlisted(&self) -> Option<Wanted> {
-        self.backlog.unlisted()
-    }
-
-    pub(crate) fn list(&mut self, fetched: Fetched) {
+    pub(super) fn list(&mut self, fetched: Fetched) {
         self.is_backlog_dirty = true;
         self.backlog.list(fetched, |partition, stored| {
             self.subscriptions.envelope(&self.client_id, partition, stored).is_some_and(|it| it.qos > 0)

@@ -146,11 +146,6 @@ impl Sessions {
         }
     }
 
-    /// The client ids of the sessions for which [`Session::unlisted`] has a read.
-    pub(crate) fn unlisted(&self) -> Vec<String> {
-        self.by_key.values().filter(|it| it.unlisted().is_some()).map(|it| it.client_id.clone()).collect()
-    }
-
     /// Removes the messages below a position from the sessions of a page, unless they are parked.
     pub(super) fn drop_below(&mut self, page: &Page, floor: Position, parked: &RoaringTreemap) {
         for (_, key) in self.keys.range(page.from.clone()..).take(page.limit) {

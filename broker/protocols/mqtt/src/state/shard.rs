@@ -204,7 +204,7 @@ impl ShardState {
         ends: &[Option<u64>],
     ) -> Result<Arc<Signal>, Reason> {
         let (from, live_from) = (self.start_after(ends), self.not_before_positions(&self.replay_end));
-        let group = self.groups.get_or_insert(name, GroupRow { from, members: Vec::new() });
+        let group = self.groups.get_or_insert(name, GroupRow { from, ..GroupRow::default() });
         let signal = group.join(member, receive_max, &mut self.changes)?;
         group.backlog.connect(live_from);
         Ok(signal)

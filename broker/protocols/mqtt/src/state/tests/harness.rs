@@ -18,6 +18,8 @@ pub(super) struct World {
     pub(super) log: [Vec<Arc<Stored>>; 2],
     pub(super) held: Vec<u64>,
     plans: Vec<Plan>,
+    pub(super) hold_ms: Option<u64>,
+    pub(super) dropped: u64,
     pub(super) now_ms: u64,
 }
 
@@ -118,7 +120,11 @@ impl World {
     /// Takes one step of parking, and returns whether more follow.
     pub(super) fn park_step(&mut self) -> bool {
         match self.plans.pop() {
-            None => self.plans = self.state.plan_parking(&self.state.parked.latest(), &self.floors(0)),
+            None => {
+                let (below, hold_ms) = (self.state.parked.latest(), self.hold_ms.unwrap_or(u64::MAX));
+                let (plans, dropped) = self.state.plan_parking(&below, &self.floors(0), hold_ms, self.now_ms);
+                (self.plans, self.dropped) = (plans, self.dropped + dropped.messages);
+            }
             Some(plan) if plan.wanted().is_empty() || self.state.parked.is_full() => {
                 self.state.parked.finish(&plan)
             }

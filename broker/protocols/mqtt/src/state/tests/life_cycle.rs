@@ -186,7 +186,7 @@ fn rows_match_their_golden_bytes() {
         vec![PartitionRow { deltas: vec![1], end: 2, overflow_from: Some(3), overflow_count: 4 }];
     golden(&BacklogRow { partitions }, "01 0a09 0a0101 1002 1803 2004");
     golden(
-        &GroupRow { from: vec![1], members: vec![Member { client_id: a(), token: 2 }] },
+        &GroupRow { from: vec![1], members: vec![Member { client_id: a(), token: 2 }], offline_ms: None },
         "01 0a0101 1205 0a0161 1002",
     );
     let row = Will {
@@ -199,5 +199,5 @@ fn rows_match_their_golden_bytes() {
         due_ms: Some(0),
     };
     golden(&row, "01 0801 120161 1a0162 220163 2a0164 3006 3800");
-    golden(&ProgressRow { log_id: 1, positions: vec![2], boundaries: Vec::new() }, "01 0801 120102");
+    golden(&ProgressRow { log_id: 1, positions: vec![2], ..ProgressRow::default() }, "01 0801 120102");
 }

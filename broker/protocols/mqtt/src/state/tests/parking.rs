@@ -1,7 +1,7 @@
 //! Which messages are parked, and what removes them.
 
 use super::harness::World;
-use crate::state::{Member, Subscription};
+use crate::state::{Member, Subscription, offline};
 use geminga_broker_core::inventory::Page;
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ fn rows_match_their_golden_bytes_and_end_with_their_log() {
     let mut world = offline(2, 98);
     world.park();
     assert_eq!(world.rows[&b"M0/1"[..]], b"\x01\x10\x01\x1a\x0b\x01\x0a\x08\x0a\x01a\x12\x01\0\x18\x01"[..]);
-    assert_eq!(world.rows[&b"P"[..]], b"\x01\x08\x07\x12\x02\x64\0\x1a\x01\x63"[..]);
+    assert_eq!(world.rows[&b"P"[..]], b"\x01\x08\x07\x12\x02\x64\0\x1a\x01\x63\x20\xe8\x07"[..]);
     world.commit(|state| state.adopt(8, 0));
     assert_eq!((world.parked_rows(), world.state.parked.boundary(0)), (0, 0));
 }
@@ -101,11 +101,86 @@ fn a_range_that_a_new_subscription_left_unread_is_listed_and_parked() {
     world.state.subscribe(&handle, new, &[Some(0)], false).unwrap();
     world.state.disconnect(&handle, false, world.now_ms);
     world.park();
-    assert_eq!((world.held[0], world.state.sessions.unlisted()), (10, vec!["c".to_owned()]));
-    while let Some(read) = world.state.sessions.named("c").unwrap().unlisted() {
+    let queues = offline::unlisted(&world.state);
+    assert_eq!((world.held[0], queues.len()), (10, 1));
+    while let Some(read) = offline::next_read(&world.state, queues[0]) {
         let fetched = world.fetch(vec![read]).remove(0);
-        world.state.sessions.named("c").unwrap().list(fetched);
+        offline::list(&mut world.state, queues[0], fetched);
     }
     world.park();
     assert_eq!((world.held[0], world.parked_rows(), pending(&mut world, 0)), (299, 1, 1));
+}
+
+fn add_offline_group(world: &mut World, name: &str) {
+    let signal = world.state.join(name, &Member::default(), 1, &[]).unwrap();
+    world.state.groups.named(name).unwrap().disconnect(&signal);
+}
+
+#[test]
+fn queues_keep_everything_until_they_are_abandoned_and_then_release_the_log() {
+    let mut world = offline(0, 0);
+    add_offline_group(&mut world, "$share/g/a");
+    world.hold_ms = Some(10);
+    for (now_ms, expected) in [
+        (1000, (0, 5000, 0)),
+        (1009, (0, 10_000, 0)),
+        (1010, (14_999, 4096, 10_904)),
+        (1011, (19_999, 4096, 15_904)),
+    ] {
+        world.now_ms = now_ms;
+        (0..5000).for_each(|_| world.append(0, "a", 1));
+        world.add_noise(0, 0);
+        world.park();
+        world.crash(0);
+        assert_eq!((world.held[0], pending(&mut world, 0), world.dropped / 2), expected);
+    }
+    assert!(world.rows.values().any(|row| row.ends_with(b"\x12\0\x18\xe8\x07")), "the group's golden time");
+    world.connect();
+    add_offline_group(&mut world, "$share/g/a");
+    world.append(0, "a", 1);
+    world.add_noise(0, 1);
+    world.park();
+    assert_eq!((pending(&mut world, 0), world.dropped), (4097, 2 * 15_904));
+}
+
+#[test]
+fn the_largest_abandoned_queue_makes_room_even_if_its_messages_are_in_flight() {
+    for qos in [1, 2] {
+        let mut world = offline(0, 0);
+        add_offline_group(&mut world, "$share/g/small");
+        world.append(0, "small", 1);
+        for index in 1..=10 {
+            world.append(0, "a", qos);
+            Arc::make_mut(&mut world.log[0][index]).message.payload = vec![0; 2 << 20].into();
+        }
+        world.append(0, "small", 1);
+        world.add_noise(0, 288);
+        let (handle, fetched) = (world.connect(), world.fetch(vec![(0, (1..=10).collect())]));
+        let session = world.state.sessions.attached(&handle).unwrap();
+        session.fill(fetched);
+        (0..5).for_each(|_| assert_eq!(session.take(0).0.len(), 1));
+        world.state.disconnect(&handle, false, world.now_ms);
+        world.park();
+        assert_eq!(offline::make_room(&mut world.state).messages, 0);
+        world.hold_ms = Some(0);
+        world.park();
+        let dropped = offline::make_room(&mut world.state);
+        assert_eq!((dropped.messages, dropped.newly_full), (8, vec!["c".to_owned()]));
+        world.park();
+        world.crash(0);
+        assert_eq!((world.held[0], world.state.parked.indexes(0)), (299, [0, 1, 2, 11].into()));
+        assert_eq!(world.state.sessions.named("c").unwrap().outbound.count(), if qos == 1 { 2 } else { 5 });
+        assert_eq!(world.state.quiet_ends(), [(0, 299)]);
+    }
+}
+
+#[test]
+fn the_time_before_an_upgrade_does_not_count() {
+    let mut world = offline(5000, 0);
+    for (now_ms, expected) in [(2000, 5000), (2010, 4096)] {
+        (world.hold_ms, world.now_ms) = (Some(10), now_ms);
+        world.park();
+        world.crash(0);
+        assert_eq!(pending(&mut world, 0), expected);
+    }
 }
