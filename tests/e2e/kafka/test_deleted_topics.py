@@ -72,7 +72,28 @@ def test_a_first_batch_that_failed_is_not_overtaken(server: Server) -> None:
         topic, producer = kafka.topic(max_message_bytes=1000), connection.new_producer_id()
 
         def produce(first: int, count: int) -> int:
-            return connection.produce(topic, wire.batch([Record(None, bytes(600))] * count, producer, 0, first))[0]
+            return connection.produce(topic, wire.batch([Record(None, bytes(600))] * count, producer, 0, first), retries=False)[0]
 
-        assert [produce(0, 2), produce(2, 1)] == [wire.MESSAGE_TOO_LARGE, wire.OUT_OF_ORDER_SEQUENCE_NUMBER]
+        kafka.write(topic, numbered(1))
+        for _ in range(2):
+            assert [produce(0, 2), produce(2, 1)] == [wire.MESSAGE_TOO_LARGE, wire.NOT_LEADER_OR_FOLLOWER]
         assert [produce(first, 1) for first in range(3)] == [0, 0, 0]
+
+
+def test_a_first_batch_on_its_way_to_the_previous_owner_is_not_overtaken(server: Server) -> None:
+    """Kafka 4.4 stores the later batches, and then refuses the first one."""
+    with Kafka(server.address) as kafka, wire.Connection(server.address) as connection:
+        topic, producer = kafka.topic(), connection.new_producer_id()
+        kafka.write(topic, numbered(1))
+        batches = [wire.batch(numbered(1), producer, 0, first) for first in (1, 2, 0, 1, 2)]
+        answers = [connection.produce(topic, batch, retries=False) for batch in batches]
+    assert answers == [*[(wire.NOT_LEADER_OR_FOLLOWER, -1)] * 2, (0, 1), (0, 2), (0, 3)]
+
+
+def test_a_producer_with_several_batches_in_flight_continues(kafka: Kafka) -> None:
+    topic = kafka.topic()
+    producer = kafka.producer(enable_idempotence=True, allow_auto_create_topics=False, batch_num_messages=1)
+    send(producer, topic, numbered(5))
+    create_again(kafka, topic)
+    assert send(producer, topic, numbered(20, 5)) == list(range(20))
+    assert kafka.read(topic) == numbered(20, 5)

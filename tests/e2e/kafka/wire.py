@@ -12,6 +12,7 @@ from .clients import TIMEOUT_S, Record, wait_until
 PRODUCE, FETCH, METADATA, SASL_HANDSHAKE, API_VERSIONS, INIT_PRODUCER_ID, SASL_AUTHENTICATE = 0, 1, 3, 17, 18, 22, 36
 CORRUPT_MESSAGE, MESSAGE_TOO_LARGE, UNSUPPORTED_VERSION, INVALID_RECORD = 2, 10, 35, 87
 TOPIC_AUTHORIZATION_FAILED, OUT_OF_ORDER_SEQUENCE_NUMBER, INVALID_PRODUCER_EPOCH = 29, 45, 47
+NOT_LEADER_OR_FOLLOWER = 6
 # A leader or coordinator is not ready.
 RETRIABLE = {5, 6, 14, 15}
 # Positions in a record batch.
@@ -75,11 +76,12 @@ class Connection(socket.socket):
         wait_until(answered, "the server is ready")
         return found
 
-    def produce(self, topic: str, records: bytes) -> tuple[int, int]:
+    def produce(self, topic: str, records: bytes, retries: bool = True) -> tuple[int, int]:
         """Writes to partition 0, and returns the error code and the base offset."""
         partition = int32(1) + string(topic) + int32(1) + int32(0)
         body = struct.pack(">hhi", -1, -1, TIMEOUT_S * 1000) + partition + sized(records)
-        return self.fields(frame(PRODUCE, 8, body), f">{len(partition)}xhq")
+        request, layout = frame(PRODUCE, 8, body), f">{len(partition)}xhq"
+        return self.fields(request, layout) if retries else struct.unpack_from(layout, self.call(request))
 
     def fetch_error(self, topic: str) -> int:
         """Fetches from offset 0 of partition 0, and returns the error code."""

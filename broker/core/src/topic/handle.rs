@@ -111,7 +111,7 @@ impl TopicHandle {
         &self,
         (producer, role): (ProducerKey, Arc<str>),
         batch: NewBatch,
-        may_be_first: bool,
+        may_be_first: Option<bool>,
         permit: PublishPermit,
         reply: Reply<Result<Appended, BatchRefusal>>,
     ) {

@@ -78,7 +78,7 @@ impl Producers {
             for partition in data.partition_data {
                 let (index, (reply, stored)) = (partition.index, Reply::channel());
                 let (end, may_be_first) = unconfirmed.insert(&data.name, &partition);
-                let options = AppendOptions { may_be_first, continues_request };
+                let options = AppendOptions { may_be_first: Some(may_be_first), continues_request };
                 let queued = match &target {
                     Ok(target) => self.append(cx, target, partition, options, reply).await,
                     Err(code) => Err((*code).into()),

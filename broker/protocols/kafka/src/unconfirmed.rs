@@ -1,13 +1,15 @@
 //! The idempotent batches of a connection that are in flight or have failed.
 //!
 //! A producer that a partition does not know may start at any sequence number, because the topic may have been
-//! created again. But it must not start with the successor of a failed batch, or the partition would refuse the
-//! repeat of that batch permanently.
+//! created again. But it must not overtake an earlier batch, which the partition would then refuse permanently. That
+//! batch can be on its way to the previous owner, so the first attempt gets a retriable error. Clients then wait for
+//! their other answers, and repeat their batches in order. A repeat may start the sequence, unless it directly follows
+//! an unconfirmed attempt of its predecessor.
 
 use crate::batch::header::BatchHeader;
 use kafka_protocol::messages::produce_request::PartitionProduceData;
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
@@ -17,8 +19,9 @@ const BATCHES_MAX: usize = 1 << 15;
 /// The hash of a batch's partition and producer, and the sequence number after the batch.
 pub(crate) type BatchEnd = (u64, u32);
 
+/// A batch's flag is set from each of its attempts until the next attempt of its successor.
 #[derive(Clone, Default)]
-pub(crate) struct Unconfirmed(Arc<Mutex<HashSet<BatchEnd>>>);
+pub(crate) struct Unconfirmed(Arc<Mutex<HashMap<BatchEnd, bool>>>);
 
 impl Unconfirmed {
     /// Records a batch if it has a sequence. Also returns whether a producer may start with it.
@@ -27,13 +30,13 @@ impl Unconfirmed {
         let Some(header) = header.filter(|header| header.producer >= 0) else { return (None, false) };
         let (mut ends, first) = (self.0.lock(), header.base_sequence as u32);
         let stream = ends.hasher().hash_one((topic, data.index, header.producer, header.epoch));
-        let may_be_first = !ends.contains(&(stream, first));
+        let follows_attempt = ends.get_mut(&(stream, first)).is_some_and(std::mem::take);
         if ends.len() >= BATCHES_MAX {
             ends.clear();
         }
         let end = (stream, first.wrapping_add(header.records) & i32::MAX as u32);
-        ends.insert(end);
-        (Some(end), may_be_first)
+        let is_repeat = ends.insert(end, true).is_some();
+        (Some(end), is_repeat && !follows_attempt)
     }
 
     /// Records that a batch is stored.

@@ -22,8 +22,8 @@ pub(in crate::topic) struct Append {
     /// The role that must own the batch's transaction.
     pub(in crate::topic) role: Arc<str>,
     pub(in crate::topic) batch: NewBatch,
-    /// An unknown producer may start with this batch, whatever its sequence number.
-    pub(in crate::topic) may_be_first: bool,
+    /// Whether an unknown producer may start with this batch, as in `AppendOptions`.
+    pub(in crate::topic) may_be_first: Option<bool>,
     pub(in crate::topic) permit: PublishPermit,
     pub(in crate::topic) reply: Answer,
 }
@@ -58,10 +58,14 @@ pub(in crate::topic) fn append_batch(publisher: &mut Publisher, topic: &mut Topi
         return publisher.close(key, &TopicError::NotReady);
     }
     let delayed = delay_of(topic, &batch);
-    let (transaction, original) = match check(topic, &batch, may_be_first, &role, delayed.as_ref()) {
+    let (transaction, original) = match check(topic, &batch, may_be_first.is_some(), &role, delayed.as_ref())
+    {
         Ok(checked) => checked,
         Err(refusal) => return reply.send(Ok(Err(refusal))),
     };
+    if may_be_first == Some(false) && lacks_predecessor(topic, &batch) {
+        return reply.send(Err(TopicError::NotReady));
+    }
     let Some(next_index) = topic.log.ledgers().map(|it| it.next_append_index()) else { return };
     let NewBatch { kind, payload, messages, max_time_ms, sequence, .. } = batch;
     let (index, now) = (original.unwrap_or(next_index + publisher.appends_messages), topic.mono());
@@ -92,11 +96,17 @@ fn delay_of(topic: &TopicState, batch: &NewBatch) -> Option<DelayedSend> {
     Some(DelayedSend { index: 0, due_ms: info.deliver_at_ms?, key_hash: info.key_hash })
 }
 
+/// Whether a batch continues a sequence that the topic does not know.
+fn lacks_predecessor(topic: &TopicState, batch: &NewBatch) -> bool {
+    let sequence = topic.batches.as_ref().zip(batch.sequence);
+    sequence.is_some_and(|(index, it)| it.first != 0 && !index.producers.knows(it.producer))
+}
+
 /// Returns the batch's transaction, and the index of its original if it is a duplicate.
 fn check(
     topic: &TopicState,
     batch: &NewBatch,
-    may_be_first: bool,
+    allows_unknown: bool,
     role: &str,
     delayed: Option<&DelayedSend>,
 ) -> Result<(Option<TransactionId>, Option<u64>), BatchRefusal> {
@@ -117,7 +127,7 @@ fn check(
     let transaction =
         batch.is_transactional.then(|| open().ok_or(BatchRefusal::NoTransaction)).transpose()?;
     let known = topic.batches.as_ref().zip(batch.sequence);
-    let known = known.filter(|(index, sequence)| !may_be_first || index.producers.knows(sequence.producer));
+    let known = known.filter(|(index, sequence)| !allows_unknown || index.producers.knows(sequence.producer));
     Ok((
         transaction,
         known.map_or(Ok(None), |(index, sequence)| index.producers.check(sequence, batch.messages))?,
