@@ -146,3 +146,41 @@ async fn follow_changes(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::authenticator::Identity;
+    use futures::future::BoxFuture;
+    use tokio::time::{Instant, sleep};
+
+    struct RefusesAll;
+
+    impl Authenticator for RefusesAll {
+        fn authenticate<'a>(&'a self, _: &'a Credentials) -> BoxFuture<'a, Result<Identity, AuthError>> {
+            Box::pin(async { Err(AuthError::Refused("unknown")) })
+        }
+
+        fn version(&self) -> u64 {
+            0
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_is_passed_on_at_once_and_the_next_after_an_interval() {
+        let ((records, changed), (sender, mut connection)) = (watch::channel(0), watch::channel(0));
+        let check = async {
+            sleep(RECHECK_INTERVAL / 5).await;
+            for delay in [Duration::ZERO, RECHECK_INTERVAL] {
+                let start = Instant::now();
+                records.send_modify(|version| *version += 1);
+                connection.changed().await.unwrap();
+                assert_eq!(start.elapsed(), delay);
+            }
+        };
+        tokio::select! {
+            () = follow_changes(Arc::new(RefusesAll), changed, sender) => unreachable!(),
+            () = check => {}
+        }
+    }
+}

@@ -107,3 +107,27 @@ async fn by_size(topic: &Resume<()>, view: Option<&ViewReader>, bytes: u64) -> R
     }
     topic.ask(move |topic, reply| topic.find_by_size(bytes, reply)).await
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{TestCluster, topic};
+    use crate::topic::message::Message;
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    #[tokio::test]
+    async fn a_search_that_fails_at_any_step_is_repeated() {
+        let (server, name) = (TestCluster::new(1).start(Default::default()).await, topic("t"));
+        let last = server.publish(&name, vec!["m".into(); 3]).await[2];
+        let rule = Rule { before_ms: Some(u64::MAX), bytes: Some(1), covers_view: true };
+        for failing in 0..4 {
+            let (handle, steps) = (server.admin.loaded_topic(&name).unwrap(), AtomicUsize::new(0));
+            let topic = Resume::<()>::new(move |step| {
+                if steps.fetch_add(1, Relaxed) != failing {
+                    handle.put(Message::Subscriptions(Box::new(|_, topic| step(&mut (), topic))));
+                }
+            });
+            assert_eq!(find(topic, rule, last).await.map(|it| (it.position, it.index)), Ok((last, 2)));
+        }
+    }
+}
