@@ -44,6 +44,9 @@ pub const INTERNAL_SEGMENT_BYTES: Config = Config::new("internal.segment.bytes",
 pub const SEGMENT_TIME: Config = Config::new("segment.ms", "604800000");
 /// Clients do not see this as a config. It is stored among them because release 0.2 keeps unknown ones.
 pub const REPLICATION_FACTOR: Config = Config::new("replication.factor", "1");
+/// Also hidden from clients. It marks a retention policy in which the limits without a config are only copies of
+/// inherited ones, which release 0.2 needs. Its value names the policy, so it is void once that release changes it.
+pub const COPIED_RETENTION: Config = Config::new("retention.copied", "");
 
 /// The unit of a retention policy's time.
 pub const MINUTE_MS: i64 = 60_000;
@@ -106,13 +109,54 @@ pub fn inherited_retention(of_namespace: Option<Retention>) -> Retention {
     of_namespace.filter(|it| it.time_minutes != 0 && it.size_mb != 0).unwrap_or(DEFAULT_RETENTION)
 }
 
+fn retention_text(retention: Retention) -> String {
+    format!("{},{}", retention.time_minutes, retention.size_mb)
+}
+
+/// Whether the topic's retention policy has the mark [`COPIED_RETENTION`].
+#[must_use]
+pub fn has_copied_retention(record: &TopicRecord) -> bool {
+    let marked = record.kafka_configs.get(COPIED_RETENTION.name).zip(record.policies.retention);
+    deletes(&record.kafka_configs) && marked.is_some_and(|(mark, policy)| *mark == retention_text(policy))
+}
+
+/// Lets the limits without a config follow the namespace. A topic that would have no retention under release 0.2
+/// gets a copy of the default.
+pub fn follow_namespace(record: &mut TopicRecord, of_namespace: Option<Retention>) {
+    if of_namespace != Some(inherited_retention(of_namespace)) {
+        record.policies.retention.get_or_insert(DEFAULT_RETENTION);
+    }
+    let mark = record.policies.retention.map(|it| (COPIED_RETENTION.name.to_owned(), retention_text(it)));
+    record.kafka_configs.extend(mark);
+}
+
+/// A topic's retention policy, with the current values of the limits that it inherits. `None` if it inherits both.
+#[must_use]
+pub fn own_retention(record: &TopicRecord, of_namespace: Option<Retention>) -> Option<Retention> {
+    let stored = record.policies.retention?;
+    if !has_copied_retention(record) {
+        return Some(stored);
+    }
+    let inherited = inherited_retention(of_namespace);
+    let [time, size] = [RETENTION_TIME, RETENTION_BYTES]
+        .map(|it| record.kafka_configs.contains_key(it.name).then_some(stored));
+    time.or(size).map(|_| Retention {
+        time_minutes: time.unwrap_or(inherited).time_minutes,
+        size_mb: size.unwrap_or(inherited).size_mb,
+    })
+}
+
 /// Records that Kafka clients use a topic, which gives it [`inherited_retention`].
 ///
 /// # Errors
 /// Metadata errors.
 pub async fn adopt(namespaces: &Namespaces, topic: &TopicName) -> Result<(), NamespaceError> {
     let Config { name, default } = REPLICATION_FACTOR;
+    let of_namespace = namespaces.policies(topic.namespace()).and_then(|it| it.retention_policies);
     let mark = |record: &mut TopicRecord| {
+        if record.kafka_configs.is_empty() && record.policies.retention.is_none() {
+            follow_namespace(record, of_namespace);
+        }
         record.kafka_configs.entry(name.to_owned()).or_insert_with(|| default.to_owned());
         Ok(())
     };
@@ -122,6 +166,7 @@ pub async fn adopt(namespaces: &Namespaces, topic: &TopicName) -> Result<(), Nam
 /// Follows up on a retention policy that an administrator has set: it replaces the more exact configs.
 pub fn retention_replaced(record: &mut TopicRecord) {
     let configs = &mut record.kafka_configs;
+    configs.remove(COPIED_RETENTION.name);
     if deletes(configs) && !configs.is_empty() {
         configs.insert(REPLICATION_FACTOR.name.to_owned(), REPLICATION_FACTOR.text(configs).to_owned());
         configs.retain(|name, _| name != RETENTION_TIME.name && name != RETENTION_BYTES.name);

@@ -11,7 +11,7 @@ from confluent_kafka.admin import OffsetSpec
 from harness.names import TOPICS
 from harness.server import Server
 
-from .clients import Kafka, Record, numbered, pulsar_client, pulsar_read, pulsar_write, sasl_plain, unique, wait_until
+from .clients import Kafka, Record, commit, numbered, pulsar_client, pulsar_read, pulsar_write, sasl_plain, unique, wait_until
 from .test_admin import WEEK_MS, alter, config
 from .wire import Connection
 
@@ -41,6 +41,11 @@ def earliest(kafka: Kafka, topic: str) -> int:
     return kafka.offset(topic, OffsetSpec.earliest())
 
 
+def listed(server: Server, topic: str, figure: str) -> int:
+    (summary,) = server.rest("GET", f"namespaces/public/default/topicList?search={topic}")["topics"]
+    return int((summary["activity"] or {}).get(figure, 0))
+
+
 def test_topics_of_other_protocols_keep_records_once_kafka_clients_use_them(server: Server, kafka: Kafka) -> None:
     written, read, unused = unique("written"), unique("read"), unique("unused")
     server.rest("PUT", f"{TOPICS}/{written}")
@@ -68,6 +73,49 @@ def test_records_outlive_the_retention_policy_of_their_namespace(server: Server)
         server.rest("DELETE", policy)
         server.restart()
         assert (config(kafka, topic, "retention.ms"), kafka.read(topic)) == (str(WEEK_MS), numbered(10))
+
+
+def test_limits_without_a_config_follow_the_namespace(server: Server) -> None:
+    namespace = server.create_tenant(unique("tenant"))
+
+    def retention(minutes: int, size: int) -> dict[str, int]:
+        return {"retentionTimeInMinutes": minutes, "retentionSizeInMB": size}
+
+    with Kafka(server.address, **sasl_plain(namespace)) as kafka:
+        plain, timed, own, adopted = kafka.topic(), kafka.topic(retention_ms=120_000), kafka.topic(), unique("adopted")
+        server.rest("PUT", f"persistent/{namespace}/{adopted}")
+        server.rest("POST", f"persistent/{namespace}/{own}/retention", retention(10_080, -1))
+        expected = {plain: (60, 1), adopted: (60, 1), timed: (2, 1), own: (10_080, -1)}
+        for topic in expected:
+            kafka.write(topic, [Record(None, bytes(600_000))] * 3, batch_num_messages=1)
+            alter(kafka, topic, "flush.ms", "5")
+        server.rest("POST", f"namespaces/{namespace}/retention", retention(60, 1))
+        for topic, (minutes, size) in expected.items():
+            assert server.rest("GET", f"persistent/{namespace}/{topic}/retention?applied=true") == retention(minutes, size)
+            assert config(kafka, topic, "retention.ms") == str(minutes * 60_000)
+            assert config(kafka, topic, "retention.bytes") == str(max(size << 20, -1))
+        wait_until(lambda: [earliest(kafka, topic) for topic in expected] == [1, 1, 1, 0], "the size limit applies")
+
+
+def test_the_backlog_of_a_group_omits_expired_records(server: Server, kafka: Kafka) -> None:
+    topic = kafka.topic(retention_ms=19_000)
+    kafka.write(topic, records("a=1 b=1 c=1", 20))
+    kafka.write(topic, records("d=1", -25))
+    commit(kafka.consumer(unique("group")), TopicPartition(topic, 0, 1))
+    assert wait_until(lambda: listed(server, topic, "backlogMessages"), "the group is listed") == 1
+
+
+def test_the_original_records_of_a_compacted_topic_stay_for_its_retention(server: Server, kafka: Kafka) -> None:
+    kept, trimmed = topics = [
+        kafka.topic(cleanup_policy="compact,delete", retention_ms=time_ms, delete_retention_ms=0, max_compaction_lag_ms=1)
+        for time_ms in (WEEK_MS, -1)
+    ]
+    for topic in topics:
+        kafka.write(topic, records("a=1 a=2"))
+    wait_until(lambda: [contents(kafka, topic) for topic in topics] == ["a=2"] * 2, "the topics are compacted")
+    server.restart()
+    wait_until(lambda: not [pulsar_read(server.url, topic) for topic in (kept, trimmed)][1], "the second log is trimmed")
+    assert [one.value for one in pulsar_read(server.url, kept)] == [b"1", b"2"]
 
 
 def test_expired_records_are_hidden_from_every_first_reader(server: Server, kafka: Kafka) -> None:
@@ -169,6 +217,13 @@ def test_retention_applies_to_the_compacted_records(server: Server, kafka: Kafka
     server.restart()
     stats = f"{TOPICS}/{topic}-partition-0/internalStats"
     wait_until(lambda: server.rest("GET", stats)["numberOfEntries"] == 0, "the original records are trimmed")
+
+    def lists_the_view(loaded: int) -> bool:
+        return listed(server, topic, "topics") == loaded and 1_000_000 < listed(server, topic, "storageBytes") < 1_100_000
+
+    wait_until(lambda: lists_the_view(1), "the view counts")
+    server.rest("PUT", f"{TOPICS}/{topic}/unload")
+    wait_until(lambda: lists_the_view(0), "the view of the unloaded topic counts")
     kafka.ask(lambda admin: admin.delete_records([TopicPartition(topic, 0, 1)]))
     assert list(kafka.log(topic)) == [*range(1, 9), 19]
     alter(kafka, topic, "retention.bytes", "250000")

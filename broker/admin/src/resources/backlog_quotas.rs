@@ -10,6 +10,7 @@ use crate::response::{Json, NoContent, Refused, RestError, RestResult};
 use crate::route::{ANY, DELETE, GET, POST, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{Permission, PolicyOperation};
+use geminga_broker_catalog::kafka_configs::own_retention;
 use geminga_broker_catalog::{
     BacklogQuota, BacklogQuotaType, NamespaceError, Policies, QuotaPolicy, Retention, TopicRecord,
 };
@@ -123,7 +124,8 @@ async fn change_topic(
     let change = |record: &mut TopicRecord| {
         match &quota {
             Some(quota) => {
-                check_retention(quota, record.policies.retention.or(policies.retention_policies))?;
+                let of_namespace = policies.retention_policies;
+                check_retention(quota, own_retention(record, of_namespace).or(of_namespace))?;
                 record.policies.backlog_quotas.insert(kind, quota.clone());
             }
             None => drop(record.policies.backlog_quotas.remove(&kind)),

@@ -298,8 +298,11 @@ async fn of_topic(
     PolicyTopic(topic): &PolicyTopic,
 ) -> RestResult<Option<Json<Value>>> {
     let row = find(TOPIC, req.param("policy"))?;
-    let own =
-        rest.namespaces.topic_record(topic).and_then(|record| object(&record.policies).remove(row.field));
+    let own = rest.namespaces.topic_record(topic).and_then(|record| {
+        let of_namespace = rest.namespaces.policies(topic.namespace()).and_then(|it| it.retention_policies);
+        let retention = kafka_configs::own_retention(&record, of_namespace);
+        object(&TopicPolicies { retention, ..record.policies.clone() }).remove(row.field)
+    });
     let applied = || if req.flag(APPLIED) { inherited(rest, topic, row) } else { None };
     let unset = || (row.path == "subscriptionTypesEnabled").then(|| json!([]));
     Ok(own.or_else(applied).or_else(unset).map(|value| match value {

@@ -23,11 +23,12 @@ pub(super) fn apply(
     of_namespace: Option<catalog::Retention>,
 ) {
     let (set, own) = (&record.kafka_configs, &record.policies);
-    let policy = own.retention.unwrap_or(configs::inherited_retention(of_namespace));
+    let own_retention = configs::own_retention(record, of_namespace);
+    let policy = own_retention.unwrap_or(configs::inherited_retention(of_namespace));
     // A config is exact, but applies only while the policy is its rounded value: the REST API may change that.
     let exact = |config: Config, units: i64, unit: i64| {
         let is_current = |value: &i64| {
-            own.retention.is_some()
+            own_retention.is_some()
                 && configs::deletes(set)
                 && i64::from(configs::to_units(*value, unit)) == units
         };

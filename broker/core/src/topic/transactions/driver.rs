@@ -94,7 +94,8 @@ impl Transactions {
                 reply.send(transactional::ack_status(subs, topic, &name, at, index).map(Response::AckStatus));
             }
             Request::Bounds => {
-                bounds::current(topic, Reply::new(move |bounds| reply.send(bounds.map(Response::Bounds))))
+                let reply = Reply::new(move |bounds| reply.send(bounds.map(Response::Bounds)));
+                topic.start_requests.push(topic.resume.reply(|(), topic, _| bounds::current(topic, reply)));
             }
             Request::Ledgers => {
                 let cursors = subs.cursor_log();

@@ -8,9 +8,10 @@ use super::definitions::{
 };
 use crate::refusal::Refusal;
 use geminga_broker_catalog::kafka_configs::{
-    CLEANUP_POLICY, Config, Configs, DEFAULT_RETENTION, DELETE_RETENTION, INTERNAL_SEGMENT_BYTES,
-    MAX_COMPACTION_LAG, MIB, MIN_COMPACTION_LAG, MINUTE_MS, REPLICATION_FACTOR, RETENTION_BYTES,
-    RETENTION_TIME, SEGMENT_BYTES, compaction_threshold, compacts, deletes, inherited_retention, to_units,
+    CLEANUP_POLICY, COPIED_RETENTION, Config, Configs, DEFAULT_RETENTION, DELETE_RETENTION,
+    INTERNAL_SEGMENT_BYTES, MAX_COMPACTION_LAG, MIB, MIN_COMPACTION_LAG, MINUTE_MS, REPLICATION_FACTOR,
+    RETENTION_BYTES, RETENTION_TIME, SEGMENT_BYTES, compaction_threshold, compacts, deletes,
+    follow_namespace, has_copied_retention, inherited_retention, own_retention, to_units,
 };
 use geminga_broker_catalog::{Retention, TopicRecord};
 
@@ -104,7 +105,7 @@ impl Inherited {
     /// The topic's own retention policy. `None` lets it follow the namespace's.
     fn retention_policy(self, configs: &Configs) -> Option<Retention> {
         let is_set = configs.contains_key(RETENTION_TIME.name) || configs.contains_key(RETENTION_BYTES.name);
-        (is_set || self.retention.is_none() || !deletes(configs)).then(|| self.retention_for(configs))
+        (is_set || !deletes(configs)).then(|| self.retention_for(configs))
     }
 
     /// The record of a new topic.
@@ -115,7 +116,6 @@ impl Inherited {
     ) -> Result<TopicRecord, Refusal> {
         let mut record = TopicRecord::default();
         record.kafka_configs.insert(REPLICATION_FACTOR.name.to_owned(), replication_factor.to_string());
-        record.policies.retention = self.retention_policy(&Configs::new());
         self.write(&mut record, configs).map(|()| record)
     }
 
@@ -127,6 +127,8 @@ impl Inherited {
         let factor = REPLICATION_FACTOR.text(&record.kafka_configs);
         configs.insert(REPLICATION_FACTOR.name.to_owned(), factor.to_owned());
         let before = self.read(record);
+        // A policy from the REST API sets both limits, even if one equals the inherited value.
+        let mut inherits = record.policies.retention.is_none() || has_copied_retention(record);
         if only_compacts(&before) {
             // Only an explicit policy lets the compacted view expire.
             configs.entry(CLEANUP_POLICY.name.to_owned()).or_insert_with(|| "delete".to_owned());
@@ -147,6 +149,7 @@ impl Inherited {
                 sources.iter().filter(|it| !changed(&[**it])).for_each(|it| drop(wanted.remove(it.name)));
             }
             record.policies.retention = self.retention_policy(&wanted);
+            inherits |= record.policies.retention.is_none() || !deletes(&before);
         }
         if changed(&[CLEANUP_POLICY, SEGMENT_BYTES, INTERNAL_SEGMENT_BYTES])
             && (only_compacts(&before) || only_compacts(&configs))
@@ -155,6 +158,9 @@ impl Inherited {
                 compaction_threshold(&configs).filter(|_| only_compacts(&configs));
         }
         record.kafka_configs = wanted;
+        if inherits && deletes(&configs) {
+            follow_namespace(record, self.retention);
+        }
         Ok(())
     }
 
@@ -162,6 +168,7 @@ impl Inherited {
     pub(crate) fn read(self, record: &TopicRecord) -> Configs {
         let mut configs = record.kafka_configs.clone();
         configs.remove(REPLICATION_FACTOR.name);
+        configs.remove(COPIED_RETENTION.name);
         if lost_compaction(record) {
             configs.remove(CLEANUP_POLICY.name);
         }
@@ -173,7 +180,7 @@ impl Inherited {
         if deletes(&configs) {
             let expected = retention_values(self.retention_for(&configs));
             for (index, name) in [RETENTION_TIME, RETENTION_BYTES].into_iter().enumerate() {
-                let actual = record.policies.retention.map(|own| retention_values(own)[index]);
+                let actual = own_retention(record, self.retention).map(|own| retention_values(own)[index]);
                 overrides.extend((actual != Some(expected[index])).then_some((name, actual)));
             }
         }

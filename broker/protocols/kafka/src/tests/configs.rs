@@ -51,7 +51,7 @@ fn policies_from_the_rest_api_are_shown_and_survive_other_changes() {
     inherited.write(&mut record, configs("flush.ms=1")).unwrap();
     assert_eq!(
         encode(&record),
-        r#"{"v":1,"r":{"policies":{},"properties":{},"kafka_configs":{"flush.ms":"1","replication.factor":"1"}}}"#
+        r#"{"v":1,"r":{"policies":{"retention":{"retentionTimeInMinutes":10080,"retentionSizeInMB":-1}},"properties":{},"kafka_configs":{"flush.ms":"1","replication.factor":"1","retention.copied":"10080,-1"}}}"#
     );
     (record.policies.retention, record.policies.compaction_threshold) = (retention(3, -1), Some(7));
     assert_eq!(inherited.read(&record), configs("flush.ms=1 retention.ms=180000"));
@@ -105,9 +105,9 @@ async fn only_valid_changes_by_an_admin_take_effect() {
         TopicAuthorizationFailed.code()
     );
     for (operation, value, expected) in [
-        (2, "compact", "cleanup.policy=compact,delete"),
+        (2, "compact", "cleanup.policy=compact,delete retention.copied=10080,-1"),
         (3, "delete", "cleanup.policy=compact"),
-        (1, "", "cleanup.policy=delete"),
+        (1, "", "cleanup.policy=delete retention.copied=10080,-1"),
     ] {
         assert_eq!(alter(cx, operation, "cleanup.policy", value).await, 0);
         let info = cx.topic("t").await.unwrap();
