@@ -266,21 +266,21 @@ fn known(bytes: &[u8]) -> Result<StoredTopic, RecordError> {
     Ok(stored)
 }
 
-/// Replaces the closed ledger that has the id of `ledger`, and changes nothing else, not even the op id. This
-/// is the write that a repair makes. Returns `None` if the record has no such ledger.
+/// Replaces the closed ledgers that have the ids of `ledgers`, and changes nothing else, not even the op id.
+/// This is the write that a repair makes.
 ///
 /// # Errors
 /// As [`decode`].
-pub fn with_ledger(bytes: &[u8], ledger: &ClosedLedger) -> Result<Option<Bytes>, RecordError> {
+pub fn with_ledgers(bytes: &[u8], ledgers: &[&ClosedLedger]) -> Result<Bytes, RecordError> {
     let mut stored = known(bytes)?;
     let side = stored.side.iter_mut().map(|side| &mut side.ledger);
     for encoded in stored.segments.iter_mut().map(|segment| &mut segment.ledger).chain(side) {
-        if ClosedLedger::decode(encoded)?.id == ledger.id {
+        let id = ClosedLedger::decode(encoded)?.id;
+        if let Some(ledger) = ledgers.iter().find(|ledger| ledger.id == id) {
             *encoded = ledger.encode();
-            return Ok(Some(stored.encode_to_vec().into()));
         }
     }
-    Ok(None)
+    Ok(stored.encode_to_vec().into())
 }
 
 /// Encodes a tombstone, which holds everything needed to delete the ledger.

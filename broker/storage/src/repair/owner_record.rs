@@ -50,7 +50,7 @@ fn with_ledger(keys: &Keys, record: &Record, ledger: &ClosedLedger) -> Option<By
         *chain.closed.iter_mut().find(|closed| closed.id == ledger.id)? = ledger.clone();
         return Some(chain.encode());
     }
-    topic_record::with_ledger(&record.value, ledger).ok().flatten()
+    topic_record::with_ledgers(&record.value, &[ledger]).ok()
 }
 
 /// The outcome of storing a repaired ledger's metadata with [`publish`].

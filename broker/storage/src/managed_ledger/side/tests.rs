@@ -43,7 +43,7 @@ async fn a_listed_ledger_is_read_counted_and_repaired_with_its_topic() {
     let stored = async || rig.meta.get(&key).await.unwrap().unwrap().value;
     let mut repaired = record::closed_ledgers(&stored().await).unwrap().remove(0);
     repaired.fragments[0].ensemble.reverse();
-    let put = Op::put(key.clone(), record::with_ledger(&stored().await, &repaired).unwrap().unwrap());
+    let put = Op::put(key.clone(), record::with_ledgers(&stored().await, &[&repaired]).unwrap());
     rig.meta.txn(Txn { compares: Vec::new(), ops: vec![put] }).await.unwrap();
     let second = write(&owner, &[]).await;
     change(&mut owner, Some(second), Vec::new()).await;
