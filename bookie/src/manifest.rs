@@ -137,6 +137,8 @@ pub(crate) struct Change {
     pub(crate) removed: Vec<u64>,
     /// Ledgers whose rows are to be removed from the manifest.
     pub(crate) ledgers: Vec<LedgerId>,
+    /// A ledger whose tombstone is replaced by this row.
+    pub(crate) readmitted: Option<(LedgerId, LedgerRow)>,
     pub(crate) bad: Vec<BadBlock>,
     /// Corrupt blocks whose loss is accepted. They move out of the `bad` table.
     pub(crate) dropped: Vec<BadBlock>,
@@ -420,6 +422,9 @@ fn apply(txn: &WriteTransaction, change: &Change) -> Result<(), redb::Error> {
         forgotten.remove(id)?;
     }
     let mut ledgers = txn.open_table(LEDGERS)?;
+    if let Some((id, row)) = &change.readmitted {
+        ledgers.insert(id.0, row.encode().as_slice())?;
+    }
     for id in &change.ledgers {
         ledgers.remove(id.0)?;
     }

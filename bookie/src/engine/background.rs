@@ -233,6 +233,8 @@ impl Core {
         due.look = (room > DiskSpace::Open || full).then_some(now + FULL_RETRY);
         if changed {
             self.node.room(self.number, room);
+            // A nearly full disk makes more segments worth rewriting.
+            self.background.lock().maintain = true;
         }
         if full && (changed || self.store.freed() > before) {
             // Disk space may have been freed, so retry the flush and the creation of a journal file now.
@@ -280,7 +282,10 @@ impl Core {
             self.store.verify_suspects()?;
             self.store.collect()?;
             due.punch.get_or_insert(now);
-            more = self.store.merge_once(&|bytes| self.merge_pause(bytes))?;
+            let pause = |bytes| self.merge_pause(bytes);
+            more = self.store.readmit_once(&pause)?
+                || self.store.merge_once(&pause)?
+                || self.store.reclaim_once(&pause)?;
             if more {
                 self.store.collect()?;
             }

@@ -361,6 +361,28 @@ impl Bookie {
         Ok(())
     }
 
+    /// Lifts a ledger's tombstone, so that repair can copy it back after it was moved away. Writers and recovery
+    /// stay locked out. If that fails or takes long, this returns with the tombstone still in place.
+    pub async fn readmit(&self, ledger: LedgerId) {
+        const POLL: std::time::Duration = std::time::Duration::from_millis(10);
+        const POLLS_MAX: usize = 3000;
+        let core = self.of(ledger);
+        let is = |test: fn(&crate::shard::Ledger) -> bool| {
+            core.store.shard.lock().ledgers.get(&ledger).is_some_and(test)
+        };
+        if !is(|it| it.row.tombstone) || self.control(ledger, |done| Op::Barrier { done }).await.is_err() {
+            return;
+        }
+        core.store.shard.lock().request_readmission(ledger, self.now());
+        core.signal(true, false);
+        for _ in 0..POLLS_MAX {
+            if !is(|it| it.readmission.is_some()) {
+                return;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
     /// See [`geminga_bookie_client::rpc::BookieRpc::stat`].
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Publishes the bookie's free disk space, by which placement weights it.
+//! Publishes the bookie's free disk space, which guides placement and rebalancing.
 
 use super::{NodeDeps, on_thread};
 use crate::OpenError;
@@ -13,7 +13,13 @@ const INTERVAL: Duration = Duration::from_secs(30);
 const STEP: u64 = 20;
 
 /// Keeps the report up to date until `tasks` stop.
-pub(super) fn spawn_reporter(config: &crate::Config, deps: &NodeDeps, tasks: &TaskGroup) {
+pub(super) fn spawn_reporter(
+    config: &crate::Config,
+    deps: &NodeDeps,
+    bookie: &crate::Bookie,
+    tasks: &TaskGroup,
+) {
+    let mut level = bookie.disk_space();
     let (config, disk, metadata) = (config.clone(), deps.disk.clone(), deps.metadata.clone());
     let (keys, threads, stop) = (Keys::new(&config.cluster), tasks.clone(), tasks.token());
     let report = async move {
@@ -33,7 +39,10 @@ pub(super) fn spawn_reporter(config: &crate::Config, deps: &NodeDeps, tasks: &Ta
                 Ok(_) => {}
                 Err(error) => tracing::warn!(%error, "cannot measure the free disk space; will retry"),
             }
-            tokio::time::sleep(INTERVAL).await;
+            tokio::select! {
+                () = tokio::time::sleep(INTERVAL) => {}
+                Ok(()) = level.changed() => {}
+            }
         }
     };
     tasks.spawn("bookie-free-space", OnFailure::Log, async move {

@@ -271,7 +271,7 @@ impl Node {
         });
         let counting = detector.keep_counting(seen);
         status_report::spawn_reporter(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
-        free_space::spawn_reporter(&config.store, &parts, &service_tasks);
+        free_space::spawn_reporter(&config.store, &parts, &bookie, &service_tasks);
         follow_watermark(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         let (metadata, key) = (parts.metadata, keys.live_bookie(bookie.id()));
         let liveness =

@@ -112,6 +112,8 @@ pub(crate) struct Segment {
     pub(crate) punched_to: AtomicU64,
     /// Set when a merge found corruption in this segment, which excludes it from later merges.
     pub(crate) unmergeable: AtomicBool,
+    /// A rewrite would free too little, and no block has been deleted since that was found.
+    pub(crate) reclaim_checked: AtomicBool,
 }
 
 pub(crate) fn path(dir: &Path, id: u64) -> PathBuf {
@@ -209,6 +211,7 @@ impl Segment {
             logged: Mutex::default(),
             suspects: Mutex::default(),
             punched_to: AtomicU64::new(0),
+            reclaim_checked: AtomicBool::new(false),
             unmergeable: AtomicBool::new(false),
         }
     }

@@ -136,11 +136,16 @@ impl SegmentSet {
 
     /// Whether a segment holds, or may hold, entries of a ledger.
     pub(crate) fn may_hold(&self, ledger: LedgerId) -> bool {
+        self.first_holder(ledger).is_some()
+    }
+
+    /// The first segment for which [`Self::may_hold`] is true.
+    pub(crate) fn first_holder(&self, ledger: LedgerId) -> Option<&Arc<Segment>> {
         let holds = |s: &&Arc<Segment>| match s.footer() {
             Ok(footer) => footer.runs.binary_search_by_key(&ledger, |run| run.ledger).is_ok(),
             Err(_) => true,
         };
-        self.all.iter().filter(|s| s.may_have(ledger)).any(|s| holds(&s))
+        self.all.iter().filter(|s| s.may_have(ledger)).find(holds)
     }
 }
 

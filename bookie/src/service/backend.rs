@@ -32,9 +32,17 @@ pub trait Backend: Sink + 'static {
     fn delete(&self, ledger: LedgerId) -> impl Future<Output = Result<(), ControlError>> + Send;
     /// See [`geminga_bookie_client::rpc::BookieRpc::stat`].
     fn stat(&self, ledger: LedgerId) -> impl Future<Output = Result<LedgerStat, ControlError>> + Send;
+    /// See [`Bookie::readmit`]. A store without background threads keeps its tombstones.
+    fn readmit(&self, _ledger: LedgerId) -> impl Future<Output = ()> + Send {
+        async {}
+    }
 }
 
 impl Backend for Bookie {
+    fn readmit(&self, ledger: LedgerId) -> impl Future<Output = ()> + Send {
+        Bookie::readmit(self, ledger)
+    }
+
     fn add(&self, add: Add, done: AddDone) {
         Bookie::add(self, add, done);
     }

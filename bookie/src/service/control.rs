@@ -116,6 +116,9 @@ pub(super) async fn replicate<S: Backend>(
             let wanted = replicate_in(call.ledger, &request).ok_or_else(|| {
                 refused(Code::BAD_REQUEST, "invalid ensemble slot in the replication request")
             })?;
+            if !wanted.ensemble.contains(&Some(shared.bookie.me())) {
+                shared.bookie.readmit(wanted.ledger).await;
+            }
             let span = span!("bookie.replicate", ledger = %wanted.ledger);
             match traced(span, pull(&*shared.peers, &shared.bookie, &wanted)).await {
                 Ok(done) => Kind::Done(wire::Replicated {

@@ -2,7 +2,7 @@
 //! readable in an immutable (frozen) part of the write cache.
 
 use super::cache::{Frozen, ids_of};
-use super::{Answer, Shard, Status};
+use super::{Answer, Readmission, Shard, Status};
 use crate::format::ledger_state::LedgerRow;
 use crate::injected_bugs::{InjectedBug, active};
 use crate::segments::SegmentSet;
@@ -88,6 +88,9 @@ impl Shard {
             }
             let ledger = self.ledgers.entry(id).or_default();
             ledger.changed = false;
+            if ledger.readmission == Some(Readmission::Requested) {
+                ledger.readmission = Some(Readmission::Flushing);
+            }
             let entries = (!ledger.active.is_empty()).then(|| ledger.active.freeze());
             ledger.frozen.clone_from(&entries);
             let mut row = ledger.row.clone();
@@ -118,6 +121,10 @@ impl Shard {
             if row.tombstone && !ledger.deleted {
                 ledger.deleted = true;
                 self.deleted.push(id);
+            }
+            if ledger.readmission == Some(Readmission::Flushing) {
+                ledger.readmission = Some(Readmission::Flushed);
+                self.readmissions.push(id);
             }
             ledger.frozen = None;
             ledger.row.flushed = ledger.row.flushed.max(row.flushed);

@@ -186,6 +186,16 @@ pub(crate) struct Ledger {
     pub(crate) changed: bool,
     /// The tombstone is committed in the manifest, so the ledger's data may be removed.
     pub(crate) deleted: bool,
+    pub(crate) readmission: Option<Readmission>,
+}
+
+/// The progress of lifting a tombstone, so that a ledger that has moved off this bookie can be copied back. A
+/// flush comes first, because journal replay must not see the deletion again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Readmission {
+    Requested,
+    Flushing,
+    Flushed,
 }
 
 impl Ledger {
@@ -195,7 +205,7 @@ impl Ledger {
 
     /// Whether the ledger has no unflushed state.
     pub(crate) fn settled(&self) -> bool {
-        !self.changed && self.active.is_empty() && self.frozen.is_none()
+        self.readmission.is_none() && !self.changed && self.active.is_empty() && self.frozen.is_none()
     }
 
     /// Whether an entry may be served: the ledger is not deleted, and the id is not beyond the last entry of
@@ -276,6 +286,8 @@ pub(crate) struct Shard {
     file_refused: bool,
     /// Ledgers whose tombstones were committed since the last garbage collection.
     pub(crate) deleted: Vec<LedgerId>,
+    /// Ledgers that have reached [`Readmission::Flushed`].
+    pub(crate) readmissions: Vec<LedgerId>,
     /// The dead-id watermark. Writers' adds to ledgers up to this id are rejected, whatever their term.
     pub(crate) dead_below: Option<LedgerId>,
     /// The ledger id up to which all writers are rejected (`dead_below`), as committed in the manifest. The
@@ -325,6 +337,7 @@ impl Shard {
             starved: false,
             file_refused: false,
             deleted: Vec::new(),
+            readmissions: Vec::new(),
             dead_below: None,
             dead_below_durable: None,
             covered_due: false,
@@ -392,6 +405,15 @@ impl Shard {
             self.changed.push(id);
         }
         self.dirty_since.get_or_insert(now);
+    }
+
+    /// Begins to lift a ledger's tombstone, whose journal record must be durable.
+    pub(crate) fn request_readmission(&mut self, id: LedgerId, now: Mono) {
+        if let Some(ledger) = self.ledgers.get_mut(&id).filter(|l| l.row.tombstone && l.readmission.is_none())
+        {
+            ledger.readmission = Some(Readmission::Requested);
+            self.touch(id, now);
+        }
     }
 
     /// Queues a response until all records admitted so far are durable.

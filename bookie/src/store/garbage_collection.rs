@@ -6,13 +6,14 @@
 //! segment with a corrupt footer is left alone.
 
 use super::{Store, is_full};
+use crate::format::ledger_state::LedgerRow;
 use crate::gc;
 use crate::injected_bugs::{InjectedBug, active};
 use crate::manifest::{Change, Manifest};
-use crate::segments::{Segment, SegmentSet, Transient};
+use crate::segments::{Pause, Segment, SegmentSet, Transient};
 use crate::shard::Ledger;
 use geminga_common::disk::OpenMode;
-use geminga_common::ids::LedgerId;
+use geminga_common::ids::{LedgerId, Term};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -20,6 +21,8 @@ use std::sync::atomic::Ordering;
 
 /// Maximum number of ledgers that garbage collection checks before it releases the shard lock.
 const SLICE: usize = 4096;
+/// The term of a ledger whose tombstone was lifted. It is above that of any writer or recovery.
+const READMITTED_TERM: Term = Term(u64::MAX >> 2);
 
 impl Store {
     /// Which of these ledgers have a committed tombstone.
@@ -71,6 +74,7 @@ impl Store {
                 segment.punch_due.store(true, Ordering::Relaxed);
                 segment.punched_to.store(0, Ordering::Relaxed);
             }
+            segment.reclaim_checked.store(false, Ordering::Relaxed);
             change.put.push(segment.row());
         }
         let result = self.replace(&set, change, Vec::new());
@@ -166,6 +170,62 @@ impl Store {
         }
         file.sync_data()?;
         Ok(true)
+    }
+
+    /// On a nearly full disk, rewrites one segment of which an eighth is deleted data in pieces too small for
+    /// holes. Returns whether the caller should call again.
+    pub(crate) fn reclaim_once(&self, pause: Pause<'_>) -> io::Result<bool> {
+        if !self.is_low_on_space() {
+            return Ok(false);
+        }
+        let _maintenance = self.maintenance.lock();
+        let set = self.shard.lock().segments.clone();
+        for segment in &set.all {
+            let body = segment.row.len - segment.row.footer;
+            let deleted = body.saturating_sub(segment.live.load(Ordering::Relaxed));
+            let skip = segment.unmergeable.load(Ordering::Relaxed)
+                || segment.reclaim_checked.load(Ordering::Relaxed);
+            if skip || deleted <= body / 8 || !self.has_space_for(std::slice::from_ref(segment)) {
+                continue;
+            }
+            let Ok(footer) = segment.footer() else { continue };
+            let gone = self.gone(&footer.runs.iter().map(|run| run.ledger).collect());
+            let dead = gc::dead_blocks(&footer, |ledger| gone.contains(&ledger));
+            let freed_by =
+                |least| gc::holes(&footer, &dead, least).iter().map(|(start, end)| end - start).sum::<u64>();
+            if freed_by(1) - freed_by(self.config.punch_bytes) > body / 8 {
+                return self.merge(&set, std::slice::from_ref(segment), pause);
+            }
+            segment.reclaim_checked.store(true, Ordering::Relaxed);
+        }
+        Ok(false)
+    }
+
+    /// Lifts one tombstone whose readmission is due, or drops the request. Returns whether there was one.
+    pub(crate) fn readmit_once(&self, pause: Pause<'_>) -> io::Result<bool> {
+        let _maintenance = self.maintenance.lock();
+        let Some(id) = self.shard.lock().readmissions.pop() else { return Ok(false) };
+        let result = self.lift_tombstone(id, pause);
+        self.shard.lock().ledgers.entry(id).or_default().readmission = None;
+        result.map(|()| true)
+    }
+
+    fn lift_tombstone(&self, id: LedgerId, pause: Pause<'_>) -> io::Result<()> {
+        // No footer may list the old entries, because holes may have replaced them.
+        loop {
+            let set = self.shard.lock().segments.clone();
+            let Some(holder) = set.first_holder(id) else { break };
+            if holder.unmergeable.load(Ordering::Relaxed)
+                || !self.merge(&set, std::slice::from_ref(holder), pause)?
+            {
+                return Ok(());
+            }
+        }
+        let old = self.shard.lock().ledgers.entry(id).or_default().row.clone();
+        let row = LedgerRow { term: READMITTED_TERM, tombstone: false, flushed: None, ..old };
+        self.change(&Change { readmitted: Some((id, row.clone())), ..Change::default() })?;
+        self.shard.lock().ledgers.insert(id, Ledger { row, ..Ledger::default() });
+        Ok(())
     }
 
     /// Drops ledger state at or below the dead-id watermark (the id up to which no ledger is open):

@@ -12,7 +12,9 @@ use super::{Store, is_full};
 use crate::format::segment::Footer;
 use crate::gc::{self, Candidate};
 use crate::manifest::Change;
-use crate::segments::{Corrupt, Pause, ReadFailure, Segment, SegmentRow, Transient, Writer, finish};
+use crate::segments::{
+    Corrupt, Pause, ReadFailure, Segment, SegmentRow, SegmentSet, Transient, Writer, finish,
+};
 use crate::shard::cost;
 use geminga_common::disk::exhausted;
 use geminga_common::error::Code;
@@ -60,11 +62,23 @@ impl Store {
         let chosen = gc::pick(&candidates, self.config.merge_count, (little, self.config.merge_bytes));
         let inputs: Vec<Arc<Segment>> =
             set.all.iter().filter(|s| chosen.contains(&s.row.id)).cloned().collect();
-        if inputs.is_empty() || !self.has_space_for(&inputs) {
+        // Rewriting a mostly deleted segment is always allowed, because it frees more than it uses.
+        if inputs.is_empty() || (inputs.len() > 1 && !self.has_space_for(&inputs)) {
             return Ok(false);
         }
+        self.merge(&set, &inputs, pause)
+    }
+
+    /// Replaces `inputs` by segments without deleted ledgers. Returns false if that is not possible now. The
+    /// caller holds the maintenance lock.
+    pub(super) fn merge(
+        &self,
+        set: &SegmentSet,
+        inputs: &[Arc<Segment>],
+        pause: Pause<'_>,
+    ) -> io::Result<bool> {
         let id = self.segment_ids.take();
-        let (rows, ledgers) = match self.rewrite(&inputs, id, pause) {
+        let (rows, ledgers) = match self.rewrite(inputs, id, pause) {
             Ok(done) => done,
             Err(Stopped::ReadFailure(_, Transient)) => {
                 self.discard(id);
@@ -91,9 +105,14 @@ impl Store {
             }
         };
         let segment_ids = self.segment_ids.with(id);
-        let change = Change { put: rows.clone(), forget: chosen, segment_ids, ..Change::default() };
+        let change = Change {
+            put: rows.clone(),
+            forget: inputs.iter().map(|s| s.row.id).collect(),
+            segment_ids,
+            ..Change::default()
+        };
         let fresh = self.open_segments(rows);
-        match self.replace(&set, change, fresh) {
+        match self.replace(set, change, fresh) {
             Err(error) if is_full(&error) => {
                 self.discard(id);
                 return Ok(false);
@@ -118,13 +137,11 @@ impl Store {
         self.ending.store(true, Ordering::Relaxed);
     }
 
-    /// Whether merging `inputs` leaves enough disk space for flushes and journal files. Rewriting a single
-    /// segment is always allowed, because it frees more than it uses.
-    fn has_space_for(&self, inputs: &[Arc<Segment>]) -> bool {
+    /// Whether merging `inputs` leaves enough disk space for flushes and journal files.
+    pub(super) fn has_space_for(&self, inputs: &[Arc<Segment>]) -> bool {
         let live: u64 = inputs.iter().map(|segment| segment.live.load(Ordering::Relaxed)).sum();
         let kept = self.config.write_cache as u64 + self.config.ballast + 2 * self.config.journal_file_size;
-        let fits = || self.disk.space(&self.segment_dir).is_ok_and(|space| space.available >= live + kept);
-        inputs.len() == 1 || fits()
+        self.disk.space(&self.segment_dir).is_ok_and(|space| space.available >= live + kept)
     }
 
     /// Writes the inputs' entries of undeleted ledgers to two new segments: one for ledgers with much data,

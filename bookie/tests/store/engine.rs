@@ -470,3 +470,28 @@ async fn stop_signal_is_never_missed() {
         assert_eq!(tasks.join(Duration::from_secs(10)).await, Vec::<String>::new(), "round {round}");
     }
 }
+
+#[tokio::test]
+async fn a_readmitted_ledger_takes_copies_durably_but_no_writer() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start(config(dir.path()));
+    let entries = |ledger| (0..30).map(|id| entry(ledger, id, 100_000)).collect::<Vec<_>>();
+    for ledger in 1..=2 {
+        node.send(ledger, 1, entries(ledger)).await.unwrap().unwrap();
+    }
+    // A readmission waits for a flush, which puts both ledgers into one segment.
+    node.bookie.delete(LedgerId(3)).await.unwrap();
+    node.bookie.readmit(LedgerId(3)).await;
+    node.bookie.delete(LedgerId(1)).await.unwrap();
+    assert_eq!(node.bookie.store_copies(LedgerId(1), entries(1)).await, Err(AddError::Tombstoned));
+    node.bookie.readmit(LedgerId(1)).await;
+    assert_eq!(node.bookie.stat(LedgerId(1)).await.unwrap().present, []);
+    node.bookie.store_copies(LedgerId(1), entries(1)).await.unwrap();
+    node.stop().await;
+    let node = Node::start(config(dir.path()));
+    for ledger in 1..=2 {
+        assert!(node.read_all(ledger, 30).await == entries(ledger));
+    }
+    assert!(matches!(node.send(1, 9, vec![entry(1, 30, 9)]).await.unwrap(), Err(AddError::StaleTerm(_))));
+    node.stop().await;
+}
