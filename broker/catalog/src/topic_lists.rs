@@ -6,7 +6,7 @@
 
 use crate::listing::{Pattern, is_listed, topics_hash};
 use crate::registry::Namespaces;
-use geminga_common::metadata::{MetaError, WatchEvent, WatchStream, list_all};
+use geminga_common::metadata::{MetaError, WatchEvent, WatchStream, list_all_keys};
 use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use parking_lot::Mutex;
@@ -106,7 +106,7 @@ impl Follower {
         let (store, prefix) =
             (self.namespaces.store(), self.namespaces.keys().topics_prefix(&self.namespace));
         let events = store.watch(&prefix).await?;
-        let records = list_all(store, &prefix).await?.into_iter();
+        let records = list_all_keys(store, &prefix).await?.into_iter();
         self.stored = records.map(|record| (record.key.clone(), self.topic_of(&record.key))).collect();
         Ok(events)
     }

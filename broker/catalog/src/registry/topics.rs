@@ -18,7 +18,7 @@ use crate::record_cache::WriteResult;
 use crate::reserved::{COORDINATOR_TOPIC, COORDINATORS_DEFAULT};
 use crate::topic_policies::TopicRecord;
 use futures::future::BoxFuture;
-use geminga_common::metadata::{Compare, Op, Revision, Txn, list_all};
+use geminga_common::metadata::{Compare, Op, Revision, Txn, list_all_keys};
 use geminga_common::names::{NamespaceName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -358,7 +358,7 @@ impl Namespaces {
             self.policies(namespace).ok_or_else(|| NamespaceError::NamespaceNotFound(namespace.clone()))?;
             let mut topics = BTreeSet::new();
             if mode != DomainMode::NonPersistent {
-                let stored = list_all(self.store(), &self.keys().topics_prefix(namespace)).await?;
+                let stored = list_all_keys(self.store(), &self.keys().topics_prefix(namespace)).await?;
                 topics.extend(stored.iter().filter_map(|record| self.keys().topic_of_key(&record.key)));
             }
             if mode != DomainMode::Persistent {
