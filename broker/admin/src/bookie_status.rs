@@ -25,9 +25,11 @@ pub struct BookieStatus {
     pub free_bytes: Option<u64>,
     /// The progress of its drain, if it is being drained or has been.
     pub drain: Option<DrainStatus>,
+    /// The progress of moving some of its ledgers to bookies with more space, while that runs.
+    pub rebalance: Option<DrainStatus>,
 }
 
-/// The progress of a drain.
+/// The progress of a drain, or of rebalancing.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DrainStatus {

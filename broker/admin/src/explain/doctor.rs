@@ -10,6 +10,7 @@ use crate::response::RestResult;
 use crate::state::Rest;
 use geminga_broker_cluster::ownership::Member;
 use geminga_broker_storage::repair::RepairStats;
+use geminga_common::metadata::StoreSize;
 use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
 use geminga_proto::admin::{Diagnosis, Finding};
 use std::time::Duration;
@@ -126,11 +127,35 @@ fn bookie(bookie: &BookieStatus) -> Option<Finding> {
     ))
 }
 
+fn rebalance(bookie: &BookieStatus) -> Option<Finding> {
+    let (id, moves) = (&bookie.bookie_id, bookie.rebalance.as_ref()?);
+    let (severity, text) = match &moves.problem {
+        Some(problem) => (Warning, format!("Ledgers are moving off bookie {id}, but {problem}.")),
+        None => (Info, format!("Ledgers are moving off bookie {id}, with {} left.", size(moves.bytes_left))),
+    };
+    Some(finding("bookie_rebalancing", severity, text, list_bookies()))
+}
+
+/// etcd's quota applies to its file, but the file grows only once its free pages are used.
+fn metadata_size(StoreSize { used, file, quota }: StoreSize) -> Option<Finding> {
+    let reaches = |bytes, percent| bytes >= quota / 100 * percent;
+    let advice = match (reaches(used, 50), reaches(file, 80)) {
+        (true, _) => "Check that it is compacted, and then offload old ledgers or raise the quota",
+        (false, true) => "Defragment it",
+        (false, false) => return None,
+    };
+    let severity = if reaches(used, 80) || reaches(file, 95) { Critical } else { Warning };
+    let [used, file, quota] = [used, file, quota].map(size);
+    let text = format!("etcd uses {used} in a file of {file}, and refuses writes at {quota}. {advice}.");
+    Some(finding("metadata_nearly_full", severity, text, None))
+}
+
 /// Combines the brokers' findings with the state of the bookies. A standalone server reports no bookies.
 pub(crate) fn cluster(
     brokers: RestResult<Vec<(Member, Result<Diagnosis, String>)>>,
     bookies: RestResult<Vec<BookieStatus>>,
     leader: RestResult<Option<Member>>,
+    store: RestResult<Option<StoreSize>>,
 ) -> Diagnosis {
     let (brokers, bookies, leader) = match (brokers, bookies, leader) {
         (Ok(brokers), Ok(bookies), Ok(leader)) => (brokers, bookies, leader),
@@ -144,6 +169,19 @@ pub(crate) fn cluster(
         n => format!("Checked {} and {}.", count(brokers.len() as u64, "broker"), count(n, "bookie")),
     };
     let mut findings: Vec<_> = bookies.iter().filter_map(bookie).collect();
+    findings.extend(bookies.iter().filter_map(rebalance));
+    findings.extend(match store {
+        Ok(None) if bookies.is_empty() => None,
+        Ok(None) => {
+            let text = "The etcd user may not read etcd's size. Monitor it with etcd's own metrics.";
+            Some(finding("metadata_size_unchecked", Info, text.to_owned(), None))
+        }
+        Ok(Some(store)) => metadata_size(store),
+        Err(error) => {
+            let text = format!("The size of etcd is not known: {}.", error.reason.trim_end_matches('.'));
+            Some(finding("metadata_size_unchecked", Warning, text, None))
+        }
+    });
     if leader.is_none() {
         let text = "No broker leads repair, so it is not known whether copies are missing.".to_owned();
         findings.push(finding("repair_unchecked", Warning, text, None));

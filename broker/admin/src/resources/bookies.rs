@@ -8,6 +8,7 @@ use crate::state::Rest;
 use axum::http::StatusCode;
 use geminga_bookie_client::registry::View;
 use geminga_bookie_client::registry::record::{DiskSpace, NodeState};
+use geminga_bookie_client::repair::drain::DrainRecord;
 use geminga_broker_auth::Permission;
 use geminga_broker_cluster::bookies::{BookieAdmin, BookieError, find};
 use geminga_common::error::Coded as _;
@@ -130,7 +131,10 @@ pub(super) fn bookie_name(req: &Request) -> RestResult<String> {
 
 async fn describe(admin: &BookieAdmin, view: &View, name: &str) -> Result<BookieStatus, BookieError> {
     let (id, record) = find(view, name)?;
-    let drain = admin.progress(id, record).await?.map(|drain| DrainStatus {
+    let key = admin.keys.rebalance(id);
+    let rebalance = admin.metadata.get(&key).await?.map(|stored| DrainRecord::from_bytes(&stored.value));
+    let rebalance = rebalance.transpose().map_err(|_| BookieError::Unreadable(key))?;
+    let status = |drain: DrainRecord| DrainStatus {
         started_ms: drain.started_ms,
         drained: drain.drained,
         ledgers_moved: drain.ledgers_moved,
@@ -140,7 +144,8 @@ async fn describe(admin: &BookieAdmin, view: &View, name: &str) -> Result<Bookie
         open_ledgers: drain.open_ledgers,
         seconds_left: drain.seconds_left,
         problem: drain.problem,
-    });
+    };
+    let drain = admin.progress(id, record).await?.map(status);
     let state = match (record.state, record.room) {
         (NodeState::ReadWrite, DiskSpace::Open) => "writable",
         (NodeState::ReadWrite, DiskSpace::NoNewLedgers) => "nearly_full",
@@ -161,6 +166,7 @@ async fn describe(admin: &BookieAdmin, view: &View, name: &str) -> Result<Bookie
         group: view.settings.racks.get(id).map(|rack| rack.group.clone()),
         free_bytes: view.settings.free_space.get(id).map(|free| free.bytes),
         drain,
+        rebalance: rebalance.map(status),
     })
 }
 

@@ -77,8 +77,13 @@ async fn check_cluster(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<Di
         }
     };
     let leader = async { Ok(rest.backend.0.cluster().leader().await?) };
-    let (brokers, bookies, leader) = tokio::join!(in_time(brokers), in_time(bookies), in_time(leader));
-    Ok(Json(doctor::cluster(brokers, bookies, leader)))
+    let size = async {
+        let Some(admin) = rest.backend.0.cluster().bookie_admin() else { return Ok(None) };
+        Ok(admin.metadata.size().await.map_err(|error| ApiError::Unavailable(error.to_string()))?)
+    };
+    let (brokers, bookies, leader, size) =
+        tokio::join!(in_time(brokers), in_time(bookies), in_time(leader), in_time(size));
+    Ok(Json(doctor::cluster(brokers, bookies, leader, size)))
 }
 
 async fn in_time<T>(read: impl Future<Output = RestResult<T>>) -> RestResult<T> {

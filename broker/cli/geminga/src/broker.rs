@@ -180,6 +180,7 @@ async fn start_broker(
         registry: registry.clone(),
         placement: placement.clone(),
         grace: config.absence_timeouts().repair_after,
+        rebalance_rate: config.rebalance_rate.bytes(),
     };
     let ledgers = LedgerClient::new(LedgerClientDeps {
         placement,

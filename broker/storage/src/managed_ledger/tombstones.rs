@@ -34,7 +34,9 @@ async fn delete(deps: &Deps, ledger: &ClosedLedger) -> bool {
     }
     // Also delete the ledger's metadata record, which remains if it closed under-replicated.
     let ops = vec![Op::delete(deps.keys.tombstone(ledger.id)), Op::delete(deps.keys.ledger(ledger.id))];
-    match deps.meta.txn(Txn { compares: Vec::new(), ops }).await {
+    let txn = Txn { compares: Vec::new(), ops };
+    deps.meta.pace(txn.bytes()).await;
+    match deps.meta.txn(txn).await {
         Ok(_) => true,
         Err(error) => {
             tracing::debug!(

@@ -2,6 +2,7 @@
 //! bookies or ledger records change.
 
 use super::deps::Deps;
+use super::drain::plan::same_topology;
 use super::leader;
 use super::round::{self, Round};
 use super::status::RepairStats;
@@ -28,7 +29,9 @@ const SETTLE: Duration = Duration::from_millis(300);
 const STUCK_PAUSE: Duration = Duration::from_secs(5);
 /// Interval between full scans while a ledger still depends on a bookie that lost data.
 const DATA_LOSS_RESCAN: Duration = Duration::from_secs(20);
-/// Interval between unconditional full scans. They catch changes that the watch missed.
+/// Interval between full scans after one that had no cause and found nothing.
+const QUIET_SCAN_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Interval after any other full scan. The next one catches changes that the watch missed.
 const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
 /// Returns the time of the next retry if repair work remains. Otherwise resets the backoff and returns
@@ -71,6 +74,8 @@ impl Controller {
                 _ = generations.wait_for(|now| *now != generation) => {}
                 () = self.lead() => {}
                 () = super::drain::run(d) => {}
+                () = super::drain::rebalance::run(d) => {}
+                () = super::surplus::run(d) => {}
             }
             d.status.change(|f| {
                 let (stuck, unreachable, statuses) = Default::default();
@@ -98,11 +103,10 @@ impl Controller {
         let mut watched = round::OpenLedgers::new();
         loop {
             d.status.change(|f| f.scanning = true);
-            let mut registry = d.bookies.registry.subscribe();
-            registry.borrow_and_update();
+            let view = d.bookies.registry.view();
             let watch = d.metadata.watch(&d.keys.ledgers_prefix()).await;
             let now = d.clock.mono();
-            let (statuses, given_up_at) = absences.look(d.bookies.registry.view(), now, d.bookies.grace);
+            let (statuses, given_up_at) = absences.look(view.clone(), now, d.bookies.grace);
             // A bookie that lost data returns to service only after a full scan during which it is running.
             let stores = (statuses.stores(), statuses.damaged().collect::<Vec<_>>());
             let all = now >= full_scan_at || seen.as_ref() != Some(&stores);
@@ -111,8 +115,8 @@ impl Controller {
             let finished = watch.is_ok() && done.as_ref().is_ok_and(|found| !found.stuck);
             match &done {
                 Ok(_) if all => {
-                    seen = Some(stores);
-                    full_scan_at = now + FULL_SCAN_INTERVAL;
+                    let is_quiet = seen.replace(stores) == seen && finished;
+                    full_scan_at = now + if is_quiet { QUIET_SCAN_INTERVAL } else { FULL_SCAN_INTERVAL };
                 }
                 Ok(_) => {}
                 Err(error) => tracing::warn!(%error, "ledger repair scan failed and will be retried"),
@@ -145,7 +149,7 @@ impl Controller {
                 folded
             };
             let folded = tokio::select! {
-                _ = registry.changed() => false,
+                _ = d.bookies.registry.until(|now| !same_topology(now, &view)) => false,
                 folded = changed => folded,
                 () = tokio::time::sleep(sleep) => false,
             };

@@ -22,6 +22,8 @@ pub struct BookieAccess {
     pub placement: Arc<dyn Placement>,
     /// How long a bookie may be unreachable before its ledgers are re-replicated.
     pub grace: Duration,
+    /// The bytes per second at which ledgers move off full bookies; 0 turns that off.
+    pub rebalance_rate: u64,
 }
 
 /// What the repair task needs from its broker.

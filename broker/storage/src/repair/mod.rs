@@ -5,8 +5,9 @@
 //! |---|---|
 //! | `controller`, `leader` | The repair task, and the election of the broker that runs it |
 //! | `round` | One scan, which repairs ledger by ledger |
-//! | `owner_record` | The transaction that stores a ledger's new ensembles |
-//! | `drain`, `survey` | Moves ledgers off bookies that an operator is emptying, and finds those ledgers |
+//! | `batch`, `owner_record` | The transactions that store ledgers' new ensembles |
+//! | `drain`, `survey` | Moves ledgers off bookies that are full or being emptied, and finds those ledgers |
+//! | `surplus` | Deletes the copies that have moved off full bookies |
 //! | `status` | Stats, and the reasons of stuck repairs |
 //! | `audit` | A live check of whether all ledgers are fully replicated |
 //!
@@ -19,6 +20,7 @@
 //! transaction conflicts with it (see [`crate::managed_ledger`]). Open ledgers are handled by their writers.
 
 mod audit;
+mod batch;
 mod controller;
 mod deps;
 mod drain;
@@ -26,6 +28,7 @@ mod leader;
 mod owner_record;
 mod round;
 mod status;
+mod surplus;
 mod survey;
 #[cfg(test)]
 mod tests;

@@ -11,9 +11,10 @@ use crate::managed_ledger::record as topic_record;
 use bytes::Bytes;
 use geminga_bookie_client::record::{ClosedLedger, LedgerKind, LedgerRecord, LedgerState, OpId};
 use geminga_bookie_client::repair::former_holders;
+use geminga_bookie_client::rpc::BookieRef;
 use geminga_common::ids::LedgerId;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Txn, TxnOutcome};
+use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, TXN_OPS_MAX, Txn, TxnOutcome};
 use geminga_common::names::{Bundle, TopicName};
 
 /// Attempts to update a topic or cursor log record that its broker keeps changing, before the ledger is left
@@ -43,14 +44,24 @@ pub(super) fn closed_ledgers(keys: &Keys, record: &Record) -> Option<Vec<ClosedL
     topic_record::closed_ledgers(&record.value).ok()
 }
 
-/// The record's value with `ledger` replacing the ledger of the same id.
-fn with_ledger(keys: &Keys, record: &Record, ledger: &ClosedLedger) -> Option<Bytes> {
+/// The record's value with `ledgers` replacing the ledgers of the same ids.
+fn with_ledgers(keys: &Keys, record: &Record, ledgers: &[&ClosedLedger]) -> Option<Bytes> {
     if keys.bundle_of_cursor_log_key(&record.key).is_some() {
         let mut chain = Chain::decode(&record.value).ok()?;
-        *chain.closed.iter_mut().find(|closed| closed.id == ledger.id)? = ledger.clone();
+        for &ledger in ledgers {
+            *chain.closed.iter_mut().find(|closed| closed.id == ledger.id)? = ledger.clone();
+        }
         return Some(chain.encode());
     }
-    topic_record::with_ledgers(&record.value, &[ledger]).ok()
+    topic_record::with_ledgers(&record.value, ledgers).ok()
+}
+
+/// A change of a closed ledger's ensembles or repair ranges.
+pub(super) struct Change {
+    pub(super) old: ClosedLedger,
+    pub(super) new: ClosedLedger,
+    /// A bookie that leaves the ledger, and whose copy is then to be deleted.
+    pub(super) surplus: Option<BookieRef>,
 }
 
 /// The outcome of storing a repaired ledger's metadata with [`publish`].
@@ -64,38 +75,81 @@ pub(super) enum Published {
     Moved,
 }
 
-/// Replaces a ledger's metadata `old` with the repaired `new`, both in the record of its topic or cursor log
-/// and in the ledger's own record.
+/// Stores changes of distinct ledgers, both in the record of their topic or cursor log and in the ledgers' own
+/// records. Uses as few transactions as possible, and returns the outcome of each change.
 pub(super) async fn publish(
     store: &dyn MetadataStore,
     keys: &Keys,
     key: &str,
-    (old, new): (&ClosedLedger, &ClosedLedger),
+    changes: &[Change],
     op_id: OpId,
-) -> Result<Published, MetaError> {
-    let mut doubt = None;
-    for _ in 0..ATTEMPTS {
-        let Some(owner) = store.get(key).await? else { return Ok(Published::Absent) };
-        let Some(now) = find(keys, &owner, old.id) else { return Ok(Published::Absent) };
-        if now == *new {
-            return Ok(Published::Done);
-        }
-        if now != *old {
-            return Ok(Published::Moved);
-        }
-        let own = store.get(&keys.ledger(old.id)).await?;
-        let Some(txn) = transaction(keys, &owner, own.as_ref(), (old, new), op_id) else {
-            return Ok(Published::Moved);
+) -> Result<Vec<Published>, MetaError> {
+    let (mut outcomes, mut failures, mut doubt) = (vec![None; changes.len()], 0, None);
+    while failures < ATTEMPTS && outcomes.contains(&None) {
+        let Some(owner) = store.get(key).await? else {
+            return Ok(outcomes.into_iter().map(|it| it.unwrap_or(Published::Absent)).collect());
         };
+        let listed = closed_ledgers(keys, &owner).unwrap_or_default();
+        let (mut txn, included) = ledger_updates(store, keys, &listed, changes, &mut outcomes, op_id).await?;
+        if included.is_empty() {
+            break;
+        }
+        let ledgers: Vec<_> = included.iter().map(|at| &changes[*at].new).collect();
+        let Some(value) = with_ledgers(keys, &owner, &ledgers) else { break };
+        txn.compares.push(Compare::ModRevision(owner.key.clone(), owner.mod_revision));
+        txn.ops.push(Op::put(owner.key, value));
+        let bytes = txn.bytes();
         match store.txn(txn).await {
-            Ok(TxnOutcome::Committed(_)) => return Ok(Published::Done),
-            Ok(TxnOutcome::CompareFailed) => {}
+            Ok(TxnOutcome::Committed(_)) => {
+                included.iter().for_each(|at| outcomes[*at] = Some(Published::Done))
+            }
+            Ok(TxnOutcome::CompareFailed) => failures += 1,
             // The next iteration reads the record and finds out whether this committed.
-            Err(error @ MetaError::Unknown(_)) => doubt = Some(error),
+            Err(error @ MetaError::Unknown(_)) => (failures, doubt) = (failures + 1, Some(error)),
             Err(error) => return Err(error),
         }
+        // A wait between the read and the write would let a busy owner win every race.
+        store.pace(bytes).await;
     }
-    doubt.map_or(Ok(Published::Moved), Err)
+    match doubt {
+        Some(error) if outcomes.contains(&None) => Err(error),
+        _ => Ok(outcomes.into_iter().map(|it| it.unwrap_or(Published::Moved)).collect()),
+    }
+}
+
+/// Sets the outcome of each change that does not apply to the `listed` ledgers. Returns a transaction for as many
+/// of the others as fit, without the write of the list, and their indexes.
+async fn ledger_updates(
+    store: &dyn MetadataStore,
+    keys: &Keys,
+    listed: &[ClosedLedger],
+    changes: &[Change],
+    outcomes: &mut [Option<Published>],
+    op_id: OpId,
+) -> Result<(Txn, Vec<usize>), MetaError> {
+    let own_keys: Vec<_> = changes.iter().map(|change| keys.ledger(change.old.id)).collect();
+    let reads: Vec<_> = own_keys.iter().map(|key| store.get(key)).collect();
+    let own = futures::future::try_join_all(reads).await?;
+    let (mut txn, mut included) = (Txn::default(), Vec::new());
+    for (at, outcome) in outcomes.iter_mut().enumerate().filter(|(_, outcome)| outcome.is_none()) {
+        let change = &changes[at];
+        match (
+            listed.iter().find(|it| it.id == change.old.id),
+            ledger_update(keys, own[at].as_ref(), change, op_id),
+        ) {
+            (None, _) => *outcome = Some(Published::Absent),
+            (Some(now), _) if *now == change.new => *outcome = Some(Published::Done),
+            (Some(now), Some((compare, ops))) if *now == change.old => {
+                if included.is_empty() || (txn.ops.len() + ops.len()).max(included.len() + 1) < TXN_OPS_MAX {
+                    txn.compares.push(compare);
+                    txn.ops.extend(ops);
+                    included.push(at);
+                }
+            }
+            (Some(_), _) => *outcome = Some(Published::Moved),
+        }
+    }
+    Ok((txn, included))
 }
 
 /// Whether a topic or cursor log record lists the ledger, as open or closed. An unreadable record counts as
@@ -114,35 +168,22 @@ fn find(keys: &Keys, owner: &Record, id: LedgerId) -> Option<ClosedLedger> {
     closed_ledgers(keys, owner)?.into_iter().find(|ledger| ledger.id == id)
 }
 
-/// Builds the transaction that stores a ledger's repaired metadata. Returns `None` if the ledger's own record
-/// is not closed, because its recovery is then still in progress.
-fn transaction(
+/// The condition and the writes of one change, apart from its owner's record. Returns `None` if the ledger's own
+/// record is not closed, because its recovery is then still in progress.
+fn ledger_update(
     keys: &Keys,
-    owner: &Record,
     own: Option<&Record>,
-    (old, new): (&ClosedLedger, &ClosedLedger),
+    change: &Change,
     op_id: OpId,
-) -> Option<Txn> {
-    let value = with_ledger(keys, owner, new)?;
-    let mut compares = vec![Compare::ModRevision(owner.key.clone(), owner.mod_revision)];
-    let mut ops = vec![Op::put(owner.key.clone(), value)];
-    ops.extend(former_holders::holder_updates(keys, new.id, &old.fragments, &new.fragments));
+) -> Option<(Compare, Vec<Op>)> {
+    let Change { old, new, surplus } = change;
+    let mut ops = former_holders::holder_updates(keys, new.id, &old.fragments, &new.fragments);
+    ops.extend(surplus.iter().map(|bookie| super::surplus::schedule(keys, new.id, bookie)));
     let key = keys.ledger(new.id);
-    match own {
-        None => compares.push(Compare::Absent(key)),
-        Some(stored) => {
-            let record = LedgerRecord::decode(&stored.value).ok()?;
-            let LedgerState::Closed { .. } = record.state else { return None };
-            compares.push(Compare::ModRevision(key.clone(), stored.mod_revision));
-            let next = LedgerRecord {
-                fragments: new.fragments.clone(),
-                repair: new.repair.clone(),
-                op_id,
-                ..record
-            };
-            let whole = next.repair.is_empty();
-            ops.push(if whole { Op::delete(key) } else { Op::put(key, next.encode()) });
-        }
-    }
-    Some(Txn { compares, ops })
+    let Some(stored) = own else { return Some((Compare::Absent(key), ops)) };
+    let record = LedgerRecord::decode(&stored.value).ok()?;
+    let LedgerState::Closed { .. } = record.state else { return None };
+    let next = LedgerRecord { fragments: new.fragments.clone(), repair: new.repair.clone(), op_id, ..record };
+    ops.push(if next.repair.is_empty() { Op::delete(&key) } else { Op::put(&key, next.encode()) });
+    Some((Compare::ModRevision(key, stored.mod_revision), ops))
 }

@@ -1,11 +1,12 @@
-//! One repair round: a scan of the ledgers. Each ledger is repaired, and its new ensembles are stored, before
-//! the scan continues. A ledger's *owner record* is the topic or cursor log record that lists it. A repair is
+//! One repair round: a scan of the ledgers. Ledgers are repaired one by one, and their new ensembles are stored
+//! in batches. A ledger's *owner record* is the topic or cursor log record that lists it. A repair is
 //! *stuck* if it cannot be completed now.
 
+use super::batch::{Batch, Stored, note_destination};
 use super::deps::Deps;
-use super::owner_record::{self, Published};
+use super::owner_record::{self, Change};
 use futures::FutureExt as _;
-use geminga_bookie_client::record::{ClosedLedger, LedgerRecord, LedgerState, OpId};
+use geminga_bookie_client::record::{ClosedLedger, LedgerRecord, LedgerState};
 use geminga_bookie_client::repair::decommission::Releases;
 use geminga_bookie_client::repair::driver::{self, Outcome};
 use geminga_bookie_client::repair::former_holders;
@@ -15,7 +16,7 @@ use geminga_bookie_client::repair::status::BookieStatuses;
 use geminga_bookie_client::rpc::BookieRef;
 use geminga_common::error::Code;
 use geminga_common::ids::LedgerId;
-use geminga_common::metadata::{MetaError, Op, Pages, Record, Txn};
+use geminga_common::metadata::{MetaError, Pages, Record};
 use geminga_common::rng::Rng;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -53,12 +54,21 @@ pub(super) struct Round<'r> {
     statuses: BookieStatuses,
     releases: Mutex<Releases>,
     inquiry: OpenLedgerScan<'r>,
+    /// Repairs to store, each with the reason if it is incomplete.
+    batch: Mutex<Batch<Option<String>>>,
 }
 
 impl<'r> Round<'r> {
     pub(super) fn new(deps: &'r Deps, rng: &'r Mutex<Rng>, statuses: BookieStatuses) -> Self {
         let releases = Mutex::new(Releases::of(&statuses));
-        Self { deps, rng, statuses, releases, inquiry: OpenLedgerScan::new(&*deps.bookies.rpc) }
+        Self {
+            deps,
+            rng,
+            statuses,
+            releases,
+            batch: Mutex::default(),
+            inquiry: OpenLedgerScan::new(&*deps.bookies.rpc),
+        }
     }
 
     /// Checks all ledger records and the topic and cursor log records whose keys are in `again`. With `all`,
@@ -103,8 +113,11 @@ impl<'r> Round<'r> {
                     RecordKind::Owner => self.owner(record, found).await?,
                 }
             }
+            if self.batch.lock().is_due(self.deps.clock.mono()) {
+                self.publish(found).await?;
+            }
         }
-        Ok(())
+        self.publish(found).await
     }
 
     /// Checks the ledger that one ledger record (`l/{id}`) describes, and repairs it if it is closed and
@@ -168,7 +181,7 @@ impl<'r> Round<'r> {
         for ledger in ledgers {
             self.repair(&stored.key, ledger, found).await?;
         }
-        Ok(())
+        self.publish(found).await
     }
 
     fn lost(&self, member: &BookieRef) -> bool {
@@ -195,16 +208,12 @@ impl<'r> Round<'r> {
                 f.bytes += bytes;
             });
         };
-        let refused = Mutex::new(None);
+        let (refused, begun) = (Mutex::new(None), d.clock.mono());
         let note = |bookie: &BookieRef| {
-            let txn = Txn {
-                compares: Vec::new(),
-                ops: vec![former_holders::record_holder(&d.keys, ledger.id, bookie)],
-            };
-            let refused = &refused;
+            let (refused, bookie) = (&refused, bookie.clone());
             async move {
-                let noted = d.metadata.txn(txn).await;
-                noted.inspect_err(|error| *refused.lock() = Some(error.clone())).is_ok()
+                let noted = note_destination(d, ledger.id, &bookie).await;
+                noted.inspect_err(|error| *refused.lock() = Some(error.clone())) == Ok(true)
             }
             .boxed()
         };
@@ -236,44 +245,39 @@ impl<'r> Round<'r> {
             }
         }
         let why = stuck.map(|stuck| stuck.to_string());
-        let why = if next == ledger { why } else { self.publish(key, (&ledger, &next), why).await? };
-        match why {
-            None => d.status.free(ledger.id),
-            Some(why) => self.stuck(key, ledger.id, &why, found),
+        if next == ledger {
+            self.finish(key, ledger.id, why.as_deref(), found);
+        } else {
+            found.due.insert(ledger.id);
+            self.batch.lock().add(key, Change { old: ledger.clone(), new: next, surplus: None }, why, begun);
         }
         // A failed metadata write ends the scan, which is then retried.
-        refused.into_inner().map_or(Ok(()), Err)
-    }
-
-    /// Stores the repaired ensembles in the record of the ledger's topic or cursor log. Returns the reason if
-    /// the ledger is still under-replicated.
-    async fn publish(
-        &self,
-        key: &str,
-        (old, new): (&ClosedLedger, &ClosedLedger),
-        why: Option<String>,
-    ) -> Result<Option<String>, MetaError> {
-        let d = self.deps;
-        let op_id = OpId(self.rng.lock().next_u64());
-        match owner_record::publish(&*d.metadata, &d.keys, key, (old, new), op_id).await {
-            Ok(Published::Done) => {
-                if why.is_none() {
-                    tracing::info!(ledger = %old.id, key, "ledger is fully replicated again");
-                    d.status.change(|f| f.repaired += 1);
-                }
-            }
-            Ok(Published::Absent) => delete_new_copies(d, key, old, new).await?,
-            Ok(Published::Moved) => return Ok(Some("its record is being changed concurrently".to_owned())),
-            // One invalid record must not block the repair of all other ledgers.
-            Err(error @ (MetaError::Invalid(_) | MetaError::TooLarge(_))) => {
-                return Ok(Some(error.to_string()));
-            }
-            Err(error) => return Err(error),
+        let refused = refused.into_inner();
+        if refused.is_some() || self.batch.lock().is_due(d.clock.mono()) {
+            self.publish(found).await?;
         }
-        Ok(why)
+        refused.map_or(Ok(()), Err)
     }
 
-    fn stuck(&self, key: &str, ledger: LedgerId, why: &str, found: &mut RoundResult) {
+    /// Stores the repaired ensembles in the records of their topics and cursor logs.
+    async fn publish(&self, found: &mut RoundResult) -> Result<(), MetaError> {
+        let batch = std::mem::take(&mut *self.batch.lock());
+        for Stored { key, ledger, context: why, is_listed } in batch.store(self.deps, self.rng).await? {
+            if is_listed == Ok(true) && why.is_none() {
+                tracing::info!(%ledger, key, "ledger is fully replicated again");
+                self.deps.status.change(|f| f.repaired += 1);
+            }
+            self.finish(&key, ledger, is_listed.err().or(why).as_deref(), found);
+        }
+        Ok(())
+    }
+
+    /// Records the end of a ledger's repair, with the reason if it is still under-replicated.
+    fn finish(&self, key: &str, ledger: LedgerId, why: Option<&str>, found: &mut RoundResult) {
+        let Some(why) = why else {
+            found.due.remove(&ledger);
+            return self.deps.status.free(ledger);
+        };
         found.stuck = true;
         if found.stuck_owners.len() < STUCK_OWNERS_MAX {
             found.stuck_owners.insert(key.to_owned());
@@ -283,33 +287,6 @@ impl<'r> Round<'r> {
             tracing::warn!(%ledger, key, why, "ledger is below its write quorum; repair will be retried");
         }
     }
-}
-
-/// Deletes the new copies of a ledger that was deleted while it was being copied. A ledger that its topic
-/// or cursor log still lists, even as open, is left alone: a bookie rejects a deleted ledger permanently.
-pub(super) async fn delete_new_copies(
-    d: &Deps,
-    key: &str,
-    old: &ClosedLedger,
-    new: &ClosedLedger,
-) -> Result<(), MetaError> {
-    let owner = d.metadata.get(key).await?;
-    if owner.is_some_and(|owner| owner_record::has(&d.keys, &owner, old.id)) {
-        return Ok(());
-    }
-    let before: BTreeSet<&BookieRef> = members(old).collect();
-    for member in members(new).filter(|member| !before.contains(member)) {
-        if let Err(error) = d.bookies.rpc.delete(member, old.id).await {
-            tracing::warn!(
-                ledger = %old.id, bookie = %member, %error,
-                "cannot delete the new copies of a deleted ledger"
-            );
-            continue;
-        }
-        let note = Op::delete(d.keys.former_holder(old.id, &member.id));
-        d.metadata.txn(Txn { compares: Vec::new(), ops: vec![note] }).await?;
-    }
-    Ok(())
 }
 
 #[derive(Clone, Copy)]

@@ -10,6 +10,9 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore, Pages, Record};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Chooses one of a closed ledger's bookies, given the name of its topic or bundle.
+pub(super) type Selector<'s> = &'s (dyn Fn(&str, &ClosedLedger) -> Option<BookieRef> + Sync);
+
 /// The ledgers on one bookie.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Holdings {
@@ -54,6 +57,16 @@ impl Survey {
         store: &dyn MetadataStore,
         keys: &Keys,
     ) -> Result<Self, MetaError> {
+        Self::selecting(bookies, store, keys, None).await
+    }
+
+    /// As [`Self::of`]. With a selector, a closed ledger counts only for the bookie that it returns.
+    pub(super) async fn selecting(
+        bookies: impl IntoIterator<Item = BookieRef>,
+        store: &dyn MetadataStore,
+        keys: &Keys,
+        select: Option<Selector<'_>>,
+    ) -> Result<Self, MetaError> {
         let holdings = bookies.into_iter().map(|bookie| (bookie, Holdings::default())).collect();
         let (mut survey, mut open) = (Self { holdings, ..Self::default() }, BTreeMap::new());
         // Ledger records come first, so that a ledger that closes during the scan is found in its owner's record.
@@ -64,7 +77,7 @@ impl Survey {
         })
         .await?;
         for prefix in [keys.all_topics_prefix(), keys.all_cursor_logs_prefix()] {
-            for_each(store, &prefix, |stored| survey.add_closed(keys, stored, &mut open)).await?;
+            for_each(store, &prefix, |stored| survey.add_closed(keys, stored, &mut open, select)).await?;
         }
         // A deleted ledger may keep its record until every bookie has confirmed the deletion.
         let deleted =
@@ -87,7 +100,13 @@ impl Survey {
         }
     }
 
-    fn add_closed(&mut self, keys: &Keys, owner: &Record, open: &mut BTreeMap<LedgerId, LedgerRecord>) {
+    fn add_closed(
+        &mut self,
+        keys: &Keys,
+        owner: &Record,
+        open: &mut BTreeMap<LedgerId, LedgerRecord>,
+        select: Option<Selector<'_>>,
+    ) {
         let Some(ledgers) = owner_record::closed_ledgers(keys, owner) else {
             self.unreadable = Some(owner.key.clone());
             return;
@@ -95,7 +114,11 @@ impl Survey {
         let name = owner_record::name_of(keys, &owner.key);
         for ledger in ledgers {
             open.remove(&ledger.id);
+            let selected = select.map(|select| select(&name, &ledger));
             for (bookie, holdings) in &mut self.holdings {
+                if selected.as_ref().is_some_and(|selected| selected.as_ref() != Some(bookie)) {
+                    continue;
+                }
                 let Some(bytes) = share(&ledger, bookie) else { continue };
                 holdings.ledgers += 1;
                 holdings.bytes += bytes;

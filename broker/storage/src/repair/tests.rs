@@ -3,6 +3,7 @@
 mod audit;
 mod drain;
 mod races;
+mod rebalance;
 
 use super::owner_record::{self, Published};
 use super::round::Round;
@@ -187,6 +188,7 @@ impl Scene {
                 rpc: Arc::new(self.bookies.clone()),
                 placement: Arc::new(ZonePlacement::new(registry.clone(), None, 3, Rng::seeded(1))),
                 registry: registry.clone(),
+                rebalance_rate: 1000,
                 grace: Duration::from_secs(600),
             },
             clock,
@@ -455,7 +457,11 @@ async fn a_ledger_that_its_owner_changed_meanwhile_is_left_alone() {
     let other = scene.record(5, members, vec![range(0, 1, 2)]);
     let change = |from: &LedgerRecord| (from.closed().unwrap(), whole.closed().unwrap());
     let publish = async |(from, to): (ClosedLedger, ClosedLedger)| {
-        owner_record::publish(&*scene.store, &scene.keys, &scene.key(), (&from, &to), OpId(8)).await.unwrap()
+        let changes = [owner_record::Change { old: from, new: to, surplus: None }];
+        owner_record::publish(&*scene.store, &scene.keys, &scene.key(), &changes, OpId(8))
+            .await
+            .unwrap()
+            .remove(0)
     };
     assert_eq!(publish(change(&old)).await, Published::Absent, "no owner's record");
     scene.chain(&[], Some(5)).await;

@@ -64,6 +64,7 @@ const COLUMNS: &[Column] = &[
     // One word, because scripts split this table at spaces.
     ("FREE", "freeBytes", |bytes| bytes.as_f64().map(|it| format!("{:.1}GB", it / 1e9)).unwrap_or_default()),
     ("DRAIN", "drain", |drain| Drain::deserialize(drain).map(|it| it.describe()).unwrap_or_default()),
+    ("REBALANCE", "rebalance", |moves| Drain::deserialize(moves).map(|it| it.describe()).unwrap_or_default()),
 ];
 
 impl Verb {

@@ -9,6 +9,7 @@ use geminga_bookie_client::grpc::link::MutualTls;
 use geminga_bookie_client::quorum::{ENSEMBLE_MAX, QuorumSpec};
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_broker::AdvertisedListeners;
+use geminga_common::config::ByteSize;
 use geminga_common::error::{Code, Coded as _};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -70,6 +71,9 @@ pub(crate) struct Config {
     /// A short time causes needless copying when a bookie restarts. A long time leaves ledgers
     /// under-replicated for longer.
     pub(crate) repair_after_ms: u64,
+    /// Bytes per second, for the whole cluster, at which closed ledgers move from nearly full bookies to bookies with
+    /// space. 0 turns that off.
+    pub(crate) rebalance_rate: ByteSize,
     /// TLS certificates, as PEM files. Changed files are reloaded within seconds.
     pub(crate) tls: geminga_common::tls::Settings,
     /// Authentication and authorization. Setting any key turns both on. Changed files are reloaded within seconds.
@@ -101,6 +105,7 @@ impl Default for Config {
             bookie_grace_ms: 5_000,
             quorum: "3/3/2".to_owned(),
             repair_after_ms: 600_000,
+            rebalance_rate: ByteSize::mib(32),
             tls: Default::default(),
             auth: Default::default(),
             offload: geminga_offload::Config::default(),

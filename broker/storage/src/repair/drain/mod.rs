@@ -5,22 +5,19 @@
 //! open ledgers themselves, and a later pass moves those. A bookie is drained when a scan finds nothing on it.
 //! The ledgers' records describe the remaining work, so a new leader simply starts another pass.
 
+mod mover;
+pub(super) mod plan;
 mod progress;
+pub(super) mod rebalance;
 
 use super::deps::Deps;
-use super::owner_record::{self, Published};
-use super::round::delete_new_copies;
-use super::survey::{Survey, share};
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
-use geminga_bookie_client::record::{ClosedLedger, OpId};
+use super::survey::Survey;
+use futures::{StreamExt as _, TryStreamExt as _};
 use geminga_bookie_client::repair::drain::DrainRecord;
-use geminga_bookie_client::repair::driver::{self, Outcome, RepairDeps};
-use geminga_bookie_client::repair::former_holders;
-use geminga_bookie_client::repair::plan::MemberStatus;
 use geminga_bookie_client::rpc::BookieRef;
 use geminga_common::metadata::{Compare, MetaError, Op, Revision, Txn};
 use geminga_common::retry::Backoff;
-use geminga_common::rng::Rng;
+use mover::Mover;
 use parking_lot::Mutex;
 use progress::Progress;
 use std::collections::BTreeMap;
@@ -31,7 +28,7 @@ const SETTLE: Duration = Duration::from_secs(2);
 /// Delay between passes. It grows while they move nothing.
 const PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 /// Delay between passes once all bookies are drained. A repair that began before the drain may still finish.
-const RECHECK: Duration = Duration::from_secs(300);
+const RECHECK: Backoff = Backoff::new(Duration::from_secs(300), Duration::from_secs(24 * 3600));
 /// Interval at which changed progress is stored, and changed requests are noticed.
 const REPORT: Duration = Duration::from_secs(1);
 /// The progress of an unfinished drain is stored at least this often, to show that a leader works on it.
@@ -73,19 +70,18 @@ async fn requested(deps: &Deps) -> Result<BTreeMap<BookieRef, (DrainRecord, Revi
 pub(super) struct Drains<'d> {
     deps: &'d Deps,
     bookies: BTreeMap<BookieRef, Mutex<Progress>>,
-    rng: Mutex<Rng>,
 }
 
 impl<'d> Drains<'d> {
     pub(super) async fn load(deps: &'d Deps) -> Result<Self, MetaError> {
         let begin = |(bookie, (record, _))| (bookie, Mutex::new(Progress::new(record, deps.clock.mono())));
         let bookies = requested(deps).await?.into_iter().map(begin).collect();
-        Ok(Self { deps, bookies, rng: Mutex::new(Rng::from_system()) })
+        Ok(Self { deps, bookies })
     }
 
     async fn work(&self) {
         let moved = || self.bookies.values().map(|it| it.lock().record.ledgers_moved).sum::<u64>();
-        let (mut pauses, mut pause) = (PAUSE.start(), SETTLE);
+        let (mut pauses, mut rechecks, mut pause) = (PAUSE.start(), RECHECK.start(), SETTLE);
         loop {
             tokio::time::sleep(pause).await;
             let before = moved();
@@ -95,9 +91,10 @@ impl<'d> Drains<'d> {
             }
             if moved() > before {
                 pauses.reset();
+                rechecks.reset();
             }
             let all_drained = self.bookies.values().all(|it| it.lock().record.drained);
-            pause = if all_drained { RECHECK } else { pauses.next_delay() };
+            pause = if all_drained { rechecks.next_delay() } else { pauses.next_delay() };
         }
     }
 
@@ -144,80 +141,10 @@ impl<'d> Drains<'d> {
                 tracing::info!(%bookie, "the bookie is drained, and can be stopped and removed");
             }
         }
+        let mover = Mover::new(d, &self.bookies, None);
         let owners = futures::stream::iter(survey.owners).map(Ok);
-        owners.try_for_each_concurrent(CONCURRENCY, |key| self.move_ledgers_of(key)).await?;
+        owners.try_for_each_concurrent(CONCURRENCY, |key| mover.move_ledgers_of(key)).await?;
         self.bookies.values().for_each(|it| it.lock().end_pass());
         Ok(())
-    }
-
-    /// Moves the closed ledgers that the topic or cursor log record at `key` lists.
-    async fn move_ledgers_of(&self, key: String) -> Result<(), MetaError> {
-        let Some(stored) = self.deps.metadata.get(&key).await? else { return Ok(()) };
-        // The next scan reports an unreadable record.
-        for mut ledger in owner_record::closed_ledgers(&self.deps.keys, &stored).unwrap_or_default() {
-            for bookie in self.bookies.keys() {
-                ledger = self.move_ledger(&key, ledger, bookie).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Moves a ledger off one bookie, and returns its metadata as it is now stored.
-    async fn move_ledger(
-        &self,
-        key: &str,
-        old: ClosedLedger,
-        bookie: &BookieRef,
-    ) -> Result<ClosedLedger, MetaError> {
-        let Some(bytes) = share(&old, bookie) else { return Ok(old) };
-        let (d, progress, owner) =
-            (self.deps, &self.bookies[bookie], owner_record::name_of(&self.deps.keys, key));
-        // A large ledger takes long, so its bytes are counted as they are copied.
-        let uncounted = Mutex::new(bytes);
-        let copied = |_, more: u64| {
-            let mut uncounted = uncounted.lock();
-            let more = more.min(*uncounted);
-            *uncounted -= more;
-            progress.lock().moved(0, more, d.clock.mono());
-        };
-        let note = |to: &BookieRef| {
-            let ops = vec![former_holders::record_holder(&d.keys, old.id, to)];
-            d.metadata.txn(Txn { compares: Vec::new(), ops }).map(|noted| noted.is_ok()).boxed()
-        };
-        let (rpc, placement) = (&*d.bookies.rpc, &*d.bookies.placement);
-        let status = |_: &BookieRef| MemberStatus::Healthy;
-        let deps = RepairDeps {
-            rpc,
-            placement,
-            owner: &owner,
-            status: &status,
-            copied: &copied,
-            throttle: None,
-            note: &note,
-        };
-        let Outcome { ledger: new, stuck } = driver::move_off(&deps, old.clone(), bookie).await;
-        let mut why = stuck.map(|stuck| stuck.to_string());
-        let mut stored = old.clone();
-        if new != old {
-            let op_id = OpId(self.rng.lock().next_u64());
-            match owner_record::publish(&*d.metadata, &d.keys, key, (&old, &new), op_id).await {
-                Ok(Published::Done) => stored = new,
-                Ok(Published::Absent) => delete_new_copies(d, key, &old, &new).await?,
-                Ok(Published::Moved) => why = Some("its record is being changed concurrently".to_owned()),
-                Err(error @ (MetaError::Invalid(_) | MetaError::TooLarge(_))) => {
-                    why = Some(error.to_string())
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        let (uncounted, mut progress) = (*uncounted.lock(), progress.lock());
-        match why {
-            None => progress.moved(1, uncounted, d.clock.mono()),
-            Some(why) => {
-                progress.not_moved(bytes - uncounted);
-                progress.failed(format!("ledger {} of {owner} cannot be moved: {why}", old.id));
-            }
-        }
-        Ok(stored)
     }
 }

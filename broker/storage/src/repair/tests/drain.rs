@@ -106,3 +106,29 @@ async fn drain_and_repair_copy_to_the_bookie_group_of_the_namespace() {
         assert!(members(&scene).await.contains(&scene.refs[11]));
     }
 }
+
+#[tokio::test]
+async fn drain_and_repair_store_many_ledgers_with_one_write() {
+    let drain = Scan { draining: &[0], ..Scan::default() };
+    let lost = Scan { lost_data: Some(0), all: true, ..Scan::default() };
+    for (scan, ranges) in [(drain, vec![]), (lost, vec![]), (Scan::default(), vec![range(0, 3, 2)])] {
+        let (scene, mut records) = (scene(4).await, Vec::new());
+        for id in 10..210 {
+            (0..3).for_each(|at| scene.give(at, id, 0..=LAST));
+            let record =
+                scene.record(id, scene.refs[..3].iter().cloned().map(Some).collect(), ranges.clone());
+            if !ranges.is_empty() {
+                scene.put(Op::put(scene.keys.ledger(record.id), record.encode())).await;
+            }
+            records.push(record);
+        }
+        let before = scene.chain(&records.iter().collect::<Vec<_>>(), None).await;
+        let (deps, writes) = (scene.deps(&scan).await, scene.store.watch(&scene.key()).await.unwrap());
+        match scan.draining {
+            [] => drop(scene.run(deps, &scan).await),
+            _ => drop(pass(&scene, &deps).await),
+        }
+        assert!(scene.stored_chain().await.closed.iter().zip(&before.closed).all(|(new, old)| new != old));
+        assert!(writes.len() <= 10, "{} writes", writes.len());
+    }
+}
