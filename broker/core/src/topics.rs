@@ -220,6 +220,12 @@ impl Topics {
         let cursors = self.cursor_logs.get(grant).await?;
         let mailbox = TopicMailbox::new();
         let ledger = self.in_load_slot(self.open_ledger(name, grant, create, mailbox.log_events())).await?;
+        let ledger = if crate::topic::restore::is_needed(&ledger) {
+            let deps = self.storage.ledger_deps(grant.epoch, grant.guard.clone());
+            Box::pin(crate::topic::restore::run(deps, name, &cursors, mailbox.log_events())).await?
+        } else {
+            ledger
+        };
         let stored = cursors.topic(ledger.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
         let size = self.context.quotas.storage.track(&grant.bundle, grant.epoch, name);
         let usage = (size, self.load_meter.track(&grant.bundle));

@@ -2,8 +2,11 @@
 
 use crate::disk_cache::Settings;
 use crate::format::block::Compression;
+use crate::store_name::StoreName;
 use geminga_common::config::ByteSize;
+use geminga_common::names::TenantName;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -48,6 +51,17 @@ pub struct Config {
     /// Put the S3 bucket name in the URL path instead of the host name. Default true. Newer AWS regions need
     /// false.
     pub path_style: bool,
+    /// Use only the environment variables with this prefix for the store: with `EU_`, the access key is in
+    /// `EU_AWS_ACCESS_KEY_ID`. Default empty.
+    pub env_prefix: String,
+    /// The id or ARN of the KMS key that encrypts new objects in an S3 bucket. Default empty: as the environment
+    /// says, else the bucket's default. For Google and Azure, set a default key on the bucket or container.
+    pub encryption_key: String,
+    /// More object stores, for some tenants. Each is a table with a permanent `name` (up to 24 lower-case letters,
+    /// digits and hyphens), a list of `tenants`, and its own `url`, `endpoint`, `region`, `path_style`,
+    /// `env_prefix` and `encryption_key`. A tenant that ends in `*` is a prefix; the longest match wins. All other
+    /// tenants use `url`. Objects stay in the store that they were written to. Needs `url` and cluster level 7.
+    pub stores: Vec<NamedStore>,
     /// Block size before compression. A block is the smallest unit that is read. Default 512 KiB, 4 KiB to 16
     /// MiB. Smaller blocks make single-entry reads cheaper and the index larger (40 bytes per block).
     pub block_size: ByteSize,
@@ -101,14 +115,15 @@ pub struct Config {
     /// 000. A small ledger can therefore stay on bookies this much longer than the offload thresholds say.
     /// With 0, only ledgers that are due at the same time are combined.
     pub compound_age_s: u64,
-    /// Maximum concurrent uploads. Default 2, 1 to 64. A topic that waits for a slot shows this in
+    /// Maximum concurrent uploads to each store. Default 2, 1 to 64. A topic that waits for a slot shows this in
     /// `offloadWaitReason`.
     pub uploads_max: usize,
     /// Seconds that bookies keep a ledger after it is offloaded, unless a policy overrides it. Default 600, 0
     /// to 31 536 000. The lag lets reads in progress finish.
     pub deletion_lag_s: u64,
-    /// Timeout of one upload attempt, in seconds. Default 3 600, 10 to 86 400. A crashed broker's partial
-    /// upload is deleted only after this time plus `settle_s`.
+    /// Timeout of one upload attempt of up to 1 GiB, in seconds. Default 3 600, 10 to 86 400. It grows in
+    /// proportion for a larger one, up to 6 days. A crashed broker's partial upload
+    /// is deleted only after this time plus `settle_s`.
     pub attempt_timeout_s: u64,
     /// Seconds after an attempt's timeout during which its requests may still reach the store. Default 1 020,
     /// 1 to 86 400. The default allows 2 minutes for a request in flight and 15 minutes of clock skew, the
@@ -130,6 +145,9 @@ impl Default for Config {
             endpoint: String::new(),
             region: String::new(),
             path_style: true,
+            env_prefix: String::new(),
+            encryption_key: String::new(),
+            stores: Vec::new(),
             block_size: ByteSize(512 << 10),
             part_size: ByteSize(8 << 20),
             compression: Compression::None,
@@ -153,6 +171,30 @@ impl Default for Config {
     }
 }
 
+/// One more object store. The fields without a comment are those of [`Config`], with the same defaults.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct NamedStore {
+    /// The metadata refers to the store by this name.
+    name: String,
+    /// The tenants whose new objects go here.
+    tenants: Vec<String>,
+    url: String,
+    endpoint: String,
+    region: String,
+    path_style: Option<bool>,
+    env_prefix: String,
+    encryption_key: String,
+}
+
+impl NamedStore {
+    fn name(&self) -> StoreName {
+        StoreName::parse(&self.name).unwrap_or_default()
+    }
+}
+
+/// Stores refuse signatures that are valid for more than 7 days.
+const UPLOAD_TIMEOUT_MAX_S: u64 = 6 * 86_400;
 /// Timeout of a disk cache read. After a timeout, readers use the object store for a minute before they try
 /// the disk again.
 const DISK_READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -193,6 +235,9 @@ pub enum Invalid {
          directory"
     )]
     Overlap(String),
+    /// The named store is invalid, for this reason.
+    #[error("the store '{0}' in offload.stores is invalid: {1}")]
+    Store(String, String),
 }
 
 /// Strips the user info, query and fragment, which may hold secrets. Also strips a trailing slash, which does
@@ -226,7 +271,8 @@ impl Config {
     /// # Errors
     /// The first setting that is out of range or conflicts with another.
     pub fn validate(&self) -> Result<(), Invalid> {
-        self.validate_disk_cache()?;
+        self.validate_store()?;
+        self.validate_named_stores()?;
         let year = 365 * 24 * 3600;
         let rows = [
             ("block_size", self.block_size.0, 4 << 10, 16 << 20, "4KiB to 16MiB"),
@@ -254,6 +300,92 @@ impl Config {
             }
             None => Ok(()),
         }
+    }
+
+    /// Returns the Pulsar offload driver name for this kind of store.
+    #[must_use]
+    pub fn driver(&self) -> &'static str {
+        match self.url.split(':').next() {
+            Some("file") => "filesystem",
+            Some("gs") => "google-cloud-storage",
+            Some("az") => "azureblob",
+            _ => "aws-s3",
+        }
+    }
+
+    /// Returns the bucket or container, and the configured endpoint. The bucket is empty for a `file://`
+    /// store.
+    #[must_use]
+    pub fn bucket(&self) -> (&str, &str) {
+        let place = self.url.split_once("://").filter(|(scheme, _)| *scheme != "file");
+        let bucket = place.and_then(|(_, rest)| rest.split('/').next()).unwrap_or_default();
+        (bucket, self.endpoint.trim_end_matches('/'))
+    }
+
+    /// The settings of each store, starting with the default one. They must have been validated.
+    #[must_use]
+    pub fn each_store(&self) -> Vec<(StoreName, Self)> {
+        let default = Self { stores: Vec::new(), ..self.clone() };
+        let named = self.stores.iter().map(|store| {
+            let NamedStore { url, endpoint, region, env_prefix, encryption_key, .. } = store.clone();
+            let path_style = store.path_style.unwrap_or(true);
+            (
+                store.name(),
+                Self { url, endpoint, region, path_style, env_prefix, encryption_key, ..default.clone() },
+            )
+        });
+        [(StoreName::DEFAULT, default.clone())].into_iter().chain(named).collect()
+    }
+
+    /// Each tenant or prefix of tenants that has a named store.
+    pub(crate) fn assignments(&self) -> impl Iterator<Item = (&str, StoreName)> {
+        self.stores.iter().flat_map(|store| store.tenants.iter().map(|tenant| (&tenant[..], store.name())))
+    }
+
+    /// The time allowed for uploading an object, and again for reading it back.
+    pub(crate) fn upload_timeout(&self, bytes: u64) -> Duration {
+        let seconds = self.attempt_timeout_s.saturating_mul(bytes.max(1 << 30)) >> 30;
+        Duration::from_secs(seconds.min(UPLOAD_TIMEOUT_MAX_S))
+    }
+
+    fn validate_store(&self) -> Result<(), Invalid> {
+        if !self.encryption_key.is_empty() && !self.url.starts_with("s3://") {
+            let advice = "remove it, and set a default key on the bucket or container";
+            return Err(Invalid::MissingSetting("encryption_key", "url = s3://…", advice));
+        }
+        if !self.env_prefix.is_empty() && self.bucket().0.is_empty() {
+            return Err(Invalid::MissingSetting("env_prefix", "url of a bucket", "remove it"));
+        }
+        self.validate_disk_cache()
+    }
+
+    fn validate_named_stores(&self) -> Result<(), Invalid> {
+        if !self.enabled() && !self.stores.is_empty() {
+            return Err(Invalid::MissingSetting("stores", "url", "set the store of the other tenants"));
+        }
+        let (mut names, mut tenants) = (BTreeSet::from([StoreName::DEFAULT]), BTreeSet::new());
+        let mut places = BTreeSet::from([self.location()]);
+        for (store, (name, config)) in self.stores.iter().zip(self.each_store().into_iter().skip(1)) {
+            let invalid = |why: &str| Invalid::Store(store.name.clone(), why.to_owned());
+            if !names.insert(name) {
+                return Err(invalid(
+                    "give it a unique name of 1 to 24 lower-case letters, digits and hyphens",
+                ));
+            }
+            if !config.enabled() || !places.insert(config.location()) {
+                return Err(invalid("give it a url that no other store has"));
+            }
+            config.validate_store().map_err(|error| invalid(&error.to_string()))?;
+            for tenant in &store.tenants {
+                let example = tenant.strip_suffix('*').map_or(tenant.clone(), |prefix| format!("{prefix}a"));
+                TenantName::parse(&example)
+                    .map_err(|_| invalid(&format!("'{tenant}' is not a tenant's name")))?;
+                if !tenants.insert(tenant) {
+                    return Err(invalid(&format!("the tenant '{tenant}' is assigned twice")));
+                }
+            }
+        }
+        Ok(())
     }
 
     fn disk_cache_min(&self) -> u64 {
@@ -387,6 +519,41 @@ mod tests {
             share.validate().unwrap_err().to_string(),
             "offload.disk_cache_free_percent is 0; the allowed range is 1 to 99"
         );
+    }
+
+    #[test]
+    fn the_timeout_of_an_upload_follows_its_size() {
+        let hours = [0, 1 << 30, 50 << 30, u64::MAX]
+            .map(|bytes| Config::default().upload_timeout(bytes).as_secs() / 3600);
+        assert_eq!(hours, [1, 1, 50, 144]);
+    }
+
+    #[test]
+    fn conflicting_stores_are_refused() {
+        let store = |name: &str, url: &str, tenant: &str| NamedStore {
+            name: name.into(),
+            url: url.into(),
+            tenants: vec![tenant.into()],
+            ..NamedStore::default()
+        };
+        let with = |second| {
+            let stores = vec![store("a", "s3://a", "acme"), second];
+            Config { url: "s3://all".into(), stores, ..Config::default() }.validate()
+        };
+        assert_eq!(with(store("b", "s3://b", "acme*")), Ok(()));
+        for (second, why) in [
+            (store("a", "s3://b", "t"), "unique name"),
+            (store("", "s3://b", "t"), "unique name"),
+            (store("b/c", "s3://b", "t"), "unique name"),
+            (store(&"b".repeat(25), "s3://b", "t"), "unique name"),
+            (store("b", "", "t"), "url"),
+            (store("b", "s3://all/", "t"), "url"),
+            (store("b", "s3://b", "acme"), "twice"),
+            (store("b", "s3://b", "acme/main"), "not a tenant"),
+            (NamedStore { encryption_key: "k".into(), ..store("b", "gs://b", "t") }, "default key"),
+        ] {
+            assert!(with(second).unwrap_err().to_string().contains(why), "{why}");
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Ties a cluster to one object store.
+//! Ties each of a cluster's store names to one object store.
 //!
 //! The store's identity is a random id that is kept both in an object in the bucket and in the metadata.
 //! Comparing the two detects a wrong bucket or prefix before anything is read, written or deleted. The URL

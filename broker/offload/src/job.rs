@@ -5,6 +5,7 @@ use crate::format::attributes::Attributes;
 use crate::state::{Change, Refused};
 use crate::verify::ObjectError;
 use crate::writer::{IndexedEntry, LedgerTotals, WriteError};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_common::ids::{EntryId, LedgerId};
 
@@ -33,9 +34,18 @@ pub trait TopicRecord: Send + Sync {
 pub trait Source: Send + Sync {
     /// Returns consecutive entries from `first`: at least one, and about `bytes_max` bytes at most.
     fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>>;
+
+    /// The index of record times for the footer. Called after all entries have been read, in order.
+    fn record_times(&self) -> Bytes {
+        Bytes::new()
+    }
 }
 
 impl<S: Source + ?Sized> Source for &S {
+    fn record_times(&self) -> Bytes {
+        (**self).record_times()
+    }
+
     fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>> {
         (**self).read(first, bytes_max)
     }
@@ -57,7 +67,7 @@ pub enum OffloadError {
     #[error(transparent)]
     Object(#[from] ObjectError),
     /// The attempt exceeded `attempt_timeout_s`.
-    #[error("upload timed out: it took longer than offload.attempt_timeout_s")]
+    #[error("upload timed out: it took longer than offload.attempt_timeout_s allows for its size")]
     TooLate,
 }
 

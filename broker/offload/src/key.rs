@@ -9,6 +9,18 @@ use std::fmt;
 
 /// The ledger id in the key of an archive node, which lists old ledgers of a topic.
 pub const ARCHIVE_NODE: LedgerId = LedgerId(u64::MAX);
+/// The ledger id in the key of the copy of a topic's schemas.
+pub const SCHEMAS: LedgerId = LedgerId(u64::MAX - 1);
+/// The ledger id in the key of the list of aborted entries, for objects whose footers do not have them.
+pub const ABORTED: LedgerId = LedgerId(u64::MAX - 2);
+/// The ledger id in the key of the state that a rebuild has collected for a topic's first load.
+pub const RESTORED: LedgerId = LedgerId(u64::MAX - 3);
+
+/// Whether this id in a key is that of a ledger, and not one of the constants above.
+#[must_use]
+pub fn is_ledger(id: LedgerId) -> bool {
+    id < RESTORED
+}
 
 /// Random id of one upload attempt. Never reused within a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -7,7 +7,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | [`tier`] | the entry point for a broker |
-//! | [`config`] | settings |
+//! | [`config`], `store_name` | settings, and the names of stores |
 //! | [`format`] | byte layout of an object: blocks, footer, trailer |
 //! | [`writer`] | encodes entries as an object; no I/O |
 //! | `multipart_builder`, `part_buffer` | turn ledgers into the parts of one upload |
@@ -49,6 +49,7 @@ pub mod small;
 pub mod state;
 pub mod state_encoding;
 mod store_calls;
+mod store_name;
 pub mod sweep;
 #[cfg(test)]
 mod tests;
@@ -58,4 +59,5 @@ pub mod verify;
 pub mod writer;
 
 pub use config::Config;
+pub use store_name::StoreName;
 pub use tier::{OpenError, Tier};

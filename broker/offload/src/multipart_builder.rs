@@ -82,7 +82,7 @@ impl<'a, S: Source> MultipartBuilder<'a, S> {
             }
             let ledger = job.attributes.ledger;
             if self.next.0 == job.closed.entries {
-                self.finish(ledger).await?;
+                self.finish(ledger, source.record_times()).await?;
                 continue;
             }
             let unreadable = |why| OffloadError::Source(ledger, why);
@@ -109,8 +109,9 @@ impl<'a, S: Source> MultipartBuilder<'a, S> {
     }
 
     /// Writes the current ledger's last block, footer and trailer.
-    async fn finish(&mut self, ledger: LedgerId) -> Result<(), OffloadError> {
-        let writer = self.writer.take().expect("a ledger is finished once");
+    async fn finish(&mut self, ledger: LedgerId, record_times: Bytes) -> Result<(), OffloadError> {
+        let mut writer = self.writer.take().expect("a ledger is finished once");
+        writer.set_record_times(record_times);
         let finished = self.pool.run(async move { writer.finish() });
         let finished = finished.await.map_err(ObjectError::from)?;
         let (last, shape) = finished.map_err(|error| OffloadError::Write(ledger, error))?;
@@ -216,6 +217,7 @@ mod tests {
             owner_epoch: OwnerEpoch(1),
             attempt: 0,
             record: Bytes::new(),
+            derived: Default::default(),
         };
         let closed = LedgerTotals { entries: 20, length: 20 * 1032 };
         let ledgers = [(Job { attributes, closed }, TrackingSource(threads.clone()))];

@@ -14,6 +14,7 @@ use crate::key::{self, AttemptId};
 use crate::meters::Meters;
 use crate::multipart_builder::{LedgerLocation, MultipartBuilder};
 use crate::state::{Attempt, Change, ObjectRef, Part as CompoundPart};
+use crate::store_name::StoreName;
 use crate::verify::{self, ObjectError};
 use crate::writer::IndexedEntry;
 use bytes::Bytes;
@@ -27,15 +28,15 @@ use geminga_common::trace;
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::Instrument as _;
 
 /// Maximum parts per upload. S3 allows 10 000; the margin covers format overhead.
 const PARTS_MAX: u64 = 9_000;
 
-/// Runs up to `uploads_max` uploads at a time.
+/// Runs up to `uploads_max` uploads to one store at a time.
 pub struct Offloader {
+    store: StoreName,
     blobs: Arc<dyn BlobStore>,
     clock: Arc<dyn Clock>,
     rng: Mutex<Rng>,
@@ -60,6 +61,7 @@ impl Offloader {
     /// Creates an offloader that encodes and verifies objects on the low-priority pool `pool`.
     #[must_use]
     pub fn new(
+        store: StoreName,
         blobs: Arc<dyn BlobStore>,
         clock: Arc<dyn Clock>,
         rng: Rng,
@@ -68,7 +70,17 @@ impl Offloader {
         pool: LowPriorityPool,
     ) -> Self {
         let permits = Semaphore::new(config.uploads_max);
-        Self { blobs, clock, rng: Mutex::new(rng), config, permits, waiting: Mutex::default(), meters, pool }
+        Self {
+            store,
+            blobs,
+            clock,
+            rng: Mutex::new(rng),
+            config,
+            permits,
+            waiting: Mutex::default(),
+            meters,
+            pool,
+        }
     }
 
     /// Offloads ledgers of one topic as one object, after waiting for an upload slot. `ledgers` must be
@@ -135,16 +147,20 @@ impl Offloader {
         let ids: Vec<_> = ledgers.iter().map(|(job, _)| job.attributes.ledger).collect();
         let attributes = &ledgers[0].0.attributes;
         let compound_first = (ids.len() > 1).then_some(attributes.ledger);
-        let (begun_ms, timeout_ms) = (self.clock.wall_ms(), self.config.attempt_timeout_s * 1000);
+        let (begun_ms, timeout) = (self.clock.wall_ms(), self.config.upload_timeout(length_of(&ledgers)));
         let key = key::object(&attributes.cluster, begun_ms, attributes.topic_id, attributes.ledger, id);
-        let deadline = Deadline {
-            mono: self.clock.mono() + Duration::from_millis(timeout_ms),
-            wall_ms: begun_ms + timeout_ms,
-        };
+        let deadline =
+            Deadline { mono: self.clock.mono() + timeout, wall_ms: begun_ms + timeout.as_millis() as u64 };
         let settle_ms = if active(InjectedBug::SweepUnsettled) { 0 } else { self.config.settle_s * 1000 };
         let settled_ms = deadline.wall_ms + settle_ms;
-        let attempt =
-            Attempt { id, begun_ms, settled_ms, owner_epoch: attributes.owner_epoch, compound_first };
+        let attempt = Attempt {
+            id,
+            begun_ms,
+            settled_ms,
+            owner_epoch: attributes.owner_epoch,
+            compound_first,
+            store: self.store,
+        };
         if active(InjectedBug::UploadBeforePrepare) {
             self.blobs.begin(&key, deadline.wall_ms).await?;
         }
@@ -198,7 +214,7 @@ impl Offloader {
         attempt: &Attempt,
         deadline: Deadline,
     ) -> Result<Vec<ObjectRef>, OffloadError> {
-        let part_bytes = self.part_bytes(ledgers.iter().map(|(job, _)| job.closed.length).sum());
+        let part_bytes = self.part_bytes(length_of(ledgers));
         let mut builder = MultipartBuilder::new(ledgers, &self.config, &self.pool, part_bytes);
         builder.fill(part_bytes).await?;
         let in_parts = !builder.fits_one_part();
@@ -214,13 +230,14 @@ impl Offloader {
             attempt: attempt.id,
             begun_ms: attempt.begun_ms,
             shape: placed.shape,
+            store: self.store,
             part: attempt.compound_first.map(|first| CompoundPart { first, offset: placed.offset, whole }),
         };
         let objects: Vec<_> = placed.iter().map(object).collect();
         // Verify even if the last request failed: only its response may have been lost. The timeout keeps a
         // stalled store from holding the upload slot. It starts afresh, because reading a large ledger back
         // takes about as long as sending it.
-        let timeout = Duration::from_secs(self.config.attempt_timeout_s);
+        let timeout = self.config.upload_timeout(whole);
         let verified = tokio::time::timeout(timeout, self.verified(ledgers, key, &objects)).await;
         let verified = verified.map_err(|_| OffloadError::TooLate)?;
         match (sent, verified) {
@@ -296,6 +313,10 @@ impl Offloader {
     }
 }
 
+fn length_of<S>(ledgers: &[(Job, S)]) -> u64 {
+    ledgers.iter().map(|(job, _)| job.closed.length).sum()
+}
+
 /// Records the latency of ledger reads.
 struct TimedSource<'a, S> {
     source: S,
@@ -304,6 +325,10 @@ struct TimedSource<'a, S> {
 }
 
 impl<S: Source> Source for TimedSource<'_, S> {
+    fn record_times(&self) -> Bytes {
+        self.source.record_times()
+    }
+
     fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>> {
         async move {
             let begun = self.meters.now();

@@ -1,8 +1,8 @@
 //! The last check before a ledger's bookie copies are deleted.
 //!
 //! The object was verified at upload, but since then it may have been deleted or the store swapped. The check
-//! reads the object's size and footer again, between two reads of the store identity. That is four small
-//! requests; blocks are not read.
+//! reads the size and footer of each object of a batch again, between two reads of the store identity. Blocks
+//! are not read.
 
 use crate::blob::{BlobError, BlobStore};
 use crate::injected_bugs::{InjectedBug, active};
@@ -25,23 +25,36 @@ pub struct CommittedLedger {
     pub object: ObjectRef,
 }
 
-/// Checks that a ledger's object exists in the cluster's object store and matches the topic's metadata.
-///
-/// # Errors
-/// The object is missing or does not match, or the store's identity cannot be confirmed.
+/// Checks that the objects of these ledgers exist in one of the cluster's stores and match the topic's metadata.
+/// Returns a result for each. If the store's identity cannot be confirmed, all of them are errors.
 pub async fn check_present(
     blobs: &dyn BlobStore,
     cluster: &str,
-    held: &CommittedLedger,
-) -> Result<ObjectPresent, ObjectError> {
+    batch: &[CommittedLedger],
+) -> Vec<Result<ObjectPresent, ObjectError>> {
     if active(InjectedBug::ReleaseUnchecked) {
-        return Ok(ObjectPresent::of(&held.object));
+        return batch.iter().map(|held| Ok(ObjectPresent::of(&held.object))).collect();
     }
-    let key = held.object.key(cluster, held.topic, held.ledger);
-    blobs.check_identity().await?;
-    verify::size_and_footer(blobs, &key, held.ledger, held.closed, &held.object).await?;
-    blobs.check_identity().await?;
-    Ok(ObjectPresent::of(&held.object))
+    let checked = async {
+        blobs.check_identity().await?;
+        let mut results = Vec::with_capacity(batch.len());
+        for held in batch {
+            let key = held.object.key(cluster, held.topic, held.ledger);
+            match verify::size_and_footer(blobs, &key, held.ledger, held.closed, &held.object).await {
+                Err(error) if is_store_failure(&error) => {
+                    // The remaining checks would fail in the same way.
+                    results.resize(batch.len(), Err(error));
+                    break;
+                }
+                footer => results.push(footer.map(|_| ObjectPresent::of(&held.object))),
+            }
+        }
+        if results.iter().any(Result::is_ok) {
+            blobs.check_identity().await?;
+        }
+        Ok::<_, ObjectError>(results)
+    };
+    checked.await.unwrap_or_else(|error| vec![Err(error); batch.len()])
 }
 
 /// Confirms that a ledger's object is missing. Checks before and after that the object store is this

@@ -10,14 +10,23 @@ use geminga_common::checksum::crc32c;
 /// The time from planning a small object to the end of its upload, unless `attempt_timeout_s` is shorter.
 pub(crate) const TIMEOUT_S: u64 = 120;
 
+/// The size and checksum for the reference to an object.
+#[must_use]
+pub fn shape_of(bytes: &[u8]) -> ObjectLayout {
+    ObjectLayout { size: bytes.len() as u64, footer_offset: 0, footer_crc: crc32c(bytes) }
+}
+
 /// Uploads an object and reads it back, between two checks of the store's identity.
-pub(crate) async fn put(
+///
+/// # Errors
+/// A request failed, or the object differs.
+pub async fn put(
     blobs: &dyn BlobStore,
     key: &str,
     bytes: Bytes,
     until_ms: u64,
 ) -> Result<ObjectLayout, ObjectError> {
-    let shape = ObjectLayout { size: bytes.len() as u64, footer_offset: 0, footer_crc: crc32c(&bytes) };
+    let shape = shape_of(&bytes);
     blobs.check_identity().await?;
     let sent = blobs.put(key, vec![bytes], until_ms).await;
     // Read it even if the request failed: only its response may have been lost.

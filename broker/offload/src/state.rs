@@ -24,6 +24,7 @@
 
 use crate::injected_bugs::{InjectedBug, active};
 use crate::key::{self, AttemptId};
+use crate::store_name::StoreName;
 use crate::writer::ObjectLayout;
 use geminga_common::ids::{LedgerId, OwnerEpoch, TopicId};
 
@@ -43,6 +44,8 @@ pub struct Attempt {
     pub owner_epoch: OwnerEpoch,
     /// If several ledgers share the object, the first of them, whose id is in the key. Otherwise `None`.
     pub compound_first: Option<LedgerId>,
+    /// The store that holds the object.
+    pub store: StoreName,
 }
 
 /// The location of a ledger in a compound object, which holds several ledgers.
@@ -71,6 +74,8 @@ pub struct ObjectRef {
     pub shape: ObjectLayout,
     /// The ledger's location in an object that it shares with other ledgers; `None` if it has its own object.
     pub part: Option<Part>,
+    /// The store that holds the object.
+    pub store: StoreName,
 }
 
 impl ObjectRef {
@@ -178,6 +183,8 @@ pub struct Garbage {
     pub begun_ms: u64,
     /// Earliest time of deletion, in ms since 1970.
     pub not_before_ms: u64,
+    /// The store that holds the object.
+    pub store: StoreName,
 }
 
 /// The result of changing a ledger's offload state: the new state, and the data that may now be deleted.
@@ -281,13 +288,25 @@ impl OffloadState {
             (OffloadState::Prepared(old), Change::Commit(id, shape, part, at_ms))
                 if old.id == *id && old.compound_first == part.map(|part| part.first) =>
             {
-                let object = ObjectRef { attempt: *id, begun_ms: old.begun_ms, shape: *shape, part: *part };
+                let object = ObjectRef {
+                    attempt: *id,
+                    begun_ms: old.begun_ms,
+                    shape: *shape,
+                    part: *part,
+                    store: old.store,
+                };
                 step(OffloadState::Committed(object, *at_ms), None, false)
             }
             (OffloadState::Committed(old, _), Change::Commit(id, shape, part, at_ms))
                 if active(InjectedBug::CommitTwice) =>
             {
-                let object = ObjectRef { attempt: *id, begun_ms: old.begun_ms, shape: *shape, part: *part };
+                let object = ObjectRef {
+                    attempt: *id,
+                    begun_ms: old.begun_ms,
+                    shape: *shape,
+                    part: *part,
+                    store: old.store,
+                };
                 step(OffloadState::Committed(object, *at_ms), Some(object_garbage(old, 0)), false)
             }
             (_, Change::Abandon(_) | Change::Commit(..)) => Err(Refused::OtherAttempt),
@@ -338,11 +357,16 @@ impl OffloadState {
 /// Schedules the deletion of an abandoned attempt's key for the time when none of its requests can still
 /// arrive.
 fn attempt_garbage(attempt: &Attempt) -> Garbage {
-    Garbage { attempt: attempt.id, begun_ms: attempt.begun_ms, not_before_ms: attempt.settled_ms }
+    Garbage {
+        attempt: attempt.id,
+        begun_ms: attempt.begun_ms,
+        not_before_ms: attempt.settled_ms,
+        store: attempt.store,
+    }
 }
 
 fn object_garbage(object: &ObjectRef, not_before_ms: u64) -> Garbage {
-    Garbage { attempt: object.attempt, begun_ms: object.begun_ms, not_before_ms }
+    Garbage { attempt: object.attempt, begun_ms: object.begun_ms, not_before_ms, store: object.store }
 }
 
 #[cfg(test)]

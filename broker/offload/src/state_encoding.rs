@@ -3,6 +3,7 @@
 
 use crate::key::AttemptId;
 use crate::state::{Attempt, Garbage, ObjectRef, OffloadState, Part};
+use crate::store_name::StoreName;
 use crate::writer::ObjectLayout;
 use bytes::Bytes;
 use geminga_common::ids::{LedgerId, OwnerEpoch, TopicId};
@@ -26,6 +27,9 @@ pub enum StoredError {
     /// The ledger's byte range exceeds the object that it shares with other ledgers.
     #[error("the ledger's byte range exceeds the object that it shares with other ledgers")]
     Part,
+    /// The name of the store is invalid.
+    #[error("invalid name of an object store")]
+    Store,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -61,6 +65,9 @@ struct StoredOffload {
     /// Bytes of the whole object.
     #[prost(uint64, tag = "13")]
     whole: u64,
+    /// Empty for the default store. Other stores need cluster level 7.
+    #[prost(string, tag = "14")]
+    store: String,
 }
 
 /// Added to the state number if the ledger shares its object with others, so that builds that do not support
@@ -82,6 +89,8 @@ struct StoredGarbage {
     // Field 6 is reserved; it held a multipart upload id.
     #[prost(uint64, tag = "7")]
     not_before_ms: u64,
+    #[prost(string, tag = "8")]
+    store: String,
 }
 
 impl OffloadState {
@@ -98,6 +107,7 @@ impl OffloadState {
             size: object.shape.size,
             footer_offset: object.shape.footer_offset,
             footer_crc: object.shape.footer_crc,
+            store: object.store.to_string(),
             ..StoredOffload::default()
         };
         let stored = match self {
@@ -109,6 +119,7 @@ impl OffloadState {
                 begun_ms: attempt.begun_ms,
                 settled_ms: attempt.settled_ms,
                 owner_epoch: attempt.owner_epoch.0,
+                store: attempt.store.to_string(),
                 ..StoredOffload::default()
             },
             OffloadState::Committed(at, committed_ms) => {
@@ -140,7 +151,8 @@ impl OffloadState {
         if state != 1 && !part.is_none_or(holds) {
             return Err(StoredError::Part);
         }
-        let object = ObjectRef { attempt, begun_ms, shape, part };
+        let store = StoreName::parse(&stored.store).ok_or(StoredError::Store)?;
+        let object = ObjectRef { attempt, begun_ms, shape, part, store };
         match state {
             1 => Ok(OffloadState::Prepared(Attempt {
                 id: attempt,
@@ -148,6 +160,7 @@ impl OffloadState {
                 settled_ms: stored.settled_ms,
                 owner_epoch: OwnerEpoch(stored.owner_epoch),
                 compound_first: first,
+                store,
             })),
             2 => Ok(OffloadState::Committed(object, stored.committed_ms)),
             3 => Ok(OffloadState::Released(object)),
@@ -167,6 +180,7 @@ impl Garbage {
             attempt: self.attempt.0,
             begun_ms: self.begun_ms,
             not_before_ms: self.not_before_ms,
+            store: self.store.to_string(),
         }
         .encode_to_vec()
         .into()
@@ -185,6 +199,7 @@ impl Garbage {
             attempt: AttemptId(stored.attempt),
             begun_ms: stored.begun_ms,
             not_before_ms: stored.not_before_ms,
+            store: StoreName::parse(&stored.store).ok_or(StoredError::Store)?,
         };
         Ok((garbage, TopicId(stored.topic_id), LedgerId(stored.ledger)))
     }
@@ -205,9 +220,11 @@ mod tests {
             settled_ms: 10,
             owner_epoch: OwnerEpoch(11),
             compound_first: None,
+            store: Default::default(),
         };
         let shape = ObjectLayout { size: 12, footer_offset: 13, footer_crc: 14 };
-        let object = ObjectRef { attempt: attempt.id, begun_ms: 9, shape, part: None };
+        let object =
+            ObjectRef { attempt: attempt.id, begun_ms: 9, shape, part: None, store: Default::default() };
         let part = Some(Part { first: LedgerId(16), offset: 17, whole: 29 });
         let compound = ObjectRef { part, ..object };
         let compound_first = Attempt { compound_first: Some(LedgerId(16)), ..attempt.clone() };
@@ -242,11 +259,25 @@ mod tests {
     }
 
     #[test]
+    fn the_store_is_kept_in_every_state_and_in_its_garbage() {
+        for state in states() {
+            let stored = [&state.encode().unwrap()[..], b"\x72\x02eu"].concat();
+            let named = OffloadState::decode(&stored).unwrap();
+            assert_eq!(named.encode().unwrap(), stored);
+            let garbage = named.remove(0, 0).0.unwrap().encode(TopicId(1), LedgerId(2));
+            assert!(garbage.ends_with(b"\x42\x02eu"));
+            assert_eq!(Garbage::decode(&garbage).unwrap().0.store.as_str(), "eu");
+        }
+        assert_eq!(OffloadState::decode(b"\x08\x03\x72\x01/"), Err(StoredError::Store));
+    }
+
+    #[test]
     fn a_ledger_range_outside_its_object_is_rejected() {
         let shape = ObjectLayout { size: 12, footer_offset: 1, footer_crc: 0 };
         for (offset, whole) in [(18, 29), (u64::MAX, 29), (0, 11)] {
             let part = Some(Part { first: LedgerId(1), offset, whole });
-            let object = ObjectRef { attempt: AttemptId(1), begun_ms: 0, shape, part };
+            let object =
+                ObjectRef { attempt: AttemptId(1), begun_ms: 0, shape, part, store: Default::default() };
             let stored = OffloadState::Released(object).encode().unwrap();
             assert_eq!(OffloadState::decode(&stored), Err(StoredError::Part), "{offset} of {whole}");
         }
@@ -254,7 +285,8 @@ mod tests {
 
     #[test]
     fn garbage_records_round_trip_and_newer_versions_are_rejected() {
-        let garbage = Garbage { attempt: AttemptId(1), begun_ms: 2, not_before_ms: 3 };
+        let garbage =
+            Garbage { attempt: AttemptId(1), begun_ms: 2, not_before_ms: 3, store: Default::default() };
         let stored = garbage.encode(TopicId(4), LedgerId(5));
         assert_eq!(hex(&stored), "08011004180521010000000000000028023803");
         assert_eq!(Garbage::decode(&stored), Ok((garbage, TopicId(4), LedgerId(5))));

@@ -1,13 +1,15 @@
 //! Garbage collection of the object store. The sweep deletes only the keys that metadata lists as garbage. It
 //! never deletes an object because a bucket listing shows it; `fsck` reports such objects to the operator.
 
-use crate::blob::{BlobError, BlobStore, discard};
+use crate::blob::{BlobError, BlobStore, Stores, discard};
 use crate::injected_bugs::{InjectedBug, active};
 use crate::key;
 use crate::meters::Meters;
 use crate::state::Garbage;
+use crate::store_name::StoreName;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore, Op, Txn, list_all};
+use std::collections::BTreeMap;
 
 /// Page size for listing garbage records: the metadata records of objects to delete.
 const PAGE: usize = 256;
@@ -31,17 +33,19 @@ pub struct SweepReport {
 pub async fn sweep(
     meta: &dyn MetadataStore,
     keys: &Keys,
-    blobs: &dyn BlobStore,
+    stores: &Stores,
     cluster: &str,
     meters: &Meters,
     now_ms: u64,
 ) -> Result<SweepReport, MetaError> {
     let prefix = keys.object_garbage_prefix();
     let (mut swept, mut after) = (SweepReport::default(), None::<String>);
-    // Whether the object store is this cluster's. Checked at most once, and only if there is something to
+    // Whether each object store is this cluster's. Checked at most once, and only if there is something to
     // delete.
-    let mut usable = None;
-    if active(InjectedBug::RemoveUnlisted) {
+    let mut usable = BTreeMap::new();
+    if active(InjectedBug::RemoveUnlisted)
+        && let Ok(blobs) = stores.get(StoreName::DEFAULT)
+    {
         remove_unlisted(meta, keys, blobs, cluster).await?;
     }
     loop {
@@ -51,8 +55,11 @@ pub async fn sweep(
         for stored in &page {
             match Garbage::decode(&stored.value) {
                 Ok((garbage, ..)) if garbage.not_before_ms > now_ms => swept.waiting += 1,
-                Ok(_) if !store_is_usable(&mut usable, blobs).await => swept.failed += 1,
                 Ok((garbage, topic, ledger)) => {
+                    let Some(blobs) = usable_store(&mut usable, stores, garbage.store).await else {
+                        swept.failed += 1;
+                        continue;
+                    };
                     let object = key::object(cluster, garbage.begun_ms, topic, ledger, garbage.attempt);
                     let done = remove(meta, blobs, &stored.key, &object).await;
                     meters.removal(topic, done);
@@ -67,19 +74,23 @@ pub async fn sweep(
     }
 }
 
-/// Returns whether the object store is this cluster's. In the wrong store a deletion would appear to succeed,
+/// Returns the object store if it is this cluster's. In the wrong store a deletion would appear to succeed,
 /// and its metadata record would be dropped while the real object remains.
-async fn store_is_usable(known: &mut Option<bool>, blobs: &dyn BlobStore) -> bool {
-    match known {
-        Some(usable) => *usable,
-        None => *known.insert(match blobs.check_identity().await {
-            Ok(()) => true,
-            Err(error) => {
-                tracing::debug!(%error, "object store identity not confirmed; skipping deletions");
-                false
-            }
-        }),
+async fn usable_store<'a>(
+    known: &mut BTreeMap<StoreName, bool>,
+    stores: &'a Stores,
+    name: StoreName,
+) -> Option<&'a dyn BlobStore> {
+    let blobs = stores.get(name).ok()?;
+    if let Some(is_usable) = known.get(&name) {
+        return is_usable.then_some(blobs);
     }
+    let checked = blobs.check_identity().await;
+    if let Err(error) = &checked {
+        tracing::debug!(%error, "object store identity not confirmed; skipping deletions");
+    }
+    known.insert(name, checked.is_ok());
+    checked.ok().map(|()| blobs)
 }
 
 /// Deletes an object and then the metadata record that schedules its deletion, so that an interrupted
@@ -99,6 +110,7 @@ async fn remove(meta: &dyn MetadataStore, blobs: &dyn BlobStore, record: &str, o
         return false;
     }
     let gone = Txn { compares: Vec::new(), ops: vec![Op::delete(record)] };
+    meta.pace(gone.bytes()).await;
     match meta.txn(gone).await {
         Ok(_) => true,
         Err(error) => {

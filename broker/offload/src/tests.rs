@@ -112,15 +112,15 @@ async fn a_topic_whose_upload_waits_for_others_says_so() {
     let config = Config { uploads_max: 1, ..Config::default() };
     let (blobs, clock) = (Arc::new(SimBlobs::default()), SystemClock::shared());
     let tier = Tier::over(blobs, config, "c", clock, Rng::seeded(1), &TaskGroup::new());
-    let first = tier.offloader.acquire_slot(TopicId(1)).await;
-    let mut second = std::pin::pin!(tier.offloader.acquire_slot(TopicId(2)));
+    let first = tier.offloader("public").acquire_slot(TopicId(1)).await;
+    let mut second = std::pin::pin!(tier.offloader("public").acquire_slot(TopicId(2)));
     assert!(second.as_mut().now_or_never().is_none());
-    let waits = tier.waiting_reason(TopicId(2)).unwrap();
+    let waits = tier.waiting_reason("public", TopicId(2)).unwrap();
     assert!(waits.ends_with("(offload.uploads_max, 1)"), "{waits}");
-    assert_eq!(tier.waiting_reason(TopicId(1)), None);
+    assert_eq!(tier.waiting_reason("public", TopicId(1)), None);
     drop(first);
     assert!(second.as_mut().now_or_never().is_some());
-    assert_eq!(tier.waiting_reason(TopicId(2)), None);
+    assert_eq!(tier.waiting_reason("public", TopicId(2)), None);
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! [`Tier`], the broker's entry point to tiered storage.
 
 use crate::blob::store::{self, SetUpError};
-use crate::blob::{BlobError, BlobStore, MeasuredStore, ThrottleStats};
+use crate::blob::{BlobError, BlobStore, MeasuredStore, Stores, ThrottleStats};
 use crate::config::Config;
 use crate::disk_cache::{DiskCache, Settings};
 use crate::identity::StoreMismatch;
@@ -11,11 +11,13 @@ use crate::offloader::Offloader;
 use crate::reader::{Reader, ReaderLimits};
 use crate::release::{self, CommittedLedger};
 use crate::state::{Attempt, Change, ObjectMissing, ObjectPresent, ObjectRef};
+use crate::store_name::StoreName;
 use crate::sweep::{SweepReport, sweep};
 use crate::unfinished_uploads::{Unfinished, UnresolvedAttempt};
 use crate::verify::ObjectError;
 use crate::{key, small};
 use bytes::Bytes;
+use futures::future::join_all;
 use geminga_common::clock::Clock;
 use geminga_common::config::ByteSize;
 use geminga_common::disk::RealDisk;
@@ -26,6 +28,7 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -37,8 +40,8 @@ pub const CHECK_MAX: Duration = Duration::from_secs(3);
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The settings or credentials are invalid.
-    #[error(transparent)]
-    SetUp(#[from] SetUpError),
+    #[error("{}", _0.label(_1))]
+    SetUp(StoreName, Box<SetUpError>),
     /// The configured object store does not belong to this cluster.
     #[error(transparent)]
     Wrong(StoreMismatch),
@@ -50,24 +53,30 @@ pub enum OpenError {
 impl Coded for OpenError {
     fn code(&self) -> Code {
         match self {
-            OpenError::SetUp(_) => Code::CONFIG_INVALID,
+            OpenError::SetUp(..) => Code::CONFIG_INVALID,
             OpenError::Wrong(refusal) => refusal.code(),
             OpenError::Threads(_) => Code::INTERNAL,
         }
     }
 }
 
-/// Maximum concurrent object checks, which precede deleting bookie copies or resolving an unfinished upload.
+/// Maximum concurrent object checks per store. They precede deleting bookie copies or resolving an unfinished upload.
 const CONCURRENT_CHECKS_MAX: usize = 8;
 
 /// After this long without any response, topic stats report the store as unavailable. Sending one part can
 /// legitimately take several seconds.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(10);
 
-/// The object store of a cluster, as one broker uses it.
+/// One object store. It has its own limits, so that its outage delays no upload to another.
+struct Store {
+    config: Config,
+    offloader: Offloader,
+    blobs: Arc<dyn BlobStore>,
+    check_slots: Semaphore,
+}
+
+/// The object stores of a cluster, as one broker uses them.
 pub struct Tier {
-    /// Uploads ledgers.
-    pub offloader: Offloader,
     /// Reads offloaded ledgers.
     pub reader: Reader,
     /// Metrics and cost counters.
@@ -78,11 +87,18 @@ pub struct Tier {
     pub config: Config,
     /// Name of the cluster: part of every key.
     pub cluster: String,
-    blobs: Arc<dyn BlobStore>,
+    stores: BTreeMap<StoreName, Store>,
+    /// The stores of tenants, and of their prefixes followed by `*`.
+    assigned: HashMap<String, StoreName>,
     clock: Arc<dyn Clock>,
-    check_slots: Semaphore,
-    /// The same store as `blobs`; `None` in simulations.
-    guarded: Option<Arc<GuardedStore>>,
+    /// The same stores as in `stores`; none in simulations.
+    guarded: Vec<(StoreName, Arc<GuardedStore>)>,
+}
+
+/// Checks a store's identity for at most [`CHECK_MAX`], without claiming an unused store.
+async fn check(guarded: &GuardedStore, config: &Config) -> Result<(), BlobError> {
+    let late = BlobError::Failed { key: config.location(), reason: "timed out".to_owned() };
+    tokio::time::timeout(CHECK_MAX, guarded.check()).await.unwrap_or(Err(late)).map(drop)
 }
 
 /// Opens the disk cache, if one is configured. On failure, logs a warning and continues without it.
@@ -113,12 +129,13 @@ async fn disk_cache(
 }
 
 impl Tier {
-    /// Opens the configured store, or returns `None` if offloading is disabled. Checks the store identity for
+    /// Opens the configured stores, or returns `None` if offloading is disabled. Checks the store identity for
     /// at most [`CHECK_MAX`]. A store that is unreachable or rejects the credentials does not prevent
     /// startup; the check is repeated before first use.
     ///
     /// # Errors
-    /// The settings are invalid, or the store is not this cluster's.
+    /// The settings are invalid, or the default store is not this cluster's. A wrong named store affects only
+    /// its tenants.
     pub async fn open(
         config: &Config,
         cluster: &str,
@@ -132,26 +149,38 @@ impl Tier {
         let meters = Meters::new(clock.clone());
         let pool =
             LowPriorityPool::new(tasks, "object store", config.threads()).map_err(OpenError::Threads)?;
-        let inner = store::open(config, clock.clone(), &meters, pool.clone())?;
-        let store = Arc::new(MeasuredStore { inner, calls: meters.calls().clone(), clock: clock.clone() });
-        let place = StoreLocation { cluster: cluster.to_owned(), here: config.location() };
-        let guarded = Arc::new(GuardedStore::new(store, meta, clock.clone(), Rng::from_system(), place));
-        let late = BlobError::Failed { key: config.location(), reason: "timed out".to_owned() };
-        match tokio::time::timeout(CHECK_MAX, guarded.check()).await.unwrap_or(Err(late)) {
-            Ok(_) => {}
-            Err(BlobError::WrongStore(refusal)) => return Err(OpenError::Wrong(*refusal)),
-            Err(error) => tracing::warn!(
-                code = %error.code(),
-                store = config.location(),
-                %error,
-                "cannot check the object store identity now; will check it before first use{}",
-                store::credentials_hint(config).unwrap_or_default()
-            ),
+        let (mut stores, mut guarded) = (Stores::default(), Vec::new());
+        for (name, config) in config.each_store() {
+            let inner = store::open(&config, clock.clone(), &meters, pool.clone())
+                .map_err(|error| OpenError::SetUp(name, Box::new(error)))?;
+            let store =
+                Arc::new(MeasuredStore { inner, calls: meters.calls().clone(), clock: clock.clone() });
+            let place = StoreLocation { cluster: cluster.to_owned(), here: config.location(), store: name };
+            let store =
+                Arc::new(GuardedStore::new(store, meta.clone(), clock.clone(), Rng::from_system(), place));
+            stores.0.insert(name, store.clone());
+            guarded.push((name, store));
         }
         let disk = disk_cache(config, &clock, tasks, &pool).await;
         let (rng, running) = (Rng::from_system(), (tasks.clone(), pool, disk));
-        let tier = Self::assemble(guarded.clone(), config.clone(), cluster, clock, rng, running, meters);
-        Ok(Some(Arc::new(Self { guarded: Some(guarded), ..tier })))
+        let tier =
+            Self { guarded, ..Self::assemble(stores, config.clone(), cluster, clock, rng, running, meters) };
+        for (name, error) in tier.failing_stores().await {
+            let config = &tier.stores[&name].config;
+            match error {
+                BlobError::WrongStore(refusal) if name == StoreName::DEFAULT => {
+                    return Err(OpenError::Wrong(*refusal));
+                }
+                error => tracing::warn!(
+                    code = %error.code(),
+                    store = config.location(),
+                    %error,
+                    "cannot check the object store identity now; will check it before first use{}",
+                    store::credentials_hint(config).unwrap_or_default()
+                ),
+            }
+        }
+        Ok(Some(Arc::new(tier)))
     }
 
     /// Creates the tiered storage for the object store `blobs`. It runs entirely on the caller's runtime,
@@ -167,7 +196,7 @@ impl Tier {
     ) -> Arc<Self> {
         let meters = Meters::new(clock.clone());
         Arc::new(Self::assemble(
-            blobs,
+            Stores(config.each_store().into_iter().map(|(name, _)| (name, blobs.clone())).collect()),
             config,
             cluster,
             clock,
@@ -178,11 +207,11 @@ impl Tier {
     }
 
     fn assemble(
-        blobs: Arc<dyn BlobStore>,
+        blobs: Stores,
         config: Config,
         cluster: &str,
         clock: Arc<dyn Clock>,
-        rng: Rng,
+        mut rng: Rng,
         (tasks, pool, disk): (TaskGroup, LowPriorityPool, Option<DiskCache>),
         meters: Meters,
     ) -> Self {
@@ -190,66 +219,97 @@ impl Tier {
             cache_bytes: config.cache.0 as usize,
             in_flight_bytes: config.read_in_flight_max.0,
         };
-        Self {
-            offloader: Offloader::new(
+        let store = |(name, config): (StoreName, Config)| {
+            let (blobs, rng) = (blobs.0[&name].clone(), Rng::seeded(rng.next_u64()));
+            let offloader = Offloader::new(
+                name,
                 blobs.clone(),
                 clock.clone(),
                 rng,
                 config.clone(),
                 meters.clone(),
                 pool.clone(),
-            ),
-            reader: Reader::new(blobs.clone(), cluster, limits, tasks, pool.clone(), meters.clone(), disk),
+            );
+            (name, Store { config, offloader, blobs, check_slots: Semaphore::new(CONCURRENT_CHECKS_MAX) })
+        };
+        Self {
+            stores: config.each_store().into_iter().map(store).collect(),
+            assigned: config.assignments().map(|(tenant, store)| (tenant.to_owned(), store)).collect(),
+            reader: Reader::new(blobs, cluster, limits, tasks, pool.clone(), meters.clone(), disk),
             pool,
             meters,
             config,
             cluster: cluster.to_owned(),
-            blobs,
             clock,
-            check_slots: Semaphore::new(CONCURRENT_CHECKS_MAX),
-            guarded: None,
+            guarded: Vec::new(),
         }
     }
 
-    /// Reads the store's identity, without claiming an unused store.
+    /// The store for a tenant's new objects. Any but the default one needs cluster level 7.
+    #[must_use]
+    pub fn store_of(&self, tenant: &str) -> StoreName {
+        if self.assigned.is_empty() {
+            return StoreName::DEFAULT;
+        }
+        let by_prefix = |end| self.assigned.get(&format!("{}*", tenant.get(..end)?));
+        let found = self.assigned.get(tenant).or_else(|| (0..=tenant.len()).rev().find_map(by_prefix));
+        found.copied().unwrap_or_default()
+    }
+
+    fn of(&self, tenant: &str) -> &Store {
+        &self.stores[&self.store_of(tenant)]
+    }
+
+    fn named(&self, name: StoreName) -> Result<&Store, ObjectError> {
+        Ok(self.stores.get(&name).ok_or(BlobError::NotConfigured(name))?)
+    }
+
+    /// The settings of a tenant's store.
+    #[must_use]
+    pub fn config_of(&self, tenant: &str) -> &Config {
+        &self.of(tenant).config
+    }
+
+    /// Uploads ledgers to a tenant's store.
+    #[must_use]
+    pub fn offloader(&self, tenant: &str) -> &Offloader {
+        &self.of(tenant).offloader
+    }
+
+    async fn failing_stores(&self) -> Vec<(StoreName, BlobError)> {
+        let checks = self.guarded.iter().map(|(name, store)| check(store, &self.stores[name].config));
+        let results = self.guarded.iter().zip(join_all(checks).await);
+        results.filter_map(|((name, _), result)| Some((*name, result.err()?))).collect()
+    }
+
+    /// Reads the identity of every store, without claiming an unused one.
     ///
     /// # Errors
-    /// The store is unreachable, or is not this cluster's.
-    pub async fn probe(&self) -> Result<(), BlobError> {
-        let Some(guarded) = &self.guarded else { return Ok(()) };
-        guarded.check().await.map(drop)
+    /// Describes each store that is unreachable or is not this cluster's.
+    pub async fn probe(&self) -> Result<(), String> {
+        let failures: Vec<_> =
+            self.failing_stores().await.iter().map(|(name, error)| name.label(error)).collect();
+        if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }
     }
 
-    /// Returns the Pulsar offload driver name for this kind of store.
-    #[must_use]
-    pub fn driver(&self) -> &'static str {
-        match self.config.url.split(':').next() {
-            Some("file") => "filesystem",
-            Some("gs") => "google-cloud-storage",
-            Some("az") => "azureblob",
-            _ => "aws-s3",
-        }
-    }
-
-    /// Returns the bucket or container, and the configured endpoint. The bucket is empty for a `file://`
-    /// store.
-    #[must_use]
-    pub fn bucket(&self) -> (&str, &str) {
-        let place = self.config.url.split_once("://").filter(|(scheme, _)| *scheme != "file");
-        let bucket = place.and_then(|(_, rest)| rest.split('/').next()).unwrap_or_default();
-        (bucket, self.config.endpoint.trim_end_matches('/'))
-    }
-
-    /// Returns the throttling statistics of the store.
+    /// Returns the throttling counters of all stores together, with the lowest rate and the longest silence.
     #[must_use]
     pub fn throttled(&self) -> ThrottleStats {
-        self.blobs.throttled()
+        let each = self.stores.values().map(|store| store.blobs.throttled());
+        each.fold(ThrottleStats::default(), |sum, one| ThrottleStats {
+            refused: sum.refused + one.refused,
+            held: sum.held + one.held,
+            held_us: sum.held_us + one.held_us,
+            retry_afters: sum.retry_afters + one.retry_afters,
+            rate: sum.rate.into_iter().chain(one.rate).reduce(f64::min),
+            silent: sum.silent.max(one.silent),
+        })
     }
 
-    /// Returns a wait reason, with its error code, if the store is unresponsive or throttling requests.
+    /// Returns a wait reason, with its error code, if a tenant's store is unresponsive or throttling requests.
     #[must_use]
-    pub fn throttled_reason(&self) -> Option<String> {
-        let ThrottleStats { rate, silent, .. } = self.throttled();
+    pub fn throttled_reason(&self, tenant: &str) -> Option<String> {
+        let ThrottleStats { rate, silent, .. } = self.of(tenant).blobs.throttled();
         if silent >= UNRESPONSIVE_AFTER {
             let code = Code::OBJECT_STORE_UNAVAILABLE;
             return Some(format!("{code}: the object store has not responded for {} s", silent.as_secs()));
@@ -261,12 +321,12 @@ impl Tier {
 
     /// Returns a wait reason if a topic is blocked by this broker's own read or upload limit.
     #[must_use]
-    pub fn waiting_reason(&self, topic: TopicId) -> Option<String> {
+    pub fn waiting_reason(&self, tenant: &str, topic: TopicId) -> Option<String> {
         let upload = || {
             let limit = self.config.uploads_max;
             format!("waiting for a free upload slot (offload.uploads_max, {limit})")
         };
-        self.reads_wait(topic).or_else(|| self.offloader.waits(topic).then(upload))
+        self.reads_wait(topic).or_else(|| self.offloader(tenant).waits(topic).then(upload))
     }
 
     fn reads_wait(&self, topic: TopicId) -> Option<String> {
@@ -278,14 +338,20 @@ impl Tier {
         ))
     }
 
-    /// Checks that a ledger's object exists before its bookie copies are deleted. Waits while
-    /// `CONCURRENT_CHECKS_MAX` object checks are running.
-    ///
-    /// # Errors
-    /// The bookie copies must be kept; see [`release::check_present`].
-    pub async fn check_present(&self, held: &CommittedLedger) -> Result<ObjectPresent, ObjectError> {
-        let _permit = self.check_slots.acquire().await;
-        release::check_present(&*self.blobs, &self.cluster, held).await
+    /// Checks that the objects of these ledgers exist before their bookie copies are deleted, and returns a result
+    /// for each. Waits while `CONCURRENT_CHECKS_MAX` object checks are running.
+    pub async fn check_present(&self, batch: &[CommittedLedger]) -> Vec<Result<ObjectPresent, ObjectError>> {
+        let mut results = Vec::with_capacity(batch.len());
+        for run in batch.chunk_by(|a, b| a.object.store == b.object.store).collect::<Vec<_>>() {
+            match self.named(run[0].object.store) {
+                Ok(store) => {
+                    let _permit = store.check_slots.acquire().await;
+                    results.extend(release::check_present(&*store.blobs, &self.cluster, run).await);
+                }
+                Err(error) => results.extend(vec![Err(error); run.len()]),
+            }
+        }
+        results
     }
 
     /// Decides whether to commit or abandon an upload that a previous topic owner left unfinished. Waits
@@ -298,8 +364,9 @@ impl Tier {
         unfinished: Unfinished,
         copies: impl Future<Output = Result<(), String>>,
     ) -> Result<Vec<(LedgerId, Change)>, UnresolvedAttempt> {
-        let _permit = self.check_slots.acquire().await;
-        unfinished.resolve((&self.blobs, &self.pool), &self.cluster, copies, self.clock.wall_ms()).await
+        let store = self.named(unfinished.attempt.store)?;
+        let _permit = store.check_slots.acquire().await;
+        unfinished.resolve((&store.blobs, &self.pool), &self.cluster, copies, self.clock.wall_ms()).await
     }
 
     /// Confirms that a ledger's object is missing. Waits while `CONCURRENT_CHECKS_MAX` object checks are
@@ -308,18 +375,27 @@ impl Tier {
     /// # Errors
     /// See [`release::confirm_missing`].
     pub async fn confirm_missing(&self, held: &CommittedLedger) -> Result<ObjectMissing, ObjectError> {
-        let _permit = self.check_slots.acquire().await;
-        release::confirm_missing(&*self.blobs, &self.cluster, held).await
+        let store = self.named(held.object.store)?;
+        let _permit = store.check_slots.acquire().await;
+        release::confirm_missing(&*store.blobs, &self.cluster, held).await
     }
 
     /// Plans the upload of a small object, or returns `None` if the tenant has no usable store. Record the
-    /// attempt in metadata before [`Self::put_small`], so that a crash cannot leak the object.
+    /// attempt in metadata before [`Self::put_small`], so that a crash cannot leak the object. Small objects
+    /// need cluster level 7.
     #[must_use]
-    pub fn plan_small(&self, _tenant: &str, owner_epoch: OwnerEpoch) -> Option<Attempt> {
-        let (id, begun_ms) = (self.offloader.new_attempt_id(), self.clock.wall_ms());
+    pub fn plan_small(&self, tenant: &str, owner_epoch: OwnerEpoch) -> Option<Attempt> {
+        let (id, begun_ms) = (self.offloader(tenant).new_attempt_id(), self.clock.wall_ms());
         let timeout_s = self.config.attempt_timeout_s.min(small::TIMEOUT_S);
         let settled_ms = begun_ms + (timeout_s + self.config.settle_s) * 1000;
-        Some(Attempt { id, begun_ms, settled_ms, owner_epoch, compound_first: None })
+        Some(Attempt {
+            id,
+            begun_ms,
+            settled_ms,
+            owner_epoch,
+            compound_first: None,
+            store: self.store_of(tenant),
+        })
     }
 
     /// Uploads a small object, which must not be empty, and reads it back.
@@ -336,9 +412,16 @@ impl Tier {
         let key = key::object(&self.cluster, attempt.begun_ms, topic, key_ledger, attempt.id);
         let until_ms = attempt.settled_ms.saturating_sub(self.config.settle_s * 1000);
         let left = Duration::from_millis(until_ms.saturating_sub(self.clock.wall_ms()));
-        let put = tokio::time::timeout(left, small::put(&*self.blobs, &key, bytes, until_ms)).await;
+        let blobs = &*self.named(attempt.store)?.blobs;
+        let put = tokio::time::timeout(left, small::put(blobs, &key, bytes, until_ms)).await;
         let shape = put.map_err(|_| BlobError::Failed { key, reason: "timed out".to_owned() })??;
-        Ok(ObjectRef { attempt: attempt.id, begun_ms: attempt.begun_ms, shape, part: None })
+        Ok(ObjectRef {
+            attempt: attempt.id,
+            begun_ms: attempt.begun_ms,
+            shape,
+            part: None,
+            store: attempt.store,
+        })
     }
 
     /// Reads a small object with one request, and verifies its checksum.
@@ -351,7 +434,12 @@ impl Tier {
         key_ledger: LedgerId,
         object: &ObjectRef,
     ) -> Result<Bytes, ObjectError> {
-        small::get(&*self.blobs, &object.key(&self.cluster, topic, key_ledger), object.shape).await
+        small::get(
+            &*self.named(object.store)?.blobs,
+            &object.key(&self.cluster, topic, key_ledger),
+            object.shape,
+        )
+        .await
     }
 
     /// Deletes the unreferenced objects whose scheduled deletion time has come.
@@ -359,6 +447,7 @@ impl Tier {
     /// # Errors
     /// The garbage records cannot be listed.
     pub async fn sweep(&self, meta: &dyn MetadataStore, keys: &Keys) -> Result<SweepReport, MetaError> {
-        sweep(meta, keys, &*self.blobs, &self.cluster, &self.meters, self.clock.wall_ms()).await
+        let stores = Stores(self.stores.iter().map(|(name, store)| (*name, store.blobs.clone())).collect());
+        sweep(meta, keys, &stores, &self.cluster, &self.meters, self.clock.wall_ms()).await
     }
 }

@@ -122,7 +122,7 @@ impl Unfinished {
     ) -> Result<Vec<(LedgerId, Change)>, ObjectError> {
         let (id, begun_ms) = (self.attempt.id, self.attempt.begun_ms);
         let named = ParsedKey { topic: self.topic, ledger: self.key_ledger(), attempt: id, begun_ms };
-        let there = verify::discover(blobs, key, size, &named).await?;
+        let there = verify::discover(blobs, key, size, &named, self.attempt.store).await?;
         let mut changes = Vec::new();
         for (ledger, closed) in &self.ledgers {
             let object = there.iter().find_map(|(there, object)| (there == ledger).then_some(object));

@@ -8,6 +8,7 @@ use crate::format::{FormatError, HEADER_LEN, TRAILER_LEN, block, check_header};
 use crate::key::ParsedKey;
 use crate::range_source::{BufferedObject, RangeSource};
 use crate::state::{ObjectRef, Part};
+use crate::store_name::StoreName;
 use crate::writer::{LedgerTotals, ObjectLayout};
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{EntryId, LedgerId, TopicId};
@@ -111,6 +112,7 @@ pub async fn discover(
     key: &str,
     size: u64,
     named: &ParsedKey,
+    store: StoreName,
 ) -> Result<Vec<(LedgerId, ObjectRef)>, ObjectError> {
     let damaged = |error| ObjectError::Format { key: key.to_owned(), error };
     let other = |what| ObjectError::Mismatch { key: key.to_owned(), what };
@@ -124,7 +126,7 @@ pub async fn discover(
         }
         let shape =
             ObjectLayout { size, footer_offset: trailer.footer_offset, footer_crc: trailer.footer_crc };
-        return Ok(vec![(trailer.ledger, ObjectRef { attempt, begun_ms, shape, part: None })]);
+        return Ok(vec![(trailer.ledger, ObjectRef { attempt, begun_ms, shape, part: None, store })]);
     };
     if end.object_length() != size {
         return Err(other("size mismatch"));
@@ -135,7 +137,7 @@ pub async fn discover(
     let directory = Directory::open(&blobs.range(key, end.offset..from).await?, &end).map_err(damaged)?;
     let place = |row: &directory::Row| {
         let part = Some(Part { first: end.first, offset: row.offset, whole: size });
-        (row.ledger, ObjectRef { attempt, begun_ms, shape: row.shape, part })
+        (row.ledger, ObjectRef { attempt, begun_ms, shape: row.shape, part, store })
     };
     Ok(directory.rows.iter().map(place).collect())
 }
@@ -204,7 +206,7 @@ pub async fn compound(
     check_size(blobs, key, object).await?;
     let named =
         ParsedKey { topic: TopicId(0), ledger: *first, attempt: object.attempt, begun_ms: object.begun_ms };
-    let listed = discover(blobs, key, object.whole(), &named).await?;
+    let listed = discover(blobs, key, object.whole(), &named, object.store).await?;
     if !listed.iter().copied().eq(ledgers.iter().map(|(ledger, _, object)| (*ledger, *object))) {
         return Err(other("its list of ledgers differs from the ledgers that were uploaded"));
     }

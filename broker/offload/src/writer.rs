@@ -106,6 +106,10 @@ impl ObjectWriter {
         Ok(if self.body.len() >= self.block_bytes { self.seal().map(BytesMut::freeze) } else { None })
     }
 
+    pub(crate) fn set_record_times(&mut self, times: Bytes) {
+        self.footer.attributes.derived.record_times = times;
+    }
+
     fn seal(&mut self) -> Option<BytesMut> {
         let (first, first_publish_ms, first_index) = self.first.take()?;
         let (block, crc) = self.body.seal(first, self.compression);

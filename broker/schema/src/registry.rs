@@ -6,6 +6,7 @@ use crate::compatibility::{Incompatibility, Mismatch, Rule};
 use crate::error::{SchemaError, VERSIONS_MAX};
 use crate::store::{Head, Store};
 use crate::types::{SchemaData, SchemaVersion, StoredSchema};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use geminga_broker_catalog::SchemaCompatibility;
@@ -84,6 +85,21 @@ impl SchemaRegistry {
     /// All schemas of a topic, oldest first.
     pub async fn all(&self, topic: &TopicName) -> Result<Vec<StoredSchema>, SchemaError> {
         self.read_each(topic, self.versions(topic).await?).try_collect().await
+    }
+
+    /// Returns a fingerprint of a topic's schemas and their stored records, unless the fingerprint is `known`. It is 0
+    /// for a topic without any. To restore them, write each value in order, under the topic's schema key followed by
+    /// the text.
+    pub async fn export(
+        &self,
+        topic: &TopicName,
+        known: u64,
+    ) -> Result<Option<(u64, Vec<(String, Bytes)>)>, SchemaError> {
+        let head = self.store.head(topic).await?;
+        if head.fingerprint() == known {
+            return Ok(None);
+        }
+        Ok(Some((head.fingerprint(), self.store.records(topic, &head).await?)))
     }
 
     /// The version that has the same type and, byte for byte, the same definition.

@@ -9,6 +9,7 @@ use crate::error::SchemaError;
 use crate::types::{SchemaData, SchemaType, SchemaVersion, StoredSchema};
 use bytes::{Bytes, BytesMut};
 use geminga_broker_catalog::{DecodeError, decode, encode};
+use geminga_common::checksum::crc32c;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{
     Compare, MetaError, MetadataStore, Op, Revision, TXN_OPS_MAX, Txn, TxnOutcome,
@@ -30,6 +31,11 @@ pub(crate) struct Head {
 }
 
 impl Head {
+    /// A number that changes with the list; 0 if there has never been a version.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        if self.next == 0 { 0 } else { self.next << 32 | u64::from(crc32c(&encode(self))) }
+    }
+
     /// The live versions, newest first.
     pub(crate) fn versions(&self) -> impl DoubleEndedIterator<Item = SchemaVersion> + use<'_> {
         self.live.iter().rev().map(|(version, _)| SchemaVersion(*version))
@@ -74,6 +80,22 @@ impl Store {
             return Ok(None);
         };
         Ok(Some(StoredSchema { version, schema: decode_version(&record.value)? }))
+    }
+
+    /// The records of the versions that a head lists, and then the head, each with the end of its key.
+    pub(crate) async fn records(
+        &self,
+        topic: &TopicName,
+        head: &Head,
+    ) -> Result<Vec<(String, Bytes)>, SchemaError> {
+        let (mut records, shared) = (Vec::new(), self.keys.schema(topic).len());
+        for (version, _) in &head.live {
+            let key = self.version_key(topic, SchemaVersion(*version));
+            let record = self.metadata.get(&key).await?.ok_or(SchemaError::Conflict)?;
+            records.push((key[shared..].to_owned(), record.value));
+        }
+        records.push((String::new(), encode(head)));
+        Ok(records)
     }
 
     /// Adds a schema as version `head.next`. Returns `false` if the head has changed since it was read.

@@ -170,6 +170,10 @@ offload:
   endpoint: ""
   # A secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
   credentialsSecretName: ""
+  # More stores, for some tenants. Each has a permanent name, a url and tenants, and optionally region, endpoint,
+  # pathStyle, encryptionKey (an S3 KMS key) and credentialsSecretName. Without a secret it uses the credentials above.
+  # - {name: acme, url: "s3://acme-history/geminga", tenants: [acme], credentialsSecretName: acme-keys}
+  stores: []
 
 # One address for clients outside Kubernetes.
 external:

@@ -55,6 +55,7 @@ OPTIONS = {
     "rocketmq": {"enabled": True},
     "auth": {"tokenKeyType": "public"},
     "tls": {"clientCaSecretName": "clients"},
+    "offload": {"url": "s3://all", "stores": [{"name": "a", "url": "s3://a", "tenants": ["a"], "credentialsSecretName": "a"}]},
     "etcd": {"bundled": False},
     "externalEtcd": {"endpoints": ["https://a:2379"], "caSecretName": "ca", "user": "me", "passwordSecretName": "password"},
     "external": {"enabled": True, "annotations": {"a": "b"}, "loadBalancerSourceRanges": ["192.0.2.0/24"]},

@@ -8,7 +8,6 @@ Needs root, mkfs.ext4 and a loop image that can be mounted.
 """
 import os
 import pathlib
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -102,10 +101,6 @@ def outage(context, disk, topic, log, leave):
     wait_until(lambda: [l["offloaded"] for l in ledgers(context, topic)].count(True) > 3, "a ledger waits for its lag")
     failed = metric(context, topic, "brk_ledgeroffloader_write_storage_error_total")
     disk.unmount()
-    wait_until(lambda: metric(context, topic, "brk_ledgeroffloader_write_storage_error_total") > failed, "uploads fail")
-    # An upload that passed its check of the directory just before the unmount writes under the mount point.
-    for stray in disk.at.iterdir():
-        shutil.rmtree(stray)
     if not leave:
         disk.at.rmdir()
     empty = [] if leave else None
@@ -114,6 +109,7 @@ def outage(context, disk, topic, log, leave):
     check("GM-6011: " in reason and "file system is mounted" in reason, f"stats: {reason}")
     said = [line for line in log().splitlines() if "bookie copies" in line and "GM-6011" in line]
     check(said and "WARN" in said[-1], "the log tells it")
+    wait_until(lambda: metric(context, topic, "brk_ledgeroffloader_write_storage_error_total") > failed, "uploads fail")
     time.sleep(8)
     there = disk.in_its_place()
     check(there == empty, f"in place of the file system: {there}")

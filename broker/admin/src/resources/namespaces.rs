@@ -111,7 +111,7 @@ async fn create(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult 
     for clusters in [&policies.replication_clusters, &policies.allowed_clusters] {
         replication::check_allowed(rest, name.tenant(), &policies.allowed_clusters, clusters)?;
     }
-    policies::check_all(rest, &policies).await?;
+    policies::check_all(rest, name.tenant().as_str(), &policies).await?;
     super::compaction::check_level(rest, policies.deduplication_enabled, policies.compaction_threshold)
         .await?;
     if let Some(policy) = &policies.persistence {

@@ -19,9 +19,10 @@ struct OffloadStore<'a> {
     endpoint: &'a str,
 }
 
-/// Refuses an offload policy if no object store is configured, or if the policy names a different store.
+/// Refuses an offload policy if no object store is configured, or if the policy names another than the tenant's.
 pub(super) fn check_object_store(
     rest: &Rest,
+    tenant: &str,
     path: &str,
     value: &Value,
     is_off: bool,
@@ -30,7 +31,8 @@ pub(super) fn check_object_store(
         return Ok(());
     }
     let tier = rest.backend.0.tier().ok_or_else(|| RestError::not_implemented(NO_STORE))?;
-    let (driver, (bucket, endpoint)) = (tier.driver(), tier.bucket());
+    let config = tier.config_of(tenant);
+    let (driver, (bucket, endpoint)) = (config.driver(), config.bucket());
     let store = OffloadStore { driver, bucket, endpoint };
     let Value::Object(fields) = value else { return Ok(()) };
     match fields.iter().find(|(name, value)| !value.is_null() && !is_acceptable(&store, name, value)) {

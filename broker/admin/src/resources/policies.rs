@@ -202,8 +202,14 @@ async fn check_level(rest: &Rest, row: &Row, value: &Value) -> RestResult<()> {
 }
 
 /// Validates a new value of a policy. `enforced` lists the enforced policies of the namespace or topic.
-async fn check_value(rest: &Rest, enforced: &[&str], row: &Row, value: &Value) -> Result<(), RestError> {
-    check_object_store(rest, row.path, value, is_off(row, value))?;
+async fn check_value(
+    rest: &Rest,
+    tenant: &str,
+    enforced: &[&str],
+    row: &Row,
+    value: &Value,
+) -> Result<(), RestError> {
+    check_object_store(rest, tenant, row.path, value, is_off(row, value))?;
     refuse_unenforced(enforced, row, value)?;
     check(rest, row.check, value)?;
     if enforced_policies::FROM_LEVEL_3.contains(&row.path) && !is_off(row, value) {
@@ -252,7 +258,7 @@ async fn set_on_namespace(rest: &Rest, req: &Request, namespace: &KnownNamespace
     if !enforced_policies::NAMESPACE.contains(&row.path) {
         check_type(&namespace.policies, row, &value)?;
     }
-    check_value(rest, enforced_policies::NAMESPACE, row, &value).await?;
+    check_value(rest, namespace.name.tenant().as_str(), enforced_policies::NAMESPACE, row, &value).await?;
     let cluster = &rest.namespaces.defaults().cluster;
     let value = if row.per_cluster { json!({ cluster: value }) } else { value };
     set_field(rest, &namespace.name, row, Some(value)).await
@@ -323,7 +329,7 @@ async fn set_on_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTop
     if value.is_null() {
         return set_topic_field(rest, req, topic, row, None).await;
     }
-    check_value(rest, enforced_policies::TOPIC, row, &value).await?;
+    check_value(rest, topic.tenant().as_str(), enforced_policies::TOPIC, row, &value).await?;
     // A topic's record holds only the flag of this policy.
     let value = match value {
         Value::Object(fields) if row.path == "autoSubscriptionCreation" => {
@@ -415,12 +421,12 @@ fn other_cluster<'v>(rest: &Rest, by_cluster: &'v Value) -> Option<&'v String> {
 }
 
 /// Validates the policies of a new namespace, and refuses any that is not enforced.
-pub(super) async fn check_all(rest: &Rest, policies: &Policies) -> Result<(), RestError> {
+pub(super) async fn check_all(rest: &Rest, tenant: &str, policies: &Policies) -> Result<(), RestError> {
     let (given, empty) = (object(policies), object(&Policies::default()));
     for (field, value) in given.iter().filter(|(field, value)| empty.get(*field) != Some(value)) {
         match NAMESPACE.iter().find(|row| row.field == field) {
             Some(row) => {
-                check_value(rest, enforced_policies::NAMESPACE, row, value).await?;
+                check_value(rest, tenant, enforced_policies::NAMESPACE, row, value).await?;
                 if let Some(other) = other_cluster(rest, value).filter(|_| row.per_cluster) {
                     let other = rest.namespaces.clusters().names().to_public(other);
                     return Err(RestError::precondition(format!(

@@ -13,12 +13,11 @@ use geminga_common::ids::BookieId;
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::tasks::TaskGroup;
-use geminga_offload::blob::{BlobStore, store};
+use geminga_offload::blob::store;
 use geminga_offload::meters::Meters;
-use geminga_recovery::{fsck, rebuild};
+use geminga_recovery::{Store, fsck, rebuild};
 use std::io::Write as _;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
@@ -106,11 +105,11 @@ fn exit_code(affects_messages: impl Iterator<Item = bool>) -> ExitCode {
     }
 }
 
-/// Opens the metadata store and the offload bucket. Also returns the bucket's name for use in output.
+/// Opens the metadata store and the object stores. Also returns their locations for use in output.
 async fn open_storage(
     args: &StorageArgs,
     tasks: &TaskGroup,
-) -> anyhow::Result<(Storage, Arc<dyn BlobStore>, String)> {
+) -> anyhow::Result<(Storage, Vec<Store>, String)> {
     let storage = match args.role {
         StorageRole::Broker => crate::storage::of_cluster(args.config.as_deref(), tasks).await?,
         StorageRole::Standalone => {
@@ -119,7 +118,6 @@ async fn open_storage(
     };
     let invalid = |error: &dyn std::fmt::Display| failure::coded(Code::CONFIG_INVALID, error);
     storage.offload.validate().map_err(|error| invalid(&error))?;
-    let place = storage.offload.location();
     anyhow::ensure!(
         storage.offload.enabled(),
         "GM-6004: offload.url is not set. Pass the broker's or standalone server's configuration with \
@@ -127,16 +125,24 @@ async fn open_storage(
     );
     let clock = SystemClock::shared();
     let meters = Meters::new(clock.clone());
-    let blobs = store::open(&storage.offload, clock, &meters, LowPriorityPool::inline())
-        .map_err(|error| invalid(&error))?;
-    Ok((storage, blobs, place))
+    let mut stores = Vec::new();
+    for (name, config) in storage.offload.each_store() {
+        let blobs = store::open(&config, clock.clone(), &meters, LowPriorityPool::inline());
+        stores.push(Store {
+            name,
+            place: config.location(),
+            blobs: blobs.map_err(|error| invalid(&name.label(error)))?,
+        });
+    }
+    let places = stores.iter().map(|store| &store.place[..]).collect::<Vec<_>>().join(", ");
+    Ok((storage, stores, places))
 }
 
 /// Runs `storage fsck` and prints the report to stdout.
 async fn run_fsck(args: FsckArgs) -> anyhow::Result<ExitCode> {
     let tasks = TaskGroup::new();
-    let (storage, blobs, place) = open_storage(&args.storage, &tasks).await?;
-    let report = fsck::fsck(&*storage.metadata, &storage.cluster, &place, &*blobs, args.verify).await;
+    let (storage, stores, place) = open_storage(&args.storage, &tasks).await?;
+    let report = fsck::fsck(&*storage.metadata, &storage.cluster, &stores, args.verify).await;
     let report = report.map_err(|error| {
         let doing = format!("comparing {place} with the metadata of cluster {}", storage.cluster);
         failure::coded(error.code(), format_args!("{doing}: {error}"))
@@ -150,7 +156,7 @@ async fn run_fsck(args: FsckArgs) -> anyhow::Result<ExitCode> {
 /// Runs `storage rebuild`. Prints the plan or the result to stdout, and progress to stderr.
 async fn run_rebuild(args: RebuildArgs) -> anyhow::Result<ExitCode> {
     let tasks = TaskGroup::new();
-    let (storage, blobs, place) = open_storage(&args.storage, &tasks).await?;
+    let (storage, stores, place) = open_storage(&args.storage, &tasks).await?;
     let failed = |error: rebuild::RebuildError| {
         let doing = format!("rebuilding topics of cluster {} from {place}", storage.cluster);
         failure::coded(error.code(), format_args!("{doing}: {error}"))
@@ -159,16 +165,18 @@ async fn run_rebuild(args: RebuildArgs) -> anyhow::Result<ExitCode> {
     let (meta, cluster) = (storage.metadata.clone(), storage.cluster.clone());
     let progress = Progress::default();
     let report = |read, total| progress.report(read, total);
-    let plan = rebuild::plan(&*meta, &cluster, &place, &*blobs, &options, &report).await;
+    let plan = rebuild::plan(&*meta, &cluster, &stores, &options, &report).await;
     let mut plan = plan.map_err(failed)?;
     if args.dry_run {
         writeln!(std::io::stdout(), "{plan}")?;
-        if let Some(id) = plan.to_adopt {
-            writeln!(std::io::stdout(), "nothing was written. To apply this plan, pass --adopt {id}")?;
+        let flags: Vec<_> = plan.to_adopt().iter().map(|id| format!("--adopt {id}")).collect();
+        if !flags.is_empty() {
+            writeln!(std::io::stdout(), "nothing was written. To apply this plan, pass {}", flags.join(" "))?;
         }
     } else {
         let alone = storage.lock.is_some();
-        let target = rebuild::Target { meta, cluster, place: place.clone(), adopt: args.adopt, alone };
+        let (clock, grace_ms) = (SystemClock::shared(), storage.offload.removal_grace_ms());
+        let target = rebuild::Target { meta, cluster, stores, clock, grace_ms, adopt: args.adopt, alone };
         rebuild::apply(&target, &mut plan, &tasks).await.map_err(failed)?;
         writeln!(std::io::stdout(), "{plan}")?;
     }

@@ -115,7 +115,7 @@ async fn with_rollback_handling(
     let Some(up_to) = rollback_detection::accepted(metadata, keys).await.context(doing)? else {
         return Ok(rpc);
     };
-    let offloads = offloads || metadata.get(&keys.object_store()).await.context(doing)?.is_some();
+    let offloads = offloads || !metadata.list(&keys.object_store(), None, 1).await.context(doing)?.is_empty();
     let end_empty = match offloads {
         true => Some(geminga_broker::cursor::open_cursor_logs(metadata, keys).await.context(doing)?),
         false => None,

@@ -399,9 +399,9 @@ pub(crate) struct RebuildArgs {
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Take over the bucket with this identity, because its original metadata is lost. `--dry-run` prints the
-    /// identity (32 hexadecimal digits).
+    /// identity (32 hexadecimal digits). Repeat it for each store.
     #[arg(long, value_name = "ID", value_parser = store_id)]
-    pub(crate) adopt: Option<StoreId>,
+    pub(crate) adopt: Vec<StoreId>,
     /// The name of a topic whose objects hold no name (`offload.hide_names`). May be repeated.
     #[arg(long, value_name = "TOPIC-ID=NAME", value_parser = topic_name)]
     pub(crate) name: Vec<(TopicId, TopicName)>,

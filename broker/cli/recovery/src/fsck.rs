@@ -1,4 +1,4 @@
-//! `geminga admin storage fsck`: compares the object store with the metadata. It only reports and never
+//! `geminga admin storage fsck`: compares the object stores with the metadata. It only reports and never
 //! deletes, because an unreferenced object may belong to metadata that was rolled back, or to another
 //! cluster.
 //!
@@ -6,6 +6,7 @@
 //! already has its metadata. Missing and unreferenced objects are checked a second time before they are
 //! reported.
 
+use crate::store::{Store, blobs_of};
 use geminga_broker_storage::managed_ledger::record::{self, RecordError};
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{LedgerId, TopicId};
@@ -16,10 +17,10 @@ use geminga_offload::format::FormatError;
 use geminga_offload::identity::{
     IdentityDecodeError, IdentityRecord, Step, StoreMismatch, decide, read_identity,
 };
-use geminga_offload::key;
 use geminga_offload::state::{Garbage, ObjectRef, OffloadState};
 use geminga_offload::verify::{self, ObjectError};
 use geminga_offload::writer::LedgerTotals;
+use geminga_offload::{StoreName, key, small};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -65,7 +66,10 @@ fn next_step(error: &BlobError) -> &'static str {
             ". Check offload.url, offload.endpoint, the network, and that the object store is running"
         }
         // The texts of these errors need no added advice.
-        BlobError::WrongStore(_) | BlobError::NotFound(_) | BlobError::Truncated(_) => "",
+        BlobError::WrongStore(_)
+        | BlobError::NotConfigured(_)
+        | BlobError::NotFound(_)
+        | BlobError::Truncated(_) => "",
     }
 }
 
@@ -81,6 +85,14 @@ pub enum Finding {
         owner: Owner,
         /// Whether bookies still hold the ledger whose object is missing.
         on_bookies: bool,
+    },
+    /// The copy of a topic's schemas, compacted view or aborted entries does not exist.
+    #[error("missing: {key} of {owner}; a rebuild would need it. Offload the topic to write it again")]
+    MissingCopy {
+        /// The object's key in the bucket.
+        key: String,
+        /// The topic that refers to the object.
+        owner: Owner,
     },
     /// An object does not match the topic record.
     #[error("damaged: {key} of {owner}: {what}")]
@@ -148,7 +160,7 @@ pub enum Finding {
 impl Coded for Finding {
     fn code(&self) -> Code {
         match self {
-            Finding::Missing { .. } => Code::OBJECT_MISSING,
+            Finding::Missing { .. } | Finding::MissingCopy { .. } => Code::OBJECT_MISSING,
             Finding::Damaged { .. } => Code::OBJECT_DAMAGED,
             Finding::Condemned { .. } => Code::OBJECT_CONDEMNED,
             Finding::TooNew { .. } => Code::FORMAT_TOO_NEW,
@@ -182,7 +194,12 @@ pub struct Owner {
 
 impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, ledger {}", self.topic, self.ledger)
+        match self.ledger {
+            key::SCHEMAS => write!(f, "{}, schemas", self.topic),
+            key::ARCHIVE_NODE => write!(f, "{}, list of ledgers", self.topic),
+            ledger if key::is_ledger(ledger) => write!(f, "{}, ledger {ledger}", self.topic),
+            _ => write!(f, "{}, state", self.topic),
+        }
     }
 }
 
@@ -227,14 +244,16 @@ enum Reference {
 /// A ledger that an object holds.
 struct StoredLedger {
     owner: Owner,
-    closed: LedgerTotals,
+    /// `None` for a side object.
+    closed: Option<LedgerTotals>,
     object: ObjectRef,
     on_bookies: bool,
 }
 
 type References = BTreeMap<String, Reference>;
+type ByStore = BTreeMap<StoreName, References>;
 
-/// Compares the bucket with the metadata. `place` names the bucket in messages. With `read_back`, also reads
+/// Compares the stores with the metadata. With `read_back`, also reads
 /// every referenced object and verifies its checksums.
 ///
 /// # Errors
@@ -242,15 +261,33 @@ type References = BTreeMap<String, Reference>;
 pub async fn fsck(
     meta: &dyn MetadataStore,
     cluster: &str,
-    place: &str,
-    blobs: &dyn BlobStore,
+    stores: &[Store],
     read_back: bool,
 ) -> Result<Report, FsckError> {
-    identity(meta, cluster, place, blobs).await?;
-    let (objects, uploads) = bucket(blobs, cluster).await?;
+    let mut listings = Vec::new();
+    for store in stores {
+        identity(meta, cluster, store).await?;
+        listings.push(bucket(&*store.blobs, cluster).await?);
+    }
     let mut report = Report::default();
-    let names = references(meta, cluster, &mut report).await?;
-    for (key, reference) in &names {
+    let mut names = references(meta, cluster, &mut report).await?;
+    names.keys().try_for_each(|name| blobs_of(stores, *name).map(drop))?;
+    for (store, listing) in stores.iter().zip(listings) {
+        compare(store, listing, &names.remove(&store.name).unwrap_or_default(), read_back, &mut report)
+            .await?;
+    }
+    Ok(report)
+}
+
+async fn compare(
+    store: &Store,
+    (objects, uploads): Bucket,
+    names: &References,
+    read_back: bool,
+    report: &mut Report,
+) -> Result<(), BlobError> {
+    let blobs = &*store.blobs;
+    for (key, reference) in names {
         match reference {
             Reference::UnderWay => report.under_way += 1,
             Reference::ToBeRemoved => report.to_be_removed += 1,
@@ -267,8 +304,7 @@ pub async fn fsck(
             }
         }
     }
-    report_unreferenced(blobs, &names, objects, uploads, &mut report).await?;
-    Ok(report)
+    report_unreferenced(store, names, objects, uploads, report).await
 }
 
 /// Rejects another cluster's bucket, in which every object would be reported missing. A bucket that no
@@ -276,13 +312,12 @@ pub async fn fsck(
 async fn identity(
     meta: &dyn MetadataStore,
     cluster: &str,
-    place: &str,
-    blobs: &dyn BlobStore,
+    Store { name, place, blobs }: &Store,
 ) -> Result<(), FsckError> {
-    let key = Keys::new(cluster).object_store();
+    let key = name.identity_key(&Keys::new(cluster));
     let recorded = meta.get(&key).await?.map(|record| IdentityRecord::decode(&record.value)).transpose();
     let recorded = recorded.map_err(|why| FsckError::Identity(key, why))?;
-    match decide(cluster, place, recorded.as_ref(), &read_identity(blobs, cluster).await?) {
+    match decide(cluster, place, recorded.as_ref(), &read_identity(&**blobs, cluster).await?) {
         Step::Refuse(refusal) => Err(FsckError::Wrong(refusal)),
         Step::Good | Step::Intend | Step::Write(_) | Step::Confirm => Ok(()),
     }
@@ -312,8 +347,8 @@ async fn references(
     meta: &dyn MetadataStore,
     cluster: &str,
     report: &mut Report,
-) -> Result<References, MetaError> {
-    let (keys, mut names) = (Keys::new(cluster), References::new());
+) -> Result<ByStore, MetaError> {
+    let (keys, mut names) = (Keys::new(cluster), ByStore::new());
     for stored in list_all(meta, &keys.all_topics_prefix()).await? {
         let topic = keys.topic_of_key(&stored.key).map_or(stored.key.clone(), |name| name.to_string());
         if let Err(error) = of_topic(cluster, &topic, &stored.value, &mut names) {
@@ -325,6 +360,7 @@ async fn references(
         match Garbage::decode(&stored.value) {
             Ok((garbage, topic, ledger)) => {
                 let key = key::object(cluster, garbage.begun_ms, topic, ledger, garbage.attempt);
+                let names = names.entry(garbage.store).or_default();
                 match names.get(&key) {
                     Some(Reference::Object(ledgers)) => {
                         let condemned = |held: &StoredLedger| Finding::Condemned {
@@ -345,34 +381,42 @@ async fn references(
     Ok(names)
 }
 
-fn of_topic(cluster: &str, topic: &str, bytes: &[u8], names: &mut References) -> Result<(), RecordError> {
+fn of_topic(cluster: &str, topic: &str, bytes: &[u8], names: &mut ByStore) -> Result<(), RecordError> {
     let (state, _) = record::decode(bytes)?;
-    let id: TopicId = state.topic_id;
-    for segment in state.segments() {
-        let ledger = segment.id();
-        match &segment.offload {
-            OffloadState::Bookies => {}
-            OffloadState::Prepared(attempt) => {
-                let key_ledger = segment.offload.key_ledger(ledger);
-                let key = key::object(cluster, attempt.begun_ms, id, key_ledger, attempt.id);
-                names.insert(key, Reference::UnderWay);
-            }
-            OffloadState::Committed(object, _) | OffloadState::Released(object) => {
-                let owner = Owner { topic: topic.to_owned(), ledger };
-                let closed = segment.closed();
-                let held =
-                    StoredLedger { owner, closed, object: *object, on_bookies: segment.offload.on_bookies() };
-                match names
-                    .entry(object.key(cluster, id, ledger))
-                    .or_insert_with(|| Reference::Object(Vec::new()))
-                {
-                    Reference::Object(ledgers) => ledgers.push(held),
-                    other => *other = Reference::Object(vec![held]),
-                }
+    let ledgers = state.segments().iter().map(|it| (it.id(), &it.offload, Some(it.closed())));
+    for (ledger, offload, closed) in
+        ledgers.chain(state.side_objects.iter().map(|it| (it.ledger, &it.offload, None)))
+    {
+        refer(cluster, state.topic_id, Owner { topic: topic.to_owned(), ledger }, offload, closed, names);
+    }
+    Ok(())
+}
+
+/// Adds the key that an offload state refers to.
+fn refer(
+    cluster: &str,
+    id: TopicId,
+    owner: Owner,
+    offload: &OffloadState,
+    closed: Option<LedgerTotals>,
+    names: &mut ByStore,
+) {
+    match offload {
+        OffloadState::Bookies => {}
+        OffloadState::Prepared(attempt) => {
+            let key =
+                key::object(cluster, attempt.begun_ms, id, offload.key_ledger(owner.ledger), attempt.id);
+            names.entry(attempt.store).or_default().insert(key, Reference::UnderWay);
+        }
+        OffloadState::Committed(object, _) | OffloadState::Released(object) => {
+            let entry = names.entry(object.store).or_default().entry(object.key(cluster, id, owner.ledger));
+            let held = StoredLedger { owner, closed, object: *object, on_bookies: offload.on_bookies() };
+            match entry.or_insert_with(|| Reference::Object(Vec::new())) {
+                Reference::Object(ledgers) => ledgers.push(held),
+                other => *other = Reference::Object(vec![held]),
             }
         }
     }
-    Ok(())
 }
 
 enum Verdict {
@@ -384,9 +428,11 @@ enum Verdict {
 
 impl Verdict {
     fn finding(self, key: &str, held: &StoredLedger) -> Option<Finding> {
-        let (key, owner) = (key.to_owned(), held.owner.clone());
+        let (key, owner) = (held.object.store.label(key), held.owner.clone());
+        let is_copy = held.closed.is_none() && ![key::ARCHIVE_NODE, key::RESTORED].contains(&owner.ledger);
         match self {
             Verdict::Good => None,
+            Verdict::Absent if is_copy => Some(Finding::MissingCopy { key, owner }),
             Verdict::Absent => Some(Finding::Missing { key, owner, on_bookies: held.on_bookies }),
             Verdict::TooNew(what) => Some(Finding::TooNew { key, owner, what }),
             Verdict::Damaged(what) => Some(Finding::Damaged { key, owner, what }),
@@ -419,7 +465,7 @@ async fn object(
     if !read_back {
         return Ok(Verdict::Good);
     }
-    match verify::whole(blobs, key, held.owner.ledger, held.closed, &held.object).await {
+    match read_whole(blobs, key, held).await {
         Ok(()) => Ok(Verdict::Good),
         Err(ObjectError::Blob(BlobError::NotFound(_))) => Ok(Verdict::Absent),
         Err(ObjectError::Blob(error)) => Err(error),
@@ -430,9 +476,21 @@ async fn object(
     }
 }
 
+async fn read_whole(blobs: &dyn BlobStore, key: &str, held: &StoredLedger) -> Result<(), ObjectError> {
+    let closed = match held.closed {
+        Some(closed) => closed,
+        None if key::is_ledger(held.owner.ledger) => {
+            let footer = verify::footer(blobs, key, held.owner.ledger, &held.object).await?;
+            LedgerTotals { entries: footer.entries, length: footer.length }
+        }
+        None => return small::get(blobs, key, held.object.shape).await.map(drop),
+    };
+    verify::whole(blobs, key, held.owner.ledger, closed, &held.object).await
+}
+
 /// Reports the unreferenced objects and uploads that still exist.
 async fn report_unreferenced(
-    blobs: &dyn BlobStore,
+    Store { name, blobs, .. }: &Store,
     names: &References,
     objects: BTreeMap<String, u64>,
     uploads: Vec<(String, UploadId)>,
@@ -440,14 +498,14 @@ async fn report_unreferenced(
 ) -> Result<(), BlobError> {
     for (key, size) in objects.into_iter().filter(|(key, _)| !names.contains_key(key)) {
         match blobs.size(&key).await {
-            Ok(_) => report.findings.push(Finding::Unknown { key, size }),
+            Ok(_) => report.findings.push(Finding::Unknown { key: name.label(key), size }),
             Err(BlobError::NotFound(_)) => {}
             Err(error) => return Err(error),
         }
     }
     for (key, id) in uploads.into_iter().filter(|(key, _)| !names.contains_key(key)) {
         if blobs.uploads(&key).await?.contains(&(key.clone(), id.clone())) {
-            report.findings.push(Finding::UnknownUpload { key, id: id.0 });
+            report.findings.push(Finding::UnknownUpload { key: name.label(key), id: id.0 });
         }
     }
     Ok(())

@@ -12,5 +12,8 @@ pub mod loss_survey;
 pub mod rebuild;
 pub mod rollback;
 mod running_brokers;
+mod store;
 #[cfg(test)]
 mod tests;
+
+pub use store::Store;

@@ -13,3 +13,12 @@ use geminga_common::metadata::{MetaError, MetadataStore, Op, Txn, TxnOutcome};
 use geminga_common::names::TopicName;
 use geminga_common::tasks::TaskGroup;
 use std::sync::Arc;
+
+/// A default store, and no other.
+fn only(place: &str, blobs: &geminga_offload::blob::sim::SimBlobs) -> Vec<crate::Store> {
+    vec![crate::Store {
+        name: Default::default(),
+        place: place.into(),
+        blobs: std::sync::Arc::new(blobs.clone()),
+    }]
+}

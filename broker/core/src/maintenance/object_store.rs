@@ -57,7 +57,10 @@ struct Offloaded {
 
 async fn count_offloaded(storage: &Storage) -> Result<Offloaded, MetaError> {
     let mut found = Offloaded::default();
-    let Some(identity) = storage.metadata.get(&storage.keys.object_store()).await? else { return Ok(found) };
+    // The keys of named stores start with that of the default store.
+    let Some(identity) = storage.metadata.list(&storage.keys.object_store(), None, 1).await?.pop() else {
+        return Ok(found);
+    };
     found.store =
         IdentityRecord::decode(&identity.value).map_or_else(|error| error.to_string(), |known| known.place);
     let (prefix, mut after) = (storage.keys.all_topics_prefix(), None::<String>);

@@ -62,6 +62,7 @@ pub use indexed::{
     Appended, BatchRefusal, BatchSequence, Bounds, DerivedState, LogEntries, LogQuery, LogReader, NewBatch,
     ProducerProgress, TimedIndex,
 };
+pub(crate) use offloader::restore;
 pub use request::*;
 pub use sink::*;
 pub(crate) use subscriptions::is_expiry_due;

@@ -52,6 +52,8 @@ pub(super) struct TopicState {
     pub(super) has_chunks: bool,
     pub(super) compacted: Option<Arc<CompactedView>>,
     pub(super) is_compacting: bool,
+    /// The view is being uploaded, so an automatic compaction must not delete it.
+    pub(super) is_copying_view: bool,
     /// The entries that retention hides. It moves only on request.
     pub(super) start: LogStart,
     /// These are answered once `start` is up to date.
@@ -88,6 +90,7 @@ impl TopicState {
             quotas: context.quotas.of_namespace(name.namespace()),
             compacted: log.ledgers().and_then(|ledgers| CompactedView::of(ledgers)),
             is_compacting: false,
+            is_copying_view: false,
             start: LogStart::NONE,
             start_requests: Vec::new(),
             deduplication_hold: None,
@@ -157,7 +160,12 @@ impl TopicState {
 
     /// The last entry that a reader can receive now.
     pub(super) fn last_committed(&self) -> Option<Position> {
-        let Some(buffer) = &self.transactions else { return self.log.last_confirmed() };
+        let Some(buffer) = &self.transactions else {
+            // The view of a rebuilt topic may reach beyond its log.
+            let last = self.log.last_confirmed()?;
+            let is_in_view_only = self.compacted.is_some() && !self.log.holds(last);
+            return is_in_view_only.then(|| self.log.previous_position(last)).flatten().or(Some(last));
+        };
         let mut last = self.log.previous_position(self.stable_end())?;
         while let Some(first) = buffer.aborted().run_start(last) {
             last = self.log.previous_position(first)?;

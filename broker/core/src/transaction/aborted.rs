@@ -36,6 +36,13 @@ impl Aborted {
     }
 }
 
+/// The changes that store these as a topic's only aborted entries in their ledgers.
+pub(crate) fn stored(entries: &Holes) -> Vec<Change> {
+    let mut changes = Vec::new();
+    Aborted::default().add(entries, &mut changes);
+    changes
+}
+
 /// The first position of each block that has one of these entries.
 fn blocks((ledger, entries): (LedgerId, &RoaringBitmap)) -> impl Iterator<Item = Position> {
     let block_from = move |id: u64| {

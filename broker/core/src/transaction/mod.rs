@@ -10,7 +10,7 @@
 //!
 //! `topic::transactions` runs the state machines, and `transaction_router` carries their requests.
 
-mod aborted;
+pub(crate) mod aborted;
 pub(crate) mod buffer;
 pub(crate) mod coordinator;
 mod messages;

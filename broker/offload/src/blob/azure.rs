@@ -15,7 +15,7 @@
 
 use super::presigned::{Call, Query, RequestError, Sender, client_options, retry_config};
 use super::requests::{self, blob_error, failed, ignore_not_found, payload};
-use super::setup::{SetUpError, below};
+use super::setup::{SetUpError, below, client_settings, variables};
 use super::throttle::{ThrottleStats, ThrottledConnector};
 use super::{BlobError, BlobStore, ChunkStream, ListedObject, Part, StoreFuture, UploadId};
 use crate::config::Config;
@@ -43,13 +43,19 @@ pub(super) struct Azure {
 }
 
 /// Returns a hint for error messages if the environment has no credentials.
-pub(super) fn credentials_hint() -> Option<String> {
-    without_credentials(&from_environment())
+pub(super) fn credentials_hint(config: &Config) -> Option<String> {
+    without_credentials(&from_environment(config))
 }
 
 /// Reads settings from the environment, under the names of both `object_store` and the Azure CLI.
-fn from_environment() -> MicrosoftAzureBuilder {
-    with_cli_variables(MicrosoftAzureBuilder::from_env(), &|name| std::env::var(name).ok())
+fn from_environment(config: &Config) -> MicrosoftAzureBuilder {
+    let builder = if config.env_prefix.is_empty() {
+        MicrosoftAzureBuilder::from_env()
+    } else {
+        let settings = client_settings(config, "AZURE_").into_iter();
+        settings.fold(MicrosoftAzureBuilder::new(), |builder, (key, value)| builder.with_config(key, value))
+    };
+    with_cli_variables(builder, &|name| variables(config).remove(name))
 }
 
 fn with_cli_variables(
@@ -101,7 +107,7 @@ impl Azure {
         connector: ThrottledConnector,
     ) -> Result<Self, SetUpError> {
         let options = client_options(&config.endpoint);
-        let mut builder = from_environment();
+        let mut builder = from_environment(config);
         if let Some(why) = refused(&builder) {
             return Err(SetUpError::Credentials(why.to_owned()));
         }

@@ -6,17 +6,17 @@
 //! after the sweep, can leave a file behind. In a standalone the sweep stalls with it.
 //!
 //! The directory may be on a file system that gets unmounted. Only writing the identity object creates the
-//! directory. After the identity is read, each write first checks that the device and inode are the same. Only
-//! a write at the instant of the unmount can land under the empty mount point.
+//! directory. After the identity is read, objects are written only to the same device and inode, so nothing
+//! lands under an empty mount point.
 
-use super::requests::{self, blob_error, expired, failed, payload};
+use super::requests::{self, blob_error, expired, failed};
+use super::staged_file::StagedFile;
 use super::{BlobError, BlobStore, ListedObject, Part, StoreFuture, UploadId};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use geminga_common::clock::Clock;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStore};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::ops::Range;
@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Maximum directory depth when searching for temporary files.
 const DEPTH_MAX: usize = 16;
 
-type Staged = Arc<tokio::sync::Mutex<Box<dyn MultipartUpload>>>;
+type Staged = Arc<StagedFile>;
 
 /// Device and inode of a directory.
 type DirectoryId = (u64, u64);
@@ -82,16 +82,32 @@ impl Directory {
 
     /// Opens the root directory. Fails if it is no longer the directory that held the cluster's identity
     /// object, for example after an unmount.
-    async fn verified_files(&self, key: &str) -> Result<LocalFileSystem, BlobError> {
-        let (now, found) = (self.directory_id(key).await?, *self.found.lock());
-        if found.is_some() && now != found {
-            let root = self.root.display();
-            return Err(failed(
-                key,
-                format!("{root} was replaced by another directory; is its file system mounted?"),
-            ));
+    #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
+    async fn verified_root(&self, key: &str) -> Result<std::fs::File, BlobError> {
+        let (path, found) = (self.root.clone(), *self.found.lock());
+        Self::blocking(key, move || {
+            let refused = |what| {
+                std::io::Error::other(format!("{} {what}; is its file system mounted?", path.display()))
+            };
+            let root =
+                std::fs::File::open(&path).map_err(|error| refused(format!("cannot be opened: {error}")))?;
+            let now = root.metadata()?;
+            if found.is_some_and(|found| found != (now.dev(), now.ino())) {
+                return Err(refused("was replaced by another directory".to_owned()));
+            }
+            Ok(root)
+        })
+        .await
+    }
+
+    /// Creates the temporary file of an object, and returns it with its number.
+    async fn stage(&self, key: &str, until_ms: u64) -> Result<(u64, StagedFile), BlobError> {
+        let (root, name) = (self.verified_root(key).await?, key.to_owned());
+        if self.clock.wall_ms() > until_ms {
+            return Err(expired(key));
         }
-        self.files(key).await
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        Self::blocking(key, move || Ok((number, StagedFile::create(&root, &name, number)?))).await
     }
 
     fn staged(&self, key: &str, upload: &UploadId) -> Result<Staged, BlobError> {
@@ -137,28 +153,17 @@ impl BlobStore for Directory {
 
     fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> StoreFuture<'a, ()> {
         async move {
-            if self.clock.wall_ms() > until_ms {
-                return Err(expired(key));
-            }
-            let files = self.verified_files(key).await?;
-            let put = files.put_opts(&Path::from(key), payload(bytes), Default::default()).await;
-            put.map(drop).map_err(|error| blob_error(key, error))
+            let (_, staged) = self.stage(key, until_ms).await?;
+            Self::blocking(key, move || staged.append(&bytes).and_then(|()| staged.complete())).await
         }
         .boxed()
     }
 
     fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> StoreFuture<'a, UploadId> {
         async move {
-            if self.clock.wall_ms() > until_ms {
-                return Err(expired(key));
-            }
-            let files = self.verified_files(key).await?;
-            let begun = files.put_multipart_opts(&Path::from(key), Default::default()).await;
-            let upload = begun.map_err(|error| blob_error(key, error))?;
-            let id = self.next.fetch_add(1, Ordering::Relaxed).to_string();
-            let staged = Arc::new(tokio::sync::Mutex::new(upload));
-            self.uploads.lock().insert((key.to_owned(), id.clone()), staged);
-            Ok(UploadId(id))
+            let (number, staged) = self.stage(key, until_ms).await?;
+            self.uploads.lock().insert((key.to_owned(), number.to_string()), Arc::new(staged));
+            Ok(UploadId(number.to_string()))
         }
         .boxed()
     }
@@ -173,8 +178,7 @@ impl BlobStore for Directory {
         async move {
             let staged = self.staged(key, upload)?;
             // Parts arrive in order, so each is appended to the temporary file.
-            let put = staged.lock().await.put_part(payload(bytes));
-            put.await.map(|()| Part(String::new())).map_err(|error| blob_error(key, error))
+            Self::blocking(key, move || staged.append(&bytes)).await.map(|()| Part(String::new()))
         }
         .boxed()
     }
@@ -182,10 +186,9 @@ impl BlobStore for Directory {
     fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, _parts: Vec<Part>) -> StoreFuture<'a, ()> {
         async move {
             let staged = self.staged(key, upload)?;
-            self.verified_files(key).await?;
-            let completed = staged.lock().await.complete().await;
             self.uploads.lock().remove(&(key.to_owned(), upload.0.clone()));
-            completed.map(drop).map_err(|error| blob_error(key, error))
+            self.verified_root(key).await?;
+            Self::blocking(key, move || staged.complete()).await
         }
         .boxed()
     }

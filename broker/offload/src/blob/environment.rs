@@ -11,8 +11,8 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 /// Server-side encryption headers for requests that create an object.
 pub(super) type Headers = Vec<(&'static str, String)>;
 
-const ENCRYPTION: &str = "AWS_SERVER_SIDE_ENCRYPTION";
-const KMS_KEY: &str = "AWS_SSE_KMS_KEY_ID";
+pub(super) const ENCRYPTION: &str = "AWS_SERVER_SIDE_ENCRYPTION";
+pub(super) const KMS_KEY: &str = "AWS_SSE_KMS_KEY_ID";
 const BUCKET_KEY: &str = "AWS_SSE_BUCKET_KEY_ENABLED";
 
 /// Pairs of environment variables in which the first needs the second. The last pair does not apply if

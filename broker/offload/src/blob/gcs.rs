@@ -7,7 +7,7 @@
 
 use super::bucket::Bucket;
 use super::presigned::{Query, Sender, client_options, retry_config};
-use super::setup::{SetUpError, below};
+use super::setup::{SetUpError, below, client_settings};
 use super::throttle::ThrottledConnector;
 use crate::config::Config;
 use geminga_common::clock::Clock;
@@ -19,11 +19,16 @@ use std::sync::Arc;
 const SIGNED_HOST: &str = "storage.googleapis.com";
 
 /// Returns a hint for error messages if the environment has no credentials.
-pub(super) fn credentials_hint() -> Option<String> {
-    without_credentials(
-        &GoogleCloudStorageBuilder::from_env(),
-        gcloud_file().is_some_and(|file| file.exists()),
-    )
+pub(super) fn credentials_hint(config: &Config) -> Option<String> {
+    without_credentials(&from_environment(config), gcloud_file().is_some_and(|file| file.exists()))
+}
+
+fn from_environment(config: &Config) -> GoogleCloudStorageBuilder {
+    if config.env_prefix.is_empty() {
+        return GoogleCloudStorageBuilder::from_env();
+    }
+    let settings = client_settings(config, "GOOGLE_").into_iter();
+    settings.fold(GoogleCloudStorageBuilder::new(), |builder, (key, value)| builder.with_config(key, value))
 }
 
 /// Returns the path where the `object_store` library looks for the file that `gcloud auth application-default
@@ -84,7 +89,7 @@ pub(super) fn open(
     connector: ThrottledConnector,
 ) -> Result<Bucket<GoogleCloudStorage>, SetUpError> {
     let options = client_options(&config.endpoint);
-    let mut builder = GoogleCloudStorageBuilder::from_env()
+    let mut builder = from_environment(config)
         .with_http_connector(connector.clone())
         .with_bucket_name(bucket)
         .with_client_options(options.clone())

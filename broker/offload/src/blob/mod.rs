@@ -16,7 +16,7 @@
 //! | `checksummed` | S3 uploads with `Content-MD5` |
 //! | `s3`, `gcs` | endpoints and credentials for S3 and Google |
 //! | `azure` | the backend for Azure block blobs |
-//! | `directory` | the backend for a local directory |
+//! | `directory`, `staged_file` | the backend for a local directory |
 //! | `environment` | validation of `AWS_*` variables |
 //! | `aws_profile`, `profile_refresh` | credentials from the shared AWS files, and reloading them |
 //! | `measured` | latency and error metrics, and spans |
@@ -43,19 +43,23 @@ mod s3;
 mod setup;
 #[cfg(any(test, feature = "test-util"))]
 pub mod sim;
+mod staged_file;
 pub mod store;
 mod throttle;
 
 use crate::identity_error::StoreMismatch;
 use crate::injected_bugs::{InjectedBug, active};
 pub use crate::store_calls::StoreCalls;
+use crate::store_name::StoreName;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_common::error::{Code, Coded};
 pub(crate) use measured::MeasuredStore;
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 pub use throttle::ThrottleStats;
 
 /// An object store call failed.
@@ -78,6 +82,9 @@ pub enum BlobError {
     /// The configured object store does not belong to this cluster.
     #[error("{}: {_0}", _0.code())]
     WrongStore(Box<StoreMismatch>),
+    /// The metadata refers to a store that the configuration lacks.
+    #[error("the object store '{0}' is not configured; add it to offload.stores")]
+    NotConfigured(StoreName),
     /// Any other failure. A write may or may not have happened, and may still take effect later.
     #[error("object store request for {key} failed: {reason}")]
     Failed {
@@ -95,6 +102,7 @@ impl Coded for BlobError {
             BlobError::Truncated(_) => Code::OBJECT_DAMAGED,
             BlobError::Refused { .. } => Code::OBJECT_STORE_REFUSED,
             BlobError::WrongStore(refusal) => refusal.code(),
+            BlobError::NotConfigured(_) => Code::OBJECT_STORE_NOT_CONFIGURED,
             BlobError::Failed { .. } => Code::OBJECT_STORE_UNAVAILABLE,
         }
     }
@@ -183,6 +191,21 @@ pub trait BlobStore: Send + Sync + 'static {
         after: Option<&'a str>,
         limit: usize,
     ) -> StoreFuture<'a, Vec<ListedObject>>;
+}
+
+/// The configured object stores.
+#[derive(Clone, Default)]
+pub struct Stores(pub(crate) BTreeMap<StoreName, Arc<dyn BlobStore>>);
+
+impl Stores {
+    #[cfg(test)]
+    pub(crate) fn only(blobs: Arc<dyn BlobStore>) -> Self {
+        Self([(StoreName::DEFAULT, blobs)].into())
+    }
+
+    pub(crate) fn get(&self, name: StoreName) -> Result<&dyn BlobStore, BlobError> {
+        self.0.get(&name).map(|blobs| &**blobs).ok_or(BlobError::NotConfigured(name))
+    }
 }
 
 /// Aborts every multipart upload with exactly this key.

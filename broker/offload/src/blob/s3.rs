@@ -8,7 +8,7 @@ use super::bucket::Bucket;
 use super::environment::{self, encryption};
 use super::presigned::{Query, Sender, client_options, retry_config};
 use super::profile_refresh::RefreshingCredentials;
-use super::setup::{SetUpError, below, endpoint};
+use super::setup::{SetUpError, below, endpoint, variables};
 use super::throttle::ThrottledConnector;
 use crate::config::{Config, redact_url};
 use geminga_common::clock::Clock;
@@ -18,24 +18,22 @@ use object_store::signer::Url;
 use std::sync::Arc;
 
 /// Returns a hint for error messages if neither the environment nor a profile has credentials.
-pub(super) fn credentials_hint() -> Option<String> {
-    let (settings, profile) = from_environment().ok()?;
+pub(super) fn credentials_hint(config: &Config) -> Option<String> {
+    let (settings, profile) = from_environment(config).ok()?;
     without_credentials(&settings).filter(|_| profile.is_none())
-}
-
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok()
 }
 
 /// Reads settings from the environment, and the AWS profile if the environment has no credentials.
 ///
 /// # Errors
 /// See [`environment::settings`] and [`aws_profile::read`].
-fn from_environment() -> Result<(AmazonS3Builder, Option<Profile>), SetUpError> {
-    let variables = std::env::vars_os();
-    let texts =
-        variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    with_profile(environment::settings(texts)?, &variable)
+fn from_environment(config: &Config) -> Result<(AmazonS3Builder, Option<Profile>), SetUpError> {
+    let mut variables = variables(config);
+    if !config.encryption_key.is_empty() {
+        variables.insert(environment::ENCRYPTION.to_owned(), "aws:kms".to_owned());
+        variables.insert(environment::KMS_KEY.to_owned(), config.encryption_key.clone());
+    }
+    with_profile(environment::settings(variables.clone().into_iter())?, &|name| variables.get(name).cloned())
 }
 
 fn with_profile(
@@ -114,7 +112,7 @@ pub(super) fn open(
     connector: ThrottledConnector,
     pool: LowPriorityPool,
 ) -> Result<Bucket<AmazonS3>, SetUpError> {
-    let (builder, profile) = from_environment()?;
+    let (builder, profile) = from_environment(config)?;
     let create_headers = encryption(&builder);
     // The environment may also set an endpoint, for S3 or for all AWS services.
     let named = |key| builder.get_config_value(&key);
@@ -139,7 +137,8 @@ pub(super) fn open(
         builder = builder.with_region(&config.region);
     }
     if let Some(profile) = profile {
-        let reload = Arc::new(|| aws_profile::read(&variable));
+        let variables = variables(config);
+        let reload = Arc::new(move || aws_profile::read(&|name| variables.get(name).cloned()));
         builder = builder.with_credentials(Arc::new(RefreshingCredentials::new(
             profile.keys,
             reload,

@@ -1,7 +1,8 @@
 //! Configuration errors and address parsing that all backends share.
 
-use crate::config::redact_url;
+use crate::config::{Config, redact_url};
 use object_store::signer::Url;
+use std::collections::BTreeMap;
 
 /// The object store settings or credentials are invalid.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +45,20 @@ pub enum SetUpError {
     /// The `object_store` client rejects the settings.
     #[error("object store {0} cannot be used: {1}")]
     Client(String, object_store::Error),
+}
+
+/// The environment variables of a store: those with its `env_prefix`, without that prefix.
+pub(super) fn variables(config: &Config) -> BTreeMap<String, String> {
+    let own = std::env::vars_os().filter_map(|(name, value)| {
+        Some((name.to_str()?.strip_prefix(&config.env_prefix)?.to_owned(), value.into_string().ok()?))
+    });
+    own.collect()
+}
+
+/// The settings of an `object_store` client in the variables that start with `provider`.
+pub(super) fn client_settings<K: std::str::FromStr>(config: &Config, provider: &str) -> Vec<(K, String)> {
+    let own = variables(config).into_iter().filter(|(name, _)| name.starts_with(provider));
+    own.filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value))).collect()
 }
 
 /// Parses an endpoint. It must be validated here, because the `object_store` clients panic on an invalid one.

@@ -4,7 +4,7 @@ use super::azure::{self, Azure};
 use super::directory::Directory;
 use super::metered::Metered;
 pub use super::setup::SetUpError;
-use super::setup::endpoint;
+use super::setup::{endpoint, variables};
 use super::throttle::ThrottledConnector;
 use super::{BlobStore, gcs, s3};
 use crate::config::{Config, redact_url};
@@ -42,6 +42,11 @@ pub fn open(
     if Path::from(at.1).as_ref() != at.1 {
         return Err(SetUpError::Prefix(redact_url(at.1)));
     }
+    let prefix = &config.env_prefix;
+    if !prefix.is_empty() && variables(config).is_empty() {
+        let why = format!("no environment variable starts with {prefix}. Set them, or remove env_prefix");
+        return Err(SetUpError::Credentials(why));
+    }
     let counted = Metered::new(meters.clone(), bucket, &config.endpoint, pool.clone());
     let connector = ThrottledConnector::new(clock.clone(), Arc::new(counted));
     let store: Arc<dyn BlobStore> = match scheme {
@@ -73,9 +78,9 @@ fn reject_secrets(config: &Config) -> Result<(), SetUpError> {
 /// Returns a hint to append to a connection error if no credentials are configured.
 pub(crate) fn credentials_hint(config: &Config) -> Option<String> {
     match config.url.split_once("://")?.0 {
-        "s3" => s3::credentials_hint(),
-        "gs" => gcs::credentials_hint(),
-        "az" => azure::credentials_hint(),
+        "s3" => s3::credentials_hint(config),
+        "gs" => gcs::credentials_hint(config),
+        "az" => azure::credentials_hint(config),
         _ => None,
     }
 }

@@ -2,6 +2,7 @@
 //! metadata is lost. Encoded as protobuf so that fields can be added; covered by the footer checksum.
 
 use super::FormatError;
+use super::derived::Derived;
 use bytes::Bytes;
 use geminga_common::ids::{LedgerId, MessageIndex, OwnerEpoch, TopicId};
 use prost::Message;
@@ -27,6 +28,8 @@ pub struct Attributes {
     pub attempt: u64,
     /// The encoded metadata of the closed ledger: quorum sizes, fragments and term.
     pub record: Bytes,
+    /// What the topic knows about the ledger's entries.
+    pub derived: Derived,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -49,6 +52,8 @@ struct StoredAttributes {
     attempt: u64,
     #[prost(bytes = "bytes", tag = "9")]
     record: Bytes,
+    #[prost(message, optional, tag = "10")]
+    derived: Option<Derived>,
 }
 
 impl Attributes {
@@ -63,6 +68,7 @@ impl Attributes {
             owner_epoch: self.owner_epoch.0,
             attempt: self.attempt,
             record: self.record.clone(),
+            derived: (!self.derived.is_empty()).then(|| self.derived.clone()),
         }
         .encode_to_vec()
     }
@@ -80,6 +86,7 @@ impl Attributes {
             owner_epoch: OwnerEpoch(stored.owner_epoch),
             attempt: stored.attempt,
             record: stored.record,
+            derived: stored.derived.unwrap_or_default(),
         })
     }
 }

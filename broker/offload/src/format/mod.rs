@@ -10,10 +10,12 @@
 //! | [`block`] | a block of entries, optionally compressed |
 //! | [`footer`] | the block index, ledger totals and the trailer |
 //! | [`attributes`] | the ledger's cluster, topic and metadata |
+//! | [`derived`] | the state of a topic that a rebuild needs besides its entries |
 //! | [`directory`] | the list of ledgers in a compound object |
 
 pub mod attributes;
 pub mod block;
+pub mod derived;
 pub mod directory;
 pub mod footer;
 #[cfg(test)]

@@ -20,6 +20,7 @@ fn attributes() -> Attributes {
         owner_epoch: OwnerEpoch(5),
         attempt: 0x0102_0304_0506_0708,
         record: Bytes::from_static(b"record"),
+        derived: Default::default(),
     }
 }
 

@@ -16,6 +16,7 @@ use crate::blob::{
 };
 use crate::injected_bugs::{InjectedBug, active};
 use crate::key;
+use crate::store_name::StoreName;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use geminga_common::clock::Clock;
@@ -47,6 +48,8 @@ pub struct StoreLocation {
     pub cluster: String,
     /// The store's URL and endpoint, without secrets.
     pub here: String,
+    /// The store's name in the configuration.
+    pub store: StoreName,
 }
 
 /// Wraps an object store and refuses requests unless the store belongs to this cluster.
@@ -148,8 +151,8 @@ impl GuardedStore {
     /// Compares the store ids in the bucket and in metadata. With `claim`, an unused bucket is marked as this
     /// cluster's; without it, an unused bucket is reported as `Unclaimed`.
     async fn resolve(&self, claim: bool) -> Result<Ownership, BlobError> {
-        let StoreLocation { cluster, here } = &self.place;
-        let record = Keys::new(cluster).object_store();
+        let StoreLocation { cluster, here, store } = &self.place;
+        let record = store.identity_key(&Keys::new(cluster));
         for _ in 0..STEPS_MAX {
             let stored = self.meta.get(&record).await.map_err(|error| self.unknown(&error))?;
             let recorded = stored.as_ref().map(|stored| IdentityRecord::decode(&stored.value)).transpose();

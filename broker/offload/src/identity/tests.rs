@@ -39,7 +39,11 @@ impl World {
     /// Simulates a newly started broker that is configured with bucket number `bucket`.
     fn process(&mut self, bucket: usize) -> GuardedStore {
         self.seed += 1;
-        let place = StoreLocation { cluster: CLUSTER.to_owned(), here: format!("s3://b{bucket}") };
+        let place = StoreLocation {
+            cluster: CLUSTER.to_owned(),
+            here: format!("s3://b{bucket}"),
+            store: Default::default(),
+        };
         let blobs = Arc::new(self.buckets[bucket].clone());
         let clock = Arc::new(ManualClock::at_wall_ms(1_000));
         GuardedStore::new(blobs, self.meta.clone(), clock, Rng::seeded(self.seed), place)

@@ -3,6 +3,7 @@
 
 use super::tests::{Rig, entry, rig, stored};
 use super::*;
+use crate::blob::BlobStore as _;
 use crate::blob::sim::{Faults, SimBlobs};
 use crate::disk_cache::{CacheErrorKind, DiskCacheStats as Disk, ERROR_PAUSE, QUEUE_MAX, Settings};
 use crate::key::AttemptId;
@@ -43,7 +44,7 @@ async fn process(blobs: &SimBlobs, disk: impl Drive, bytes: u64) -> Process {
     let cache = opened.await.unwrap();
     let limits = ReaderLimits { cache_bytes: 32 << 20, in_flight_bytes: 64 << 20 };
     let meters = Meters::new(shared);
-    let blobs = Arc::new(blobs.clone());
+    let blobs = Stores::only(Arc::new(blobs.clone()));
     let reader =
         Reader::new(blobs, "c", limits, tasks, LowPriorityPool::inline(), meters, Some(cache.clone()));
     let process = Process { reader, cache, clock };

@@ -6,7 +6,7 @@
 
 use super::ReaderInner;
 use super::hedge::Progress;
-use crate::blob::{BlobError, ChunkStream};
+use crate::blob::{BlobError, BlobStore, ChunkStream};
 use crate::format::footer::Row;
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures::StreamExt as _;
@@ -36,6 +36,7 @@ enum Next {
 /// A read of one byte range of an object. It sends a duplicate request if the first one is slow.
 pub(super) struct HedgedRead<'a> {
     shared: &'a ReaderInner,
+    blobs: &'a dyn BlobStore,
     topic: TopicId,
     key: &'a str,
     begun: Mono,
@@ -48,9 +49,15 @@ pub(super) struct HedgedRead<'a> {
 
 impl<'a> HedgedRead<'a> {
     /// Starts the read by sending its first GET request.
-    pub(super) fn new(shared: &'a ReaderInner, topic: TopicId, key: &'a str, range: Range<u64>) -> Self {
-        let first = Request::send(shared, key, range.clone());
-        Self { shared, topic, key, begun: first.sent, at: range.start, range, first, second: None }
+    pub(super) fn new(
+        shared: &'a ReaderInner,
+        blobs: &'a dyn BlobStore,
+        topic: TopicId,
+        key: &'a str,
+        range: Range<u64>,
+    ) -> Self {
+        let first = Request::send(shared, blobs, key, range.clone());
+        Self { shared, blobs, topic, key, begun: first.sent, at: range.start, range, first, second: None }
     }
 
     /// Returns the next chunk, or `None` at the end of the range.
@@ -97,7 +104,7 @@ impl<'a> HedgedRead<'a> {
     /// the object store is throttling, a request with no response yet is not duplicated: the duplicate would
     /// wait too.
     fn late_in(&self) -> Option<Duration> {
-        let is_throttled = || self.shared.blobs.throttled().rate.is_some();
+        let is_throttled = || self.blobs.throttled().rate.is_some();
         if self.second.is_some() || (self.first.first_byte.is_none() && is_throttled()) {
             return None;
         }
@@ -115,7 +122,7 @@ impl<'a> HedgedRead<'a> {
         let took = self.first.elapsed(self.shared.meters.now());
         if self.shared.hedge.lock().should_hedge(progress, took) {
             self.shared.hedged.fetch_add(1, Ordering::Relaxed);
-            self.second = Some(Request::send(self.shared, self.key, self.at..self.range.end));
+            self.second = Some(Request::send(self.shared, self.blobs, self.key, self.at..self.range.end));
         }
     }
 
@@ -168,11 +175,11 @@ impl<'a> HedgedRead<'a> {
 }
 
 impl<'a> Request<'a> {
-    fn send(shared: &'a ReaderInner, key: &'a str, range: Range<u64>) -> Self {
+    fn send(shared: &'a ReaderInner, blobs: &'a dyn BlobStore, key: &'a str, range: Range<u64>) -> Self {
         shared.requests.fetch_add(1, Ordering::Relaxed);
         shared.hedge.lock().sent();
         let (at, sent) = (range.start, shared.meters.now());
-        Self { pieces: shared.blobs.stream_range(key, range), at, from: at, sent, first_byte: None }
+        Self { pieces: blobs.stream_range(key, range), at, from: at, sent, first_byte: None }
     }
 
     fn record_speed(&self, shared: &ReaderInner) {

@@ -41,7 +41,11 @@ impl ReaderInner {
         let (bytes, base) = (shape.size - shape.footer_offset, target.object.base());
         let _permit = self.in_flight.acquire(target.topic, bytes).await;
         let begun = self.meters.now();
-        let tail = self.blobs.range(&key, base + shape.footer_offset..base + shape.size).await;
+        let tail = self
+            .stores
+            .get(target.object.store)?
+            .range(&key, base + shape.footer_offset..base + shape.size)
+            .await;
         let read = tail.map_err(ObjectError::from).and_then(|tail| {
             verify::footer_of(&key, target.ledger, &shape, &tail).map(|footer| (footer, tail))
         });
@@ -67,7 +71,7 @@ impl ReaderInner {
         let (range, base) = (estimated_range(&target, prefetch.first), target.object.base());
         let blocks = async {
             let permit = self.acquire_for(target.topic, range.end - range.start, prefetch).await;
-            let read = self.bytes(target.topic, &key, base + range.start..base + range.end).await;
+            let read = self.bytes(&target, &key, base + range.start..base + range.end).await;
             read.map(|bytes| (bytes, permit))
         };
         let (footer, blocks) = tokio::join!(biased; self.load_footer(target), blocks);
@@ -93,7 +97,7 @@ impl ReaderInner {
         let (shape, base) = (target.object.shape, target.object.base());
         let _permit = self.acquire_for(target.topic, shape.size, prefetch).await;
         let begun = self.meters.now();
-        let read = self.blobs.range(key, base..base + shape.size).await;
+        let read = self.stores.get(target.object.store)?.range(key, base..base + shape.size).await;
         let footer = read.map_err(ObjectError::from).and_then(|bytes| {
             let tail = &bytes[shape.footer_offset as usize..];
             verify::footer_of(key, target.ledger, &shape, tail).map(|footer| (footer, bytes))
@@ -165,7 +169,9 @@ impl ReaderInner {
     ) -> Result<(), ObjectError> {
         let key = target.object.key(&self.cluster, target.topic, target.ledger);
         let (span, base) = (verify::span(rows), target.object.base());
-        let mut hedged_read = HedgedRead::new(self, target.topic, &key, base + span.start..base + span.end);
+        let blobs = self.stores.get(target.object.store)?;
+        let mut hedged_read =
+            HedgedRead::new(self, blobs, target.topic, &key, base + span.start..base + span.end);
         let mut assembler = BlockAssembler::new(rows);
         while let Some(mut piece) = hedged_read.next().await? {
             while let Some((row, block)) = assembler.cut(&mut piece) {
@@ -182,12 +188,12 @@ impl ReaderInner {
         Ok(())
     }
 
-    async fn bytes(&self, topic: TopicId, key: &str, span: Range<u64>) -> Result<Bytes, ObjectError> {
+    async fn bytes(&self, target: &Target, key: &str, span: Range<u64>) -> Result<Bytes, ObjectError> {
         let begun = self.meters.now();
-        let read = self.blobs.range(key, span).await;
+        let read = self.stores.get(target.object.store)?.range(key, span).await;
         self.count(read.as_ref().map_or(0, Bytes::len), read.is_ok());
         let bytes = read.as_ref().ok().map(|bytes| bytes.len() as u64);
-        self.meters.read_back(topic, begun, false, bytes);
+        self.meters.read_back(target.topic, begun, false, bytes);
         Ok(read?)
     }
 

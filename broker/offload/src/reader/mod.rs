@@ -27,7 +27,7 @@ mod scheduler;
 #[cfg(test)]
 mod tests;
 
-use crate::blob::BlobStore;
+use crate::blob::Stores;
 use crate::disk_cache::{self, DiskCache};
 use crate::format::block::Entry;
 use crate::format::footer::Footer;
@@ -118,7 +118,7 @@ struct Indexes {
 }
 
 struct ReaderInner {
-    blobs: Arc<dyn BlobStore>,
+    stores: Stores,
     cluster: String,
     tasks: TaskGroup,
     pool: LowPriorityPool,
@@ -148,7 +148,7 @@ impl Reader {
     /// Creates a reader that spawns its requests in `tasks` and runs on the low-priority pool `pool`.
     #[must_use]
     pub fn new(
-        blobs: Arc<dyn BlobStore>,
+        stores: Stores,
         cluster: &str,
         limits: ReaderLimits,
         tasks: TaskGroup,
@@ -159,7 +159,7 @@ impl Reader {
         let (cache_bytes, in_flight) = (limits.cache_bytes, InFlight::new(limits.in_flight_bytes));
         let read_ahead = ReadAhead::new(cache_bytes as u64, in_flight.run_max());
         let shared = ReaderInner {
-            blobs,
+            stores,
             cluster: cluster.to_owned(),
             tasks,
             pool,

@@ -1,6 +1,7 @@
 //! Tests of the reader over the simulated store: returned entries and request counts.
 
 use super::*;
+use crate::blob::BlobStore as _;
 use crate::blob::sim::{Fault, Faults, SimBlobs};
 use crate::format::attributes::Attributes;
 use crate::format::block::Compression;
@@ -28,7 +29,7 @@ pub(super) fn reader(
     pool: LowPriorityPool,
 ) -> Reader {
     let meters = Meters::new(SystemClock::shared());
-    Reader::new(Arc::new(blobs.clone()), "c", limits, tasks.clone(), pool, meters, None)
+    Reader::new(Stores::only(Arc::new(blobs.clone())), "c", limits, tasks.clone(), pool, meters, None)
 }
 
 pub(super) async fn rig(entries: u64, bytes: usize, block_bytes: usize, cache: usize) -> Rig {
@@ -57,6 +58,7 @@ pub(super) async fn stored(
         owner_epoch: OwnerEpoch(1),
         attempt: 3,
         record: Bytes::new(),
+        derived: Default::default(),
     };
     let length = (0..entries).map(|id| entry(id).size() as u64).sum();
     let closed = LedgerTotals { entries, length };
@@ -68,7 +70,8 @@ pub(super) async fn stored(
     }
     let (last, shape) = writer.finish().unwrap();
     parts.push(last);
-    let object = ObjectRef { attempt: AttemptId(3), begun_ms: 0, shape, part: None };
+    let object =
+        ObjectRef { attempt: AttemptId(3), begun_ms: 0, shape, part: None, store: Default::default() };
     let target = Target { topic: TopicId(1), ledger: LedgerId(2), entries, object };
     blobs.put(&object.key("c", target.topic, target.ledger), parts, u64::MAX).await.unwrap();
     target

@@ -10,15 +10,28 @@ fn attempt(id: u64) -> Attempt {
         settled_ms: 100,
         owner_epoch: OwnerEpoch(1),
         compound_first: None,
+        store: Default::default(),
     }
 }
 
 fn seen(id: u64) -> ObjectPresent {
-    ObjectPresent::of(&ObjectRef { attempt: AttemptId(id), begun_ms: 5, shape: shape(), part: None })
+    ObjectPresent::of(&ObjectRef {
+        attempt: AttemptId(id),
+        begun_ms: 5,
+        shape: shape(),
+        part: None,
+        store: Default::default(),
+    })
 }
 
 fn gone(id: u64) -> ObjectMissing {
-    ObjectMissing::of(&ObjectRef { attempt: AttemptId(id), begun_ms: 5, shape: shape(), part: None })
+    ObjectMissing::of(&ObjectRef {
+        attempt: AttemptId(id),
+        begun_ms: 5,
+        shape: shape(),
+        part: None,
+        store: Default::default(),
+    })
 }
 
 fn shape() -> ObjectLayout {
@@ -61,7 +74,13 @@ fn an_abandoned_attempt_is_swept_after_its_settle_time() {
 
 #[test]
 fn a_ledger_whose_object_is_gone_goes_back_to_bookies_while_they_have_it() {
-    let object = ObjectRef { attempt: AttemptId(1), begun_ms: 5, shape: shape(), part: None };
+    let object = ObjectRef {
+        attempt: AttemptId(1),
+        begun_ms: 5,
+        shape: shape(),
+        part: None,
+        store: Default::default(),
+    };
     let gone = |id| Change::Return { gone: gone(id), now_ms: 1_000, grace_ms: 50 };
     let back = OffloadState::Committed(object, 100).apply(&gone(1)).unwrap();
     assert_eq!((back.next, back.tombstone), (OffloadState::Bookies, false));

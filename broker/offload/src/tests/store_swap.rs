@@ -96,7 +96,11 @@ async fn world(part_bytes: u64, ledgers: u64) -> (World, Arc<SwappableStore>) {
     let world = World::over(part_bytes, ledgers, |right, meta| {
         let (other, plan) = (SimBlobs::default(), Mutex::default());
         let store = swappable.insert(Arc::new(SwappableStore { right, other, plan })).clone();
-        let place = StoreLocation { cluster: "c".to_owned(), here: "file:///mnt/store".to_owned() };
+        let place = StoreLocation {
+            cluster: "c".to_owned(),
+            here: "file:///mnt/store".to_owned(),
+            store: Default::default(),
+        };
         let clock = Arc::new(ManualClock::at_wall_ms(0));
         Arc::new(GuardedStore::new(store, meta, clock, Rng::seeded(9), place))
     });

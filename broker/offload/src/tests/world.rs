@@ -166,7 +166,7 @@ fn offloader(
 ) -> Offloader {
     let config = Config { part_size: ByteSize(part_bytes), block_size: ByteSize(300), ..Config::default() };
     let meters = Meters::new(clock.clone());
-    Offloader::new(store.clone(), clock.clone(), Rng::seeded(5), config, meters, pool)
+    Offloader::new(Default::default(), store.clone(), clock.clone(), Rng::seeded(5), config, meters, pool)
 }
 
 impl World {
@@ -239,6 +239,7 @@ impl World {
             owner_epoch: OwnerEpoch(self.epoch.load(Ordering::Relaxed)),
             attempt: 0,
             record: Bytes::new(),
+            derived: Default::default(),
         };
         Job { attributes, closed: self.closed }
     }
@@ -292,7 +293,13 @@ impl World {
         let nothing = ObjectLayout { size: 0, footer_offset: 0, footer_crc: 0 };
         let attempt = state.attempt().unwrap_or(AttemptId(0));
         let object = state.object().copied();
-        let object = object.unwrap_or(ObjectRef { attempt, begun_ms: 0, shape: nothing, part: None });
+        let object = object.unwrap_or(ObjectRef {
+            attempt,
+            begun_ms: 0,
+            shape: nothing,
+            part: None,
+            store: Default::default(),
+        });
         let early = Change::Release {
             seen: ObjectPresent::of(&object),
             now_ms: self.clock.wall_ms(),
@@ -349,7 +356,14 @@ impl World {
             let (id, begun_ms) = (object.attempt, object.begun_ms);
             let compound_first = object.part.map(|part| part.first);
             let settled_ms = begun_ms + 1000;
-            let attempt = Attempt { id, begun_ms, settled_ms, owner_epoch: OwnerEpoch(1), compound_first };
+            let attempt = Attempt {
+                id,
+                begun_ms,
+                settled_ms,
+                owner_epoch: OwnerEpoch(1),
+                compound_first,
+                store: Default::default(),
+            };
             *state = OffloadState::Prepared(attempt);
             let ops = vec![Op::delete(self.keys.tombstone(*ledger))];
             self.meta.inner.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
@@ -413,7 +427,9 @@ impl World {
         for (ledger, state) in self.states() {
             let Some(object) = state.object().copied() else { continue };
             let held = CommittedLedger { topic: TOPIC, ledger, closed: self.closed, object };
-            let Ok(seen) = release::check_present(&*self.store, "c", &held).await else { continue };
+            let Ok(seen) = release::check_present(&*self.store, "c", &[held]).await.remove(0) else {
+                continue;
+            };
             let release = Change::Release { seen, now_ms: self.clock.wall_ms(), lag_ms: 600_000 };
             let _unknown_outcome = handle.change_one(ledger, release).await;
         }
@@ -500,8 +516,16 @@ impl World {
     /// Runs the scheduled deletions and returns how many must still wait, or `None` if the run failed.
     async fn sweep(&self) -> Option<usize> {
         let now = self.clock.wall_ms();
-        let swept =
-            crate::sweep::sweep(&*self.meta, &self.keys, &self.blobs, "c", &self.meters(), now).await.ok()?;
+        let swept = crate::sweep::sweep(
+            &*self.meta,
+            &self.keys,
+            &crate::blob::Stores::only(Arc::new(self.blobs.clone())),
+            "c",
+            &self.meters(),
+            now,
+        )
+        .await
+        .ok()?;
         (swept.failed == 0).then_some(swept.waiting)
     }
 

@@ -14,6 +14,7 @@ use super::event::RefreshedRecord;
 use super::jobs::OffloadChange;
 use super::open::Opened;
 use super::record;
+use super::side::objects;
 use super::state::{Change, Segment, State};
 use geminga_bookie_client::ledgers::{ClosePlan, CreatePlan};
 use geminga_bookie_client::record::ClosedLedger;
@@ -162,6 +163,13 @@ impl CommittedRecord {
         }
         let mut next = self.state.clone();
         next.apply(&update.change);
+        let kept = if deletes { &[] } else { &next.side_objects[..] };
+        obsolete.garbage.extend(objects::removed(
+            &self.state.side_objects,
+            kept,
+            now,
+            removal_grace_ms(deps),
+        ));
         let remaining = if deletes { &[] } else { next.segments() };
         for (ledger, garbage) in
             unreferenced(obsolete.garbage, remaining.iter().map(|segment| &segment.offload))

@@ -14,7 +14,7 @@ use super::open::{self, CreateMode, OpenError};
 use super::read::{self, ReadAhead};
 use super::read_source::Sources;
 use super::refresh::{BookieReader, LastRefresh};
-use super::side::{SideChange, SideFactory, SideLedger, SideReader};
+use super::side::{SideChange, SideFactory, SideLedger, SideObject, SideReader};
 use super::state::State;
 use super::write_path::{Life, WritePath};
 use geminga_bookie_client::quorum::QuorumSpec;
@@ -223,6 +223,12 @@ impl ManagedLedger {
     #[must_use]
     pub fn side_ledgers(&self) -> &[SideLedger] {
         &self.state().side
+    }
+
+    /// The copies of the topic's derived state in the object store.
+    #[must_use]
+    pub fn side_objects(&self) -> &[SideObject] {
+        &self.state().side_objects
     }
 
     /// Returns a reader of a side ledger; `None` if the topic does not list it.

@@ -340,6 +340,7 @@ impl ManagedLedger {
             owner_epoch: self.cx.deps.owner_epoch,
             attempt: 0,
             record: segment.ledger().encode(),
+            derived: Default::default(),
         };
         let reader = LedgerReader::new(self.sources().of(ledger), segment.last(), tier.pool.clone());
         Some((Job { attributes, closed: segment.closed() }, reader))

@@ -3,6 +3,7 @@
 //!
 //! Decoding rejects an unknown version and an inconsistent list of ledgers.
 
+use super::side::objects::StoredObject;
 use super::side::summary::Summary;
 use super::side::{Purpose, SideLedger};
 use super::state::{OpenTail, Segment, State};
@@ -80,6 +81,8 @@ struct StoredTopic {
     last_batch: Option<u32>,
     #[prost(message, repeated, tag = "17")]
     side: Vec<StoredSide>,
+    #[prost(message, repeated, tag = "30")]
+    side_objects: Vec<StoredObject>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -195,6 +198,7 @@ pub fn encode(state: &State, op_id: u64) -> Bytes {
         last_stamp_ms: state.last_stamp_ms,
         next_ordinal: state.next_ordinal,
         last_batch: state.batch.filter(|(at, _)| Some(*at) == last).map(|(_, messages)| messages),
+        side_objects: state.side_objects.iter().map(StoredObject::new).collect(),
         side: state.side.iter().map(StoredSide::new).collect(),
     }
     .encode_to_vec()
@@ -217,6 +221,7 @@ pub fn decode(bytes: &[u8]) -> Result<(State, u64), RecordError> {
     state.last_stamp_ms = stored.last_stamp_ms;
     state.last = stored.last_ledger.map(|l| Position::new(LedgerId(l), EntryId(stored.last_entry)));
     state.batch = state.last.zip(stored.last_batch);
+    state.side_objects = stored.side_objects.iter().map(StoredObject::parse).collect::<Result<_, _>>()?;
     state.side = stored.side.into_iter().map(StoredSide::parse).collect::<Result<_, _>>()?;
     let mut segments = Vec::with_capacity(stored.segments.len());
     for s in stored.segments {

@@ -10,7 +10,7 @@
 //! between.
 
 use super::config::{Config, Retention};
-use super::side::SideLedger;
+use super::side::{ObjectChange, SideLedger, SideObject};
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_common::clock::Mono;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, Position, TopicId};
@@ -156,6 +156,8 @@ pub struct Change {
     pub side_added: Option<SideLedger>,
     /// Removes these side ledgers.
     pub side_removed: Vec<LedgerId>,
+    /// Changes the side objects.
+    pub side_objects: Option<Box<ObjectChange>>,
 }
 
 /// The content of the topic record, plus the progress of the open ledger.
@@ -186,6 +188,8 @@ pub struct State {
     pub last_stamp_ms: u64,
     /// The topic's side ledgers, oldest first.
     pub side: Vec<SideLedger>,
+    /// The copies of the topic's derived state in the object store.
+    pub side_objects: Vec<SideObject>,
     segments: Vec<Segment>,
     /// For each closed ledger, the total entries and bytes of all earlier ones.
     sums: Vec<(u64, u64)>,
@@ -209,6 +213,7 @@ impl State {
             next_ordinal: 0,
             last_stamp_ms: 0,
             side: Vec::new(),
+            side_objects: Vec::new(),
             segments: Vec::new(),
             sums: Vec::new(),
             open: None,
@@ -306,6 +311,7 @@ impl State {
             }
         }
         self.side.retain(|side| !change.side_removed.contains(&side.ledger.id));
+        change.side_objects.iter().for_each(|change| change.apply(&mut self.side_objects));
         self.side.extend(change.side_added.clone());
         self.sum_up();
     }

@@ -453,7 +453,8 @@ fn offload_state_round_trips_in_a_version_that_older_builds_refuse() {
     let mut s = chain();
     assert_eq!(record::encode(&s, 1)[..2], [8, 1], "a topic without offloaded ledgers is written as ever");
     let shape = geminga_offload::writer::ObjectLayout { size: 900, footer_offset: 800, footer_crc: 7 };
-    let object = ObjectRef { attempt: AttemptId(u64::MAX), begun_ms: 5, shape, part: None };
+    let object =
+        ObjectRef { attempt: AttemptId(u64::MAX), begun_ms: 5, shape, part: None, store: Default::default() };
     let offload = vec![(LedgerId(7), OffloadState::Committed(object, 6))];
     s.apply(&Change { offload: offload.clone(), ..Change::default() });
     let stored = record::encode(&s, 1);

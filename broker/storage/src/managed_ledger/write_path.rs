@@ -360,6 +360,7 @@ impl WritePath {
                 }
             },
             Job::Side(_, side) => {
+                change.side_objects.clone_from(&side.objects);
                 change.side_removed.clone_from(&side.remove);
                 if let Some(added) = &side.add {
                     (change.side_added, side_close) = (Some(added.side.clone()), added.close.clone());

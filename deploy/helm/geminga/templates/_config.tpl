@@ -33,7 +33,21 @@ empty are left out. Values are written as JSON, because toToml writes the intege
 {{- range $key, $value := $keys }}
 {{ $key }} = {{ toJson $value }}
 {{- end }}
+{{- if eq $role "broker" }}
+{{- range $store := $.Values.offload.stores }}
+[[broker.offload.stores]]
+{{- range $key, $value := omit $store "credentialsSecretName" }}
+{{ snakecase $key }} = {{ toJson $value }}
 {{- end }}
+{{- if $store.credentialsSecretName }}
+env_prefix = {{ include "geminga.storePrefix" $store | quote }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The prefix of the environment variables of a named object store. */}}
+{{- define "geminga.storePrefix" }}STORE_{{ .name | upper | replace "-" "_" }}_{{ end }}
 
 {{- define "geminga.nodeKeys" }}
 {{- $v := .Values }}
@@ -93,6 +107,7 @@ auth.metrics_roles: {{ if $authenticates }}{{ toJson $v.auth.metricsRoles }}{{ e
 offload.url: {{ quote $v.offload.url }}
 offload.region: {{ quote $v.offload.region }}
 offload.endpoint: {{ quote $v.offload.endpoint }}
+offload.stores:
 {{- end }}
 
 {{- define "geminga.bookieKeys" }}

@@ -72,9 +72,17 @@ spec:
             {{- range $values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
+          {{- $secrets := list }}
           {{- with .Values.offload.credentialsSecretName }}
-          envFrom:
-            - secretRef: {name: {{ quote . }}}
+            {{- $secrets = append $secrets (dict "secretRef" (dict "name" .)) }}
+          {{- end }}
+          {{- range $store := .Values.offload.stores }}
+            {{- with .credentialsSecretName }}
+              {{- $secrets = append $secrets (dict "secretRef" (dict "name" .) "prefix" (include "geminga.storePrefix" $store)) }}
+            {{- end }}
+          {{- end }}
+          {{- with $secrets }}
+          envFrom: {{ toJson . }}
           {{- end }}
           ports:
             {{- range $name, $port := include "geminga.clientPorts" . | fromYaml }}

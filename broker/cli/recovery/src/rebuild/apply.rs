@@ -3,24 +3,34 @@
 
 use super::error::RebuildError;
 use super::finding::Finding;
-use super::plan::{Plan, Topic};
+use super::plan::{Adoption, Plan, Topic};
 use super::planner::{Existing, existing};
 use crate::running_brokers::live_brokers;
+use crate::store::{Store, blobs_of};
 use geminga_bookie_client::ledgers::raise_ids;
 use geminga_broker_catalog::{Defaults, NamespaceError, Namespaces, Retention, Tenant};
+use geminga_broker_storage::managed_ledger::side::SideObject;
 use geminga_broker_storage::managed_ledger::{record, topic_ids};
+use geminga_common::clock::Clock;
 use geminga_common::ids::{LedgerId, TopicId};
+use geminga_common::metadata::TXN_OPS_MAX;
+use geminga_common::metadata::cluster_level::{self, Level};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOutcome};
 use geminga_common::names::TopicName;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
+use geminga_offload::format::derived::StateObject;
 use geminga_offload::identity::{IdentityRecord, StoreId};
+use geminga_offload::key::{self, AttemptId};
+use geminga_offload::small;
+use geminga_offload::state::{ObjectRef, OffloadState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The most attempts to write a topic's metadata record when other writers interfere.
 const ATTEMPTS: usize = 8;
+const UPLOAD_TIMEOUT_MS: u64 = 600_000;
 /// Infinite retention, so that rebuilt topics, which have no subscriptions, are not trimmed.
 const KEEP_FOREVER: Retention = Retention { time_minutes: -1, size_mb: -1 };
 
@@ -30,10 +40,14 @@ pub struct Target {
     pub meta: Arc<dyn MetadataStore>,
     /// Name of the cluster.
     pub cluster: String,
-    /// The bucket's name, for output and for the metadata record that says which bucket the cluster uses.
-    pub place: String,
-    /// The bucket identity that the operator passed with `--adopt` to confirm taking the bucket over.
-    pub adopt: Option<StoreId>,
+    /// The stores that the plan was made from.
+    pub stores: Vec<Store>,
+    /// The identities that the operator passed with `--adopt` to confirm taking the stores over.
+    pub adopt: Vec<StoreId>,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
+    /// How long obsolete objects are kept, in ms.
+    pub grace_ms: u64,
     /// Whether this process has exclusive access to the metadata, so that no broker can be running.
     pub alone: bool,
 }
@@ -44,16 +58,22 @@ pub struct Target {
 /// # Errors
 /// See [`RebuildError`]. Another run continues where this one stopped.
 pub async fn apply(target: &Target, plan: &mut Plan, tasks: &TaskGroup) -> Result<(), RebuildError> {
-    let Target { meta, cluster, place, adopt, alone } = target;
+    let Target { meta, cluster, adopt, alone, .. } = target;
     let keys = Keys::new(cluster);
-    if let Some((_, tag)) = &plan.identity
-        && *adopt != Some(tag.id)
+    if let Some(Adoption { place, identity: tag, .. }) =
+        plan.adoptions.iter().find(|it| !adopt.contains(&it.identity.id))
     {
         let (here, owner) = (place.clone(), tag.to_string());
         return Err(RebuildError::NotAdopted { here, owner, id: tag.id });
     }
     if !alone {
         require_no_brokers(&**meta, &keys).await?;
+    }
+    cluster_level::initialize(&**meta, &keys).await?;
+    let has_state = |topic: &Topic| topic.restored.is_some() || !topic.state.side_objects.is_empty();
+    let is_extended = target.stores.len() > 1 || plan.topics.iter().any(|it| !it.attached && has_state(it));
+    if is_extended && cluster_level::read(&**meta, &keys).await? < Level::EXTENDED_STATE {
+        return Err(RebuildError::LevelTooLow);
     }
     if let Some((ledger, topic)) = plan.highest {
         raise(&**meta, &keys, ledger, topic).await?;
@@ -64,16 +84,72 @@ pub async fn apply(target: &Target, plan: &mut Plan, tasks: &TaskGroup) -> Resul
         error => RebuildError::Namespace("the tenants and namespaces".to_owned(), error),
     })?;
     let counts = partitions(&plan.topics);
+    share_schemas(&mut plan.topics);
     let mut left = Vec::new();
     for topic in plan.topics.iter_mut().filter(|topic| !topic.attached) {
-        match attach(&**meta, &keys, cluster, &namespaces, &counts, topic).await {
+        match attach(target, &keys, &namespaces, &counts, topic).await {
             Ok(()) => topic.attached = true,
             Err(Failure::Topic(why)) => left.push(Finding::NotAttached { topic: topic.name.clone(), why }),
             Err(Failure::All(error)) => return Err(error),
         }
     }
     plan.findings.extend(left);
-    adopt_bucket(&**meta, &keys, place, plan).await
+    // The default store comes last, because it keeps brokers from starting.
+    while let Some(adoption) = plan.adoptions.pop() {
+        adopt_bucket(&**meta, &keys, adoption).await?;
+    }
+    Ok(())
+}
+
+/// Gives all partitions of a topic the newest of their copies of its schemas.
+fn share_schemas(topics: &mut [Topic]) {
+    let mut copies: Vec<_> =
+        topics.iter().filter_map(|it| Some((it.name.base(), it.schemas.clone()?))).collect();
+    copies.sort_by_key(|(_, copy)| copy.written_ms);
+    let newest: BTreeMap<_, _> = copies.into_iter().collect();
+    topics.iter_mut().for_each(|topic| topic.schemas = newest.get(&topic.name.base()).cloned());
+}
+
+/// Writes the records of a topic's schemas. The last one lists the versions, and makes them visible.
+async fn restore_schemas(meta: &dyn MetadataStore, head: String, copy: &StateObject) -> Result<(), Failure> {
+    let absent = Compare::Absent(head.clone());
+    for record in &copy.schemas {
+        let key = format!("{head}{}", record.suffix);
+        let put =
+            Txn { compares: vec![absent.clone()], ops: vec![Op::put(key.clone(), record.value.clone())] };
+        if matches!(meta.txn(put).await?, TxnOutcome::CompareFailed)
+            && key != head
+            && meta.get(&key).await?.is_none_or(|stored| stored.value != record.value)
+        {
+            let why = "other schemas exist under its name. Delete them with force and run the command again";
+            return Err(Failure::Topic(why.to_owned()));
+        }
+    }
+    Ok(())
+}
+
+/// Schedules the deletion of a topic's obsolete objects, and uploads the state for its first load. If the topic is
+/// not created after this, the next run finds that object obsolete.
+async fn prepare_objects(target: &Target, keys: &Keys, topic: &mut Topic) -> Result<(), RebuildError> {
+    let (id, now_ms) = (topic.state.topic_id, target.clock.wall_ms());
+    let schedule = |(ledger, object): &(LedgerId, ObjectRef)| {
+        let garbage = OffloadState::Released(*object).remove(now_ms, target.grace_ms).0?;
+        Some(Op::put(keys.object_garbage(object.attempt.0), garbage.encode(id, *ledger)))
+    };
+    for objects in topic.obsolete.chunks(TXN_OPS_MAX) {
+        target
+            .meta
+            .txn(Txn { compares: Vec::new(), ops: objects.iter().filter_map(schedule).collect() })
+            .await?;
+    }
+    let Some((store, state)) = topic.restored.take() else { return Ok(()) };
+    let (attempt, ledger) = (AttemptId(Rng::from_system().next_u64()), key::RESTORED);
+    let (blobs, key) =
+        (blobs_of(&target.stores, store)?, key::object(&target.cluster, now_ms, id, ledger, attempt));
+    let shape = small::put(blobs, &key, state.seal(), now_ms + UPLOAD_TIMEOUT_MS).await?;
+    let offload = OffloadState::Released(ObjectRef { attempt, begun_ms: now_ms, shape, part: None, store });
+    topic.state.side_objects.push(SideObject { ledger, version: 0, offload });
+    Ok(())
 }
 
 async fn require_no_brokers(meta: &dyn MetadataStore, keys: &Keys) -> Result<(), RebuildError> {
@@ -129,14 +205,18 @@ fn classify(what: &str, error: NamespaceError) -> Failure {
 }
 
 async fn attach(
-    meta: &dyn MetadataStore,
+    target: &Target,
     keys: &Keys,
-    cluster: &str,
     namespaces: &Namespaces,
     counts: &BTreeMap<TopicName, u32>,
-    topic: &Topic,
+    topic: &mut Topic,
 ) -> Result<(), Failure> {
+    let (meta, cluster) = (&*target.meta, &target.cluster);
     create_parents(cluster, namespaces, counts, &topic.name).await?;
+    if let Some(copy) = &topic.schemas {
+        restore_schemas(meta, keys.schema(&topic.name), copy).await?;
+    }
+    prepare_objects(target, keys, topic).await.map_err(Failure::All)?;
     let key = keys.topic(&topic.name);
     for _ in 0..ATTEMPTS {
         let guard = namespaces.topic_creation_guard(&topic.name).await;
@@ -203,15 +283,10 @@ fn unless(
 }
 
 /// Stores the bucket's identity in the metadata.
-async fn adopt_bucket(
-    meta: &dyn MetadataStore,
-    keys: &Keys,
-    place: &str,
-    plan: &mut Plan,
-) -> Result<(), RebuildError> {
-    let Some((stored, tag)) = plan.identity.take() else { return Ok(()) };
-    let key = keys.object_store();
-    let named = IdentityRecord { id: tag.id, confirmed: true, place: place.to_owned(), made_ms: tag.made_ms };
+async fn adopt_bucket(meta: &dyn MetadataStore, keys: &Keys, adoption: Adoption) -> Result<(), RebuildError> {
+    let Adoption { name, place, stored, identity: tag } = adoption;
+    let key = name.identity_key(keys);
+    let named = IdentityRecord { id: tag.id, confirmed: true, place, made_ms: tag.made_ms };
     let unchanged = match stored {
         None => Compare::Absent(key.clone()),
         Some(stored) => Compare::ValueIs(key.clone(), stored.value),
@@ -223,6 +298,5 @@ async fn adopt_bucket(
             return Err(RebuildError::Contended(key));
         }
     }
-    plan.to_adopt = None;
     Ok(())
 }

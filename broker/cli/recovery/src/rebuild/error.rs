@@ -5,8 +5,10 @@ use geminga_broker_catalog::NamespaceError;
 use geminga_broker_storage::managed_ledger::record::RecordError;
 use geminga_common::error::{Code, Coded};
 use geminga_common::metadata::MetaError;
+use geminga_common::metadata::cluster_level::LevelError;
 use geminga_offload::blob::BlobError;
 use geminga_offload::identity::StoreId;
+use geminga_offload::verify::ObjectError;
 
 /// Why planning or applying a rebuild failed. The next run skips the work that was completed.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +46,15 @@ pub enum RebuildError {
     /// An id counter cannot be decoded.
     #[error("the counter {0} cannot be read: {1}; use a build as new as the brokers'")]
     Counter(String, RecordError),
+    /// The cluster level cannot be read.
+    #[error(transparent)]
+    Level(#[from] LevelError),
+    /// The metadata belongs to a cluster whose nodes may not understand the rebuilt topics.
+    #[error("the rebuild needs cluster level 7. Run `geminga admin cluster-level --raise`")]
+    LevelTooLow,
+    /// The state of a topic cannot be uploaded.
+    #[error("cannot write a topic's state to the object store: {0}")]
+    Upload(#[from] ObjectError),
     /// Another process is writing the same records.
     #[error("another process is changing {0}. Stop it and run the command again")]
     Contended(String),
@@ -69,6 +80,9 @@ impl Coded for RebuildError {
             RebuildError::NotAdopted { .. } => Code::OBJECT_STORE_FOREIGN,
             RebuildError::Running(_) => Code::CLUSTER_RUNNING,
             RebuildError::Namespace(..) | RebuildError::Counter(..) => Code::RECORD_UNREADABLE,
+            RebuildError::Level(error) => error.code(),
+            RebuildError::LevelTooLow => Code::PRECONDITION_FAILED,
+            RebuildError::Upload(error) => error.code(),
             RebuildError::Contended(_) => Code::METADATA_UNKNOWN,
         }
     }

@@ -1,6 +1,6 @@
 //! `geminga admin storage rebuild`: recreates topics from the object store after all bookies and all metadata
-//! are lost. Offloaded messages are restored. Messages that were only on bookies, subscriptions, schemas and
-//! policies are not.
+//! are lost. Offloaded messages are restored, with their schemas, compacted views, record times and
+//! transaction outcomes. Messages that were only on bookies, subscriptions and policies are not.
 //!
 //! | Step | Action | If interrupted |
 //! |---|---|---|
@@ -10,12 +10,14 @@
 //! | 4 Topics | Creates each topic with one transaction, all ledgers `Released` | The next run continues |
 //! | 5 Adoption | Stores the bucket's identity in the metadata | Brokers refuse to start (`GM-6010`) |
 //!
-//! Step 4 first creates a missing tenant, namespace and partition count, and sets infinite retention. Step 5
+//! Step 4 first creates a missing tenant, namespace and partition count, and sets infinite retention. It
+//! stores the schemas, and uploads the state that the topic's first load copies to the bookies. Step 5
 //! comes last so that no broker serves a partly rebuilt cluster.
 //!
 //! Invariants:
 //!
-//! - No object or upload is written, replaced or deleted.
+//! - No ledger is written, replaced or deleted. Only superseded state of a topic that is being created is
+//!   scheduled for deletion.
 //! - An existing topic is never changed. If it differs from the bucket, that is reported.
 //! - Nothing is written unless the operator or the metadata names the bucket's identity.
 //! - New ledgers get ids above all ids found, so no bookie or object key sees an id twice.
@@ -27,6 +29,7 @@
 //! Brokers must be stopped. They lease ids in blocks, and would hand out ids from before step 3.
 
 mod apply;
+mod derived;
 mod error;
 mod finding;
 mod objects;

@@ -6,17 +6,22 @@
 
 use super::finding::Finding;
 use super::plan::Options;
+use crate::store::Store;
 use geminga_bookie_client::entry::Header;
 use geminga_bookie_client::record::ClosedLedger;
+use geminga_broker_storage::compacted::Summary;
 use geminga_broker_storage::managed_ledger::state::Segment;
 use geminga_common::ids::{LedgerId, MessageIndex, OwnerEpoch, TopicId};
 use geminga_offload::blob::{BlobError, BlobStore};
+use geminga_offload::format::derived::{Derived, StateObject};
 use geminga_offload::format::footer::Footer;
 use geminga_offload::format::{FormatError, block};
 use geminga_offload::key::{self, ParsedKey};
+use geminga_offload::small;
 use geminga_offload::state::{ObjectRef, OffloadState};
 use geminga_offload::verify::{self, ObjectError};
 use geminga_offload::writer::LedgerTotals;
+use geminga_offload::writer::ObjectLayout;
 
 /// An offloaded ledger that was found in an object of the bucket.
 #[derive(Clone, Debug)]
@@ -34,6 +39,18 @@ pub(super) struct Found {
     pub(super) end: MessageIndex,
     /// The timestamp of the ledger's last entry, in milliseconds since 1970.
     pub(super) last_stamp_ms: u64,
+    pub(super) derived: Derived,
+    /// Set if the ledger is a compacted view.
+    pub(super) view: Option<Box<Summary>>,
+}
+
+/// An object that holds no ledger.
+pub(super) struct Small {
+    pub(super) key: String,
+    pub(super) named: ParsedKey,
+    pub(super) object: ObjectRef,
+    /// `None` for the kinds that a rebuild replaces.
+    pub(super) state: Option<StateObject>,
 }
 
 impl Found {
@@ -59,6 +76,7 @@ impl Found {
 pub(super) enum Read {
     /// A usable ledger.
     Found(Box<Found>),
+    Small(Box<Small>),
     /// The key is a valid object key, but the content is unusable.
     Unusable(ParsedKey, Finding),
     /// The key is not a valid object key.
@@ -69,7 +87,7 @@ pub(super) enum Read {
 
 /// Reads one listed object, and returns a result for each of its ledgers.
 pub(super) async fn read(
-    blobs: &dyn BlobStore,
+    store: &Store,
     cluster: &str,
     key: String,
     size: u64,
@@ -79,7 +97,13 @@ pub(super) async fn read(
         let why = "its key does not have the format of an offloaded ledger";
         return Ok(vec![Read::InvalidKey(Finding::Spare { key, size, why })]);
     };
-    let ledgers = match verify::discover(blobs, &key, size, &named).await {
+    if !key::is_ledger(named.ledger) {
+        return Ok(vec![
+            read_small(store, &key, size, named).await.or_else(|error| failed(key, named, error))?,
+        ]);
+    }
+    let blobs = &*store.blobs;
+    let ledgers = match verify::discover(blobs, &key, size, &named, store.name).await {
         Ok(ledgers) => ledgers,
         Err(error) => return Ok(vec![failed(key, named, error)?]),
     };
@@ -91,6 +115,19 @@ pub(super) async fn read(
         });
     }
     Ok(reads)
+}
+
+async fn read_small(store: &Store, key: &str, size: u64, named: ParsedKey) -> Result<Read, ObjectError> {
+    let (mut shape, mut state) = (ObjectLayout { size, footer_offset: 0, footer_crc: 0 }, None);
+    if [key::SCHEMAS, key::ABORTED].contains(&named.ledger) {
+        let bytes = if size == 0 { Default::default() } else { store.blobs.range(key, 0..size).await? };
+        let opened =
+            StateObject::open(&bytes).map_err(|error| ObjectError::Format { key: key.to_owned(), error })?;
+        (shape, state) = (small::shape_of(&bytes), Some(opened));
+    }
+    let object =
+        ObjectRef { attempt: named.attempt, begun_ms: named.begun_ms, shape, part: None, store: store.name };
+    Ok(Read::Small(Box::new(Small { key: key.to_owned(), named, object, state })))
 }
 
 fn failed(key: String, named: ParsedKey, error: ObjectError) -> Result<Read, BlobError> {
@@ -128,7 +165,10 @@ async fn open(
     if holds != (ledger_id, Some(footer.entries), footer.length) {
         return Err(other("its entries do not match its ledger's record"));
     }
-    if read_back {
+    let view = attributes.derived.view.as_ref();
+    let summary = view.map(|view| Summary::decode(&view.summary).map(Box::new)).transpose();
+    // A corrupt view would keep its topic from loading.
+    if read_back || view.is_some() {
         let closed = LedgerTotals { entries: footer.entries, length: footer.length };
         verify::whole(blobs, key, ledger_id, closed, &object).await?;
     }
@@ -144,8 +184,10 @@ async fn open(
         epoch: attributes.owner_epoch,
         segment,
         object,
-        end: MessageIndex(last.first_index.0 + u64::from(last.messages)),
-        last_stamp_ms: last.timestamp_ms.max(footer.last_publish_ms),
+        end: MessageIndex(view.map_or(last.first_index.0 + u64::from(last.messages), |view| view.end_index)),
+        last_stamp_ms: view.map_or(last.timestamp_ms.max(footer.last_publish_ms), |_| attributes.closed_ms),
+        derived: attributes.derived.clone(),
+        view: summary.map_err(|_| other("invalid summary of a compacted view"))?,
     })
 }
 

@@ -6,7 +6,10 @@ use geminga_common::error::Coded as _;
 use geminga_common::ids::{LedgerId, TopicId};
 use geminga_common::metadata::Record;
 use geminga_common::names::TopicName;
+use geminga_offload::format::derived::StateObject;
 use geminga_offload::identity::{IdentityObject, StoreId};
+use geminga_offload::state::ObjectRef;
+use geminga_offload::{StoreName, key};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -27,6 +30,21 @@ pub struct Topic {
     /// Whether the topic exists in the metadata, because it already did or because this rebuild created it.
     pub attached: bool,
     pub(super) state: State,
+    pub(super) schemas: Option<StateObject>,
+    /// What the topic's first load needs, and the store to put it in.
+    pub(super) restored: Option<(StoreName, StateObject)>,
+    /// Archive nodes and superseded side objects, with the ledger ids in their keys.
+    pub(super) obsolete: Vec<(LedgerId, ObjectRef)>,
+}
+
+/// A store that the metadata has no record of yet.
+#[derive(Debug)]
+pub(super) struct Adoption {
+    pub(super) name: StoreName,
+    pub(super) place: String,
+    /// The metadata's unconfirmed record under this name.
+    pub(super) stored: Option<Record>,
+    pub(super) identity: IdentityObject,
 }
 
 impl fmt::Display for Topic {
@@ -40,7 +58,10 @@ impl fmt::Display for Topic {
             f,
             "{}: {ledgers} ledgers, {entries} entries, {bytes} bytes, message indexes {first}..{end}",
             self.name
-        )
+        )?;
+        let has_view = self.state.side_objects.iter().any(|object| object.kind().is_none());
+        let parts = [self.schemas.as_ref().map(|_| ", schemas"), has_view.then_some(", compacted view")];
+        parts.into_iter().flatten().try_for_each(|part| f.write_str(part))
     }
 }
 
@@ -51,19 +72,20 @@ pub struct Plan {
     pub topics: Vec<Topic>,
     /// Objects and topics that are not restored.
     pub findings: Vec<Finding>,
-    /// The bucket's identity, if the metadata has no record of this bucket yet and must take it over.
-    pub to_adopt: Option<StoreId>,
     /// The highest ledger id and topic id found in the bucket.
     pub(super) highest: Option<(LedgerId, TopicId)>,
-    /// The metadata's current record of its bucket, and this bucket's identity. Set only if the metadata does
-    /// not name this bucket yet.
-    pub(super) identity: Option<(Option<Record>, IdentityObject)>,
+    /// The locations of the stores that hold nothing of this cluster.
+    pub(super) unused: Vec<String>,
+    pub(super) adoptions: Vec<Adoption>,
 }
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for topic in &self.topics {
             writeln!(f, "{} {topic}", if topic.attached { "=" } else { "+" })?;
+        }
+        for place in &self.unused {
+            writeln!(f, "- {place} holds no data of this cluster")?;
         }
         for finding in &self.findings {
             writeln!(f, "! {} {finding}", finding.code())?;
@@ -75,8 +97,15 @@ impl fmt::Display for Plan {
 }
 
 impl Plan {
+    /// The identities of the stores that the metadata must take over.
+    #[must_use]
+    pub fn to_adopt(&self) -> Vec<StoreId> {
+        self.adoptions.iter().map(|it| it.identity.id).collect()
+    }
+
     /// Raises the highest ledger id and topic id found in the bucket to at least `ledger` and `topic`.
     pub(super) fn record_ids(&mut self, ledger: LedgerId, topic: TopicId) {
+        let ledger = if key::is_ledger(ledger) { ledger } else { LedgerId(0) };
         let (ledgers, topics) = self.highest.get_or_insert((ledger, topic));
         (*ledgers, *topics) = ((*ledgers).max(ledger), (*topics).max(topic));
     }

@@ -1,10 +1,12 @@
 //! Plans a rebuild: reads the bucket, assembles its ledgers into topics, and compares them with the metadata.
 
+use super::derived::SideObjects;
 use super::error::RebuildError;
 use super::finding::Finding;
 use super::objects::{self, Found, Read};
-use super::plan::{Options, Plan, Topic};
+use super::plan::{Adoption, Options, Plan, Topic};
 use crate::fsck::{FsckError, bucket};
+use crate::store::{Store, blobs_of};
 use futures::StreamExt as _;
 use geminga_broker_storage::managed_ledger::record;
 use geminga_broker_storage::managed_ledger::state::State;
@@ -12,7 +14,7 @@ use geminga_common::ids::{LedgerId, Position, TopicId};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore};
 use geminga_common::names::TopicName;
-use geminga_offload::blob::{BlobError, BlobStore};
+use geminga_offload::blob::BlobError;
 use geminga_offload::identity::{IdentityRecord, InBucket, Step, StoreMismatch, decide, read_identity};
 use geminga_offload::key::ParsedKey;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Number of objects that are read concurrently.
 const CONCURRENT_READS: usize = 8;
 
-/// Reads the bucket and plans the rebuild, without writing anything. `place` names the bucket in messages.
+/// Reads the stores and plans the rebuild, without writing anything.
 /// `progress` receives the number of objects read and the total.
 ///
 /// # Errors
@@ -28,17 +30,29 @@ const CONCURRENT_READS: usize = 8;
 pub async fn plan(
     meta: &dyn MetadataStore,
     cluster: &str,
-    place: &str,
-    blobs: &dyn BlobStore,
+    stores: &[Store],
     options: &Options,
     progress: &(dyn Fn(usize, usize) + Sync),
 ) -> Result<Plan, RebuildError> {
     let mut plan = Plan::default();
-    check_identity(meta, cluster, place, blobs, &mut plan).await?;
-    let (objects, uploads) = bucket(blobs, cluster).await?;
-    plan.findings.extend(uploads.into_iter().map(|(key, id)| Finding::Upload { key, id: id.0 }));
+    let (mut objects, mut is_claimed) = (Vec::new(), false);
+    for store in stores {
+        let is_own = check_identity(meta, cluster, store, &mut plan).await?;
+        let (listed, uploads) = bucket(&*store.blobs, cluster).await?;
+        if !is_own && !listed.is_empty() {
+            return Err(RebuildError::Unclaimed(store.place.clone(), cluster.to_owned()));
+        }
+        is_claimed |= is_own;
+        plan.unused.extend((!is_own).then(|| store.place.clone()));
+        plan.findings.extend(uploads.into_iter().map(|(key, id)| Finding::Upload { key, id: id.0 }));
+        objects.extend(listed.into_iter().map(|(key, size)| (store, key, size)));
+    }
+    if !is_claimed {
+        return Err(RebuildError::Unclaimed(plan.unused.join(", "), cluster.to_owned()));
+    }
     let total = objects.len();
-    let reads = objects.into_iter().map(|(key, size)| objects::read(blobs, cluster, key, size, options));
+    let reads =
+        objects.into_iter().map(|(store, key, size)| objects::read(store, cluster, key, size, options));
     let mut reads = futures::stream::iter(reads).buffered(CONCURRENT_READS).enumerate();
     let mut read = Inventory::default();
     while let Some((nth, outcome)) = reads.next().await {
@@ -46,7 +60,7 @@ pub async fn plan(
         progress(nth + 1, total);
     }
     drop(reads);
-    read.topics(blobs, options, &mut plan).await?;
+    read.topics(stores, options, &mut plan).await?;
     for topic in &mut plan.topics {
         topic.attached = match existing(meta, cluster, topic).await? {
             Existing::Nothing => false,
@@ -67,29 +81,28 @@ pub async fn plan(
 }
 
 /// Checks that the metadata names this bucket, or names none and can therefore take this one over.
+/// Returns `false` for a store that was never used.
 async fn check_identity(
     meta: &dyn MetadataStore,
     cluster: &str,
-    place: &str,
-    blobs: &dyn BlobStore,
+    Store { name, place, blobs }: &Store,
     plan: &mut Plan,
-) -> Result<(), RebuildError> {
-    let key = Keys::new(cluster).object_store();
+) -> Result<bool, RebuildError> {
+    let key = name.identity_key(&Keys::new(cluster));
     let stored = meta.get(&key).await?;
     let recorded = stored.as_ref().map(|record| IdentityRecord::decode(&record.value)).transpose();
     let recorded = recorded.map_err(|why| FsckError::Identity(key, why))?;
-    let bucket = read_identity(blobs, cluster).await?;
+    let bucket = read_identity(&**blobs, cluster).await?;
     match (decide(cluster, place, recorded.as_ref(), &bucket), bucket) {
         (Step::Good, _) => {}
         // The metadata is not bound to another bucket, so this one can be adopted.
         (Step::Confirm | Step::Refuse(StoreMismatch::Taken { .. }), InBucket::Is(tag)) => {
-            plan.to_adopt = Some(tag.id);
-            plan.identity = Some((stored, tag));
+            plan.adoptions.push(Adoption { name: *name, place: place.clone(), stored, identity: tag });
         }
         (Step::Refuse(refusal), _) => return Err(FsckError::Wrong(refusal).into()),
-        _ => return Err(RebuildError::Unclaimed(place.to_owned(), cluster.to_owned())),
+        _ => return Ok(false),
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Whether the metadata already has a topic with the name of one to rebuild, and whether it is the same
@@ -139,6 +152,7 @@ pub(super) async fn existing(
 #[derive(Default)]
 struct Inventory {
     ledgers: BTreeMap<TopicId, BTreeMap<LedgerId, Vec<Found>>>,
+    side: BTreeMap<TopicId, SideObjects>,
     bad: Vec<(ParsedKey, Finding)>,
 }
 
@@ -147,8 +161,16 @@ impl Inventory {
         match read {
             Read::Found(found) => {
                 plan.record_ids(found.ledger(), found.topic);
+                if let Some(view) = &found.view {
+                    plan.record_ids(view.horizon.ledger, found.topic);
+                    return self.side.entry(found.topic).or_default().views.push(*found);
+                }
                 let topic = self.ledgers.entry(found.topic).or_default();
                 topic.entry(found.ledger()).or_default().push(*found);
+            }
+            Read::Small(small) => {
+                plan.record_ids(small.named.ledger, small.named.topic);
+                self.side.entry(small.named.topic).or_default().small.push(*small);
             }
             Read::Unusable(named, finding) => {
                 plan.record_ids(named.ledger, named.topic);
@@ -160,16 +182,12 @@ impl Inventory {
     }
 
     /// Groups the ledgers found in the bucket into the topics to rebuild.
-    async fn topics(
-        self,
-        blobs: &dyn BlobStore,
-        options: &Options,
-        plan: &mut Plan,
-    ) -> Result<(), BlobError> {
-        let mut chosen: BTreeMap<TopicId, Vec<Found>> = BTreeMap::new();
+    async fn topics(mut self, stores: &[Store], options: &Options, plan: &mut Plan) -> Result<(), BlobError> {
+        let with_view = self.side.iter().filter(|(_, side)| !side.views.is_empty());
+        let mut chosen: BTreeMap<TopicId, Vec<Found>> = with_view.map(|(id, _)| (*id, Vec::new())).collect();
         for (topic, ledgers) in self.ledgers {
             for (_, attempts) in ledgers {
-                chosen.entry(topic).or_default().extend(choose(blobs, attempts, options, plan).await?);
+                chosen.entry(topic).or_default().extend(choose(stores, attempts, options, plan).await?);
             }
         }
         for (named, finding) in self.bad {
@@ -184,15 +202,22 @@ impl Inventory {
                 finding => finding,
             });
         }
-        let mut by_name: BTreeMap<TopicName, Vec<State>> = BTreeMap::new();
+        let mut by_name: BTreeMap<TopicName, Vec<Topic>> = BTreeMap::new();
         for (id, found) in chosen {
-            match name_of(id, &found, options) {
-                Ok(name) => by_name.entry(name.clone()).or_default().extend(chain(id, &name, found, plan)),
+            let side = self.side.remove(&id).unwrap_or_default();
+            match name_of(id, &found, &side.views, options) {
+                Ok(name) => {
+                    by_name.entry(name.clone()).or_default().extend(chain(id, &name, &found, side, plan))
+                }
                 Err(finding) => plan.findings.push(finding),
             }
         }
-        for (name, states) in by_name {
-            plan.topics.extend(latest(name, states, &mut plan.findings));
+        for topics in by_name.into_values() {
+            plan.topics.extend(latest(topics, &mut plan.findings));
+        }
+        for small in self.side.into_values().flat_map(|side| side.small) {
+            let (size, why) = (small.object.shape.size, "its topic has no messages in the bucket");
+            plan.findings.push(Finding::Spare { key: small.key, size, why });
         }
         Ok(())
     }
@@ -201,7 +226,7 @@ impl Inventory {
 /// Picks one intact upload of a ledger. If there are several, prefers the latest owner's, and verifies all of
 /// its checksums first.
 async fn choose(
-    blobs: &dyn BlobStore,
+    stores: &[Store],
     mut attempts: Vec<Found>,
     options: &Options,
     plan: &mut Plan,
@@ -213,7 +238,10 @@ async fn choose(
         let (key, size) = (found.key.clone(), found.object.shape.size);
         if chosen.is_some() {
             plan.findings.push(Finding::Spare { key, size, why: "another upload of its ledger is intact" });
-        } else if several && !options.read_back && !found.is_intact(blobs).await? {
+        } else if several
+            && !options.read_back
+            && !found.is_intact(blobs_of(stores, found.object.store)?).await?
+        {
             let what = "a data block failed verification".to_owned();
             plan.findings.push(Finding::Damaged { key, what });
         } else {
@@ -224,8 +252,9 @@ async fn choose(
 }
 
 /// The topic's name from its objects, or else from the options.
-fn name_of(id: TopicId, found: &[Found], options: &Options) -> Result<TopicName, Finding> {
-    let stored = found.iter().rev().find_map(|found| TopicName::parse(found.name.as_ref()?).ok());
+fn name_of(id: TopicId, found: &[Found], views: &[Found], options: &Options) -> Result<TopicName, Finding> {
+    let stored =
+        found.iter().chain(views).rev().find_map(|found| TopicName::parse(found.name.as_ref()?).ok());
     stored.or_else(|| options.names.get(&id).cloned()).ok_or_else(|| Finding::Nameless {
         topic: id,
         ledgers: found.len(),
@@ -234,7 +263,13 @@ fn name_of(id: TopicId, found: &[Found], options: &Options) -> Result<TopicName,
 }
 
 /// Builds a topic's chain of ledgers and reports its gaps. Returns `None` if message indexes overlap.
-fn chain(id: TopicId, name: &TopicName, found: Vec<Found>, plan: &mut Plan) -> Option<State> {
+fn chain(
+    id: TopicId,
+    name: &TopicName,
+    found: &[Found],
+    side: SideObjects,
+    plan: &mut Plan,
+) -> Option<Topic> {
     for pair in found.windows(2) {
         let (end, next) = (pair[0].end, pair[1].segment.first_index);
         let (after, before) = (pair[0].ledger(), pair[1].ledger());
@@ -249,27 +284,38 @@ fn chain(id: TopicId, name: &TopicName, found: Vec<Found>, plan: &mut Plan) -> O
             plan.findings.push(Finding::Hole { topic: name.clone(), after, before, messages });
         }
     }
-    let (first, last) = (found.first()?, found.last()?);
+    let first = found.first().or(side.views.first())?;
     let mut state = State::new(id, BTreeMap::new(), first.segment.closed_ms);
-    state.next_index = last.end;
-    state.last = Some(Position::new(last.ledger(), last.segment.last()));
+    if let Some(last) = found.last() {
+        state.next_index = last.end;
+        state.last = Some(Position::new(last.ledger(), last.segment.last()));
+    }
     state.next_ordinal = found.len() as u64;
     state.last_stamp_ms = found.iter().map(|found| found.last_stamp_ms).max().unwrap_or_default();
-    let rises = state.set_chain(found.into_iter().map(|found| found.segment).collect(), None);
+    let rises = state.set_chain(found.iter().map(|found| found.segment.clone()).collect(), None);
     debug_assert!(rises, "they come in the order of their ids");
-    Some(state)
+    let mut topic = Topic {
+        name: name.clone(),
+        attached: false,
+        state,
+        schemas: None,
+        restored: None,
+        obsolete: Vec::new(),
+    };
+    side.add_to(&mut topic, found, &mut plan.findings);
+    Some(topic)
 }
 
 /// Of several topics with the same name, picks the one that was written last.
-fn latest(name: TopicName, mut states: Vec<State>, findings: &mut Vec<Finding>) -> Option<Topic> {
-    states.sort_by_key(|state| (state.last_stamp_ms, state.topic_id));
-    let state = states.pop()?;
-    findings.extend(states.iter().map(|older| Finding::Older {
-        topic: name.clone(),
+fn latest(mut topics: Vec<Topic>, findings: &mut Vec<Finding>) -> Option<Topic> {
+    topics.sort_by_key(|it| (it.state.last_stamp_ms, it.state.topic_id));
+    let topic = topics.pop()?;
+    findings.extend(topics.iter().map(|Topic { state: older, .. }| Finding::Older {
+        topic: topic.name.clone(),
         id: older.topic_id,
-        by: state.topic_id,
+        by: topic.state.topic_id,
         ledgers: older.segments().len(),
         bytes: older.segments().iter().map(|segment| segment.bytes()).sum(),
     }));
-    Some(Topic { name, attached: false, state })
+    Some(topic)
 }

@@ -10,7 +10,7 @@ use geminga_offload::state::Garbage;
 const STRANGER: &str = "test/202611/00/9/9-0000000000000009";
 
 async fn check(story: &OffloadRig, whole: bool) -> Report {
-    fsck(&story.rig.meta.inner, "test", "s3://here", &story.blobs, whole).await.unwrap()
+    fsck(&story.rig.meta.inner, "test", &super::only("s3://here", &story.blobs), whole).await.unwrap()
 }
 
 /// Runs fsck and returns the kind of each finding, in order.
@@ -80,7 +80,12 @@ async fn condemned_objects_and_unreadable_records_are_reported() {
     let story = OffloadRig::new();
     let (owner, ledgers) = story.released(1).await;
     let object = *owner.segment(ledgers[0]).offload.object().unwrap();
-    let garbage = Garbage { attempt: object.attempt, begun_ms: object.begun_ms, not_before_ms: u64::MAX };
+    let garbage = Garbage {
+        attempt: object.attempt,
+        begun_ms: object.begun_ms,
+        not_before_ms: u64::MAX,
+        store: Default::default(),
+    };
     let (meta, names) = (&story.rig.meta.inner, &story.rig.deps.keys);
     let condemned =
         Op::put(names.object_garbage(object.attempt.0), garbage.encode(owner.ml.topic_id(), ledgers[0]));

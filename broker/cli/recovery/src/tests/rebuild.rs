@@ -57,7 +57,12 @@ async fn claimed(story: &OffloadRig) -> SimBlobs {
 }
 
 async fn planned(meta: &dyn MetadataStore, blobs: &SimBlobs, options: &Options) -> Plan {
-    plan(meta, "test", PLACE, blobs, options, &|_, _| {}).await.unwrap()
+    plan(meta, "test", &super::only(PLACE, blobs), options, &|_, _| {}).await.unwrap()
+}
+
+fn target(meta: Arc<dyn MetadataStore>, blobs: &SimBlobs) -> Target {
+    let (stores, clock) = (super::only(PLACE, blobs), geminga_common::clock::SystemClock::shared());
+    Target { meta, cluster: "test".into(), stores, adopt: vec![STORE], clock, grace_ms: 0, alone: false }
 }
 
 async fn carried_out(
@@ -65,9 +70,8 @@ async fn carried_out(
     blobs: &SimBlobs,
     options: &Options,
 ) -> Result<Plan, RebuildError> {
-    let mut plan = plan(&*meta, "test", PLACE, blobs, options, &|_, _| {}).await?;
-    let target =
-        Target { meta, cluster: "test".into(), place: PLACE.into(), adopt: Some(STORE), alone: false };
+    let mut plan = plan(&*meta, "test", &super::only(PLACE, blobs), options, &|_, _| {}).await?;
+    let target = target(meta, blobs);
     let tasks = TaskGroup::new();
     let applied = apply(&target, &mut plan, &tasks).await;
     tasks.stop();
@@ -107,6 +111,21 @@ async fn a_rebuild_interrupted_at_any_write_resumes_and_restores_everything() {
 async fn ledgers_that_share_an_object_are_attached_again_from_its_directory() {
     let old = OffloadRig::new();
     cut_short_at_every_write(&old, left_together(&old).await).await;
+}
+
+#[tokio::test]
+async fn archive_nodes_are_scheduled_for_deletion_only_when_their_topic_is_created() {
+    let old = OffloadRig::new();
+    let (blobs, meta) = (left(&old, 3).await, fresh(&old).rig.meta);
+    let topic = blobs.keys().iter().find_map(|name| key::topic_of(name)).unwrap();
+    // The second node stands for one that the rebuilt topic has written.
+    for attempt in [1, 2] {
+        let node = key::object("test", 0, topic, key::ARCHIVE_NODE, key::AttemptId(attempt));
+        blobs.put(&node, vec!["node".into()], u64::MAX).await.unwrap();
+        assert_eq!(carried_out(meta.clone(), &blobs, &Options::default()).await.unwrap().findings, []);
+        let report = crate::fsck::fsck(&*meta, "test", &super::only(PLACE, &blobs), true).await.unwrap();
+        assert_eq!((report.to_be_removed, report.findings.len() as u64), (1, attempt - 1));
+    }
 }
 
 async fn cut_short_at_every_write(old: &OffloadRig, blobs: SimBlobs) {
@@ -234,9 +253,8 @@ async fn an_existing_topic_is_unchanged_and_adoption_needs_the_bucket_identity()
     for adopt in [None, Some(StoreId(78))] {
         let meta = fresh(&old).rig.meta;
         let mut plan = planned(&*meta, &blobs, &Options::default()).await;
-        assert_eq!(plan.to_adopt, Some(STORE));
-        let target =
-            Target { meta: meta.clone(), cluster: "test".into(), place: PLACE.into(), adopt, alone: true };
+        assert_eq!(plan.to_adopt(), [STORE]);
+        let target = Target { adopt: Vec::from_iter(adopt), alone: true, ..target(meta.clone(), &blobs) };
         let refused = apply(&target, &mut plan, &TaskGroup::new()).await.unwrap_err();
         assert_eq!(refused.code().to_string(), "GM-6010");
         assert!(refused.to_string().contains(&format!("--adopt {STORE}")), "{refused}");

@@ -97,7 +97,7 @@ impl Compactor {
     /// When [`Self::run`] may have work, in milliseconds since 1970.
     pub(super) fn wake_ms(&self, topic: &TopicState) -> Option<u64> {
         let is_used = topic.policies.compaction_threshold.is_some() || topic.compacted.is_some();
-        if !(is_used && matches!(self.phase, Phase::Idle) && topic.stores_state()) {
+        if !(is_used && matches!(self.phase, Phase::Idle) && topic.stores_state()) || topic.is_copying_view {
             return None;
         }
         let due_ms = self.progress(topic, topic.stable_end()).due_ms(&topic.policies)?;
@@ -208,7 +208,11 @@ impl Compactor {
             Ok(Compacted { ledger, removed }) => {
                 let done =
                     self.resume.reply(move |this, topic, done| this.finish(topic, done.map(|()| removed)));
-                self.replace_view(topic, SideChange { add: Some(ledger), remove: Vec::new() }, done);
+                self.replace_view(
+                    topic,
+                    SideChange { add: Some(ledger), remove: Vec::new(), objects: None },
+                    done,
+                );
             }
             Err(error) => self.finish(topic, Err(error)),
         }

@@ -140,7 +140,7 @@ pub(super) fn discard(topic: &mut TopicState, id: LedgerId, error: &SideError) {
 fn delete(topic: &mut TopicState, remove: Vec<LedgerId>) {
     topic.delay_index.runs.retain(|run| !remove.contains(&run.id));
     topic.delay_index.version += 1;
-    topic.change_side(SideChange { add: None, remove }, |_, _| {});
+    topic.change_side(SideChange { add: None, remove, objects: None }, |_, _| {});
 }
 
 /// Deletes, writes and merges runs as needed. The topic's task calls this whenever it wakes.
@@ -236,15 +236,18 @@ fn commit(
         }
     };
     let run = Run { id: ledger.id(), index: run };
-    topic.change_side(SideChange { add: Some(ledger), remove: remove.clone() }, move |topic, result| {
-        done(&mut topic.delay_index, result.is_ok());
-        if let Err(error) = result {
-            return failed(topic, error);
-        }
-        let index = &mut topic.delay_index;
-        index.buffered.subtract(&run.index.positions);
-        index.runs.retain(|run| !remove.contains(&run.id));
-        index.runs.push(Arc::new(run));
-        index.version += 1;
-    });
+    topic.change_side(
+        SideChange { add: Some(ledger), remove: remove.clone(), objects: None },
+        move |topic, result| {
+            done(&mut topic.delay_index, result.is_ok());
+            if let Err(error) = result {
+                return failed(topic, error);
+            }
+            let index = &mut topic.delay_index;
+            index.buffered.subtract(&run.index.positions);
+            index.runs.retain(|run| !remove.contains(&run.id));
+            index.runs.push(Arc::new(run));
+            index.version += 1;
+        },
+    );
 }

@@ -10,12 +10,16 @@ use crate::error::TopicError;
 use crate::reply::Reply;
 use crate::topic::log::TopicLog;
 use crate::topic::state::TopicState;
+use bytes::Bytes;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_storage::cursor::{AttachmentKey, Attachments, CursorLog};
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit, ReadOutcome};
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId, Position};
+use geminga_common::metadata::cluster_level::Level;
+use geminga_offload::format::derived::LedgerState;
 use prost::Message as _;
+use std::ops::RangeInclusive;
 
 const VERSION: u32 = 1;
 /// A snapshot is written after this many entries or bytes, which bounds the reading at the next load.
@@ -125,16 +129,38 @@ impl BatchIndex {
         self.pinned.map_or(self.hold, |pinned| pinned.min(self.hold))
     }
 
-    /// Records the highest time of entries that have become durable from `first` on.
-    pub(in crate::topic) fn stored(&mut self, log: &dyn TopicLog, first: Position, time_ms: u64) {
+    /// Records the bounds of the times of entries that have become durable from `first` on.
+    pub(in crate::topic) fn stored(
+        &mut self,
+        log: &dyn TopicLog,
+        first: Position,
+        times: RangeInclusive<u64>,
+    ) {
         if self.phase != Phase::Recovering {
-            self.times.add(first, time_ms, |from| log.size_between(from, first));
+            self.times.add(first, times, |from| log.size_between(from, first));
         }
     }
 
     fn release(&mut self, result: &Result<(), TopicError>) {
         self.waiting.drain(..).for_each(|reply| reply.send(result.clone()));
     }
+}
+
+/// The attachments of the index of a rebuilt topic that ends at `end`; none if its objects have no record times.
+pub(in crate::topic) fn rebuilt(ledgers: &[LedgerState], end: Position) -> Vec<(AttachmentKey, Bytes)> {
+    let Some(first) = ledgers.iter().position(|it| !it.derived.record_times.is_empty()) else {
+        return Vec::new();
+    };
+    let mut times = RecordTimes::default();
+    for it in &ledgers[first..] {
+        times.import(LedgerId(it.ledger), &it.derived.record_times, it.first_ms..=it.last_ms, it.bytes);
+    }
+    let positions = vec![end.ledger.0, end.entry.0, ledgers[first].ledger, 0, 0, 0];
+    let snapshot = Snapshot { version: VERSION, positions, has_forgotten: true, ..Snapshot::default() };
+    let mut changes = times.take_changes(LedgerId(0), true);
+    changes.retain(|(_, value)| !value.is_empty());
+    changes.push((AttachmentKey::BatchIndex, snapshot.encode_to_vec().into()));
+    changes
 }
 
 /// Creates the topic's index if it has none.
@@ -192,7 +218,8 @@ fn replay(topic: &mut TopicState, read: Result<Vec<ReadEntry>, ReadError>) {
         Ok(entries) => {
             for read in entries {
                 let (at, header) = (read.position, &read.entry.header);
-                index.times.add(at, formats.highest_time(&read), |from| log.size_between(from, at));
+                let time_ms = formats.highest_time(&read);
+                index.times.add(at, time_ms..=time_ms, |from| log.size_between(from, at));
                 // A copy from another cluster is not part of any sequence here.
                 let is_original = |_: &_| formats.source(header.kind, &read.entry.payload).is_none();
                 let native = || BatchSequence::of_native(formats.origin(&read)?).filter(is_original);
@@ -263,7 +290,8 @@ fn save(topic: &mut TopicState, reply: Option<Reply<()>>) {
         has_forgotten: index.producers.has_forgotten,
     };
     // The snapshot comes last, because a crash may keep only the first changes.
-    let mut changes = index.times.take_changes(topic.log.first_position().ledger);
+    let is_extended = topic.context.level.allows(Level::EXTENDED_STATE);
+    let mut changes = index.times.take_changes(topic.log.first_position().ledger, is_extended);
     changes.push((AttachmentKey::BatchIndex, snapshot.encode_to_vec().into()));
     let done = move |result: Result<(), _>| {
         resume.try_run(move |(), topic| {

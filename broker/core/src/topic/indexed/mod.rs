@@ -16,7 +16,7 @@ mod derived;
 mod producers;
 mod read;
 mod reader;
-mod record_times;
+pub(super) mod record_times;
 mod search;
 mod types;
 

@@ -1,9 +1,10 @@
 //! Finds the first message at or after a time.
 //!
 //! It looks in three places, in order: the compacted view, the entries from before the topic had a batch index
-//! (by publish time), and the blocks that the index selects.
+//! (by publish time), and the blocks that the index selects. It bisects a merged block before it scans the rest.
 
 use super::read::{has_timed_view, locate, view_end};
+use super::record_times::Block;
 use super::types::TimedIndex;
 use crate::error::TopicError;
 use crate::format::{EntryFormats, NATIVE};
@@ -12,8 +13,11 @@ use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::scan::LogScan;
 use geminga_broker_storage::managed_ledger::ReadEntry;
-use geminga_common::ids::{EntryId, Position};
+use geminga_common::ids::Position;
 use std::ops::Range;
+
+/// Bisecting stops at this many entries of one ledger.
+const SCANNED_ENTRIES: u64 = 64;
 
 #[derive(Clone, Copy)]
 struct Goal {
@@ -89,7 +93,7 @@ pub(super) async fn by_time(
     }
     if !unindexed.is_empty() && !search.goal.is_reached() {
         let found = topic.ask(move |topic, reply| topic.find_by_time(lowest.time_ms, reply)).await?;
-        search.scan(found.max(unindexed.start)..unindexed.end).await?;
+        search.scan(found.max(unindexed.start)..unindexed.end, u64::MAX).await?;
     }
     search.blocks(unindexed.start).await?;
     Ok(search.goal.found)
@@ -106,24 +110,66 @@ impl Search<'_> {
         Ok(())
     }
 
-    async fn blocks(&mut self, start: Position) -> Result<(), TopicError> {
-        let mut from = Position::new(start.ledger, EntryId(0));
+    async fn blocks(&mut self, mut from: Position) -> Result<(), TopicError> {
         while !self.goal.is_reached() {
             let time_ms = self.goal.lowest.time_ms;
             let block = self.topic.ask(move |topic, reply| {
                 let block = topic.batches.as_ref().and_then(|index| index.times.find(from, time_ms));
-                reply.send(Ok(block.map(|block| block.start..block.end.min(topic.log.end()))));
+                reply.send(Ok(
+                    block.map(|(range, block)| (range.start..range.end.min(topic.log.end()), block))
+                ));
             });
-            let Some(block) = block.await?.filter(|block| !block.is_empty()) else { break };
-            from = block.end;
-            self.scan(block.start.max(start)..block.end).await?;
+            let Some((range, block)) = block.await?.filter(|(range, _)| !range.is_empty()) else { break };
+            from = range.end;
+            let start = if block.is_merged { self.bisect(range, block).await? } else { range.start };
+            self.scan(start..from, block.highest).await?;
         }
         Ok(())
     }
 
-    async fn scan(&mut self, range: Range<Position>) -> Result<(), TopicError> {
+    /// Returns a position in a block before which nothing matches.
+    async fn bisect(&self, range: Range<Position>, block: Block) -> Result<Position, TopicError> {
+        // The block's highest time may be hidden, but its last entry is at most the disorder below it.
+        let certain_ms =
+            if self.goal.wants_highest { block.highest.saturating_sub(block.disorder) } else { 0 };
+        let early_ms = self.goal.lowest.time_ms.max(certain_ms).saturating_sub(block.disorder);
+        let is_early = |read: &ReadEntry| self.context.formats.highest_time(read) < early_ms;
+        let (first, after) = futures::try_join!(self.probe(range.start), self.probe(range.end))?;
+        let Some(mut low) = first.filter(is_early) else { return Ok(range.start) };
+        let (mut end, mut end_index) = match after {
+            Some(after) => (range.end, after.indexes().start),
+            None => (
+                range.end,
+                self.topic.ask(|topic, reply| reply.send(Ok(super::bounds::known(topic).end))).await?,
+            ),
+        };
+        while low.indexes().end < end_index
+            && (low.position.ledger != end.ledger || low.position.entry.0 + SCANNED_ENTRIES < end.entry.0)
+        {
+            let middle = low.indexes().end.midpoint(end_index);
+            match self.probe(locate(self.topic, middle).await?).await?.filter(|read| read.position < end) {
+                Some(read) if read.position <= low.position => break,
+                Some(read) if is_early(&read) => low = read,
+                Some(read) => (end, end_index) = (read.position, middle.min(read.indexes().start)),
+                None => end_index = middle,
+            }
+        }
+        Ok(low.after())
+    }
+
+    /// The first entry at or after a position. One that cannot be read is left to the scan, which reports it.
+    async fn probe(&self, at: Position) -> Result<Option<ReadEntry>, TopicError> {
+        let read = self.topic.ask(move |topic, reply| {
+            let outcome = topic.log.read_at(&[topic.log.clamp(at)], 0);
+            topic.after_read(outcome, |read| reply.send(Ok(read.ok().and_then(|mut entries| entries.pop()))));
+        });
+        read.await
+    }
+
+    /// Reads entries that have no time above `highest_ms`.
+    async fn scan(&mut self, range: Range<Position>, highest_ms: u64) -> Result<(), TopicError> {
         let mut scan = LogScan::new(self.topic.clone(), range.start, range.end);
-        while !self.goal.is_reached() {
+        while !self.goal.is_reached() && self.goal.lowest.time_ms <= highest_ms {
             match scan.next().await? {
                 entries if entries.is_empty() => break,
                 entries => self.among(entries).await?,

@@ -9,7 +9,10 @@
 //! store or nothing has changed.
 
 mod abandoned_uploads;
+mod footers;
 mod release;
+pub(crate) mod restore;
+mod side_objects;
 mod skipped_ledgers;
 #[cfg(test)]
 mod tests;
@@ -26,9 +29,12 @@ use geminga_broker_storage::managed_ledger::offload::{LedgerTotals, Rules};
 use geminga_broker_storage::managed_ledger::{self as ml, Token};
 use geminga_common::error::Coded as _;
 use geminga_common::ids::{LedgerId, Position};
+use geminga_common::metadata::cluster_level::Level;
+use geminga_offload::StoreName;
 use geminga_offload::offloader::{ChangeError, OffloadError, TopicRecord};
 use geminga_offload::state::{Change, ObjectRef};
 use release::{CheckEvent, Releases};
+use side_objects::{Copier, SideObjects};
 use std::collections::{BTreeSet, HashMap};
 use tokio::sync::oneshot;
 use tokio_util::sync::DropGuard;
@@ -36,6 +42,8 @@ use uploads::Uploads;
 
 /// The delay before the offloader tries again after a failed change of the topic's metadata record.
 const RECORD_RETRY_MS: u64 = 5_000;
+/// How often a blocked upload checks whether it can start.
+const BLOCKED_POLL_MS: u64 = 1000;
 
 type ChangeReply = oneshot::Sender<Result<(), ChangeError>>;
 
@@ -56,6 +64,7 @@ pub(super) struct Offloader {
     /// to offload when it was requested.
     requested: Option<(LedgerId, LedgerTotals)>,
     uploads: Uploads,
+    side: SideObjects,
     releases: Releases,
     abandoned: AbandonedUploads,
     resume: Resume<Self>,
@@ -72,6 +81,7 @@ impl Offloader {
             changes: HashMap::new(),
             requested: None,
             uploads: Uploads::default(),
+            side: SideObjects::default(),
             releases: Releases::default(),
             abandoned: AbandonedUploads::default(),
             resume,
@@ -119,17 +129,52 @@ impl Offloader {
         let awaits_abandoned =
             due.unfinished.iter().any(is_requested) && self.abandoned.wait(rules.before).is_none();
         self.resolve_abandoned(topic, due.unfinished, now_ms);
-        self.check_releases(topic, &due.releases, now_ms);
+        let is_busy = rules.uploading.is_some() || !due.upload.is_empty();
+        if is_busy && now_ms < self.releases.gather_until_ms {
+            self.wake_at(self.releases.gather_until_ms);
+        } else {
+            self.check_releases(topic, &due.releases, now_ms);
+        }
+        self.uploads.blocked = due.upload.last().and_then(|last| obstacle(topic, *last));
+        if rules.uploading.is_none() && self.update_side_objects(topic, now_ms) {
+            return;
+        }
         if due.upload.is_empty() {
             if rules.before.is_some() && rules.uploading.is_none() && !awaits_abandoned {
                 self.finish_manual(first_not_offloaded, now_ms);
             }
+        } else if self.uploads.blocked.is_some() {
+            self.wake_at(now_ms + BLOCKED_POLL_MS);
         } else if now_ms >= self.uploads.not_before_ms || rules.before.is_some() {
             // A manual offload (`rules.before` is set) does not wait for the backoff after a failed upload.
             self.start_upload(topic, &due.upload);
         } else {
             self.wake_at(self.uploads.not_before_ms);
         }
+    }
+
+    /// Starts to update the side objects if that is due. Returns whether an update is running.
+    fn update_side_objects(&mut self, topic: &mut TopicState, now_ms: u64) -> bool {
+        if self.side.running.is_some() {
+            return true;
+        }
+        let (due_ms, is_requested) = (self.side.due_ms(topic), std::mem::take(&mut self.side.is_requested));
+        match due_ms.and_then(|ms| Some((ms, Copier::new(topic)?))) {
+            Some((ms, _)) if ms > now_ms => self.wake_at(ms),
+            Some((_, copier)) => {
+                let resume = self.resume.clone();
+                let update = async move {
+                    let result = copier.update(is_requested).await;
+                    resume.run(|this, topic| {
+                        this.side.finished(topic, result);
+                        this.reconsider();
+                    });
+                };
+                self.side.running = Some(topic.spawn_guarded("copy derived state".to_owned(), update));
+            }
+            None => self.side.failure = None,
+        }
+        self.side.running.is_some()
     }
 
     /// Starts a manual offload of every closed ledger before a position.
@@ -145,6 +190,7 @@ impl Offloader {
         self.requested = Some((end, ledger.not_offloaded_before(end)));
         self.uploads.manual_end = Some(to.ledger);
         self.uploads.manual_status = OffloadStatus::Running;
+        self.side.is_requested = true;
         self.uploads.skipped.retry_now();
         self.abandoned.retry_now();
         self.reconsider();
@@ -155,6 +201,7 @@ impl Offloader {
     fn finish_manual(&mut self, first_not_offloaded: Option<LedgerId>, now_ms: u64) {
         let end = self.uploads.manual_end.take();
         let problem = self.uploads.skipped.wait(end).or_else(|| self.abandoned.wait(end).cloned());
+        let problem = problem.or_else(|| self.side.failure.clone());
         self.uploads.manual_status =
             problem.map_or(OffloadStatus::Success(first_not_offloaded), OffloadStatus::Error);
         // Automatic uploads of later ledgers were paused during the manual offload and can start now.
@@ -175,31 +222,39 @@ impl Offloader {
     pub(super) fn snapshot(&self, topic: &mut TopicState) -> OffloadSnapshot {
         let (releases_waiting, release_wait) = self.releases.waiting();
         let failure = release_wait.or(self.uploads.store_failure.as_ref()).or(self.abandoned.wait(None));
+        let failure = failure.or(self.side.failure.as_ref()).map(String::as_str).or(self.uploads.blocked);
         // If nothing has failed, report a slow object store as the wait reason. `uploading` is checked too,
         // because a topic's first upload can be waiting before the topic record refers to the store.
         let slow_store = || {
             let uses_store =
                 self.uploading.is_some() || topic.log.ledgers().is_some_and(|ledger| ledger.uses_store());
             let tier = topic.context.tier.as_ref().filter(|_| uses_store)?;
-            tier.throttled_reason().or_else(|| tier.waiting_reason(topic.log.topic_id()))
+            let tenant = topic.name.tenant().as_str();
+            tier.throttled_reason(tenant).or_else(|| tier.waiting_reason(tenant, topic.log.topic_id()))
         };
         OffloadSnapshot {
             last_ledger: self.uploads.last_ledger,
             last_success_ms: self.uploads.last_success_ms,
             last_failure_ms: self.uploads.last_failure_ms,
-            wait: failure.cloned().or_else(|| self.uploads.skipped.wait(None)).or_else(slow_store),
+            wait: failure.map(str::to_owned).or_else(|| self.uploads.skipped.wait(None)).or_else(slow_store),
             releases_waiting,
         }
     }
 
     fn start_upload(&mut self, topic: &mut TopicState, ledgers: &[LedgerId]) {
-        let (Some(tier), Some(ledger)) = (topic.context.tier.clone(), topic.log.ledgers()) else { return };
-        let jobs: Option<Vec<_>> = ledgers.iter().map(|id| ledger.offload_job(*id)).collect();
+        let Some(tier) = topic.context.tier.clone() else { return };
+        let jobs: Option<Vec<_>> = ledgers.iter().map(|id| footers::job(topic, *id)).collect();
         let (Some(jobs), Some(&first), Some(&last)) = (jobs, ledgers.first(), ledgers.last()) else { return };
-        let record = Record(self.resume.clone());
+        let (record, copier, name) = (Record(self.resume.clone()), Copier::new(topic), topic.name.clone());
         // The upload is cancelled when the topic is unloaded. The next owner cleans up the incomplete upload.
         let guard = topic.spawn_guarded(format!("offload of ledger {first}"), async move {
-            let result = tier.offloader.offload(jobs, &record).await;
+            let upload = async {
+                if let Some(copier) = copier {
+                    copier.copy_schemas().await?;
+                }
+                tier.offloader(name.tenant().as_str()).offload(jobs, &record).await
+            };
+            let result = upload.await;
             record.0.run(move |this, topic| this.uploaded(topic, first, last, result));
         });
         self.uploading = Some(((first, last), guard));
@@ -256,17 +311,19 @@ impl Offloader {
             CheckEvent::LastEntry(entry) => {
                 topic.log.set_batch(entry.position, topic.context.formats.batch_size(&entry))
             }
-            CheckEvent::Checked(ledger, result) => {
-                self.releases.checked(ledger, &result);
-                let lag_ms = topic.policies.offload.lag_ms;
-                match result {
-                    Ok(seen) => {
-                        self.change_once(topic, vec![(ledger, Change::Release { seen, now_ms, lag_ms })])
-                    }
-                    Err(error) => {
-                        tracing::debug!(topic = %name, %ledger, code = %error.code(), %error, "cannot verify the offloaded ledger's object; keeping bookie copies");
+            CheckEvent::Checked(results) => {
+                let (lag_ms, mut changes) = (topic.policies.offload.lag_ms, Vec::new());
+                // One ledger that was trimmed during the check would fail the whole change.
+                for (ledger, result) in results.into_iter().filter(|(id, _)| topic.log.has_closed(*id)) {
+                    self.releases.checked(ledger, &result);
+                    match result {
+                        Ok(seen) => changes.push((ledger, Change::Release { seen, now_ms, lag_ms })),
+                        Err(error) => {
+                            tracing::debug!(topic = %name, %ledger, code = %error.code(), %error, "cannot verify the offloaded ledger's object; keeping bookie copies");
+                        }
                     }
                 }
+                self.change_once(topic, changes);
             }
             CheckEvent::Missing(ledger, gone) => {
                 tracing::warn!(topic = %name, %ledger, "an offloaded ledger's object is missing from the store; uploading it again from bookies");
@@ -327,7 +384,7 @@ impl Offloader {
     /// Changes the offload state in the topic's metadata record, unless the offloader is already changing one
     /// of the same ledgers.
     fn change_once(&mut self, topic: &mut TopicState, changes: Vec<(LedgerId, Change)>) {
-        if !changes.iter().any(|(ledger, _)| self.changing.contains(ledger)) {
+        if !changes.is_empty() && !changes.iter().any(|(ledger, _)| self.changing.contains(ledger)) {
             self.changing.extend(changes.iter().map(|(ledger, _)| *ledger));
             self.change(topic, changes, None);
         }
@@ -372,6 +429,17 @@ impl Offloader {
             self.wake_at(topic.wall_ms() + RECORD_RETRY_MS);
         }
     }
+}
+
+/// Why the ledgers up to `last` cannot be uploaded yet.
+fn obstacle(topic: &TopicState, last: LedgerId) -> Option<&'static str> {
+    let store = topic.context.tier.as_ref()?.store_of(topic.name.tenant().as_str());
+    if store != StoreName::DEFAULT && !topic.context.level.allows(Level::EXTENDED_STATE) {
+        return Some("the tenant's store needs cluster level 7; run `geminga admin cluster-level --raise`");
+    }
+    // An object must say which of its entries are aborted.
+    let stable = topic.stable_end();
+    (stable < topic.log.end() && stable.ledger <= last).then_some("waiting for an open transaction to end")
 }
 
 /// Lets an upload change the topic's metadata record through the topic's task.

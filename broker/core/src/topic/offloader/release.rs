@@ -10,7 +10,7 @@ use geminga_broker_storage::managed_ledger::offload::LedgerReader;
 use geminga_common::ids::LedgerId;
 use geminga_common::retry::Backoff;
 use geminga_offload::Tier;
-use geminga_offload::release::{CommittedLedger, is_absent, is_store_failure, reason};
+use geminga_offload::release::{CommittedLedger, is_absent, reason};
 use geminga_offload::state::{ObjectMissing, ObjectPresent};
 use geminga_offload::verify::ObjectError;
 use std::collections::BTreeMap;
@@ -22,12 +22,18 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_sec
 /// Consecutive checks that must find an object missing before it is declared lost and its ledger is uploaded
 /// again. They span at least 35 seconds.
 const MISSES_MAX: u32 = 4;
+/// The most ledgers that one transaction releases. Each needs an operation for its tombstone.
+const BATCH_MAX: usize = 100;
+/// While a topic has more to upload, this time passes between rounds of checks, so that they have more ledgers.
+const GATHER_MS: u64 = 1000;
 
 #[derive(Default)]
 pub(super) struct Releases {
     /// Set while [`check_objects`] is verifying objects. Dropping the guard cancels that work.
     pub(super) checking: Option<DropGuard>,
     pub(super) not_before_ms: u64,
+    /// The earliest next round while uploads continue.
+    pub(super) gather_until_ms: u64,
     failures: u32,
     /// Ledgers whose bookie copies are kept past the deletion lag because the object check failed, with the
     /// reason.
@@ -44,10 +50,10 @@ impl Releases {
     }
 
     /// Whether to check now that the object store has the `due` ledgers, whose bookie copies are to be
-    /// deleted. Forgets the earlier results for all other ledgers.
+    /// deleted. They must be sorted. Forgets the earlier results for all other ledgers.
     pub(super) fn should_check(&mut self, due: &[LedgerId], now_ms: u64) -> bool {
-        self.waiting.retain(|ledger, _| due.contains(ledger));
-        self.misses.retain(|ledger, _| due.contains(ledger));
+        self.waiting.retain(|ledger, _| due.binary_search(ledger).is_ok());
+        self.misses.retain(|ledger, _| due.binary_search(ledger).is_ok());
         !due.is_empty() && self.checking.is_none() && now_ms >= self.not_before_ms
     }
 
@@ -70,7 +76,7 @@ impl Releases {
     /// Ends a round of object checks. Returns why bookie copies are still kept if that reason has changed, or
     /// `Some(None)` if no reason remains.
     pub(super) fn finished(&mut self, now_ms: u64) -> Option<Option<String>> {
-        self.checking = None;
+        (self.checking, self.gather_until_ms) = (None, now_ms + GATHER_MS);
         if self.waiting.is_empty() {
             (self.failures, self.not_before_ms) = (0, 0);
         } else {
@@ -87,13 +93,13 @@ pub(super) enum CheckEvent {
     /// The topic's last entry. Its batch size is stored when the bookie copies are deleted, so that the last
     /// message id of an idle topic is known even while the object store is unreachable.
     LastEntry(ReadEntry),
-    Checked(LedgerId, Result<ObjectPresent, ObjectError>),
+    Checked(Vec<(LedgerId, Result<ObjectPresent, ObjectError>)>),
     /// The ledger's object is missing from the object store, and the bookies still have the whole ledger.
     Missing(LedgerId, ObjectMissing),
     Finished,
 }
 
-/// Checks objects one at a time. An object that may be declared lost in this check comes with a reader, to
+/// Checks objects in batches. An object that may be declared lost in this check comes with a reader, to
 /// verify first that the bookies still have its ledger.
 pub(super) async fn check_objects(
     tier: Arc<Tier>,
@@ -106,20 +112,18 @@ pub(super) async fn check_objects(
     {
         report(CheckEvent::LastEntry(entry));
     }
-    let mut objects = objects.into_iter();
-    while let Some((object, copies)) = objects.next() {
-        let result = tier.check_present(&object).await;
-        if let (Err(error), Some(copies)) = (&result, copies)
-            && is_absent(error)
-            && let Some(gone) = confirm_missing(&tier, &object, &copies).await
-        {
-            report(CheckEvent::Missing(object.ledger, gone));
+    for batch in objects.chunks(BATCH_MAX) {
+        let held: Vec<_> = batch.iter().map(|(object, _)| *object).collect();
+        let results = tier.check_present(&held).await;
+        report(CheckEvent::Checked(held.iter().map(|it| it.ledger).zip(results.clone()).collect()));
+        for ((object, copies), result) in batch.iter().zip(results) {
+            if let (Err(error), Some(copies)) = (&result, copies)
+                && is_absent(error)
+                && let Some(gone) = confirm_missing(&tier, object, copies).await
+            {
+                report(CheckEvent::Missing(object.ledger, gone));
+            }
         }
-        // If the object store itself has failed, the remaining checks would fail in the same way.
-        if result.as_ref().is_err_and(is_store_failure) {
-            objects.by_ref().for_each(|(other, _)| report(CheckEvent::Checked(other.ledger, result.clone())));
-        }
-        report(CheckEvent::Checked(object.ledger, result));
     }
     report(CheckEvent::Finished);
 }

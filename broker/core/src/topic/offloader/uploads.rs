@@ -24,11 +24,21 @@ pub(super) struct Uploads {
     pub(super) not_before_ms: u64,
     /// Why the last upload failed, unless the cause was one of its ledgers.
     pub(super) store_failure: Option<String>,
+    /// What the next upload waits for, if nothing has failed.
+    pub(super) blocked: Option<&'static str>,
     store_failures: u32,
     pub(super) skipped: SkippedLedgers,
     pub(super) last_ledger: Option<LedgerId>,
     pub(super) last_success_ms: u64,
     pub(super) last_failure_ms: u64,
+}
+
+/// The text of a failure in stats.
+pub(super) fn describe(error: &OffloadError) -> String {
+    match error {
+        OffloadError::Object(error) => reason(error),
+        other => other.to_string(),
+    }
 }
 
 impl Uploads {
@@ -57,10 +67,7 @@ impl Uploads {
         let pause_ms = BACKOFF.bound(self.store_failures).as_millis() as u64;
         self.store_failures += 1;
         self.not_before_ms = now_ms + pause_ms;
-        let text = match error {
-            OffloadError::Object(error) => reason(error),
-            other => other.to_string(),
-        };
+        let text = describe(error);
         if self.manual_end.take().is_some() {
             self.manual_status = OffloadStatus::Error(text.clone());
         }

@@ -138,7 +138,9 @@ fn check(
 pub(super) fn stored(topic: &mut TopicState, run: &Run, first: Position) {
     let Some(batches) = &mut topic.batches else { return };
     let stamp_ms = topic.log.ledgers().map_or(0, |ledgers| ledgers.last_stamp_ms());
-    batches.stored(&*topic.log, first, run.batch.as_ref().map_or(stamp_ms, |batch| batch.max_time_ms));
+    let stamps = || topic.log.ledger_start_ms(first).unwrap_or(0).min(stamp_ms)..=stamp_ms;
+    let times = run.batch.as_ref().map_or_else(stamps, |batch| batch.max_time_ms..=batch.max_time_ms);
+    batches.stored(&*topic.log, first, times);
     if let Some(PendingBatch { sequence: Some(sequence), messages, index, .. }) = run.batch {
         batches.producers.store(sequence, messages, index, stamp_ms);
     }

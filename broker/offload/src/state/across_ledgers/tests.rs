@@ -12,7 +12,14 @@ const SHAPE: ObjectLayout = ObjectLayout { size: 10, footer_offset: 5, footer_cr
 
 fn attempt(id: u64, first: Option<u64>) -> Attempt {
     let compound_first = first.map(LedgerId);
-    Attempt { id: AttemptId(id), begun_ms: 5, settled_ms: 100, owner_epoch: OwnerEpoch(1), compound_first }
+    Attempt {
+        id: AttemptId(id),
+        begun_ms: 5,
+        settled_ms: 100,
+        owner_epoch: OwnerEpoch(1),
+        compound_first,
+        store: Default::default(),
+    }
 }
 
 fn commit(id: u64, first: u64, nth: u64) -> Change {
@@ -90,7 +97,8 @@ fn a_compound_object_becomes_garbage_with_its_last_ledger() {
     assert_eq!(leaves(&mut chain, 2, 1_000), []);
     assert_eq!(leaves(&mut chain, 1, 2_000), []);
     let thrown = leaves(&mut chain, 3, 3_000);
-    let garbage = Garbage { attempt: AttemptId(1), begun_ms: 5, not_before_ms: 3_050 };
+    let garbage =
+        Garbage { attempt: AttemptId(1), begun_ms: 5, not_before_ms: 3_050, store: Default::default() };
     assert_eq!(thrown, [(LedgerId(1), garbage)]);
 }
 

@@ -43,12 +43,19 @@ fn chain() -> Vec<Segment> {
 }
 
 fn attempt() -> Attempt {
-    Attempt { id: AttemptId(9), begun_ms: 0, settled_ms: 0, owner_epoch: OwnerEpoch(1), compound_first: None }
+    Attempt {
+        id: AttemptId(9),
+        begun_ms: 0,
+        settled_ms: 0,
+        owner_epoch: OwnerEpoch(1),
+        compound_first: None,
+        store: Default::default(),
+    }
 }
 
 fn object() -> ObjectRef {
     let shape = ObjectLayout { size: 1, footer_offset: 0, footer_crc: 0 };
-    ObjectRef { attempt: AttemptId(9), begun_ms: 0, shape, part: None }
+    ObjectRef { attempt: AttemptId(9), begun_ms: 0, shape, part: None, store: Default::default() }
 }
 
 #[test]

@@ -16,6 +16,7 @@
 //! | trailer, defined by the ledger's purpose | the remaining bytes |
 
 mod abandoned;
+pub(super) mod objects;
 mod reader;
 pub(crate) mod summary;
 #[cfg(test)]
@@ -23,6 +24,7 @@ mod tests;
 mod writer;
 
 pub use abandoned::{SideWriters, delete_abandoned};
+pub use objects::{ObjectChange, SideObject};
 pub use reader::{Footer, SideReader};
 pub use writer::{FinishedSide, SideFactory, SideWriter};
 
@@ -64,6 +66,8 @@ pub struct SideChange {
     pub add: Option<FinishedSide>,
     /// Ledgers to delete. Ids that the topic does not list are ignored.
     pub remove: Vec<LedgerId>,
+    /// A change of the side objects.
+    pub objects: Option<Box<ObjectChange>>,
 }
 
 /// Why a side ledger cannot be written or read.

@@ -4,9 +4,13 @@ use super::{FOOTER_VERSION, SideError, SideLedger};
 use crate::codec::Reader;
 use crate::managed_ledger::refresh::BookieReader;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use geminga_bookie_client::ledgers::LedgerView;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::ids::EntryId;
+use geminga_offload::format::block;
+use geminga_offload::offloader::Source;
+use geminga_offload::writer::IndexedEntry;
 use std::ops::Range;
 
 const READ_BYTES_MAX: usize = 1 << 20;
@@ -87,5 +91,25 @@ impl SideReader {
             }
         }
         Ok(bytes.into())
+    }
+}
+
+impl Source for SideReader {
+    fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>> {
+        Box::pin(async move {
+            let last = EntryId(self.footer.end.saturating_sub(1));
+            let read = self.bookies.read(&self.view, first, last, bytes_max, ReadClass::CatchUp).await;
+            let entries = read.map_err(|error| error.to_string())?.into_iter().map(|read| IndexedEntry {
+                publish_ms: read.header.timestamp_ms,
+                first_index: read.header.first_index,
+                entry: block::Entry {
+                    id: read.id,
+                    crc: read.crc,
+                    header: read.header.encode(),
+                    payload: read.payload.into_bytes(),
+                },
+            });
+            Ok(entries.collect())
+        })
     }
 }

@@ -15,7 +15,7 @@ async fn write(owner: &Owner, blocks: &[Bytes]) -> FinishedSide {
 }
 
 async fn change(owner: &mut Owner, add: Option<FinishedSide>, remove: Vec<LedgerId>) {
-    let token = owner.ml.change_side(SideChange { add, remove });
+    let token = owner.ml.change_side(SideChange { add, remove, objects: None });
     owner.changed(token).await.unwrap();
 }
 
@@ -71,7 +71,8 @@ async fn a_ledger_is_deleted_if_its_writer_fails_but_not_while_it_is_written() {
     };
     delete_abandoned(&other).await.unwrap();
     assert_eq!((count(keys.side_writers_prefix()).await, count(keys.ledgers_prefix()).await), (0, 0));
-    let token = owner.ml.change_side(SideChange { add: Some(of_dead_broker), remove: Vec::new() });
+    let token =
+        owner.ml.change_side(SideChange { add: Some(of_dead_broker), remove: Vec::new(), objects: None });
     assert!(owner.changed(token).await.is_err());
     assert_eq!(rig.open().await.ml.side_ledgers(), []);
 }

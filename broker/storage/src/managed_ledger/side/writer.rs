@@ -136,6 +136,19 @@ impl SideWriter {
         self.footer.ends.iter().for_each(|end| put_varint(&mut bytes, *end));
         bytes.extend_from_slice(trailer);
         self.append(bytes.into()).await?;
+        self.close(purpose, footer, summary).await
+    }
+
+    /// Completes a ledger whose footer has been appended, and waits until it is durable.
+    ///
+    /// # Errors
+    /// The ledger can no longer be written.
+    pub async fn close(
+        mut self,
+        purpose: Purpose,
+        footer: EntryId,
+        summary: Bytes,
+    ) -> Result<FinishedSide, SideError> {
         let replicated = self.wait(|progress| progress.drained() && progress.lafr == progress.lac);
         tokio::time::timeout(SETTLE_MAX, replicated).await.unwrap_or(Ok(()))?;
         self.wait(Progress::drained).await?;
@@ -146,7 +159,11 @@ impl SideWriter {
         Ok(FinishedSide { side, close, _registration: self.registration })
     }
 
-    async fn append(&mut self, mut bytes: Bytes) -> Result<(), SideError> {
+    /// Appends bytes without ending a block. The entries of another side ledger keep their ids when copied so.
+    ///
+    /// # Errors
+    /// The ledger can no longer be written.
+    pub async fn append(&mut self, mut bytes: Bytes) -> Result<(), SideError> {
         let header = Header {
             kind: Kind::Block,
             messages: 0,

@@ -81,7 +81,7 @@ impl OffloadRig {
         let jobs = vec![owner.ml.offload_job(ledger).unwrap()];
         let (send, mut asked) = mpsc::channel(8);
         let record = Record(send);
-        let run = self.tier().offloader.offload(jobs, &record);
+        let run = self.tier().offloader("public").offload(jobs, &record);
         tokio::pin!(run);
         let mut waiting: BTreeMap<Token, oneshot::Sender<Result<(), OffloadChangeError>>> = BTreeMap::new();
         let mut out = Vec::new();
@@ -215,7 +215,7 @@ async fn a_ledger_with_a_missing_object_is_read_from_bookies_and_uploaded_again(
     assert_entries(&owner.read_all(owner.ml.first_position()).await, 0, 25);
     // The ledger's copies on bookies remain, so it is safe to abandon its offloaded object.
     let held = owner.ml.offloaded_object(ledger).unwrap();
-    assert!(story.tier().check_present(&held).await.is_err());
+    assert!(story.tier().check_present(&[held]).await.remove(0).is_err());
     let copies = owner.ml.bookie_reader(ledger).unwrap();
     copies.check_readable().await.unwrap();
     let of_all = |down| {
