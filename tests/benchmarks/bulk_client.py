@@ -1,4 +1,4 @@
-"""A minimal Pulsar client that publishes one message to each of very many topics, for `elastic.py`.
+"""A minimal Pulsar client that publishes one message to each of very many topics.
 
 It has one connection per broker and no state per topic, so it leaves the CPU to the servers. It retries at a fixed
 interval, so a measured time does not depend on a client's exponential backoff.
@@ -106,12 +106,12 @@ class Client:
             if answer.get(3, LOOKUP_REDIRECT) != LOOKUP_REDIRECT:
                 return await self.connection(url)
 
-    async def publish(self, topic: str, close: bool) -> None:
+    async def publish(self, topic: str, close: bool, subscription: str | None = None) -> None:
         """Looks the topic up, creates a producer and awaits the receipt of one message."""
         while True:
             try:
                 owner, producer = await self.lookup(topic), next(self.ids)
-                await owner.ask(producer, wire.command("PRODUCER", (1, topic), (2, producer), (3, producer)))
+                await owner.ask(producer, wire.command("PRODUCER", (1, topic), (2, producer), (3, producer), (13, subscription)))
                 receipt = await owner.ask(producer, wire.send(producer, 0, wire.metadata(), b"x"))
                 assert receipt.name == "SEND_RECEIPT", f"{topic}: {receipt}"
                 if close:

@@ -19,6 +19,7 @@ use geminga_broker_core::groups::LocalGroups;
 use geminga_broker_core::unloaded_stats::UnloadedTopics;
 use geminga_common::metrics::{self, Labels, Page};
 use geminga_common::names::TopicName;
+use std::collections::HashSet;
 
 /// The page that the caller may see: everything, or only the series of the tenants that it administers.
 pub(super) async fn scrape(rest: &Rest) -> String {
@@ -27,7 +28,7 @@ pub(super) async fn scrape(rest: &Rest) -> String {
         let (stats, groups) = tokio::join!(rest.backend.stats_of(loaded), rest.backend.0.groups().local());
         return render(rest, &stats, &unloaded, &groups);
     }
-    let mut visible = rest.namespaces.tenants();
+    let mut visible: HashSet<_> = rest.namespaces.tenants().into_iter().collect();
     visible.retain(|tenant| rest.session.allows(Permission::Metrics, &Resource::Tenant(tenant.clone())));
     let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
     if !visible.is_empty() {

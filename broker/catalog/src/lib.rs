@@ -19,6 +19,7 @@
 //! those in its own bundles.
 
 mod cas;
+mod changes;
 pub mod clusters;
 mod codec;
 mod creation;
@@ -41,6 +42,7 @@ mod topic_policies;
 #[cfg(test)]
 mod tests;
 
+pub use changes::{Changes, Feed, Scope};
 pub use codec::{DecodeError, decode, encode};
 pub use creation::{AutoCreation, Defaults, Metadata, ResolveError, check_load, resolve_metadata};
 pub use error::NamespaceError;

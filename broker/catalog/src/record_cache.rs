@@ -37,7 +37,10 @@ pub(crate) enum WriteResult {
 type Value = Arc<dyn Any + Send + Sync>;
 type Decoder = Box<dyn Fn(&[u8]) -> Result<Value, String> + Send + Sync>;
 
+type Observer = Box<dyn Fn(&str, Option<&Value>, Option<&Value>) + Send + Sync>;
+
 struct Records {
+    observers: Vec<Observer>,
     live: BTreeMap<String, (Revision, Value)>,
     tombstones: BTreeMap<String, Revision>,
     version: u64,
@@ -60,10 +63,19 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
 
     /// An empty cache of records in another format.
     pub fn with_decoder(prefix: String, decode: fn(&[u8]) -> Result<V, String>) -> Arc<Self> {
-        let records = Records { live: BTreeMap::new(), tombstones: BTreeMap::new(), version: 0 };
+        let records =
+            Records { observers: Vec::new(), live: BTreeMap::new(), tombstones: BTreeMap::new(), version: 0 };
         let decode: Decoder = Box::new(move |bytes| Ok(Arc::new(decode(bytes)?)));
         let untyped = Arc::new(UntypedCache { prefix, decode, records: RwLock::new(records) });
         Arc::new(Self { untyped, record: PhantomData })
+    }
+
+    /// Calls `observer` with the key, the old record and the new record of each later change, in order. The cache is
+    /// locked during the call.
+    pub fn observe(&self, observer: impl Fn(&str, Option<&V>, Option<&V>) + Send + Sync + 'static) {
+        self.records.write().observers.push(Box::new(move |key, old, new| {
+            observer(key, old.and_then(|it| it.downcast_ref()), new.and_then(|it| it.downcast_ref()));
+        }));
     }
 
     /// The cached record stored under `key`.
@@ -182,7 +194,8 @@ impl UntypedCache {
         }
         records.version += 1;
         records.tombstones.remove(key);
-        records.live.insert(key.to_owned(), (revision, value));
+        let old = records.live.insert(key.to_owned(), (revision, value.clone())).map(|(_, old)| old);
+        records.observers.iter().for_each(|observer| observer(key, old.as_ref(), Some(&value)));
     }
 
     fn remove(&self, key: &str, revision: Revision) {
@@ -191,7 +204,9 @@ impl UntypedCache {
             return;
         }
         records.version += 1;
-        records.live.remove(key);
+        if let Some((_, old)) = records.live.remove(key) {
+            records.observers.iter().for_each(|observer| observer(key, Some(&old), None));
+        }
         records.tombstones.insert(key.to_owned(), revision);
     }
 

@@ -49,7 +49,7 @@ impl Peer {
 /// An in-memory list of the running brokers that have a link, including this one. Cheap to clone.
 #[derive(Clone)]
 pub struct Directory {
-    pub(crate) store: Arc<dyn MetadataStore>,
+    store: Arc<dyn MetadataStore>,
     pub(crate) keys: Arc<Keys>,
     peers: Arc<RecordCache<Peer>>,
     changes: watch::Receiver<()>,

@@ -10,6 +10,7 @@
 
 mod addresses;
 mod advertised_listeners;
+mod assignment;
 pub mod bookies;
 mod directory;
 mod link;
@@ -18,5 +19,6 @@ pub mod placement;
 
 pub use addresses::{Addresses, TlsUrls, authority};
 pub use advertised_listeners::{AdvertisedListeners, ListenerUrls, UnknownListener};
+pub use assignment::Assignment;
 pub use directory::{Directory, Peer};
 pub use link::{LinkError, PeerLink};

@@ -4,13 +4,14 @@
 use crate::error::TopicError;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
-use geminga_broker_catalog::Namespaces;
-use geminga_broker_cluster::Peer;
+use geminga_broker_catalog::{Changes, Namespaces, Scope};
+use geminga_broker_cluster::ownership::orphans::AssignedBundle;
 use geminga_broker_cluster::ownership::{BundleOwner, Grant, Member, Ownership};
 use geminga_broker_cluster::placement::requests::Request;
 use geminga_broker_cluster::placement::{Assigner, BundleError};
+use geminga_broker_cluster::{Assignment, Peer};
 use geminga_common::error::Code;
-use geminga_common::names::{Bundle, TopicName};
+use geminga_common::names::{Bundle, NamespaceName, TopicName};
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
@@ -26,6 +27,7 @@ type Resolving = Shared<BoxFuture<'static, Result<BundleOwner, BundleError>>>;
 pub(crate) struct Bundles {
     pub(crate) namespaces: Namespaces,
     pub(crate) ownership: Ownership,
+    pub(crate) assignment: Arc<Assignment>,
     /// `None` in a standalone server.
     pub(crate) assigner: Option<Arc<Assigner>>,
     /// Cancelled when the broker starts to hand its bundles over before a shutdown.
@@ -38,17 +40,36 @@ impl Bundles {
     pub(crate) fn new(
         namespaces: Namespaces,
         ownership: Ownership,
-        assigner: Option<Arc<Assigner>>,
+        assignment: Arc<Assignment>,
+        assigner: Option<Assigner>,
         tasks: TaskGroup,
     ) -> Self {
         Self {
             namespaces,
             ownership,
-            assigner,
+            assignment,
+            assigner: assigner.map(Arc::new),
             leaving: CancellationToken::new(),
             tasks,
             resolving: Arc::default(),
         }
+    }
+
+    /// The current bundles of a namespace that this broker maintains.
+    pub(crate) fn assigned(&self, namespace: &NamespaceName) -> Vec<AssignedBundle> {
+        self.namespaces.boundaries().list(namespace).iter().filter_map(|it| self.assignment.get(it)).collect()
+    }
+
+    /// Returns all namespaces now, and later each one whose record or owners have changed.
+    pub(crate) fn namespace_changes(&self) -> Arc<Changes<NamespaceName>> {
+        let changes = Arc::<Changes<_>>::default();
+        self.namespaces.changed_scopes().forward(&changes, |scope| match scope {
+            Scope::Namespace(name) => Some(name.clone()),
+            _ => None,
+        });
+        self.assignment.forward(&changes, |bundle| Some(bundle.namespace.clone()));
+        changes.extend(self.namespaces.all_namespaces());
+        changes
     }
 
     pub(crate) fn bundle_of(&self, name: &TopicName) -> Result<Bundle, TopicError> {

@@ -57,6 +57,9 @@ pub struct Config {
     pub ledger_size: ByteSize,
     /// Number of entries at which a ledger is rolled over, at least 1.
     pub ledger_entries: u64,
+    /// Milliseconds without use after which a topic closes its ledger, and unused topics, queues and cursor logs
+    /// leave memory, 1000 to 86400000. They are loaded again on demand.
+    pub idle_timeout_ms: u64,
     /// Size at which a cursor log's ledger is rolled over, 4 KiB to 1 TiB. The new ledger starts with a
     /// snapshot.
     pub cursor_ledger_size: ByteSize,
@@ -118,6 +121,7 @@ impl Default for Config {
             cursor_write_ms: 1_000,
             ledger_size: ByteSize(1 << 30),
             ledger_entries: 1_000_000,
+            idle_timeout_ms: 600_000,
             cursor_ledger_size: ByteSize(64 << 20),
             ack_state_max: ByteSize(4 << 20),
             handshake_timeout_ms: 30_000,
@@ -172,6 +176,7 @@ impl Config {
         check("cursor_write_ms", self.cursor_write_ms, 1, 60_000, "1 to 60000")?;
         check("ledger_size", self.ledger_size.0, 4 << 10, SIZE_MAX, "4 KiB to 1 TiB")?;
         check("ledger_entries", self.ledger_entries, 1, u64::MAX, "1 and above")?;
+        check("idle_timeout_ms", self.idle_timeout_ms, 1000, 86_400_000, "1000 to 86400000")?;
         check("cursor_ledger_size", self.cursor_ledger_size.0, 4 << 10, SIZE_MAX, "4 KiB to 1 TiB")?;
         check("ack_state_max", self.ack_state_max.0, 256, 64 << 20, "256 bytes to 64 MiB")?;
         check("handshake_timeout_ms", self.handshake_timeout_ms, 100, 300_000, "100 to 300000")?;
@@ -215,6 +220,12 @@ impl Config {
 
     pub(crate) fn liveness_timeout(&self) -> Duration {
         Duration::from_millis(self.liveness_timeout_ms)
+    }
+
+    /// The time without use after which memory and open ledgers are released.
+    #[must_use]
+    pub fn idle_timeout(&self) -> Duration {
+        Duration::from_millis(self.idle_timeout_ms)
     }
 
     /// The time allowed for the handshake.

@@ -21,14 +21,13 @@ use crate::transaction_router::{self, TransactionRouter};
 use crate::usage::UsageTracker;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::future::OptionFuture;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_broker_auth::Gate;
 use geminga_broker_catalog::{Defaults, NamespaceError, Namespaces, TopicLists};
 use geminga_broker_cluster::ownership::{self, Ownership};
 use geminga_broker_cluster::placement::Assigner;
-use geminga_broker_cluster::{Addresses, Directory};
+use geminga_broker_cluster::{Addresses, Assignment, Directory};
 use geminga_broker_schema::SchemaRegistry;
 use geminga_common::clock::Clock;
 use geminga_common::metadata::cluster_level::Level;
@@ -123,18 +122,19 @@ impl Core {
         let security = deps.security.clone();
         let gate = security.map(|it| Gate::start(it, namespaces.clone(), deps.clock.clone(), &deps.tasks));
         let id = ownership.member().id.clone();
-        let start = |link| {
-            Assigner::start(link, peers.clone(), id, namespaces.clone(), deps.clock.clone(), &deps.tasks)
-        };
-        let assigner = OptionFuture::from(deps.link.clone().map(start)).await.transpose()?.map(Arc::new);
-        let bundles = Bundles::new(namespaces, ownership, assigner, deps.tasks.clone());
+        let assignment =
+            Assignment::start(&deps.metadata, storage.keys.clone(), ownership.clone(), &deps.tasks).await?;
+        let assigner = deps.link.clone().map(|link| {
+            Assigner::new(link, peers.clone(), id, namespaces.clone(), deps.clock.clone(), assignment.clone())
+        });
+        let bundles = Bundles::new(namespaces, ownership, assignment, assigner, deps.tasks.clone());
         let topics = Topics::new(context, storage.clone(), bundles);
         let cluster = Arc::new(Cluster::new(storage.clone(), &deps));
         TransactionRouter::install(&topics);
         maintenance::follow_changes(&topics, lost);
         Ok(Arc::new(Self {
             topic_lists: TopicLists::new(topics.bundles.namespaces.clone(), deps.tasks.clone()),
-            usage: UsageTracker::new(topics.clone(), deps.in_cluster),
+            usage: UsageTracker::start(topics.clone(), deps.in_cluster).await?,
             balancing: Balancing::new(topics.clone(), cluster.clone()),
             topics,
             schemas,

@@ -3,6 +3,8 @@
 use crate::error::TopicError;
 use crate::storage::Storage;
 use futures::FutureExt as _;
+use futures::StreamExt as _;
+use futures::future::OptionFuture;
 use futures::future::{BoxFuture, Shared};
 use geminga_broker_cluster::ownership::Grant;
 use geminga_broker_storage::cursor::CursorLog;
@@ -12,7 +14,14 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+/// The most idle logs that are closed at a time.
+const CLOSE_CONCURRENCY: usize = 64;
+
 struct Entry {
+    /// The log was requested or in use at or since the last check for idle logs.
+    was_used: bool,
+    /// Set while the log is closed for being idle. It must not be opened again before that has finished.
+    closing: Option<Shared<BoxFuture<'static, ()>>>,
     epoch: u64,
     opening: Shared<BoxFuture<'static, Result<CursorLog, TopicError>>>,
 }
@@ -20,7 +29,8 @@ struct Entry {
 impl Entry {
     /// Whether the cursor log is being opened or accepts writes.
     fn is_usable(&self) -> bool {
-        self.opening.peek().is_none_or(|opened| opened.as_ref().is_ok_and(|log| !log.has_failed()))
+        self.closing.is_none()
+            && self.opening.peek().is_none_or(|opened| opened.as_ref().is_ok_and(|log| !log.has_failed()))
     }
 }
 
@@ -38,18 +48,30 @@ impl CursorLogs {
     pub(crate) async fn get(&self, grant: &Grant) -> Result<CursorLog, TopicError> {
         let opening = {
             let mut logs = self.logs.lock();
-            match logs.get(&grant.bundle) {
+            match logs.get_mut(&grant.bundle) {
                 // `grant` is outdated: this broker has since lost the bundle and acquired it again.
                 Some(log) if log.epoch > grant.epoch.0 => return Err(TopicError::NotReady),
-                Some(log) if log.epoch == grant.epoch.0 && log.is_usable() => log.opening.clone(),
-                _ => {
+                Some(log) if log.epoch == grant.epoch.0 && log.is_usable() => {
+                    log.was_used = true;
+                    log.opening.clone()
+                }
+                old => {
+                    let closing = OptionFuture::from(old.and_then(|old| old.closing.clone()));
                     let (deps, bundle) = (self.storage.cursor_deps(grant), grant.bundle.clone());
-                    let open = async move { CursorLog::open(deps, &bundle).await };
+                    let open = async move {
+                        closing.await;
+                        CursorLog::open(deps, &bundle).await
+                    };
                     let opening =
                         open.map(|log| log.map_err(|error| TopicError::storage(&error))).boxed().shared();
                     logs.insert(
                         grant.bundle.clone(),
-                        Entry { epoch: grant.epoch.0, opening: opening.clone() },
+                        Entry {
+                            epoch: grant.epoch.0,
+                            opening: opening.clone(),
+                            was_used: true,
+                            closing: None,
+                        },
                     );
                     // Open the cursor log in its own task, so that the opening finishes even if the caller is
                     // cancelled.
@@ -60,6 +82,50 @@ impl CursorLogs {
             }
         };
         opening.await
+    }
+
+    /// Whether a bundle's log is in memory.
+    pub(crate) fn contains(&self, bundle: &Bundle) -> bool {
+        self.logs.lock().contains_key(bundle)
+    }
+
+    /// Closes the logs that were not used since the previous call. A log that only state tables use stays in memory, but
+    /// closes its ledger. One with loaded topics keeps it, so that acknowledgements need no metadata store.
+    pub(crate) async fn close_idle(&self, has_topics: impl Fn(&Bundle) -> bool) {
+        let (mut idle, mut shared) = (Vec::new(), Vec::new());
+        for (bundle, entry) in self.logs.lock().iter_mut() {
+            let Some(Ok(log)) = entry.opening.peek() else { continue };
+            let was_used = std::mem::replace(&mut entry.was_used, log.is_shared());
+            if entry.was_used {
+                shared.push((bundle.clone(), log.clone()));
+            } else if !was_used {
+                let log = log.clone();
+                let closing = async move { close(&log).await }.boxed().shared();
+                entry.closing = Some(closing.clone());
+                idle.push((bundle.clone(), closing));
+            }
+        }
+        shared
+            .into_iter()
+            .filter(|(bundle, _)| !has_topics(bundle))
+            .for_each(|(_, log)| log.close_idle_ledger());
+        let mut closed = futures::stream::FuturesUnordered::new();
+        while !(idle.is_empty() && closed.is_empty()) {
+            while closed.len() < CLOSE_CONCURRENCY
+                && let Some((bundle, closing)) = idle.pop()
+            {
+                closed.push(async move {
+                    closing.await;
+                    bundle
+                });
+            }
+            let (bundle, mut logs) = (closed.next().await, self.logs.lock());
+            if let Some(bundle) =
+                bundle.filter(|it| logs.get(it).is_some_and(|entry| entry.closing.is_some()))
+            {
+                logs.remove(&bundle);
+            }
+        }
     }
 
     /// The cursor logs that are open.
@@ -78,7 +144,9 @@ impl CursorLogs {
     /// Closes a bundle's log, if it is open or being opened.
     pub(crate) async fn close(&self, bundle: &Bundle) {
         let Some(entry) = self.logs.lock().remove(bundle) else { return };
-        if let Ok(log) = entry.opening.await {
+        if let Some(closing) = entry.closing {
+            closing.await;
+        } else if let Ok(log) = entry.opening.await {
             close(&log).await;
         }
     }

@@ -47,6 +47,10 @@ impl<T> Mailbox<T> {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.queue.lock().messages.is_empty()
+    }
+
     /// Queues a message for the inbox, or drops it if the inbox is gone.
     pub fn put(&self, message: T) {
         let first = {

@@ -16,8 +16,8 @@ use geminga_common::tasks::OnFailure;
 use serde_json::json;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// The time between two loans, and between two checks of the stored bytes.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -27,7 +27,6 @@ pub struct QuotaExchange {
     topics: Arc<Topics>,
     usage: Arc<UsageTracker>,
     peers: Arc<QuotaPeers>,
-    usage_changed_elsewhere: AtomicBool,
 }
 
 impl QuotaExchange {
@@ -39,11 +38,11 @@ impl QuotaExchange {
             topics: core.topics.clone(),
             usage: core.usage.clone(),
             peers: quotas.peers.get_or_init(new).clone(),
-            usage_changed_elsewhere: AtomicBool::new(false),
         });
+        let brokers = core.peers().changes();
         let (running, stop) = (exchange.clone(), core.tasks().token());
         core.tasks().spawn("quota exchange", OnFailure::StopProcess, async move {
-            let work = futures::future::join(running.borrow_tokens(), running.follow_storage());
+            let work = futures::future::join(running.borrow_tokens(brokers), running.follow_storage());
             stop.run_until_cancelled(work).await;
         });
         exchange
@@ -67,15 +66,13 @@ impl QuotaExchange {
             Request::Connections(tenant) => {
                 json!(self.quotas().connections_of(&TenantName::parse(&tenant).ok()?))
             }
-            Request::UsageChanged => {
-                self.usage_changed_elsewhere.store(true, Relaxed);
-                json!(())
-            }
+            // Only brokers of release 0.2 need this. Later ones watch the reports.
+            Request::UsageChanged => json!(()),
         };
         Some(response.to_string().into())
     }
 
-    async fn borrow_tokens(&self) {
+    async fn borrow_tokens(&self, mut brokers: watch::Receiver<()>) {
         loop {
             let others = self.peers.others().len();
             let mut wanted = self.quotas().shortfalls(others);
@@ -92,34 +89,48 @@ impl QuotaExchange {
                 }
             }
             tokio::time::sleep(INTERVAL).await;
+            if wanted.is_empty() {
+                tokio::select! {
+                    biased;
+                    () = self.quotas().storage.recent.any() => {}
+                    Ok(()) = brokers.changed() => {}
+                }
+            }
         }
     }
 
     async fn follow_storage(&self) {
         let mut exchanged = HashMap::new();
         loop {
+            self.quotas().storage.recent.any().await;
             tokio::time::sleep(INTERVAL).await;
             let brokers = self.peers.others().len() as u64 + 1;
-            let is_due = brokers > 1 && self.has_storage_changed(&exchanged, brokers);
-            if !self.usage_changed_elsewhere.swap(false, Relaxed) && !is_due {
+            if brokers == 1 || !self.has_storage_changed(&exchanged, brokers) {
                 continue;
             }
-            if let Err(error) = self.usage.exchange(false).await {
+            if let Err(error) = self.usage.exchange().await {
                 tracing::debug!(%error, "cannot update the usage of tenants");
             }
-            exchanged = self.quotas().storage.stored();
-            if is_due {
-                self.peers.ask_all::<()>(&Request::UsageChanged).await;
-            }
+            exchanged.extend(self.limited_tenants().map(|(tenant, stored, _)| (tenant, stored)));
+            self.peers.ask_all::<()>(&Request::UsageChanged).await;
         }
     }
 
     /// Whether the stored bytes of a tenant have changed so much since `exchanged` that other brokers must know.
     fn has_storage_changed(&self, exchanged: &HashMap<TenantName, u64>, brokers: u64) -> bool {
-        self.quotas().storage.stored().into_iter().any(|(tenant, stored)| {
-            let change = stored.abs_diff(exchanged.get(&tenant).copied().unwrap_or(0));
-            let max = || self.topics.bundles.namespaces.quotas().of_tenant(&tenant).max_storage_bytes;
-            change > 0 && max().is_some_and(|max| change > unreported_max(stored, max.get(), brokers))
+        self.limited_tenants().any(|(tenant, stored, max)| {
+            stored.abs_diff(exchanged.get(&tenant).copied().unwrap_or(0))
+                > unreported_max(stored, max, brokers)
+        })
+    }
+
+    /// The recently active tenants that have a storage quota, with their stored bytes and that quota.
+    fn limited_tenants(&self) -> impl Iterator<Item = (TenantName, u64, u64)> {
+        let storage = &self.quotas().storage;
+        storage.recent.list().into_iter().filter_map(|tenant| {
+            let max = self.topics.bundles.namespaces.quotas().of_tenant(&tenant).max_storage_bytes?;
+            let stored = storage.stored(&tenant);
+            Some((tenant, stored, max.get()))
         })
     }
 }

@@ -9,6 +9,7 @@ use crate::streams::{PeerStream, StreamTransport};
 use crate::testing::TestCore;
 use bytes::Bytes;
 use futures::FutureExt as _;
+use futures::TryFutureExt as _;
 use futures::future::{BoxFuture, pending};
 use geminga_bookie_client::in_memory_bookies::MemoryBookies;
 use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
@@ -19,10 +20,12 @@ use geminga_common::clock::{Clock, Mono};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
 use geminga_common::metadata::{LeaseId, MetaError, MetadataStore, Op, Txn, TxnOutcome, cluster_level};
+use geminga_common::metadata::{MetaFuture, Record};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -97,12 +100,25 @@ impl StreamTransport for Network {
 
 /// A crashed broker cannot write metadata. Its topics still reach the bookies, so the next owner must fence them.
 struct BrokerStore {
+    listed: Arc<AtomicUsize>,
     store: Arc<MemoryStore>,
     tasks: TaskGroup,
 }
 
 impl MetadataStore for BrokerStore {
-    geminga_common::delegate_store!(store: get list watch leases pace);
+    geminga_common::delegate_store!(store: get watch leases pace);
+
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> MetaFuture<'a, Vec<Record>> {
+        self.store
+            .list(prefix, after, limit)
+            .inspect_ok(|page| _ = self.listed.fetch_add(page.len(), Relaxed))
+            .boxed()
+    }
 
     fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> {
         if self.tasks.token().is_cancelled() { pending().boxed() } else { self.store.txn(txn) }
@@ -120,6 +136,8 @@ pub struct Cluster {
     pub clock: Arc<dyn Clock>,
     pub network: Network,
     pub formats: EntryFormats,
+    /// The number of records that the brokers have listed.
+    pub listed: Arc<AtomicUsize>,
     store: Arc<MemoryStore>,
     keys: Keys,
     bookies: MemoryBookies,
@@ -136,6 +154,7 @@ impl Cluster {
             clock,
             network: Network::default(),
             formats: EntryFormats::default(),
+            listed: Arc::default(),
             store,
             keys,
             bookies: MemoryBookies::new(3),
@@ -146,7 +165,11 @@ impl Cluster {
     pub async fn add_broker(&mut self) -> Broker {
         self.last_process += 1;
         let (process, tasks) = (self.last_process, TaskGroup::new());
-        let store = Arc::new(BrokerStore { store: self.store.clone(), tasks: tasks.clone() });
+        let store = Arc::new(BrokerStore {
+            listed: self.listed.clone(),
+            store: self.store.clone(),
+            tasks: tasks.clone(),
+        });
         let ledgers = LedgerClient::new(LedgerClientDeps {
             rpc: Arc::new(self.bookies.clone()),
             meta: store.clone(),

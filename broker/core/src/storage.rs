@@ -60,6 +60,7 @@ impl Storage {
             ledger_config: Arc::new(ml::Config {
                 roll_bytes: config.ledger_size.0,
                 roll_entries: config.ledger_entries,
+                idle_close: config.idle_timeout(),
                 entry_bytes_max: config.max_entry(),
                 // No limit per ledger: the broker's `publish_budget` already limits the bytes that wait to be
                 // stored.

@@ -10,19 +10,20 @@ use crate::topic::transactions::StoredState;
 use crate::topic::{BatchIndex, TopicHandle, non_persistent};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
-use geminga_broker_catalog::NonPersistentRecords;
+use geminga_broker_catalog::{Changes, NonPersistentRecords};
 use geminga_broker_cluster::ownership::Grant;
 use geminga_broker_cluster::placement::LoadMeter;
 use geminga_broker_storage::managed_ledger::{self as ml, ManagedLedger};
 use geminga_common::error::Code;
-use geminga_common::names::{Bundle, TopicName};
+use geminga_common::ids::OwnerEpoch;
+use geminga_common::names::{Bundle, NamespaceName, TopicName};
 use geminga_common::tasks::OnFailure;
 use geminga_common::{span, trace::traced};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Semaphore;
 
 /// The maximum number of attempts to create a topic while its namespace or partitioned topic keeps changing.
 const CREATION_ATTEMPTS: usize = 32;
@@ -45,44 +46,83 @@ enum Slot {
     Ready(TopicHandle),
 }
 
+/// The slots, grouped by namespace.
+#[derive(Default)]
+struct Slots(HashMap<NamespaceName, HashMap<TopicName, Slot>>);
+
+impl Slots {
+    fn get(&self, name: &TopicName) -> Option<&Slot> {
+        self.0.get(name.namespace())?.get(name)
+    }
+
+    fn insert(&mut self, name: TopicName, slot: Slot) {
+        self.0.entry(name.namespace().clone()).or_default().insert(name, slot);
+    }
+
+    fn remove(&mut self, name: &TopicName) {
+        let Some(slots) = self.0.get_mut(name.namespace()) else { return };
+        slots.remove(name);
+        if slots.is_empty() {
+            self.0.remove(name.namespace());
+        }
+    }
+}
+
 pub(crate) struct Topics {
     pub(crate) context: Arc<TopicContext>,
     pub(crate) storage: Arc<Storage>,
     pub(crate) bundles: Bundles,
     pub(crate) cursor_logs: CursorLogs,
-    /// Notified when a topic is unloaded while it waits for a TTL, quota or retention deadline.
-    pub(crate) unloaded_with_timer: Notify,
-    /// Notified when a replicated topic is unloaded.
-    pub(crate) unloaded_replicated: Notify,
+    /// The namespaces whose bundles the next survey must assign again.
+    pub(crate) unsurveyed: Arc<Changes<NamespaceName>>,
+    /// The namespaces in which a replicated topic may not be loaded.
+    pub(crate) unloaded_replicated: Arc<Changes<NamespaceName>>,
+    /// Not empty if a non-persistent topic may have a record without being loaded.
+    pub(crate) unloaded_non_persistent: Arc<Changes<()>>,
     pub(crate) load_meter: LoadMeter,
     load_slots: Semaphore,
-    slots: Mutex<HashMap<TopicName, Slot>>,
+    slots: Mutex<Slots>,
 }
 
 impl Topics {
     pub(crate) fn new(context: Arc<TopicContext>, storage: Arc<Storage>, bundles: Bundles) -> Arc<Self> {
         let cursor_logs = CursorLogs::new(storage.clone());
-        let (unloaded_with_timer, slots) = (Notify::new(), Mutex::default());
+
         let (load_meter, load_slots) = (LoadMeter::new(context.clock.clone()), Semaphore::new(LOADS_MAX));
         Arc::new(Self {
             context,
             storage,
+            unsurveyed: bundles.namespace_changes(),
+            unloaded_replicated: bundles.namespace_changes(),
+            unloaded_non_persistent: Arc::default(),
             bundles,
             cursor_logs,
-            unloaded_with_timer,
-            unloaded_replicated: Notify::new(),
             load_meter,
             load_slots,
-            slots,
+            slots: Mutex::default(),
         })
     }
 
     pub(crate) fn loaded(&self) -> Vec<TopicHandle> {
-        self.slots.lock().values().filter_map(Slot::handle).collect()
+        self.slots.lock().0.values().flat_map(HashMap::values).filter_map(Slot::handle).collect()
+    }
+
+    pub(crate) fn loaded_of(&self, namespace: &NamespaceName) -> Vec<TopicHandle> {
+        self.slots
+            .lock()
+            .0
+            .get(namespace)
+            .into_iter()
+            .flat_map(HashMap::values)
+            .filter_map(Slot::handle)
+            .collect()
     }
 
     pub(crate) fn loaded_in(&self, bundle: &Bundle) -> Vec<TopicHandle> {
-        self.loaded().into_iter().filter(|handle| bundle.contains(handle.name())).collect()
+        self.loaded_of(&bundle.namespace)
+            .into_iter()
+            .filter(|handle| bundle.contains(handle.name()))
+            .collect()
     }
 
     pub(crate) fn get(&self, name: &TopicName) -> Option<TopicHandle> {
@@ -105,6 +145,31 @@ impl Topics {
 
     /// Loads a topic. With `create`, a missing topic is created regardless of the auto-creation policy.
     pub(crate) async fn open(
+        self: &Arc<Self>,
+        name: &TopicName,
+        create: bool,
+    ) -> Result<TopicHandle, TopicError> {
+        let handle = self.visit(name, create).await?;
+        handle.usage.keep_until(self.context.clock.mono() + self.context.config.idle_timeout());
+        Ok(handle)
+    }
+
+    /// Like [`Self::open`], but does not restart the topic's idle time.
+    pub(crate) async fn visit(
+        self: &Arc<Self>,
+        name: &TopicName,
+        create: bool,
+    ) -> Result<TopicHandle, TopicError> {
+        loop {
+            let handle = self.find_or_load(name, create).await?;
+            if !handle.usage.is_released() {
+                return Ok(handle);
+            }
+            handle.unload().await;
+        }
+    }
+
+    async fn find_or_load(
         self: &Arc<Self>,
         name: &TopicName,
         create: bool,
@@ -188,7 +253,7 @@ impl Topics {
         create: bool,
         id: u64,
     ) -> Result<TopicHandle, TopicError> {
-        let task = if name.is_persistent() {
+        let mut task = if name.is_persistent() {
             self.persistent_task(name, grant, create).await?
         } else {
             self.non_persistent_task(name, grant, create).await?
@@ -205,8 +270,18 @@ impl Topics {
             }
             slots.insert(name.clone(), Slot::Ready(handle.clone()));
         }
-        let (topics, exiting) = (self.clone(), handle.clone());
-        let run = task.run(move |exit| topics.exited(&exiting, exit));
+        if let Some(settled) = self.context.unloaded.loaded(name, grant.epoch) {
+            task.resume_from(&settled);
+        }
+        let (topics, own, epoch) = (self.clone(), handle.clone(), grant.epoch);
+        let run = async move {
+            let try_release = || {
+                let _no_new_handles = topics.slots.lock();
+                // The two handles are `own` and the one in the slot.
+                topics.storage.lease.held().is_some() && own.try_release(2)
+            };
+            task.run(try_release, |exit| topics.exited(&own, epoch, exit)).await;
+        };
         self.context.tasks.spawn(format!("topic {name}"), OnFailure::StopProcess, run);
         Ok(handle)
     }
@@ -307,7 +382,10 @@ impl Topics {
         ))
     }
 
-    fn exited(&self, handle: &TopicHandle, exit: Exit) {
+    fn exited(&self, handle: &TopicHandle, epoch: OwnerEpoch, exit: Exit) {
+        if let Some(settled) = exit.settled {
+            self.context.unloaded.settle(handle.name(), epoch, settled);
+        }
         {
             let mut slots = self.slots.lock();
             if matches!(slots.get(handle.name()), Some(Slot::Ready(listed)) if listed.is_same(handle)) {
@@ -318,11 +396,19 @@ impl Topics {
             self.verify_ownership(handle.name());
         }
         if !self.bundles.namespaces.clusters().targets(handle.name()).is_empty() {
-            self.unloaded_replicated.notify_one();
+            self.unloaded_replicated.extend([handle.name().namespace().clone()]);
         }
-        if exit.had_timer {
-            self.unloaded_with_timer.notify_one();
+        if handle.name().is_persistent() {
+            self.resurvey(handle.name());
+        } else {
+            self.unloaded_non_persistent.extend([()]);
         }
+    }
+
+    /// Makes the next survey read an unloaded topic.
+    pub(crate) fn resurvey(&self, name: &TopicName) {
+        self.context.unloaded.invalidate(name);
+        self.unsurveyed.extend([name.namespace().clone()]);
     }
 
     /// Checks in the background whether this broker still owns a topic's bundle.

@@ -1,7 +1,7 @@
 //! Delivers the requests of transactions to the topic's task, on this broker or on the topic's owner.
 
 use crate::error::TopicError;
-use crate::topic::TopicHandle;
+use crate::topic::{Bounds, TopicHandle};
 use crate::topics::Topics;
 use crate::transaction::{Answer, BufferRequest, Request, Response, TransactionError, Transport};
 use bytes::Bytes;
@@ -106,11 +106,23 @@ pub(crate) async fn handle_forwarded(topics: &Arc<Topics>, request: &[u8]) -> By
 
 async fn deliver(topics: &Arc<Topics>, name: &TopicName, request: Request) -> Result<Response, TopicError> {
     topics.context.level.require(Level::TRANSACTIONS, "a transaction").await?;
-    let topic = match topics.get(name) {
+    if matches!(request, Request::Bounds)
+        && let Some(bounds) = idle_bounds(topics, name)
+    {
+        return Ok(Response::Bounds(bounds));
+    }
+    let topic = match topics.get(name).filter(|topic| !topic.usage.is_released()) {
         Some(topic) => topic,
         None => Box::pin(load(topics, name, &request)).await?,
     };
     topic.transaction(request).await
+}
+
+/// The bounds of a topic that this broker has unloaded for being idle. Measuring a group's lag must not load it.
+fn idle_bounds(topics: &Topics, name: &TopicName) -> Option<Bounds> {
+    let grant = topics.bundles.ownership.held(&topics.bundles.bundle_of(name).ok()?)?;
+    let (first, end) = topics.context.unloaded.settled(name, grant.epoch)?.indexes;
+    Some(Bounds { first, stable: end, end })
 }
 
 async fn load(topics: &Arc<Topics>, name: &TopicName, request: &Request) -> Result<TopicHandle, TopicError> {
@@ -125,6 +137,7 @@ async fn load(topics: &Arc<Topics>, name: &TopicName, request: &Request) -> Resu
     match request {
         // A lazy producer enrols a partition before it connects to it.
         Request::Buffer(BufferRequest::Enrol { writes: true, .. }) => topics.open_or_auto_create(name).await,
+        Request::Bounds => topics.visit(name, false).await,
         _ => topics.open(name, false).await,
     }
 }

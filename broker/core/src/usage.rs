@@ -1,29 +1,29 @@
 //! Measures what each tenant uses, and exchanges the figures with the other brokers.
 //!
 //! In a cluster, each broker keeps one leased record per tenant, with its traffic, its connections and the
-//! sizes of the bundles that it tracks. It rewrites only the records that have changed, so an idle cluster
-//! writes nothing.
+//! sizes of the bundles that it tracks. It rewrites only the records that have changed, and watches those of
+//! other brokers, so a quiet tenant causes no work.
 
 pub use crate::quota::activity::Activity;
 use crate::quota::storage::Size;
+use crate::topic::TopicHandle;
 use crate::topics::Topics;
-use geminga_broker_catalog::{Namespaces, decode, encode};
+use geminga_broker_catalog::{Changes, Namespaces, RecordCache, Scope, decode, encode};
 use geminga_broker_cluster::ownership::orphans;
 use geminga_broker_storage::managed_ledger::record;
 use geminga_common::ids::OwnerEpoch;
-use geminga_common::metadata::{MetaError, Op, Record, TXN_OPS_MAX, Txn, list_all};
+use geminga_common::metadata::{MetaError, Op, Record, TXN_OPS_MAX, Txn};
 use geminga_common::names::{Bundle, TenantName, TopicName};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
 /// The time between two exchanges of figures.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// In a cluster, the assignment of bundles to brokers is read once in this many intervals. It only matters
-/// for bundles in which no topic is loaded.
-const ASSIGNMENT_INTERVALS: u32 = 12;
+/// The shortest time between two reactions to changes in the metadata.
+const PAUSE: Duration = Duration::from_millis(50);
 
 /// What a tenant uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, schemars::JsonSchema)]
@@ -54,21 +54,55 @@ struct Report {
 struct StoredReports {
     /// The generation of the lease that they were written under.
     generation: u64,
-    reports: BTreeMap<TenantName, Report>,
+    /// A report is empty if it is unknown what is stored.
+    reports: HashMap<TenantName, Box<[u8]>>,
 }
+
+type RemoteReports = Vec<(String, Arc<[u8]>)>;
 
 /// Keeps the usage of all tenants up to date.
 pub(crate) struct UsageTracker {
     topics: Arc<Topics>,
     in_cluster: bool,
-    /// Held while bundles are scanned, so that concurrent requests do not repeat the work.
-    refreshing: Mutex<()>,
+    /// The tenants whose namespaces, bundles or reports have changed.
+    changed: Arc<Changes<TenantName>>,
+    /// The encoded reports of other brokers, with their ids.
+    elsewhere: Arc<parking_lot::Mutex<HashMap<TenantName, RemoteReports>>>,
     stored: Mutex<StoredReports>,
 }
 
 impl UsageTracker {
-    pub(crate) fn new(topics: Arc<Topics>, in_cluster: bool) -> Arc<Self> {
-        Arc::new(Self { topics, in_cluster, refreshing: Mutex::default(), stored: Mutex::default() })
+    pub(crate) async fn start(topics: Arc<Topics>, in_cluster: bool) -> Result<Arc<Self>, MetaError> {
+        let (changed, elsewhere, stored) = Default::default();
+        let this = Arc::new(Self { topics, in_cluster, changed, elsewhere, stored });
+        this.topics.bundles.assignment.forward(&this.changed, |it| Some(it.namespace.tenant().clone()));
+        this.namespaces().changed_scopes().forward(&this.changed, |scope| match scope {
+            Scope::Tenant(tenant) => Some(tenant.clone()),
+            Scope::Namespace(namespace) => Some(namespace.tenant().clone()),
+            Scope::Cluster | Scope::Topic(_) => None,
+        });
+        if in_cluster {
+            this.watch_reports().await?;
+        }
+        Ok(this)
+    }
+
+    async fn watch_reports(&self) -> Result<(), MetaError> {
+        let (storage, own_id) = (&self.topics.storage, self.broker_id().to_owned());
+        let (keys, changed, elsewhere) = (storage.keys.clone(), self.changed.clone(), self.elsewhere.clone());
+        let cache = RecordCache::<Arc<[u8]>>::with_decoder(keys.usage_prefix(), |value| Ok(value.into()));
+        cache.observe(move |key, _, new| {
+            let Some((broker, tenant)) = keys.usage_of_key(key).filter(|it| it.0 != own_id) else { return };
+            let mut elsewhere = elsewhere.lock();
+            let mut reports = elsewhere.remove(&tenant).unwrap_or_default();
+            reports.retain(|(id, _)| *id != broker);
+            reports.extend(new.map(|new| (broker, new.clone())));
+            if !reports.is_empty() {
+                elsewhere.insert(tenant.clone(), reports);
+            }
+            changed.extend([tenant]);
+        });
+        cache.start(&storage.metadata, &storage.tasks, || ()).await
     }
 
     fn namespaces(&self) -> &Namespaces {
@@ -79,82 +113,98 @@ impl UsageTracker {
         &self.topics.bundles.ownership.member().id
     }
 
-    /// Refreshes and reports the figures periodically. It never returns.
+    /// Follows changes, and reports the figures of active tenants periodically. It never returns.
     pub(crate) async fn run(self: Arc<Self>) {
-        let (mut until_assignment, mut owned) = (0, BTreeSet::new());
+        let report = async {
+            loop {
+                tokio::time::sleep(INTERVAL).await;
+                match self.exchange().await {
+                    Ok(()) => self.topics.context.quotas.storage.recent.next_round(),
+                    Err(error) => tracing::debug!(%error, "cannot update the usage of tenants"),
+                }
+            }
+        };
+        futures::future::join(self.follow(), report).await;
+    }
+
+    /// Applies the reports of other brokers and changes of bundles as they arrive. It never returns.
+    pub(crate) async fn follow(&self) {
         loop {
-            // A split or a hand-over brings topics that no client may load.
-            let owned_now: BTreeSet<Bundle> = self.topics.bundles.ownership.bundles().into_iter().collect();
-            if owned_now != owned {
-                (until_assignment, owned) = (0, owned_now);
-            }
-            match self.exchange(until_assignment == 0).await {
-                Ok(()) if until_assignment == 0 => until_assignment = ASSIGNMENT_INTERVALS,
-                Ok(()) => until_assignment -= u32::from(self.in_cluster),
-                Err(error) => tracing::debug!(%error, "cannot update the usage of tenants"),
-            }
-            tokio::time::sleep(INTERVAL).await;
+            self.changed.wait().await;
+            let pause = if self.apply_changes().await.is_ok() { PAUSE } else { INTERVAL };
+            tokio::time::sleep(pause).await;
         }
     }
 
-    /// Reads the figures of other brokers and stores those of this one.
-    pub(crate) async fn exchange(&self, read_assignment: bool) -> Result<(), MetaError> {
-        self.refresh(read_assignment).await?;
-        if self.in_cluster { self.report().await } else { Ok(()) }
+    async fn apply_changes(&self) -> Result<(), MetaError> {
+        let mut changed = self.changed.take();
+        while let Some(tenant) = changed.pop_first() {
+            if let Err(error) = self.refresh(&tenant).await {
+                self.changed.extend(changed.into_iter().chain([tenant]));
+                return Err(error);
+            }
+            self.topics.context.quotas.storage.recent.insert(&tenant);
+        }
+        Ok(())
+    }
+
+    /// Applies the figures of other brokers and stores those of this one.
+    pub(crate) async fn exchange(&self) -> Result<(), MetaError> {
+        self.apply_changes().await?;
+        let tenants = self.topics.context.quotas.storage.recent.list();
+        for tenant in &tenants {
+            self.refresh(tenant).await?;
+            self.wake_near_quota(tenant);
+        }
+        if self.in_cluster { self.report(tenants).await } else { Ok(()) }
+    }
+
+    /// Lets the idle topics of a tenant near its storage quota close their ledgers and their producers.
+    fn wake_near_quota(&self, tenant: &TenantName) {
+        let max = self.namespaces().quotas().of_tenant(tenant).max_storage_bytes;
+        if max.is_some_and(|max| self.topics.context.quotas.storage.stored(tenant) >= max.get() / 2) {
+            for namespace in self.namespaces().namespaces_of(tenant) {
+                self.topics.loaded_of(&namespace).iter().for_each(TopicHandle::policies_changed);
+            }
+        }
     }
 
     /// A tenant's usage in the whole cluster. The figures of other brokers are a few seconds old.
     pub(crate) async fn in_cluster(&self, tenant: &TenantName) -> Result<TenantUsage, MetaError> {
-        let elsewhere = self.refresh(true).await?;
-        let mut usage = self.on_broker().remove(tenant).unwrap_or_default();
-        usage.activity.add(elsewhere.get(tenant).copied().unwrap_or_default());
+        let elsewhere = self.refresh(tenant).await?;
+        let mut usage = self.usage(tenant);
+        usage.activity.add(elsewhere);
         Ok(usage)
     }
 
     /// Each tenant's traffic and connections on this broker, with its storage and topics in the whole
     /// cluster. It reads no metadata.
     pub(crate) fn on_broker(&self) -> BTreeMap<TenantName, TenantUsage> {
+        self.namespaces().tenants().into_iter().map(|tenant| (tenant.clone(), self.usage(&tenant))).collect()
+    }
+
+    fn usage(&self, tenant: &TenantName) -> TenantUsage {
         let (quotas, namespaces) = (&self.topics.context.quotas, self.namespaces());
-        let (activity, sizes) = (quotas.activity(), quotas.storage.totals());
-        let usage = |tenant: TenantName| {
-            let size = sizes.get(&tenant).copied().unwrap_or_default();
-            let own_namespaces = namespaces.namespaces_of(&tenant);
-            let partitioned = own_namespaces.iter().flat_map(|name| namespaces.partitioned_topics(name));
-            let usage = TenantUsage {
-                activity: activity.get(&tenant).copied().unwrap_or_default(),
-                storage_size: size.stored,
-                offloaded_storage_size: size.offloaded,
-                topics: size.topics + partitioned.map(|(_, count)| u64::from(count)).sum::<u64>(),
-            };
-            (tenant, usage)
-        };
-        namespaces.tenants().into_iter().map(usage).collect()
-    }
-
-    /// Whether a bundle belongs to a namespace as it is now. The epoch counters of a deleted namespace stay
-    /// in the metadata store, and may overlap the bundles of a new namespace with the same name.
-    fn exists(&self, bundle: &Bundle) -> bool {
-        let bounds = self.namespaces().policies(&bundle.namespace).and_then(|p| p.bundles.bounds());
-        let range = [bundle.range.lower(), bundle.range.upper()];
-        bounds.is_some_and(|bounds| bounds.windows(2).any(|pair| pair == range))
-    }
-
-    /// Brings the sizes of all bundles up to date. Returns each tenant's activity on the other brokers.
-    async fn refresh(&self, read_assignment: bool) -> Result<BTreeMap<TenantName, Activity>, MetaError> {
-        let _refreshing = self.refreshing.lock().await;
-        let (storage, table) = (&self.topics.storage, &self.topics.context.quotas.storage);
-        let elsewhere = if self.in_cluster { self.read_reports().await? } else { BTreeMap::new() };
-        if read_assignment {
-            let assigned =
-                orphans::assigned_bundles(&*storage.metadata, &storage.keys, self.broker_id()).await?;
-            table.assign(&assigned.into_iter().map(|assigned| (assigned.bundle, assigned.epoch)).collect());
+        let (size, own_namespaces) = (quotas.storage.total(tenant), namespaces.namespaces_of(tenant));
+        let partitioned = own_namespaces.iter().flat_map(|name| namespaces.partitioned_topics(name));
+        TenantUsage {
+            activity: quotas.activity(tenant),
+            storage_size: size.stored,
+            offloaded_storage_size: size.offloaded,
+            topics: size.topics + partitioned.map(|(_, count)| u64::from(count)).sum::<u64>(),
         }
-        table.retain(|bundle| self.exists(bundle));
-        for (bundle, epoch) in table.unscanned() {
+    }
+
+    /// Brings the sizes of a tenant's bundles up to date. Returns its activity on the other brokers.
+    async fn refresh(&self, tenant: &TenantName) -> Result<Activity, MetaError> {
+        let (storage, table) = (&self.topics.storage, &self.topics.context.quotas.storage);
+        let elsewhere = self.apply_known(tenant);
+        for (bundle, epoch) in table.unscanned(tenant) {
             let size = |record: &Record| self.size_of(record);
             let topics = orphans::topics_of(&*storage.metadata, &storage.keys, &bundle, size).await?;
             table.scanned(&bundle, epoch, topics);
         }
+        tokio::task::consume_budget().await;
         Ok(elsewhere)
     }
 
@@ -167,56 +217,75 @@ impl UsageTracker {
         Some((name, size))
     }
 
-    async fn read_reports(&self) -> Result<BTreeMap<TenantName, Activity>, MetaError> {
-        let (storage, quotas) = (&self.topics.storage, &self.topics.context.quotas);
-        let mut elsewhere = BTreeMap::<TenantName, Activity>::new();
-        for stored in list_all(&*storage.metadata, &storage.keys.usage_prefix()).await? {
-            let Some((broker, tenant)) = storage.keys.usage_of_key(&stored.key) else { continue };
-            let report = decode::<Report>(&stored.value).ok().filter(|_| broker != self.broker_id());
-            let Some(report) = report else { continue };
-            elsewhere.entry(tenant).or_default().add(report.activity);
+    /// Applies the assignment of a tenant's bundles and the reports of other brokers, and returns their activity.
+    fn apply_known(&self, tenant: &TenantName) -> Activity {
+        // The lock also keeps a concurrent call from applying older figures after newer ones.
+        let (reports, quotas, bundles) =
+            (self.elsewhere.lock(), &self.topics.context.quotas, &self.topics.bundles);
+        let (namespaces, boundaries) =
+            (self.namespaces().namespaces_of(tenant), self.namespaces().boundaries());
+        let existing: HashSet<Bundle> = namespaces.iter().flat_map(|it| boundaries.list(it)).collect();
+        let assigned = existing.iter().filter_map(|it| bundles.assignment.get(it));
+        quotas.storage.assign(tenant, &assigned.map(|it| (it.bundle, it.epoch)).collect());
+        let mut elsewhere = Activity::default();
+        for report in reports.get(tenant).into_iter().flatten().filter_map(|it| decode::<Report>(&it.1).ok())
+        {
+            elsewhere.add(report.activity);
             for (bundle, (epoch, size)) in report.bundles {
-                if let Ok(bundle) = Bundle::parse(&bundle) {
-                    quotas.storage.reported(&bundle, OwnerEpoch(epoch), size);
+                if let Some(bundle) = Bundle::parse(&bundle).ok().and_then(|it| existing.get(&it)) {
+                    quotas.storage.reported(bundle, OwnerEpoch(epoch), size);
                 }
             }
         }
-        quotas.set_elsewhere(&elsewhere);
-        Ok(elsewhere)
+        quotas.storage.retain(tenant, |bundle| existing.contains(bundle) || boundaries.contains(bundle));
+        quotas.set_elsewhere(tenant, elsewhere.connections);
+        elsewhere
     }
 
-    fn current_reports(&self) -> BTreeMap<TenantName, Report> {
+    /// `None` if there is nothing to report.
+    fn current_report(&self, tenant: &TenantName) -> Option<Box<[u8]>> {
         let quotas = &self.topics.context.quotas;
-        let mut reports = BTreeMap::<TenantName, Report>::new();
-        for (tenant, activity) in quotas.activity().into_iter().filter(|(_, a)| *a != Activity::default()) {
-            reports.entry(tenant).or_default().activity = activity;
-        }
-        for (bundle, epoch, size) in quotas.storage.own_bundles() {
-            let report = reports.entry(bundle.namespace.tenant().clone()).or_default();
-            report.bundles.insert(bundle.to_string(), (epoch.0, size));
-        }
-        reports
+        let bundles = quotas.storage.own_bundles(tenant).into_iter();
+        let bundles = bundles.map(|(bundle, epoch, size)| (bundle.to_string(), (epoch.0, size))).collect();
+        let report = Report { activity: quotas.activity(tenant), bundles };
+        (report != Report::default()).then(|| encode(&report)[..].into())
     }
 
     /// Stores the reports that have changed, and deletes those that have become empty.
-    async fn report(&self) -> Result<(), MetaError> {
+    async fn report(&self, mut tenants: BTreeSet<TenantName>) -> Result<(), MetaError> {
         let storage = &self.topics.storage;
-        let Some((lease, generation)) = storage.lease.held() else { return Ok(()) };
+        let recent = &self.topics.context.quotas.storage.recent;
+        let Some((lease, generation)) = storage.lease.held() else {
+            tenants.iter().for_each(|tenant| recent.insert(tenant));
+            return Ok(());
+        };
         let mut stored = self.stored.lock().await;
-        let (current, key) = (self.current_reports(), |tenant| storage.keys.usage(self.broker_id(), tenant));
-        let is_stored =
-            |tenant, report| stored.generation == generation && stored.reports.get(tenant) == report;
-        let changed = current.iter().filter(|(tenant, report)| !is_stored(*tenant, Some(*report)));
-        let puts =
-            changed.map(|(tenant, r)| Op::Put { key: key(tenant), value: encode(r), lease: Some(lease) });
-        let removed = stored.reports.keys().filter(|tenant| !current.contains_key(*tenant));
-        let ops: Vec<Op> = puts.chain(removed.map(|tenant| Op::delete(key(tenant)))).collect();
-        // If a write fails, it is unknown what is stored, so the next call writes everything.
-        stored.generation = 0;
-        for ops in ops.chunks(TXN_OPS_MAX) {
-            storage.metadata.txn(Txn { compares: Vec::new(), ops: ops.to_vec() }).await?;
+        if stored.generation != generation {
+            stored.reports.values_mut().for_each(|report| *report = Box::default());
+            tenants.extend(stored.reports.keys().cloned());
         }
-        *stored = StoredReports { generation, reports: current };
+        let mut changed: Vec<_> =
+            tenants.into_iter().map(|tenant| (self.current_report(&tenant), tenant)).collect();
+        changed.retain(|(report, tenant)| stored.reports.get(tenant) != report.as_ref());
+        for batch in changed.chunks(TXN_OPS_MAX) {
+            let mut ops = Vec::new();
+            for (report, tenant) in batch {
+                stored.reports.insert(tenant.clone(), Box::default());
+                let key = storage.keys.usage(self.broker_id(), tenant);
+                ops.push(match report {
+                    Some(report) => Op::Put { key, value: report.clone().into(), lease: Some(lease) },
+                    None => Op::delete(key),
+                });
+            }
+            storage.metadata.txn(Txn { compares: Vec::new(), ops }).await?;
+            for (report, tenant) in batch {
+                match report {
+                    Some(report) => stored.reports.insert(tenant.clone(), report.clone()),
+                    None => stored.reports.remove(tenant),
+                };
+            }
+        }
+        stored.generation = generation;
         Ok(())
     }
 }

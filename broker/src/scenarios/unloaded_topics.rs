@@ -40,7 +40,7 @@ async fn an_expired_backlog_is_deleted_without_any_client() {
     for rule in rules {
         let server = unloaded_with_backlog().await;
         server.set_policies(rule).await;
-        assert!(!scan_loads_topic(&server).await, "nothing expires before the next scan");
+        assert!(!scan_loads_topic(&server).await, "nothing expires soon");
         server.switches.clock_ahead_ms.store(2 * HOUR_MS, SeqCst);
         assert!(scan_loads_topic(&server).await);
         eventually("the ledger is deleted", async || server.stats().await.storage_size == 0).await;
@@ -48,10 +48,10 @@ async fn an_expired_backlog_is_deleted_without_any_client() {
 }
 
 #[tokio::test]
-async fn a_topic_that_expires_before_the_next_scan_is_loaded_early() {
+async fn a_topic_that_expires_soon_is_loaded_early() {
     let server = unloaded_with_backlog().await;
     server.set_policies(one_hour_ttl).await;
-    server.switches.clock_ahead_ms.store(HOUR_MS - 200_000, SeqCst);
+    server.switches.clock_ahead_ms.store(HOUR_MS - 20_000, SeqCst);
     assert!(scan_loads_topic(&server).await);
     assert_eq!(server.stats().await.subscriptions["s"].msg_backlog, 5);
 }

@@ -10,6 +10,9 @@ use geminga_broker_auth::{Permission, Resource};
 use geminga_common::names::percent_encode;
 use serde_json::json;
 
+/// The bundles of a broker that has more are only counted.
+const LISTED_BUNDLES_MAX: u64 = 1000;
+
 pub(super) async fn overview(visit: &Visit<'_>) -> RestResult<Outcome> {
     if !visit.is_operator() {
         return Ok(Outcome::redirect("/console/topics".to_owned()));
@@ -40,6 +43,9 @@ pub(super) async fn brokers(visit: &Visit<'_>) -> RestResult<Outcome> {
     let mut overview = visit.get("/admin/v2/overview").await?;
     let cluster = percent_encode(overview["cluster"].as_str().unwrap_or_default());
     for broker in overview["brokers"].as_array_mut().into_iter().flatten() {
+        if broker["bundles"].as_u64() > Some(LISTED_BUNDLES_MAX) {
+            continue;
+        }
         let id = percent_encode(broker["id"].as_str().unwrap_or_default());
         broker["owned"] =
             section(visit.get(&format!("/admin/v2/brokers/{cluster}/{id}/ownedNamespaces")).await);

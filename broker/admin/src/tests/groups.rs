@@ -7,7 +7,7 @@ use geminga_broker_core::groups::*;
 use geminga_broker_core::testing::auth::secure_core;
 use geminga_broker_core::testing::{TestCluster, TestCore, topic};
 use geminga_broker_core::{Config, Core, MetricsLevel, Plugins, TopicError};
-use geminga_common::names::{NamespaceName, TopicName};
+use geminga_common::names::NamespaceName;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
@@ -19,6 +19,8 @@ const TOPIC: &str = "/persistent/public/default/t";
 #[derive(Default)]
 struct Source {
     group: Mutex<GroupStatus>,
+    /// A namespace with a coordinator here, besides the default one.
+    other: Mutex<Option<NamespaceName>>,
     is_inactive: AtomicBool,
     is_down: AtomicBool,
 }
@@ -26,6 +28,10 @@ struct Source {
 impl GroupSource for Source {
     fn is_active(&self) -> bool {
         !self.is_inactive.load(Relaxed)
+    }
+
+    fn namespaces(&self) -> Vec<NamespaceName> {
+        self.other.lock().iter().cloned().chain([NamespaceName::public_default()]).collect()
     }
 
     fn query(
@@ -161,8 +167,8 @@ async fn metrics_at_the_namespace_level_name_no_group() {
 
 #[tokio::test]
 async fn a_tenant_sees_only_the_metrics_of_its_own_groups() {
-    let (server, _source) = serve(secure_core(&TestCluster::new(1), Plugins::default()).await).await;
-    server.broker.admin.owner(&TopicName::parse("own/ns/t").unwrap()).await.unwrap();
+    let (server, source) = serve(secure_core(&TestCluster::new(1), Plugins::default()).await).await;
+    *source.other.lock() = NamespaceName::parse("own/ns").ok();
     for (role, series) in [("root", 2), ("admin", 1)] {
         let (_, _, page) =
             server.ask_with("GET", "/metrics/", &format!("authorization: Bearer {role}\r\n"), "").await;

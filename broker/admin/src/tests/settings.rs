@@ -39,7 +39,7 @@ async fn the_backlog_quota_check_loads_a_topic_with_work_due() {
     s.publish("t", 1).await;
     s.table(&[
         ("PUT", &format!("{T}/t/unload"), "", 204, "="),
-        ("POST", "/namespaces/public/default/messageTTL", "60", 204, "="),
+        ("POST", "/namespaces/public/default/messageTTL", "20", 204, "="),
     ])
     .await;
     assert!(s.broker.admin.loaded_topic(&topic("t")).is_none());

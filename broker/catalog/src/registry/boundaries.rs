@@ -19,6 +19,13 @@ impl Boundaries<'_> {
         bundles_in(&*self.0.policies(namespace)?)
     }
 
+    /// Like [`Self::of`], as a list.
+    #[must_use]
+    pub fn list(&self, namespace: &NamespaceName) -> Vec<Bundle> {
+        let bundle = |range| Bundle { namespace: namespace.clone(), range };
+        self.of(namespace).iter().flat_map(Bundles::ranges).map(bundle).collect()
+    }
+
     /// Whether the bundle is one of its namespace's current bundles.
     #[must_use]
     pub fn contains(&self, bundle: &Bundle) -> bool {

@@ -27,6 +27,7 @@ use self::placement_records::PlacementRecords;
 use self::quota_records::QuotaRecords;
 use self::settings::SettingRecords;
 use crate::cas::{self, ATTEMPTS, Step};
+use crate::changes::{Feed, Scope};
 use crate::codec::{decode, encode};
 use crate::creation::Defaults;
 use crate::error::NamespaceError;
@@ -99,6 +100,18 @@ impl Namespaces {
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.caches().subscribe()
+    }
+
+    /// Like [`Self::changes`], with the scope of each change.
+    #[must_use]
+    pub fn changed_scopes(&self) -> &Feed<Scope> {
+        &self.caches().scopes
+    }
+
+    /// Returns a receiver that is notified when a namespace is deleted.
+    #[must_use]
+    pub fn deletions(&self) -> watch::Receiver<()> {
+        self.caches().namespace_deletions.subscribe()
     }
 
     /// Tenant quotas and resource groups.

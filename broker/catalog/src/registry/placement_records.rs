@@ -70,11 +70,9 @@ impl PlacementRecords<'_> {
     #[must_use]
     pub fn anti_affinity_groups(&self) -> BTreeMap<String, Vec<NamespaceName>> {
         let mut groups = BTreeMap::<String, Vec<NamespaceName>>::new();
-        let members = self.0.caches().namespaces.collect_under("", |key, policies| {
-            let group = policies.namespace_anti_affinity_group.clone().filter(|group| !group.is_empty())?;
-            Some((group, self.0.keys().namespace_of_key(key)?))
-        });
-        members.into_iter().for_each(|(group, namespace)| groups.entry(group).or_default().push(namespace));
+        for (namespace, group) in self.0.caches().anti_affinity.lock().iter() {
+            groups.entry(group.clone()).or_default().push(namespace.clone());
+        }
         groups
     }
 

@@ -31,14 +31,16 @@ mod tests;
 
 pub use gated_store::GatedStore;
 pub use locks::BundleLock;
+pub(crate) use record::decode_epoch;
 pub use record::{Member, Owner};
 
 use acquire::{Acquisition, BundleKeys, Candidate, Outcome};
 use driver::run;
+use geminga_broker_catalog::Feed;
 use geminga_common::ids::OwnerEpoch;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::session::{LeaseStatus, Session};
-use geminga_common::metadata::{Compare, MetadataStore, Op, Txn, WatchEvent, WatchStream};
+use geminga_common::metadata::{Compare, MetadataStore, Op, Txn, WatchEvent, WatchStream, list_all};
 use geminga_common::names::Bundle;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
@@ -47,10 +49,12 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// Capacity of the queue of lost bundles that wait to be unloaded. The watch task waits when it is full.
 const LOST_QUEUE: usize = 1024;
+/// A broker with more bundles verifies them with one listing instead of a read for each.
+const SINGLE_READS_MAX: usize = 256;
 /// Delay before the watch is reopened.
 const WATCH_PAUSE: Duration = Duration::from_millis(200);
 
@@ -132,6 +136,9 @@ struct Inner {
     session: Session,
     rng: Mutex<Rng>,
     held: Mutex<HashMap<Bundle, Grant>>,
+    /// A sender is dropped when the entry of its bundle in `held` changes.
+    watched: Mutex<HashMap<Bundle, watch::Sender<()>>>,
+    changes: Arc<Feed<Bundle>>,
     locks: BundleLocks,
     lost: mpsc::Sender<Bundle>,
 }
@@ -157,6 +164,8 @@ impl Ownership {
             session,
             rng: Mutex::new(rng),
             held: Mutex::default(),
+            watched: Mutex::default(),
+            changes: Arc::default(),
             locks: BundleLocks::default(),
             lost,
         };
@@ -232,6 +241,7 @@ impl Ownership {
             || OwnershipError::Metadata("the bundle has just moved or been split; try again".to_owned());
         let grant = self.held(&lock.bundle).ok_or_else(moved)?;
         self.inner.held.lock().remove(&lock.bundle);
+        self.changed(&lock.bundle);
         Ok(grant)
     }
 
@@ -262,7 +272,7 @@ impl Ownership {
             let (counter, mut last) = (keys.bundle(child), parent.epoch);
             match metadata.get(&counter).await.map_err(failed)? {
                 Some(stored) => {
-                    last = last.max(record::decode_epoch(&stored.value).map_err(failed)?);
+                    last = last.max(decode_epoch(&stored.value).map_err(failed)?);
                     txn.compares.push(Compare::ModRevision(counter.clone(), stored.mod_revision));
                 }
                 None => txn.compares.push(Compare::Absent(counter.clone())),
@@ -278,7 +288,43 @@ impl Ownership {
 
     /// Starts to serve bundles whose owner keys this broker has written.
     pub fn add_grants(&self, grants: Vec<Grant>) {
-        self.inner.held.lock().extend(grants.into_iter().map(|grant| (grant.bundle.clone(), grant)));
+        for grant in grants {
+            let bundle = grant.bundle.clone();
+            self.inner.held.lock().insert(bundle.clone(), grant);
+            self.changed(&bundle);
+        }
+    }
+
+    fn changed(&self, bundle: &Bundle) {
+        self.inner.watched.lock().remove(bundle);
+        self.inner.changes.send(bundle);
+    }
+
+    /// The bundles whose owner may have changed.
+    pub(crate) fn changes(&self) -> &Arc<Feed<Bundle>> {
+        &self.inner.changes
+    }
+
+    /// Completes when [`Self::is_valid`] has become false.
+    pub async fn ended(&self, grant: &Grant) {
+        let mut generations = self.inner.session.generations();
+        loop {
+            let mut entry = self.inner.watched.lock().entry(grant.bundle.clone()).or_default().subscribe();
+            if !self.is_valid(grant) {
+                return;
+            }
+            tokio::select! {
+                biased;
+                _ = entry.changed() => {}
+                Ok(()) = generations.changed() => {}
+            }
+        }
+    }
+
+    /// The number of bundles that this broker owns.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.inner.held.lock().len()
     }
 
     /// Returns this broker's ownership record (its grant) if it owns the bundle under its current lease.
@@ -323,6 +369,7 @@ impl Ownership {
     /// the lease ends.
     pub fn release_all(&self) {
         self.inner.held.lock().clear();
+        self.inner.watched.lock().clear();
     }
 
     async fn release(&self, grant: &Grant) {
@@ -336,6 +383,7 @@ impl Ownership {
             }
         };
         if gone {
+            self.changed(&grant.bundle);
             tracing::warn!(bundle = %grant.bundle, epoch = %grant.epoch, "lost ownership of bundle");
             // The send fails only at shutdown, when nothing needs to be unloaded.
             let _sent = self.inner.lost.send(grant.bundle.clone()).await;
@@ -390,11 +438,7 @@ impl Ownership {
         }
     }
 
-    async fn follow_watch(
-        &self,
-        watch: &mut WatchStream,
-        generations: &mut tokio::sync::watch::Receiver<u64>,
-    ) {
+    async fn follow_watch(&self, watch: &mut WatchStream, generations: &mut watch::Receiver<u64>) {
         loop {
             tokio::select! {
                 changed = generations.changed() => {
@@ -427,7 +471,19 @@ impl Ownership {
     }
 
     async fn verify_all(&self) {
-        for bundle in self.bundles() {
+        let (Inner { metadata, keys, .. }, mut bundles) = (&*self.inner, self.bundles());
+        if bundles.len() > SINGLE_READS_MAX
+            && let Ok(stored) = list_all(&**metadata, &keys.all_owners_prefix()).await
+        {
+            let ids: HashMap<_, _> = stored
+                .into_iter()
+                .filter_map(|it| Some((it.key, Owner::decode(&it.value).ok()?.acquisition_id)))
+                .collect();
+            bundles.retain(|it| {
+                self.held(it).is_none_or(|grant| ids.get(&keys.owner(it)) != Some(&grant.acquisition_id))
+            });
+        }
+        for bundle in bundles {
             self.verify(&bundle).await;
         }
     }

@@ -162,7 +162,7 @@ pub(super) fn encode_epoch(epoch: OwnerEpoch) -> Bytes {
 ///
 /// # Errors
 /// The value is not exactly what [`encode_epoch`] writes.
-pub(super) fn decode_epoch(value: &[u8]) -> Result<OwnerEpoch, InvalidRecord> {
+pub(crate) fn decode_epoch(value: &[u8]) -> Result<OwnerEpoch, InvalidRecord> {
     match value.split_first() {
         Some((&VERSION, epoch)) => {
             epoch.try_into().map(|bytes| OwnerEpoch(u64::from_be_bytes(bytes))).map_err(|_| InvalidRecord)

@@ -1,6 +1,6 @@
 //! Tests of ownership over an in-memory store: exclusivity, lost leases, the gated store and orphans.
 
-use super::orphans::OrphanScanner;
+use super::orphans::Orphan;
 use super::*;
 use geminga_broker_storage::managed_ledger::record::encode;
 use geminga_broker_storage::managed_ledger::state::{OpenTail, State};
@@ -119,6 +119,14 @@ async fn a_lease_in_doubt_blocks_writes_but_keeps_existing_grants() {
     tasks.stop();
 }
 
+/// The orphan that a new process of broker `n` finds.
+async fn orphan(store: &Arc<MemoryStore>, n: u64, tasks: &TaskGroup) -> Option<Orphan> {
+    let ownership = broker(store, SystemClock::shared(), n, tasks).await.ownership;
+    let (store, keys): (Arc<dyn MetadataStore>, _) = (store.clone(), Arc::new(Keys::new("test")));
+    let assignment = crate::Assignment::start(&store, keys.clone(), ownership, tasks).await.unwrap();
+    orphans::find(&*store, &keys, assignment.get(&bundle())?).await.unwrap()
+}
+
 /// The bundle was acquired to serve one topic, and no client uses the other topic.
 #[tokio::test]
 async fn ledgers_left_open_by_a_previous_owner_are_found_in_owned_bundles() {
@@ -140,13 +148,8 @@ async fn ledgers_left_open_by_a_previous_owner_are_found_in_owned_bundles() {
         let put = Op::put(keys.topic(name), encode(&state, 1));
         store.txn(Txn { compares: vec![], ops: vec![put] }).await.unwrap();
     }
-    let found = OrphanScanner::default().scan(&*store, &keys, &member(2).id).await.unwrap();
-    assert_eq!(found.iter().map(|orphan| &orphan.topics[..]).collect::<Vec<_>>(), [&inside[..1]]);
-    assert_eq!(
-        OrphanScanner::default().scan(&*store, &keys, &member(1).id).await.unwrap(),
-        [],
-        "not the owner"
-    );
+    assert_eq!(orphan(&store, 2, &tasks).await.unwrap().topics, inside[..1]);
+    assert_eq!(orphan(&store, 1, &tasks).await, None, "not the owner");
     tasks.stop();
 }
 
@@ -163,13 +166,9 @@ async fn exactly_one_live_broker_finds_an_orphan() {
     };
     let put = Op::put(keys.cursor_log(&bundle()), open.encode());
     store.txn(Txn { compares: vec![], ops: vec![put] }).await.unwrap();
-    let look =
-        async |sweep: &mut OrphanScanner, member: &str| sweep.scan(&*store, &keys, member).await.unwrap();
-    let mut sweep = OrphanScanner::default();
-    assert_eq!(look(&mut sweep, "h:1").await, [], "it has an owner");
+    assert_eq!(orphan(&store, 1, &tasks).await, None, "it has an owner");
     one.session.end().await;
-    let found = look(&mut sweep, "h:1").await;
-    assert_eq!(found.iter().map(|orphan| &orphan.bundle).collect::<Vec<_>>(), [&bundle()]);
+    assert_eq!(orphan(&store, 1, &tasks).await.unwrap().bundle, bundle());
     // With several live brokers, exactly one is responsible for the bundle.
     for n in [1, 2, 3] {
         let put = Op::put(keys.live_broker(&member(n).id), member(n).encode());
@@ -177,11 +176,13 @@ async fn exactly_one_live_broker_finds_an_orphan() {
     }
     let mut finders = 0;
     for n in [1, 2, 3] {
-        finders += look(&mut OrphanScanner::default(), &member(n).id).await.len();
+        finders += usize::from(orphan(&store, n, &tasks).await.is_some());
     }
     assert_eq!(finders, 1);
     // Once the cursor log is gone, the bundle is no longer an orphan.
     store.txn(Txn { compares: vec![], ops: vec![Op::delete(keys.cursor_log(&bundle()))] }).await.unwrap();
-    assert_eq!(look(&mut sweep, "nobody is before zzz").await, []);
+    for n in [1, 2, 3] {
+        assert_eq!(orphan(&store, n, &tasks).await, None);
+    }
     tasks.stop();
 }

@@ -7,14 +7,12 @@
 use super::error::BundleError;
 use super::requests::{ClusterLoad, LoadSummary};
 use super::rules::Rules;
-use crate::ownership::Owner;
-use crate::{Directory, Peer, PeerLink};
-use geminga_broker_catalog::{Namespaces, RecordCache};
+use crate::ownership::Ownership;
+use crate::{Assignment, Directory, Peer, PeerLink};
+use geminga_broker_catalog::{Namespaces, PlacementPolicies};
 use geminga_common::clock::{Clock, Mono};
-use geminga_common::metadata::MetaError;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::names::{Bundle, NamespaceName};
-use geminga_common::tasks::TaskGroup;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,6 +20,9 @@ use std::time::Duration;
 
 /// How long a choice counts as if the chosen broker owned the bundle. The watch reports the owner by then.
 const CHOICE_LIFETIME: Duration = Duration::from_secs(2);
+
+/// The placement policies, the anti-affinity groups and the running brokers.
+type Constraints = (Arc<PlacementPolicies>, BTreeMap<String, Vec<NamespaceName>>, Vec<Arc<Peer>>);
 
 #[derive(Default)]
 struct Estimates {
@@ -40,25 +41,41 @@ pub struct Assigner {
     keys: Arc<Keys>,
     clock: Arc<dyn Clock>,
     namespaces: Namespaces,
-    owners: Arc<RecordCache<Owner>>,
+    assignment: Arc<Assignment>,
+    misplaced: Mutex<(Constraints, Vec<Bundle>)>,
     estimates: Mutex<Estimates>,
 }
 
 impl Assigner {
-    /// Loads the owners of all bundles, and follows their changes.
-    pub async fn start(
+    /// Creates an assigner that knows no loads yet.
+    pub fn new(
         link: Arc<dyn PeerLink>,
         peers: Directory,
         own_id: String,
         namespaces: Namespaces,
         clock: Arc<dyn Clock>,
-        tasks: &TaskGroup,
-    ) -> Result<Self, MetaError> {
-        let decode = |value: &[u8]| Owner::decode(value).map_err(|error| error.to_string());
-        let keys = peers.keys.clone();
-        let owners = RecordCache::with_decoder(keys.all_owners_prefix(), decode);
-        owners.start(&peers.store, tasks, || ()).await?;
-        Ok(Self { link, peers, own_id, keys, clock, namespaces, owners, estimates: Mutex::default() })
+        assignment: Arc<Assignment>,
+    ) -> Self {
+        let (keys, (misplaced, estimates)) = (peers.keys.clone(), Default::default());
+        Self { link, peers, own_id, keys, clock, namespaces, assignment, misplaced, estimates }
+    }
+
+    /// The bundles that this broker owns, but may serve at most while others are overloaded. It visits all bundles only
+    /// after a change of the rules or the brokers.
+    pub fn misplaced(&self, ownership: &Ownership) -> Vec<Bundle> {
+        let (records, (known, bundles)) = (self.namespaces.placement(), &mut *self.misplaced.lock());
+        let current = (records.get(), records.anti_affinity_groups(), self.peers.all());
+        if *known != current {
+            let (rules, peers) = (Rules::current(&self.namespaces), &current.2);
+            let brokers: Vec<_> = peers.iter().map(|peer| (peer.member.name(), 0.0)).collect();
+            *bundles = ownership.bundles();
+            bundles.retain(|it| {
+                rules.eligible(&it.namespace, &brokers).iter().all(|n| peers[*n].member.id != self.own_id)
+            });
+            *known = current;
+        }
+        bundles.retain(|bundle| ownership.held(bundle).is_some());
+        bundles.clone()
     }
 
     /// Stores the loads that the leader has sent.
@@ -82,20 +99,20 @@ impl Assigner {
     pub fn choose(&self, bundle: &Bundle, candidates: Vec<Arc<Peer>>) -> Result<Arc<Peer>, BundleError> {
         let (key, now) = (self.keys.owner(bundle), self.clock.mono());
         let mut estimates = self.estimates.lock();
-        estimates.chosen.retain(|other, (_, at)| *other != key && now < *at + CHOICE_LIFETIME);
-        let counted = |other: &str| other != key && !estimates.chosen.contains_key(other);
-        let owners = self.owners.collect_under("", |other, owner| counted(other).then(|| owner.clone()));
-        let mut counts = BTreeMap::<&str, f64>::new();
-        let chosen = estimates.chosen.values().map(|(id, _)| id);
-        owners
-            .iter()
-            .map(|owner| &owner.member.id)
-            .chain(chosen)
-            .for_each(|id| *counts.entry(id).or_default() += 1.0);
+        let (owners, mut counts) = (&self.assignment.owners, self.assignment.counts());
+        estimates.chosen.retain(|other, (id, at)| {
+            *other != key
+                && now < *at + CHOICE_LIFETIME
+                && owners.get(other).is_none_or(|it| it.member.id != *id)
+        });
+        for replaced in estimates.chosen.keys().chain([&key]).filter_map(|key| owners.get(key)) {
+            counts.entry(replaced.member.id.clone()).and_modify(|count| *count = count.saturating_sub(1));
+        }
+        estimates.chosen.values().for_each(|(id, _)| *counts.entry(id.clone()).or_default() += 1);
         let mean = estimates.mean_bundle();
         let rank = |peer: &Arc<Peer>| {
             let (count, reported) =
-                (counts.get(peer.member.id.as_str()).copied().unwrap_or(0.0), estimates.of(peer));
+                (counts.get(peer.member.id.as_str()).copied().unwrap_or(0) as f64, estimates.of(peer));
             let score = (reported.score + (count - reported.bundles as f64) * mean).max(0.0);
             (score as u64, count as u64, peer.member.id != self.own_id)
         };

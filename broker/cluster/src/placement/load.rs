@@ -87,6 +87,9 @@ pub struct BrokerLoad {
     pub leaving: bool,
     /// The bundles that it owns.
     pub bundles: Vec<BundleLoad>,
+    /// The number of bundles without loaded topics that are left out of `bundles`.
+    #[serde(default)]
+    pub idle_bundles: usize,
 }
 
 impl BrokerLoad {
@@ -212,6 +215,15 @@ impl LoadMeter {
     /// Forgets a bundle whose topics have all ended.
     pub fn forget(&self, bundle: &Bundle) {
         self.bundles.lock().remove(bundle);
+    }
+
+    /// The bundles that have loaded topics, or were moved here within `cooldown`.
+    pub fn active(&self, cooldown: Duration) -> Vec<Bundle> {
+        let (now, mut bundles) = (self.clock.mono(), self.bundles.lock());
+        bundles.retain(|_, meter| {
+            Arc::strong_count(&meter.counters) > 1 || meter.moved_at.is_some_and(|at| now < at + cooldown)
+        });
+        bundles.keys().cloned().collect()
     }
 
     /// The load of the `owned` bundles. Other bundles without loaded topics are forgotten.

@@ -44,6 +44,7 @@ impl Model {
 
     fn reports(&mut self) -> Vec<BrokerLoad> {
         let idle = |n| BrokerLoad {
+            idle_bundles: 0,
             broker: format!("{n}:1"),
             name: format!("{n}:2"),
             cpu_percent: 0.0,

@@ -47,7 +47,7 @@ impl Leader {
         for (peer, answer) in peers.iter().zip(answers) {
             let Some(report) = answer.ok().filter(|report| report.broker == peer.member.id) else { continue };
             let (score, bundles, cpu_percent) =
-                (report.total().score(), report.bundles.len(), report.cpu_percent);
+                (report.total().score(), report.bundles.len() + report.idle_bundles, report.cpu_percent);
             self.totals.insert(
                 report.broker.clone(),
                 LoadSummary { process: peer.process, score, bundles, cpu_percent },

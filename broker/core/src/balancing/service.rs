@@ -12,6 +12,7 @@ use geminga_broker_cluster::Peer;
 use geminga_broker_cluster::ownership::{BundleOwner, Member, Owner};
 use geminga_broker_cluster::placement::requests::{Request, Status, encode};
 use geminga_broker_cluster::placement::{Assigner, BrokerLoad, BundleError, SplitAt, split_points};
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::list_all;
 use geminga_common::names::Bundle;
 use geminga_common::tasks::OnFailure;
@@ -19,11 +20,14 @@ use geminga_common::{span, trace::traced};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// A shutdown hands over one bundle at a time, which keeps each pause short. With many bundles it takes more
 /// at once, so that it needs about this many steps.
 const SHUTDOWN_STEPS: usize = 16;
+/// A broker with more bundles leaves those without loaded topics out of its reports and hand-overs.
+const IDLE_BUNDLES_MAX: usize = 256;
 
 /// Counts of this broker's moves, splits and evictions since it started.
 #[derive(Clone, PartialEq, Debug)]
@@ -91,16 +95,36 @@ impl Balancing {
     /// This broker's load report.
     #[must_use]
     pub fn load(&self) -> BrokerLoad {
+        self.load_of(self.topics.bundles.ownership.bundles())
+    }
+
+    /// The report for the leader, which has the bundles that it may want to move or split.
+    fn short_load(&self) -> BrokerLoad {
+        let (context, ownership) = (&self.topics.context, &self.topics.bundles.ownership);
+        if ownership.count() <= IDLE_BUNDLES_MAX || !context.level.allows(Level::EXTENDED_STATE) {
+            return self.load();
+        }
+        let mut listed =
+            self.topics.load_meter.active(Duration::from_millis(context.config.balancer.cooldown_ms));
+        listed.retain(|bundle| ownership.held(bundle).is_some());
+        listed.extend(
+            self.assigner().into_iter().flat_map(|it| it.misplaced(ownership)).take(IDLE_BUNDLES_MAX),
+        );
+        let load = self.load_of(listed);
+        BrokerLoad { idle_bundles: ownership.count().saturating_sub(load.bundles.len()), ..load }
+    }
+
+    fn load_of(&self, owned: Vec<Bundle>) -> BrokerLoad {
         let (bundles, meter) = (&self.topics.bundles, &self.topics.load_meter);
         // The bundles of a deleted namespace keep their owner.
-        let owned = bundles.ownership.bundles().into_iter();
-        let owned = owned.filter(|bundle| bundles.namespaces.boundaries().contains(bundle));
+        let owned = owned.into_iter().filter(|bundle| bundles.namespaces.boundaries().contains(bundle));
         BrokerLoad {
             broker: self.cluster.member().id.clone(),
             name: self.cluster.member().name().to_owned(),
             cpu_percent: meter.cpu_percent(),
             leaving: self.is_leaving(),
             bundles: meter.sample(owned.collect()),
+            idle_bundles: 0,
         }
     }
 
@@ -157,6 +181,9 @@ impl Balancing {
     pub(crate) async fn leave(self: &Arc<Self>) {
         self.topics.bundles.leaving.cancel();
         let mut bundles = self.load().bundles;
+        if bundles.len() > IDLE_BUNDLES_MAX {
+            bundles.retain(|it| self.topics.cursor_logs.contains(&it.bundle));
+        }
         // The assigner balances best when it places the largest bundles first.
         bundles.sort_by(|a, b| b.load.score().total_cmp(&a.load.score()));
         let at_once = bundles.len().div_ceil(SHUTDOWN_STEPS).max(1);
@@ -231,7 +258,7 @@ impl Balancing {
             }
             Request::Load(totals) => {
                 self.assigner().into_iter().for_each(|assigner| assigner.set_loads(totals.clone()));
-                encode(&Ok::<_, BundleError>(self.load()))
+                encode(&Ok::<_, BundleError>(self.short_load()))
             }
             Request::Take { bundle, from, cooldown } => encode(&self.take(&bundle, from, cooldown).await),
             Request::Move { bundle, to } => encode(&self.move_own(&bundle, to.as_deref()).await),
@@ -252,8 +279,7 @@ impl Balancing {
         if cooldown {
             self.topics.load_meter.moved_here(bundle);
         }
-        // Topics that no client loads here may be waiting for a TTL or retention deadline.
-        self.topics.unloaded_with_timer.notify_one();
+
         Ok(self.cluster.member().clone())
     }
 
@@ -281,7 +307,7 @@ impl Balancing {
         let span = span!("bundle.split", bundle = %bundle);
         let children = traced(span, split::run(&self.topics, bundle, at, &local)).await?;
         self.splits.fetch_add(1, Relaxed);
-        self.topics.unloaded_with_timer.notify_one();
+
         Ok(children.iter().skip(1).map(|child| child.range.lower()).collect())
     }
 }

@@ -16,6 +16,9 @@ pub trait GroupSource: Send + Sync {
     /// Whether a coordinator runs on this broker.
     fn is_active(&self) -> bool;
 
+    /// The namespace of each coordinator on this broker that has groups.
+    fn namespaces(&self) -> Vec<NamespaceName>;
+
     /// The selected groups on all brokers, by name. Fails if a coordinator does not answer.
     fn query<'a>(
         &'a self,

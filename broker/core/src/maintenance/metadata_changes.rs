@@ -1,7 +1,9 @@
 //! Passes changes in the metadata on to the loaded topics.
 
+use super::unloaded_topics::check_policies;
 use crate::topic::TopicHandle;
 use crate::topics::Topics;
+use geminga_broker_catalog::{Changes, Scope};
 use geminga_common::names::Bundle;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
@@ -26,13 +28,52 @@ pub(super) async fn lost_bundles(topics: Arc<Topics>, mut lost: mpsc::Receiver<B
     }
 }
 
-/// Wakes idle topics when any policy changes. Busy topics notice the change by themselves.
-pub(super) async fn policies(topics: Arc<Topics>) {
-    let mut changes = topics.context.policies.changes();
-    while changes.changed().await.is_ok() {
-        tokio::time::sleep(DEBOUNCE).await;
-        changes.mark_unchanged();
-        topics.context.quotas.forget_unused();
-        topics.loaded().iter().for_each(TopicHandle::policies_changed);
+/// Wakes the idle topics to which a changed policy applies, and checks the deadlines of the unloaded ones. Busy topics
+/// notice the change by themselves.
+pub(super) fn policies(topics: Arc<Topics>) -> impl Future<Output = ()> {
+    let changes = Arc::<Changes<Scope>>::default();
+    topics.bundles.namespaces.changed_scopes().forward(&changes, |scope| Some(scope.clone()));
+    async move {
+        loop {
+            changes.wait().await;
+            tokio::time::sleep(DEBOUNCE).await;
+            for scope in changes.take() {
+                apply(&topics, scope).await;
+            }
+        }
+    }
+}
+
+async fn apply(topics: &Topics, scope: Scope) {
+    let (namespaces, context) = (&topics.bundles.namespaces, &topics.context);
+    let affected = match scope {
+        Scope::Cluster => {
+            context.quotas.forget_unused_groups();
+            namespaces.all_namespaces()
+        }
+        Scope::Tenant(tenant) => {
+            context.quotas.forget_if_deleted(&tenant);
+            namespaces.namespaces_of(&tenant)
+        }
+        Scope::Namespace(namespace) => vec![namespace],
+        Scope::Topic(topic) => {
+            let partitions =
+                (0..namespaces.partition_count(&topic).unwrap_or(0)).map(|index| topic.partition(index));
+            for name in partitions.chain([topic.clone()]) {
+                topics.get(&name).inspect(TopicHandle::policies_changed);
+                context.unloaded.get(&name).inspect(|it| check_policies(topics, it));
+            }
+            topics.unloaded_non_persistent.extend((!topic.is_persistent()).then_some(()));
+            let is_replicated = !namespaces.clusters().targets(&topic).is_empty();
+            return topics.unloaded_replicated.extend(is_replicated.then(|| topic.namespace().clone()));
+        }
+    };
+    for namespace in affected {
+        topics.loaded_of(&namespace).iter().for_each(TopicHandle::policies_changed);
+        for topic in context.unloaded.known(Some(&namespace)).topics {
+            check_policies(topics, &topic);
+            tokio::task::consume_budget().await;
+        }
+        topics.unloaded_replicated.extend([namespace]);
     }
 }

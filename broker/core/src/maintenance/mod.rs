@@ -10,7 +10,7 @@
 //! | `side_ledgers` | deletes side ledgers that were never completed |
 //! | `non_persistent` | frees non-persistent topics whose clients did not return after an unload |
 //! | `replicated_topics` | keeps replicated topics loaded |
-//! | `survey` | reads the size and backlog of topics that are not loaded, on request |
+//! | `survey` | reads the size, backlog and next deadline of topics that are not loaded |
 //! | `unloaded_topics` | applies policies to topics that are not loaded |
 
 mod bookies;
@@ -22,7 +22,9 @@ pub(crate) mod orphans;
 mod replicated_topics;
 mod side_ledgers;
 pub(crate) mod survey;
-pub(crate) mod unloaded_topics;
+#[cfg(test)]
+mod tests;
+mod unloaded_topics;
 
 use crate::balancing::{Balancing, failure_detector, leader};
 use crate::topics::Topics;
@@ -31,6 +33,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
+use geminga_common::metadata::MetaError;
 use geminga_common::names::Bundle;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
@@ -82,7 +85,7 @@ pub(crate) fn start(
         bookies::finish_deletions(storage(), bookies_settled),
     );
     spawn(topics, "side ledgers", log, stop, side_ledgers::delete_abandoned_ledgers(storage(), in_cluster));
-    spawn(topics, "cluster level", log, stop, side_ledgers::await_level(topics.clone()));
+    spawn(topics, "cluster level", log, stop, follow_level(topics.clone()));
     spawn(topics, "dead ledger ids", log, stop, dead_ids::raise_periodically(storage()));
     match topics.context.tier.clone() {
         Some(tier) => {
@@ -90,9 +93,17 @@ pub(crate) fn start(
         }
         None => spawn(topics, "find offloaded ledgers", log, stop, object_store::warn_if_needed(storage())),
     }
-    spawn(topics, "unloaded topics", log, draining, unloaded_topics::scan_periodically(topics.clone()));
+    spawn(topics, "unloaded topics", log, draining, unloaded_topics::load_on_time(topics.clone()));
+    spawn(topics, "surveys", log, draining, survey::follow(topics.clone()));
+    spawn(topics, "idle cursor logs", log, draining, close_idle_cursor_logs(topics.clone()));
     spawn(topics, "replicated topics", log, draining, replicated_topics::keep_loaded(topics.clone()));
-    spawn(topics, "non-persistent topics", log, draining, non_persistent::sweep_periodically(topics.clone()));
+    spawn(
+        topics,
+        "non-persistent topics",
+        log,
+        draining,
+        non_persistent::sweep_after_changes(topics.clone()),
+    );
     spawn(topics, "tenant usage", log, draining, usage.clone().run());
     spawn(
         topics,
@@ -101,7 +112,30 @@ pub(crate) fn start(
         draining,
         orphans::delete_unused_cursor_logs(topics.clone(), in_cluster),
     );
-    spawn(topics, "orphans", log, draining, orphans::recover(topics.clone(), in_cluster));
+    spawn(topics, "orphans", log, draining, orphans::recover(topics.clone()));
+}
+
+async fn follow_level(topics: Arc<Topics>) {
+    side_ledgers::await_level(&topics).await;
+    unloaded_topics::convert_records(&topics).await;
+}
+
+async fn close_idle_cursor_logs(topics: Arc<Topics>) {
+    loop {
+        tokio::time::sleep(topics.context.config.idle_timeout() / 2).await;
+        if topics.storage.lease.held().is_some() {
+            topics.cursor_logs.close_idle(|bundle| !topics.loaded_in(bundle).is_empty()).await;
+        }
+    }
+}
+
+/// Loads the unloaded topics whose policies are due, without the usual pauses. Fails if some cannot be read.
+pub(crate) async fn apply_policies(topics: &Arc<Topics>) -> Result<(), MetaError> {
+    let stats = &topics.context.unloaded;
+    stats.known(None).topics.iter().for_each(|topic| unloaded_topics::check_policies(topics, topic));
+    survey::complete(topics).await;
+    unloaded_topics::load_due(topics).await;
+    stats.failure().map_or(Ok(()), |reason| Err(MetaError::Unavailable(reason)))
 }
 
 /// Starts the balancer, which acts while `is_leader` holds, and the detection of dead brokers.

@@ -10,13 +10,19 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The time that clients have to return.
 const INTERVAL: Duration = Duration::from_secs(300);
 
-pub(super) async fn sweep_periodically(topics: Arc<Topics>) {
+pub(super) async fn sweep_after_changes(topics: Arc<Topics>) {
+    let changes = &topics.unloaded_non_persistent;
+    topics.bundles.assignment.forward(changes, |_| Some(()));
     loop {
+        changes.wait().await;
         tokio::time::sleep(INTERVAL).await;
+        changes.take();
         if let Err(error) = sweep(&topics).await {
             tracing::debug!(%error, "cannot list the non-persistent topics; retrying later");
+            changes.extend([()]);
         }
     }
 }
@@ -25,10 +31,13 @@ pub(crate) async fn sweep(topics: &Arc<Topics>) -> Result<(), MetaError> {
     let mut remote = HashSet::new();
     for name in NonPersistentRecords(&topics.bundles.namespaces).temporary().await? {
         let Ok(bundle) = topics.bundles.bundle_of(&name) else { continue };
-        if !remote.contains(&bundle)
-            && matches!(topics.open(&name, false).await, Err(TopicError::NotOwner(_)))
-        {
-            remote.insert(bundle);
+        if remote.contains(&bundle) {
+            continue;
+        }
+        match topics.open(&name, false).await {
+            Err(TopicError::NotOwner(_)) => drop(remote.insert(bundle)),
+            Ok(_) | Err(TopicError::NotFound(_)) => {}
+            Err(_) => topics.unloaded_non_persistent.extend([()]),
         }
     }
     Ok(())

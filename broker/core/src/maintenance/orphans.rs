@@ -6,76 +6,118 @@ use crate::error::TopicError;
 use crate::topics::Topics;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use geminga_broker_catalog::Changes;
 use geminga_broker_cluster::ownership::BundleOwner;
-use geminga_broker_cluster::ownership::orphans::{Orphan, OrphanScanner, unused_cursor_logs};
+use geminga_broker_cluster::ownership::orphans::{self, Orphan, unused_cursor_logs};
 use geminga_common::metadata::session::LeaseStatus;
-use geminga_common::names::{Bundle, TopicName};
+use geminga_common::names::{Bundle, NamespaceName, TopicName};
 use geminga_common::retry::Backoff;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// The time between scans for ledgers that a dead broker left open. A broker's death is noticed at most this
-/// long after its lease expires.
-const INTERVAL: Duration = Duration::from_secs(60);
+/// The time from a change of a bundle's owner to its check, in which clients load the topics that they use.
+const INTERVAL: Duration = Duration::from_secs(30);
+/// If more namespaces have changed, the cursor logs of all are listed at once.
+const NAMESPACES_MAX: usize = 256;
 /// The most topics and cursor logs that are recovered at the same time, over all bundles.
 const CONCURRENCY: usize = 8;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), INTERVAL);
 
-/// Finds and recovers bundles in which a previous owner left ledgers open: once, or periodically with
-/// `repeat`. A bundle whose recovery is stuck delays no other.
-pub(super) async fn recover(topics: Arc<Topics>, repeat: bool) {
-    let (storage, ownership) = (&topics.storage, &topics.bundles.ownership);
-    let (mut sweep, permits) = (OrphanScanner::default(), Semaphore::new(CONCURRENCY));
+/// Recovers bundles in which a previous owner left ledgers open: at startup, and after their owner has changed. A bundle
+/// whose recovery is stuck delays no other.
+pub(super) async fn recover(topics: Arc<Topics>) {
+    let (changes, permits) = (Arc::<Changes<Bundle>>::default(), Semaphore::new(CONCURRENCY));
+    topics.bundles.assignment.forward(&changes, |bundle| Some(bundle.clone()));
     let (mut running, mut busy) = (FuturesUnordered::new(), HashSet::new());
+    let (topics, permits, changes) = (&topics, &permits, &changes);
+    let mut scan = Box::pin(find(topics, changes, Duration::ZERO));
     loop {
-        if ownership.lease_status() == LeaseStatus::Held {
-            let found = sweep.scan(&*storage.metadata, &storage.keys, &ownership.member().id).await;
-            let found = found.unwrap_or_else(|error| {
-                tracing::warn!(%error, "cannot scan for bundles without an owner");
-                Vec::new()
+        let found = tokio::select! {
+            biased;
+            Some(bundle) = running.next() => {
+                busy.remove(&bundle);
+                // The next check shows whether the recovery has succeeded.
+                changes.extend([bundle]);
+                continue;
+            }
+            found = &mut scan => found,
+        };
+        scan.set(find(topics, changes, INTERVAL));
+        for orphan in found.into_iter().filter(|orphan| busy.insert(orphan.bundle.clone())) {
+            running.push(async move {
+                recover_bundle(topics, &orphan, permits).await;
+                orphan.bundle
             });
-            for orphan in found.into_iter().filter(|orphan| busy.insert(orphan.bundle.clone())) {
-                let (topics, permits) = (&topics, &permits);
-                running.push(async move {
-                    recover_bundle(topics, &orphan, permits).await;
-                    orphan.bundle
-                });
-            }
-        }
-        let next = tokio::time::Instant::now() + INTERVAL;
-        loop {
-            if !repeat && running.is_empty() {
-                return;
-            }
-            tokio::select! {
-                Some(bundle) = running.next(), if !running.is_empty() => drop(busy.remove(&bundle)),
-                () = tokio::time::sleep_until(next), if repeat => break,
-            }
         }
     }
 }
 
-/// Deletes the cursor logs that interrupted splits left behind: once, or periodically with `repeat`.
+/// Waits for changed bundles and checks them. Those that cannot be read stay in `changes`.
+async fn find(topics: &Topics, changes: &Changes<Bundle>, pause: Duration) -> Vec<Orphan> {
+    let (storage, bundles, mut found) = (&topics.storage, &topics.bundles, Vec::new());
+    if !pause.is_zero() {
+        changes.wait().await;
+        tokio::time::sleep(pause).await;
+    }
+    let mut changed = changes.take();
+    while bundles.ownership.lease_status() == LeaseStatus::Held
+        && let Some(bundle) = changed.first()
+    {
+        if let Some(assigned) = bundles.assignment.get(bundle) {
+            match orphans::find(&*storage.metadata, &storage.keys, assigned).await {
+                Ok(orphan) => found.extend(orphan),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot scan for bundles without an owner");
+                    break;
+                }
+            }
+        }
+        changed.pop_first();
+    }
+    changes.extend(changed);
+    found
+}
+
+/// Deletes the cursor logs that interrupted splits left behind: once, and with `repeat` also after owners have changed.
 pub(crate) async fn delete_unused_cursor_logs(topics: Arc<Topics>, repeat: bool) {
+    // `None` stands for all namespaces.
+    let changes = Arc::<Changes<Option<NamespaceName>>>::default();
+    topics.bundles.assignment.forward(&changes, |bundle| Some(Some(bundle.namespace.clone())));
+    changes.extend([None]);
     loop {
-        let unused = unused_cursor_logs(&*topics.storage.metadata, &topics.storage.keys).await;
-        // If the listing failed, the next scan repeats it.
-        for unused in unused.unwrap_or_default() {
-            let Some(bundles) = topics.bundles.namespaces.boundaries().of(&unused.namespace) else {
-                continue;
-            };
-            let current = Bundle { range: bundles.range_of(unused.range.lower()), ..unused.clone() };
-            if let Ok(BundleOwner::Local(grant)) = topics.bundles.resolve(&current).await {
-                split::delete_unused_log(&topics, &grant, &unused).await;
+        let mut changed = changes.take();
+        changed.retain(|it| it.as_ref().is_none_or(|namespace| may_have_split(&topics, namespace)));
+        if changed.contains(&None) || changed.len() > NAMESPACES_MAX {
+            changed = [None].into();
+        }
+        for only in changed {
+            let unused =
+                unused_cursor_logs(&*topics.storage.metadata, &topics.storage.keys, only.as_ref()).await;
+            changes.extend(unused.is_err().then_some(only));
+            for unused in unused.unwrap_or_default() {
+                let Some(bundles) = topics.bundles.namespaces.boundaries().of(&unused.namespace) else {
+                    continue;
+                };
+                let current = Bundle { range: bundles.range_of(unused.range.lower()), ..unused.clone() };
+                if let Ok(BundleOwner::Local(grant)) = topics.bundles.resolve(&current).await {
+                    split::delete_unused_log(&topics, &grant, &unused).await;
+                }
+                changes.extend([Some(unused.namespace)]);
             }
         }
         if !repeat {
             return;
         }
+        changes.wait().await;
         tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// A split ends a bundle's first ownership, whether or not it succeeds.
+fn may_have_split(topics: &Topics, namespace: &NamespaceName) -> bool {
+    topics.bundles.assigned(namespace).iter().any(|it| it.epoch.0 > 1 || !it.is_own)
 }
 
 async fn recover_bundle(topics: &Arc<Topics>, orphan: &Orphan, permits: &Semaphore) {
@@ -104,7 +146,7 @@ async fn recover_topic(topics: &Arc<Topics>, name: &TopicName, permits: &Semapho
     loop {
         let permit = permits.acquire().await;
         let Err(error @ (TopicError::Persistence(..) | TopicError::Metadata(..))) =
-            topics.open(name, false).await
+            topics.visit(name, false).await
         else {
             return;
         };

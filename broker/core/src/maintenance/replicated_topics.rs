@@ -5,71 +5,70 @@ use crate::topics::Topics;
 use futures::StreamExt as _;
 use geminga_broker_catalog::DomainMode;
 use geminga_broker_cluster::ownership::BundleOwner;
-use geminga_common::ids::OwnerEpoch;
 use geminga_common::names::{Bundle, NamespaceName, TopicName};
-use std::collections::HashMap;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time between checks for bundles that have no owner or are new on this broker.
-const INTERVAL: Duration = Duration::from_secs(5);
-/// The shortest time between two checks when policies change or topics unload.
+/// The time before a failed check is repeated.
+const RETRY: Duration = Duration::from_secs(5);
+/// The shortest time between two checks when policies or owners change or topics unload.
 const SOONEST: Duration = Duration::from_secs(1);
 /// A load that takes longer continues in the background, so that it does not delay other topics.
 const SLOW_LOAD: Duration = Duration::from_secs(5);
 const AT_ONCE: usize = 8;
 
-/// The bundles whose replicated topics are all loaded.
-type Complete = HashMap<Bundle, OwnerEpoch>;
-
 pub(super) async fn keep_loaded(topics: Arc<Topics>) {
     let namespaces = &topics.bundles.namespaces;
-    let (mut changes, mut complete) = (namespaces.changes(), Complete::new());
+    let (changes, mut failed) = (&topics.unloaded_replicated, Vec::new());
     loop {
-        let has_remotes = !namespaces.clusters().remote().is_empty();
-        for namespace in if has_remotes { namespaces.all_namespaces() } else { Vec::new() } {
-            if !namespaces.clusters().used_by(&namespace).is_empty() {
-                load_namespace(&topics, &namespace, &mut complete).await;
+        if failed.is_empty() {
+            changes.wait().await;
+        } else {
+            _ = tokio::time::timeout(RETRY, changes.wait()).await;
+        }
+        changes.extend(std::mem::take(&mut failed));
+        let (changed, has_remotes) = (changes.take(), !namespaces.clusters().remote().is_empty());
+        for namespace in changed {
+            if has_remotes
+                && !namespaces.clusters().used_by(&namespace).is_empty()
+                && !load_namespace(&topics, &namespace).await
+            {
+                failed.push(namespace);
             }
         }
         tokio::time::sleep(SOONEST).await;
-        tokio::select! {
-            Ok(()) = changes.changed() => complete.clear(),
-            () = topics.unloaded_replicated.notified() => complete.clear(),
-            () = tokio::time::sleep(INTERVAL - SOONEST), if has_remotes => {}
-        }
     }
 }
 
-/// Loads the replicated topics in this broker's bundles. The next check repeats whatever fails.
-async fn load_namespace(topics: &Arc<Topics>, namespace: &NamespaceName, complete: &mut Complete) {
+/// Loads the replicated topics in this broker's bundles. Returns false if anything failed.
+async fn load_namespace(topics: &Arc<Topics>, namespace: &NamespaceName) -> bool {
     let namespaces = &topics.bundles.namespaces;
-    let Some(bundles) = namespaces.boundaries().of(namespace) else { return };
-    let mut due = Complete::new();
+    let Some(bundles) = namespaces.boundaries().of(namespace) else { return true };
+    let (mut due, mut is_complete) = (HashSet::new(), true);
     for range in bundles.ranges() {
         let bundle = Bundle { namespace: namespace.clone(), range };
-        if let Ok(BundleOwner::Local(grant)) = topics.bundles.resolve(&bundle).await
-            && complete.get(&bundle) != Some(&grant.epoch)
-        {
-            due.insert(bundle, grant.epoch);
+        match topics.bundles.resolve(&bundle).await {
+            Ok(BundleOwner::Local(_)) => drop(due.insert(bundle)),
+            owner => is_complete &= owner.is_ok(),
         }
     }
     if due.is_empty() {
-        return;
+        return is_complete;
     }
-    let Ok(mut names) = namespaces.topics(namespace, DomainMode::Persistent).await else { return };
+    let Ok(mut names) = namespaces.topics(namespace, DomainMode::Persistent).await else { return false };
     names.retain(|name| {
-        due.contains_key(&bundles.bundle_of(name)) && !namespaces.clusters().targets(name).is_empty()
+        due.contains(&bundles.bundle_of(name)) && !namespaces.clusters().targets(name).is_empty()
     });
     let loads = names.into_iter().map(|name| async move { (load(topics, &name).await, name) });
     let mut loads = futures::stream::iter(loads).buffer_unordered(AT_ONCE);
     while let Some((result, name)) = loads.next().await {
         if let Err(error) = result {
             tracing::debug!(topic = %name, %error, "cannot load a replicated topic yet");
-            due.remove(&bundles.bundle_of(&name));
+            is_complete = false;
         }
     }
-    complete.extend(due);
+    is_complete
 }
 
 /// An unused partition is created, so that its replicator creates it in the other clusters.

@@ -29,7 +29,7 @@ pub(super) async fn delete_abandoned_ledgers(storage: Arc<Storage>, in_cluster: 
 }
 
 /// Wakes the loaded topics once the cluster level lets them store their state.
-pub(super) async fn await_level(topics: Arc<Topics>) {
+pub(super) async fn await_level(topics: &Topics) {
     while topics.context.level.refresh(Level::SUPPORTED).await != Ok(true) {
         tokio::time::sleep(PAUSE).await;
     }

@@ -1,15 +1,16 @@
 //! Reads the outdated parts of [`crate::unloaded_stats`] from topic records and cursor logs.
 //!
-//! A survey runs when stats are requested, and reads nothing unless an owner has changed or a topic was unloaded. It
-//! acquires a bundle or loads a topic only if a ledger was left open, because only recovery can find its end.
+//! A survey runs soon after an owner or a policy has changed or a topic was unloaded, and at once when stats are
+//! requested. It acquires a bundle or loads a topic only if a ledger was left open, because only recovery can find its end.
 
+use super::unloaded_topics;
 use crate::error::TopicError;
 use crate::filter::{FILTER_PROPERTY, jms_selector};
 use crate::message_estimate::MessageEstimate;
 use crate::table::{ShardId, Table};
 use crate::topic::{BacklogRange, UnackedRuns};
 use crate::topics::Topics;
-use crate::unloaded_stats::{Assignment, Job, Measured, Outdated, StoredBacklog, UnloadedTopic};
+use crate::unloaded_stats::{Job, Measured, Outdated, StoredBacklog, UnloadedTopic};
 use futures::StreamExt as _;
 use geminga_bookie_client::entry::Header;
 use geminga_bookie_client::ledgers::Ledgers;
@@ -30,67 +31,73 @@ use geminga_common::tasks::OnFailure;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedMutexGuard;
 
 /// How long a request waits for a survey, which then continues in the background.
 const WAIT: Duration = Duration::from_secs(1);
+/// The pause before a survey that nobody waits for. After a take-over, clients load their topics first.
+const PAUSE: Duration = Duration::from_secs(10);
+/// A record with more ledgers predates paging.
+const PAGED_LEDGERS_MAX: usize = 64;
 /// The most bundles that one survey reads at a time.
 const CONCURRENCY: usize = 8;
 /// The most entries that are read to count the messages of one backlog.
 const READS_MAX: usize = 16;
 
-/// Starts a survey, and waits briefly for it.
-pub(crate) async fn refresh(topics: &Arc<Topics>) {
-    let stats = &topics.context.unloaded;
-    let refreshed = async {
-        let (assignment, topics) = (stats.assignment.clone().lock_owned().await, topics.clone());
-        stats.surveys.send_modify(|count| *count += 1);
-        topics.context.tasks.clone().spawn("survey of unloaded topics", OnFailure::Log, async move {
-            let work = topics.context.draining.run_until_cancelled(survey(&topics, assignment));
-            topics.context.tasks.token().run_until_cancelled(work).await;
-            topics.context.unloaded.surveys.send_modify(|count| *count -= 1);
-        });
-        stats.surveys.subscribe().wait_for(|count| *count == 0).await.is_ok()
-    };
-    let _may_be_incomplete = tokio::time::timeout(WAIT, refreshed).await;
+/// Starts a survey whenever there is something to read.
+pub(super) async fn follow(topics: Arc<Topics>) {
+    loop {
+        if !topics.context.unloaded.is_unfinished() {
+            topics.unsurveyed.wait().await;
+        }
+        tokio::time::sleep(PAUSE.min(topics.context.config.idle_timeout() / 4)).await;
+        start(&topics);
+    }
 }
 
-async fn survey(topics: &Arc<Topics>, mut assignment: OwnedMutexGuard<Assignment>) {
-    let (stats, clock) = (&topics.context.unloaded, &topics.context.clock);
-    if let Err(error) = update(topics, &mut assignment).await {
-        return tracing::debug!(%error, "cannot read the assignment of bundles");
+/// Starts a survey, and waits briefly for it.
+pub(crate) async fn refresh(topics: &Arc<Topics>) {
+    let _may_be_incomplete = tokio::time::timeout(WAIT, complete(topics)).await;
+}
+
+/// Starts a survey, and waits until all have ended.
+pub(super) async fn complete(topics: &Arc<Topics>) {
+    // A topic can become outdated while an earlier survey reads its bundle, so this takes two rounds.
+    for _ in 0..2 {
+        start(topics);
+        let _sender_exists =
+            topics.context.unloaded.surveys.subscribe().wait_for(|count| *count == 0).await.is_ok();
     }
-    // The epoch counters of a deleted namespace stay in the metadata store.
-    let existing =
-        assignment.bundles.iter().filter(|it| topics.bundles.namespaces.boundaries().contains(&it.bundle));
-    let jobs = stats.assign(existing.map(|it| (&it.bundle, it.epoch)).collect(), clock.mono());
-    drop(assignment);
-    let run = |job: Job| async move {
-        let result = measure_bundle(topics, &job).await;
-        stats.finish(&job, result.map_err(|error| error.to_string()), clock.mono());
-    };
+}
+
+fn start(topics: &Arc<Topics>) {
+    let (context, topics) = (&topics.context, topics.clone());
+    context.unloaded.surveys.send_modify(|count| *count += 1);
+    let jobs =
+        context.unloaded.assign(&topics.unsurveyed, |it| topics.bundles.assigned(it), context.clock.mono());
+    context.tasks.spawn("survey of unloaded topics", OnFailure::Log, async move {
+        let work = run_all(&topics, jobs);
+        let work = topics.context.draining.run_until_cancelled(work);
+        topics.context.tasks.token().run_until_cancelled(work).await;
+        topics.context.unloaded.surveys.send_modify(|count| *count -= 1);
+    });
+}
+
+async fn run_all(topics: &Arc<Topics>, jobs: Vec<Job>) {
+    let run = |job: Job| async move { run(topics, job).await };
     futures::stream::iter(jobs).for_each_concurrent(CONCURRENCY, run).await;
 }
 
-/// Reads the assignment if an owner or the set of brokers has changed.
-async fn update(topics: &Topics, assignment: &mut Assignment) -> Result<(), MetaError> {
-    let (store, keys, watches) = (&*topics.storage.metadata, &topics.storage.keys, &mut assignment.watches);
-    if !watches.is_empty() && watches.iter().all(|watch| watch.is_empty() && !watch.is_closed()) {
-        return Ok(());
-    }
-    topics.context.unloaded.assignment_changed();
-    watches.clear();
-    let watches =
-        vec![store.watch(&keys.all_owners_prefix()).await?, store.watch(&keys.live_brokers_prefix()).await?];
-    let bundles = orphans::assigned_bundles(store, keys, &topics.bundles.ownership.member().id).await?;
-    *assignment = Assignment { bundles, watches };
-    Ok(())
+async fn run(topics: &Arc<Topics>, job: Job) {
+    let result = measure_bundle(topics, &job).await.map_err(|error| error.to_string());
+    let measured = result.as_ref().map(|it| it.topics.clone()).unwrap_or_default();
+    topics.context.unloaded.finish(&job, result, topics.context.clock.mono());
+    measured.iter().for_each(|topic| unloaded_topics::schedule(topics, topic));
 }
 
 /// The cursors of a bundle.
 enum BundleCursors {
-    Owned(CursorLog),
-    Unowned(Cursors),
+    Open(CursorLog),
+    Closed(Cursors),
 }
 
 fn unreadable(error: impl ToString) -> TopicError {
@@ -102,17 +109,18 @@ async fn cursors_of(
     ledgers: &dyn Ledgers,
     bundle: &Bundle,
 ) -> Result<BundleCursors, TopicError> {
-    if topics.bundles.ownership.held(bundle).is_none() {
+    if !topics.cursor_logs.contains(bundle) {
         let stored = topics.storage.metadata.get(&topics.storage.keys.cursor_log(bundle)).await;
         let chain = stored.map_err(|error| TopicError::metadata(&error))?.map(|it| Chain::decode(&it.value));
         let chain = chain.transpose().map_err(unreadable)?.unwrap_or_default();
-        if chain.open.is_none() {
+        // Only an owner can salvage a log.
+        if chain.open.is_none() && !chain.closed.iter().any(|it| ledgers.has_accepted_loss(&it.view())) {
             let cursors = cursor::log::read_closed(ledgers, &chain).await;
-            return cursors.map(BundleCursors::Unowned).map_err(|error| TopicError::storage(&error));
+            return cursors.map(BundleCursors::Closed).map_err(|error| TopicError::storage(&error));
         }
     }
     match topics.bundles.resolve(bundle).await? {
-        BundleOwner::Local(grant) => topics.cursor_logs.get(&grant).await.map(BundleCursors::Owned),
+        BundleOwner::Local(grant) => topics.cursor_logs.get(&grant).await.map(BundleCursors::Open),
         BundleOwner::Remote(member) => Err(TopicError::NotOwner(Box::new(member))),
     }
 }
@@ -136,17 +144,19 @@ async fn records(topics: &Topics, job: &Job) -> Result<Vec<(TopicName, Record)>,
 async fn measure_bundle(topics: &Arc<Topics>, job: &Job) -> Result<Measured, TopicError> {
     let (mut measured, ledgers) = (Measured::default(), topics.storage.unowned_deps().ledgers);
     let records = records(topics, job).await.map_err(|error| TopicError::metadata(&error))?;
-    if records.is_empty() && topics.bundles.ownership.held(&job.bundle).is_some() {
+    // Groups that are newer than this broker's ownership have a loaded coordinator.
+    let is_first_owner = job.epoch.0 == 1 && topics.bundles.ownership.held(&job.bundle).is_some();
+    let reads_groups = matches!(job.outdated, Outdated::All) && !is_first_owner;
+    if records.is_empty() && !reads_groups {
         return Ok(measured);
     }
     let cursors = cursors_of(topics, &*ledgers, &job.bundle).await?;
-    if let BundleCursors::Unowned(cursors) = &cursors {
-        let mut shards = ShardId::all(&job.bundle.namespace, Table::KafkaGroups);
-        measured.has_groups = shards.any(|shard| cursors.has_topic(shard.topic_id()));
+    if reads_groups {
+        measured.has_groups = Some(has_groups(&cursors, &job.bundle).await?);
     }
     for (name, stored) in records {
-        match measure_topic(topics, &*ledgers, &cursors, &name, &stored).await {
-            Ok(topic) => measured.topics.extend(topic),
+        match measure_topic(topics, &*ledgers, &cursors, job, &name, &stored).await {
+            Ok(topic) => measured.topics.extend(topic.map(Arc::new)),
             Err(error) => measured.failed.push((name, error.to_string())),
         }
         tokio::task::consume_budget().await;
@@ -154,32 +164,58 @@ async fn measure_bundle(topics: &Arc<Topics>, job: &Job) -> Result<Measured, Top
     Ok(measured)
 }
 
+async fn has_groups(cursors: &BundleCursors, bundle: &Bundle) -> Result<bool, TopicError> {
+    let mut found = false;
+    for shard in ShardId::all(&bundle.namespace, Table::KafkaGroups) {
+        found = found
+            || match cursors {
+                BundleCursors::Open(log) => {
+                    !log.topic(shard.topic_id()).await.map_err(|it| TopicError::storage(&it))?.1.is_empty()
+                }
+                BundleCursors::Closed(cursors) => cursors.has_topic(shard.topic_id()),
+            };
+    }
+    Ok(found)
+}
+
 /// `None` if the topic had to be loaded.
 async fn measure_topic(
     topics: &Arc<Topics>,
     ledgers: &dyn Ledgers,
     cursors: &BundleCursors,
+    job: &Job,
     name: &TopicName,
     stored: &Record,
 ) -> Result<Option<UnloadedTopic>, TopicError> {
     let (state, _) = record::decode(&stored.value).map_err(unreadable)?;
     if state.open().is_some() {
-        return topics.open(name, false).await.map(|_| None);
+        return topics.visit(name, false).await.map(|_| None);
     }
     let images = match cursors {
-        BundleCursors::Owned(log) => {
+        BundleCursors::Open(log) => {
             log.subscriptions(state.topic_id).await.map_err(|it| TopicError::storage(&it))?
         }
-        BundleCursors::Unowned(cursors) => cursors.of_topic(state.topic_id),
+        BundleCursors::Closed(cursors) => cursors.of_topic(state.topic_id),
     };
     let (log, mut subscriptions) = (ClosedLog { ledgers, state: &state }, Vec::new());
-    for (name, _, image) in images {
+    for (name, _, image) in &images {
         if !is_replicator(name.as_str()) {
-            subscriptions.push(log.backlog(name, image).await);
+            subscriptions.push(log.backlog(name.clone(), image.clone()).await);
         }
     }
+    let (context, policies) = (&topics.context, topics.context.policies.resolve(name));
+    let rules = policies.timing_hash();
+    context.unloaded.rules_are(name, rules, context.clock.wall_ms());
+    let due_ms = match context.unloaded.settled(name, job.epoch) {
+        Some(settled) if settled.replaced_ms.is_some() => Some(0),
+        Some(settled) if settled.rules == rules => settled.due_ms,
+        _ => unloaded_topics::due_ms(context, &policies, &state, &images, &subscriptions),
+    };
     Ok(Some(UnloadedTopic {
-        name: name.clone(),
+        due_ms,
+        rules,
+        is_unpaged: state.segments().len() > PAGED_LEDGERS_MAX,
+        name: context.unloaded.shared_name(name),
         storage_bytes: state.totals().1,
         view_bytes: state
             .side

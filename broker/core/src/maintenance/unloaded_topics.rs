@@ -1,167 +1,155 @@
 //! Applies policies to topics that are not loaded.
 //!
 //! Retention, TTL, backlog quotas, compaction, offloading, subscription expiry and the deletion of inactive topics
-//! are the work of a topic's task, which an unloaded topic does not have. This scan reads topic records and stored
-//! cursors, and loads each topic that has such work due.
+//! are the work of a topic's task, which an unloaded topic does not have. The survey finds each topic's next
+//! deadline, and the topic is loaded then.
 
 use crate::error::TopicError;
-use crate::policies::BacklogRules;
+use crate::policies::TopicPolicies;
 use crate::topic::compaction::Progress;
-use crate::topic::{is_expiry_due, is_reserved};
+use crate::topic::context::TopicContext;
+use crate::topic::{expiry_ms, is_reserved};
 use crate::topics::Topics;
+use crate::unloaded_stats::{LEAD, StoredBacklog, UnloadedTopic};
 use futures::StreamExt as _;
 use geminga_broker_catalog::InactiveDeleteMode;
-use geminga_broker_cluster::ownership::orphans;
 use geminga_broker_storage::compacted::Summary;
-use geminga_broker_storage::managed_ledger::record;
+use geminga_broker_storage::cursor::log::Subscriptions;
+use geminga_broker_storage::managed_ledger::offload;
 use geminga_broker_storage::managed_ledger::side::Purpose;
-use geminga_broker_storage::managed_ledger::state::{Segment, State};
-use geminga_common::ids::{Position, TopicId};
-use geminga_common::metadata::session::LeaseStatus;
-use geminga_common::metadata::{MetaError, Record};
+use geminga_broker_storage::managed_ledger::state::State;
 use geminga_common::names::TopicName;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time between two scans of the unloaded topics.
-const EVERY: Duration = Duration::from_secs(300);
-/// The shortest time between two scans when policies change, topics unload or a scan fails. A scan reads every topic record.
-const SOONEST: Duration = Duration::from_secs(60);
-/// The time before the first scan. Clients that reconnect load most topics by then.
-const FIRST: Duration = Duration::from_secs(20);
-/// The most topics that a scan loads at the same time.
+/// The shortest time from a topic's survey to its load. It also paces the retries of a load that fails.
+const SOONEST: Duration = Duration::from_secs(10);
+/// The longest sleep before a deadline, because the wall clock can jump.
+const SLEEP_MAX: Duration = Duration::from_secs(60);
+/// The most topics that are loaded at the same time.
 const AT_ONCE: usize = 4;
+/// A load that takes longer continues in the background, so that it does not delay other topics.
+const SLOW_LOAD: Duration = Duration::from_secs(5);
+/// The time between two loads that only convert a record.
+const CONVERSION_PAUSE: Duration = Duration::from_secs(1);
 
-pub(super) async fn scan_periodically(topics: Arc<Topics>) {
-    let mut changes = topics.context.policies.changes();
-    let mut last = tokio::time::Instant::now();
-    let mut next = last + FIRST;
+/// Plans the next load of a topic that was just surveyed.
+pub(super) fn schedule(topics: &Topics, topic: &UnloadedTopic) {
+    let context = &topics.context;
+    let soonest_ms = context.clock.wall_ms() + SOONEST.min(context.config.idle_timeout()).as_millis() as u64;
+    context.unloaded.schedule.lock().set(&topic.name, topic.due_ms.map(|ms| ms.max(soonest_ms)));
+    if topic.due_ms.is_some() {
+        context.unloaded.scheduled.notify_one();
+    }
+    context.unloaded.unpaged.extend(topic.is_unpaged.then(|| topic.name.clone()));
+    check_policies(topics, topic);
+}
+
+/// Has a topic surveyed again if the policies behind its deadline have changed.
+pub(super) fn check_policies(topics: &Topics, topic: &UnloadedTopic) {
+    let rules = topics.context.policies.resolve(&topic.name).timing_hash();
+    if rules != topic.rules {
+        topics.context.unloaded.rules_are(&topic.name, rules, topics.context.clock.wall_ms());
+        topics.resurvey(&topic.name);
+    }
+}
+
+/// Loads each topic at its deadline.
+pub(super) async fn load_on_time(topics: Arc<Topics>) {
+    let topics = &topics;
+    let due = futures::stream::repeat(()).then(|()| next_due(&topics.context));
+    due.for_each_concurrent(AT_ONCE, |name| async move {
+        load(topics, &name).await;
+    })
+    .await;
+}
+
+async fn next_due(context: &TopicContext) -> TopicName {
     loop {
-        tokio::select! {
-            biased;
-            changed = changes.changed() => {
-                if changed.is_err() {
-                    return;
-                }
-                next = next.min(last + SOONEST);
+        let (now_ms, scheduled) = (context.clock.wall_ms(), context.unloaded.scheduled.notified());
+        let next = context.unloaded.schedule.lock().pop(now_ms);
+        match next {
+            Ok(name) => return name,
+            Err(Some(at_ms)) => {
+                _ = tokio::time::timeout(Duration::from_millis(at_ms - now_ms).min(SLEEP_MAX), scheduled)
+                    .await
             }
-            () = topics.unloaded_with_timer.notified() => next = next.min(last + SOONEST),
-            () = tokio::time::sleep_until(next) => {
-                let scanned = scan(&topics).await;
-                last = tokio::time::Instant::now();
-                next = last + EVERY;
-                if let Err(error) = scanned {
-                    tracing::debug!(%error, "cannot scan unloaded topics");
-                    next = last + SOONEST;
-                }
+            Err(None) => scheduled.await,
+        }
+    }
+}
+
+/// Loads the topics that are due, without the usual pause.
+pub(super) async fn load_due(topics: &Arc<Topics>) {
+    let (mut due, now_ms) = (topics.context.unloaded.known(None).topics, topics.context.clock.wall_ms());
+    due.retain(|topic| topic.due_ms.is_some_and(|ms| ms <= now_ms));
+    futures::stream::iter(due)
+        .for_each_concurrent(AT_ONCE, |topic| async move {
+            load(topics, &topic.name).await;
+        })
+        .await;
+}
+
+/// Loads each topic whose record predates paging once. The cluster level must allow the conversion.
+pub(super) async fn convert_records(topics: &Arc<Topics>) {
+    let (stats, mut converted) = (&topics.context.unloaded, HashSet::new());
+    loop {
+        stats.unpaged.wait().await;
+        for name in stats.unpaged.take() {
+            if !converted.contains(&name) && stats.get(&name).is_some_and(|it| it.is_unpaged) {
+                tokio::time::sleep(CONVERSION_PAUSE).await;
+                converted.extend(load(topics, &name).await.then_some(name));
             }
         }
     }
 }
 
-/// An unloaded topic that may need trimming, expiry or offloading, depending on where its subscriptions are.
-struct Candidate {
-    name: TopicName,
-    topic: TopicId,
-    /// Offloading or compaction is due, which does not depend on the subscriptions.
-    is_due: bool,
-    /// Retention allows deleting the first ledger, which ends here, once all subscriptions are past it.
-    trimmable: Option<Position>,
-    /// TTL or a quota drops the backlog of a subscription that is not past this entry.
-    expiring: Option<Position>,
-    /// Subscriptions expire after this time without a consumer.
-    subscription_expiry_ms: Option<u64>,
-    /// The topic can become inactive in this mode, because neither retention nor compaction keeps any of its entries.
-    inactive: Option<InactiveDeleteMode>,
-    last_entry: Option<Position>,
+/// Loads a topic unless another broker maintains it by now. After a failure, the next survey plans another load.
+async fn load(topics: &Arc<Topics>, name: &TopicName) -> bool {
+    if topics.context.unloaded.get(name).is_none() {
+        return false;
+    }
+    let result = tokio::time::timeout(SLOW_LOAD, topics.visit(name, false)).await;
+    let Err(error) = result.unwrap_or(Err(TopicError::NotReady)) else { return true };
+    tracing::debug!(topic = %name, %error, "cannot load a topic to apply its policies");
+    topics.resurvey(name);
+    false
 }
 
-/// Loads the unloaded topics that need trimming, expiry or offloading.
-pub(crate) async fn scan(topics: &Arc<Topics>) -> Result<(), MetaError> {
-    let (storage, ownership) = (&topics.storage, &topics.bundles.ownership);
-    if ownership.lease_status() != LeaseStatus::Held {
-        return Ok(());
-    }
-    for charge in orphans::assigned_bundles(&*storage.metadata, &storage.keys, &ownership.member().id).await?
-    {
-        let pick = |record: &Record| candidate(topics, record);
-        let candidates = orphans::topics_of(&*storage.metadata, &storage.keys, &charge.bundle, pick).await?;
-        let load = |found: Candidate| async move {
-            if let Err(error) = load_if_due(topics, &found).await {
-                tracing::debug!(topic = %found.name, %error, "cannot load a topic to apply its policies");
-            }
-        };
-        futures::stream::iter(candidates).for_each_concurrent(AT_ONCE, load).await;
-    }
-    Ok(())
-}
-
-async fn load_if_due(topics: &Arc<Topics>, found: &Candidate) -> Result<(), TopicError> {
-    if !found.is_due {
-        let cursors = topics.cursor_logs.get(&topics.bundles.grant(&found.name).await?).await?;
-        let stored = cursors.subscriptions(found.topic).await.map_err(|error| TopicError::storage(&error))?;
-        let is_needed = |entry: Position| stored.iter().any(|(_, _, image)| image.acked.floor <= entry);
-        let by_ms = topics.context.clock.wall_ms() + EVERY.as_millis() as u64;
-        let expires = |ms| stored.iter().any(|(name, _, image)| is_expiry_due(name, image, ms, by_ms));
-        let is_inactive = |mode| match mode {
-            _ if stored.iter().any(|(name, ..)| is_reserved(name)) => false,
-            InactiveDeleteMode::DeleteWhenNoSubscriptions => stored.is_empty(),
-            InactiveDeleteMode::DeleteWhenSubscriptionsCaughtUp => !found.last_entry.is_some_and(is_needed),
-        };
-        let is_due = found.trimmable.is_some_and(|entry| !is_needed(entry))
-            || found.expiring.is_some_and(is_needed)
-            || found.subscription_expiry_ms.is_some_and(expires)
-            || found.inactive.is_some_and(is_inactive);
-        if !is_due {
-            return Ok(());
-        }
-    }
-    topics.open(&found.name, false).await.map(drop)
-}
-
-fn candidate(topics: &Topics, stored: &Record) -> Option<Candidate> {
-    let name = topics.storage.keys.topic_of_key(&stored.key).filter(|name| topics.get(name).is_none())?;
-    let (state, _) = record::decode(&stored.value).ok()?;
-    let (now_ms, first) = (topics.context.clock.wall_ms(), state.segments().first());
-    let policies = topics.context.policies.resolve(&name);
-    let by_ms = now_ms + EVERY.as_millis() as u64;
-    let offloads = topics.context.tier.is_some() && policies.offload.has_due(state.segments(), now_ms);
-    let is_due = offloads || compaction_progress(&state).due_ms(&policies).is_some_and(|ms| ms <= by_ms);
-    let trimmable =
-        first.filter(|_| state.trim_choice(None, policies.backlog.retention, now_ms, 1) > 0).map(last_entry);
-    // Load a topic whose messages expire before the next scan now, so that its own timer expires them on
-    // time.
-    let expiring = last_expiring(&policies.backlog, state.segments(), by_ms);
-    let is_retained = (policies.keeps_entries() && first.is_some())
+/// When a topic must be loaded, in milliseconds since 1970. It may be too early, but not too late.
+pub(super) fn due_ms(
+    context: &TopicContext,
+    policies: &TopicPolicies,
+    state: &State,
+    cursors: &Subscriptions,
+    backlogs: &[StoredBacklog],
+) -> Option<u64> {
+    let (now_ms, rules) = (context.clock.wall_ms(), &policies.backlog);
+    let floor = cursors.iter().map(|(.., image)| image.acked.floor).min();
+    let oldest_ms = backlogs.iter().filter(|it| it.entries > 0).map(|it| it.oldest_ms.unwrap_or(0)).min();
+    let is_retained = (policies.keeps_entries() && state.totals().0 > 0)
         || state.side.iter().any(|side| side.purpose == Purpose::Compacted);
-    let candidate = Candidate {
-        name,
-        topic: state.topic_id,
-        is_due,
-        trimmable,
-        expiring,
-        subscription_expiry_ms: policies.subscription_expiry_ms,
-        inactive: policies.inactive.filter(|_| !is_retained).map(|rule| rule.mode),
-        last_entry: state.segments().last().map(last_entry),
-    };
-    let has_lifetime = candidate.subscription_expiry_ms.is_some() || candidate.inactive.is_some();
-    (is_due || trimmable.is_some() || expiring.is_some() || has_lifetime).then_some(candidate)
-}
-
-fn last_entry(ledger: &Segment) -> Position {
-    Position::new(ledger.id(), ledger.last())
-}
-
-/// The end of the last ledger that holds an entry which TTL or an evicting quota drops by `by_ms`.
-fn last_expiring(rules: &BacklogRules, ledgers: &[Segment], by_ms: u64) -> Option<Position> {
-    let (max_age_ms, max_bytes) = (rules.expire_after_ms(), rules.evict_above_bytes());
-    let mut bytes = 0;
-    let expires = |ledger: &&Segment| {
-        bytes += ledger.bytes();
-        max_age_ms.is_some_and(|age| ledger.first_publish_ms.saturating_add(age) <= by_ms)
-            || max_bytes.is_some_and(|limit| bytes > limit)
-    };
-    ledgers.iter().rev().find(expires).map(last_entry)
+    let is_inactive = policies.inactive.is_some_and(|rule| match rule.mode {
+        _ if is_retained || cursors.iter().any(|(name, ..)| is_reserved(name)) => false,
+        InactiveDeleteMode::DeleteWhenNoSubscriptions => cursors.is_empty(),
+        InactiveDeleteMode::DeleteWhenSubscriptionsCaughtUp => oldest_ms.is_none(),
+    });
+    let evicts = rules.evict_above_bytes().is_some_and(|limit| backlogs.iter().any(|it| it.bytes > limit));
+    let offload = context.tier.as_ref().map(|_| &policies.offload);
+    if is_inactive || evicts || offload.is_some_and(|it| it.has_due(state.segments(), now_ms)) {
+        return Some(0);
+    }
+    let expiries = cursors
+        .iter()
+        .filter_map(|(name, _, image)| expiry_ms(name, image, policies.subscription_expiry_ms?));
+    expiries
+        .chain(oldest_ms.zip(rules.expire_after_ms()).map(|(ms, age)| ms.saturating_add(age)))
+        .chain(compaction_progress(state).due_ms(policies))
+        .map(|ms| ms.saturating_sub(LEAD.as_millis() as u64))
+        .chain(state.next_trim_ms(floor, rules.retention, now_ms))
+        .chain(offload.and_then(|it| offload::due(state.segments(), 0, it, now_ms, |_| None).wake_ms))
+        .min()
 }
 
 fn compaction_progress(state: &State) -> Progress {

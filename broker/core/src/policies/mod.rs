@@ -21,6 +21,7 @@ use geminga_broker_storage::managed_ledger::Retention;
 use geminga_broker_storage::managed_ledger::offload::Rules as OffloadRules;
 use geminga_common::names::SubscriptionName;
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 /// A backlog limit and the action to take when it is exceeded.
@@ -198,6 +199,15 @@ pub(crate) struct TopicPolicies {
 }
 
 impl TopicPolicies {
+    /// A hash of the policies that decide when a topic without clients has work. It is never stored.
+    pub(crate) fn timing_hash(&self) -> u64 {
+        let Self {
+            backlog, offload, compaction_threshold, cleanup, subscription_expiry_ms, inactive, ..
+        } = self;
+        let rules = (backlog, offload, compaction_threshold, cleanup, subscription_expiry_ms, inactive);
+        BuildHasherDefault::<DefaultHasher>::default().hash_one(format!("{rules:?}"))
+    }
+
     /// The retention of a compacted view and the entries after it. Without one, they are kept.
     pub(crate) fn view_retention(&self) -> Option<Retention> {
         self.cleanup.as_ref()?.view_retention

@@ -200,7 +200,7 @@ async fn the_idle_time_of_a_subscription_survives_unloading_and_a_change_of_its_
     it.settle().await;
     it.handle().await.unload().await;
     it.pass(20 * MINUTE).await;
-    assert!(!it.scan_loads_topic().await, "nothing expires before the next scan");
+    assert!(!it.scan_loads_topic().await, "nothing expires soon");
     it.pass(20 * MINUTE).await;
     assert!(it.scan_loads_topic().await);
     it.settle().await;

@@ -6,6 +6,7 @@ use super::connections::Connections;
 use super::limiter::{Amount, Rate, RateLimiter, SharedLimiter, Tokens};
 use super::limits::RateScope;
 use super::peers::{LimiterId, LimiterOwner, QuotaPeers};
+use super::recent::Marker;
 use super::storage::StorageTable;
 use crate::client::Client;
 use crate::config::Config;
@@ -14,7 +15,7 @@ use geminga_common::clock::Clock;
 use geminga_common::names::{NamespaceName, TenantName};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -29,8 +30,8 @@ pub(crate) enum Direction {
 /// One limiter for each [`Direction`].
 type Limiters = [SharedLimiter; 2];
 
-#[derive(Default)]
 struct TenantAccount {
+    marker: Arc<Marker>,
     limiters: Limiters,
     /// Messages and bytes in each [`Direction`] since the broker started.
     traffic: [[AtomicU64; 2]; 2],
@@ -81,7 +82,20 @@ impl Quotas {
         // Read the record under the lock, so that an older one is never applied after a newer one.
         let mut tenants = self.tenants.lock();
         let (quota, account) = (self.namespaces.quotas().of_tenant(name), tenants.entry(name.clone()));
-        let account = account.or_default();
+        let account = account.or_insert_with(|| {
+            let marker = Arc::new(self.storage.recent.marker(name));
+            let (limiters, traffic, budget, connections_elsewhere, admission) = Default::default();
+            let connections = Connections::new(marker.clone());
+            Arc::new(TenantAccount {
+                marker,
+                limiters,
+                traffic,
+                budget,
+                connections,
+                connections_elsewhere,
+                admission,
+            })
+        });
         let number = |limit: Option<NonZeroU64>| limit.map_or(0, NonZeroU64::get);
         let publish =
             Rate::per_second(number(quota.publish_rate_in_msgs), number(quota.publish_rate_in_bytes));
@@ -109,7 +123,10 @@ impl Quotas {
 
     /// Shares all rates with this many other brokers. Returns the limiters that need to borrow tokens.
     pub(crate) fn shortfalls(&self, other_brokers: usize) -> Vec<(LimiterId, Tokens)> {
-        self.other_brokers.store(other_brokers, Relaxed);
+        let mut names = self.storage.recent.list();
+        if self.other_brokers.swap(other_brokers, Relaxed) != other_brokers {
+            names.extend(self.tenants.lock().keys().cloned());
+        }
         let (mut shortfalls, now) = (Vec::new(), self.clock.mono());
         let mut collect = |limiters: &Limiters, owner: &dyn Fn() -> LimiterOwner| {
             for direction in [Direction::Publish, Direction::Dispatch] {
@@ -120,8 +137,13 @@ impl Quotas {
                 });
             }
         };
-        for (name, account) in self.tenants.lock().iter() {
-            collect(&account.limiters, &|| LimiterOwner::Tenant(name.to_string()));
+        for name in names {
+            let Some(account) = self.tenants.lock().get(&name).cloned() else { continue };
+            collect(&account.limiters, &|| {
+                // A tenant in debt has no traffic, but must keep borrowing.
+                account.marker.mark();
+                LimiterOwner::Tenant(name.to_string())
+            });
         }
         for (name, limiters) in self.groups.lock().iter() {
             collect(limiters, &|| LimiterOwner::Group(name.clone()));
@@ -181,9 +203,9 @@ impl Quotas {
             .ok_or_else(|| TenantLimit::Connections(tenant.clone(), max))
     }
 
-    /// The traffic and connections of each tenant on this broker.
-    pub(crate) fn activity(&self) -> BTreeMap<TenantName, Activity> {
-        let activity = |account: &TenantAccount| {
+    /// The traffic and connections of a tenant on this broker.
+    pub(crate) fn activity(&self, tenant: &TenantName) -> Activity {
+        let activity = |account: &Arc<TenantAccount>| {
             let [[messages_in, bytes_in], [messages_out, bytes_out]] =
                 account.traffic.each_ref().map(|counters| counters.each_ref().map(|n| n.load(Relaxed)));
             Activity {
@@ -194,23 +216,26 @@ impl Quotas {
                 connections: account.connections.count(),
             }
         };
-        self.tenants.lock().iter().map(|(name, account)| (name.clone(), activity(account))).collect()
+        self.tenants.lock().get(tenant).map(activity).unwrap_or_default()
     }
 
-    /// Records how many connections each tenant has to other brokers.
-    pub(crate) fn set_elsewhere(&self, elsewhere: &BTreeMap<TenantName, Activity>) {
+    /// Records how many connections a tenant has to other brokers.
+    pub(crate) fn set_elsewhere(&self, tenant: &TenantName, connections: u64) {
+        let is_known = self.tenants.lock().contains_key(tenant);
+        if (is_known || connections > 0) && self.namespaces.tenant(tenant).is_some() {
+            self.tenant(tenant).0.connections_elsewhere.store(connections, Relaxed);
+        }
+    }
+
+    pub(crate) fn forget_if_deleted(&self, tenant: &TenantName) {
         let mut tenants = self.tenants.lock();
-        for name in elsewhere.keys().filter(|name| self.namespaces.tenant(name).is_some()) {
-            tenants.entry(name.clone()).or_default();
-        }
-        for (name, account) in tenants.iter() {
-            account.connections_elsewhere.store(elsewhere.get(name).map_or(0, |a| a.connections), Relaxed);
+        if self.namespaces.tenant(tenant).is_none() {
+            tenants.remove(tenant);
         }
     }
 
-    /// Drops the state of deleted tenants, and of deleted resource groups that no loaded topic uses.
-    pub(crate) fn forget_unused(&self) {
-        self.tenants.lock().retain(|name, _| self.namespaces.tenant(name).is_some());
+    /// Drops the state of deleted resource groups that no loaded topic uses.
+    pub(crate) fn forget_unused_groups(&self) {
         self.groups.lock().retain(|name, limiters| {
             Arc::strong_count(limiters) > 1 || self.namespaces.quotas().group(name).is_some()
         });
@@ -232,6 +257,7 @@ impl SharedQuotas {
         let [messages, bytes] = &self.tenant.traffic[direction as usize];
         messages.fetch_add(amount.messages, Relaxed);
         bytes.fetch_add(amount.bytes, Relaxed);
+        self.tenant.marker.mark();
     }
 
     fn limiters(&self, direction: Direction) -> impl Iterator<Item = (RateScope, &SharedLimiter)> {
@@ -249,6 +275,7 @@ impl SharedQuotas {
         direction: Direction,
         mut visit: impl FnMut(RateScope, &mut RateLimiter),
     ) {
+        self.tenant.marker.mark();
         for (scope, limiter) in self.limiters(direction) {
             limiter.visit(|limiter| visit(scope, limiter));
         }

@@ -1,5 +1,6 @@
 //! Counts the client connections that have a producer or a consumer in a tenant.
 
+use super::recent::Marker;
 use crate::client::Client;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -9,26 +10,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of producers and consumers of one tenant, by connection id.
-#[derive(Clone, Default)]
-pub(crate) struct Connections(Arc<Mutex<HashMap<u64, usize>>>);
+#[derive(Clone)]
+pub(crate) struct Connections {
+    users: Arc<Mutex<HashMap<u64, usize>>>,
+    marker: Arc<Marker>,
+}
 
 impl Connections {
+    pub(crate) fn new(marker: Arc<Marker>) -> Self {
+        Self { users: Arc::default(), marker }
+    }
+
     pub(crate) fn count(&self) -> u64 {
-        self.0.lock().len() as u64
+        self.users.lock().len() as u64
     }
 
     pub(crate) fn contains(&self, connection: u64) -> bool {
-        self.0.lock().contains_key(&connection)
+        self.users.lock().contains_key(&connection)
     }
 
     /// Returns a handle of `client` that counts its connection until the handle is dropped. Returns `None` if
     /// the connection is not counted yet and `max` others are.
     pub(crate) fn admit(&self, client: &Arc<dyn Client>, max: u64) -> Option<Arc<dyn Client>> {
-        let mut users = self.0.lock();
+        let mut users = self.users.lock();
         if users.len() as u64 >= max && !users.contains_key(&client.id()) {
             return None;
         }
         *users.entry(client.id()).or_default() += 1;
+        self.marker.mark();
         Some(Arc::new(CountedClient { client: client.clone(), connections: self.clone() }))
     }
 }
@@ -59,10 +68,11 @@ impl Client for CountedClient {
 
 impl Drop for CountedClient {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut users) = self.connections.0.lock().entry(self.client.id()) {
+        if let Entry::Occupied(mut users) = self.connections.users.lock().entry(self.client.id()) {
             *users.get_mut() -= 1;
             if *users.get() == 0 {
                 users.remove();
+                self.connections.marker.mark();
             }
         }
     }

@@ -10,6 +10,7 @@
 //! | `budget` | the publish budget, shared fairly between tenants |
 //! | `connections` | the connections of a tenant |
 //! | `storage` | the stored bytes of each tenant, by bundle |
+//! | `recent` | the tenants whose usage has changed lately |
 //! | `peers` | requests to other brokers |
 //!
 //! The records that hold the limits are in [`geminga_broker_catalog`]. A topic applies the dispatch rates in
@@ -23,6 +24,7 @@ pub(crate) mod limiter;
 mod limits;
 pub(crate) mod peers;
 mod publish_rates;
+mod recent;
 pub(crate) mod storage;
 #[cfg(test)]
 mod tests;

@@ -5,11 +5,12 @@
 //! ownership epoch wins. Only an owner changes topics, so a bundle's records are read once per epoch, and
 //! loaded topics keep their sizes current after that.
 
+use super::recent::{Marker, RecentTenants};
 use geminga_common::ids::OwnerEpoch;
 use geminga_common::names::{Bundle, TenantName, TopicName};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
@@ -121,11 +122,14 @@ impl BundleSizes {
 }
 
 #[derive(Default)]
-struct Table {
+struct TenantSizes {
     bundles: HashMap<Bundle, BundleSizes>,
-    /// The sum of each tenant's shares.
-    tenants: HashMap<TenantName, Arc<AtomicU64>>,
+    /// The sum of the shares.
+    stored: Arc<AtomicU64>,
 }
+
+#[derive(Default)]
+struct Table(HashMap<TenantName, TenantSizes>);
 
 impl Table {
     fn entry(&mut self, bundle: &Bundle) -> (&mut BundleSizes, &Arc<AtomicU64>) {
@@ -135,45 +139,56 @@ impl Table {
             topics: HashMap::new(),
             is_scanned: false,
         };
-        let tenant = self.tenants.entry(bundle.namespace.tenant().clone()).or_default();
-        (self.bundles.entry(bundle.clone()).or_insert_with(empty), tenant)
+        let tenant = self.0.entry(bundle.namespace.tenant().clone()).or_default();
+        (tenant.bundles.entry(bundle.clone()).or_insert_with(empty), &tenant.stored)
+    }
+
+    fn bundles(&self, tenant: &TenantName) -> impl Iterator<Item = (&Bundle, &BundleSizes)> {
+        self.0.get(tenant).into_iter().flat_map(|it| &it.bundles)
     }
 }
 
 /// The sizes of all bundles. Loaded topics update theirs without taking the lock.
 #[derive(Default)]
-pub(crate) struct StorageTable(Mutex<Table>);
+pub(crate) struct StorageTable {
+    table: Mutex<Table>,
+    pub(crate) recent: Arc<RecentTenants>,
+}
 
 impl StorageTable {
     /// Starts to track a topic that was just loaded.
     pub(crate) fn track(&self, bundle: &Bundle, epoch: OwnerEpoch, name: &TopicName) -> TopicSize {
-        let mut table = self.0.lock();
+        let mut table = self.table.lock();
         let (sizes, tenant_stored) = table.entry(bundle);
         sizes.track(epoch);
         let share = Arc::new(Share::new(tenant_stored, epoch, Size::of_topic(name, 0, 0)));
         sizes.topics.insert(name.clone(), share.clone());
-        TopicSize { bundle: bundle.clone(), share }
+        self.recent.insert(name.tenant());
+        TopicSize { bundle: bundle.clone(), share, marker: self.recent.marker(name.tenant()) }
     }
 
     /// Stops counting a topic that was deleted.
     pub(crate) fn remove(&self, name: &TopicName, topic: &TopicSize) {
         topic.share.deleted.store(true, Relaxed);
         topic.share.set_stored(0);
-        if let Some(sizes) = self.0.lock().bundles.get_mut(&topic.bundle).filter(|sizes| sizes.is_scanned) {
+        topic.marker.mark();
+        let mut table = self.table.lock();
+        let sizes = table.0.get_mut(name.tenant()).and_then(|it| it.bundles.get_mut(&topic.bundle));
+        if let Some(sizes) = sizes.filter(|sizes| sizes.is_scanned) {
             sizes.topics.remove(name);
         }
     }
 
-    /// Takes over the bundles for which this broker is responsible. It keeps the last figures of any other
+    /// Takes over a tenant's bundles for which this broker is responsible. It keeps the last figures of any other
     /// bundle until another broker reports them.
-    pub(crate) fn assign(&self, assigned: &HashMap<Bundle, OwnerEpoch>) {
-        let mut table = self.0.lock();
-        let Table { bundles, tenants } = &mut *table;
-        for (bundle, sizes) in bundles.iter_mut().filter(|(bundle, _)| !assigned.contains_key(bundle)) {
+    pub(crate) fn assign(&self, tenant: &TenantName, assigned: &HashMap<Bundle, OwnerEpoch>) {
+        let mut table = self.table.lock();
+        let TenantSizes { bundles, stored } = table.0.entry(tenant.clone()).or_default();
+        for (_, sizes) in bundles.iter_mut().filter(|(bundle, _)| !assigned.contains_key(bundle)) {
             // A topic is loaded if this broker acquired the bundle after the assignment was read.
             let is_in_use = sizes.topics.values().any(|share| Arc::strong_count(share) > 1);
-            if let Some(tenant_stored) = tenants.get(bundle.namespace.tenant()).filter(|_| !is_in_use) {
-                sizes.set_reported(tenant_stored, sizes.epoch, sizes.total());
+            if !is_in_use {
+                sizes.set_reported(stored, sizes.epoch, sizes.total());
             }
         }
         for (bundle, epoch) in assigned {
@@ -185,18 +200,18 @@ impl StorageTable {
     }
 
     /// The bundles whose topic records must be read, each with its epoch.
-    pub(crate) fn unscanned(&self) -> Vec<(Bundle, OwnerEpoch)> {
-        let table = self.0.lock();
-        let due = table.bundles.iter().filter(|(_, sizes)| sizes.reported.is_none() && !sizes.is_scanned);
+    pub(crate) fn unscanned(&self, tenant: &TenantName) -> Vec<(Bundle, OwnerEpoch)> {
+        let table = self.table.lock();
+        let due = table.bundles(tenant).filter(|(_, sizes)| sizes.reported.is_none() && !sizes.is_scanned);
         due.map(|(bundle, sizes)| (bundle.clone(), sizes.epoch)).collect()
     }
 
     /// Adds the topics from a bundle's records. A topic that was loaded in this epoch keeps its own size,
     /// which is newer and includes its open ledger.
     pub(crate) fn scanned(&self, bundle: &Bundle, epoch: OwnerEpoch, topics: Vec<(TopicName, Size)>) {
-        let mut table = self.0.lock();
+        let mut table = self.table.lock();
         let (sizes, tenant_stored) = table.entry(bundle);
-        if sizes.epoch != epoch || sizes.reported.is_some() {
+        if sizes.epoch != epoch || sizes.is_scanned || sizes.reported.is_some() {
             return;
         }
         sizes.topics.retain(|_, share| share.epoch >= epoch);
@@ -209,42 +224,38 @@ impl StorageTable {
 
     /// Applies another broker's figures for a bundle, unless newer ones are known.
     pub(crate) fn reported(&self, bundle: &Bundle, epoch: OwnerEpoch, size: Size) {
-        let mut table = self.0.lock();
+        let mut table = self.table.lock();
         let (sizes, tenant_stored) = table.entry(bundle);
         if epoch > sizes.epoch || (epoch == sizes.epoch && sizes.reported.is_some()) {
             sizes.set_reported(tenant_stored, epoch, size);
         }
     }
 
-    /// Forgets the bundles that no longer exist.
-    pub(crate) fn retain(&self, exists: impl Fn(&Bundle) -> bool) {
-        let mut table = self.0.lock();
-        table.bundles.retain(|bundle, _| exists(bundle));
-        let tenants: HashSet<_> =
-            table.bundles.keys().map(|bundle| bundle.namespace.tenant().clone()).collect();
-        table.tenants.retain(|tenant, _| tenants.contains(tenant));
+    /// Forgets a tenant's bundles that no longer exist.
+    pub(crate) fn retain(&self, tenant: &TenantName, exists: impl Fn(&Bundle) -> bool) {
+        let mut table = self.table.lock();
+        let Some(sizes) = table.0.get_mut(tenant) else { return };
+        sizes.bundles.retain(|bundle, _| exists(bundle));
+        if sizes.bundles.is_empty() {
+            table.0.remove(tenant);
+        }
     }
 
     /// The complete figures of the bundles that this broker tracks.
-    pub(crate) fn own_bundles(&self) -> Vec<(Bundle, OwnerEpoch, Size)> {
-        let table = self.0.lock();
-        let own = table.bundles.iter().filter(|(_, sizes)| sizes.is_scanned);
+    pub(crate) fn own_bundles(&self, tenant: &TenantName) -> Vec<(Bundle, OwnerEpoch, Size)> {
+        let table = self.table.lock();
+        let own = table.bundles(tenant).filter(|(_, sizes)| sizes.is_scanned);
         own.map(|(bundle, sizes)| (bundle.clone(), sizes.epoch, sizes.total())).collect()
     }
 
-    /// Each tenant's stored bytes in the whole cluster. Unlike [`Self::totals`], it visits no topic.
-    pub(crate) fn stored(&self) -> HashMap<TenantName, u64> {
-        self.0.lock().tenants.iter().map(|(tenant, stored)| (tenant.clone(), stored.load(Relaxed))).collect()
+    /// A tenant's stored bytes in the whole cluster. Unlike [`Self::total`], it visits no topic.
+    pub(crate) fn stored(&self, tenant: &TenantName) -> u64 {
+        self.table.lock().0.get(tenant).map_or(0, |it| it.stored.load(Relaxed))
     }
 
-    /// Each tenant's size in the whole cluster.
-    pub(crate) fn totals(&self) -> BTreeMap<TenantName, Size> {
-        let mut totals = BTreeMap::<TenantName, Size>::new();
-        for (bundle, sizes) in &self.0.lock().bundles {
-            let total = totals.entry(bundle.namespace.tenant().clone()).or_default();
-            *total = total.plus(sizes.total());
-        }
-        totals
+    /// A tenant's size in the whole cluster.
+    pub(crate) fn total(&self, tenant: &TenantName) -> Size {
+        self.table.lock().bundles(tenant).map(|(_, sizes)| sizes.total()).fold(Size::default(), Size::plus)
     }
 }
 
@@ -252,17 +263,20 @@ impl StorageTable {
 pub(crate) struct TopicSize {
     bundle: Bundle,
     share: Arc<Share>,
+    marker: Marker,
 }
 
 impl TopicSize {
     pub(crate) fn set_stored(&self, bytes: u64) {
-        if !self.share.deleted.load(Relaxed) {
+        if !self.share.deleted.load(Relaxed) && self.share.stored.load(Relaxed) != bytes {
             self.share.set_stored(bytes);
+            self.marker.mark();
         }
     }
 
     pub(crate) fn set_offloaded(&self, bytes: u64) {
         self.share.offloaded.store(bytes, Relaxed);
+        self.marker.mark();
     }
 
     /// The bytes that the topic's tenant stores in the whole cluster.
@@ -280,13 +294,17 @@ mod tests {
         Bundle::parse("public/default/0x00000000_0xffffffff").unwrap()
     }
 
+    fn tenant() -> TenantName {
+        bundle().namespace.tenant().clone()
+    }
+
     fn record(name: &str, stored: u64) -> (TopicName, Size) {
         (topic(name), Size::of_topic(&topic(name), stored, 0))
     }
 
     fn stored_and_topics(table: &StorageTable) -> (u64, u64) {
-        let total = table.totals()[topic("t").namespace().tenant()];
-        assert_eq!(table.0.lock().entry(&bundle()).1.load(Relaxed), total.stored);
+        let total = table.total(&tenant());
+        assert_eq!(table.table.lock().entry(&bundle()).1.load(Relaxed), total.stored);
         (total.stored, total.topics)
     }
 
@@ -296,11 +314,11 @@ mod tests {
         table.track(&bundle(), epoch, &topic("grown")).set_stored(100);
         let deleted = table.track(&bundle(), epoch, &topic("deleted"));
         deleted.set_stored(20);
-        assert_eq!(table.unscanned(), [(bundle(), epoch)]);
+        assert_eq!(table.unscanned(&tenant()), [(bundle(), epoch)]);
         table.remove(&topic("deleted"), &deleted);
         let records = vec![record("grown", 1), record("deleted", 20), record("p-partition-0", 3)];
         table.scanned(&bundle(), epoch, records);
-        assert_eq!((stored_and_topics(&table), table.unscanned().len()), ((103, 1), 0));
+        assert_eq!((stored_and_topics(&table), table.unscanned(&tenant()).len()), ((103, 1), 0));
     }
 
     #[test]
@@ -314,9 +332,9 @@ mod tests {
         table.track(&bundle(), OwnerEpoch(2), &topic("a")).set_stored(40);
         assert_eq!(report(1, 60), (40, 1), "the previous owner's report is out of date");
         table.scanned(&bundle(), OwnerEpoch(2), vec![record("a", 40), record("b", 20)]);
-        assert_eq!((stored_and_topics(&table), table.own_bundles().len()), ((60, 2), 1));
-        table.assign(&HashMap::new());
-        assert_eq!((stored_and_topics(&table), table.own_bundles().len()), ((60, 2), 0));
+        assert_eq!((stored_and_topics(&table), table.own_bundles(&tenant()).len()), ((60, 2), 1));
+        table.assign(&tenant(), &HashMap::new());
+        assert_eq!((stored_and_topics(&table), table.own_bundles(&tenant()).len()), ((60, 2), 0));
         assert_eq!(report(3, 70), (70, 2));
     }
 
@@ -324,7 +342,7 @@ mod tests {
     fn a_new_epoch_replaces_the_sizes_of_an_earlier_one() {
         let table = StorageTable::default();
         table.track(&bundle(), OwnerEpoch(1), &topic("a")).set_stored(40);
-        table.assign(&HashMap::from([(bundle(), OwnerEpoch(3))]));
+        table.assign(&tenant(), &HashMap::from([(bundle(), OwnerEpoch(3))]));
         table.scanned(&bundle(), OwnerEpoch(1), vec![record("stale", 1)]);
         table.scanned(&bundle(), OwnerEpoch(3), vec![record("b", 5)]);
         assert_eq!(stored_and_topics(&table), (5, 1));

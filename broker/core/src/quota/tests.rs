@@ -391,14 +391,16 @@ async fn storage_and_connections_on_one_broker_count_on_another() {
     let consumer = first.subscribe(&name, client.consumer_spec("s")).await.unwrap();
     first.server.send(&first.producer(&name, &client).await.unwrap(), payloads(10)).await;
     while !matches!(client.next().await, Event::ProducerClosed(_)) {}
-    first.server.core.usage.exchange(true).await.unwrap();
+    first.server.core.usage.exchange().await.unwrap();
+    tokio::task::yield_now().await;
     assert_eq!(second.usage().await, first.usage().await);
     let refusal = async || second.producer(&other, &Recorder::new()).await.err();
     assert_eq!(refusal().await, Some(TenantLimit::Connections(public(), 1).into()));
     consumer.close(None);
     first.advance(0).await;
-    first.server.core.usage.exchange(false).await.unwrap();
-    second.server.core.usage.exchange(false).await.unwrap();
+    first.server.core.usage.exchange().await.unwrap();
+    tokio::task::yield_now().await;
+    second.server.core.usage.exchange().await.unwrap();
     assert_eq!(refusal().await, Some(TenantLimit::Storage(public(), 1000).into()));
     assert!(first.server.core.drain(Duration::from_secs(20)).await);
     second.snapshot(&name).await;

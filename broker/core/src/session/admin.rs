@@ -187,9 +187,8 @@ impl Admin {
     /// cluster is reported by one broker. This takes at most a second.
     pub async fn reported_topics(&self, only: Option<&NamespaceName>) -> (Vec<TopicHandle>, UnloadedTopics) {
         crate::maintenance::survey::refresh(&self.core.topics).await;
-        let (mut loaded, mut unloaded) =
-            (self.loaded_topics(), self.core.topics.context.unloaded.known(only));
-        loaded.retain(|topic| only.is_none_or(|namespace| topic.name().namespace() == namespace));
+        let loaded = only.map_or_else(|| self.loaded_topics(), |it| self.core.topics.loaded_of(it));
+        let mut unloaded = self.core.topics.context.unloaded.known(only);
         let names: HashSet<_> = loaded.iter().map(TopicHandle::name).collect();
         unloaded.topics.retain(|topic| !names.contains(&topic.name));
         (loaded, unloaded)
@@ -284,9 +283,9 @@ impl Admin {
         self.core.shutdown_request.cancel();
     }
 
-    /// Runs the periodic scan of unloaded topics now.
+    /// Loads the unloaded topics whose policies are due.
     pub async fn scan_unloaded_topics(&self) -> Result<(), MetaError> {
-        crate::maintenance::unloaded_topics::scan(&self.core.topics).await
+        crate::maintenance::apply_policies(&self.core.topics).await
     }
 
     /// For tests: adds a loaded topic that answers no request until the returned value is dropped.

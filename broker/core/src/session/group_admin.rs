@@ -94,10 +94,8 @@ impl GroupAdmin<'_> {
 
     async fn measure(self) {
         let Ok(Some(source)) = self.source().await else { return };
-        let bundles = self.0.topics.bundles.ownership.bundles();
-        let unowned = self.0.topics.context.unloaded.namespaces_with_groups();
-        let namespaces: BTreeSet<_> =
-            bundles.into_iter().map(|bundle| bundle.namespace).chain(unowned).collect();
+        let stored = self.0.topics.context.unloaded.namespaces_with_groups();
+        let namespaces: BTreeSet<_> = source.namespaces().into_iter().chain(stored).collect();
         let source = &source;
         let measurements = futures::stream::iter(namespaces).map(|namespace| async move {
             let groups = source.local(&namespace).await;

@@ -7,10 +7,10 @@ use crate::error::TopicError;
 use crate::quota::Direction;
 use crate::table::Rows;
 use crate::topic::{Attach, Client, DerivedState, LeasedTopic, LogReader, QueueCursor, TopicHandle};
-use geminga_broker_catalog::Namespaces;
+use geminga_broker_catalog::{Changes, Namespaces};
 use geminga_broker_cluster::ownership::{BundleOwner, Member};
 use geminga_common::metadata::cluster_level::Level;
-use geminga_common::names::{SubscriptionName, TenantName, TopicName};
+use geminga_common::names::{NamespaceName, SubscriptionName, TenantName, TopicName};
 use std::sync::Arc;
 
 /// A protocol's access to its own topics.
@@ -22,6 +22,12 @@ impl<'a> SharedLogs<'a> {
     #[must_use]
     pub fn namespaces(self) -> &'a Namespaces {
         &self.0.topics.bundles.namespaces
+    }
+
+    /// Returns all namespaces now, and later each one whose record or owners have changed.
+    #[must_use]
+    pub fn namespace_changes(self) -> Arc<Changes<NamespaceName>> {
+        self.0.topics.bundles.namespace_changes()
     }
 
     /// Whether the cluster level was at least `needed` when it was last read.

@@ -85,8 +85,11 @@ impl<C: Coordinator> StateTable<C> {
         loaded.insert(id.clone(), (shard.clone(), coordinator.clone()));
         let loaded = self.loaded.clone();
         self.topics.context.tasks.spawn("state table shard", OnFailure::Log, async move {
-            shard.ended().await;
-            loaded.lock().retain(|_, (other, _)| !Arc::ptr_eq(other, &shard));
+            shard.watch().await;
+            let mut loaded = loaded.lock();
+            if loaded.get(shard.id()).is_some_and(|(listed, _)| Arc::ptr_eq(listed, &shard)) {
+                loaded.remove(shard.id());
+            }
         });
         Ok(coordinator)
     }
@@ -95,6 +98,12 @@ impl<C: Coordinator> StateTable<C> {
     #[must_use]
     pub fn loaded(&self) -> Vec<Arc<C>> {
         self.loaded.lock().values().filter(|it| it.0.is_live()).map(|it| it.1.clone()).collect()
+    }
+
+    /// Whether no coordinator runs on this broker.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.loaded.lock().is_empty()
     }
 
     /// Sends a request to a shard's coordinator on any broker, once. After an error, it may or may not have had

@@ -10,11 +10,11 @@ use geminga_broker_storage::cursor::{CursorLog, WriteError};
 use geminga_common::metadata::cluster_level::Level;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::Duration;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 /// The size from which [`Shard::is_full`] is true.
 const SHARD_BYTES_MAX: usize = 32 << 20;
-const LIVENESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A shard that this broker has loaded. Its coordinator keeps the state in memory, and writes each change here.
 pub struct Shard {
@@ -23,6 +23,8 @@ pub struct Shard {
     grant: Grant,
     log: CursorLog,
     slots: Mutex<Slots>,
+    written: Notify,
+    ended: CancellationToken,
 }
 
 impl Shard {
@@ -33,7 +35,8 @@ impl Shard {
         // The previous owner may have written large rows, which this one must be able to write again.
         topics.context.level.refresh(Level::EXTENDED_STATE).await?;
         let (slots, rows) = Slots::load(attachments, &id)?;
-        Ok((Self { id, topics, grant, log, slots: Mutex::new(slots) }, rows))
+        let (written, ended) = (Notify::new(), topics.context.tasks.token().child_token());
+        Ok((Self { id, topics, grant, log, written, ended, slots: Mutex::new(slots) }, rows))
     }
 
     /// The shard's name.
@@ -76,6 +79,7 @@ impl Shard {
                 changes.into_iter().map(|it| slots.apply(it)),
                 Box::new(done),
             );
+            self.written.notify_one();
         }
         result
     }
@@ -97,11 +101,23 @@ impl Shard {
 
     /// Completes soon after [`Self::is_live`] has become false, or when the broker stops.
     pub async fn ended(&self) {
-        let poll = async {
-            while self.is_live() {
-                tokio::time::sleep(LIVENESS_INTERVAL).await;
-            }
-        };
-        self.topics.context.tasks.token().run_until_cancelled(poll).await;
+        self.ended.cancelled().await;
+    }
+
+    /// Waits for a write, unless there was one since the previous call. Only one task may call this.
+    pub async fn written(&self) {
+        self.written.notified().await;
+    }
+
+    /// Waits for the end of the shard, and announces it.
+    pub(super) async fn watch(&self) {
+        tokio::select! {
+            biased;
+            () = self.ended() => {}
+            () = self.topics.context.draining.cancelled() => {}
+            () = self.topics.bundles.ownership.ended(&self.grant) => {}
+            () = self.log.ended() => {}
+        }
+        self.ended.cancel();
     }
 }

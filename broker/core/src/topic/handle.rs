@@ -1,6 +1,7 @@
 //! The handle of a loaded topic.
 
 use super::continuation::{Continuation, Resume};
+use super::idle::Usage;
 use super::indexed::{Appended, BatchRefusal, NewBatch, batch_index};
 use super::message::Message;
 use super::publisher::{Append, Publish};
@@ -27,11 +28,21 @@ use std::sync::Arc;
 pub struct TopicHandle {
     name: Arc<TopicName>,
     mailbox: Mailbox<Message>,
+    pub(crate) usage: Arc<Usage>,
 }
 
 impl TopicHandle {
-    pub(super) fn new(name: Arc<TopicName>, mailbox: Mailbox<Message>) -> Self {
-        Self { name, mailbox }
+    pub(super) fn new(name: Arc<TopicName>, mailbox: Mailbox<Message>, usage: Arc<Usage>) -> Self {
+        Self { name, mailbox, usage }
+    }
+
+    /// Marks the topic as released if no request waits and only `known` handles exist. The caller must prevent that these
+    /// are cloned meanwhile.
+    pub(crate) fn try_release(&self, known: usize) -> bool {
+        if Arc::strong_count(&self.usage) == known + 1 && self.mailbox.is_empty() {
+            self.usage.release();
+        }
+        self.usage.is_released()
     }
 
     /// The topic's name.
@@ -191,6 +202,6 @@ impl TopicHandle {
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn stuck(name: TopicName) -> (Self, impl Sized) {
         let (mailbox, inbox) = crate::mailbox::mailbox();
-        (Self::new(Arc::new(name), mailbox), inbox)
+        (Self::new(Arc::new(name), mailbox, Arc::default()), inbox)
     }
 }

@@ -33,6 +33,7 @@ mod conversion;
 mod delay_index;
 pub(crate) mod disk_full;
 mod handle;
+mod idle;
 mod inactivity;
 mod indexed;
 mod log;
@@ -65,7 +66,7 @@ pub use indexed::{
 pub(crate) use offloader::restore;
 pub use request::*;
 pub use sink::*;
-pub(crate) use subscriptions::is_expiry_due;
+pub(crate) use subscriptions::expiry_ms;
 pub use subscriptions::leased::{LeaseConsumer, LeasedTopic, Start};
 pub(crate) use subscriptions::queue_cursor::is_reserved;
 pub use subscriptions::queue_cursor::{

@@ -20,7 +20,7 @@ pub(super) struct QuotaRollover {
 }
 
 impl QuotaRollover {
-    /// Starts a rollover if one is due. It needs no timer: a topic with an open ledger wakes periodically.
+    /// Starts a rollover if one is due. It needs no timer: a change of the tenant's usage wakes the topic.
     pub(super) fn run(&mut self, topic: &mut TopicState, now: Mono) {
         let Some(max) = topic.quotas.storage_max else { return };
         let stored = topic.size.tenant_stored();

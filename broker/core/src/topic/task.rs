@@ -10,6 +10,7 @@ use super::context::{Now, TopicContext};
 use super::continuation::{Continuation, Resume};
 use super::delay_index;
 use super::handle::TopicHandle;
+use super::idle::{self, IdleTimer};
 use super::inactivity::Inactivity;
 use super::indexed::batch_index::{self, BatchIndex};
 use super::indexed::bounds;
@@ -30,6 +31,7 @@ use crate::mailbox::{Inbox, Mailbox, mailbox};
 use crate::quota::TopicSize;
 use crate::reply::Reply;
 use crate::topic_metadata::delete_after_topic;
+use crate::unloaded_stats::{LEAD, Settled};
 use geminga_bookie_client::ledgers::AppendError;
 use geminga_broker_cluster::placement::TopicLoad;
 use geminga_broker_storage::cursor::{self, AttachmentKey, Attachments, CursorLog};
@@ -44,7 +46,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often an open ledger is checked for time-based rollover.
+/// The shortest time between two checks of an open ledger for time-based rollover.
 const TICK: Duration = Duration::from_secs(5);
 /// Keeps a very distant deadline from overflowing the timer.
 const SLEEP_MAX: Duration = Duration::from_hours(365 * 24);
@@ -76,8 +78,8 @@ pub(crate) struct Exit {
     /// A transaction on the topic's metadata record failed its ownership conditions, so the bundle may have
     /// another owner.
     pub(crate) ownership_in_doubt: bool,
-    /// The topic was waiting for a TTL, quota, retention or subscription expiry deadline.
-    pub(crate) had_timer: bool,
+    /// Set if the topic was unloaded because it was idle.
+    pub(crate) settled: Option<Settled>,
 }
 
 /// New clients that wait while a topic that was just loaded checks the age of its backlog.
@@ -135,6 +137,9 @@ pub(crate) struct TopicTask {
     quota_rollover: QuotaRollover,
     outputs: Vec<ml::Output>,
     ticked: Mono,
+    /// When an open ledger needs its next tick.
+    tick_at: Mono,
+    idle: IdleTimer,
 }
 
 impl TopicTask {
@@ -194,6 +199,8 @@ impl TopicTask {
             quota_rollover: QuotaRollover::default(),
             outputs: Vec::new(),
             ticked: Mono::ZERO,
+            tick_at: Mono::ZERO,
+            idle: IdleTimer::new(&topic),
             topic,
         })
     }
@@ -204,13 +211,22 @@ impl TopicTask {
         self.transactions.recover(&mut self.topic, stored);
     }
 
+    /// Keeps hiding the messages that expired under a retention which was replaced while the topic was idle.
+    pub(crate) fn resume_from(&mut self, settled: &Settled) {
+        let just_now = (settled.rules != self.topic.policies.timing_hash()).then(|| self.topic.wall_ms());
+        if let Some((retention, at_ms)) = settled.retention.zip(settled.replaced_ms.or(just_now)) {
+            self.retention.replaced(retention, at_ms);
+        }
+    }
+
     pub(crate) fn handle(&self) -> TopicHandle {
-        TopicHandle::new(self.topic.name.clone(), self.mailbox.clone())
+        TopicHandle::new(self.topic.name.clone(), self.mailbox.clone(), self.idle.usage.clone())
     }
 
     /// Runs until the topic is unloaded or fails. `on_exit` is called before any waiting request is answered.
-    pub(crate) async fn run(mut self: Box<Self>, on_exit: impl FnOnce(Exit)) {
-        let mut batch = Vec::new();
+    /// An idle topic unloads itself if `try_release` returns true.
+    pub(crate) async fn run(mut self: Box<Self>, try_release: impl Fn() -> bool, on_exit: impl FnOnce(Exit)) {
+        let (mut batch, mut settled) = (Vec::new(), None);
         // Polling the broker's own token, or registering a new timer, would take a global lock in every turn.
         let mut draining = pin!(self.topic.context.draining.child_token().cancelled_owned());
         let (mut timer, mut timer_at) = (pin!(tokio::time::sleep(Duration::ZERO)), None);
@@ -220,7 +236,10 @@ impl TopicTask {
         while self.phase != Phase::Ended {
             let now = self.topic.now();
             self.subscriptions.end_turn(&self.topic, now);
-            let deadline = self.deadline(now);
+            if self.idle.is_due(&self.topic, self.has_clients(), now.mono) {
+                settled = self.unload_if_idle(now, &try_release);
+            }
+            let deadline = self.deadline(now).into_iter().chain(self.idle.deadline(&self.topic)).min();
             if let Some(at) = deadline.filter(|_| deadline != timer_at || timer.is_elapsed()) {
                 let wait = at.saturating_sub(now.mono).min(SLEEP_MAX);
                 timer.as_mut().reset(tokio::time::Instant::now() + wait);
@@ -258,17 +277,30 @@ impl TopicTask {
             ))
             .await;
         }
-        let policies = &self.topic.policies;
-        let had_timer = self.retention.wake_ms().is_some()
-            || policies.compaction_threshold.is_some()
-            || policies.subscription_expiry_ms.is_some();
-        on_exit(Exit { ownership_in_doubt: self.ownership_in_doubt, had_timer });
-        self.topic.context.unloaded.invalidate(&self.topic.name);
+        on_exit(Exit { ownership_in_doubt: self.ownership_in_doubt, settled });
         self.after_exit.drain(..).for_each(|(reply, result)| reply.send(result));
         if let Some((reply, mut clients)) = self.suspension.take().map(|suspension| *suspension) {
             clients.producers = self.publisher.take_suspended();
             reply.send(Ok(clients));
         }
+    }
+
+    fn unload_if_idle(&mut self, now: Now, try_release: impl Fn() -> bool) -> Option<Settled> {
+        let wait = self.deadline(now).map(|at| at.saturating_sub(now.mono));
+        let is_busy = wait.is_some_and(|wait| wait < 2 * LEAD)
+|| !self.publisher.is_idle() || self.subscriptions.is_changing() || self.subscriptions.is_writing()
+|| self.retention.is_checking_age() || self.transactions.is_coordinating()
+// This timer is not stored, so an unload would restart it.
+|| self.inactivity.deadline(&self.topic).is_some()
+|| idle::has_work(&mut self.topic);
+        if is_busy || !try_release() {
+            return None;
+        }
+
+        let due_ms = wait.map(|wait| now.wall_ms.saturating_add((wait - LEAD).as_millis() as u64));
+        let settled = idle::settled(&mut self.topic, due_ms);
+        self.unload(None);
+        Some(settled)
     }
 
     /// Reloads the policies if they have changed. This runs before messages are handled, so that a change
@@ -428,11 +460,13 @@ impl TopicTask {
             return;
         }
         let now = self.topic.mono();
-        if now >= self.ticked + TICK {
+        self.tick_at = self.ticked + TICK;
+        if now >= self.tick_at {
             self.ticked = now;
             self.topic.log.on_tick(&mut self.outputs);
             self.handle_outputs();
             self.settle(Ok(()));
+            self.tick_at = self.topic.log.ledgers().map_or(now, |it| it.next_tick()).max(now + TICK);
         }
         self.subscriptions.activate_due(now);
         self.subscriptions.drop_absent_readers(now);
@@ -490,7 +524,7 @@ impl TopicTask {
             .filter(|_| !self.topic.closing)
             .map(|at_ms| now.mono + Duration::from_millis(at_ms.saturating_sub(now.wall_ms)))
             .chain(self.subscriptions.deadline())
-            .chain(self.topic.log.has_open_ledger().then_some(self.ticked + TICK))
+            .chain(self.topic.log.has_open_ledger().then_some(self.tick_at))
             .chain(self.expiry.deadline())
             .chain(self.inactivity.deadline(&self.topic).filter(|_| !self.topic.closing))
             .chain(self.non_persistent.as_ref().and_then(|it| it.free_at))

@@ -2,14 +2,13 @@
 
 use crate::core::Core;
 use futures::StreamExt as _;
-use geminga_broker_catalog::{NamespaceError, RecordCache, TopicDirectory};
-use geminga_broker_cluster::ownership::{BundleOwner, Owner};
+use geminga_broker_catalog::{NamespaceError, TopicDirectory};
+use geminga_broker_cluster::ownership::BundleOwner;
 use geminga_common::ids::OwnerEpoch;
 use geminga_common::names::{Bundle, NamespaceName, TopicName};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 /// The most bundles that one call assigns at a time.
@@ -26,17 +25,16 @@ pub struct Leader {
     pub epoch: OwnerEpoch,
 }
 
-/// A view of the cluster. It opens its watches on first use.
+/// A view of the cluster.
 pub struct Topology {
     core: Arc<Core>,
-    owners: OnceCell<Arc<RecordCache<Owner>>>,
 }
 
 impl Topology {
     /// Creates the view.
     #[must_use]
     pub fn new(core: Arc<Core>) -> Self {
-        Self { core, owners: OnceCell::new() }
+        Self { core }
     }
 
     /// Reads a namespace's record, without waiting for the watch. Fails if the namespace does not exist.
@@ -72,7 +70,7 @@ impl Topology {
         if let Some(grant) = bundles.ownership.held(bundle) {
             return Some(Leader { broker: own_id.into(), epoch: grant.epoch });
         }
-        let (owners, key) = (self.owners().await?, storage.keys.owner(bundle));
+        let (owners, key) = (&bundles.assignment.owners, storage.keys.owner(bundle));
         // A key with this broker's id is from a hand-over in progress or from an earlier process.
         let remote = || {
             let owner = owners.get(&key).filter(|owner| owner.member.id != own_id)?;
@@ -87,17 +85,5 @@ impl Topology {
                 owners.refresh(&*storage.metadata, &key).await.ok().and_then(|_| remote())
             }
         }
-    }
-
-    async fn owners(&self) -> Option<&Arc<RecordCache<Owner>>> {
-        let storage = &self.core.topics.storage;
-        let start = || async {
-            let owners = RecordCache::with_decoder(storage.keys.all_owners_prefix(), |value| {
-                Owner::decode(value).map_err(|error| error.to_string())
-            });
-            let started = owners.start(&storage.metadata, &storage.tasks, || ()).await;
-            started.map(|()| owners)
-        };
-        self.owners.get_or_try_init(start).await.ok()
     }
 }

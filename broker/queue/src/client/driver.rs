@@ -11,11 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The time after which a queue that must stay loaded is loaded again.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(owners: &Arc<Owners>, spec: &QueueSpec, state: &Shared) -> Infallible {
     let demand = state.lock().demand.clone();
     loop {
-        demand.notified().await;
+        if state.lock().keeps_loaded {
+            _ = tokio::time::timeout(RELOAD_INTERVAL, demand.notified()).await;
+        } else {
+            demand.notified().await;
+        }
         let Err(error) = Box::pin(follow(owners, spec, state)).await;
         state.lock().disconnected(&error);
         if error == QueueError::Unavailable {

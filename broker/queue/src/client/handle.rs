@@ -46,7 +46,9 @@ impl Queues {
     /// Returns a handle without any I/O. Its first use creates the queue if necessary.
     pub fn handle(&self, spec: QueueSpec) -> QueueHandle {
         let mut tenants = self.tenant_windows.lock();
-        tenants.retain(|_, window| Arc::strong_count(window) > 1);
+        if tenants.len() == tenants.capacity() {
+            tenants.retain(|_, window| Arc::strong_count(window) > 1);
+        }
         let [own, of_tenant] = WINDOW_BYTES.map(|bytes| Arc::new(Semaphore::new(bytes)));
         let windows = [own, tenants.entry(spec.topic.tenant().clone()).or_insert(of_tenant).clone()];
         let (owners, state, tasks) = (self.owners.clone(), Shared::default(), self.owners.core.tasks());
@@ -173,9 +175,11 @@ impl QueueHandle {
         answer.await.map(|_| consumer)
     }
 
-    /// Loads the queue in the background, so that its timers run.
+    /// Keeps the queue loaded for as long as the handle exists, so that its timers run.
     pub fn keep_loaded(&self) {
-        self.inner.state.lock().next_id();
+        let mut state = self.inner.state.lock();
+        state.keeps_loaded = true;
+        state.next_id();
     }
 }
 

@@ -87,6 +87,8 @@ pub(super) struct State {
     /// Notified when a link is needed.
     pub(super) demand: Arc<Notify>,
     pub(super) link: Option<Sink<Command>>,
+    /// A link is needed even without requests.
+    pub(super) keeps_loaded: bool,
     /// The barriers and ids of the calls that were not sent on this link.
     unsent: BTreeSet<(u64, u64)>,
     last_id: u64,

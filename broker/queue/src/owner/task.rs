@@ -53,6 +53,8 @@ pub(super) struct Task<'a> {
     /// Consumers may be reconnecting, so the queue does not delete itself before this time.
     keep_until: Mono,
     maintain_at: Mono,
+    /// The time of the last command or new message.
+    used_at: Mono,
     /// Reads have failed, and are not tried again before this time.
     stalled_until: Mono,
 }
@@ -73,6 +75,7 @@ impl<'a> Task<'a> {
             delete_at: Mono::MAX,
             keep_until: Mono::ZERO,
             maintain_at,
+            used_at: Mono::ZERO,
             stalled_until,
         }
     }
@@ -106,6 +109,7 @@ impl<'a> Task<'a> {
         loop {
             let appended =
                 OptionFuture::from(self.dispatch.backlog.store.as_mut().map(|it| it.reader.changed()));
+            let mut is_used = true;
             tokio::select! {
                 batch = inputs.take_all() => {
                     // These links must be closed even if an earlier input ends the queue.
@@ -119,7 +123,10 @@ impl<'a> Task<'a> {
                 }
                 Some(()) = appended => {}
                 () = self.writer.ended.cancelled() => return Err(QueueError::Unavailable),
-                () = tokio::time::sleep(wait) => {}
+                () = tokio::time::sleep(wait) => is_used = false,
+            }
+            if is_used {
+                self.used_at = self.now();
             }
             self.store().map_or(Ok(()), Store::follow)?;
             if self.now() >= self.maintain_at {
@@ -142,7 +149,30 @@ impl<'a> Task<'a> {
             .into_iter()
             .chain(get)
             .chain(self.deletions.front().map(|it| it.2))
-            .fold(self.maintain_at, Mono::min)
+            .fold(self.next_maintenance(), Mono::min)
+    }
+
+    /// A queue that nobody has used since its last maintenance needs the next one only after the idle time.
+    fn next_maintenance(&self) -> Mono {
+        let (core, last) = (self.dispatch.core, self.maintain_at - MAINTENANCE_INTERVAL);
+        let may_end = self.links.is_empty() || (!self.spec.durable && self.spec.home != core.process());
+        if may_end || last < self.used_at + MAINTENANCE_INTERVAL {
+            return self.maintain_at;
+        }
+        self.maintain_at.max(last + core.config().idle_timeout())
+    }
+
+    /// Whether the queue can leave memory without a trace. A load would mark its messages as redelivered.
+    fn is_idle(&self) -> bool {
+        let (stats, settings) = (self.dispatch.stats(), &self.spec.settings);
+        let has_timers =
+            settings.message_ttl_ms.is_some() || settings.dead_letters || self.delete_at < Mono::MAX;
+        self.spec.durable
+            && !has_timers
+// Other protocols can add messages, which a length limit must drop.
+&& settings.max_length.or(settings.max_bytes).is_none()
+            && stats.ready + stats.unacked + stats.consumers == 0
+            && self.now() >= self.used_at + self.dispatch.core.config().idle_timeout()
     }
 
     /// A message that cannot be read stops deliveries, but not the queue.
@@ -182,7 +212,8 @@ impl<'a> Task<'a> {
         if !self.spec.durable && matches!(remote_owner(self.dispatch.core, self.spec).await, Ok(Some(_))) {
             return Err(QueueError::Unavailable);
         }
-        self.refresh().await
+        self.refresh().await?;
+        if self.is_idle() { Err(QueueError::Unavailable) } else { Ok(()) }
     }
 
     async fn handle(&mut self, input: Input) -> Result<(), QueueError> {

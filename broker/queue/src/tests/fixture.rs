@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// In simulated time.
-const TIMEOUT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(8 * 3600);
 /// Long enough for handles to reconnect and for acknowledgements to be stored.
 pub(super) const SETTLE_MS: u64 = 2000;
 

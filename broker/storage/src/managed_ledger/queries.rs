@@ -8,7 +8,9 @@ use super::offload::{Due, LedgerReader, LedgerTotals, Rules, due};
 use super::state::Segment;
 use super::stats::{self, EntryTime, Stats};
 use super::write_path::Life;
+use geminga_bookie_client::ledgers::ReplicationStatus;
 use geminga_bookie_client::record::Fragment;
+use geminga_common::clock::Mono;
 use geminga_common::ids::{LedgerId, Position, TopicId};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::names::TopicName;
@@ -161,6 +163,21 @@ impl ManagedLedger {
     #[must_use]
     pub fn has_open_ledger(&self) -> bool {
         self.state().open().is_some()
+    }
+
+    /// The earliest time at which [`Self::on_tick`] can have an effect, unless an event or a request comes first.
+    #[must_use]
+    pub fn next_tick(&self) -> Mono {
+        let (writes, state, rolls) = (&self.writes, self.state(), &self.writes.record.rolls);
+        let is_healthy = writes
+            .tail
+            .writer
+            .as_ref()
+            .is_some_and(|it| it.progress().copies != ReplicationStatus::RepairDue);
+        let is_quiet = is_healthy && writes.appends.queued() == 0 && !state.roll_due(rolls, Mono::ZERO);
+        state.open().filter(|_| is_quiet).map_or(Mono::ZERO, |open| {
+            open.last_sent.saturating_add(rolls.idle_close).min(open.created.saturating_add(rolls.roll_age))
+        })
     }
 
     /// Whether `ledger` is a closed ledger of the topic.

@@ -109,7 +109,7 @@ async fn verify(world: &World, traffic: Vec<Traffic>, run: &str) {
     for broker in world.running() {
         delete_unused_cursor_logs(broker.server.core.topics.clone(), false).await;
     }
-    assert_eq!(unused_cursor_logs(&*world.store, &world.keys).await.unwrap(), [], "{run}");
+    assert_eq!(unused_cursor_logs(&*world.store, &world.keys, None).await.unwrap(), [], "{run}");
     let owned: Vec<Bundle> =
         world.running().flat_map(|broker| broker.server.core.topics.bundles.ownership.bundles()).collect();
     let boundaries = world.running().last().unwrap().server.admin.namespaces().boundaries();

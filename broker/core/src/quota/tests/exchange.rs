@@ -81,5 +81,10 @@ async fn stored_bytes_near_the_quota_are_reported_without_the_periodic_exchange(
     let ([first, second], _) = two_brokers(quota).await;
     let _keeps_messages = first.consume(&topic("t"), "s").await;
     assert!(!first.is_paused_after(&topic("t"), 5).await);
-    until(async || second.server.admin.tenant_usage_on_broker()[&public()].storage_size == 5 * ENTRY).await;
+    let is_reported =
+        async || second.server.admin.tenant_usage_on_broker()[&public()].storage_size == 5 * ENTRY;
+    tokio::select! {
+        () = until(is_reported) => {}
+        () = second.server.core.usage.follow() => unreachable!(),
+    }
 }

@@ -4,7 +4,7 @@ use crate::config::Config;
 use crate::core::Core;
 use crate::deps::Plugins;
 use crate::format::{EntryFormat, EntryFormats, EntryInfo, Message as Unpacked, Opaque, Removal};
-use crate::maintenance::unloaded_topics::scan;
+use crate::maintenance::apply_policies as scan;
 use crate::reply::Reply;
 use crate::testing::{TestCluster, TestCore, topic};
 use crate::topic::handle::TopicHandle;

@@ -72,6 +72,20 @@ impl Retention {
         self.start.rule_changed(old);
     }
 
+    /// The retention that hides the topic's messages, and whether it also covers the compacted view.
+    pub(super) fn hiding(topic: &TopicState) -> Option<(ml::Retention, bool)> {
+        Some((
+            topic.policies.view_retention().unwrap_or(topic.policies.backlog.retention),
+            Rule::of(topic)?.covers_view,
+        ))
+    }
+
+    /// Like [`Self::retention_changed`], for a result of [`Self::hiding`] that applied until `at_ms`.
+    pub(super) fn replaced(&mut self, (old, covers_view): (ml::Retention, bool), at_ms: u64) {
+        let before_ms = old.time_ms.map(|ms| at_ms.saturating_sub(ms));
+        self.retention_changed(Some(Rule { before_ms, bytes: old.size_bytes, covers_view }));
+    }
+
     /// Whether a request that could see expired entries must wait in `start_requests`.
     pub(super) fn is_start_outdated(&self, topic: &TopicState, subs: &Subscriptions) -> bool {
         self.start.is_outdated(topic, subs)

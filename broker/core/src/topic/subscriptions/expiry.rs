@@ -60,16 +60,11 @@ impl IdleTime {
     }
 }
 
-/// Whether a subscription of an unloaded topic expires by `by_ms`, or has no stored idle time yet.
-pub(crate) fn is_expiry_due(
-    name: &SubscriptionName,
-    image: &CursorImage,
-    expiry_ms: u64,
-    by_ms: u64,
-) -> bool {
+/// When a subscription of an unloaded topic expires; 0 if it has no stored idle time yet.
+pub(crate) fn expiry_ms(name: &SubscriptionName, image: &CursorImage, after_ms: u64) -> Option<u64> {
     let since_ms = image.properties.get(IDLE_SINCE).and_then(|text| text.parse::<u64>().ok());
     can_expire(name, &image.properties, image.replicated)
-        && since_ms.is_none_or(|since| since.saturating_add(expiry_ms) <= by_ms)
+        .then(|| since_ms.map_or(0, |since| since.saturating_add(after_ms)))
 }
 
 /// Replicators and replicated subscriptions never expire, as in Pulsar. Neither do the broker's own, nor

@@ -75,7 +75,8 @@ impl Coordinators {
             message = Some(next);
         }
         sender.close();
-        Some(())
+        // This only wakes the task, which ignores the events of closed streams.
+        mailbox.0.send(Event { process, sender, message: None }).await.ok()
     }
 }
 
@@ -148,12 +149,19 @@ impl Task {
                     self.clear().await;
                 }
                 1.. = mailbox.recv_many(&mut events, MAILBOX) => is_cleared = false,
-                () = tokio::time::sleep(TICK) => {}
+                () = tokio::time::sleep(TICK), if self.has_timers() => {}
             }
             if let Err(error) = self.step(events).await {
                 return error;
             }
         }
+    }
+
+    /// Whether a lease or the absence of a follower must be timed.
+    fn has_timers(&self) -> bool {
+        !self.is_settled
+            || !self.answers.is_empty()
+            || self.followers.values().any(|it| it.sender.as_ref().is_none_or(FrameSender::is_closed))
     }
 
     /// Removes the declarations of a deleted namespace. With durable queues at stake, the cache is not proof enough.

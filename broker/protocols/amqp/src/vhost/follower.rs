@@ -97,11 +97,13 @@ impl<'a> Follower<'a> {
             ToFollower::Snapshot(version, rows) => {
                 state.topology.restore(rows);
                 state.is_settled = false;
+                self.replica.changed.notify_one();
                 send(sender, &ToCoordinator::Applied(version));
             }
             ToFollower::Changes(version, changes) => {
                 changes.into_iter().for_each(|change| state.topology.apply(change));
                 state.is_settled = false;
+                self.replica.changed.notify_one();
                 send(sender, &ToCoordinator::Applied(version));
             }
             ToFollower::Settled => state.is_settled = true,

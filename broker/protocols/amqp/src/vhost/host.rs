@@ -174,6 +174,7 @@ impl Vhost {
     /// Keeps the queues loaded that may have timers.
     pub(super) async fn wake_queues(&self) -> Infallible {
         loop {
+            self.topology.changed.notified().await;
             tokio::time::sleep(WAKE_INTERVAL).await;
             for entry in self.topology.latest().queues.values() {
                 let arguments = entry.declared.arguments.table();

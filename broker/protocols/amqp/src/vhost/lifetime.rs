@@ -11,7 +11,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Completes when the namespace is deleted. A deletion that has only begun does not count, because it may fail.
 pub(super) async fn deleted(core: &Arc<Core>, namespace: &NamespaceName) {
     let namespaces = SharedLogs(core).namespaces();
-    let mut changes = namespaces.changes();
+    let mut changes = namespaces.deletions();
     while namespaces.policies(namespace).is_some() && changes.changed().await.is_ok() {}
 }
 

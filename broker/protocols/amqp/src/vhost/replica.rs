@@ -26,6 +26,8 @@ pub(crate) struct Replica {
     /// The lease is renewed on demand, so an idle virtual host writes nothing.
     pub(super) wants_lease: Notify,
     pub(super) got_lease: Notify,
+    /// Notified when the topology has changed.
+    pub(super) changed: Notify,
     calls: mpsc::Sender<Call>,
     clock: Arc<dyn Clock>,
 }
@@ -35,7 +37,14 @@ impl Replica {
         let (calls, receiver) = mpsc::channel(REQUESTS_MAX);
         let state = State { topology: Topology::new(Vec::new()), lease_until: Mono::ZERO, is_settled: false };
         (
-            Self { state: state.into(), wants_lease: Notify::new(), got_lease: Notify::new(), calls, clock },
+            Self {
+                state: state.into(),
+                wants_lease: Notify::new(),
+                got_lease: Notify::new(),
+                changed: Notify::new(),
+                calls,
+                clock,
+            },
             receiver,
         )
     }

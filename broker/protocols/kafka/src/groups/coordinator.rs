@@ -27,6 +27,8 @@ use tokio::time::sleep;
 const TICK: Duration = Duration::from_millis(200);
 const TRANSACTION_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+/// The added time between checks of a shard that nobody writes. The sum is Kafka's check interval.
+const QUIET_EXPIRY_PAUSE: Duration = Duration::from_secs(540);
 /// A void offset is deleted only at this age, because the catalog may not have seen a new topic yet.
 const VOID_OFFSET_AGE_MS: u64 = 10 * 60 * 1000;
 /// The most member ids in a shard that were given out and have not joined.
@@ -60,6 +62,8 @@ pub(crate) struct GroupCoordinator {
     state: Mutex<State>,
     /// Notified when a group becomes active.
     activated: Notify,
+    /// Notified when a group has offsets in a transaction.
+    has_pending: Notify,
 }
 
 impl GroupCoordinator {
@@ -81,8 +85,14 @@ impl GroupCoordinator {
                 .collect(),
             ..State::default()
         };
-        let this =
-            Arc::new(Self { shard, catalog, clock, state: Mutex::new(state), activated: Notify::new() });
+        let this = Arc::new(Self {
+            shard,
+            catalog,
+            clock,
+            state: Mutex::new(state),
+            activated: Notify::new(),
+            has_pending: Notify::new(),
+        });
         tasks.spawn("kafka group coordinator", OnFailure::Log, this.clone().maintain());
         Ok(this)
     }
@@ -120,6 +130,9 @@ impl GroupCoordinator {
         if !step.changes.is_empty() {
             *last_write = Some(self.shard.write(step.changes).map(|it| it.is_ok()).boxed().shared());
             state.last_write.clone_from(last_write);
+        }
+        if !group.offsets.pending.is_empty() {
+            self.has_pending.notify_one();
         }
         let write = last_write.clone();
         for (ticket, reply) in step.replies {
@@ -192,6 +205,10 @@ impl GroupCoordinator {
         reply
     }
 
+    pub(crate) fn has_groups(&self) -> bool {
+        !self.state.lock().groups.is_empty()
+    }
+
     fn collect<T>(&self, read: impl Fn(&str, &Group) -> Option<T>) -> Vec<T> {
         let state = self.state.lock();
         state
@@ -243,6 +260,9 @@ impl GroupCoordinator {
                 let ids: Vec<_> = group.offsets.pending.keys().copied().collect();
                 (!ids.is_empty()).then(|| (name.to_owned(), ids))
             });
+            if pending.is_empty() {
+                self.has_pending.notified().await;
+            }
             for (name, ids) in pending {
                 for id in self.shard.finished_transactions(ids).await {
                     self.apply(&name, |group, step| group.offsets.end_transaction(id, Outcome::Abort, step))?;
@@ -274,6 +294,11 @@ impl GroupCoordinator {
                     group.offsets.delete_where(is_void, step);
                     group.expire(step);
                 })?;
+            }
+            if self.has_groups() {
+                _ = tokio::time::timeout(QUIET_EXPIRY_PAUSE, self.shard.written()).await;
+            } else {
+                self.shard.written().await;
             }
         }
     }

@@ -157,7 +157,16 @@ impl Groups {
 
 impl GroupSource for Groups {
     fn is_active(&self) -> bool {
-        !self.table.loaded().is_empty()
+        !self.table.is_empty()
+    }
+
+    fn namespaces(&self) -> Vec<NamespaceName> {
+        self.table
+            .loaded()
+            .iter()
+            .filter(|it| it.has_groups())
+            .map(|it| it.shard.id().namespace.clone())
+            .collect()
     }
 
     fn query<'a>(

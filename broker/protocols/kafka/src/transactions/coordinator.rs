@@ -215,6 +215,9 @@ impl Coordinator {
                     Ok(())
                 }));
             }
+            let next_ms = self.producers.lock().values().filter_map(Producer::due_ms).min();
+            let wait = next_ms.map_or(Duration::MAX, |at| Duration::from_millis(at.saturating_sub(now_ms)));
+            _ = tokio::time::timeout(wait.saturating_sub(TIMEOUT_CHECK_INTERVAL), self.shard.written()).await;
         }
     }
 

@@ -186,9 +186,13 @@ impl Producer {
 
     /// Whether [`Self::expire`] would change the state.
     pub(crate) fn is_due(&self, now_ms: u64) -> bool {
+        self.due_ms().is_some_and(|at| at <= now_ms)
+    }
+
+    pub(crate) fn due_ms(&self) -> Option<u64> {
         let allowed_ms =
             if self.state() == State::Ongoing { self.timeout_ms } else { self.timeout_ms + EXPIRY_MS };
-        self.decision().is_none() && now_ms >= self.started_ms + allowed_ms
+        self.decision().is_none().then(|| self.started_ms + allowed_ms)
     }
 
     /// Aborts a transaction that has timed out, or forgets an unused id.

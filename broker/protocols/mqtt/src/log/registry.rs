@@ -1,9 +1,10 @@
 //! The logs that this broker has open, and the task that maintains them.
 
 use super::handle::Log;
-use super::layout::{Layout, topic_of};
+use super::layout::{Layout, TOPIC, topic_of};
 use super::owner::{Partitions, Service};
 use super::types::LogError;
+use geminga_broker_catalog::{Changes, Scope};
 use geminga_broker_core::session::SharedLogs;
 use geminga_broker_core::streams::{StreamHandler, StreamService};
 use geminga_broker_core::topic::Client;
@@ -59,7 +60,9 @@ impl MessageLogs {
 
     fn insert(&self, topic: TopicName, layout: Layout) -> Option<Arc<Log>> {
         let (namespace, mut logs) = (topic.namespace().clone(), self.logs.lock());
-        logs.retain(|name, log| *name != namespace || log.refresh());
+        if logs.get(&namespace).is_some_and(|log| !log.refresh()) {
+            logs.remove(&namespace);
+        }
         let log =
             logs.entry(namespace).or_insert_with(|| Arc::new(Log::new(self.local.clone(), topic, layout)));
         log.refresh().then(|| log.clone())
@@ -77,11 +80,19 @@ impl MessageLogs {
         self.insert(topic, layout).ok_or(LogError::Unavailable)
     }
 
-    /// The namespaces that have a log, from memory.
-    pub(crate) fn namespaces(&self) -> Vec<NamespaceName> {
-        let namespaces = SharedLogs(&self.core).namespaces();
-        let has_log = |name: &NamespaceName| Layout::find(namespaces, &topic_of(name)).is_some();
-        namespaces.all_namespaces().into_iter().filter(has_log).collect()
+    /// The namespaces whose log is open.
+    pub(super) fn namespaces(&self) -> Vec<NamespaceName> {
+        self.logs.lock().iter().filter(|(_, log)| log.refresh()).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns all namespaces now, and later each one whose log, policies or owners have changed.
+    pub(crate) fn changes(core: &Arc<Core>) -> Arc<Changes<NamespaceName>> {
+        let changes = SharedLogs(core).namespace_changes();
+        SharedLogs(core).namespaces().changed_scopes().forward(&changes, |scope| match scope {
+            Scope::Topic(topic) if topic.local() == TOPIC => Some(topic.namespace().clone()),
+            _ => None,
+        });
+        changes
     }
 
     /// Checks the tenant's connection quota. The connection counts for as long as the returned handle exists.
@@ -94,14 +105,19 @@ impl MessageLogs {
     }
 
     async fn maintain(self: Arc<Self>) {
-        let mut changes = SharedLogs(&self.core).namespaces().changes();
+        let changes = Self::changes(&self.core);
         let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
         loop {
             tokio::select! {
-                Ok(()) = changes.changed() => {}
+                () = changes.wait() => {}
                 _ = sweeps.tick() => self.sweep(),
             }
-            self.logs.lock().retain(|_, log| log.refresh());
+            for namespace in changes.take() {
+                let mut logs = self.logs.lock();
+                if logs.get(&namespace).is_some_and(|log| !log.refresh()) {
+                    logs.remove(&namespace);
+                }
+            }
         }
     }
 

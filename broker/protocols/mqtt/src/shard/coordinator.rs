@@ -12,6 +12,8 @@ use geminga_broker_core::state_table::Shard;
 use geminga_common::names::NamespaceName;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -48,12 +50,44 @@ impl Drop for TailGuard<'_> {
     }
 }
 
+/// Counts the accesses to a shard's state, so that its timers can stop while there are none.
+#[derive(Default)]
+pub(super) struct Uses {
+    count: AtomicU64,
+    has_waiters: AtomicBool,
+    risen: Notify,
+}
+
+impl Uses {
+    fn add(&self) {
+        self.count.fetch_add(1, SeqCst);
+        if self.has_waiters.load(SeqCst) {
+            self.has_waiters.store(false, SeqCst);
+            self.risen.notify_waiters();
+        }
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.count.load(SeqCst)
+    }
+
+    /// Waits until the count exceeds `seen`, or for `limit`.
+    pub(super) async fn wait(&self, seen: u64, limit: Duration) {
+        let risen = self.risen.notified();
+        self.has_waiters.store(true, SeqCst);
+        if self.count() == seen {
+            _ = tokio::time::timeout(limit, risen).await;
+        }
+    }
+}
+
 pub(crate) struct Coordinator {
     pub(crate) deps: Arc<Deps>,
     pub(crate) shard: Arc<Shard>,
     /// Cancelled when this broker has lost the shard.
     pub(crate) ended: CancellationToken,
     state: Mutex<ShardState>,
+    pub(super) uses: Uses,
     pub(super) tail: watch::Sender<TailStatus>,
     pub(super) will_due: Notify,
     pub(super) will_finished: Notify,
@@ -66,6 +100,7 @@ impl Coordinator {
             shard,
             ended: CancellationToken::new(),
             state: Mutex::new(state),
+            uses: Uses::default(),
             tail: watch::Sender::default(),
             will_due: Notify::new(),
             will_finished: Notify::new(),
@@ -78,12 +113,24 @@ impl Coordinator {
 
     /// Changes the state. The rows are queued under the lock, so they are stored in the order of the changes.
     pub(crate) fn write<T>(&self, change: impl FnOnce(&mut ShardState) -> T) -> (T, Write) {
+        self.apply(true, change)
+    }
+
+    /// Like [`Self::write`], for timers and stats. It counts as a use only if it changes a row.
+    pub(super) fn maintain<T>(&self, change: impl FnOnce(&mut ShardState) -> T) -> (T, Write) {
+        self.apply(false, change)
+    }
+
+    fn apply<T>(&self, is_use: bool, change: impl FnOnce(&mut ShardState) -> T) -> (T, Write) {
         let mut state = self.state.lock();
         let result = change(&mut state);
         if !state.wills.due.is_empty() {
             self.will_due.notify_one();
         }
         let changes = std::mem::take(&mut state.changes.0);
+        if is_use || !changes.is_empty() {
+            self.uses.add();
+        }
         (result, Write((!changes.is_empty()).then(|| self.shard.write(changes).boxed())))
     }
 

@@ -3,6 +3,7 @@
 use crate::log::{LogError, MessageLogs};
 use crate::metrics::Metrics;
 use crate::reason::Reason;
+use geminga_broker_catalog::Changes;
 use geminga_broker_core::Core;
 use geminga_common::budget::Budget;
 use geminga_common::log_limit::LogLimiter;
@@ -19,6 +20,8 @@ pub(crate) struct Deps {
     pub(crate) metrics: Metrics,
     /// The memory for large packets that are still arriving.
     pub(crate) large_packets: Budget,
+    /// The namespaces whose shards may have to be loaded.
+    pub(super) unloaded: Arc<Changes<NamespaceName>>,
     rng: Mutex<Rng>,
     warnings: LogLimiter,
 }
@@ -29,6 +32,7 @@ impl Deps {
             core: core.clone(),
             logs: MessageLogs::start(core),
             metrics: Metrics::default(),
+            unloaded: MessageLogs::changes(core),
             large_packets: Budget::new(LARGE_PACKETS_BYTES),
             rng: Mutex::new(Rng::from_system()),
             warnings: LogLimiter::default(),

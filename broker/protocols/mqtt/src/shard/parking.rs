@@ -24,11 +24,18 @@ pub(super) async fn run(shard: &Coordinator, log: &Log) -> Result<Infallible, Lo
     let mut handled = None;
     loop {
         let below = shard.with_log(log, |state| state.parked.latest())?;
+        let seen = shard.uses.count();
         sleep(INTERVAL).await;
         let hold_ms = hold_ms(shard);
         let round = (below, shard.deps.now_ms() / (hold_ms / CHECKS_PER_HOLD).max(1));
-        if handled.as_ref() == Some(&round) || !SharedLogs(&shard.deps.core).has_level(Level::EXTENDED_STATE)
-        {
+        if handled.as_ref() == Some(&round) {
+            // A change of the namespace counts as a use.
+            if shard.maintain(|state| state.parked.latest()).0 == round.0 {
+                shard.uses.wait(seen, Duration::from_millis(hold_ms / CHECKS_PER_HOLD)).await;
+            }
+            continue;
+        }
+        if !SharedLogs(&shard.deps.core).has_level(Level::EXTENDED_STATE) {
             continue;
         }
         if handled.is_none() {

@@ -94,7 +94,7 @@ impl Requests {
     pub(super) async fn check_members(&self, shard: &Coordinator, filter: &str) {
         let mut by_shard = HashMap::<_, Vec<_>>::new();
         for member in
-            shard.with(|state| Some(state.groups.named(filter)?.absent_members())).unwrap_or_default()
+            shard.maintain(|state| Some(state.groups.named(filter)?.absent_members())).0.unwrap_or_default()
         {
             by_shard.entry(shard_of(shard.namespace(), &member.client_id)).or_default().push(member);
         }
@@ -104,7 +104,7 @@ impl Requests {
         });
         let ended: Vec<_> =
             join_all(calls).await.into_iter().filter_map(|answer| answer.ok()?.ok()).flatten().collect();
-        shard.with(|state| state.groups.remove_members(filter, &ended, &mut state.changes));
+        shard.maintain(|state| state.groups.remove_members(filter, &ended, &mut state.changes));
     }
 }
 
@@ -126,7 +126,7 @@ impl Source<MqttSession> for Requests {
 
     fn local_consumers(&self) -> Vec<(TopicName, u64)> {
         let count = |shard: &Arc<Coordinator>| {
-            (topic_of(shard.namespace()), shard.with(|it| it.sessions.subscribers()))
+            (topic_of(shard.namespace()), shard.maintain(|it| it.sessions.subscribers()).0)
         };
         self.0.loaded().iter().map(count).collect()
     }

@@ -45,6 +45,7 @@ fn start_shard(deps: &Arc<Deps>, shard: Arc<Shard>, rows: &Rows) -> Result<Arc<C
             () = timers::publish_wills(&this) => {}
             _ = tail::run(&this) => {}
         }
+        this.deps.unloaded.extend([this.namespace().clone()]);
     });
     Ok(coordinator)
 }
@@ -78,14 +79,14 @@ impl Shards {
     }
 
     async fn keep_loaded(self: &Arc<Self>) -> Infallible {
-        let (core, mut registration) = (&self.deps.core, None);
+        let Deps { core, logs, unloaded, .. } = &*self.deps;
+        let mut registration = (!core.addresses().mqtt.is_empty()).then(|| self.register_metrics());
         loop {
-            if !core.addresses().mqtt.is_empty() || !self.deps.logs.namespaces().is_empty() {
-                registration.get_or_insert_with(|| self.register_metrics());
-            }
+            unloaded.wait().await;
             sleep(LOAD_INTERVAL).await;
-            for namespace in self.deps.logs.namespaces() {
-                if !core.is_draining() {
+            for namespace in unloaded.take() {
+                if !core.is_draining() && matches!(logs.existing(&namespace).await, Ok(Some(_))) {
+                    registration.get_or_insert_with(|| self.register_metrics());
                     join_all(ShardId::all(&namespace, Table::MqttSessions).map(|id| self.load(id))).await;
                 }
             }
@@ -94,10 +95,12 @@ impl Shards {
 
     async fn load(&self, id: ShardId) {
         match (self.locate(&id).await, self.deps.logs.existing(&id.namespace).await) {
-            (Ok(shard), Ok(Some(log))) => shard.adopt(&log),
+            (Ok(shard), Ok(Some(log))) => return shard.adopt(&log),
+            (Err(TopicError::NotOwner(_)), _) => return,
             (Err(error @ TopicError::Persistence(..)), _) => self.deps.warn(&id.namespace, &error),
             _ => {}
         }
+        self.deps.unloaded.extend([id.namespace]);
     }
 
     /// Loads a shard, or fails with [`TopicError::NotOwner`]. A bundle without an owner is assigned first.
@@ -113,7 +116,7 @@ impl Shards {
         loop {
             sleep(MEMBER_CHECK_INTERVAL).await;
             for shard in self.table.loaded() {
-                for filter in shard.with(|state| state.groups.names()) {
+                for filter in shard.maintain(|state| state.groups.names()).0 {
                     self.requests.check_members(&shard, &filter).await;
                 }
             }
@@ -123,8 +126,12 @@ impl Shards {
     fn register_metrics(self: &Arc<Self>) -> Registration {
         let this = self.clone();
         metrics::register(move |page| {
-            let sessions =
-                this.table.loaded().iter().map(|shard| shard.with(|state| state.sessions.count())).sum();
+            let sessions = this
+                .table
+                .loaded()
+                .iter()
+                .map(|shard| shard.maintain(|state| state.sessions.count()).0)
+                .sum();
             this.deps.metrics.add_to(page, &Labels::cluster(&this.deps.core.config().cluster), sessions);
         })
     }

@@ -82,7 +82,8 @@ async fn checkpoints(shard: &Coordinator, log: &Log) -> Result<(), LogError> {
     let (mut held, mut bytes) = (vec![None; log.partitions() as usize], 0);
     loop {
         sleep(CHECKPOINT_INTERVAL.max(Duration::from_secs((bytes / CHECKPOINT_RATE) as u64))).await;
-        let (needed, is_idle) = shard.with(|state| {
+        let seen = shard.uses.count();
+        let ((needed, is_idle), _) = shard.maintain(|state| {
             let needed = state.checkpoint();
             bytes = state.changes.0.iter().flat_map(|(_, value)| value).map(|value| value.len()).sum();
             let stop =
@@ -105,5 +106,8 @@ async fn checkpoints(shard: &Coordinator, log: &Log) -> Result<(), LogError> {
                 .map(|(partition, index)| log.hold(partition, &shard.shard, Hold::From(index))),
         )
         .await?;
+        if shard.maintain(|state| state.uses_log()).0 {
+            shard.uses.wait(seen, Duration::MAX).await;
+        }
     }
 }

@@ -17,10 +17,16 @@ const CONCURRENT_WILLS: usize = 256;
 
 /// Returns when the shard can no longer be written.
 pub(super) async fn tick(shard: &Coordinator) {
-    while shard.commit(ShardState::flush).await.is_ok() {
+    loop {
+        let seen = shard.uses.count();
+        let Ok(()) = shard.maintain(ShardState::flush).1.durable().await else { return };
+        let (next_ms, _) = shard.maintain(|state| state.next_timer_ms());
+        let wait =
+            next_ms.map_or(Duration::MAX, |at| Duration::from_millis(at.saturating_sub(shard.deps.now_ms())));
+        shard.uses.wait(seen, wait.saturating_sub(TICK)).await;
         for _ in 0..TICKS_PER_FLUSH {
             sleep(TICK).await;
-            shard.with(|state| state.expire(shard.deps.now_ms()));
+            shard.maintain(|state| state.expire(shard.deps.now_ms()));
         }
     }
 }

@@ -132,6 +132,17 @@ impl ShardState {
         }
     }
 
+    /// When [`Self::expire`] next has work.
+    pub(crate) fn next_timer_ms(&self) -> Option<u64> {
+        self.sessions
+            .expiries
+            .first()
+            .map(|(at_ms, _)| *at_ms)
+            .into_iter()
+            .chain(self.wills.next_due_ms())
+            .min()
+    }
+
     /// Changes a session's flows. They are written now if [`Session::must_save`] is set, else at the next flush.
     pub(crate) fn with_flows<T>(
         &mut self,

@@ -103,6 +103,10 @@ impl Wills {
         }
     }
 
+    pub(super) fn next_due_ms(&self) -> Option<u64> {
+        self.timers.first().map(|(at_ms, _)| *at_ms)
+    }
+
     fn publish(&mut self, mut will: Will, changes: &mut Changes) {
         will.due_ms = Some(0);
         save(&will, changes);

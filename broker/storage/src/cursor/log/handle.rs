@@ -237,6 +237,23 @@ impl CursorLog {
         self.handle.0.queue.lock().failed.is_some()
     }
 
+    /// Completes when [`Self::has_failed`] has become true.
+    pub async fn ended(&self) {
+        self.handle.0.ended.cancelled().await;
+    }
+
+    /// Whether another handle on this log exists.
+    #[must_use]
+    pub fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.handle) > 1
+    }
+
+    /// Closes the open ledger if nothing was written since the previous call. The next write opens a new one.
+    pub fn close_idle_ledger(&self) {
+        self.handle.0.queue.lock().is_idle_check_due = true;
+        self.handle.0.wake.notify_one();
+    }
+
     fn push(&self, command: Command, size: usize) -> Result<(), WriteError> {
         let shared = &self.handle.0;
         let mut queue = shared.queue.lock();

@@ -11,6 +11,7 @@ use geminga_common::names::SubscriptionName;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
+use tokio_util::sync::CancellationToken;
 
 /// A completion callback. Called once, on the log's task or the caller's; must not block.
 pub type Done = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
@@ -81,17 +82,25 @@ pub(super) struct Queue {
     pub(super) failed: Option<Failed>,
     /// Whether every `CursorLog` handle of this log has been dropped.
     pub(super) abandoned: bool,
+    /// Set by `CursorLog::close_idle_ledger`.
+    pub(super) is_idle_check_due: bool,
 }
 
 /// The state that the `CursorLog` handles share with the log's task.
 pub(super) struct Shared {
     pub(super) queue: Mutex<Queue>,
     pub(super) wake: Notify,
+    pub(super) ended: CancellationToken,
     pub(super) bytes_max: usize,
 }
 
 impl Shared {
     pub(super) fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { queue: Mutex::default(), wake: Notify::new(), bytes_max })
+        Arc::new(Self {
+            queue: Mutex::default(),
+            wake: Notify::new(),
+            ended: CancellationToken::new(),
+            bytes_max,
+        })
     }
 }

@@ -3,7 +3,7 @@
 //! One group commit is in flight at a time, and requests that arrive during it form the next. When a rollover
 //! is due, the snapshot at the start of the new ledger already contains the group's changes, so the group is
 //! not written separately. Old ledgers are deleted only after the snapshot is durable;
-//! `cursor/ledger_list.rs` lists the steps. Only rollovers and the final close access the metadata store.
+//! `cursor/ledger_list.rs` lists the steps. Only rollovers and closes access the metadata store.
 
 use super::deps::{ATTEMPTS, Deps};
 use super::error::{Failed, WriteError};
@@ -70,6 +70,8 @@ pub(super) struct Worker {
     /// Earliest time to retry a failed rollover or deletion.
     retry_at: Mono,
     repair_roll: RepairRoll,
+    /// Whether records were written since the last check for an idle ledger.
+    was_written: bool,
 }
 
 impl Worker {
@@ -85,6 +87,7 @@ impl Worker {
             bytes_since: 0,
             retry_at: Mono::ZERO,
             repair_roll: RepairRoll::default(),
+            was_written: false,
         }
     }
 
@@ -114,6 +117,7 @@ impl Worker {
             }
         };
         self.fail(&failed);
+        self.shared.ended.cancel();
     }
 
     /// Writes a snapshot of the cursors to a new ledger and closes it, instead of serving requests.
@@ -155,12 +159,21 @@ impl Worker {
             return Ok(Next::Wait);
         }
         self.roll_for_repair().await?;
-        let (commands, abandoned) = {
+        let (commands, abandoned, checks_idle) = {
             let mut queue = self.shared.queue.lock();
             queue.bytes = 0;
-            (std::mem::take(&mut queue.commands), queue.abandoned)
+            (
+                std::mem::take(&mut queue.commands),
+                queue.abandoned,
+                std::mem::take(&mut queue.is_idle_check_due),
+            )
         };
         if commands.is_empty() {
+            if checks_idle && !std::mem::take(&mut self.was_written) && !self.store.has_obsolete() {
+                self.close().await?;
+                self.repair_roll = RepairRoll::default();
+                return Ok(Next::Again);
+            }
             return Ok(if abandoned { Next::Stop } else { Next::Wait });
         }
         let mut batch = Batch::default();
@@ -226,6 +239,7 @@ impl Worker {
             answers.into_iter().for_each(|answer| answer(Ok(())));
             return Ok(());
         }
+        self.was_written = true;
         // Store the callbacks in `self.group` first, so that a failure below reports its cause to them.
         self.group = Some(Group { last: EntryId(u64::MAX), answers });
         if self.roll_is_due() && self.roll().await? {

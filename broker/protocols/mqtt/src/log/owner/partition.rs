@@ -21,6 +21,8 @@ use tokio::sync::Notify;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 /// How long messages stay for readers without a hold.
 const GRACE: Duration = Duration::from_secs(30);
+/// The time between the checkpoints of an unused partition, which only free expired state.
+const QUIET_INTERVAL: Duration = Duration::from_secs(600);
 const REPLAY_BYTES: usize = 4 << 20;
 
 pub(super) struct Partition {
@@ -28,6 +30,7 @@ pub(super) struct Partition {
     pub(super) state: Mutex<State>,
     /// Notified when an append has succeeded or failed.
     pub(super) settled: Notify,
+    hold_changed: Notify,
     rows: DerivedState,
     reads: Reads,
     clock: Arc<dyn Clock>,
@@ -57,7 +60,19 @@ impl Partition {
             rows.hold_from(0).await?;
         }
         let (reads, state) = (Reads::new(log.clone(), clock.clone()), Mutex::new(state));
-        Ok((Arc::new(Self { log, state, settled: Notify::new(), rows, reads, clock, is_copy }), reader))
+        Ok((
+            Arc::new(Self {
+                log,
+                state,
+                settled: Notify::new(),
+                hold_changed: Notify::new(),
+                rows,
+                reads,
+                clock,
+                is_copy,
+            }),
+            reader,
+        ))
     }
 
     pub(super) async fn answer(&self, request: &Request) -> Result<Response, TopicError> {
@@ -69,6 +84,7 @@ impl Partition {
                 let end = self.reads.end().await?;
                 // The lock keeps the writes in the order of the changes.
                 let written = self.rows.write(vec![self.state.lock().hold(*shard, *stamp, *hold, end)]);
+                self.hold_changed.notify_one();
                 written.await.map(|()| Response::at(end))
             }
             Request::Retained { filter, after } => {
@@ -81,11 +97,12 @@ impl Partition {
 
     /// Writes checkpoints and advances the hold until the topic is unloaded.
     pub(super) async fn maintain(&self, mut reader: LogReader) {
-        let mut trim = Trim::default();
+        let (mut trim, mut used_at) = (Trim::default(), self.clock.mono());
         loop {
             let unloaded = async {
                 while reader.recent_bounds().is_some() {
                     reader.changed().await;
+                    used_at = self.clock.mono();
                 }
             };
             if tokio::time::timeout(CHECKPOINT_INTERVAL, unloaded).await.is_ok() {
@@ -93,6 +110,12 @@ impl Partition {
             }
             if let Err(error) = self.checkpoint(&reader, &mut trim).await {
                 tracing::debug!(topic = %reader.topic(), %error, "cannot write the MQTT checkpoint");
+            } else if self.clock.mono() > used_at + 2 * GRACE {
+                tokio::select! {
+                    () = reader.changed() => used_at = self.clock.mono(),
+                    () = self.hold_changed.notified() => used_at = self.clock.mono(),
+                    () = tokio::time::sleep(QUIET_INTERVAL) => {}
+                }
             }
         }
     }
