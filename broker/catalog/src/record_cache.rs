@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_common::error::Code;
 use geminga_common::metadata::{
-    MetaError, MetadataStore, Record, Revision, WatchEvent, WatchStream, list_all,
+    MetaError, MetadataStore, Record, Revision, WatchEvent, WatchStream, list_all, list_all_keys,
 };
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use parking_lot::RwLock;
@@ -24,6 +24,11 @@ use std::time::Duration;
 
 /// Delay before the next attempt to open a watch.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+
+/// The number of single records that are read at the same time.
+const READS_MAX: usize = 32;
+
+type KeyFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// The result of a write by this process.
 #[derive(Clone, Debug)]
@@ -101,7 +106,17 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
         tasks: &'a TaskGroup,
         changed: impl Fn() + Send + Sync + 'static,
     ) -> BoxFuture<'a, Result<(), MetaError>> {
-        self.untyped.follow(store, tasks, Box::new(changed))
+        self.untyped.follow(store, tasks, Box::new(changed), None)
+    }
+
+    /// As [`Self::start`], for the keys that `only` accepts. A listing reads no other value, and no unchanged one.
+    pub(crate) async fn start_for(
+        &self,
+        store: &Arc<dyn MetadataStore>,
+        tasks: &TaskGroup,
+        only: KeyFilter,
+    ) -> Result<(), MetaError> {
+        self.untyped.follow(store, tasks, Box::new(|| ()), Some(only)).await
     }
 
     fn typed(value: &Value) -> Arc<V> {
@@ -130,16 +145,18 @@ impl UntypedCache {
         store: &'a Arc<dyn MetadataStore>,
         tasks: &'a TaskGroup,
         changed: Box<dyn Fn() + Send + Sync>,
+        only: Option<KeyFilter>,
     ) -> BoxFuture<'a, Result<(), MetaError>> {
         Box::pin(async move {
-            let mut stream = self.open(&**store).await?;
+            let mut stream = self.open(&**store, only.as_ref()).await?;
             let (cache, store, stop) = (self.clone(), store.clone(), tasks.token());
             let follow = async move {
+                let skips = |event: &WatchEvent| matches!((event, &only), (WatchEvent::Put(record), Some(only)) if !only(&record.key));
                 loop {
-                    while stream.recv().await.is_some_and(|event| cache.event(event)) {
+                    while stream.recv().await.is_some_and(|event| skips(&event) || cache.event(event)) {
                         changed();
                     }
-                    stream = cache.reopen(&*store).await;
+                    stream = cache.reopen(&*store, only.as_ref()).await;
                     changed();
                 }
             };
@@ -258,16 +275,36 @@ impl UntypedCache {
         })
     }
 
+    async fn reload_only(&self, store: &dyn MetadataStore, only: &KeyFilter) -> Result<(), MetaError> {
+        let mut cached: BTreeMap<_, _> =
+            self.records.read().live.iter().map(|(key, (at, _))| (key.clone(), *at)).collect();
+        let mut listed = list_all_keys(store, &self.prefix).await?;
+        listed.retain(|it| only(&it.key) && cached.remove(&it.key) != Some(it.mod_revision));
+        cached.iter().for_each(|(key, revision)| self.remove(key, *revision));
+        for keys in listed.chunks(READS_MAX) {
+            let reads: Vec<_> = keys.iter().map(|it| self.refresh(store, &it.key)).collect();
+            futures::future::try_join_all(reads).await?;
+        }
+        Ok(())
+    }
+
     /// Opens the watch and then loads the prefix. This order ensures that no change is missed.
-    async fn open(&self, store: &dyn MetadataStore) -> Result<WatchStream, MetaError> {
+    async fn open(
+        &self,
+        store: &dyn MetadataStore,
+        only: Option<&KeyFilter>,
+    ) -> Result<WatchStream, MetaError> {
         let stream = store.watch(&self.prefix).await?;
-        self.reload(store, &self.prefix).await?;
+        match only {
+            Some(only) => self.reload_only(store, only).await?,
+            None => self.reload(store, &self.prefix).await?,
+        }
         Ok(stream)
     }
 
-    async fn reopen(&self, store: &dyn MetadataStore) -> WatchStream {
+    async fn reopen(&self, store: &dyn MetadataStore, only: Option<&KeyFilter>) -> WatchStream {
         loop {
-            match self.open(store).await {
+            match self.open(store, only).await {
                 Ok(stream) => return stream,
                 Err(error) => tracing::warn!(self.prefix, %error, "cannot open the metadata watch; retrying"),
             }

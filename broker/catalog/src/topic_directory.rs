@@ -28,7 +28,7 @@ pub struct TopicDescription {
 pub struct TopicDirectory {
     namespaces: Namespaces,
     namespace: NamespaceName,
-    /// The storage id of each stored topic.
+    /// The storage id of each stored topic that is not a partition.
     stored: Arc<RecordCache<u64>>,
 }
 
@@ -42,7 +42,10 @@ impl TopicDirectory {
         let stored = RecordCache::with_decoder(namespaces.keys().topics_prefix(&namespace), |value| {
             record::decode(value).map(|(state, _)| state.topic_id.0).map_err(|error| error.to_string())
         });
-        stored.start(&namespaces.metadata(), tasks, || ()).await?;
+        let keys = namespaces.keys().clone();
+        let only =
+            move |key: &str| keys.topic_of_key(key).is_some_and(|topic| topic.partition_index().is_none());
+        stored.start_for(&namespaces.metadata(), tasks, Box::new(only)).await?;
         Ok(Self { namespaces, namespace, stored })
     }
 

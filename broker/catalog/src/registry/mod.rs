@@ -233,7 +233,7 @@ impl Namespaces {
             let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
             // List the namespaces only after reading the tenant: a namespace created after that read changes
             // the tenant's revision, which fails the transaction.
-            if !self.store().list(&self.keys().namespaces_prefix(tenant), None, 1).await?.is_empty() {
+            if !self.store().list_keys(&self.keys().namespaces_prefix(tenant), None, 1).await?.is_empty() {
                 return Err(NamespaceError::TenantNotEmpty(tenant.clone()));
             }
             let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
@@ -413,7 +413,7 @@ impl Namespaces {
         for prefix in
             [keys.topics_prefix(name), keys.partitioned_prefix(name), keys.non_persistent_prefix(name)]
         {
-            if !self.store().list(&prefix, None, 1).await?.is_empty() {
+            if !self.store().list_keys(&prefix, None, 1).await?.is_empty() {
                 return Ok(true);
             }
         }

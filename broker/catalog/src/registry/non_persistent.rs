@@ -9,7 +9,7 @@ use crate::codec::{decode, encode};
 use crate::creation::ResolveError;
 use crate::error::NamespaceError;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetaError, Op, Record, Txn, list_all};
+use geminga_common::metadata::{Compare, MetaError, Op, Record, Txn, list_all, list_all_keys};
 use geminga_common::names::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
@@ -95,7 +95,7 @@ impl NonPersistentRecords<'_> {
     /// The topics of a namespace that have a record.
     pub(crate) async fn list(&self, namespace: &NamespaceName) -> Result<Vec<TopicName>, MetaError> {
         let keys = self.0.keys();
-        let records = list_all(self.0.store(), &keys.non_persistent_prefix(namespace)).await?;
+        let records = list_all_keys(self.0.store(), &keys.non_persistent_prefix(namespace)).await?;
         Ok(records.iter().filter_map(|record| keys.non_persistent_of_key(&record.key)).collect())
     }
 
