@@ -290,6 +290,7 @@ impl TopicTask {
         let is_busy = wait.is_some_and(|wait| wait < 2 * LEAD)
 || !self.publisher.is_idle() || self.subscriptions.is_changing() || self.subscriptions.is_writing()
 || self.retention.is_checking_age() || self.transactions.is_coordinating()
+|| self.offloader.is_copying()
 // This timer is not stored, so an unload would restart it.
 || self.inactivity.deadline(&self.topic).is_some()
 || idle::has_work(&mut self.topic);

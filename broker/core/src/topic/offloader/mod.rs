@@ -92,6 +92,11 @@ impl Offloader {
         self.wake_ms
     }
 
+    /// Whether schemas or the compacted view are being copied to the object store.
+    pub(super) fn is_copying(&self) -> bool {
+        self.side.running.is_some()
+    }
+
     /// Makes the next [`Self::run`] check which ledgers to offload even if the ledger list is unchanged.
     pub(super) fn reconsider(&mut self) {
         self.decided_version = None;
