@@ -25,7 +25,7 @@ impl KeepAlive {
         Self { interval, behind_since: now, idle_since: now }
     }
 
-    /// Runs the work for some packets, and sends the responses that become due meanwhile.
+    /// Runs the work for some packets, and sends the responses that become due during it.
     pub(super) async fn during<T>(&mut self, cx: &Context, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         let Some(interval) = self.interval else { return work.await };
