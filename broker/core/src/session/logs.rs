@@ -68,7 +68,7 @@ impl Logs<'_> {
 #[derive(Clone, Copy, Default, Debug)]
 pub struct AppendOptions {
     /// Whether a producer that the topic does not know may start with this batch if its sequence number is not 0. If
-    /// not, the client is told to repeat it. With `None`, it is out of order unless the topic has forgotten a producer.
+    /// not, the client must repeat it. With `None`, it is out of order unless the topic has forgotten a producer.
     pub may_be_first: Option<bool>,
     /// An earlier batch of the same request has waited for the rates of the tenant and of the resource group. This
     /// one is only charged to them, because a request that takes too long is repeated as a whole.

@@ -37,7 +37,7 @@ impl TopicHandle {
     }
 
     /// Marks the topic as released if no request waits and only `known` handles exist. The caller must prevent that these
-    /// are cloned meanwhile.
+    /// are cloned during that time.
     pub(crate) fn try_release(&self, known: usize) -> bool {
         if Arc::strong_count(&self.usage) == known + 1 && self.mailbox.is_empty() {
             self.usage.release();
