@@ -36,6 +36,7 @@ pub(crate) struct Storage {
     tier: Option<Arc<Tier>>,
     pub(crate) cache: Arc<CacheBudget>,
     topic_ids: Arc<ml::TopicIds>,
+    node_cache: Arc<ml::history::NodeCache>,
     ledger_config: Arc<ml::Config>,
     cursor_ledger_bytes: u64,
 }
@@ -57,6 +58,7 @@ impl Storage {
             tier: deps.tier.clone(),
             cache: CacheBudget::new(config.cache.0 as usize),
             topic_ids: Arc::default(),
+            node_cache: Arc::default(),
             ledger_config: Arc::new(ml::Config {
                 roll_bytes: config.ledger_size.0,
                 roll_entries: config.ledger_entries,
@@ -74,7 +76,7 @@ impl Storage {
     /// The dependencies of a managed ledger. Each of its metadata transactions includes the ownership
     /// conditions in `guard`.
     pub(crate) fn ledger_deps(&self, owner_epoch: OwnerEpoch, guard: Vec<Compare>) -> ml::Deps {
-        let lease = self.lease.clone();
+        let (lease, level) = (self.lease.clone(), self.level.clone());
         ml::Deps {
             ledgers: self.ledgers.clone(),
             meta: self.gated.clone(),
@@ -90,6 +92,8 @@ impl Storage {
             tombstones_left: self.tombstones_left.clone(),
             side_writers: self.side_writers.clone(),
             may_change: Arc::new(move || lease.lease_status() == LeaseStatus::Held),
+            may_page: Arc::new(move || level.allows(Level::EXTENDED_STATE)),
+            node_cache: self.node_cache.clone(),
         }
     }
 

@@ -78,7 +78,7 @@ impl Coded for ReadError {
             Self::Trimmed(_) => Code::INVALID_POSITION,
             Self::Unavailable(_) => Code::PERSISTENCE,
             Self::Corrupt(..) => Code::ONLY_COPY_DAMAGED,
-            Self::ObjectStore(_, code, _) => *code,
+            Self::ObjectStore(_, code, _) | Self::Unlisted(code, _) => *code,
             Self::Unconvertible(..) => Code::MESSAGE_UNREADABLE,
             Self::NoObjectStore(_) => Code::OBJECT_STORE_NOT_CONFIGURED,
             Self::Missing(_) => Code::DATA_LOSS,

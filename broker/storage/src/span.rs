@@ -10,3 +10,8 @@ pub struct Span {
     /// The number of entries in the ledger, at least 1.
     pub entries: u64,
 }
+
+impl Span {
+    /// The number of entries of a ledger that is not in memory, and may not exist.
+    pub const UNKNOWN: u64 = u32::MAX as u64;
+}

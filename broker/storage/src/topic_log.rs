@@ -13,6 +13,10 @@ impl Log for ManagedLedger {
     fn end(&self) -> Position {
         self.end_position()
     }
+
+    fn entries_between(&self, from: Position, to: Position) -> u64 {
+        ManagedLedger::entries_between(self, from, to)
+    }
 }
 
 impl Log for State {
@@ -22,5 +26,9 @@ impl Log for State {
 
     fn end(&self) -> Position {
         State::end(self)
+    }
+
+    fn entries_between(&self, from: Position, to: Position) -> u64 {
+        self.rank(to).0.saturating_sub(self.rank(from).0)
     }
 }

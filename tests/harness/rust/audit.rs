@@ -11,7 +11,7 @@ use geminga_bookie_client::registry::{BookieEntry, Registry};
 use geminga_bookie_client::repair::plan::{Job, MemberStatus, first_missing, ids_of, needs};
 use geminga_bookie_client::rpc::{BookieRef, BookieRpc, IdRange, Read, ReadAnswer, ReadClass};
 use geminga_broker::cursor::ledger_list::Chain;
-use geminga_broker::managed_ledger::record as topic_record;
+use geminga_broker::repair::closed_ledgers;
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId};
 use geminga_common::metadata::etcd::{Config, EtcdStore};
 use geminga_common::metadata::keys::Keys;
@@ -87,7 +87,7 @@ impl Auditor {
     pub async fn ledgers(&self) -> Result<Vec<ClosedLedger>> {
         let mut all = Vec::new();
         for record in list_all(&*self.store, &self.keys.all_topics_prefix()).await? {
-            all.extend(topic_record::closed_ledgers(&record.value)?);
+            all.extend(closed_ledgers(&*self.store, &self.keys, &record).await?.context("a corrupt record")?);
         }
         for record in list_all(&*self.store, &self.keys.all_cursor_logs_prefix()).await? {
             all.extend(Chain::decode(&record.value)?.closed);

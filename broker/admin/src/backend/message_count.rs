@@ -36,9 +36,10 @@ pub(crate) async fn make_exact(backend: &Backend, topic: &TopicName, snapshot: &
 }
 
 pub(super) async fn stored(backend: &Backend, topic: &TopicName) -> Result<MessageCount, ApiError> {
-    let entries = backend.retained(topic).await?.iter().map(|(_, entries)| entries).sum();
+    let (first, entries) =
+        backend.request(topic, None, |reply| AdminRequest::NthEntry(true, 1, reply)).await?;
     let snapshot = backend.snapshot_of(topic).await?;
-    let ends = backend.nth(topic, true, 1).await?.zip(backend.nth(topic, false, 1).await?);
+    let ends = first.zip(backend.nth(topic, false, 1).await?);
     let all = UnackedRuns { runs: ends.into_iter().collect(), entries, ..Default::default() };
     let log = count(backend, topic, &all).await?;
     Ok(match snapshot.compaction.view.filter(|_| snapshot.needs_compacted) {

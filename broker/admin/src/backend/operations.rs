@@ -14,6 +14,7 @@ use geminga_broker_core::topic::{AdminRequest as Request, DelayedMessages, Topic
 use geminga_broker_core::usage::TenantUsage;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::error::Coded as _;
+use geminga_common::ids::EntryId;
 use geminga_common::ids::Position;
 use geminga_common::names::{SubscriptionName, TenantName, TopicName};
 use std::collections::BTreeMap;
@@ -220,7 +221,7 @@ impl Backend {
 
     /// Ledgers and cursors of a topic.
     pub async fn internal_stats(&self, topic: &TopicName) -> Result<InternalStats, ApiError> {
-        Ok(stats::internal_stats(&self.snapshot_of(topic).await?))
+        Ok(stats::internal_stats(&self.full_snapshot(topic).await?))
     }
 
     /// The position of the last message.
@@ -267,16 +268,9 @@ impl Backend {
         topic: &TopicName,
         from: PartialPosition,
     ) -> Result<u64, ApiError> {
-        let ledgers = self.snapshot_of(topic).await?.ledger.ledgers;
-        let first = from.ledger.unwrap_or_default();
-        let size = |ledger: &geminga_broker_storage::managed_ledger::LedgerStats| {
-            let skipped =
-                if ledger.id == first { from.entry.map_or(0, |entry| entry.0.saturating_add(1)) } else { 0 };
-            let left = ledger.entries.saturating_sub(skipped);
-            // Estimate the size of the remaining entries from the ledger's average entry size.
-            ledger.bytes.checked_div(ledger.entries).unwrap_or(0) * left
-        };
-        Ok(ledgers.iter().filter(|ledger| ledger.id >= first).map(size).sum())
+        let entry = EntryId(from.entry.map_or(0, |entry| entry.0.saturating_add(1)));
+        let from = Position::new(from.ledger.unwrap_or_default(), entry);
+        self.request(topic, None, |reply| Request::SizeFrom(from, reply)).await
     }
 
     /// Names of the durable subscriptions, or of all on a non-persistent topic, sorted.

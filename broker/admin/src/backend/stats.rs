@@ -42,7 +42,7 @@ pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
         average_msg_size: ratio(msg_throughput_in, msg_rate_in),
         msg_chunk_published: topic.publishing.chunked,
         storage_size: topic.ledger.bytes,
-        offloaded_storage_size: topic.ledger.ledgers.iter().filter(|l| l.offloaded).map(|l| l.bytes).sum(),
+        offloaded_storage_size: topic.ledger.offloaded_bytes,
         last_offload_ledger_id: topic.offload.last_ledger.map_or(0, |ledger| ledger.0),
         last_offload_success_time_stamp: topic.offload.last_success_ms,
         last_offload_failure_time_stamp: topic.offload.last_failure_ms,

@@ -7,8 +7,9 @@ use geminga_broker_core::topic::snapshot::Snapshot;
 use geminga_broker_core::topic::{AdminRequest as Request, TopicHandle};
 use geminga_broker_core::{Reply, TopicError};
 use geminga_broker_storage::managed_ledger::ReadEntry;
+use geminga_broker_storage::managed_ledger::{LedgerStats, LedgerWindow};
 use geminga_common::error::Code;
-use geminga_common::ids::{EntryId, Position};
+use geminga_common::ids::{LedgerId, Position};
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 /// [`ApiError::TopicNotFound`] if it does not exist.
 #[derive(Clone)]
 pub struct Backend(pub Admin);
+
+const LEDGERS_PER_REQUEST: u64 = 1024;
 
 impl Backend {
     /// Loads the topic. The future is large and has many callers, so it is boxed.
@@ -82,13 +85,34 @@ impl Backend {
         Ok(entry)
     }
 
-    /// For each ledger, the first entry that retention keeps, and the number of entries from there on.
-    pub(super) async fn retained(&self, name: &TopicName) -> Result<Vec<(Position, u64)>, ApiError> {
-        let start = self.request(name, None, Request::FirstEntry).await?;
-        let ledgers =
-            self.snapshot_of(name).await?.ledger.ledgers.into_iter().filter(|it| it.id >= start.ledger);
-        let starts = ledgers.map(|it| (start.max(Position::new(it.id, EntryId(0))), it.entries));
-        Ok(starts.map(|(first, entries)| (first, entries.saturating_sub(first.entry.0))).collect())
+    pub(crate) async fn ledgers(
+        &self,
+        name: &TopicName,
+        window: LedgerWindow,
+    ) -> Result<Vec<LedgerStats>, ApiError> {
+        self.request(name, None, |reply| Request::Ledgers(window, reply)).await
+    }
+
+    /// A snapshot that lists all ledgers. The topic holds only a part of them in memory at a time.
+    pub(super) async fn full_snapshot(&self, name: &TopicName) -> Result<Snapshot, ApiError> {
+        let mut snapshot = self.snapshot_of(name).await?;
+        let (count, ledgers) = (snapshot.ledger.ledger_count, &mut snapshot.ledger.ledgers);
+        if (ledgers.len() as u64) < count {
+            ledgers.drain(..ledgers.len() - 1);
+            while let Some(through) =
+                ledgers.last().and_then(|oldest| oldest.id.0.checked_sub(1)).map(LedgerId)
+            {
+                match self
+                    .ledgers(name, LedgerWindow { through, skip: 0, count: LEDGERS_PER_REQUEST })
+                    .await?
+                {
+                    older if older.is_empty() => break,
+                    older => ledgers.extend(older.into_iter().rev()),
+                }
+            }
+            ledgers.reverse();
+        }
+        Ok(snapshot)
     }
 
     /// The position of the n-th entry (from 1) from the start or the end, clamped to the stored range.
@@ -98,17 +122,7 @@ impl Backend {
         from_start: bool,
         nth: u64,
     ) -> Result<Option<Position>, ApiError> {
-        let ledgers = self.retained(name).await?;
-        let total: u64 = ledgers.iter().map(|(_, entries)| entries).sum();
-        let nth = nth.max(1).min(total.max(1));
-        let mut skip = if from_start { nth - 1 } else { total.saturating_sub(nth) };
-        for (first, entries) in ledgers {
-            if skip < entries {
-                return Ok(Some(Position::new(first.ledger, EntryId(first.entry.0 + skip))));
-            }
-            skip -= entries;
-        }
-        Ok(None)
+        Ok(self.request(name, None, |reply| Request::NthEntry(from_start, nth, reply)).await?.0)
     }
 }
 

@@ -1,7 +1,7 @@
 //! One page of the messages of one partition.
 
 use super::cursor::Cursor;
-use super::scan::{Found, Scan, Selection, step_back};
+use super::scan::{Found, Scan, Selection};
 use crate::api::ApiError;
 use crate::backend::Backend;
 use crate::maps::CollectMap as _;
@@ -110,12 +110,12 @@ async fn newest(
     mut until: Position,
     request: &PageRequest<'_>,
 ) -> Result<(Collected, bool), ApiError> {
-    let (ledgers, mut page, mut step) = (scan.ledgers().await?, Collected::default(), 1);
+    let (mut page, mut step) = (Collected::default(), 1);
     // A step that stopped early would leave a gap.
     scan.stops_in_time = false;
     while !page.is_full(request.limit)
         && until > first.position
-        && let Some(position) = step_back(&ledgers, until, step)
+        && let Some(position) = scan.earlier(until, step).await?
     {
         if scan.is_out_of_time() {
             return Ok((page, true));

@@ -9,6 +9,7 @@ use geminga_broker_core::filter::Filter;
 use geminga_broker_core::format::Message;
 use geminga_broker_core::topic::{AdminRequest, BrowseRange};
 use geminga_broker_storage::cursor::Span;
+use geminga_broker_storage::managed_ledger::LedgerWindow;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_broker_websocket::gateway::{Chunks, Entry, EntryHead, EntryId as WireId, MessageId, Received};
 use geminga_common::ids::{EntryId, Position};
@@ -150,11 +151,16 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// The ledgers that have entries in the log or in the compacted view.
-    pub(super) async fn ledgers(&self) -> Result<Vec<Span>, ApiError> {
-        let topic = self.backend.snapshot_of(self.topic).await?;
-        let stored = topic.ledger.ledgers.iter().map(|it| Span { ledger: it.id, entries: it.entries });
-        Ok(topic.only_compacted.into_iter().filter(|_| self.subscription.is_none()).chain(stored).collect())
+    /// The position up to `entries` before `from`, in the log or in the compacted view. `None` at the start.
+    pub(super) async fn earlier(&self, from: Position, entries: u64) -> Result<Option<Position>, ApiError> {
+        let window = LedgerWindow { through: from.ledger, skip: 0, count: entries + 1 };
+        let stored = self.backend.ledgers(self.topic, window).await?;
+        let mut ledgers = Vec::new();
+        if (stored.len() as u64) < window.count && self.subscription.is_none() {
+            ledgers = self.backend.request(self.topic, None, AdminRequest::OnlyCompacted).await?;
+        }
+        ledgers.extend(stored.iter().map(|it| Span { ledger: it.id, entries: it.entries }));
+        Ok(step_back(&ledgers, from, entries))
     }
 
     /// The entry at a position, in the log or in the compacted view.
@@ -214,13 +220,13 @@ impl<'a> Scan<'a> {
 
     /// Finds the chunks before `last`, and joins them. The inner error says why that is impossible.
     async fn join_chunks(&self, last: Entry, mut at: Position) -> Result<Result<Entry, String>, ApiError> {
-        let (ledgers, uuid) = (self.ledgers().await?, last.metadata.uuid.clone());
+        let uuid = last.metadata.uuid.clone();
         let (mut wanted, mut gap, mut bytes) = (last.metadata.chunk_id() - 1, 0, 0);
         let mut found = vec![last];
         while wanted >= 0
             && gap < CHUNK_GAP_MAX
             && bytes <= geminga_proto::compression::UNCOMPRESSED_BYTES_MAX
-            && let Some(previous) = step_back(&ledgers, at, 1)
+            && let Some(previous) = self.earlier(at, 1).await?
         {
             match self
                 .entry(previous)

@@ -19,6 +19,8 @@ use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperati
 use geminga_broker_catalog::DomainMode;
 use geminga_broker_core::topic::snapshot::Snapshot;
 use geminga_broker_core::unloaded_stats::UnloadedTopic;
+use geminga_broker_storage::managed_ledger::LedgerWindow;
+use geminga_common::ids::LedgerId;
 use geminga_common::names::{NamespaceName, TopicName};
 use geminga_proto::admin::{Activity, BrokerOverview, ClusterOverview, TopicPage, TopicSummary};
 use schemars::JsonSchema;
@@ -287,11 +289,14 @@ struct LedgerLocation {
 async fn ledgers(rest: &Rest, req: &Request, KnownTopic(topic): &KnownTopic) -> RestResult<Json<LedgerPage>> {
     refuse_partitioned(rest, topic, "a partitioned topic has no ledgers of its own. Name a partition")?;
     let offset = req.number_up_to(OFFSET, usize::MAX)?.unwrap_or(0);
-    let snapshot = rest.backend.snapshot_of(topic).await;
-    let all = or_unused(rest, topic, snapshot.map(|topic| topic.ledger.ledgers), Vec::new)?;
-    let all = if topic.is_persistent() { all } else { Vec::new() };
-    let total = all.len();
-    let locate = all.into_iter().rev().skip(offset).take(LEDGERS_PER_PAGE).map(async |ledger| {
+    let window =
+        LedgerWindow { through: LedgerId(u64::MAX), skip: offset as u64, count: LEDGERS_PER_PAGE as u64 };
+    let read = async {
+        let total = rest.backend.snapshot_of(topic).await?.ledger.ledger_count as usize;
+        Ok((total, rest.backend.ledgers(topic, window).await?))
+    };
+    let (total, page) = or_unused(rest, topic, read.await, Default::default)?;
+    let locate = page.into_iter().rev().map(async |ledger| {
         let bookies = rest.backend.0.bookies_of(topic, ledger.id).await;
         RestResult::Ok(LedgerLocation {
             ledger_id: ledger.id.0,

@@ -8,6 +8,7 @@
 //! | [`rollback`] | `accept-metadata` | Resumes a cluster whose metadata was rolled back |
 
 pub mod fsck;
+mod lists;
 pub mod loss_survey;
 pub mod rebuild;
 pub mod rollback;

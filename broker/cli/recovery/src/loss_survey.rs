@@ -4,6 +4,7 @@
 use geminga_bookie_client::record::{ClosedLedger, DecodeError, Fragment, LedgerRecord};
 use geminga_bookie_client::rpc::{BookieRef, IdRange};
 use geminga_broker_storage::cursor::ledger_list::{Chain, ChainError};
+use geminga_broker_storage::managed_ledger::history::Source;
 use geminga_broker_storage::managed_ledger::record::{self, RecordError};
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{EntryId, Incarnation, LedgerId};
@@ -129,10 +130,13 @@ pub async fn survey(
         let failed = |error: RecordError| SurveyError::Record(stored.key.clone(), error.to_string());
         let (state, _) = record::decode(&stored.value).map_err(failed)?;
         let owner = keys.topic_of_key(&stored.key).map_or(stored.key.clone(), |name| name.to_string());
-        let on_bookies = state.segments().iter().filter(|segment| segment.offload.on_bookies());
+        let source = Source { meta: store, keys, nodes: None, topic: state.list_id() };
+        let on_bookies = source.on_bookies(&state.list).await;
+        let on_bookies =
+            on_bookies.map_err(|error| SurveyError::Record(stored.key.clone(), error.to_string()))?;
         // An offloaded ledger is not lost, because it can be read from the object store.
         let closed: Vec<Held<'_>> =
-            on_bookies.map(|segment| (segment.ledger(), segment.offload.object().is_some())).collect();
+            on_bookies.iter().map(|segment| (segment.ledger(), segment.offload.object().is_some())).collect();
         let open = state.open().map(|open| open.id);
         all.extend(survey_owner(store, keys, (owner, false), (&closed, open), me, left).await?);
     }

@@ -1,7 +1,7 @@
 //! Background work on the object store.
 
 use crate::storage::Storage;
-use geminga_broker_storage::managed_ledger::record;
+use geminga_broker_storage::managed_ledger::{history, record};
 use geminga_common::error::Code;
 use geminga_common::metadata::MetaError;
 use geminga_offload::Tier;
@@ -15,7 +15,11 @@ const PAGE: usize = 1000;
 pub(super) async fn sweep(storage: Arc<Storage>, tier: Arc<Tier>) {
     loop {
         tokio::time::sleep(tier.config.sweep_interval()).await;
-        match tier.sweep(&*storage.gated, &storage.keys).await {
+        let swept = async {
+            history::sweep_archives(&*storage.gated, &storage.keys, &*tier).await?;
+            tier.sweep(&*storage.gated, &storage.keys).await
+        };
+        match swept.await {
             Ok(swept) if swept.removed + swept.failed > 0 => {
                 tracing::info!(swept.removed, swept.failed, swept.waiting, "swept unused offload objects");
             }
@@ -70,10 +74,18 @@ async fn count_offloaded(storage: &Storage) -> Result<Offloaded, MetaError> {
         after = Some(last.key.clone());
         // A corrupt record is reported when its topic is loaded.
         for (state, _) in page.iter().filter_map(|stored| record::decode(&stored.value).ok()) {
-            let offloaded = || state.segments().iter().filter(|segment| segment.offload.object().is_some());
-            found.topics += usize::from(offloaded().next().is_some());
-            found.ledgers += offloaded().count();
-            found.only_there += offloaded().filter(|segment| !segment.offload.on_bookies()).count();
+            let (list, topic) = (&state.list, state.list_id());
+            if list.layout().offloaded_bytes == 0 {
+                continue;
+            }
+            let source =
+                history::Source { meta: &*storage.metadata, keys: &storage.keys, nodes: None, topic };
+            let Ok(on_bookies) = source.on_bookies(list).await else { continue };
+            let only_there = (list.count() as usize).saturating_sub(on_bookies.len());
+            found.topics += 1;
+            found.ledgers +=
+                only_there + on_bookies.iter().filter(|it| it.offload.object().is_some()).count();
+            found.only_there += only_there;
         }
     }
 }

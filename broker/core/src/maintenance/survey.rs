@@ -18,8 +18,10 @@ use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_cluster::ownership::{BundleOwner, orphans};
 use geminga_broker_storage::cursor::ledger_list::Chain;
+use geminga_broker_storage::cursor::log::Subscriptions;
 use geminga_broker_storage::cursor::log_state::Cursors;
 use geminga_broker_storage::cursor::{self, AckState, CursorImage, CursorLog, Log as _};
+use geminga_broker_storage::managed_ledger::history::{ListError, Wanted};
 use geminga_broker_storage::managed_ledger::record;
 use geminga_broker_storage::managed_ledger::side::Purpose;
 use geminga_broker_storage::managed_ledger::state::State;
@@ -36,8 +38,8 @@ use std::time::Duration;
 const WAIT: Duration = Duration::from_secs(1);
 /// The pause before a survey that nobody waits for. After a take-over, clients load their topics first.
 const PAUSE: Duration = Duration::from_secs(10);
-/// A record with more ledgers predates paging.
-const PAGED_LEDGERS_MAX: usize = 64;
+/// The longest wait for a topic's older ledgers. Without them, its backlogs are estimates.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most bundles that one survey reads at a time.
 const CONCURRENCY: usize = 8;
 /// The most entries that are read to count the messages of one backlog.
@@ -187,7 +189,7 @@ async fn measure_topic(
     name: &TopicName,
     stored: &Record,
 ) -> Result<Option<UnloadedTopic>, TopicError> {
-    let (state, _) = record::decode(&stored.value).map_err(unreadable)?;
+    let (mut state, _) = record::decode(&stored.value).map_err(unreadable)?;
     if state.open().is_some() {
         return topics.visit(name, false).await.map(|_| None);
     }
@@ -197,6 +199,10 @@ async fn measure_topic(
         }
         BundleCursors::Closed(cursors) => cursors.of_topic(state.topic_id),
     };
+    if state.list.has_gaps() {
+        let _may_be_estimates =
+            tokio::time::timeout(LIST_TIMEOUT, list_floors(topics, &mut state, &images)).await;
+    }
     let (log, mut subscriptions) = (ClosedLog { ledgers, state: &state }, Vec::new());
     for (name, _, image) in &images {
         if !is_replicator(name.as_str()) {
@@ -214,7 +220,7 @@ async fn measure_topic(
     Ok(Some(UnloadedTopic {
         due_ms,
         rules,
-        is_unpaged: state.segments().len() > PAGED_LEDGERS_MAX,
+        is_unpaged: state.list.has_moves_due(),
         name: context.unloaded.shared_name(name),
         storage_bytes: state.totals().1,
         view_bytes: state
@@ -226,6 +232,18 @@ async fn measure_topic(
         offloaded_bytes: state.offloaded_bytes(),
         subscriptions: subscriptions.into(),
     }))
+}
+
+/// Reads the ledgers at which the backlogs start.
+async fn list_floors(topics: &Topics, state: &mut State, cursors: &Subscriptions) -> Result<(), ListError> {
+    let deps = topics.storage.unowned_deps();
+    for (.., image) in cursors {
+        while let Some(lookup) = state.list.lookup(Wanted::Ledger(state.clamp(image.acked.floor).ledger)) {
+            let read = deps.list_source(state.list_id()).find(&lookup).await?;
+            state.list.insert(read);
+        }
+    }
+    Ok(())
 }
 
 /// The ledgers of a topic that is not loaded.
@@ -245,7 +263,7 @@ impl ClosedLog<'_> {
         if !messages.is_exact && !is_filtered {
             messages = self.count(&acks).await.unwrap_or(messages);
         }
-        let mut oldest_ms = state.segment(floor.ledger).filter(|_| entries > 0).map(|it| it.first_publish_ms);
+        let mut oldest_ms = state.ledger_start_ms(floor).filter(|_| entries > 0);
         if entries > 0 && floor.entry.0 > 0 {
             oldest_ms = self.header(floor).await.map(|header| header.timestamp_ms).or(oldest_ms);
         }
@@ -259,7 +277,7 @@ impl ClosedLog<'_> {
     }
 
     async fn count(&self, acks: &AckState) -> Option<MessageEstimate> {
-        let runs = UnackedRuns::of(acks, self.state, BacklogRange::default());
+        let runs = UnackedRuns::of(acks, self.state, |at| self.state.previous(at), BacklogRange::default());
         let mut headers = BTreeMap::new();
         for at in Some(runs.entries_to_read()).filter(|all| all.len() <= READS_MAX && !runs.is_cut)? {
             headers.insert(at, self.header(at).await?);

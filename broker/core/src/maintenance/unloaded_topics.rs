@@ -91,7 +91,7 @@ pub(super) async fn load_due(topics: &Arc<Topics>) {
         .await;
 }
 
-/// Loads each topic whose record predates paging once. The cluster level must allow the conversion.
+/// Loads each topic once whose ledgers should move to pages or to the archive. The cluster level must allow that.
 pub(super) async fn convert_records(topics: &Arc<Topics>) {
     let (stats, mut converted) = (&topics.context.unloaded, HashSet::new());
     loop {

@@ -58,7 +58,12 @@ impl TopicTask {
             AdminRequest::LastMessage(reply) => subscriptions::last_message(subs, topic, None, reply),
             AdminRequest::Entry(position, reply) => topic.read_entry(position, reply),
             AdminRequest::IsCommitted(at, reply) => reply.send(Ok(topic.is_committed(at))),
-            AdminRequest::FirstEntry(reply) => reply.send(Ok(topic.positions(false).first())),
+            AdminRequest::NthEntry(from_start, nth, reply) => {
+                reply.send(Ok(topic.nth_entry(from_start, nth)))
+            }
+            AdminRequest::OnlyCompacted(reply) => reply.send(Ok(browse::only_compacted(topic).to_vec())),
+            AdminRequest::Ledgers(window, reply) => reply.send(Ok(topic.ledger_stats(window))),
+            AdminRequest::SizeFrom(at, reply) => reply.send(Ok(topic.log.size_between(at, topic.log.end()))),
             AdminRequest::FindTime(time_ms, reply) => topic.find_by_time(time_ms, reply),
             AdminRequest::FindBrowsed(time_ms, reply) => topic.find_for_reader(time_ms, true, reply),
             AdminRequest::Terminate(reply) => self.terminate(reply),
@@ -193,7 +198,6 @@ impl TopicTask {
             bytes_out,
             rates_out,
             needs_compacted: browse::is_only_compacted(topic, topic.start.view),
-            only_compacted: browse::only_compacted(topic).to_vec(),
             oldest_backlog: self.oldest_backlog(&subscriptions),
             created_ms: topic.log.created_ms(),
             properties: topic.log.properties().clone(),

@@ -78,6 +78,8 @@ pub(super) fn has_work(topic: &mut TopicState) -> bool {
     let ledgers = topic.log.ledgers().filter(|_| topic.context.tier.is_some());
     let offload = ledgers.map(|it| it.offload_due(&topic.policies.offload, |_| None)).unwrap_or_default();
     !(offload.unfinished.is_empty() && offload.releases.is_empty() && offload.upload.is_empty())
+        || offload.awaits_pages
+        || topic.log.ledgers().is_some_and(|it| it.is_changing())
         || topic.is_compacting
         || topic.has_open_transactions()
         || !topic.policies.replication_targets.is_empty()

@@ -68,9 +68,6 @@ topic_log! {
     fn clamp(&self, position: Position) -> Position;
     /// The position that is about `bytes` before the end of the log.
     fn position_leaving(&self, bytes: u64) -> Position;
-    /// The number of entries between two positions. Unlike [`Log::entries_between`], it does not visit every
-    /// ledger.
-    fn entries_between(&self, from: Position, to: Position) -> u64;
     fn size_between(&self, from: Position, to: Position) -> u64;
     /// Exact for whole ledgers, and estimated within one.
     fn messages_between(&self, from: Position, to: Position) -> u64;
@@ -123,5 +120,9 @@ impl Log for Box<dyn TopicLog> {
 
     fn settle(&self, position: Position) -> Position {
         (**self).settle(position)
+    }
+
+    fn entries_between(&self, from: Position, to: Position) -> u64 {
+        (**self).entries_between(from, to)
     }
 }

@@ -70,6 +70,10 @@ impl MemoryLog {
 }
 
 impl Log for MemoryLog {
+    fn entries_between(&self, from: Position, to: Position) -> u64 {
+        self.clamp(to).entry.0.saturating_sub(self.clamp(from).entry.0)
+    }
+
     fn span_from(&self, from: LedgerId) -> Option<Span> {
         let end = self.end();
         (from <= end.ledger && end.entry.0 > 0).then_some(Span { ledger: end.ledger, entries: end.entry.0 })
@@ -121,6 +125,8 @@ impl TopicLog for MemoryLog {
             last_confirmed: None,
             state: "NoLedger",
             offload: None,
+            offloaded_bytes: 0,
+            ledger_count: 0,
             ledgers: Vec::new(),
         }
     }
@@ -153,12 +159,8 @@ impl TopicLog for MemoryLog {
         self.first_position()
     }
 
-    fn entries_between(&self, from: Position, to: Position) -> u64 {
-        self.clamp(to).entry.0.saturating_sub(self.clamp(from).entry.0)
-    }
-
     fn messages_between(&self, from: Position, to: Position) -> u64 {
-        TopicLog::entries_between(self, from, to)
+        self.entries_between(from, to)
     }
 
     fn size_between(&self, _: Position, _: Position) -> u64 {

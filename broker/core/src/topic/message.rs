@@ -44,6 +44,8 @@ pub(super) enum Message {
     /// Another broker owns the topic now: end without writing or closing anything.
     OwnershipLost(Reply<()>),
     Log(Event),
+    /// A request that has waited for a read of the ledger list.
+    Listed(Box<(Message, Result<(), TopicError>)>),
     /// The result of a call to a log that has no ledgers, or of a read after its conversion.
     LogOutput(Output),
     /// The record of a non-persistent topic that is being deleted or freed is gone (`true`), or is kept.

@@ -36,6 +36,7 @@ mod handle;
 mod idle;
 mod inactivity;
 mod indexed;
+mod list_waits;
 mod log;
 mod memory_log;
 mod message;

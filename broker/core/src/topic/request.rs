@@ -7,7 +7,9 @@ use crate::reply::Reply;
 use geminga_bookie_client::entry::Payload;
 use geminga_bookie_client::record::Fragment;
 use geminga_broker_dispatch::{KeySharedMode, SubscriptionType};
+use geminga_broker_storage::cursor::Span;
 use geminga_broker_storage::managed_ledger::ReadEntry;
+use geminga_broker_storage::managed_ledger::{LedgerStats, LedgerWindow};
 use geminga_common::ids::{LedgerId, Position, TransactionId};
 use geminga_common::names::SubscriptionName;
 use std::collections::BTreeMap;
@@ -367,8 +369,15 @@ pub enum AdminRequest {
     FindIndex(u64, Reply<Option<Position>>),
     /// Finds the first entry published at or after a time, in milliseconds since 1970.
     FindTime(u64, Reply<Position>),
-    /// Finds the first entry of the log that retention keeps, or else its end.
-    FirstEntry(Reply<Position>),
+    /// Returns the n-th entry (from 1) that retention keeps, from the start (`true`) or the end, or else the nearest
+    /// one. Also returns the number of such entries.
+    NthEntry(bool, u64, Reply<(Option<Position>, u64)>),
+    /// Returns the stats of some ledgers, oldest first.
+    Ledgers(LedgerWindow, Reply<Vec<LedgerStats>>),
+    /// Returns the trimmed ledgers of which the compacted view still has entries.
+    OnlyCompacted(Reply<Vec<Span>>),
+    /// Estimates the bytes from a position to the end.
+    SizeFrom(Position, Reply<u64>),
     /// Like `FindTime`, among the entries that `Browse` reads.
     FindBrowsed(u64, Reply<Position>),
     /// Returns the id of the last message.

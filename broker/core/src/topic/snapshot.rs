@@ -14,7 +14,6 @@ use crate::replication::ReplicatorSnapshot;
 use crate::transaction::{BufferCounts, CoordinatorStats, OpenTransaction};
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_dispatch::{ConsumerKey, DispatcherStats, SubscriptionType, WaitReason};
-use geminga_broker_storage::cursor::Span;
 use geminga_broker_storage::managed_ledger as ml;
 use geminga_broker_storage::managed_ledger::offload::LedgerTotals;
 use geminga_common::ids::{LedgerId, Position};
@@ -30,8 +29,6 @@ pub struct Snapshot {
     pub bytes_out: u64,
     /// Messages and bytes per second that go to the readers of every protocol.
     pub rates_out: [f64; 2],
-    /// The trimmed ledgers of which the compacted view still has entries.
-    pub only_compacted: Vec<Span>,
     /// Whether only the compacted view has some of the readable entries.
     pub needs_compacted: bool,
     pub oldest_backlog: Option<OldestBacklog>,

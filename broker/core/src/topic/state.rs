@@ -20,6 +20,7 @@ use crate::transaction::buffer::Buffer;
 use geminga_bookie_client::record::Fragment;
 use geminga_broker_catalog::TenantLimit;
 use geminga_broker_storage::managed_ledger::side::{SideChange, SideFactory, SideReader};
+use geminga_broker_storage::managed_ledger::{LedgerStats, LedgerWindow};
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadOutcome, Token};
 use geminga_common::clock::Mono;
 use geminga_common::ids::{LedgerId, Position};
@@ -180,6 +181,19 @@ impl TopicState {
     /// Where a closed ledger is stored on the bookies.
     pub(super) fn fragments_of(&mut self, ledger: LedgerId) -> Option<Vec<Fragment>> {
         self.log.ledgers()?.fragments_of(ledger).map(<[_]>::to_vec)
+    }
+
+    pub(super) fn ledger_stats(&mut self, window: LedgerWindow) -> Vec<LedgerStats> {
+        self.log.ledgers().map_or_else(Vec::new, |ledgers| ledgers.ledger_stats(window))
+    }
+
+    /// Answers `AdminRequest::NthEntry`.
+    pub(super) fn nth_entry(&mut self, from_start: bool, nth: u64) -> (Option<Position>, u64) {
+        let first = self.positions(false).first();
+        let Some(ledgers) = self.log.ledgers() else { return (None, 0) };
+        let total = ledgers.entries_between(first, ledgers.end_position());
+        let nth = nth.clamp(1, total.max(1));
+        (ledgers.entry_after(first, if from_start { nth - 1 } else { total.saturating_sub(nth) }), total)
     }
 
     pub(super) fn view_reader(&mut self) -> Option<ViewReader> {

@@ -14,6 +14,7 @@ use super::idle::{self, IdleTimer};
 use super::inactivity::Inactivity;
 use super::indexed::batch_index::{self, BatchIndex};
 use super::indexed::bounds;
+use super::list_waits::ListWaits;
 use super::log::TopicLog;
 use super::message::Message;
 use super::non_persistent::{self, NonPersistent};
@@ -135,6 +136,7 @@ pub(crate) struct TopicTask {
     load: TopicLoad,
     ownership_in_doubt: bool,
     quota_rollover: QuotaRollover,
+    list_waits: ListWaits,
     outputs: Vec<ml::Output>,
     ticked: Mono,
     /// When an open ledger needs its next tick.
@@ -197,6 +199,7 @@ impl TopicTask {
             load,
             ownership_in_doubt: false,
             quota_rollover: QuotaRollover::default(),
+            list_waits: ListWaits::default(),
             outputs: Vec::new(),
             ticked: Mono::ZERO,
             tick_at: Mono::ZERO,
@@ -287,13 +290,16 @@ impl TopicTask {
 
     fn unload_if_idle(&mut self, now: Now, try_release: impl Fn() -> bool) -> Option<Settled> {
         let wait = self.deadline(now).map(|at| at.saturating_sub(now.mono));
+        // The inactivity timer is not stored, so an unload would restart it.
         let is_busy = wait.is_some_and(|wait| wait < 2 * LEAD)
-|| !self.publisher.is_idle() || self.subscriptions.is_changing() || self.subscriptions.is_writing()
-|| self.retention.is_checking_age() || self.transactions.is_coordinating()
-|| self.offloader.is_copying()
-// This timer is not stored, so an unload would restart it.
-|| self.inactivity.deadline(&self.topic).is_some()
-|| idle::has_work(&mut self.topic);
+            || !self.publisher.is_idle()
+            || self.subscriptions.is_changing()
+            || self.subscriptions.is_writing()
+            || self.retention.is_checking_age()
+            || self.transactions.is_coordinating()
+            || self.offloader.is_copying()
+            || self.inactivity.deadline(&self.topic).is_some()
+            || idle::has_work(&mut self.topic);
         if is_busy || !try_release() {
             return None;
         }
@@ -345,6 +351,11 @@ impl TopicTask {
             let mailbox = self.mailbox.clone();
             return self.topic.start_requests.push(Reply::new(move |_| mailbox.put(message)));
         }
+        let Some(message) =
+            self.list_waits.admit(&self.subscriptions, &mut self.topic, &self.mailbox, message)
+        else {
+            return;
+        };
         // The frequent messages activate only the subscriptions that they concern.
         if !matches!(
             message,
@@ -367,14 +378,14 @@ impl TopicTask {
 
     /// Whether a request can reach entries that no subscription needs.
     fn may_see_expired(&self, message: &Message) -> bool {
-        use AdminRequest::{Browse, CreateSubscription, Entry, FindTime, FirstEntry, Seek};
+        use AdminRequest::{Browse, CreateSubscription, Entry, FindTime, NthEntry, Seek};
         match message {
             Message::Subscribe(spec, _) => self.subscriptions.get(&spec.subscription).is_none(),
             Message::Consumer(_, request) => matches!(request, ConsumerRequest::Seek(..)),
             Message::Admin(request) => {
                 matches!(
                     **request,
-                    Browse(..) | CreateSubscription(..) | Entry(..) | FindTime(..) | FirstEntry(_) | Seek(..)
+                    Browse(..) | CreateSubscription(..) | Entry(..) | FindTime(..) | NthEntry(..) | Seek(..)
                 )
             }
             _ => false,
@@ -411,7 +422,7 @@ impl TopicTask {
                 let reading = subs.iter().any(|sub| sub.reading.is_some());
                 reply.send(Ok(!reading && !self.delivery.has_more()));
             }
-            Message::PoliciesChanged => {}
+            Message::PoliciesChanged | Message::Listed(_) => {}
             Message::SuspectBookies(suspects) => {
                 if let Some(ledger) = topic.log.ledgers() {
                     ledger.probe(&suspects);
@@ -501,6 +512,7 @@ impl TopicTask {
         self.delivery.dispatch_all(&mut self.subscriptions, &mut self.topic, self.publisher.traffic());
         non_persistent::finish_turn(self, now);
         subscriptions::finish_turn(&mut self.subscriptions, &self.topic);
+        self.list_waits.finish_turn(&self.subscriptions, &mut self.topic);
         let (producers, consumers) = (self.publisher.producer_count(), self.subscriptions.consumer_count());
         self.load.update(self.publisher.totals(), self.delivery.totals(), producers, consumers);
         if let Some(ledgers) = self.topic.log.ledgers() {
@@ -617,6 +629,7 @@ impl TopicTask {
                     (None, None) => self.publisher.record_changed(topic, token, result),
                 }
             }
+            ml::Output::Listed => subscriptions::listing::listed(&mut self.subscriptions, topic),
             ml::Output::Trimmed { first, ledgers } => {
                 tracing::debug!(topic = %topic.name, %first, ledgers, "trimmed consumed ledgers");
             }

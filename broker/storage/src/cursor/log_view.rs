@@ -12,7 +12,8 @@ use geminga_common::ids::{EntryId, LedgerId, Position};
 /// A topic's entries as cursors see them.
 pub trait Log {
     /// The first non-empty ledger with an id of at least `from`. Trimmed ledgers are omitted. In the open
-    /// ledger, only durable entries count.
+    /// ledger, only durable entries count. For an id that is not listed in memory, the result has that id and
+    /// [`Span::UNKNOWN`] entries.
     fn span_from(&self, from: LedgerId) -> Option<Span>;
 
     /// The position that the next entry will get. It is above every existing entry.
@@ -37,6 +38,11 @@ pub trait Log {
     /// Whether `p` holds an entry. Safe for any position that a client sends.
     fn holds(&self, p: Position) -> bool {
         self.span_from(p.ledger).is_some_and(|span| span.ledger == p.ledger && p.entry.0 < span.entries)
+    }
+
+    /// Whether it is known how many entries the ledger of `p` has.
+    fn is_listed(&self, p: Position) -> bool {
+        self.span_from(p.ledger).is_none_or(|span| span.entries != Span::UNKNOWN)
     }
 
     /// The number of entries in `from..to`.

@@ -10,6 +10,7 @@
 
 use super::individual_acks::{ENTRY_LIMIT, Holes};
 use super::log_view::Log;
+use crate::span::Span;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -320,15 +321,19 @@ impl AckState {
         true
     }
 
-    /// Acks all entries in `from..to`.
-    pub fn ack_range(&mut self, from: Position, to: Position, log: &impl Log) {
+    /// Acks all entries in `from..to`. Returns `to`, or the start of the rest if its ledgers are not listed in memory.
+    pub fn ack_range(&mut self, from: Position, mut to: Position, log: &impl Log) -> Position {
         if from <= self.settle_floor(log) {
             self.advance_floor(to, log);
-            return;
+            return to;
         }
         let mut next = from.ledger;
         while let Some(span) = log.span_from(next).filter(|span| span.ledger <= to.ledger) {
             let first = if span.ledger == from.ledger { from.entry.0 } else { 0 };
+            if span.entries == Span::UNKNOWN && span.ledger < to.ledger {
+                to = Position::new(span.ledger, EntryId(first));
+                break;
+            }
             let end = if span.ledger == to.ledger { to.entry.0.min(span.entries) } else { span.entries };
             self.acked.holes.insert_range(span.ledger, first..end);
             if let Some(dirty) = &mut self.dirty {
@@ -337,6 +342,16 @@ impl AckState {
             next = span.ledger.next();
         }
         self.acked.batches.extract_if(from..to.max(from), |_, _| true).for_each(drop);
+        to
+    }
+
+    /// Moves the floor past acked entries that have turned out to follow it. Returns whether there were any.
+    pub fn catch_up(&mut self, log: &impl Log) -> bool {
+        let follows = self.acked.holes.contains(log.settle(self.acked.floor));
+        if follows {
+            self.run(log);
+        }
+        follows
     }
 
     /// Acks up to `entries` of the oldest unacked entries, and returns how many it acked.

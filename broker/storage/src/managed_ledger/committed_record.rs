@@ -11,7 +11,9 @@ use super::config::Config;
 use super::context::Context;
 use super::deps::Deps;
 use super::event::RefreshedRecord;
+use super::history::LayoutChange;
 use super::jobs::OffloadChange;
+use super::list_writes;
 use super::open::Opened;
 use super::record;
 use super::side::objects;
@@ -19,12 +21,23 @@ use super::state::{Change, Segment, State};
 use geminga_bookie_client::ledgers::{ClosePlan, CreatePlan};
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_common::metadata::{Compare, Op, Revision, Txn};
+use geminga_offload::key::ARCHIVE_NODE;
+use geminga_offload::state::OffloadState;
 use geminga_offload::state::Refused;
 use geminga_offload::state::across_ledgers::{self, LedgerGarbage, unreferenced};
 
 /// How long an offloaded object outlives its trimmed ledger if this broker has no object store configured, in
 /// ms.
 const GRACE_MS: u64 = 600_000;
+/// The usual size of a page.
+const PAGE_BYTES: usize = 5_000;
+/// The most tombstones and pages that a change of offload states writes.
+const OFFLOAD_OPS_MAX: usize = 120;
+
+fn rolls(deps: &Deps, state: &State, record_bytes: usize) -> Config {
+    let rolls = deps.config.rolls_at(if (deps.may_page)() { 0 } else { record_bytes });
+    Config { idle_close: rolls.idle_close.max(deps.config.idle_close_after(state.list.inline())), ..rolls }
+}
 
 /// How long an offloaded object is kept after its ledger is removed from the topic, in ms.
 pub(super) fn removal_grace_ms(deps: &Deps) -> u64 {
@@ -42,6 +55,21 @@ pub(super) struct Obsolete {
 }
 
 impl Obsolete {
+    /// Adds the unarchived ledgers that an update removes, and the upload of a node that it abandons.
+    fn add_removed(&mut self, state: &State, update: &Update, now_ms: u64, grace_ms: u64) {
+        let list = &state.list;
+        let removed = if update.deletes { list.count() } else { update.change.trim as u64 };
+        for segment in list.within(list.unarchived()..list.start().ledgers + removed) {
+            self.add(segment, now_ms, grace_ms);
+        }
+        if let Some(upload) = &list.layout().upload
+            && (update.deletes || matches!(update.change.layout, Some(LayoutChange::Upload(_))))
+        {
+            let (garbage, _) = OffloadState::Prepared(upload.clone()).remove(now_ms, grace_ms);
+            self.garbage.extend(garbage.map(|garbage| (ARCHIVE_NODE, garbage)));
+        }
+    }
+
     /// Adds the bookie copies and objects of a closed ledger that is removed from the topic.
     fn add(&mut self, segment: &Segment, now_ms: u64, grace_ms: u64) {
         let (garbage, on_bookies) = segment.offload.remove(now_ms, grace_ms);
@@ -81,18 +109,26 @@ pub(super) struct CommittedRecord {
     pub(super) revision: Revision,
     /// The random id of this owner's last write, or of the version it loaded.
     op_id: u64,
-    /// The rollover limits in force. They grow with the size of the topic record, to keep it from getting too
-    /// large.
+    /// The rollover limits in force.
     pub(super) rolls: Config,
-    /// A counter that increases with every committed change of the topic record.
+    /// A counter that increases with every committed change of the topic record, and every read of its list.
     pub(super) chain_version: u64,
+    /// How often a repair was adopted.
+    pub(super) repairs: u64,
+    record_bytes: usize,
 }
 
 impl CommittedRecord {
-    pub(super) fn new(opened: Opened, config: &Config) -> Self {
+    pub(super) fn new(opened: Opened, deps: &Deps) -> Self {
         let Opened { state, revision, op_id } = opened;
-        let rolls = config.rolls_at(record::encode(&state, 0).len());
-        Self { state, revision, op_id, rolls, chain_version: 0 }
+        let record_bytes = record::encode(&state, 0).len();
+        let rolls = rolls(deps, &state, record_bytes);
+        Self { state, revision, op_id, rolls, chain_version: 0, repairs: 0, record_bytes }
+    }
+
+    /// The approximate size of the transaction for a change.
+    pub(super) fn bytes_for(&self, change: &Change) -> usize {
+        self.record_bytes + list_writes::changed_pages(&self.state.list, change).len() * PAGE_BYTES
     }
 
     /// Copies into memory the changes that the repair task made to the topic record since this broker last
@@ -100,7 +136,7 @@ impl CommittedRecord {
     pub(super) fn adopt(&mut self, stored: &State, revision: Revision) -> bool {
         let ours = self.state.adopt(stored);
         if ours {
-            self.revision = revision;
+            (self.revision, self.repairs) = (revision, self.repairs + 1);
         }
         ours
     }
@@ -119,7 +155,13 @@ impl CommittedRecord {
         let plan = across_ledgers::plan(segments, changes)?;
         let released = plan.tombstones.iter().filter_map(|ledger| self.state.segment(*ledger));
         let ledgers = released.map(|segment| segment.ledger().clone()).collect();
-        Ok((Change { offload: plan.next, ..Change::default() }, Obsolete { ledgers, garbage: plan.garbage }))
+        let change = Change { offload: plan.next, ..Change::default() };
+        let pages = list_writes::changed_pages(&self.state.list, &change).len();
+        if plan.tombstones.len() == changes.len() && changes.len() + pages > OFFLOAD_OPS_MAX {
+            // The other releases stay due.
+            return self.plan_offload(&changes[..changes.len() / 2]);
+        }
+        Ok((change, Obsolete { ledgers, garbage: plan.garbage }))
     }
 
     /// Builds the transaction for `update`. It also writes the tombstones and garbage records (pending object
@@ -132,12 +174,9 @@ impl CommittedRecord {
         op_id: u64,
     ) -> (Transaction, PendingUpdate) {
         let (deps, deletes) = (&cx.deps, update.deletes);
-        let now = deps.clock.wall_ms();
+        let (now, grace_ms) = (deps.clock.wall_ms(), removal_grace_ms(deps));
         let key = deps.keys.topic(&cx.topic);
-        let removed = if deletes { self.state.segments().len() } else { update.change.trim };
-        for segment in &self.state.segments()[..removed] {
-            obsolete.add(segment, now, removal_grace_ms(deps));
-        }
+        obsolete.add_removed(&self.state, &update, now, grace_ms);
         let mut tombstoned = obsolete.ledgers;
         let side = self.state.side.iter().map(|side| &side.ledger);
         tombstoned
@@ -164,12 +203,8 @@ impl CommittedRecord {
         let mut next = self.state.clone();
         next.apply(&update.change);
         let kept = if deletes { &[] } else { &next.side_objects[..] };
-        obsolete.garbage.extend(objects::removed(
-            &self.state.side_objects,
-            kept,
-            now,
-            removal_grace_ms(deps),
-        ));
+        obsolete.garbage.extend(objects::removed(&self.state.side_objects, kept, now, grace_ms));
+        txn.ops.extend(list_writes::ops(&deps.keys, (&self.state, &next), &update.change, now + grace_ms));
         let remaining = if deletes { &[] } else { next.segments() };
         for (ledger, garbage) in
             unreferenced(obsolete.garbage, remaining.iter().map(|segment| &segment.offload))
@@ -200,7 +235,7 @@ impl CommittedRecord {
     pub(super) fn apply(&mut self, deps: &Deps, done: &PendingUpdate, committed: &Committed) -> bool {
         (self.revision, self.op_id) = (committed.record, done.op_id);
         self.state.apply(&done.update.change);
-        self.rolls = deps.config.rolls_at(done.record_bytes);
+        (self.rolls, self.record_bytes) = (rolls(deps, &self.state, done.record_bytes), done.record_bytes);
         self.chain_version += 1;
         self.state.writer_epoch = deps.owner_epoch;
         let stored = committed.stored.as_ref().filter(|_| !done.update.deletes);

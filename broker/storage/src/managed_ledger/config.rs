@@ -1,5 +1,6 @@
 //! Limits of a managed ledger. `Default` holds the production values.
 
+use super::segment::Segment;
 use std::time::Duration;
 
 /// Limits for rollover, pending appends and read-ahead.
@@ -50,9 +51,27 @@ impl Default for Config {
 const GROWTH: (usize, usize) = (400_000, 60_000);
 /// Maximum number of times that the rollover limits double.
 const DOUBLINGS_MAX: usize = 12;
+/// A ledger below this size is tiny.
+const TINY_BYTES: u64 = 64 << 10;
+/// How many times longer a topic with tiny ledgers may be idle.
+const IDLE_FACTOR: u32 = 12;
 
 impl Config {
-    /// The rollover limits for a topic whose record is `record_bytes` long.
+    /// How long the ledger after these may be idle. It is longer if the last two were tiny, and if a longer time
+    /// would have joined them.
+    pub(super) fn idle_close_after(&self, closed: &[Segment]) -> Duration {
+        let ([.., earlier, last], longer) = (closed, self.idle_close.saturating_mul(IDLE_FACTOR)) else {
+            return self.idle_close;
+        };
+        let between = |from_ms: u64, to_ms: u64| Duration::from_millis(to_ms.saturating_sub(from_ms));
+        let is_tiny = |it: &Segment| {
+            it.bytes() < TINY_BYTES && between(it.first_publish_ms, it.closed_ms) >= self.idle_close / 2
+        };
+        let is_near = between(earlier.closed_ms, last.first_publish_ms) < longer;
+        if is_tiny(earlier) && is_tiny(last) && is_near { longer } else { self.idle_close }
+    }
+
+    /// The rollover limits for a topic whose record is `record_bytes` long, while the cluster level allows no pages.
     ///
     /// The record lists all closed ledgers, and the metadata store limits its size. To keep a long-lived
     /// topic below that limit, ledgers get larger, older and may idle longer as the record grows. About the

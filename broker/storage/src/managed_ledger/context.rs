@@ -2,10 +2,11 @@
 
 use super::cache::TopicCache;
 use super::deps::Deps;
-use super::event::Events;
+use super::event::{Event, Events};
 use super::state::State;
 use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};
 use geminga_common::names::TopicName;
+use geminga_common::tasks::OnFailure;
 
 /// The values that the read and write paths of a managed ledger borrow per call.
 pub(super) struct Context {
@@ -18,6 +19,16 @@ pub(super) struct Context {
 }
 
 impl Context {
+    /// Runs `work` until the broker stops, and passes its result to the topic's task.
+    pub(super) fn spawn(&self, name: &'static str, work: impl Future<Output = Event> + Send + 'static) {
+        let (events, stop) = (self.events.clone(), self.deps.tasks.token());
+        self.deps.tasks.spawn(name, OnFailure::StopProcess, async move {
+            if let Some(event) = stop.run_until_cancelled(work).await {
+                events(event);
+            }
+        });
+    }
+
     /// The attributes of a ledger that is created for the topic now.
     pub(super) fn attributes(&self, state: &State) -> LedgerAttributes {
         LedgerAttributes {

@@ -2,11 +2,12 @@
 
 use super::cache::CacheBudget;
 use super::config::Config;
+use super::history::{NodeCache, Nodes, Source};
 use super::side::SideWriters;
 use super::topic_ids::TopicIds;
 use geminga_bookie_client::ledgers::Ledgers;
 use geminga_common::clock::Clock;
-use geminga_common::ids::OwnerEpoch;
+use geminga_common::ids::{OwnerEpoch, TopicId};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetadataStore};
 use geminga_common::tasks::TaskGroup;
@@ -46,4 +47,17 @@ pub struct Deps {
     /// Whether a change of the topic record may start now. While it returns false, the open ledger grows
     /// beyond its size limit instead of rolling over.
     pub may_change: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Whether the cluster level allows pages.
+    pub may_page: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Archive nodes, shared by all topics of the broker.
+    pub node_cache: Arc<NodeCache>,
+}
+
+impl Deps {
+    /// The stores that hold a topic's older ledger lists.
+    #[must_use]
+    pub fn list_source(&self, topic: (TopicId, u64)) -> Source<'_> {
+        let nodes = self.tier.as_deref().map(|tier| (tier as &dyn Nodes, &*self.node_cache));
+        Source { meta: &*self.meta, keys: &self.keys, nodes, topic }
+    }
 }

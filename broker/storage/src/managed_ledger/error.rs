@@ -1,8 +1,10 @@
 //! Errors of an open managed ledger.
 
 use geminga_bookie_client::ledgers::AppendError;
+use geminga_bookie_client::record as ledger_record;
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, Position};
+use geminga_offload::state_encoding::StoredError;
 
 /// Why a read failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -28,6 +30,9 @@ pub enum ReadError {
          holds it"
     )]
     NoObjectStore(Position),
+    /// A page or archive node cannot be read. Retry later.
+    #[error("cannot read the list of the topic's older ledgers: {1}")]
+    Unlisted(Code, String),
     /// A quorum of bookies reports that a confirmed entry does not exist. This is data loss; never skip it.
     #[error(
         "entry {0} was acknowledged but is missing. On a standalone server, `geminga admin accept-loss` \
@@ -118,4 +123,24 @@ pub enum PoisonReason {
     /// The metadata store did not confirm before the deadline whether a change of the topic record committed.
     #[error("the metadata store did not confirm in time whether a change of the topic was stored")]
     OutcomeUnknown,
+}
+
+/// Why a record cannot be decoded.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RecordError {
+    /// Invalid protobuf.
+    #[error("cannot decode the topic record: {0}")]
+    Malformed(#[from] prost::DecodeError),
+    /// A closed ledger in the record cannot be decoded.
+    #[error(transparent)]
+    Ledger(#[from] ledger_record::DecodeError),
+    /// The record has a format version that this build does not know.
+    #[error("unsupported topic record version {0}")]
+    Version(u32),
+    /// A ledger's offload state cannot be decoded.
+    #[error(transparent)]
+    Offload(#[from] StoredError),
+    /// The record decodes but breaks a rule of the format.
+    #[error("topic record is inconsistent: {0}")]
+    Inconsistent(&'static str),
 }

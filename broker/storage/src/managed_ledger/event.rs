@@ -4,7 +4,8 @@
 use super::commit::Outcome;
 use super::entry::ReadEntry;
 use super::error::{AppendFailure, ChangeError, PoisonReason, ReadError};
-use super::state::State;
+use super::history::{Link, ListError, Lookup};
+use super::state::{Segment, State};
 use geminga_bookie_client::ledgers::WriterEvent;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::ids::{LedgerId, Position};
@@ -32,8 +33,21 @@ pub(super) enum EventKind {
     },
     Found(Token, Result<Option<Position>, ReadError>),
     Refreshed(Arc<RefreshedRecord>),
+    Listed(Box<Listed>),
+    /// The upload of an archive node has ended.
+    Archived(Option<Box<Link>>),
+    /// The metadata store allows the next background change.
+    Paced,
     /// Makes the topic's task call `on_event`, to collect outputs that a request has produced.
     Wake,
+}
+
+/// The result of a read of pages or archive nodes.
+#[derive(Debug)]
+pub(super) struct Listed {
+    pub(super) lookup: Lookup,
+    pub(super) is_background: bool,
+    pub(super) result: Result<Vec<Segment>, ListError>,
 }
 
 /// The result of one read from storage.
@@ -111,6 +125,8 @@ pub enum Output {
         /// The first matching position, or `None` if every entry precedes the target.
         result: Result<Option<Position>, ReadError>,
     },
+    /// A read of the ledger list has ended, so positions and counts may have become exact.
+    Listed,
     /// Ledgers were trimmed.
     Trimmed {
         /// The topic's new first position.

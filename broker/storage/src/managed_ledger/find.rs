@@ -1,13 +1,14 @@
 //! Searches by publish time, by message index and by size.
 //!
-//! All increase along the topic. A binary search over the first entries of the ledgers, which the topic
-//! record describes, finds the ledger. A second binary search, with single-entry reads, finds the entry. For
+//! All increase along the topic. A binary search over the first entries of the ledgers, which the ledger
+//! list describes, finds the ledger. A second binary search, with single-entry reads, finds the entry. For
 //! a ledger that is only in the object store, the object's index gives the block instead, so the search takes
 //! two requests whatever the ledger's size. That index has no sizes.
 
 use super::entry::ReadEntry;
 use super::error::ReadError;
 use super::event::{Event, EventKind, Token};
+use super::history::Wanted;
 use super::read_source::{LedgerSource, Sources};
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, Position};
@@ -21,17 +22,26 @@ pub(super) enum Goal {
     Time(u64),
     /// The entry that holds a message index, or the first above it.
     Index(u64),
-    /// The entry that holds a byte of a ledger.
-    Byte(LedgerId, u64),
+    /// The entry that holds a byte of the topic, or during the search a byte of the ledger.
+    Byte(u64),
 }
 
 impl Goal {
+    /// The ledger in which the search starts.
+    pub(super) fn wanted(self) -> Wanted {
+        match self {
+            Goal::Time(ms) => Wanted::Time(ms.saturating_sub(1)),
+            Goal::Index(index) => Wanted::Index(index),
+            Goal::Byte(byte) => Wanted::Byte(byte),
+        }
+    }
+
     fn is_reached(self, read: &ReadEntry) -> bool {
         let header = &read.entry.header;
         match self {
             Goal::Time(ms) => header.timestamp_ms >= ms,
             Goal::Index(index) => header.first_index.0 + u64::from(header.messages) > index,
-            Goal::Byte(_, offset) => header.bytes_before + read.entry.size() as u64 > offset,
+            Goal::Byte(offset) => header.bytes_before + read.entry.size() as u64 > offset,
         }
     }
 
@@ -54,9 +64,13 @@ impl Goal {
 }
 
 /// Starts a search. The result arrives as an event with `token`.
-pub(super) fn start(sources: Sources<'_>, token: Token, goal: Goal) {
+pub(super) fn start(sources: Sources<'_>, token: Token, mut goal: Goal) {
     let spans = match goal {
-        Goal::Byte(ledger, _) => Vec::from_iter(sources.state.entries_from(ledger)),
+        Goal::Byte(byte) => {
+            let (ledger, offset) = sources.state.locate_byte(byte);
+            goal = Goal::Byte(offset);
+            Vec::from_iter(sources.state.entries_from(ledger))
+        }
         _ => sources.state.search_span(|first_ms, first_index| goal.is_after(first_ms, first_index)),
     };
     let spans: Vec<_> = spans.into_iter().map(|(id, n)| (id, n, sources.of(id))).collect();

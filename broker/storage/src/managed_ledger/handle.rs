@@ -1,5 +1,6 @@
 //! [`ManagedLedger`] and its commands. Each command delegates to the write path or to the read side.
 
+use super::archiver::Archiver;
 use super::cache::TopicCache;
 use super::committed_record::CommittedRecord;
 use super::config::Retention;
@@ -7,9 +8,11 @@ use super::context::Context;
 use super::deps::Deps;
 use super::entry::{Append, ReadLimit};
 use super::error::AppendRefused;
-use super::event::{Event, EventKind, Events, Output, ReadOutcome, Token, Tokens};
+use super::event::{Event, EventKind, Events, Listed, Output, ReadOutcome, Token, Tokens};
 use super::find::{self, Goal};
+use super::history::Wanted;
 use super::jobs::{Job, OffloadChange};
+use super::list_reads::{ListReads, Waiter};
 use super::open::{self, CreateMode, OpenError};
 use super::read::{self, ReadAhead};
 use super::read_source::Sources;
@@ -33,6 +36,8 @@ pub struct ManagedLedger {
     pub(super) cx: Context,
     pub(super) writes: WritePath,
     pub(super) reads: ReadAhead,
+    pub(super) list_reads: ListReads,
+    archiver: Archiver,
     last_refresh: Arc<LastRefresh>,
     tokens: Tokens,
     /// Keeps the topic's offload metrics alive while the topic is loaded.
@@ -73,9 +78,11 @@ impl ManagedLedger {
             .as_ref()
             .map(|tier| tier.meters.for_topic(opened.state.topic_id, topic.tenant().as_str()));
         Ok(Self {
-            writes: WritePath::new(CommittedRecord::new(opened, &deps.config)),
+            writes: WritePath::new(CommittedRecord::new(opened, &deps)),
             cx: Context { deps, topic, events, cache, object_store_first: false },
             reads: ReadAhead::default(),
+            list_reads: ListReads::default(),
+            archiver: Archiver::default(),
             last_refresh: Arc::default(),
             tokens: Tokens::default(),
             meter,
@@ -101,9 +108,16 @@ impl ManagedLedger {
                 let result = result.map_err(|error| read::reclassify(self.sources(), error));
                 out.push(Output::Found { token, result });
             }
+            EventKind::Listed(listed) => self.on_listed(*listed, out),
+            EventKind::Archived(link) => self.archiver.uploaded(link),
+            EventKind::Paced => {
+                self.writes.background.grant();
+                self.writes.resume_background();
+            }
             EventKind::Wake => {}
         }
         self.writes.advance_and_report(&self.cx, out);
+        self.maintain_list();
     }
 
     /// Closes an old, idle or under-replicated ledger, and retries postponed work. Call it about once a
@@ -111,6 +125,7 @@ impl ManagedLedger {
     pub fn on_tick(&mut self, out: &mut Vec<Output>) {
         self.writes.roll_if_due(&self.cx);
         self.writes.advance_and_report(&self.cx, out);
+        self.maintain_list();
     }
 
     pub(super) fn state(&self) -> &State {
@@ -255,16 +270,19 @@ impl ManagedLedger {
     /// Reads confirmed entries sequentially, at least one and up to `limit`. If `from` is past the end of a
     /// closed ledger or was trimmed, the read starts at the next existing entry.
     pub fn read(&mut self, from: Position, limit: ReadLimit, class: ReadClass) -> ReadOutcome {
-        let sources = sources(&self.cx, &self.writes, &self.last_refresh);
-        self.reads.read(sources, &mut self.tokens, from, limit, class)
+        let token = self.tokens.issue();
+        self.serve(token, Waiter::Read(from, limit, class))
     }
 
     /// Reads individual entries, for redelivery. The result follows the order of `positions` and omits
     /// entries that are trimmed or beyond the end. It stops after the entry that reaches `bytes_max`; request
     /// the rest again. Never returns [`ReadOutcome::AtEnd`].
     pub fn read_at(&mut self, positions: &[Position], bytes_max: usize) -> ReadOutcome {
-        let sources = sources(&self.cx, &self.writes, &self.last_refresh);
-        read::read_at(sources, &mut self.tokens, positions, bytes_max)
+        let token = self.tokens.issue();
+        if self.state().list.has_gaps() {
+            return self.serve(token, Waiter::Points(positions.to_vec(), bytes_max));
+        }
+        read::read_at(self.sources(), token, positions, bytes_max)
     }
 
     /// Searches for the first entry published at or after `time_ms` (ms since 1970). Clock skew can make the
@@ -282,13 +300,97 @@ impl ManagedLedger {
     /// Searches for the last entry from which at least `bytes` remain, or else the first entry. The result is an
     /// [`Output::Found`].
     pub fn find_by_size(&mut self, bytes: u64) -> Token {
-        let (ledger, offset) = self.state().byte_leaving(bytes);
-        self.find(Goal::Byte(ledger, offset))
+        self.find(Goal::Byte(self.state().byte_leaving(bytes)))
     }
 
     fn find(&mut self, goal: Goal) -> Token {
         let token = self.tokens.issue();
-        find::start(self.sources(), token, goal);
+        self.serve(token, Waiter::Find(goal));
         token
+    }
+
+    // ---- the ledger list ----------------------------------------------------------------------------------
+
+    /// Brings a ledger into memory. It completes like a read of no entries.
+    pub fn list(&mut self, wanted: Wanted) -> ReadOutcome {
+        let token = self.tokens.issue();
+        self.serve(token, Waiter::List(wanted))
+    }
+
+    /// Starts to read the ledgers that queries have missed, and to move old ones to pages and to the archive.
+    /// [`Output::Listed`] follows each read. Call it after each batch of work.
+    pub fn maintain_list(&mut self) {
+        let list = &self.writes.record.state.list;
+        if (!list.is_paged() && list.plan_pages().is_none() && self.writes.background.lookups.is_empty())
+            || self.is_dead()
+        {
+            return;
+        }
+        let unarchived = list.unarchived() + list.run_from(list.unarchived()).len() as u64;
+        let for_offload =
+            (unarchived <= self.list_reads.offload_through.get()).then_some(Wanted::Number(unarchived));
+        let missed =
+            self.list_reads.missed.take().into_iter().chain(for_offload).filter_map(|it| list.lookup(it));
+        for lookup in self.writes.background.lookups.drain(..).chain(missed) {
+            self.list_reads.start(&self.cx, &self.writes.record, lookup, None);
+        }
+        if self.writes.may_change_layout()
+            && let Some(change) = self.archiver.next(&self.cx, &self.writes)
+        {
+            self.writes.change_layout(&self.cx, change);
+        }
+    }
+
+    /// Frees ledgers that can be read again, if that is due. Those near `in_use` stay in memory.
+    pub fn evict_ledgers(&mut self, in_use: impl Iterator<Item = LedgerId>) {
+        if self.writes.is_settled() && self.list_reads.take_eviction(&self.writes.record) {
+            self.writes.record.state.list.evict(in_use, self.list_reads.offload_through.get());
+        }
+    }
+
+    /// Starts a request, or the read of the ledger list that it needs first.
+    fn serve(&mut self, token: Token, request: Waiter) -> ReadOutcome {
+        let (cx, record) = (&self.cx, &self.writes.record);
+        if let Some(lookup) = request.lookup(&record.state) {
+            self.list_reads.start(cx, record, lookup, Some((token, request)));
+            return ReadOutcome::Pending(token);
+        }
+        let sources = sources(cx, &self.writes, &self.last_refresh);
+        match request {
+            Waiter::Read(from, limit, class) => {
+                // Without this, each read of a repaired ledger would try its former bookies first.
+                if record.repairs > 0
+                    && let Some(lookup) = record.state.list.page_lookup(from.ledger)
+                {
+                    self.list_reads.start(cx, record, lookup, None);
+                }
+                self.reads.read(sources, token, from, limit, class)
+            }
+            Waiter::Points(positions, bytes_max) => read::read_at(sources, token, &positions, bytes_max),
+            Waiter::Find(goal) => {
+                find::start(sources, token, goal);
+                ReadOutcome::Pending(token)
+            }
+            Waiter::List(_) => ReadOutcome::Ready(Vec::new()),
+        }
+    }
+
+    fn on_listed(&mut self, listed: Listed, out: &mut Vec<Output>) {
+        let is_committing = self.writes.is_committing();
+        let (waiters, result) =
+            self.list_reads.finish(&self.cx, &mut self.writes.record, is_committing, listed);
+        self.writes.resume_background();
+        out.push(Output::Listed);
+        for (token, request) in waiters {
+            out.push(match (result.clone(), request) {
+                (Err(error), Waiter::Find(_)) => Output::Found { token, result: Err(error) },
+                (Err(error), _) => Output::Read { token, result: Err(error) },
+                (Ok(()), request) => match self.serve(token, request) {
+                    ReadOutcome::Ready(entries) => Output::Read { token, result: Ok(entries) },
+                    ReadOutcome::AtEnd => Output::Read { token, result: Ok(Vec::new()) },
+                    ReadOutcome::Pending(_) => continue,
+                },
+            });
+        }
     }
 }

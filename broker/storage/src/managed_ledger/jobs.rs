@@ -1,6 +1,7 @@
 //! Requested changes of the topic record. The write path commits them one at a time, in request order.
 
 use super::event::Token;
+use super::history::LayoutChange;
 use super::side::SideChange;
 use geminga_common::ids::LedgerId;
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ pub(super) enum Job {
     Epoch(Token, u64),
     Offload(Token, Vec<OffloadChange>),
     Side(Token, Box<SideChange>),
+    Layout(Box<LayoutChange>),
     Close(Token),
     Delete(Token),
 }
@@ -28,7 +30,7 @@ impl Job {
     pub(super) fn token(&self) -> Option<Token> {
         match self {
             Job::Roll(token) => *token,
-            Job::Trim => None,
+            Job::Trim | Job::Layout(_) => None,
             Job::Terminate(t) | Job::Properties(t, _) | Job::Epoch(t, _) | Job::Close(t) | Job::Delete(t) => {
                 Some(*t)
             }

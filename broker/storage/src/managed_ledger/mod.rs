@@ -17,6 +17,9 @@
 //! | `commit` | Retries one transaction until its outcome is known |
 //! | `read`, `find` | Sequential reads with read-ahead, point reads, searches by time and index |
 //! | `read_source`, `refresh` | Reading one ledger from bookies or from the object store |
+//! | [`history`], `segment` | The list of closed ledgers, its pages and its archive |
+//! | `list_reads`, `list_writes`, `archiver` | Reading that list on demand, and changing its pages and archive |
+//! | `background` | Changes of the topic record that wait for a page or for their turn |
 //! | [`cache`] | The entry cache, with one budget for all topics |
 //! | [`offload`] | Which ledgers are due for offloading, and the reader for their upload |
 //! | [`side`] | Ledgers of derived data: the compacted view and the delay index |
@@ -26,6 +29,8 @@
 //! | [`topic_ids`] | Allocation of topic ids |
 
 mod append;
+mod archiver;
+mod background;
 pub mod cache;
 mod commit;
 mod committed_record;
@@ -39,7 +44,10 @@ mod find;
 #[cfg(any(test, feature = "test-util"))]
 pub mod fixture;
 mod handle;
+pub mod history;
 mod jobs;
+mod list_reads;
+mod list_writes;
 pub mod offload;
 mod open;
 mod queries;
@@ -47,6 +55,7 @@ mod read;
 mod read_source;
 pub mod record;
 mod refresh;
+mod segment;
 pub mod side;
 pub mod state;
 mod stats;
@@ -65,6 +74,6 @@ pub use error::{AppendFailure, AppendRefused, ChangeError, PoisonReason, ReadErr
 pub use event::{Event, Events, Output, ReadOutcome, Token};
 pub use handle::ManagedLedger;
 pub use open::{CreateMode, OpenError};
-pub use stats::{EntryTime, LedgerStats, Stats};
+pub use stats::{EntryTime, LedgerStats, LedgerWindow, Stats};
 pub use tombstones::{delete_ledgers, sweep_tombstones};
 pub use topic_ids::TopicIds;

@@ -1,12 +1,14 @@
-//! The read-only methods of [`ManagedLedger`]. None of them accesses storage.
+//! The read-only methods of [`ManagedLedger`]. None of them accesses storage. One that needs a ledger which is not in
+//! memory records that as a *miss*, and answers as [`super::state`] describes.
 
 use super::committed_record::removal_grace_ms;
 use super::config::Retention;
 use super::entry::ReadLimit;
 use super::handle::ManagedLedger;
+use super::history::Wanted;
 use super::offload::{Due, LedgerReader, LedgerTotals, Rules, due};
-use super::state::Segment;
-use super::stats::{self, EntryTime, Stats};
+use super::state::{Segment, ledger_before};
+use super::stats::{self, EntryTime, LedgerStats, LedgerWindow, Stats};
 use super::write_path::Life;
 use geminga_bookie_client::ledgers::ReplicationStatus;
 use geminga_bookie_client::record::Fragment;
@@ -34,6 +36,7 @@ impl ManagedLedger {
     /// any other ledger.
     #[must_use]
     pub fn fragments_of(&self, ledger: LedgerId) -> Option<&[Fragment]> {
+        self.need(Wanted::Ledger(ledger));
         let segment = self.state().segment(ledger)?;
         Some(if segment.offload.on_bookies() { &segment.ledger().fragments } else { &[] })
     }
@@ -126,7 +129,7 @@ impl ManagedLedger {
         self.state().stored_bytes()
     }
 
-    /// The bytes of the ledgers that are in the object store. This visits every ledger.
+    /// The bytes of the ledgers that are in the object store.
     #[must_use]
     pub fn offloaded_bytes(&self) -> u64 {
         self.state().offloaded_bytes()
@@ -146,6 +149,66 @@ impl ManagedLedger {
     }
 
     // ---- ledgers ------------------------------------------------------------------------------------------
+
+    fn need(&self, wanted: Wanted) {
+        if self.state().list.gap(wanted).is_some() {
+            self.list_reads.missed.set(Some(wanted));
+        }
+    }
+
+    /// The ledger that a query has last missed since the previous call.
+    pub fn take_missed(&self) -> Option<Wanted> {
+        self.list_reads.missed.take()
+    }
+
+    /// Whether a change of the topic record, or an upload to the archive, has yet to end.
+    #[must_use]
+    pub fn is_changing(&self) -> bool {
+        !self.writes.is_settled() || self.state().list.layout().upload.is_some()
+    }
+
+    /// Whether some closed ledgers are not in memory.
+    #[must_use]
+    pub fn has_unlisted(&self) -> bool {
+        self.state().list.has_gaps()
+    }
+
+    /// Records a miss unless the ledgers from `from` to `to`, and of the `entries` after that, are in memory.
+    pub fn need_range(&self, from: Position, to: Position, entries: u64) {
+        let (list, to) = (&self.state().list, to.max(from));
+        let run = list.get(self.clamp(from).ledger).map(|first| list.run_from(first.number()));
+        let end = (list.start().entries + self.state().rank(to).0).saturating_add(entries);
+        if let Some(last) = run.and_then(<[_]>::last).filter(|last| last.after().entries <= end) {
+            self.need(Wanted::Number(last.number() + 1));
+        }
+    }
+
+    /// The stats of some ledgers, oldest first.
+    #[must_use]
+    pub fn ledger_stats(&self, window: LedgerWindow) -> Vec<LedgerStats> {
+        let (state, list) = (self.state(), &self.state().list);
+        let closed = &list.segments()[..list.segments().partition_point(|it| it.id() <= window.through)];
+        let has_open = state.open().is_some_and(|open| open.id <= window.through);
+        let end = closed.last().map_or(list.start(), Segment::after).ledgers + u64::from(has_open);
+        let to = end.saturating_sub(window.skip);
+        let from = to.saturating_sub(window.count).max(list.start().ledgers);
+        let listed = from + list.run_from(from).len() as u64;
+        if listed < to {
+            self.need(Wanted::Number(listed));
+        }
+        self.need(Wanted::Ledger(window.through));
+        let open = stats::of_open(&self.writes).filter(|_| to > list.end().ledgers);
+        list.within(from..to).iter().map(stats::of_closed).chain(open).collect()
+    }
+
+    /// The entry that is `entries` after `from`.
+    #[must_use]
+    pub fn entry_after(&self, from: Position, entries: u64) -> Option<Position> {
+        let rank = self.state().rank(from).0.saturating_add(entries);
+        self.need(Wanted::Entry(self.state().list.start().entries.saturating_add(rank)));
+        self.need(Wanted::Ledger(from.ledger));
+        self.state().entry_after(rank)
+    }
 
     /// A counter that increases with every committed change of the topic record.
     #[must_use]
@@ -183,12 +246,13 @@ impl ManagedLedger {
     /// Whether `ledger` is a closed ledger of the topic.
     #[must_use]
     pub fn has_closed(&self, ledger: LedgerId) -> bool {
-        self.state().segment(ledger).is_some()
+        self.state().segment(ledger).is_some() || self.state().is_unlisted(ledger)
     }
 
     /// The first non-empty ledger with an id of at least `from`, and its number of confirmed entries.
     #[must_use]
     pub fn entries_from(&self, from: LedgerId) -> Option<(LedgerId, u64)> {
+        self.need(Wanted::Ledger(from));
         self.state().entries_from(from)
     }
 
@@ -240,36 +304,43 @@ impl ManagedLedger {
     /// The last stored entry before `p`.
     #[must_use]
     pub fn previous_position(&self, p: Position) -> Option<Position> {
+        self.need(Wanted::Ledger(ledger_before(p)));
         self.state().previous(p)
     }
 
     /// The first stored entry at or after `p`, or the end position.
     #[must_use]
     pub fn clamp(&self, p: Position) -> Position {
-        self.state().clamp(p)
+        let p = self.state().clamp(p);
+        self.need(Wanted::Ledger(p.ledger));
+        p
     }
 
     /// Entries from `a` (inclusive) to `b` (exclusive).
     #[must_use]
     pub fn entries_between(&self, a: Position, b: Position) -> u64 {
+        [a, b].iter().for_each(|at| self.need(Wanted::Ledger(at.ledger)));
         self.state().rank(b).0.saturating_sub(self.state().rank(a).0)
     }
 
     /// Bytes from `a` to `b`. Exact for whole ledgers, estimated from the mean entry size within a ledger.
     #[must_use]
     pub fn size_between(&self, a: Position, b: Position) -> u64 {
+        [a, b].iter().for_each(|at| self.need(Wanted::Ledger(at.ledger)));
         self.state().rank(b).1.saturating_sub(self.state().rank(a).1)
     }
 
     /// Messages from `a` to `b`. Exact for whole ledgers, estimated from the mean batch size within a ledger.
     #[must_use]
     pub fn messages_between(&self, a: Position, b: Position) -> u64 {
+        [a, b].iter().for_each(|at| self.need(Wanted::Ledger(at.ledger)));
         self.state().index_rank(b).saturating_sub(self.state().index_rank(a))
     }
 
     /// The first position that is at most `bytes` from the end, estimated like [`Self::size_between`].
     #[must_use]
     pub fn position_leaving(&self, bytes: u64) -> Position {
+        self.need(Wanted::Byte(self.state().byte_leaving(bytes)));
         self.state().position_leaving(bytes)
     }
 
@@ -316,8 +387,17 @@ impl ManagedLedger {
     /// The uploads, and the deletions from bookies, that the topic should do now. See [`due`].
     #[must_use]
     pub fn offload_due(&self, rules: &Rules, retry_at: impl Fn(LedgerId) -> Option<u64>) -> Due {
-        let open_bytes = self.state().open().map_or(0, |open| open.confirmed_bytes);
-        due(self.state().segments(), open_bytes, rules, self.cx.deps.clock.wall_ms(), retry_at)
+        let (list, now_ms) = (&self.state().list, self.cx.deps.clock.wall_ms());
+        let (run, end_bytes) =
+            (list.run_from(list.unarchived()), list.start().bytes + self.state().totals().1);
+        let Some(last) = run.last() else { return Due::default() };
+        let selected = run.iter().rfind(|it| rules.selects(it, end_bytes - it.before.bytes, now_ms));
+        let through = selected.map_or(0, |it| it.number() + 1).max(list.layout().offload_end);
+        self.list_reads.offload_through.set(through);
+        if last.number() < through && last.after() != list.end() {
+            return Due { awaits_pages: true, ..Due::default() };
+        }
+        due(run, end_bytes - last.after().bytes, rules, now_ms, retry_at)
     }
 
     /// Whether `ledger` is a closed ledger of the topic that is not in the object store.

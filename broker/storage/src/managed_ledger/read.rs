@@ -8,7 +8,7 @@
 use super::config::Config;
 use super::entry::{ReadEntry, ReadLimit};
 use super::error::ReadError;
-use super::event::{Event, EventKind, Fetched, Output, ReadOutcome, Token, Tokens};
+use super::event::{Event, EventKind, Fetched, Output, ReadOutcome, Token};
 use super::read_source::{LedgerSource, Sources};
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::ids::{EntryId, LedgerId, Position};
@@ -40,7 +40,7 @@ impl ReadAhead {
     pub(super) fn read(
         &mut self,
         sources: Sources<'_>,
-        tokens: &mut Tokens,
+        token: Token,
         from: Position,
         limit: ReadLimit,
         class: ReadClass,
@@ -55,7 +55,6 @@ impl ReadAhead {
             }
             return ReadOutcome::Ready(run);
         }
-        let token = tokens.issue();
         let config = &sources.cx.deps.config;
         let window = self.window_at(from, config).max(limit.bytes.min(config.read_ahead_max));
         self.fetch(sources, from, window, class, Some((token, limit)));
@@ -79,6 +78,7 @@ impl ReadAhead {
         let next = sources.state.clamp(block_end);
         if self.windows.contains_key(&next)
             && next < sources.state.end()
+            && !sources.state.is_unlisted(next.ledger)
             && !self.in_flight.contains_key(&next)
             && sources.cx.cache.get(next, ReadLimit::ONE).is_none()
         {
@@ -160,7 +160,7 @@ impl ReadAhead {
 /// Implements `ManagedLedger::read_at`.
 pub(super) fn read_at(
     sources: Sources<'_>,
-    tokens: &mut Tokens,
+    token: Token,
     positions: &[Position],
     bytes_max: usize,
 ) -> ReadOutcome {
@@ -183,7 +183,6 @@ pub(super) fn read_at(
     let missing = parts.iter().filter_map(|part| part.as_ref().err().map(|p| p.ledger));
     let by_ledger: HashMap<LedgerId, LedgerSource> =
         missing.map(|ledger| (ledger, sources.of(ledger))).collect();
-    let token = tokens.issue();
     let events = sources.cx.events.clone();
     sources.cx.deps.tasks.spawn("replay read", OnFailure::StopProcess, async move {
         let mut fetched = 0;
@@ -208,7 +207,9 @@ pub(super) fn reclassify(sources: Sources<'_>, error: ReadError) -> ReadError {
         {
             ReadError::Trimmed(first)
         }
-        ReadError::Missing(p) if sources.of(p.ledger).has_object() => ReadError::Unavailable(p),
+        ReadError::Missing(p) if sources.state.is_unlisted(p.ledger) || sources.of(p.ledger).has_object() => {
+            ReadError::Unavailable(p)
+        }
         other => other,
     }
 }

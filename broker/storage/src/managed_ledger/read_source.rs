@@ -82,8 +82,8 @@ impl Sources<'_> {
     /// The offloaded ledgers to prefetch after `ledger`. Stops at the first ledger that is on bookies, or at
     /// the prefetch limit.
     pub(super) fn prefetch_targets(&self, ledger: LedgerId) -> Vec<Target> {
-        let segments = self.state.segments();
-        let behind = &segments[segments.partition_point(|segment| segment.id() <= ledger)..];
+        let behind =
+            self.state.segment(ledger).map_or(&[][..], |it| self.state.list.run_from(it.number() + 1));
         let mut bytes = 0;
         let ahead = behind.iter().take(AHEAD_MAX).take_while(|segment| {
             let is_near = bytes < WINDOW_MAX;

@@ -3,15 +3,16 @@
 //!
 //! Decoding rejects an unknown version and an inconsistent list of ledgers.
 
+pub use super::error::RecordError;
+use super::history::format::{StoredLayout, StoredSegment, parse_list, store_list};
 use super::side::objects::StoredObject;
 use super::side::summary::Summary;
 use super::side::{Purpose, SideLedger};
-use super::state::{OpenTail, Segment, State};
+use super::state::{OpenTail, State};
 use bytes::Bytes;
-use geminga_bookie_client::record::{self as ledger_record, ClosedLedger};
+use geminga_bookie_client::record::ClosedLedger;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, Position, TopicId};
 use geminga_offload::state::OffloadState;
-use geminga_offload::state_encoding::StoredError;
 use prost::Message;
 use std::collections::BTreeMap;
 
@@ -22,26 +23,8 @@ const VERSION: u32 = 1;
 const VERSION_OFFLOAD: u32 = 2;
 /// Version of a topic record with side ledgers.
 const VERSION_SIDE: u32 = 3;
-
-/// Why a record cannot be decoded.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum RecordError {
-    /// Invalid protobuf.
-    #[error("cannot decode the topic record: {0}")]
-    Malformed(#[from] prost::DecodeError),
-    /// A closed ledger in the record cannot be decoded.
-    #[error(transparent)]
-    Ledger(#[from] ledger_record::DecodeError),
-    /// The record has a format version that this build does not know.
-    #[error("unsupported topic record version {0}")]
-    Version(u32),
-    /// A ledger's offload state cannot be decoded.
-    #[error(transparent)]
-    Offload(#[from] StoredError),
-    /// The record decodes but breaks a rule of the format.
-    #[error("topic record is inconsistent: {0}")]
-    Inconsistent(&'static str),
-}
+/// Version of a topic record that refers to pages or to an archive.
+const VERSION_PAGED: u32 = 4;
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredTopic {
@@ -83,6 +66,8 @@ struct StoredTopic {
     side: Vec<StoredSide>,
     #[prost(message, repeated, tag = "30")]
     side_objects: Vec<StoredObject>,
+    #[prost(message, optional, tag = "18")]
+    layout: Option<StoredLayout>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -120,23 +105,6 @@ impl StoredSide {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct StoredSegment {
-    /// The ledger's metadata, encoded by `ClosedLedger::encode`.
-    #[prost(bytes = "bytes", tag = "1")]
-    ledger: Bytes,
-    #[prost(uint64, tag = "2")]
-    first_index: u64,
-    #[prost(uint64, tag = "3")]
-    first_publish_ms: u64,
-    #[prost(uint64, tag = "4")]
-    closed_ms: u64,
-    /// The ledger's offload state, encoded by `OffloadState::encode`. Absent while the ledger is only on
-    /// bookies.
-    #[prost(bytes = "bytes", optional, tag = "5")]
-    offload: Option<Bytes>,
-}
-
-#[derive(Clone, PartialEq, Message)]
 struct StoredOpen {
     #[prost(uint64, tag = "1")]
     id: u64,
@@ -162,13 +130,7 @@ struct StoredTombstone {
 #[must_use]
 pub fn encode(state: &State, op_id: u64) -> Bytes {
     let open = state.open();
-    let segment = |s: &Segment| StoredSegment {
-        ledger: s.ledger().encode(),
-        first_index: s.first_index.0,
-        first_publish_ms: s.first_publish_ms,
-        closed_ms: s.closed_ms,
-        offload: s.offload.encode(),
-    };
+    let (segments, layout) = store_list(&state.list);
     let offloads = state.segments().iter().any(|s| s.offload != OffloadState::Bookies);
     // The record says nothing about the entries of the open ledger. Recovery determines them.
     let last = match (open, state.last) {
@@ -179,6 +141,7 @@ pub fn encode(state: &State, op_id: u64) -> Bytes {
     };
     StoredTopic {
         version: match (state.side.is_empty(), offloads) {
+            _ if layout.is_some() => VERSION_PAGED,
             (false, _) => VERSION_SIDE,
             (true, true) => VERSION_OFFLOAD,
             (true, false) => VERSION,
@@ -186,7 +149,8 @@ pub fn encode(state: &State, op_id: u64) -> Bytes {
         topic_id: state.topic_id.0,
         writer_epoch: state.writer_epoch.0,
         op_id,
-        segments: state.segments().iter().map(segment).collect(),
+        segments,
+        layout,
         open: open.map(|o| StoredOpen { id: o.id.0, first_index: o.first_index.0, created_ms: o.created_ms }),
         next_index: open.map_or(state.next_index.0, |o| o.first_index.0),
         topic_epoch: state.topic_epoch,
@@ -223,49 +187,19 @@ pub fn decode(bytes: &[u8]) -> Result<(State, u64), RecordError> {
     state.batch = state.last.zip(stored.last_batch);
     state.side_objects = stored.side_objects.iter().map(StoredObject::parse).collect::<Result<_, _>>()?;
     state.side = stored.side.into_iter().map(StoredSide::parse).collect::<Result<_, _>>()?;
-    let mut segments = Vec::with_capacity(stored.segments.len());
-    for s in stored.segments {
-        let ledger = ClosedLedger::decode(&s.ledger)?;
-        let segment = Segment::new(ledger, MessageIndex(s.first_index), s.first_publish_ms, s.closed_ms);
-        let mut segment = segment
-            .ok_or(RecordError::Inconsistent("the topic record lists a closed ledger without entries"))?;
-        if let Some(offload) = &s.offload {
-            segment.offload = OffloadState::decode(offload)?;
-        }
-        segments.push(segment);
-    }
     let open = stored.open.map(|o| {
         OpenTail::new(LedgerId(o.id), MessageIndex(o.first_index), o.created_ms, std::time::Duration::ZERO)
     });
-    if !state.set_chain(segments, open) {
+    if !state.set_list(parse_list(stored.segments, stored.layout)?, open) {
         return Err(RecordError::Inconsistent("ledger ids are not ascending"));
     }
     Ok((state, stored.op_id))
 }
 
-/// The closed ledgers of a topic record that are stored on bookies. Ledgers that are only in the object store
-/// are omitted.
-///
-/// # Errors
-/// As [`decode`].
-pub fn closed_ledgers(bytes: &[u8]) -> Result<Vec<ClosedLedger>, RecordError> {
-    let (stored, mut held) = (known(bytes)?, Vec::new());
-    for segment in stored.segments {
-        let offload = segment.offload.as_ref().map(|offload| OffloadState::decode(offload)).transpose()?;
-        if offload.is_none_or(|offload| offload.on_bookies()) {
-            held.push(ClosedLedger::decode(&segment.ledger)?);
-        }
-    }
-    for side in stored.side {
-        held.push(ClosedLedger::decode(&side.ledger)?);
-    }
-    Ok(held)
-}
-
 /// Decodes the protobuf message of a topic record, and rejects an unknown format version.
 fn known(bytes: &[u8]) -> Result<StoredTopic, RecordError> {
     let stored = StoredTopic::decode(bytes)?;
-    if ![VERSION, VERSION_OFFLOAD, VERSION_SIDE].contains(&stored.version) {
+    if !(VERSION..=VERSION_PAGED).contains(&stored.version) {
         return Err(RecordError::Version(stored.version));
     }
     Ok(stored)

@@ -66,7 +66,15 @@ impl BookieReader {
     async fn moved(&self, known: &LedgerView) -> Option<LedgerView> {
         let (stored, fresh) = self.refresh().await;
         let stored = stored?;
-        let now = stored.state.closed_ledgers().find(|ledger| ledger.id == known.id)?.view();
+        let inline = stored.state.closed_ledgers().find(|ledger| ledger.id == known.id);
+        let now = match inline {
+            Some(ledger) => ledger.view(),
+            None => {
+                let mut list = stored.state.list.clone();
+                self.deps.list_source(stored.state.list_id()).load_page(&mut list, known.id).await.ok()?;
+                list.get(known.id)?.ledger().view()
+            }
+        };
         if fresh {
             (self.events)(Event(EventKind::Refreshed(stored)));
         }

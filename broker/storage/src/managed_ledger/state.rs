@@ -5,17 +5,22 @@
 //! across segments (closed ledgers). A segment is never empty, because an empty ledger is deleted; position
 //! arithmetic relies on this.
 //!
+//! Older ledgers may be missing from memory. In such a gap, every ledger id counts as a ledger of unknown length, so
+//! that no position skips an entry. Estimates there err towards keeping messages.
+//!
 //! A [`Change`] is applied twice: to a copy of the state, to encode the record to commit, and to the live
 //! state once the commit is confirmed. The copy cannot replace the live state, because appends continue in
 //! between.
 
 use super::config::{Config, Retention};
+use super::history::{LayoutChange, LedgerList, Wanted};
+pub use super::segment::{Segment, Start, Totals};
 use super::side::{ObjectChange, SideLedger, SideObject};
+use crate::span::Span;
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_common::clock::Mono;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, Position, TopicId};
 use geminga_offload::state::OffloadState;
-use geminga_offload::writer::LedgerTotals;
 use std::collections::BTreeMap;
 
 /// The largest backward step of the wall clock that counts as jitter. Timestamps then stand still, so that
@@ -25,71 +30,6 @@ const CLOCK_JITTER_MS: u64 = 60_000;
 
 /// The largest difference between a producer's clock and ours at which its publish time is still used.
 const SKEW_MS: u64 = 30_000;
-
-/// A closed, non-empty ledger of a topic. Unrelated to a bookie's segment files.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Segment {
-    ledger: ClosedLedger,
-    last: EntryId,
-    /// The topic-wide index of the ledger's first message.
-    pub first_index: MessageIndex,
-    /// Timestamp of the ledger's first entry in ms. For a recovered ledger, a lower bound.
-    pub first_publish_ms: u64,
-    /// When the ledger was closed, in ms since 1970.
-    pub closed_ms: u64,
-    /// Whether the ledger is on bookies, in the object store or being uploaded.
-    pub offload: OffloadState,
-}
-
-impl Segment {
-    /// Wraps a closed ledger. Returns `None` if the ledger is empty.
-    #[must_use]
-    pub fn new(
-        ledger: ClosedLedger,
-        first_index: MessageIndex,
-        first_publish_ms: u64,
-        closed_ms: u64,
-    ) -> Option<Self> {
-        let last = ledger.last?;
-        Some(Self { ledger, last, first_index, first_publish_ms, closed_ms, offload: OffloadState::Bookies })
-    }
-
-    /// The closed ledger's metadata, including its ensembles.
-    #[must_use]
-    pub fn ledger(&self) -> &ClosedLedger {
-        &self.ledger
-    }
-
-    /// The ledger's id.
-    #[must_use]
-    pub fn id(&self) -> LedgerId {
-        self.ledger.id
-    }
-
-    /// The id of the ledger's last entry.
-    #[must_use]
-    pub fn last(&self) -> EntryId {
-        self.last
-    }
-
-    /// The ledger's entry count and length, which its offloaded object must match.
-    #[must_use]
-    pub fn closed(&self) -> LedgerTotals {
-        LedgerTotals { entries: self.entries(), length: self.bytes() }
-    }
-
-    /// The number of entries in the ledger.
-    #[must_use]
-    pub fn entries(&self) -> u64 {
-        self.last.0 + 1
-    }
-
-    /// The total bytes of the ledger's entry headers and payloads.
-    #[must_use]
-    pub fn bytes(&self) -> u64 {
-        self.ledger.length
-    }
-}
 
 /// The open ledger at the end of the chain.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -158,6 +98,8 @@ pub struct Change {
     pub side_removed: Vec<LedgerId>,
     /// Changes the side objects.
     pub side_objects: Option<Box<ObjectChange>>,
+    /// Moves ledgers to pages or to the archive.
+    pub layout: Option<LayoutChange>,
 }
 
 /// The content of the topic record, plus the progress of the open ledger.
@@ -190,9 +132,8 @@ pub struct State {
     pub side: Vec<SideLedger>,
     /// The copies of the topic's derived state in the object store.
     pub side_objects: Vec<SideObject>,
-    segments: Vec<Segment>,
-    /// For each closed ledger, the total entries and bytes of all earlier ones.
-    sums: Vec<(u64, u64)>,
+    /// The closed ledgers.
+    pub list: LedgerList,
     open: Option<OpenTail>,
 }
 
@@ -214,8 +155,7 @@ impl State {
             last_stamp_ms: 0,
             side: Vec::new(),
             side_objects: Vec::new(),
-            segments: Vec::new(),
-            sums: Vec::new(),
+            list: LedgerList::default(),
             open: None,
         }
     }
@@ -224,11 +164,15 @@ impl State {
     /// which means that the record is corrupt.
     #[must_use]
     pub fn set_chain(&mut self, segments: Vec<Segment>, open: Option<OpenTail>) -> bool {
+        self.set_list(LedgerList::of(segments), open)
+    }
+
+    pub(super) fn set_list(&mut self, list: LedgerList, open: Option<OpenTail>) -> bool {
+        let segments = list.segments();
         let rising = segments.windows(2).all(|w| w[0].id() < w[1].id());
         let open_last = open.as_ref().is_none_or(|o| segments.last().is_none_or(|s| s.id() < o.id));
-        self.segments = segments;
+        self.list = list;
         self.open = open;
-        self.sum_up();
         rising && open_last
     }
 
@@ -237,28 +181,43 @@ impl State {
     /// returns false.
     #[must_use]
     pub fn adopt(&mut self, stored: &State) -> bool {
-        let same = (self.segments.len(), self.side.len()) == (stored.segments.len(), stored.side.len())
+        let sizes = |state: &State| (state.list.count(), state.list.inline().len(), state.side.len());
+        let same = sizes(self) == sizes(stored)
             && self.closed_ledgers().zip(stored.closed_ledgers()).all(|(a, b)| a.differs_only_by_repair(b));
         if same {
-            let side = self.side.iter_mut().map(|side| &mut side.ledger);
-            let own = self.segments.iter_mut().map(|segment| &mut segment.ledger).chain(side);
-            for (own, moved) in own.zip(stored.closed_ledgers()) {
-                own.fragments.clone_from(&moved.fragments);
-                own.repair.clone_from(&moved.repair);
+            self.side
+                .iter_mut()
+                .zip(&stored.side)
+                .for_each(|(own, moved)| own.ledger.clone_from(&moved.ledger));
+            for moved in stored.list.inline() {
+                self.list.get_mut(moved.id()).into_iter().for_each(|own| own.set_repaired(moved.ledger()));
             }
+            self.list.invalidate_pages();
         }
         same
     }
 
-    /// All closed ledgers, including side ledgers.
+    /// The closed ledgers that the topic record itself lists, including side ledgers.
     pub fn closed_ledgers(&self) -> impl Iterator<Item = &ClosedLedger> {
-        self.segments.iter().map(Segment::ledger).chain(self.side.iter().map(|side| &side.ledger))
+        self.list.inline().iter().map(Segment::ledger).chain(self.side.iter().map(|side| &side.ledger))
     }
 
-    /// Closed ledgers, oldest first.
+    /// Names the topic's pages. The id is not enough, because a rebuilt topic may share it with another.
+    #[must_use]
+    pub fn list_id(&self) -> (TopicId, u64) {
+        (self.topic_id, self.created_ms)
+    }
+
+    /// Whether a ledger id lies in a gap of the list in memory.
+    #[must_use]
+    pub fn is_unlisted(&self, ledger: LedgerId) -> bool {
+        self.list.gap(Wanted::Ledger(ledger)).is_some()
+    }
+
+    /// The closed ledgers that are in memory, oldest first. They include the first and the last.
     #[must_use]
     pub fn segments(&self) -> &[Segment] {
-        &self.segments
+        self.list.segments()
     }
 
     /// The open ledger.
@@ -271,16 +230,7 @@ impl State {
     #[must_use]
     pub fn highest_ledger(&self) -> Option<LedgerId> {
         let open = self.open.as_ref().map(|o| o.id);
-        open.or(self.segments.last().map(Segment::id)).max(self.last.map(|p| p.ledger))
-    }
-
-    fn sum_up(&mut self) {
-        let mut sum = (0, 0);
-        self.sums.clear();
-        for segment in &self.segments {
-            self.sums.push(sum);
-            sum = (sum.0 + segment.entries(), sum.1 + segment.bytes());
-        }
+        open.or(self.segments().last().map(Segment::id)).max(self.last.map(|p| p.ledger))
     }
 
     /// Applies a change of the topic record, such as a rollover or a trim, to this state.
@@ -291,7 +241,7 @@ impl State {
         if let Some((closed, closed_ms)) = &change.close {
             self.close(closed.clone(), *closed_ms);
         }
-        self.segments.drain(..change.trim);
+        self.list.trim(change.trim);
         if let Some(open) = &change.open {
             assert!(self.open.is_none(), "one open ledger at most");
             assert!(Some(open.id) > self.highest_ledger(), "ledger ids of a topic must increase");
@@ -306,14 +256,12 @@ impl State {
             self.topic_epoch = change.topic_epoch;
         }
         for (ledger, offload) in &change.offload {
-            if let Ok(at) = self.segments.binary_search_by_key(ledger, Segment::id) {
-                self.segments[at].offload = offload.clone();
-            }
+            self.list.set_offload(*ledger, offload.clone());
         }
+        change.layout.iter().for_each(|layout| self.list.change_layout(layout));
         self.side.retain(|side| !change.side_removed.contains(&side.ledger.id));
         change.side_objects.iter().for_each(|change| change.apply(&mut self.side_objects));
         self.side.extend(change.side_added.clone());
-        self.sum_up();
     }
 
     fn close(&mut self, closed: ClosedLedger, closed_ms: u64) {
@@ -323,7 +271,9 @@ impl State {
             self.last = Some(Position::new(closed.id, last));
         }
         let first_publish = open.first_publish_ms.unwrap_or(open.created_ms);
-        self.segments.extend(Segment::new(closed, open.first_index, first_publish, closed_ms));
+        if let Some(segment) = Segment::new(closed, open.first_index, first_publish, closed_ms) {
+            self.list.push(segment);
+        }
     }
 
     // ---- appends ------------------------------------------------------------------------------------------
@@ -414,8 +364,11 @@ impl State {
     /// The first ledger with an id of at least `from` that holds confirmed entries, and how many.
     #[must_use]
     pub fn entries_from(&self, from: LedgerId) -> Option<(LedgerId, u64)> {
-        let at = self.segments.partition_point(|segment| segment.id() < from);
-        let closed = self.segments.get(at).map(|segment| (segment.id(), segment.entries()));
+        if self.is_unlisted(from) {
+            return Some((from, Span::UNKNOWN));
+        }
+        let at = self.segments().partition_point(|segment| segment.id() < from);
+        let closed = self.segments().get(at).map(|segment| (segment.id(), segment.entries()));
         let open =
             || self.open.as_ref().filter(|o| o.id >= from && o.confirmed > 0).map(|o| (o.id, o.confirmed));
         closed.or_else(open)
@@ -424,7 +377,7 @@ impl State {
     /// Looks up one of the topic's closed ledgers by id.
     #[must_use]
     pub fn segment(&self, ledger: LedgerId) -> Option<&Segment> {
-        self.segments.binary_search_by_key(&ledger, Segment::id).ok().map(|i| &self.segments[i])
+        self.list.get(ledger)
     }
 
     /// The open ledger, once it has a confirmed entry. No position may name it earlier: an empty ledger is
@@ -447,7 +400,7 @@ impl State {
     /// The first stored entry, or the end position if there is none.
     #[must_use]
     pub fn first(&self) -> Position {
-        match self.segments.first() {
+        match self.segments().first() {
             Some(segment) => Position::new(segment.id(), EntryId(0)),
             None => self.open_with_entries().map_or_else(|| self.end(), |o| Position::new(o.id, EntryId(0))),
         }
@@ -457,11 +410,13 @@ impl State {
     /// ledgers.
     #[must_use]
     pub fn clamp(&self, p: Position) -> Position {
-        let at = self.segments.partition_point(|s| s.id() < p.ledger);
-        match self.segments.get(at) {
+        let at = self.segments().partition_point(|s| s.id() < p.ledger);
+        match self.segments().get(at) {
+            Some(_) if self.is_unlisted(p.ledger) => p,
             Some(s) if s.id() > p.ledger => Position::new(s.id(), EntryId(0)),
             Some(s) if p.entry <= s.last() => p,
-            Some(_) => match self.segments.get(at + 1) {
+            Some(_) if self.is_unlisted(p.ledger.next()) => Position::new(p.ledger.next(), EntryId(0)),
+            Some(_) => match self.segments().get(at + 1) {
                 Some(next) => Position::new(next.id(), EntryId(0)),
                 None => self.clamp_open(LedgerId(0), p.entry),
             },
@@ -483,7 +438,7 @@ impl State {
         self.clamp(Position::new(p.ledger, p.entry.next()))
     }
 
-    /// The last stored entry before `p`.
+    /// The last stored entry before `p`, unless its ledger is not in memory.
     #[must_use]
     pub fn previous(&self, p: Position) -> Option<Position> {
         let within = |last: u64| p.entry.previous().map(|e| Position::new(p.ledger, e.min(EntryId(last))));
@@ -498,20 +453,28 @@ impl State {
         if let Some(segment) = self.segment(p.ledger).filter(|_| p.entry.0 > 0) {
             return within(segment.last().0);
         }
-        let before = self.segments.partition_point(|s| s.id() < p.ledger);
-        before.checked_sub(1).map(|i| Position::new(self.segments[i].id(), self.segments[i].last()))
+        if self.is_unlisted(ledger_before(p)) {
+            return None;
+        }
+        let before = self.segments().partition_point(|s| s.id() < p.ledger);
+        before.checked_sub(1).map(|i| Position::new(self.segments()[i].id(), self.segments()[i].last()))
     }
 
     /// The entries and bytes before `p`. Within a ledger, bytes are estimated from the mean entry size.
     #[must_use]
     pub fn rank(&self, p: Position) -> (u64, u64) {
         let p = self.clamp(p);
-        let at = self.segments.partition_point(|s| s.id() < p.ledger);
+        let at = self.segments().partition_point(|s| s.id() < p.ledger);
         let share = |bytes: u64, entries: u64| {
             (u128::from(bytes) * u128::from(p.entry.0) / u128::from(entries.max(1))) as u64
         };
-        if let Some(s) = self.segments.get(at).filter(|s| s.id() == p.ledger) {
-            let (entries, bytes) = self.sums[at];
+        if let Some((before, after)) = self.list.gap(Wanted::Ledger(p.ledger)) {
+            let is_at_start = p == Position::new(before.id().next(), EntryId(0));
+            let bytes = if is_at_start { before.after().bytes } else { after.before.bytes };
+            return self.since_start(Totals { bytes, ..before.after() });
+        }
+        if let Some(s) = self.segments().get(at).filter(|s| s.id() == p.ledger) {
+            let (entries, bytes) = self.since_start(s.before);
             let into = p.entry.0.min(s.entries());
             return (entries + into, bytes + share(s.bytes(), s.entries()).min(s.bytes()));
         }
@@ -526,15 +489,20 @@ impl State {
     #[must_use]
     pub fn index_rank(&self, p: Position) -> u64 {
         let p = self.clamp(p);
-        let at = self.segments.partition_point(|s| s.id() < p.ledger);
+        let at = self.segments().partition_point(|s| s.id() < p.ledger);
         let open_first = self.open.as_ref().map(|o| o.first_index.0);
         let share = |from: u64, to: u64, entries: u64| {
             let messages = u128::from(to.saturating_sub(from));
             from + (messages * u128::from(p.entry.0.min(entries)) / u128::from(entries.max(1))) as u64
         };
-        if let Some(s) = self.segments.get(at).filter(|s| s.id() == p.ledger) {
-            let next = self.segments.get(at + 1).map(|n| n.first_index.0).or(open_first);
-            return share(s.first_index.0, next.unwrap_or(self.next_index.0), s.entries());
+        if let Some((before, _)) = self.list.gap(Wanted::Ledger(p.ledger)) {
+            return before.first_index.0 + before.entries();
+        }
+        if let Some(s) = self.segments().get(at).filter(|s| s.id() == p.ledger) {
+            let next =
+                self.segments().get(at + 1).map(|n| (n.first_index.0, n.before.entries - s.before.entries));
+            let (to, entries) = next.unwrap_or((open_first.unwrap_or(self.next_index.0), s.entries()));
+            return share(s.first_index.0, to, entries);
         }
         match self.open.as_ref().filter(|o| o.id == p.ledger) {
             Some(o) => share(o.first_index.0, self.next_index.0, o.sent),
@@ -543,10 +511,24 @@ impl State {
     }
 
     fn totals_closed(&self) -> (u64, u64) {
-        match (self.sums.last(), self.segments.last()) {
-            (Some(sum), Some(s)) => (sum.0 + s.entries(), sum.1 + s.bytes()),
-            _ => (0, 0),
-        }
+        self.since_start(self.list.end())
+    }
+
+    fn since_start(&self, totals: Totals) -> (u64, u64) {
+        let start = self.list.start();
+        (totals.entries - start.entries, totals.bytes - start.bytes)
+    }
+
+    /// The entry that follows this many others, unless its ledger is not in memory.
+    #[must_use]
+    pub fn entry_after(&self, entries: u64) -> Option<Position> {
+        let rank = self.list.start().entries.saturating_add(entries);
+        let (ledger, before) =
+            match self.segments().get(self.segments().partition_point(|s| s.after().entries <= rank)) {
+                Some(segment) => (segment.id(), segment.before),
+                None => (self.open.as_ref().filter(|_| entries < self.totals().0)?.id, self.list.end()),
+            };
+        Some(Position::new(ledger, EntryId(rank.checked_sub(before.entries)?)))
     }
 
     /// The total stored entries and bytes.
@@ -565,7 +547,7 @@ impl State {
     /// The bytes of the ledgers that have a verified copy in the object store.
     #[must_use]
     pub fn offloaded_bytes(&self) -> u64 {
-        self.segments.iter().filter(|ledger| ledger.offload.object().is_some()).map(Segment::bytes).sum()
+        self.list.layout().offloaded_bytes
     }
 
     /// The ledgers to search, with their entry counts: the last ledger whose first entry satisfies `before`,
@@ -575,12 +557,12 @@ impl State {
     pub fn search_span(&self, before: impl Fn(u64, MessageIndex) -> bool) -> Vec<(LedgerId, u64)> {
         let open = self.open_with_entries();
         let mut spans: Vec<(LedgerId, u64)> = Vec::with_capacity(2);
-        let k = self.segments.partition_point(|s| before(s.first_publish_ms, s.first_index));
+        let k = self.segments().partition_point(|s| before(s.first_publish_ms, s.first_index));
         let from = k.saturating_sub(1);
-        let open_before = k == self.segments.len()
+        let open_before = k == self.segments().len()
             && open.is_some_and(|o| before(o.first_publish_ms.unwrap_or(o.created_ms), o.first_index));
         if !open_before {
-            spans.extend(self.segments[from..].iter().take(2).map(|s| (s.id(), s.entries())));
+            spans.extend(self.segments()[from..].iter().take(2).map(|s| (s.id(), s.entries())));
         }
         if spans.len() < 2 {
             spans.extend(open.map(|o| (o.id, o.confirmed)));
@@ -592,10 +574,10 @@ impl State {
 
     /// The closed ledgers that trimming may remove. A terminated topic keeps its last ledger, as in Pulsar.
     fn trimmable(&self) -> &[Segment] {
-        &self.segments[..self.segments.len().saturating_sub(usize::from(self.terminated))]
+        &self.segments()[..self.segments().len().saturating_sub(usize::from(self.terminated))]
     }
 
-    /// How many of the oldest closed ledgers to trim, at most `max`. A ledger qualifies if it lies entirely
+    /// How many of the oldest ledgers in memory to trim, at most `max`. A ledger qualifies if it lies entirely
     /// below `floor` and retention does not keep it. `floor` is the lowest position that a cursor needs
     /// according to its *persisted* state. `None` means that there are no cursors, so everything counts as
     /// consumed.
@@ -607,19 +589,21 @@ impl State {
         now_ms: u64,
         max: usize,
     ) -> usize {
-        let mut left = self.totals().1;
-        let mut count = 0;
-        for segment in self.trimmable().iter().take(max) {
-            let consumed = floor.is_none_or(|f| Position::new(segment.id(), segment.last()) < f);
-            let old = retention.time_ms.is_some_and(|t| now_ms.saturating_sub(segment.closed_ms) >= t);
-            let over = retention.size_bytes.is_some_and(|s| left - segment.bytes() >= s);
-            if !consumed || !(old || over) {
-                break;
-            }
-            left -= segment.bytes();
-            count += 1;
-        }
-        count
+        self.segments().iter().take(max).take_while(|it| self.may_trim(it, floor, retention, now_ms)).count()
+    }
+
+    pub(super) fn may_trim(
+        &self,
+        segment: &Segment,
+        floor: Option<Position>,
+        retention: Retention,
+        now_ms: u64,
+    ) -> bool {
+        let consumed = floor.is_none_or(|f| Position::new(segment.id(), segment.last()) < f);
+        let old = retention.time_ms.is_some_and(|t| now_ms.saturating_sub(segment.closed_ms) >= t);
+        let over =
+            retention.size_bytes.is_some_and(|s| self.totals().1 - self.since_start(segment.after()).1 >= s);
+        consumed && (old || over) && self.trimmable().last().is_some_and(|last| segment.id() <= last.id())
     }
 
     /// When the first closed ledger can be trimmed, in ms since 1970. Returns `None` if the passing of time
@@ -634,21 +618,27 @@ impl State {
         retention.time_ms.filter(|_| consumed).map(|time| first.closed_ms.saturating_add(time))
     }
 
-    /// The ledger, and the offset in it, that is `bytes` before the end.
-    pub(super) fn byte_leaving(&self, bytes: u64) -> (LedgerId, u64) {
-        let skip = self.totals().1.saturating_sub(bytes);
-        let after = self.sums.partition_point(|sum| sum.1 <= skip);
-        match (self.open_with_entries().zip(skip.checked_sub(self.totals_closed().1)), after.checked_sub(1)) {
+    /// The total bytes before the byte that is `bytes` before the end.
+    pub(super) fn byte_leaving(&self, bytes: u64) -> u64 {
+        self.list.start().bytes + self.totals().1.saturating_sub(bytes)
+    }
+
+    /// The ledger of a result of [`Self::byte_leaving`], and the offset in it. In a gap, the ledger before that.
+    pub(super) fn locate_byte(&self, byte: u64) -> (LedgerId, u64) {
+        let after = self.segments().partition_point(|segment| segment.before.bytes <= byte);
+        match (self.open_with_entries().zip(byte.checked_sub(self.list.end().bytes)), after.checked_sub(1)) {
             (Some((open, offset)), _) => (open.id, offset),
-            (None, Some(nth)) => (self.segments[nth].id(), skip - self.sums[nth].1),
-            (None, None) => (self.end().ledger, 0),
+            (None, Some(nth)) => (self.segments()[nth].id(), byte - self.segments()[nth].before.bytes),
+            (None, None) => (self.first().ledger, 0),
         }
     }
 
-    /// The timestamp of the first entry of the ledger that holds `at` or the next entry.
+    /// The timestamp of the first entry of the ledger that holds `at` or the next entry; in a gap, an earlier one.
     #[must_use]
     pub fn ledger_start_ms(&self, at: Position) -> Option<u64> {
-        let closed = self.segment(self.clamp(at).ledger).map(|it| it.first_publish_ms);
+        let ledger = self.clamp(at).ledger;
+        let earlier = || self.list.gap(Wanted::Ledger(ledger)).map(|(before, _)| before);
+        let closed = self.segment(ledger).or_else(earlier).map(|it| it.first_publish_ms);
         closed.or_else(|| self.open.as_ref()?.first_publish_ms)
     }
 
@@ -656,21 +646,19 @@ impl State {
     /// mean entry size.
     #[must_use]
     pub fn position_leaving(&self, bytes: u64) -> Position {
-        let skip = self.totals().1.saturating_sub(bytes);
-        let entry = |bytes: u64, of: u64, entries: u64| {
-            (u128::from(bytes) * u128::from(entries)).div_ceil(u128::from(of.max(1))) as u64
+        let (ledger, offset) = self.locate_byte(self.byte_leaving(bytes));
+        let open = || self.open_with_entries().map(|open| (open.confirmed_bytes, open.confirmed));
+        let Some((bytes, entries)) = self.segment(ledger).map(|s| (s.bytes(), s.entries())).or_else(open)
+        else {
+            return self.end();
         };
-        let at = self.segments.iter().zip(&self.sums).find(|(s, sum)| sum.1 + s.bytes() > skip);
-        let to = match (at, &self.open) {
-            (Some((s, sum)), _) => {
-                Position::new(s.id(), EntryId(entry(skip.saturating_sub(sum.1), s.bytes(), s.entries())))
-            }
-            (None, Some(open)) => {
-                let into = skip.saturating_sub(self.totals_closed().1);
-                Position::new(open.id, EntryId(entry(into, open.confirmed_bytes, open.confirmed)))
-            }
-            (None, None) => self.end(),
-        };
+        let entry = (u128::from(offset.min(bytes)) * u128::from(entries)).div_ceil(u128::from(bytes.max(1)));
+        let to = Position::new(ledger, EntryId(entry as u64));
         self.clamp(to)
     }
+}
+
+/// The highest ledger id that an entry before `p` can have.
+pub(super) fn ledger_before(p: Position) -> LedgerId {
+    LedgerId(p.ledger.0.saturating_sub(u64::from(p.entry.0 == 0)))
 }

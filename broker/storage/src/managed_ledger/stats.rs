@@ -2,7 +2,7 @@
 
 use super::cache::TopicCache;
 use super::entry::ReadLimit;
-use super::state::State;
+use super::state::{Segment, State};
 use super::write_path::{Life, WritePath};
 use geminga_bookie_client::ledgers::ReplicationStatus;
 use geminga_common::ids::{LedgerId, Position};
@@ -23,6 +23,17 @@ pub struct LedgerStats {
     pub offloaded: bool,
     /// When the ledger was closed, in ms since 1970; `None` while it is open.
     pub closed_ms: Option<u64>,
+}
+
+/// Selects consecutive ledgers, counted backwards.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LedgerWindow {
+    /// The highest ledger id.
+    pub through: LedgerId,
+    /// How many of the newest of those ledgers to omit.
+    pub skip: u64,
+    /// The most ledgers.
+    pub count: u64,
 }
 
 /// A snapshot of a managed ledger's stats.
@@ -54,7 +65,11 @@ pub struct Stats {
     pub state: &'static str,
     /// Offload metrics. `None` without an object store.
     pub offload: Option<OffloadStats>,
-    /// Ledgers, oldest first.
+    /// The bytes that have a verified copy in the object store.
+    pub offloaded_bytes: u64,
+    /// The number of ledgers, including the open one.
+    pub ledger_count: u64,
+    /// The ledgers that are in memory, oldest first. They include the first and the newest.
     pub ledgers: Vec<LedgerStats>,
 }
 
@@ -90,25 +105,7 @@ pub(super) fn entry_time(state: &State, cache: &TopicCache, at: Position) -> Opt
 pub(super) fn snapshot(writes: &WritePath, offload: Option<OffloadStats>) -> Stats {
     let (state, tail) = (&writes.record.state, &writes.tail);
     let (entries, bytes) = state.totals();
-    let closed = state.segments().iter().map(|s| LedgerStats {
-        id: s.id(),
-        entries: s.entries(),
-        bytes: s.bytes(),
-        under_replicated: !s.ledger().repair.is_empty(),
-        offloaded: s.offload.object().is_some(),
-        closed_ms: Some(s.closed_ms),
-    });
-    let open = state.open().map(|o| LedgerStats {
-        id: o.id,
-        entries: o.confirmed,
-        bytes: o.confirmed_bytes,
-        under_replicated: tail
-            .writer
-            .as_ref()
-            .is_some_and(|w| w.progress().copies != ReplicationStatus::Full),
-        offloaded: false,
-        closed_ms: None,
-    });
+    let open = of_open(writes);
     let name = match (writes.life, state.terminated, tail.writer.is_some()) {
         (Life::Dead, ..) => "Closed",
         (_, true, _) => "Terminated",
@@ -130,6 +127,34 @@ pub(super) fn snapshot(writes: &WritePath, offload: Option<OffloadStats>) -> Sta
         last_confirmed: state.last,
         state: name,
         offload,
-        ledgers: closed.chain(open).collect(),
+        offloaded_bytes: state.offloaded_bytes(),
+        ledger_count: state.list.count() + u64::from(open.is_some()),
+        ledgers: state.segments().iter().map(of_closed).chain(open).collect(),
     }
+}
+
+pub(super) fn of_closed(s: &Segment) -> LedgerStats {
+    LedgerStats {
+        id: s.id(),
+        entries: s.entries(),
+        bytes: s.bytes(),
+        under_replicated: !s.ledger().repair.is_empty(),
+        offloaded: s.offload.object().is_some(),
+        closed_ms: Some(s.closed_ms),
+    }
+}
+
+pub(super) fn of_open(writes: &WritePath) -> Option<LedgerStats> {
+    let (state, tail) = (&writes.record.state, &writes.tail);
+    state.open().map(|o| LedgerStats {
+        id: o.id,
+        entries: o.confirmed,
+        bytes: o.confirmed_bytes,
+        under_replicated: tail
+            .writer
+            .as_ref()
+            .is_some_and(|w| w.progress().copies != ReplicationStatus::Full),
+        offloaded: false,
+        closed_ms: None,
+    })
 }

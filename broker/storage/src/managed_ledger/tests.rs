@@ -4,6 +4,7 @@ mod bookie_failures;
 mod concurrent_repair;
 mod offloaded;
 mod ownership;
+mod paged_history;
 mod publish_time;
 mod record_size;
 mod shared_objects;
@@ -440,7 +441,7 @@ fn the_record_round_trips_and_invalid_records_are_refused() {
     s.batch = Some((at(7, 0), 3));
     let (back, _) = record::decode(&record::encode(&s, 78)).unwrap();
     assert_eq!(back.batch, None, "of another entry nothing is kept");
-    assert!(matches!(record::decode(&[8, 4]), Err(record::RecordError::Version(4))));
+    assert!(matches!(record::decode(&[8, 5]), Err(record::RecordError::Version(5))));
     assert!(record::decode(b"\xff\xff").is_err());
     let tombstone = record::encode_tombstone(&closed(3, 4), TopicId(1), 9);
     assert_eq!(record::decode_tombstone(&tombstone), Ok((closed(3, 4), TopicId(1))));

@@ -5,6 +5,7 @@
 //! committed; appends queue in the meantime. The id of n+1 is allocated early, while n still takes appends.
 
 use super::append::Appends;
+use super::background::Background;
 use super::commit::{self, Committed, Outcome};
 use super::committed_record::{CommittedRecord, Obsolete, PendingUpdate, Update};
 use super::config::Retention;
@@ -12,6 +13,7 @@ use super::context::Context;
 use super::entry::Append;
 use super::error::{AppendFailure, AppendRefused, ChangeError, PoisonReason};
 use super::event::{Event, EventKind, Output, RefreshedRecord};
+use super::history::{LayoutChange, Lookup};
 use super::jobs::Job;
 use super::state::{Change, OpenTail};
 use super::tail::Tail;
@@ -50,6 +52,7 @@ pub(super) struct WritePath {
     /// Entries made durable since the topic was opened.
     pub(super) entries_added: u64,
     jobs: VecDeque<Job>,
+    pub(super) background: Background,
     /// A ledger is to be opened although no entry waits for it.
     opens_early: bool,
     /// The open ledger is empty and has an outdated quorum, so entries wait for its rollover.
@@ -72,6 +75,7 @@ impl WritePath {
             life: Life::Alive,
             entries_added: 0,
             jobs: VecDeque::new(),
+            background: Background::default(),
             opens_early: false,
             awaits_roll: false,
             committing: None,
@@ -126,12 +130,50 @@ impl WritePath {
 
     pub(super) fn trim(&mut self, cx: &Context, durable_floor: Option<Position>, retention: Retention) {
         self.trim_limits = Some((durable_floor, retention));
-        let waiting = self.jobs.iter().any(|job| matches!(job, Job::Trim));
-        let in_flight = matches!(self.committing, Some((_, Some(Job::Trim))));
-        if self.life != Life::Dead && !waiting && !in_flight && (cx.deps.may_change)() {
+        if self.life != Life::Dead
+            && !self.pending_jobs().any(|job| matches!(job, Job::Trim))
+            && (cx.deps.may_change)()
+        {
             self.jobs.push_back(Job::Trim);
             self.advance_and_wake(cx);
         }
+    }
+
+    fn pending_jobs(&self) -> impl Iterator<Item = &Job> {
+        let in_flight = self.committing.as_ref().and_then(|(_, job)| job.as_ref());
+        self.jobs.iter().chain(&self.background.waiting).chain(in_flight)
+    }
+
+    pub(super) fn is_committing(&self) -> bool {
+        self.committing.is_some()
+    }
+
+    /// Whether no change of the topic record is queued or in flight.
+    pub(super) fn is_settled(&self) -> bool {
+        !self.is_committing() && self.pending_jobs().next().is_none()
+    }
+
+    pub(super) fn may_change_layout(&self) -> bool {
+        self.life == Life::Alive && !self.pending_jobs().any(|job| matches!(job, Job::Layout(_)))
+    }
+
+    pub(super) fn change_layout(&mut self, cx: &Context, change: LayoutChange) {
+        self.jobs.push_back(Job::Layout(Box::new(change)));
+        self.advance_and_wake(cx);
+    }
+
+    /// Lets the changes that wait for a page or for their turn try again.
+    pub(super) fn resume_background(&mut self) {
+        self.jobs.extend(self.background.waiting.drain(..));
+    }
+
+    fn set_aside(&mut self, cx: &Context, job: Job, lookup: Option<Lookup>) -> bool {
+        self.background.waiting.push(job);
+        if let Some(lookup) = lookup {
+            self.background.lookups.push(lookup);
+            (cx.events)(Event(EventKind::Wake));
+        }
+        true
     }
 
     /// Queues a requested change of the topic record, or reports why it is refused.
@@ -222,8 +264,8 @@ impl WritePath {
             Outcome::Committed(committed) => self.committed(cx, done, job, &committed, out),
             Outcome::Repaired(stored, revision) if self.record.adopt(&stored, revision) => {
                 // Build the transaction again, so that its tombstones name the ledgers' new ensembles.
-                if let Some(job @ Job::Offload(..)) = job {
-                    return self.jobs.push_front(job);
+                if done.update.change.trim > 0 || matches!(job, Some(Job::Offload(..) | Job::Layout(_))) {
+                    return job.into_iter().for_each(|job| self.jobs.push_front(job));
                 }
                 let mut update = done.update;
                 update.change.close = None;
@@ -232,6 +274,9 @@ impl WritePath {
             Outcome::NotWritten(_) if done.update.change.close.is_none() => {
                 if done.update.create.is_some() {
                     self.creation_failed(cx, AppendFailure::MetadataUnavailable);
+                }
+                if done.update.change.layout.is_some() {
+                    self.background.pause(cx);
                 }
                 if job.as_ref().is_some_and(Job::stops_appends) {
                     self.life = Life::Alive;
@@ -313,7 +358,14 @@ impl WritePath {
         let flushed = self.appends.queued() == 0;
         match self.jobs.front() {
             None => {}
-            Some(Job::Trim | Job::Properties(..) | Job::Epoch(..) | Job::Offload(..) | Job::Side(..)) => {
+            Some(
+                Job::Trim
+                | Job::Properties(..)
+                | Job::Epoch(..)
+                | Job::Offload(..)
+                | Job::Side(..)
+                | Job::Layout(_),
+            ) => {
                 return self.change_record(cx);
             }
             Some(Job::Roll(_)) => return self.close_for_job(cx),
@@ -341,15 +393,26 @@ impl WritePath {
         let Some(job) = self.jobs.pop_front() else { return false };
         let (mut change, mut obsolete) = (Change::default(), Obsolete::default());
         let mut side_close = Txn::default();
+        if let Job::Offload(_, changes) = &job
+            && let Some(lookup) =
+                changes.iter().find_map(|(ledger, _)| self.record.state.list.page_lookup(*ledger))
+        {
+            return self.set_aside(cx, job, Some(lookup));
+        }
         match &job {
             Job::Trim => {
-                let now = cx.deps.clock.wall_ms();
-                let choice = |(floor, kept)| self.record.state.trim_choice(floor, kept, now, TRIM_MAX);
-                change.trim = self.trim_limits.map_or(0, choice);
-                if change.trim == 0 {
-                    return true;
+                let Some((floor, kept)) = self.trim_limits else { return true };
+                let (state, now) = (&self.record.state, cx.deps.clock.wall_ms());
+                match state.list.plan_trim(|it| state.may_trim(it, floor, kept, now), TRIM_MAX) {
+                    Ok(0) => return true,
+                    Ok(count) => change.trim = count,
+                    Err(lookup) => return self.set_aside(cx, job, Some(*lookup)),
                 }
             }
+            Job::Layout(layout) if self.record.state.list.allows(layout) => {
+                change.layout = Some((**layout).clone())
+            }
+            Job::Layout(_) => return true,
             Job::Properties(_, properties) => change.properties = Some(properties.clone()),
             Job::Epoch(_, epoch) => change.topic_epoch = Some(*epoch),
             Job::Offload(_, changes) => match self.record.plan_offload(changes) {
@@ -368,6 +431,10 @@ impl WritePath {
             }
             Job::Roll(_) | Job::Terminate(_) | Job::Close(_) | Job::Delete(_) => {}
         }
+        let is_background = matches!(job, Job::Trim | Job::Offload(..) | Job::Layout(_));
+        if is_background && !self.background.may_write(cx, self.record.bytes_for(&change)) {
+            return self.set_aside(cx, job, None);
+        }
         self.commit(cx, Update { change, side_close, ..Update::default() }, obsolete, Some(job));
         false
     }
@@ -385,12 +452,18 @@ impl WritePath {
         let mut update =
             Update { change, close, deletes: matches!(job, Job::Delete(_)), ..Update::default() };
         let state = &self.record.state;
-        if update.deletes && state.segments().len() + state.side.len() > TRIM_MAX {
+        let is_paged = state.list.inline().len() as u64 != state.list.count();
+        if update.deletes && (is_paged || state.segments().len() + state.side.len() > TRIM_MAX) {
             // Too many ledgers for one transaction: remove some, then run the job again.
             update.deletes = false;
             update.change.side_removed =
                 state.side.iter().take(TRIM_MAX).map(|side| side.ledger.id).collect();
-            update.change.trim = TRIM_MAX - update.change.side_removed.len();
+            if update.close.is_none() && state.side.is_empty() {
+                match state.list.plan_trim(|_| true, TRIM_MAX) {
+                    Ok(count) => update.change.trim = count,
+                    Err(lookup) => return self.set_aside(cx, job, Some(*lookup)),
+                }
+            }
             self.jobs.push_front(job);
             self.commit(cx, update, Obsolete::default(), None);
             return false;
@@ -495,7 +568,12 @@ impl WritePath {
             // A terminated topic still serves reads. Its `terminated` flag rejects appends.
             Job::Terminate(_) => self.life = Life::Alive,
             Job::Roll(_) => self.awaits_roll = false,
-            Job::Trim | Job::Properties(..) | Job::Epoch(..) | Job::Offload(..) | Job::Side(..) => {}
+            Job::Trim
+            | Job::Properties(..)
+            | Job::Epoch(..)
+            | Job::Offload(..)
+            | Job::Side(..)
+            | Job::Layout(_) => {}
         }
         self.reply(job, Ok(()));
         if self.life == Life::Dead {
@@ -529,6 +607,7 @@ impl WritePath {
     }
 
     fn fail_jobs(&mut self) {
+        self.resume_background();
         let in_flight = self.committing.take().and_then(|(_, job)| job);
         for token in in_flight.into_iter().chain(self.jobs.drain(..)).filter_map(|job| job.token()) {
             self.deferred.push(Output::RecordChanged { token, result: Err(ChangeError::Dead) });

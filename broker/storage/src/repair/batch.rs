@@ -2,6 +2,7 @@
 //! many ledgers is not rewritten for each. Dropping a batch is safe: the next attempt reuses the copies.
 
 use super::deps::Deps;
+use super::owner_list::OwnerList;
 use super::owner_record::{self, Change, Published};
 use geminga_bookie_client::record::{ClosedLedger, OpId};
 use geminga_bookie_client::repair::former_holders;
@@ -97,8 +98,9 @@ async fn delete_new_copies(
     old: &ClosedLedger,
     new: &ClosedLedger,
 ) -> Result<(), MetaError> {
-    let owner = d.metadata.get(key).await?;
-    if owner.is_some_and(|owner| owner_record::has(&d.keys, &owner, old.id)) {
+    if let Some(owner) = d.metadata.get(key).await?
+        && OwnerList::read(&*d.metadata, &d.keys, &owner, &[old.id]).await?.is_none_or(|it| it.has(old.id))
+    {
         return Ok(());
     }
     let (before, after) = (former_holders::members(&old.fragments), former_holders::members(&new.fragments));

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `controller`, `leader` | The repair task, and the election of the broker that runs it |
 //! | `round` | One scan, which repairs ledger by ledger |
-//! | `batch`, `owner_record` | The transactions that store ledgers' new ensembles |
+//! | `batch`, `owner_record`, `owner_list` | The transactions that store ledgers' new ensembles |
 //! | `drain`, `survey` | Moves ledgers off bookies that are full or being emptied, and finds those ledgers |
 //! | `surplus` | Deletes the copies that have moved off full bookies |
 //! | `status` | Stats, and the reasons of stuck repairs |
@@ -25,6 +25,7 @@ mod controller;
 mod deps;
 mod drain;
 mod leader;
+mod owner_list;
 mod owner_record;
 mod round;
 mod status;
@@ -37,5 +38,6 @@ pub use audit::ReplicaAudit;
 pub use controller::Controller;
 pub use deps::{BookieAccess, Deps};
 pub use leader::leader_name;
+pub use owner_list::closed_ledgers;
 pub use status::{RepairStats, Status};
 pub use survey::{Holdings, Survey};

@@ -6,16 +6,14 @@
 //! owner can tell a repair from a takeover. The transaction also records each replaced bookie: it may return
 //! with its copies, and the ledger's deletion must reach it.
 
-use crate::cursor::ledger_list::Chain;
-use crate::managed_ledger::record as topic_record;
-use bytes::Bytes;
+use super::owner_list::OwnerList;
 use geminga_bookie_client::record::{ClosedLedger, LedgerKind, LedgerRecord, LedgerState, OpId};
 use geminga_bookie_client::repair::former_holders;
 use geminga_bookie_client::rpc::BookieRef;
-use geminga_common::ids::LedgerId;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, TXN_OPS_MAX, Txn, TxnOutcome};
 use geminga_common::names::{Bundle, TopicName};
+use std::collections::BTreeSet;
 
 /// Attempts to update a topic or cursor log record that its broker keeps changing, before the ledger is left
 /// for the next repair scan.
@@ -34,26 +32,6 @@ pub(super) fn key_of(keys: &Keys, record: &LedgerRecord) -> Option<String> {
 pub(super) fn name_of(keys: &Keys, key: &str) -> String {
     let bundle = || keys.bundle_of_cursor_log_key(key).map(|bundle| bundle.to_string());
     keys.topic_of_key(key).map(|topic| topic.as_str().to_owned()).or_else(bundle).unwrap_or_default()
-}
-
-/// The closed ledgers in a topic or cursor log record; `None` when it cannot be read.
-pub(super) fn closed_ledgers(keys: &Keys, record: &Record) -> Option<Vec<ClosedLedger>> {
-    if keys.bundle_of_cursor_log_key(&record.key).is_some() {
-        return Chain::decode(&record.value).ok().map(|chain| chain.closed);
-    }
-    topic_record::closed_ledgers(&record.value).ok()
-}
-
-/// The record's value with `ledgers` replacing the ledgers of the same ids.
-fn with_ledgers(keys: &Keys, record: &Record, ledgers: &[&ClosedLedger]) -> Option<Bytes> {
-    if keys.bundle_of_cursor_log_key(&record.key).is_some() {
-        let mut chain = Chain::decode(&record.value).ok()?;
-        for &ledger in ledgers {
-            *chain.closed.iter_mut().find(|closed| closed.id == ledger.id)? = ledger.clone();
-        }
-        return Some(chain.encode());
-    }
-    topic_record::with_ledgers(&record.value, ledgers).ok()
 }
 
 /// A change of a closed ledger's ensembles or repair ranges.
@@ -89,15 +67,20 @@ pub(super) async fn publish(
         let Some(owner) = store.get(key).await? else {
             return Ok(outcomes.into_iter().map(|it| it.unwrap_or(Published::Absent)).collect());
         };
-        let listed = closed_ledgers(keys, &owner).unwrap_or_default();
+        let pending = changes.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_none());
+        let pending: Vec<_> = pending.map(|(change, _)| change.old.id).collect();
+        let Some(listed) = OwnerList::read(store, keys, &owner, &pending).await? else {
+            failures += 1;
+            continue;
+        };
         let (mut txn, included) = ledger_updates(store, keys, &listed, changes, &mut outcomes, op_id).await?;
         if included.is_empty() {
             break;
         }
         let ledgers: Vec<_> = included.iter().map(|at| &changes[*at].new).collect();
-        let Some(value) = with_ledgers(keys, &owner, &ledgers) else { break };
+        let Some(writes) = listed.replace(keys, &owner, &ledgers) else { break };
         txn.compares.push(Compare::ModRevision(owner.key.clone(), owner.mod_revision));
-        txn.ops.push(Op::put(owner.key, value));
+        txn.ops.extend(writes);
         let bytes = txn.bytes();
         match store.txn(txn).await {
             Ok(TxnOutcome::Committed(_)) => {
@@ -122,7 +105,7 @@ pub(super) async fn publish(
 async fn ledger_updates(
     store: &dyn MetadataStore,
     keys: &Keys,
-    listed: &[ClosedLedger],
+    listed: &OwnerList,
     changes: &[Change],
     outcomes: &mut [Option<Published>],
     op_id: OpId,
@@ -130,17 +113,16 @@ async fn ledger_updates(
     let own_keys: Vec<_> = changes.iter().map(|change| keys.ledger(change.old.id)).collect();
     let reads: Vec<_> = own_keys.iter().map(|key| store.get(key)).collect();
     let own = futures::future::try_join_all(reads).await?;
-    let (mut txn, mut included) = (Txn::default(), Vec::new());
+    let (mut txn, mut included, mut pages) = (Txn::default(), Vec::new(), BTreeSet::new());
     for (at, outcome) in outcomes.iter_mut().enumerate().filter(|(_, outcome)| outcome.is_none()) {
         let change = &changes[at];
-        match (
-            listed.iter().find(|it| it.id == change.old.id),
-            ledger_update(keys, own[at].as_ref(), change, op_id),
-        ) {
+        match (listed.closed(change.old.id), ledger_update(keys, own[at].as_ref(), change, op_id)) {
             (None, _) => *outcome = Some(Published::Absent),
             (Some(now), _) if *now == change.new => *outcome = Some(Published::Done),
             (Some(now), Some((compare, ops))) if *now == change.old => {
-                if included.is_empty() || (txn.ops.len() + ops.len()).max(included.len() + 1) < TXN_OPS_MAX {
+                pages.extend(listed.page_of(now.id));
+                let writes = txn.ops.len() + ops.len() + pages.len();
+                if included.is_empty() || writes.max(included.len() + 1) < TXN_OPS_MAX {
                     txn.compares.push(compare);
                     txn.ops.extend(ops);
                     included.push(at);
@@ -150,22 +132,6 @@ async fn ledger_updates(
         }
     }
     Ok((txn, included))
-}
-
-/// Whether a topic or cursor log record lists the ledger, as open or closed. An unreadable record counts as
-/// listing it.
-pub(super) fn has(keys: &Keys, owner: &Record, id: LedgerId) -> bool {
-    let open = if keys.bundle_of_cursor_log_key(&owner.key).is_some() {
-        Chain::decode(&owner.value).map_or(true, |chain| chain.open == Some(id))
-    } else {
-        topic_record::decode(&owner.value)
-            .map_or(true, |(state, _)| state.open().is_some_and(|open| open.id == id))
-    };
-    open || find(keys, owner, id).is_some()
-}
-
-fn find(keys: &Keys, owner: &Record, id: LedgerId) -> Option<ClosedLedger> {
-    closed_ledgers(keys, owner)?.into_iter().find(|ledger| ledger.id == id)
 }
 
 /// The condition and the writes of one change, apart from its owner's record. Returns `None` if the ledger's own

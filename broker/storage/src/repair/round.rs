@@ -4,6 +4,7 @@
 
 use super::batch::{Batch, Stored, note_destination};
 use super::deps::Deps;
+use super::owner_list::closed_ledgers;
 use super::owner_record::{self, Change};
 use futures::FutureExt as _;
 use geminga_bookie_client::record::{ClosedLedger, LedgerRecord, LedgerState};
@@ -173,7 +174,7 @@ impl<'r> Round<'r> {
 
     /// Checks all closed ledgers in a topic or cursor log record, and repairs those that need it.
     async fn owner(&self, stored: &Record, found: &mut RoundResult) -> Result<(), MetaError> {
-        let Some(ledgers) = owner_record::closed_ledgers(&self.deps.keys, stored) else {
+        let Some(ledgers) = closed_ledgers(&*self.deps.metadata, &self.deps.keys, stored).await? else {
             tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, "the record of a ledger's topic or cursor log cannot be decoded");
             self.releases.lock().clear();
             return Ok(());

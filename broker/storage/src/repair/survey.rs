@@ -1,5 +1,6 @@
 //! Finds the ledgers that have entries on given bookies, by one scan of the metadata.
 
+use super::owner_list::closed_ledgers;
 use super::owner_record;
 use geminga_bookie_client::placement::Scope;
 use geminga_bookie_client::record::{ClosedLedger, LedgerRecord};
@@ -77,7 +78,15 @@ impl Survey {
         })
         .await?;
         for prefix in [keys.all_topics_prefix(), keys.all_cursor_logs_prefix()] {
-            for_each(store, &prefix, |stored| survey.add_closed(keys, stored, &mut open, select)).await?;
+            let mut pages = Pages::new(store, &prefix);
+            while let Some(page) = pages.next().await? {
+                for owner in page {
+                    match closed_ledgers(store, keys, &owner).await? {
+                        Some(ledgers) => survey.add_closed(keys, &owner, ledgers, &mut open, select),
+                        None => survey.unreadable = Some(owner.key),
+                    }
+                }
+            }
         }
         // A deleted ledger may keep its record until every bookie has confirmed the deletion.
         let deleted =
@@ -104,13 +113,10 @@ impl Survey {
         &mut self,
         keys: &Keys,
         owner: &Record,
+        ledgers: Vec<ClosedLedger>,
         open: &mut BTreeMap<LedgerId, LedgerRecord>,
         select: Option<Selector<'_>>,
     ) {
-        let Some(ledgers) = owner_record::closed_ledgers(keys, owner) else {
-            self.unreadable = Some(owner.key.clone());
-            return;
-        };
         let name = owner_record::name_of(keys, &owner.key);
         for ledger in ledgers {
             open.remove(&ledger.id);

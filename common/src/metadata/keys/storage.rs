@@ -6,14 +6,14 @@ use crate::ids::{BookieId, LedgerId, TopicId};
 impl Keys {
     /// The key of a page of a topic's ledger list.
     #[must_use]
-    pub fn ledger_page(&self, topic: TopicId, page: u64) -> String {
-        self.at(format_args!("ts/{:020}/{page:020}", topic.0))
+    pub fn ledger_page(&self, (topic, created_ms): (TopicId, u64), page: u64) -> String {
+        self.at(format_args!("ts/{}-{created_ms}/{page:020}", topic.0))
     }
 
     /// The key prefix of the pages of a topic's ledger list, which sort by number.
     #[must_use]
-    pub fn ledger_pages_prefix(&self, topic: TopicId) -> String {
-        self.at(format_args!("ts/{:020}/", topic.0))
+    pub fn ledger_pages_prefix(&self, (topic, created_ms): (TopicId, u64)) -> String {
+        self.at(format_args!("ts/{}-{created_ms}/", topic.0))
     }
 
     /// The key of a trimmed range of a topic's archive, until its objects are scheduled for deletion.

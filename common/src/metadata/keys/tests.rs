@@ -81,5 +81,5 @@ fn a_bundle_is_a_key_range() {
 fn fixed_width_keeps_number_order() {
     let keys = Keys::new("c1");
     assert!(keys.ledger(LedgerId(9)) < keys.ledger(LedgerId(10)));
-    assert!(keys.ledger_page(TopicId(1), 2) < keys.ledger_page(TopicId(1), 10));
+    assert!(keys.ledger_page((TopicId(1), 5), 2) < keys.ledger_page((TopicId(1), 5), 10));
 }

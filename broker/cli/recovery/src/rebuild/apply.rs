@@ -5,11 +5,15 @@ use super::error::RebuildError;
 use super::finding::Finding;
 use super::plan::{Adoption, Plan, Topic};
 use super::planner::{Existing, existing};
+use crate::lists::Lists;
 use crate::running_brokers::live_brokers;
 use crate::store::{Store, blobs_of};
+use bytes::Bytes;
 use geminga_bookie_client::ledgers::raise_ids;
 use geminga_broker_catalog::{Defaults, NamespaceError, Namespaces, Retention, Tenant};
+use geminga_broker_storage::managed_ledger::history::{LayoutChange, encode_node};
 use geminga_broker_storage::managed_ledger::side::SideObject;
+use geminga_broker_storage::managed_ledger::state::State;
 use geminga_broker_storage::managed_ledger::{record, topic_ids};
 use geminga_common::clock::Clock;
 use geminga_common::ids::{LedgerId, TopicId};
@@ -23,8 +27,8 @@ use geminga_common::tasks::TaskGroup;
 use geminga_offload::format::derived::StateObject;
 use geminga_offload::identity::{IdentityRecord, StoreId};
 use geminga_offload::key::{self, AttemptId};
-use geminga_offload::small;
 use geminga_offload::state::{ObjectRef, OffloadState};
+use geminga_offload::{StoreName, small};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -128,8 +132,8 @@ async fn restore_schemas(meta: &dyn MetadataStore, head: String, copy: &StateObj
     Ok(())
 }
 
-/// Schedules the deletion of a topic's obsolete objects, and uploads the state for its first load. If the topic is
-/// not created after this, the next run finds that object obsolete.
+/// Schedules the deletion of a topic's obsolete objects, and uploads its archive and the state for its first load. If
+/// the topic is not created after this, the next run finds those objects obsolete.
 async fn prepare_objects(target: &Target, keys: &Keys, topic: &mut Topic) -> Result<(), RebuildError> {
     let (id, now_ms) = (topic.state.topic_id, target.clock.wall_ms());
     let schedule = |(ledger, object): &(LedgerId, ObjectRef)| {
@@ -142,14 +146,42 @@ async fn prepare_objects(target: &Target, keys: &Keys, topic: &mut Topic) -> Res
             .txn(Txn { compares: Vec::new(), ops: objects.iter().filter_map(schedule).collect() })
             .await?;
     }
+    if topic.state.list.plan_pages().is_some()
+        && cluster_level::read(&*target.meta, keys).await? >= Level::EXTENDED_STATE
+    {
+        archive(target, &mut topic.state).await?;
+    }
     let Some((store, state)) = topic.restored.take() else { return Ok(()) };
-    let (attempt, ledger) = (AttemptId(Rng::from_system().next_u64()), key::RESTORED);
-    let (blobs, key) =
-        (blobs_of(&target.stores, store)?, key::object(&target.cluster, now_ms, id, ledger, attempt));
-    let shape = small::put(blobs, &key, state.seal(), now_ms + UPLOAD_TIMEOUT_MS).await?;
-    let offload = OffloadState::Released(ObjectRef { attempt, begun_ms: now_ms, shape, part: None, store });
-    topic.state.side_objects.push(SideObject { ledger, version: 0, offload });
+    let offload = OffloadState::Released(upload(target, store, (id, key::RESTORED), state.seal()).await?);
+    topic.state.side_objects.push(SideObject { ledger: key::RESTORED, version: 0, offload });
     Ok(())
+}
+
+/// Moves the older ledgers to a new archive. None is on bookies, so no page has to be stored.
+async fn archive(target: &Target, state: &mut State) -> Result<(), RebuildError> {
+    let store =
+        state.segments().last().and_then(|it| it.offload.object()).map(|it| it.store).unwrap_or_default();
+    while let Some(change) = state.list.plan_pages() {
+        state.list.change_layout(&change);
+    }
+    while let Some(node) = state.list.plan_node() {
+        let object = upload(target, store, (state.topic_id, key::ARCHIVE_NODE), encode_node(&node)).await?;
+        state.list.change_layout(&LayoutChange::Link(node.link(object)));
+    }
+    Ok(())
+}
+
+async fn upload(
+    target: &Target,
+    store: StoreName,
+    (topic, ledger): (TopicId, LedgerId),
+    content: Bytes,
+) -> Result<ObjectRef, RebuildError> {
+    let (attempt, begun_ms) = (AttemptId(Rng::from_system().next_u64()), target.clock.wall_ms());
+    let key = key::object(&target.cluster, begun_ms, topic, ledger, attempt);
+    let shape =
+        small::put(blobs_of(&target.stores, store)?, &key, content, begun_ms + UPLOAD_TIMEOUT_MS).await?;
+    Ok(ObjectRef { attempt, begun_ms, shape, part: None, store })
 }
 
 async fn require_no_brokers(meta: &dyn MetadataStore, keys: &Keys) -> Result<(), RebuildError> {
@@ -227,7 +259,7 @@ async fn attach(
             Ok(TxnOutcome::Committed(_)) => return Ok(()),
             // Either our write or someone else's may have committed. Read the record to find out.
             Ok(TxnOutcome::CompareFailed) | Err(MetaError::Unknown(_)) => {
-                match existing(meta, cluster, topic).await? {
+                match existing(&Lists::new(meta, cluster, &target.stores), topic).await? {
                     Existing::Nothing => {}
                     Existing::Same => return Ok(()),
                     Existing::Other(why) => return Err(Failure::Topic(why)),

@@ -6,6 +6,7 @@ use super::finding::Finding;
 use super::objects::{self, Found, Read};
 use super::plan::{Adoption, Options, Plan, Topic};
 use crate::fsck::{FsckError, bucket};
+use crate::lists::Lists;
 use crate::store::{Store, blobs_of};
 use futures::StreamExt as _;
 use geminga_broker_storage::managed_ledger::record;
@@ -62,7 +63,7 @@ pub async fn plan(
     drop(reads);
     read.topics(stores, options, &mut plan).await?;
     for topic in &mut plan.topics {
-        topic.attached = match existing(meta, cluster, topic).await? {
+        topic.attached = match existing(&Lists::new(meta, cluster, stores), topic).await? {
             Existing::Nothing => false,
             Existing::Same => true,
             Existing::Other(why) => {
@@ -115,12 +116,8 @@ pub(super) enum Existing {
     Other(String),
 }
 
-pub(super) async fn existing(
-    meta: &dyn MetadataStore,
-    cluster: &str,
-    topic: &Topic,
-) -> Result<Existing, MetaError> {
-    let Some(stored) = meta.get(&Keys::new(cluster).topic(&topic.name)).await? else {
+pub(super) async fn existing(lists: &Lists<'_>, topic: &Topic) -> Result<Existing, MetaError> {
+    let Some(stored) = lists.meta.get(&lists.keys.topic(&topic.name)).await? else {
         return Ok(Existing::Nothing);
     };
     let state = match record::decode(&stored.value) {
@@ -134,9 +131,13 @@ pub(super) async fn existing(
              command again"
         )));
     }
+    let ledgers = match lists.of(state.list_id()).all(&state.list).await {
+        Ok((ledgers, _)) => ledgers,
+        Err(error) => return Ok(Existing::Other(format!("its list of ledgers cannot be read: {error}"))),
+    };
     for segment in topic.state.segments() {
-        let known = state.segments().binary_search_by_key(&segment.id(), |known| known.id()).ok();
-        let known = known.and_then(|at| state.segments()[at].offload.attempt());
+        let known = ledgers.binary_search_by_key(&segment.id(), |known| known.id()).ok();
+        let known = known.and_then(|at| ledgers[at].offload.attempt());
         if known != segment.offload.attempt() {
             return Ok(Existing::Other(format!(
                 "a topic with this name and id exists, but does not refer to the object of ledger {}. It \

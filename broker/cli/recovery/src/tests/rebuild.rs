@@ -128,6 +128,41 @@ async fn archive_nodes_are_scheduled_for_deletion_only_when_their_topic_is_creat
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_long_history_is_rebuilt_into_an_archive_and_checked_at_each_stage() {
+    let old = OffloadRig::new();
+    let check = async |story: &OffloadRig| {
+        crate::fsck::fsck(&*story.rig.meta, "test", &super::only(PLACE, &story.blobs), true).await.unwrap()
+    };
+    let mut owner = old.rig.open().await;
+    let all = owner.append(0..1105).await;
+    for _ in 0..5 {
+        old.release_next(&mut owner, 22).await;
+        assert_eq!(check(&old).await.findings, []);
+        owner.settle().await;
+    }
+    owner.ml.trim(Some(all[440]), Retention::NONE);
+    owner.settle().await;
+    let report = check(&old).await;
+    assert_eq!((report.to_be_removed, report.findings), (2 + 1, vec![]));
+    old.sweep().await;
+    let (blobs, new) = (claimed(&old).await, fresh(&old));
+    for _ in 0..2 {
+        assert_eq!(
+            carried_out(new.rig.meta.clone(), &blobs, &Options::default()).await.unwrap().findings,
+            []
+        );
+    }
+    let stored = list_all(&*new.rig.meta, &new.rig.deps.keys.all_topics_prefix()).await.unwrap();
+    assert!(stored[0].value.len() < 2_000);
+    assert_entries(&new.rig.open().await.read_all(all[0]).await, 440, 660);
+    assert_eq!(check(&new).await.findings, []);
+    for node in blobs.keys().iter().filter(|name| name.contains(&key::ARCHIVE_NODE.to_string())) {
+        blobs.remove(node).await.unwrap();
+    }
+    assert!(check(&new).await.findings[0].affects_messages());
+}
+
 async fn cut_short_at_every_write(old: &OffloadRig, blobs: SimBlobs) {
     let before = contents(&blobs).await;
     let mut cuts = 0;

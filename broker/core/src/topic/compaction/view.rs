@@ -104,4 +104,15 @@ impl Log for Positions<'_> {
     fn end(&self) -> Position {
         self.log.end()
     }
+
+    fn entries_between(&self, from: Position, to: Position) -> u64 {
+        let first = self.log.span_from(LedgerId(0));
+        let trimmed =
+            self.compacted.iter().take_while(|span| first.is_none_or(|first| span.ledger < first.ledger));
+        let in_view = |span: &Span| {
+            let [start, end] = [0, span.entries].map(|entry| Position::new(span.ledger, EntryId(entry)));
+            to.clamp(start, end).entry.0.saturating_sub(from.clamp(start, end).entry.0)
+        };
+        trimmed.map(in_view).sum::<u64>() + self.log.entries_between(from, to)
+    }
 }

@@ -145,7 +145,7 @@ impl Offloader {
             return;
         }
         if due.upload.is_empty() {
-            if rules.before.is_some() && rules.uploading.is_none() && !awaits_abandoned {
+            if rules.before.is_some() && rules.uploading.is_none() && !awaits_abandoned && !due.awaits_pages {
                 self.finish_manual(first_not_offloaded, now_ms);
             }
         } else if self.uploads.blocked.is_some() {

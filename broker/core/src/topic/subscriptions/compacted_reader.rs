@@ -70,7 +70,11 @@ pub(super) fn read(
             break;
         }
         if next < read.position {
-            sub.acks.ack_range(next, read.position, &log);
+            next = sub.acks.ack_range(next, read.position, &log);
+            // Only a durable subscription waits for the list of the ledgers in between, to keep its backlog exact.
+            if next < read.position && sub.is_durable() {
+                return (next > from).then_some((result, next));
+            }
         }
         if is_renumbered && !kept.is_empty() {
             sub.renumbered.insert(read.position, members(read, kept));
@@ -84,7 +88,10 @@ pub(super) fn read(
         result.push(read.clone());
     }
     if Some(next) > view.summary.last() {
-        sub.acks.ack_range(next, view.summary.horizon, &log);
+        next = sub.acks.ack_range(next, view.summary.horizon, &log);
+        if next < view.summary.horizon && sub.is_durable() {
+            return (next > from).then_some((result, next));
+        }
         (next, sub.compacted) = (log.settle(view.summary.horizon), None);
     }
     Some((result, next))

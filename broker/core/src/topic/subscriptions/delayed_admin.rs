@@ -7,7 +7,6 @@ use crate::format::EntryFormats;
 use crate::reply::Reply;
 use crate::topic::continuation::Resume;
 use crate::topic::delay_index::RunScan;
-use crate::topic::log::TopicLog;
 use crate::topic::request::DelayedMessages;
 use crate::topic::state::TopicState;
 use geminga_broker_storage::cursor::AckState;
@@ -95,8 +94,7 @@ pub(in crate::topic) fn list(
         return reply.send(Err(TopicError::NotReady));
     };
     let (mut from, end, mut unlisted) = (sub.floor(topic), topic.log.end(), Vec::new());
-    let count =
-        TopicLog::entries_between(&*topic.log, from, end).saturating_sub(skipped.count_between(from, end));
+    let count = topic.log.entries_between(from, end).saturating_sub(skipped.count_between(from, end));
     if count > READ_MAX {
         return reply.send(Err(TopicError::Precondition(format!(
             "cannot list delayed messages: {count} entries of the backlog would have to be read, and the limit is \

@@ -355,7 +355,10 @@ impl Dispatch<'_> {
             return self.read_compacted(read, from, limit);
         }
         let Some(run) = self.next_run(from, end, limit.entries) else { return self.offer(read, &[], end) };
-        let outcome = if run.entries < SHORT_RUN && !self.sub.delays.skipped().is_empty() {
+        let outcome = if !self.topic.log.is_listed(run.first) {
+            // The entry may not exist, and a sequential read would then return entries outside the run.
+            self.topic.log.read_at(&[run.first], limit.bytes)
+        } else if run.entries < SHORT_RUN && !self.sub.delays.skipped().is_empty() {
             let positions = self.scattered(run, end, limit.entries);
             self.topic.log.read_at(&positions, limit.bytes)
         } else {

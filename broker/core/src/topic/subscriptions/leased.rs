@@ -8,7 +8,6 @@ use super::{acks, attach, filtering, replication};
 use crate::error::TopicError;
 use crate::reply::Reply;
 use crate::topic::indexed::bounds;
-use crate::topic::log::TopicLog;
 use crate::topic::message::Message;
 use crate::topic::state::TopicState;
 use crate::topic::{Ack, AckedId, Attach, ConsumerRequest, ConsumerSpec, TopicHandle, is_reserved};
@@ -152,7 +151,7 @@ impl LeasedTopic {
             let read = (!sub.consumers.is_empty()).then(|| sub.dispatcher.read_position());
             let touched = sub.acks.last_touched().map(|last| topic.log.next(last));
             let from = topic.log.clamp(read.into_iter().chain(touched).fold(sub.floor(topic), Position::max));
-            let entries = TopicLog::entries_between(&*topic.log, from, topic.log.end());
+            let entries = topic.log.entries_between(from, topic.log.end());
             let end = bounds::known(topic).end;
             let count = move |first: u64| end.saturating_sub(first + entries);
             bounds::index_of(topic, from, Reply::new(move |first| reply.send(first.map(count))));

@@ -40,6 +40,7 @@ mod drops;
 mod expiry;
 mod filtering;
 pub(super) mod leased;
+pub(super) mod listing;
 mod persist;
 mod queries;
 pub(super) mod queue_cursor;

@@ -5,7 +5,6 @@ use super::subscription::{Consumer, Subscription};
 use super::table::Subscriptions;
 use crate::error::TopicError;
 use crate::reply::Reply;
-use crate::topic::log::TopicLog;
 use crate::topic::request::LastMessage;
 use crate::topic::snapshot::{ConsumerSnapshot, ConsumerStats, ReadState, SubscriptionSnapshot};
 use crate::topic::state::TopicState;
@@ -174,7 +173,7 @@ pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> Subs
         delayed: delayed + indexed,
         delay_index_bytes: delay_index_bytes + reader_bytes,
         filtered: sub.filtering.as_ref().map_or([0; 2], |it| [it.accepted, it.rejected]),
-        read_ahead: TopicLog::entries_between(&**log, floor, sub.dispatcher.read_position()),
+        read_ahead: log.entries_between(floor, sub.dispatcher.read_position()),
         read: read_state(sub, topic),
         chunk_rate: sub.chunks.rates(now)[0],
         expired_recently,

@@ -17,6 +17,7 @@ use geminga_bookie_client::entry::Kind;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_catalog::reserved::HOLD_SUBSCRIPTION;
 use geminga_broker_storage::cursor::{DurableFloor, LOST_CURSORS};
+use geminga_broker_storage::managed_ledger::history::Wanted;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit};
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
@@ -135,7 +136,9 @@ impl QueueCursor {
                         acks::skip_lost(sub, durable, topic, first, last)
                     });
                 }
-                read => break read.map_err(|error| TopicError::read(&error))?,
+                Err(error) => return Err(TopicError::read(&error)),
+                Ok(Some(entries)) => break entries,
+                Ok(None) => {}
             }
         };
         let converted = conversion::convert(&self.context, entries, Origin::Log, kind).await;
@@ -192,12 +195,13 @@ impl QueueCursor {
     }
 }
 
+/// Answers `None` if it has read only the ledger list, and must be repeated.
 fn start_read(
     sub: &mut Subscription,
     durable: &mut DurableFloor,
     topic: &mut TopicState,
     from: Position,
-    reply: Reply<Result<Vec<ReadEntry>, ReadError>>,
+    reply: Reply<Result<Option<Vec<ReadEntry>>, ReadError>>,
 ) {
     let (old_floor, from) = (sub.acks.floor(), from.max(sub.acks.floor()));
     let run = committed_run(sub, topic, from, BACKLOG_READ.entries as u64);
@@ -207,11 +211,17 @@ fn start_read(
         sub.acks.ack_range(from, skipped_to, &topic.log);
         acks::after_change(sub, durable, topic, old_floor, topic.now());
     }
-    let Some(run) = run else { return reply.send(Ok(Ok(Vec::new()))) };
+    let Some(run) = run else { return reply.send(Ok(Ok(Some(Vec::new())))) };
+    if !topic.log.is_listed(run.first)
+        && let Some(ledgers) = topic.log.ledgers()
+    {
+        let outcome = ledgers.list(Wanted::Ledger(run.first.ledger));
+        return topic.after_read(outcome, move |read| reply.send(Ok(read.map(|_| None))));
+    }
     let outcome = topic.log.read(
         run.first,
         ReadLimit { entries: run.entries as usize, ..BACKLOG_READ },
         ReadClass::Tail,
     );
-    topic.after_read(outcome, move |read| reply.send(Ok(read)));
+    topic.after_read(outcome, move |read| reply.send(Ok(read.map(Some))));
 }

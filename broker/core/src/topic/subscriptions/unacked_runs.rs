@@ -59,7 +59,10 @@ pub(in crate::topic) fn list(
     range: BacklogRange,
 ) -> Result<UnackedRuns, TopicError> {
     let sub = subs.get(name).ok_or_else(|| not_found(name))?;
-    Ok(UnackedRuns { is_filtered: is_filtered(sub), ..UnackedRuns::of(&sub.acks, &topic.log, range) })
+    Ok(UnackedRuns {
+        is_filtered: is_filtered(sub),
+        ..UnackedRuns::of(&sub.acks, &topic.log, |at| topic.log.previous_position(at), range)
+    })
 }
 
 impl UnackedRuns {
@@ -82,11 +85,26 @@ impl UnackedRuns {
         in_runs.saturating_sub(acked.sum()) + u64::from(self.in_last_batch)
     }
 
-    pub(crate) fn of(acks: &AckState, log: &impl Log, range: BacklogRange) -> Self {
+    pub(crate) fn of(
+        acks: &AckState,
+        log: &impl Log,
+        previous: impl Fn(Position) -> Option<Position>,
+        range: BacklogRange,
+    ) -> Self {
         let (end, index) = range.before.unwrap_or((log.end(), 0));
         let (mut found, mut from, limit) =
             (UnackedRuns::default(), acks.floor(), range.entries.unwrap_or(u64::MAX));
         while let Some(run) = acks.next_unacked_run(from, end, limit - found.entries, log) {
+            let (mut run_last, mut entries) = (run.last(), run.entries);
+            // The rest is one run, and the ledgers within it need not be in memory.
+            if range.entries.is_none()
+                && acks.last_touched() < Some(run.first)
+                && let Some(last) = previous(end)
+            {
+                (run_last, entries) = (last, log.entries_between(run.first, end));
+            } else if !log.is_listed(run.first) {
+                return Self { is_cut: true, ..found };
+            }
             let batches = acks.acked().batches.range(run.first..=run.last());
             let batches: Vec<_> = batches
                 .take(RUNS_MAX + 1)
@@ -97,14 +115,12 @@ impl UnackedRuns {
             }
             match found.runs.last_mut() {
                 // Message indexes continue across ledgers, so a run can too.
-                Some((_, last)) if acks.acked_entries_between(*last, run.first, log) == 0 => {
-                    *last = run.last()
-                }
-                _ => found.runs.push((run.first, run.last())),
+                Some((_, last)) if acks.acked_entries_between(*last, run.first, log) == 0 => *last = run_last,
+                _ => found.runs.push((run.first, run_last)),
             }
             found.partly_acked.extend(batches);
-            found.entries += run.entries;
-            from = log.next(run.last());
+            found.entries += entries;
+            from = log.next(run_last);
         }
         if found.entries < limit && acks.next_unacked(end, log) == Some(end) {
             let unacked = |word: (usize, &u64)| {

@@ -35,6 +35,17 @@ impl Rules {
         !(due.unfinished.is_empty() && due.releases.is_empty() && due.upload.is_empty())
     }
 
+    /// Whether a ledger is to be offloaded, given its size together with that of all newer ledgers.
+    pub(in crate::managed_ledger) fn selects(&self, segment: &Segment, behind: u64, now_ms: u64) -> bool {
+        self.bytes_max.is_some_and(|max| behind > max)
+            || self.age_max_ms.is_some_and(|age| segment.closed_ms.saturating_add(age) <= now_ms)
+            || self.is_asked(segment.id())
+    }
+
+    fn is_asked(&self, ledger: LedgerId) -> bool {
+        self.before.is_some_and(|before| ledger < before) || self.again.is_some_and(|last| ledger <= last)
+    }
+
     fn is_uploading(&self, ledger: LedgerId) -> bool {
         self.uploading.is_some_and(|(first, last)| (first..=last).contains(&ledger))
     }
@@ -60,6 +71,8 @@ pub struct Due {
     pub upload: Vec<LedgerId>,
     /// When time alone makes more offload work necessary, in ms since 1970.
     pub wake_ms: Option<u64>,
+    /// Nothing is known yet, because pages are being read.
+    pub awaits_pages: bool,
 }
 
 /// Computes the work that is due for a chain of closed ledgers, oldest first.
@@ -75,14 +88,13 @@ pub fn due(
 ) -> Due {
     let mut due = Due::default();
     let mut wake = |at_ms: u64| due.wake_ms = Some(due.wake_ms.map_or(at_ms, |wake| wake.min(at_ms)));
-    let mut behind = open_bytes + segments.iter().map(Segment::bytes).sum::<u64>();
+    let end_bytes = open_bytes + segments.last().map_or(0, |last| last.after().bytes);
     // The ledgers of one upload attempt share an object and must be finished together.
     let mut interrupted: BTreeMap<AttemptId, Vec<LedgerId>> = BTreeMap::new();
     let (mut next, mut upload, mut again) = (UploadGroup::default(), None, None);
     for segment in segments {
         // As in Pulsar, the size counts this ledger and all newer ones, offloaded or not.
-        let over = rules.bytes_max.is_some_and(|max| behind > max);
-        behind -= segment.bytes();
+        let behind = end_bytes - segment.before.bytes;
         let mut goes = None;
         match &segment.offload {
             // An attempt that a previous owner, or an earlier load of this topic, left behind.
@@ -95,11 +107,8 @@ pub fn due(
             OffloadState::Committed(_, at_ms) => wake(at_ms.saturating_add(rules.lag_ms)),
             OffloadState::Bookies => {
                 let old_at = rules.age_max_ms.map(|age| segment.closed_ms.saturating_add(age));
-                let old = old_at.is_some_and(|at| at <= now_ms);
-                let asked = rules.before.is_some_and(|before| segment.id() < before)
-                    || rules.again.is_some_and(|last| segment.id() <= last);
-                if over || old || asked {
-                    goes = Some(asked);
+                if rules.selects(segment, behind, now_ms) {
+                    goes = Some(rules.is_asked(segment.id()));
                 } else {
                     old_at.into_iter().for_each(&mut wake);
                 }

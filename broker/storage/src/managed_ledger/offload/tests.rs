@@ -2,6 +2,7 @@
 
 use super::super::state::Segment;
 use super::*;
+use crate::managed_ledger::history::LedgerList;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_bookie_client::record::Fragment;
@@ -25,7 +26,7 @@ const NOTHING: Rules = Rules {
 
 /// Calls the offload policy's `due` for a topic that has no failed uploads.
 fn due(segments: &[Segment], open_bytes: u64, rules: &Rules, now_ms: u64) -> Due {
-    super::due(segments, open_bytes, rules, now_ms, |_| None)
+    super::due(LedgerList::of(segments.to_vec()).segments(), open_bytes, rules, now_ms, |_| None)
 }
 
 /// Ledgers 1 to 4 of 100 bytes each, closed at 1000, 2000, ….
@@ -39,7 +40,8 @@ fn chain() -> Vec<Segment> {
         fragments: vec![Fragment { first: EntryId(0), ensemble: vec![None] }],
         repair: Vec::new(),
     };
-    (1..=4).filter_map(|id| Segment::new(closed(id), MessageIndex(id), 0, id * 1000)).collect()
+    let segments = (1..=4).filter_map(|id| Segment::new(closed(id), MessageIndex(id), 0, id * 1000));
+    LedgerList::of(segments.collect()).segments().to_vec()
 }
 
 fn attempt() -> Attempt {

@@ -41,15 +41,17 @@ async fn a_listed_ledger_is_read_counted_and_repaired_with_its_topic() {
     // Repair finds the ledger in the topic record and changes it there. The owner's next write keeps that.
     let key = rig.deps.keys.topic(&TopicName::parse("persistent://public/default/story").unwrap());
     let stored = async || rig.meta.get(&key).await.unwrap().unwrap().value;
-    let mut repaired = record::closed_ledgers(&stored().await).unwrap().remove(0);
+    let closed =
+        async || record::decode(&stored().await).unwrap().0.closed_ledgers().cloned().collect::<Vec<_>>();
+    let mut repaired = closed().await.remove(0);
     repaired.fragments[0].ensemble.reverse();
     let put = Op::put(key.clone(), record::with_ledgers(&stored().await, &[&repaired]).unwrap());
     rig.meta.txn(Txn { compares: Vec::new(), ops: vec![put] }).await.unwrap();
     let second = write(&owner, &[]).await;
     change(&mut owner, Some(second), Vec::new()).await;
-    assert_eq!(record::closed_ledgers(&stored().await).unwrap()[0], repaired);
+    assert_eq!(closed().await[0], repaired);
     change(&mut owner, None, vec![id]).await;
-    assert_eq!(record::closed_ledgers(&stored().await).unwrap().len(), 1);
+    assert_eq!(closed().await.len(), 1);
 }
 
 #[tokio::test]

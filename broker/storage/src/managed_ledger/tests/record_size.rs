@@ -3,8 +3,9 @@
 use super::*;
 
 #[tokio::test]
-async fn the_larger_the_record_the_larger_the_ledgers() {
-    let rig = Rig::new(small());
+async fn without_pages_a_larger_record_makes_larger_ledgers() {
+    let mut rig = Rig::new(small());
+    rig.deps.may_page = Arc::new(|| false);
     let ledgers =
         |p: &[Position]| p.iter().map(|p| p.ledger).collect::<std::collections::BTreeSet<_>>().len();
     let mut owner = rig.open().await;

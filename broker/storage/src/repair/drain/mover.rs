@@ -4,6 +4,7 @@ use super::plan::Plan;
 use super::progress::Progress;
 use crate::repair::batch::{Batch, Stored, note_destination};
 use crate::repair::deps::Deps;
+use crate::repair::owner_list::closed_ledgers;
 use crate::repair::owner_record::{self, Change};
 use crate::repair::survey::share;
 use futures::FutureExt as _;
@@ -51,7 +52,7 @@ impl<'m> Mover<'m> {
         let Some(stored) = d.metadata.get(&key).await? else { return Ok(()) };
         let (owner, mut batch) = (owner_record::name_of(&d.keys, &key), Batch::default());
         // The next scan reports an unreadable record.
-        for old in owner_record::closed_ledgers(&d.keys, &stored).unwrap_or_default() {
+        for old in closed_ledgers(&*d.metadata, &d.keys, &stored).await?.unwrap_or_default() {
             let (mut new, mut copies, mut surplus, begun) = (old.clone(), Vec::new(), None, d.clock.mono());
             if let Some(plan) = self.plan {
                 let Some((from, to)) = plan.move_of(&d.bookies.registry.view(), &owner, &old) else {
