@@ -7,6 +7,7 @@ use futures::future::try_join_all;
 use geminga_broker_core::session::SharedLogs;
 use geminga_common::metadata::cluster_level::Level;
 use std::convert::Infallible;
+use std::num::ParseIntError;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -16,7 +17,6 @@ const INTERVAL: Duration = Duration::from_secs(15);
 const LIST_READS_MAX: usize = 256;
 /// The namespace property that says how long an offline queue may hold the log.
 const HOLD_PROPERTY: &str = "mqtt.offline-hold-seconds";
-const HOLD_DEFAULT_MS: u64 = 7 * 24 * 3600 * 1000;
 /// How often the queues of a quiet log are checked during that time.
 const CHECKS_PER_HOLD: u64 = 64;
 
@@ -52,19 +52,21 @@ pub(super) async fn run(shard: &Coordinator, log: &Log) -> Result<Infallible, Lo
     }
 }
 
-/// A negative or invalid value sets no limit, so that a typing error drops no message.
 fn hold_ms(shard: &Coordinator) -> u64 {
     let Some(policies) = SharedLogs(&shard.deps.core).namespaces().policies(shard.namespace()) else {
         return u64::MAX;
     };
-    match policies.properties.get(HOLD_PROPERTY).map(|text| text.parse::<i64>()) {
-        None => HOLD_DEFAULT_MS,
-        Some(Ok(seconds)) => u64::try_from(seconds).map_or(u64::MAX, |it| it.saturating_mul(1000)),
-        Some(Err(error)) => {
-            shard.deps.warn(shard.namespace(), &format!("invalid property {HOLD_PROPERTY}: {error}"));
-            u64::MAX
-        }
-    }
+    parse_hold_ms(policies.properties.get(HOLD_PROPERTY).map(String::as_str)).unwrap_or_else(|error| {
+        shard.deps.warn(shard.namespace(), &format!("invalid property {HOLD_PROPERTY}: {error}"));
+        // A typing error must drop no message.
+        u64::MAX
+    })
+}
+
+/// A missing or negative value sets no limit.
+fn parse_hold_ms(property: Option<&str>) -> Result<u64, ParseIntError> {
+    let seconds: i64 = property.map_or(Ok(-1), str::parse)?;
+    Ok(u64::try_from(seconds).map_or(u64::MAX, |it| it.saturating_mul(1000)))
 }
 
 /// Lets parking continue after a load without new messages, which a quota may block until the log is freed.
@@ -126,8 +128,19 @@ fn report(shard: &Coordinator, dropped: Dropped) -> bool {
         tracing::warn!(
             namespace = %shard.namespace(), ?subscriber,
             "the queue of an offline MQTT subscriber is full, and its newer messages are dropped. \
-             To keep such messages, raise the namespace property {HOLD_PROPERTY}."
+             To keep such messages, raise or remove the namespace property {HOLD_PROPERTY}."
         );
     }
     dropped.messages > 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_property_limits_how_long_a_queue_is_kept() {
+        let holds = [None, Some("-1"), Some("0"), Some("60"), Some("7d")].map(|it| parse_hold_ms(it).ok());
+        assert_eq!(holds, [Some(u64::MAX), Some(u64::MAX), Some(0), Some(60_000), None]);
+    }
 }
