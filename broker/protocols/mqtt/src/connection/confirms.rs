@@ -47,11 +47,17 @@ pub(super) async fn run(cx: &Context, mut pending: mpsc::Receiver<Confirm>) -> R
 }
 
 fn answer(cx: &Context, publish: Publish, reason: Reason) -> Result<(), Reason> {
+    if cx.quota_drain.ignores(publish.qos) {
+        return Ok(());
+    }
     if reason != Reason::Success {
         cx.shard.deps.metrics.refused.add(1);
         // Without a negative acknowledgement, only a disconnect can report that the message was not stored.
-        reason
-            .unless(cx.connect.version == Version::V5 && publish.qos > 0 && reason.refuses_one_message())?;
+        if !(cx.connect.version == Version::V5 && publish.qos > 0 && reason.refuses_one_message()) {
+            reason.unless(reason == Reason::QuotaExceeded && cx.is_subscriber()?)?;
+            cx.quota_drain.start(publish.qos);
+            return Ok(());
+        }
     }
     if let Some(sequence) = publish.sequence {
         cx.with_flows(|session| session.inbound.settle(sequence, reason == Reason::Success))?;

@@ -1,6 +1,7 @@
 //! Attaches a connection to its session, and holds the state that the connection's loops share.
 
 use super::memberships::Memberships;
+use super::quota_drain::QuotaDrain;
 use crate::log::Log;
 use crate::packet::Connect;
 use crate::reason::Reason;
@@ -44,6 +45,7 @@ pub(super) struct Context {
     pub(super) access: Access,
     pub(super) output: Arc<Output>,
     pub(super) memberships: Memberships,
+    pub(super) quota_drain: QuotaDrain,
     /// Held while messages are chosen and queued, and while subscriptions are added, so that SUBACK comes first.
     pub(super) send_lock: tokio::sync::Mutex<()>,
     pub(super) is_resumed: bool,
@@ -100,6 +102,7 @@ impl Context {
             access,
             output,
             memberships,
+            quota_drain: QuotaDrain::default(),
             send_lock,
             is_resumed,
             is_accepted: false,
@@ -115,6 +118,18 @@ impl Context {
 
     pub(super) fn subscriptions(&self) -> Result<Vec<Arc<Subscription>>, Reason> {
         self.shard.with(|state| Ok(state.sessions.attached(&self.handle)?.subscriptions.all().to_vec()))
+    }
+
+    pub(super) fn is_subscriber(&self) -> Result<bool, Reason> {
+        self.shard.with(|state| {
+            let session = state.sessions.attached(&self.handle)?;
+            Ok(!session.subscriptions.all().is_empty() || session.uses_log())
+        })
+    }
+
+    /// The number of messages that are queued for the client or in flight to it.
+    pub(super) fn unacked(&self) -> Result<u64, Reason> {
+        self.shard.with(|state| Ok(state.sessions.attached(&self.handle)?.unacked()))
     }
 
     /// Changes the session's flows without waiting for storage.

@@ -193,6 +193,7 @@ fn plan(
         Flow::Ack { id, kind, is_error } => {
             return session.map_or(Ok(None), |session| plan_ack(cx, session, id, kind, is_error));
         }
+        Flow::Publish { message, .. } if cx.quota_drain.ignores(message.qos) => return Ok(None),
         Flow::Publish { id, message } => (id, message),
     };
     let publish = Publish { id, qos: message.qos, sequence: None };

@@ -7,6 +7,7 @@
 //! | `incoming`, `subscribe` | handle the client's packets |
 //! | `keep_alive` | answers the pings that back-pressure delays |
 //! | `confirms` | acknowledges publishes in order, once they are durable |
+//! | `quota_drain` | delays the disconnect that reports an exceeded quota |
 //! | `outgoing` | sends messages |
 //! | `memberships` | receives the messages of shared subscriptions |
 
@@ -16,6 +17,7 @@ mod incoming;
 mod keep_alive;
 mod memberships;
 mod outgoing;
+mod quota_drain;
 mod serve;
 mod subscribe;
 

@@ -41,6 +41,7 @@ pub(crate) async fn serve(
         Err(reason) = incoming::run(&cx, &mut wire.reader, &confirms) => reason,
         Err(reason) = confirms::run(&cx, pending) => reason,
         Err(reason) = outgoing::run(&cx) => reason,
+        Err(reason) = cx.quota_drain.run(|| cx.unacked()) => reason,
         never = wire.writer.run() => match never {},
         Err(reason) = monitor_grants(&cx) => reason,
         reason = login_lost => reason,

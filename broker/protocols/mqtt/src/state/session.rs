@@ -162,6 +162,10 @@ impl Session {
             || self.outbound.positions().chain(self.backlog.oldest()).next().is_some()
     }
 
+    pub(crate) fn unacked(&self) -> u64 {
+        self.backlog.count() + self.outbound.count() as u64
+    }
+
     pub(super) fn describe(&self) -> MqttSession {
         MqttSession {
             name: self.client_id.clone(),
