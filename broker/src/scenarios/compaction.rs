@@ -6,7 +6,10 @@ use geminga_broker_core::Reply;
 use geminga_broker_core::topic::snapshot::CompactionStatus;
 use geminga_broker_core::topic::{AdminRequest, LastMessage, NewEntry, SeekTarget};
 use geminga_broker_dispatch::SubscriptionType::Exclusive;
-use geminga_common::ids::EntryId;
+use geminga_broker_storage::managed_ledger::record;
+use geminga_common::ids::{EntryId, Position};
+use geminga_common::metadata::cluster_level::Level;
+use geminga_common::metadata::{Op, Txn};
 use geminga_common::names::SubscriptionName;
 use geminga_proto::pulsar::{EncryptionKeys, MessageMetadata};
 
@@ -140,6 +143,78 @@ async fn a_durable_subscription_resumes_and_seeks_within_trimmed_ledgers() {
         moved.await.unwrap();
         subscriber = bench.view_consumer("s", true).await;
         assert_eq!(subscriber.next().await.0, positions[nth]);
+    }
+}
+
+/// Leaves a view with the fourth entry of each of 40 trimmed ledgers, and returns their positions.
+async fn compact_many_ledgers(bench: &Workbench) -> Vec<Position> {
+    let mut kept = Vec::new();
+    bench.server.set_policies(|policies| policies.compaction_threshold = Some(1 << 30)).await;
+    for key in 0..40 {
+        kept.push(bench.publish(singles(&[(key.to_string().as_str(), "v"); 4])).await[3]);
+        bench.topic().await.unload().await;
+    }
+    bench.compact().await;
+    bench.trimmed().await;
+    kept
+}
+
+async fn summary_bytes(bench: &Workbench) -> usize {
+    let key = Keys::new("standalone").topic(bench.topic().await.name());
+    let stored = bench.cluster.metadata.get(&key).await.unwrap().unwrap();
+    record::decode(&stored.value).unwrap().0.side[0].summary.len()
+}
+
+#[tokio::test]
+async fn the_spans_of_a_large_view_leave_the_topic_record_at_level_7() {
+    let cluster = geminga_broker_core::testing::TestCluster::new(1);
+    let metadata = cluster.metadata.clone();
+    let set_level = async |level: Level| {
+        let ops = vec![Op::put(Keys::new("standalone").cluster_level(), level.encode())];
+        metadata.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
+    };
+    set_level(Level::QUEUES).await;
+    let bench = Workbench::start_in(cluster, Config::default()).await;
+    let kept = compact_many_ledgers(&bench).await;
+    assert!(summary_bytes(&bench).await > 80);
+    bench.publish(singles(&[("0", "later")])).await;
+    let before = bench.read_view().await;
+    set_level(Level::EXTENDED_STATE).await;
+    bench.server.core.require_level(Level::EXTENDED_STATE, "this test").await.unwrap();
+    bench.crash().await;
+    eventually("the view is written again", async || summary_bytes(&bench).await < 20).await;
+    for name in ["written", "loaded"] {
+        let subscriber = bench.view_consumer(name, true).await;
+        for position in &kept {
+            assert_eq!(subscriber.next().await.0, *position);
+        }
+        for position in kept.iter().rev() {
+            subscriber.ack(*position).await;
+        }
+        assert!(bench.snapshot().await.subscriptions.iter().all(|it| it.hole_ranges == 0));
+        assert_eq!(bench.read_view().await, before);
+        bench.crash().await;
+    }
+}
+
+#[tokio::test]
+async fn a_reader_skips_nothing_if_the_spans_were_unreadable_at_the_load() {
+    let bench = Workbench::start(Config::default()).await;
+    let kept = compact_many_ledgers(&bench).await;
+    assert!(summary_bytes(&bench).await < 20);
+    bench.topic().await.unload().await;
+    let bookies = &bench.cluster.bookies;
+    bookies.faults(&bookies.refs()[0].id, |it| it.down = true);
+    bench.snapshot().await;
+    bookies.faults(&bookies.refs()[0].id, |it| it.down = false);
+    let target = SeekTarget::Entry(kept[20], Vec::new());
+    let subscriber = bench.subscribe("s", Exclusive, |_| {}).await.unwrap();
+    let (reply, moved) = Reply::channel();
+    subscriber.consumer.seek(target, reply);
+    moved.await.unwrap();
+    let subscriber = bench.view_consumer("s", true).await;
+    for position in &kept[20..] {
+        assert_eq!(subscriber.next().await.0, *position);
     }
 }
 

@@ -120,7 +120,10 @@ impl Subscriber {
 
 impl Workbench {
     pub(super) async fn start(config: Config) -> Self {
-        let cluster = TestCluster::new(1);
+        Self::start_in(TestCluster::new(1), config).await
+    }
+
+    pub(super) async fn start_in(cluster: TestCluster, config: Config) -> Self {
         let plugins = Plugins {
             formats: EntryFormats(vec![Arc::new(PulsarFormat), Arc::new(KafkaFormat)]),
             ..Plugins::default()

@@ -6,15 +6,17 @@
 //! | Part | Contents |
 //! |---|---|
 //! | block | for each entry: p, the 32-byte header, v word count, 8-byte little-endian words, v length, payload |
-//! | trailer | for each block: p of its last entry, v timestamp of that entry |
-//! | summary | byte version 1, p horizon, v entries, v last batch index + 1, v count, then (v ledger id gap, v last kept entry id) pairs |
+//! | trailer | for each block: p of its last entry, v timestamp of that entry; then all spans, if the summary has version 2 |
+//! | summary | byte version 1 or 2, p horizon, v entries, v last batch index + 1, spans (version 2: the first and the last) |
 //! | optional end of the summary, which release 0.2 ignores | v time of the horizon or 0; optionally p and v time of the oldest tombstones |
+//! | spans | v count, then (v ledger id gap, v last kept entry id) pairs |
 //!
 //! The words have a bit for each message of a batch that was kept. There are none if all were kept.
 
 use crate::codec::{Reader, put_bytes, put_position, put_varint};
 use crate::cursor::Span;
 pub use crate::managed_ledger::side::summary::{Summary, ViewTimes};
+use crate::managed_ledger::side::summary::{put_spans, read_spans};
 use crate::managed_ledger::side::{FinishedSide, Footer, Purpose, SideError, SideReader, SideWriter};
 use crate::managed_ledger::{Entry, ReadEntry};
 use bytes::Bytes;
@@ -46,7 +48,14 @@ impl ViewWriter {
     /// Starts the view of the entries below `horizon`.
     #[must_use]
     pub fn new(ledger: SideWriter, horizon: Position, times: ViewTimes) -> Self {
-        let summary = Summary { horizon, entries: 0, last_batch_index: None, spans: Vec::new(), times };
+        let summary = Summary {
+            horizon,
+            entries: 0,
+            last_batch_index: None,
+            spans: Vec::new(),
+            is_abridged: false,
+            times,
+        };
         Self { ledger, block: Vec::new(), trailer: Vec::new(), summary, last_timestamp_ms: 0 }
     }
 
@@ -76,14 +85,24 @@ impl ViewWriter {
         self.ledger.block(std::mem::take(&mut self.block).into()).await
     }
 
-    /// Completes the view.
+    /// Completes the view. `may_abridge` needs cluster level 7, and bounds the size of the summary.
     ///
     /// # Errors
     /// The ledger cannot be written.
-    pub async fn finish(mut self) -> Result<FinishedSide, SideError> {
+    pub async fn finish(mut self, may_abridge: bool) -> Result<(FinishedSide, BlockIndex), SideError> {
         self.end_block().await?;
-        self.ledger.finish(Purpose::Compacted, &self.trailer, self.summary.encode()).await
+        if may_abridge && self.summary.is_oversized() {
+            abridge(&mut self.summary, &mut self.trailer);
+        }
+        let index = BlockIndex::decode(self.ledger.footer(), &self.trailer)?;
+        Ok((self.ledger.finish(Purpose::Compacted, &self.trailer, self.summary.encode()).await?, index))
     }
+}
+
+fn abridge(summary: &mut Summary, trailer: &mut Vec<u8>) {
+    put_spans(trailer, &summary.spans);
+    summary.spans.drain(1..summary.spans.len() - 1);
+    summary.is_abridged = true;
 }
 
 fn put_entry(out: &mut Vec<u8>, CompactedEntry { read, kept }: &CompactedEntry) {
@@ -114,6 +133,7 @@ pub struct BlockIndex {
     footer: Footer,
     /// The position and timestamp of each block's last entry.
     last: Vec<(Position, u64)>,
+    spans: Option<Box<[Span]>>,
 }
 
 impl BlockIndex {
@@ -123,9 +143,21 @@ impl BlockIndex {
     /// The ledger cannot be read or is corrupt.
     pub async fn load(ledger: &SideReader) -> Result<Self, SideError> {
         let (footer, trailer) = ledger.footer().await?;
-        let mut reader = Reader(&trailer);
+        Self::decode(footer, &trailer)
+    }
+
+    fn decode(footer: Footer, trailer: &[u8]) -> Result<Self, SideError> {
+        let mut reader = Reader(trailer);
         let row = |_| Ok::<_, SideError>((reader.position()?, reader.varint()?));
-        Ok(Self { last: (0..footer.blocks()).map(row).collect::<Result<_, _>>()?, footer })
+        let last = (0..footer.blocks()).map(row).collect::<Result<_, _>>()?;
+        let spans = if reader.is_empty() { None } else { Some(read_spans(&mut reader)?.into()) };
+        Ok(Self { footer, last, spans })
+    }
+
+    /// All spans of a view whose summary is abridged.
+    #[must_use]
+    pub fn spans(&self) -> Option<&[Span]> {
+        self.spans.as_deref()
     }
 
     /// Reads the entries from `from` to the end of their block; none if the view has no more.
@@ -238,6 +270,7 @@ mod tests {
                 entries: 6,
                 last_batch_index: Some(2),
                 spans,
+                is_abridged: false,
                 times: ViewTimes::default(),
             },
             CompactedEntry { read, kept: vec![5] },
@@ -263,6 +296,21 @@ mod tests {
     }
 
     #[test]
+    fn the_abridged_format_is_stable() {
+        let (mut summary, mut trailer) = (samples().0, Vec::new());
+        summary.spans.insert(1, Span { ledger: LedgerId(5), entries: 9 });
+        let spans = summary.spans.clone();
+        abridge(&mut summary, &mut trailer);
+        assert_eq!(summary.encode(), [2, 7, 4, 6, 3, 2, 3, 4, 4, 1][..]);
+        assert_eq!(Summary::decode(&summary.encode()), Ok(summary));
+        assert_eq!(trailer, [3, 3, 4, 2, 8, 2, 1]);
+        assert_eq!(BlockIndex::decode(Footer::default(), &trailer).unwrap().spans(), Some(&spans[..]));
+        assert!(
+            (1..trailer.len()).all(|end| BlockIndex::decode(Footer::default(), &trailer[..end]).is_err())
+        );
+    }
+
+    #[test]
     fn damaged_input_is_refused_or_decoded_without_a_panic() {
         let ((summary, entry), mut rng, mut block) = (samples(), Rng::seeded(1), Vec::new());
         put_entry(&mut block, &entry);
@@ -271,6 +319,7 @@ mod tests {
             for _ in 0..2000 {
                 let at = rng.below(bytes.len() as u64) as usize;
                 bytes[at] = rng.next_u64() as u8;
+                let _index = BlockIndex::decode(Footer::default(), &bytes);
                 let _either =
                     (Summary::decode(&bytes).map(|it| it.last()), decode_block(&bytes.clone().into()));
             }

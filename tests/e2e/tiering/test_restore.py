@@ -120,6 +120,21 @@ def compact(context: Context, topic: str) -> None:
     wait_until(lambda: context.call("GET", f"{topic}/compaction")["status"] == "SUCCESS", "the compaction has succeeded")
 
 
+def test_a_view_of_many_ledgers_is_restored_with_its_message_ids(tiered: Tiered, context: Context) -> None:
+    topic, log = context.topic(), [Record(str(number), b"value") for number in range(71)]
+    ids = context.publish(topic, log)
+    assert len({one.ledger_id() for one in ids}) > 32
+    compact(context, topic)
+    tiered.offload(topic, close_ledger=False)
+    context.call("DELETE", f"{topic}/subscription/keep")
+    wait_until(lambda: len(objects(tiered.root / "default")) == 1, "only the view is left")
+    tiered.lose_all_but_the_stores()
+    context.restart()
+    reader = context.client.create_reader(topic, ids[30], is_read_compacted=True)
+    assert str(reader.read_next(TIMEOUT_S * 1000).message_id()) == str(ids[31])
+    assert context.read(topic, compacted=True) == log
+
+
 @pytest.mark.parametrize("keeps_log", [False, True])
 def test_a_compacted_view_keeps_keys_that_no_offloaded_ledger_has(tiered: Tiered, context: Context, keeps_log: bool) -> None:
     topic = context.topic()

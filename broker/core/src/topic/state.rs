@@ -89,7 +89,7 @@ impl TopicState {
         size.set_offloaded(log.offloaded_bytes());
         Self {
             quotas: context.quotas.of_namespace(name.namespace()),
-            compacted: log.ledgers().and_then(|ledgers| CompactedView::of(ledgers)),
+            compacted: log.ledgers().and_then(|ledgers| CompactedView::of(ledgers, None)),
             is_compacting: false,
             is_copying_view: false,
             start: LogStart::NONE,
@@ -142,7 +142,9 @@ impl TopicState {
     pub(super) fn positions(&self, with_compacted: bool) -> Positions<'_> {
         let view = self.compacted.as_ref().filter(|_| with_compacted);
         let start = if view.is_some() { self.start.view } else { self.start.log };
-        Positions { start, log: &*self.log, compacted: view.map_or(&[], |view| &view.summary.spans) }
+        // Before the spans, because another task may close the gap at any time.
+        let has_gap = view.is_some_and(|view| view.has_gap());
+        Positions { start, log: &*self.log, compacted: view.map_or(&[], |view| view.spans()), has_gap }
     }
 
     /// The position at which readers stop: the first entry of an open transaction, or the end of the log.

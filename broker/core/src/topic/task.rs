@@ -5,7 +5,7 @@
 //! slow work runs elsewhere and returns as a message. Between turns the task sleeps until the next message or
 //! deadline, so an idle topic costs no CPU.
 
-use super::compaction::Compactor;
+use super::compaction::{self, Compactor};
 use super::context::{Now, TopicContext};
 use super::continuation::{Continuation, Resume};
 use super::delay_index;
@@ -233,6 +233,7 @@ impl TopicTask {
         // Polling the broker's own token, or registering a new timer, would take a global lock in every turn.
         let mut draining = pin!(self.topic.context.draining.child_token().cancelled_owned());
         let (mut timer, mut timer_at) = (pin!(tokio::time::sleep(Duration::ZERO)), None);
+        Box::pin(compaction::load_spans(&mut self.topic)).await;
         // Wake the task once, so that it applies retention and offload policies even if no client ever comes.
         self.mailbox.put(Message::PoliciesChanged);
         replication::reconcile(&mut self.subscriptions, &mut self.topic);

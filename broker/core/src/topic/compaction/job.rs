@@ -8,11 +8,12 @@ use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::scan::LogScan;
 use crate::topic::state::TopicState;
-use geminga_broker_storage::compacted::{CompactedEntry, ViewTimes, ViewWriter};
+use geminga_broker_storage::compacted::{BlockIndex, CompactedEntry, ViewTimes, ViewWriter};
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_broker_storage::managed_ledger::side::{FinishedSide, SideError, SideFactory};
 use geminga_common::error::Code;
 use geminga_common::ids::Position;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TopicName;
 use roaring::RoaringTreemap;
 use std::collections::VecDeque;
@@ -62,6 +63,7 @@ impl Tombstones {
 /// A complete view that its topic does not list yet.
 pub(super) struct Compacted {
     pub(super) ledger: FinishedSide,
+    pub(super) index: BlockIndex,
     /// The number of messages that were dropped.
     pub(super) removed: u64,
 }
@@ -84,7 +86,9 @@ impl Job {
                 writer.push(&entry, last_batch_index).await.map_err(failed)?;
             }
         }
-        Ok(Compacted { ledger: writer.finish().await.map_err(failed)?, removed: rewrite.removed })
+        let may_abridge = self.context.level.allows(Level::EXTENDED_STATE);
+        let (ledger, index) = writer.finish(may_abridge).await.map_err(failed)?;
+        Ok(Compacted { ledger, index, removed: rewrite.removed })
     }
 
     /// The messages to keep, and whether tombstones may be among them.

@@ -24,15 +24,37 @@ use super::snapshot::{CompactionSnapshot, CompactionStatus};
 use super::state::TopicState;
 use crate::error::TopicError;
 use crate::reply::Reply;
-use geminga_broker_storage::managed_ledger::side::SideChange;
+use geminga_broker_storage::compacted::BlockIndex;
+use geminga_broker_storage::managed_ledger::side::{FinishedSide, SideChange};
 use geminga_common::ids::Position;
+use geminga_common::metadata::cluster_level::Level;
 use job::{Compacted, Job, Tombstones};
+use std::time::Duration;
 use tokio_util::sync::DropGuard;
 
 /// The shortest time between a compaction and the next automatic one, in milliseconds.
 const PAUSE_MIN_MS: u64 = 2000;
 /// The time between a failed compaction and the next automatic one, in milliseconds.
 const RETRY_MS: u64 = 30_000;
+/// The longest that a topic's first requests wait for the spans of its view.
+const SPANS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Reads the spans that the topic record omits. After a failure, the next read of the view tries again.
+pub(super) async fn load_spans(topic: &mut TopicState) {
+    let Some(reader) = topic.view_reader().filter(|it| it.view.has_gap()) else { return };
+    let error = match tokio::time::timeout(SPANS_TIMEOUT, reader.index()).await {
+        Ok(Ok(_)) => return,
+        Ok(Err(error)) => error.to_string(),
+        Err(error) => error.to_string(),
+    };
+    tracing::warn!(topic = %topic.name, error, "cannot read the index of the compacted view");
+}
+
+/// The view, if it predates cluster level 7 and must be written again to shorten the topic record.
+fn oversized(topic: &TopicState) -> Option<&CompactedView> {
+    let view = topic.compacted.as_deref().filter(|view| view.summary.is_oversized())?;
+    topic.context.level.allows(Level::EXTENDED_STATE).then_some(view)
+}
 
 enum Phase {
     Idle,
@@ -99,6 +121,9 @@ impl Compactor {
         let is_used = topic.policies.compaction_threshold.is_some() || topic.compacted.is_some();
         if !(is_used && matches!(self.phase, Phase::Idle) && topic.stores_state()) || topic.is_copying_view {
             return None;
+        }
+        if oversized(topic).is_some() {
+            return Some(self.next_ms);
         }
         let due_ms = self.progress(topic, topic.stable_end()).due_ms(&topic.policies)?;
         Some(due_ms.max(self.next_ms))
@@ -168,6 +193,8 @@ impl Compactor {
         self.next_ms = now_ms + (lag_ms / 10).clamp(PAUSE_MIN_MS, RETRY_MS);
         if topic.compacted.as_ref().is_some_and(|view| view.summary.horizon <= self.first_kept(topic)) {
             self.discard(topic, false, Reply::channel().0);
+        } else if let Some(horizon_ms) = oversized(topic).map(|view| view.summary.times.horizon_ms) {
+            return self.start_job(topic, from, horizon_ms);
         }
         if is_requested {
             self.stats.status = CompactionStatus::Success;
@@ -205,25 +232,31 @@ impl Compactor {
 
     fn commit(&mut self, topic: &mut TopicState, result: Result<Compacted, TopicError>) {
         match result {
-            Ok(Compacted { ledger, removed }) => {
+            Ok(Compacted { ledger, index, removed }) => {
                 let done =
                     self.resume.reply(move |this, topic, done| this.finish(topic, done.map(|()| removed)));
-                self.replace_view(
-                    topic,
-                    SideChange { add: Some(ledger), remove: Vec::new(), objects: None },
-                    done,
-                );
+                self.replace_view(topic, Some((ledger, index)), done);
             }
             Err(error) => self.finish(topic, Err(error)),
         }
     }
 
-    fn replace_view(&mut self, topic: &mut TopicState, mut change: SideChange, done: Reply<()>) {
+    fn replace_view(
+        &mut self,
+        topic: &mut TopicState,
+        new: Option<(FinishedSide, BlockIndex)>,
+        done: Reply<()>,
+    ) {
         self.phase = Phase::Committing;
-        change.remove.extend(topic.compacted.as_ref().map(|view| view.ledger));
+        let ((add, index), old) = (new.unzip(), topic.compacted.as_ref().map(|view| view.ledger));
+        let change = SideChange { add, remove: old.into_iter().collect(), objects: None };
         topic.change_side(change, move |topic, result| {
             // At once, because the previous view can no longer be read.
-            topic.compacted = topic.log.ledgers().and_then(|ledgers| CompactedView::of(ledgers));
+            let index = index.filter(|_| result.is_ok());
+            let listed = topic.log.ledgers().and_then(|ledgers| CompactedView::of(ledgers, index));
+            if listed.as_ref().map(|view| view.ledger) != old {
+                topic.compacted = listed;
+            }
             done.send(result);
         });
     }
@@ -267,6 +300,6 @@ impl Compactor {
             (this.phase, topic.trim_due) = (Phase::Idle, true);
             reply.send(result);
         });
-        self.replace_view(topic, SideChange::default(), done);
+        self.replace_view(topic, None, done);
     }
 }

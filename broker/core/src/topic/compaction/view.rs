@@ -18,13 +18,13 @@ pub(in crate::topic) struct CompactedView {
     pub(in crate::topic) ledger: LedgerId,
     pub(in crate::topic) bytes: u64,
     pub(in crate::topic) summary: Summary,
-    /// Read when it is first needed.
+    /// Read when it is first needed, or with the topic if the summary is abridged.
     index: OnceCell<BlockIndex>,
 }
 
 impl CompactedView {
-    /// The view that the topic record lists, if any.
-    pub(in crate::topic) fn of(log: &ManagedLedger) -> Option<Arc<Self>> {
+    /// The view that the topic record lists, if any. `index` is its index, if the caller has just written it.
+    pub(in crate::topic) fn of(log: &ManagedLedger, index: Option<BlockIndex>) -> Option<Arc<Self>> {
         let side = log.side_ledgers().iter().find(|side| side.purpose == Purpose::Compacted)?;
         // The summary was validated with the topic record.
         let summary = Summary::decode(&side.summary).ok()?;
@@ -32,8 +32,18 @@ impl CompactedView {
             ledger: side.ledger.id,
             bytes: side.ledger.length,
             summary,
-            index: OnceCell::new(),
+            index: OnceCell::new_with(index),
         }))
+    }
+
+    /// The original ledgers of its entries, as far as they are known.
+    pub(in crate::topic) fn spans(&self) -> &[Span] {
+        self.index.get().and_then(BlockIndex::spans).unwrap_or(&self.summary.spans)
+    }
+
+    /// Whether the spans between the first and the last have not been read yet.
+    pub(in crate::topic) fn has_gap(&self) -> bool {
+        self.summary.is_abridged && !self.index.initialized()
     }
 }
 
@@ -45,7 +55,7 @@ pub(in crate::topic) struct ViewReader {
 }
 
 impl ViewReader {
-    async fn index(&self) -> Result<&BlockIndex, SideError> {
+    pub(super) async fn index(&self) -> Result<&BlockIndex, SideError> {
         self.view.index.get_or_try_init(|| BlockIndex::load(&self.ledger)).await
     }
 
@@ -77,6 +87,8 @@ pub(in crate::topic) struct Positions<'a> {
     pub(in crate::topic) log: &'a dyn TopicLog,
     /// The original ledgers of the compacted view; empty for a reader of the plain log.
     pub(in crate::topic) compacted: &'a [Span],
+    /// Any id within the range of `compacted` may be a further ledger of the view, so no cursor may skip it.
+    pub(in crate::topic) has_gap: bool,
     /// Retention hides the entries below this position from new readers.
     pub(in crate::topic) start: Position,
 }
@@ -97,8 +109,12 @@ impl Positions<'_> {
 impl Log for Positions<'_> {
     fn span_from(&self, from: LedgerId) -> Option<Span> {
         let stored = self.log.span_from(from);
-        let compacted = self.compacted.get(self.compacted.partition_point(|span| span.ledger < from));
-        compacted.filter(|span| stored.is_none_or(|stored| span.ledger < stored.ledger)).copied().or(stored)
+        let nth = self.compacted.partition_point(|span| span.ledger < from);
+        let compacted = self.compacted.get(nth).map(|next| {
+            let is_unknown = self.has_gap && nth > 0 && from < next.ledger;
+            if is_unknown { Span { ledger: from, entries: Span::UNKNOWN } } else { *next }
+        });
+        compacted.filter(|span| stored.is_none_or(|stored| span.ledger < stored.ledger)).or(stored)
     }
 
     fn end(&self) -> Position {

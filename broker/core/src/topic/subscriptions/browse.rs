@@ -21,7 +21,7 @@ type Read = Result<Vec<ReadEntry>, ReadError>;
 
 /// The trimmed ledgers of which the compacted view still has entries.
 pub(in crate::topic) fn only_compacted(topic: &TopicState) -> &[Span] {
-    let spans = topic.compacted.as_ref().map_or(&[][..], |view| &view.summary.spans);
+    let spans = topic.compacted.as_ref().map_or(&[][..], |view| view.spans());
     let first = topic.log.span_from(LedgerId(0));
     &spans[..spans.partition_point(|span| first.is_none_or(|first| span.ledger < first.ledger))]
 }

@@ -7,6 +7,10 @@ use bytes::Bytes;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 
 const VERSION: u8 = 1;
+/// The version of a summary that omits spans.
+const VERSION_ABRIDGED: u8 = 2;
+/// The most spans in a summary, from cluster level 7 on.
+const SPANS_MAX: usize = 32;
 
 /// What the topic record says about a compacted view.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,6 +23,8 @@ pub struct Summary {
     pub last_batch_index: Option<u32>,
     /// The original ledgers of the view's entries, each up to its last kept entry.
     pub spans: Vec<Span>,
+    /// `spans` has only the first and the last span. The view's trailer lists all.
+    pub is_abridged: bool,
     /// The times that Kafka's rules for compaction need.
     pub times: ViewTimes,
 }
@@ -39,16 +45,18 @@ impl Summary {
         self.spans.last().map(|span| Position::new(span.ledger, EntryId(span.entries - 1)))
     }
 
+    /// Whether it has too many spans for a topic record of bounded size.
+    #[must_use]
+    pub fn is_oversized(&self) -> bool {
+        self.spans.len() > SPANS_MAX
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
-        let (mut out, mut previous) = (vec![VERSION], 0);
+        let mut out = vec![if self.is_abridged { VERSION_ABRIDGED } else { VERSION }];
         put_position(&mut out, self.horizon);
         put_varint(&mut out, self.entries);
         put_varint(&mut out, self.last_batch_index.map_or(0, |index| u64::from(index) + 1));
-        put_varint(&mut out, self.spans.len() as u64);
-        for span in &self.spans {
-            put_varint(&mut out, span.ledger.0 - std::mem::replace(&mut previous, span.ledger.0));
-            put_varint(&mut out, span.entries - 1);
-        }
+        put_spans(&mut out, &self.spans);
         if self.times != ViewTimes::default() {
             put_varint(&mut out, self.times.horizon_ms.unwrap_or(0));
         }
@@ -65,16 +73,14 @@ impl Summary {
     /// It is corrupt or has an unknown version.
     pub fn decode(bytes: &[u8]) -> Result<Self, SideError> {
         let mut reader = Reader(bytes);
-        if reader.byte()? != VERSION {
-            return Err(SideError::Corrupt);
-        }
+        let is_abridged = match reader.byte()? {
+            VERSION => false,
+            VERSION_ABRIDGED => true,
+            _ => return Err(SideError::Corrupt),
+        };
         let (horizon, entries) = (reader.position()?, reader.varint()?);
         let last_batch_index = reader.varint()?.checked_sub(1).map(|index| index as u32);
-        let (mut spans, mut ledger) = (Vec::new(), 0_u64);
-        for _ in 0..reader.varint()? {
-            ledger = ledger.saturating_add(reader.varint()?);
-            spans.push(Span { ledger: LedgerId(ledger), entries: reader.varint()?.saturating_add(1) });
-        }
+        let spans = read_spans(&mut reader)?;
         let mut times = ViewTimes::default();
         if !reader.is_empty() {
             times.horizon_ms = Some(reader.varint()?).filter(|ms| *ms > 0);
@@ -82,6 +88,24 @@ impl Summary {
         if !reader.is_empty() {
             times.tombstones = Some((reader.position()?, reader.varint()?));
         }
-        Ok(Self { horizon, entries, last_batch_index, spans, times })
+        Ok(Self { horizon, entries, last_batch_index, spans, is_abridged, times })
     }
+}
+
+pub(crate) fn put_spans(out: &mut Vec<u8>, spans: &[Span]) {
+    let mut previous = 0;
+    put_varint(out, spans.len() as u64);
+    for span in spans {
+        put_varint(out, span.ledger.0 - std::mem::replace(&mut previous, span.ledger.0));
+        put_varint(out, span.entries - 1);
+    }
+}
+
+pub(crate) fn read_spans(reader: &mut Reader<'_>) -> Result<Vec<Span>, SideError> {
+    let (mut spans, mut ledger) = (Vec::new(), 0_u64);
+    for _ in 0..reader.varint()? {
+        ledger = ledger.saturating_add(reader.varint()?);
+        spans.push(Span { ledger: LedgerId(ledger), entries: reader.varint()?.saturating_add(1) });
+    }
+    Ok(spans)
 }
