@@ -143,6 +143,37 @@ async fn a_topic_with_batches_of_an_older_release_gets_a_retention_before_it_is_
 }
 
 #[tokio::test]
+async fn no_reader_sees_an_expiry_that_a_crash_could_undo() {
+    let bench = start(1).await;
+    let name = topic("t");
+    let updated = bench.server.admin.namespaces().update_topic_record(&name, |record| {
+        record.kafka_configs.insert("retention.ms".into(), "1000".into());
+        Ok(())
+    });
+    updated.await.unwrap();
+    let old = MessageMetadata { publish_time: bench.cluster.clock.wall_ms() - 5000, ..Default::default() };
+    bench.publish(vec![entry(&[pair("", "old")], old)]).await;
+    let (reader, bookies) = (reader(&bench).await, &bench.cluster.bookies);
+    bookies.stepping(true);
+    let during_the_write = async {
+        eventually("the log start is being written", async || {
+            while let Some(nth) = bookies.underway().iter().position(|call| !call.1.starts_with("add")) {
+                bookies.deliver(nth);
+            }
+            !bookies.underway().is_empty()
+        })
+        .await;
+        let first = reader.bounds().await.unwrap().first;
+        bookies.stepping(false);
+        while !bookies.underway().is_empty() {
+            bookies.deliver(0);
+        }
+        first
+    };
+    assert_eq!(tokio::join!(during_the_write, reader.first_index()), (0, Ok(1)));
+}
+
+#[tokio::test]
 async fn the_duplicate_of_a_batch_that_fails_is_not_confirmed() {
     let (server, name) = (Server::start().await, super::topic());
     let ops = vec![cluster_level::set_to_supported(&Keys::new("standalone"))];

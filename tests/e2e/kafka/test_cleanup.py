@@ -118,7 +118,7 @@ def test_the_original_records_of_a_compacted_topic_stay_for_its_retention(server
     assert [one.value for one in pulsar_read(server.url, kept)] == [b"1", b"2"]
 
 
-def test_expired_records_are_hidden_from_every_first_reader(server: Server, kafka: Kafka) -> None:
+def test_expired_records_are_hidden_from_every_first_reader_and_never_return(server: Server, kafka: Kafka) -> None:
     topics = [kafka.topic(retention_ms=19_000) for _ in range(5)]
     checks = [
         lambda topic: earliest(kafka, topic) == 2,
@@ -131,6 +131,10 @@ def test_expired_records_are_hidden_from_every_first_reader(server: Server, kafk
         kafka.write(topic, records("a=1 b=1", 20))
         kafka.write(topic, records("c=1", -25))
         assert check(topic)
+    server.restart()
+    for topic in topics:
+        alter(kafka, topic, "retention.ms", "-1")
+        assert (earliest(kafka, topic), contents(kafka, topic)) == (2, "c=1")
 
 
 def test_purged_records_stay_away(server: Server, kafka: Kafka) -> None:

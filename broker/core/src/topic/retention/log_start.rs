@@ -2,7 +2,7 @@
 //!
 //! The start moves on demand: before a request that could see expired entries, and before a retention is replaced.
 //! Quiet topics and readers at the tail therefore cause no search. It never passes an entry that a subscription
-//! needs, and it is stored, so that a longer retention brings nothing back.
+//! needs. It is stored before it takes effect, so a longer retention brings back no entry that a client has missed.
 
 use super::expired::{self, Found, Rule};
 use crate::error::TopicError;
@@ -147,17 +147,17 @@ impl StartMover {
         subs: &Subscriptions,
         resume: Resume<super::Retention>,
     ) {
-        let old = topic.start;
+        let mut start = topic.start;
         // A subscription or a compaction may have started during the search.
         if found.position > limit(topic, subs) {
             (self.oldest_ms, self.sized_at) = (0, None);
         } else {
-            topic.start.log = old.log.max(found.position);
-            if rule.covers_view && found.position > old.view {
-                (topic.start.view, topic.start.index) = (found.position, found.index);
+            start.log = start.log.max(found.position);
+            if rule.covers_view && found.position > start.view {
+                (start.view, start.index) = (found.position, found.index);
             }
         }
-        self.is_working = topic.start != old && topic.context.level.allows(Level::EXTENDED_STATE);
+        self.is_working = topic.start != start && topic.context.level.allows(Level::EXTENDED_STATE);
         if self.is_working {
             let done = move |result: Result<(), WriteError>| {
                 resume.try_run(move |retention, topic| {
@@ -167,11 +167,13 @@ impl StartMover {
                     if this.not_before_ms > 0 {
                         this.not_before_ms = topic.wall_ms() + PAUSE_MS;
                     }
-                    result.map_err(|error| TopicError::storage(&error))
+                    result.map(|()| topic.start = start).map_err(|error| TopicError::storage(&error))
                 });
             };
-            let change = (AttachmentKey::LogStart, topic.start.encode());
+            let change = (AttachmentKey::LogStart, start.encode());
             subs.cursor_log().attach_all(topic.log.topic_id(), [change], Box::new(done));
+        } else {
+            topic.start = start;
         }
     }
 }
