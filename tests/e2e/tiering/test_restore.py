@@ -127,7 +127,11 @@ def test_a_view_of_many_ledgers_is_restored_with_its_message_ids(tiered: Tiered,
     compact(context, topic)
     tiered.offload(topic, close_ledger=False)
     context.call("DELETE", f"{topic}/subscription/keep")
-    wait_until(lambda: len(objects(tiered.root / "default")) == 1, "only the view is left")
+    # The trim can interrupt the upload of an archive node, which then stays until its deadline.
+    wait_until(
+        lambda: sum(not name.startswith(f"{2**64 - 1}-") for name in objects(tiered.root / "default")) == 1,
+        "only the view is left",
+    )
     tiered.lose_all_but_the_stores()
     context.restart()
     reader = context.client.create_reader(topic, ids[30], is_read_compacted=True)
