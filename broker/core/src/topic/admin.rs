@@ -58,9 +58,7 @@ impl TopicTask {
             AdminRequest::LastMessage(reply) => subscriptions::last_message(subs, topic, None, reply),
             AdminRequest::Entry(position, reply) => topic.read_entry(position, reply),
             AdminRequest::IsCommitted(at, reply) => reply.send(Ok(topic.is_committed(at))),
-            AdminRequest::NthEntry(from_start, nth, reply) => {
-                reply.send(Ok(topic.nth_entry(from_start, nth)))
-            }
+            AdminRequest::NthEntry(oldest, nth, reply) => reply.send(Ok(topic.nth_entry(oldest, nth))),
             AdminRequest::OnlyCompacted(reply) => reply.send(Ok(browse::only_compacted(topic).to_vec())),
             AdminRequest::Ledgers(window, reply) => reply.send(Ok(topic.ledger_stats(window))),
             AdminRequest::SizeFrom(at, reply) => reply.send(Ok(topic.log.size_between(at, topic.log.end()))),
