@@ -16,7 +16,10 @@ from harness.report import SHOWN
 
 # A test belongs to the first group whose pattern occurs in `BINARY::PATH::OF::THE_TEST`.
 GROUPS = {
-    "enumeration": (r"every_call_of_the_disk_is_enumerated|no_crash_in_a_ceremony_does_harm", [mark.long, mark.slow(20)]),
+    "enumeration": (
+        r"every_call_of_the_disk_is_enumerated|no_crash_(in_a_ceremony|harms_a_ledger)|readmitting_a_ledger",
+        [mark.long, mark.slow(20)],
+    ),
     "azure": (r"::real_azure_", [mark.long, mark.feature("clouds")]),
     "google": (r"::real_google_", [mark.long, mark.feature("clouds")]),
     "s3": (r"::real_s3_", [mark.full, mark.feature("tiering")]),

@@ -54,6 +54,8 @@ pub enum InjectedBug {
     IncarnationKept,
     /// The bookie keeps serving although the cluster metadata was rolled back to an older state.
     OlderMetadataTrusted,
+    /// A tombstone is lifted while segments still list the deleted entries.
+    ReadmittedOverHoles,
 }
 
 impl Injectable for InjectedBug {}

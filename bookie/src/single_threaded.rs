@@ -203,6 +203,23 @@ impl Steps {
         self.keep(|store| store.merge_once(crate::segments::FULL_SPEED).map(drop))
     }
 
+    /// Rewrites one segment with deleted data in each nearly full shard. Returns false on failure.
+    pub fn reclaim(&mut self) -> bool {
+        self.keep(|store| store.reclaim_once(crate::segments::FULL_SPEED).map(drop))
+    }
+
+    /// Takes the steps of [`crate::Bookie::readmit`]. Returns whether the tombstone is lifted.
+    pub fn readmit(&mut self, ledger: LedgerId) -> bool {
+        self.write_all();
+        self.of(ledger).shard.lock().request_readmission(ledger, geminga_common::clock::Mono::ZERO);
+        // Maintenance may also run before the flush.
+        let lift = |steps: &mut Self| {
+            steps.keep(|store| store.readmit_once(crate::segments::FULL_SPEED).map(drop))
+                && steps.stat(ledger).is_ok()
+        };
+        lift(self) || (self.flush() && lift(self))
+    }
+
     /// Scrubs up to `bytes` per shard. Returns false on failure.
     pub fn scrub(&mut self, bytes: u64) -> bool {
         self.keep(|store| store.scrub_some(bytes))

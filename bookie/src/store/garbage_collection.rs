@@ -212,7 +212,7 @@ impl Store {
 
     fn lift_tombstone(&self, id: LedgerId, pause: Pause<'_>) -> io::Result<()> {
         // No footer may list the old entries, because holes may have replaced them.
-        loop {
+        while !active(InjectedBug::ReadmittedOverHoles) {
             let set = self.shard.lock().segments.clone();
             let Some(holder) = set.first_holder(id) else { break };
             if holder.unmergeable.load(Ordering::Relaxed)

@@ -60,6 +60,13 @@ impl Expected {
                         out.watermark.1 = out.watermark.1.max(to);
                     }
                 }
+                What::Readmit(ledger) => {
+                    // Writers stay locked out, and only the copies that follow must be kept.
+                    out.fences.insert(ledger, 1 << 40);
+                    out.adds.range_mut((ledger, 0)..(ledger + 1, 0)).for_each(|(_, acked)| *acked = false);
+                    out.deletes.remove(&ledger);
+                    out.deletes.extend((!acked).then_some((ledger, false)));
+                }
                 What::Delete(ledger) => *out.deletes.entry(ledger).or_default() |= acked,
             }
         }

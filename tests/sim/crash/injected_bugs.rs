@@ -42,6 +42,12 @@ fn forgetting_an_accepted_loss_is_caught() {
     println!("figure: LossForgotten caught after {} states: {}", report.states, report.violations[0]);
 }
 
+#[test]
+fn readmitting_a_ledger_over_its_holes_is_caught() {
+    let _back = inject(InjectedBug::ReadmittedOverHoles);
+    assert!(!crate::moved_ledgers::enumerate().violations.is_empty());
+}
+
 macro_rules! caught {
     ($($test:ident: $mutant:ident from $first:literal)*) => {
         $(#[test]

@@ -13,6 +13,7 @@ mod crashes;
 mod damage;
 #[cfg(feature = "museum")]
 mod injected_bugs;
+mod moved_ledgers;
 mod rare_operations;
 mod workload;
 
@@ -137,6 +138,13 @@ fn no_crash_loses_what_was_acknowledged() {
         }
     }
     println!("figure: crash states {states}, violations 0, next seed {seed}, kinds {kinds:?}");
+}
+
+#[test]
+fn no_crash_harms_a_ledger_that_moves_away_and_back() {
+    let report = moved_ledgers::enumerate();
+    assert!(report.violations.is_empty() && report.states > 500, "{report:#?}");
+    println!("figure: crashes around moved ledgers: {} states, violations 0", report.states);
 }
 
 #[test]

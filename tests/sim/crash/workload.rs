@@ -3,10 +3,10 @@
 
 use crate::call_sites::on;
 use bytes::Bytes;
-use geminga_bookie::single_threaded::Steps;
+use geminga_bookie::single_threaded::{ControlDone, Steps};
 use geminga_bookie::{Config, StoreStats};
 use geminga_bookie_client::entry::{Entry, Header, Kind};
-use geminga_bookie_client::rpc::Add;
+use geminga_bookie_client::rpc::{Add, ControlError};
 use geminga_common::clock::{Clock, ManualClock};
 use geminga_common::disk::sim::SimDisk;
 use geminga_common::ids::{BookieId, EntryId, LedgerId, MessageIndex, Term};
@@ -29,6 +29,8 @@ pub(crate) enum What {
     Fence(u64, u64),
     Seal(u64, Option<u64>),
     Delete(u64),
+    /// Lifts the tombstone of a ledger whose deletion was acknowledged.
+    Readmit(u64),
     /// Tells the store to reject adds to all ledgers up to this id.
     Watermark(u64),
 }
@@ -142,9 +144,18 @@ impl Run {
         }
     }
 
-    fn control(&mut self, what: What) {
+    /// Stores entries as repair does.
+    pub(crate) fn copy(&mut self, ledger: u64, ids: &[u64]) {
+        for id in ids {
+            let acked = self.acked(self.ask(What::Add(ledger, *id)));
+            let done = Box::new(move |result: Result<(), _>| result.map_or((), |()| acked()));
+            self.steps.copies(LedgerId(ledger), vec![entry(ledger, *id)], done);
+        }
+    }
+
+    pub(crate) fn control(&mut self, what: What) {
         let told = self.acked(self.ask(what));
-        let done = Box::new(move |result: Result<(), _>| {
+        let done: ControlDone = Box::new(move |result: Result<(), _>| {
             if result.is_ok() {
                 told();
             }
@@ -154,6 +165,9 @@ impl Run {
             What::Seal(ledger, last) => self.steps.seal(LedgerId(ledger), last.map(EntryId), done),
             What::Delete(ledger) => self.steps.delete(LedgerId(ledger), done),
             What::Watermark(to) => self.steps.watermark(LedgerId(to), done),
+            What::Readmit(ledger) => {
+                done(self.steps.readmit(LedgerId(ledger)).then_some(()).ok_or(ControlError::Tombstoned))
+            }
             What::Add(..) => unreachable!("adds have their own way"),
         }
     }
