@@ -6,6 +6,7 @@
 //! | [`pull`] | runs on the destination bookie: reads and stores the entries |
 //! | [`driver`] | chooses destinations, starts the copies and verifies them |
 //! | [`former_holders`] | tracks bookies outside the ensembles that may have copies |
+//! | [`locate`] | finds a ledger's copies after a metadata rollback |
 //! | [`open_ledgers`] | detects missing copies in open ledgers |
 //! | [`status`] | classifies bookies as healthy, unreachable, damaged or gone (pure) |
 //! | [`drain`] | the stored progress of emptying a bookie |
@@ -20,6 +21,7 @@ pub mod decommission;
 pub mod drain;
 pub mod driver;
 pub mod former_holders;
+pub mod locate;
 pub mod open_ledgers;
 pub mod plan;
 pub mod pull;

@@ -1,6 +1,8 @@
 //! `geminga admin accept-metadata`: resumes a cluster whose metadata was rolled back, for example by
 //! restoring a backup. Bookies detect the rollback themselves and wait until an operator accepts it.
 
+pub use geminga_broker_storage::repair::{RelocateError, Relocation};
+
 use crate::running_brokers::live_brokers;
 use geminga_bookie_client::registry::rollback_detection::{self, Waiting};
 use geminga_broker_storage::managed_ledger::topic_ids::{self, RaiseError};
@@ -38,12 +40,18 @@ impl Coded for AcceptError {
 /// # Errors
 /// See [`AcceptError`]. Calling it again is safe.
 pub async fn accept(meta: &dyn MetadataStore, keys: &Keys, waiting: &[Waiting]) -> Result<(), AcceptError> {
-    let live = live_brokers(meta, keys).await?;
-    if !live.is_empty() {
-        return Err(AcceptError::Running(live.join(", ")));
-    }
+    require_no_brokers(meta, keys).await?;
     // Skip the topic ids that the rollback may have erased. A new topic with such an id would inherit the
     // erased topic's subscriptions.
     topic_ids::pass_over(meta, keys).await?;
     Ok(rollback_detection::accept(meta, keys, waiting).await?)
+}
+
+/// Checks that no broker holds a lease.
+///
+/// # Errors
+/// A broker does, or the metadata store has failed.
+pub async fn require_no_brokers(meta: &dyn MetadataStore, keys: &Keys) -> Result<(), AcceptError> {
+    let live = live_brokers(meta, keys).await?;
+    if live.is_empty() { Ok(()) } else { Err(AcceptError::Running(live.join(", "))) }
 }

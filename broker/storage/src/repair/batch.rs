@@ -63,10 +63,10 @@ impl<T> Batch<T> {
             for (at, (change, context)) in changes.iter().zip(contexts).enumerate() {
                 let is_listed = match outcomes.as_ref().map(|outcomes| &outcomes[at]) {
                     Ok(Published::Done) => Ok(true),
-                    Ok(Published::Absent) => {
-                        delete_new_copies(d, &key, &change.old, &change.new).await?;
+                    Ok(Published::Absent) if delete_new_copies(d, &key, &change.old, &change.new).await? => {
                         Ok(false)
                     }
+                    Ok(Published::Absent) => Err("its topic or cursor log still lists it as open".to_owned()),
                     Ok(Published::Moved) => Err("its record is being changed concurrently".to_owned()),
                     // One invalid record must not block the ledgers of all others.
                     Err(error @ (MetaError::Invalid(_) | MetaError::TooLarge(_))) => Err(error.to_string()),
@@ -92,16 +92,17 @@ pub(super) async fn note_destination(d: &Deps, ledger: LedgerId, to: &BookieRef)
 
 /// Deletes the new copies of a ledger that was deleted while it was being copied. A ledger that its topic
 /// or cursor log still lists, even as open, is left alone, because the next attempt reuses the copies.
+/// Returns whether the ledger was deleted.
 async fn delete_new_copies(
     d: &Deps,
     key: &str,
     old: &ClosedLedger,
     new: &ClosedLedger,
-) -> Result<(), MetaError> {
+) -> Result<bool, MetaError> {
     if let Some(owner) = d.metadata.get(key).await?
         && OwnerList::read(&*d.metadata, &d.keys, &owner, &[old.id]).await?.is_none_or(|it| it.has(old.id))
     {
-        return Ok(());
+        return Ok(false);
     }
     let (before, after) = (former_holders::members(&old.fragments), former_holders::members(&new.fragments));
     for member in after.difference(&before) {
@@ -115,5 +116,5 @@ async fn delete_new_copies(
         let note = Op::delete(d.keys.former_holder(old.id, &member.id));
         d.metadata.txn(Txn { compares: Vec::new(), ops: vec![note] }).await?;
     }
-    Ok(())
+    Ok(true)
 }

@@ -8,6 +8,7 @@
 //! | `batch`, `owner_record`, `owner_list` | The transactions that store ledgers' new ensembles |
 //! | `drain`, `survey` | Moves ledgers off bookies that are full or being emptied, and finds those ledgers |
 //! | `surplus` | Deletes the copies that have moved off full bookies |
+//! | `relocate` | Finds the ledgers that have moved, after a metadata rollback |
 //! | `status` | Stats, and the reasons of stuck repairs |
 //! | `audit` | A live check of whether all ledgers are fully replicated |
 //!
@@ -27,6 +28,7 @@ mod drain;
 mod leader;
 mod owner_list;
 mod owner_record;
+mod relocate;
 mod round;
 mod status;
 mod surplus;
@@ -39,5 +41,6 @@ pub use controller::Controller;
 pub use deps::{BookieAccess, Deps};
 pub use leader::leader_name;
 pub use owner_list::closed_ledgers;
+pub use relocate::{RelocateError, Relocation};
 pub use status::{RepairStats, Status};
 pub use survey::{Holdings, Survey};

@@ -4,6 +4,7 @@ mod audit;
 mod drain;
 mod races;
 mod rebalance;
+mod relocate;
 
 use super::owner_record::{self, Published};
 use super::round::Round;
