@@ -15,11 +15,13 @@ pub const SCHEMAS: LedgerId = LedgerId(u64::MAX - 1);
 pub const ABORTED: LedgerId = LedgerId(u64::MAX - 2);
 /// The ledger id in the key of the state that a rebuild has collected for a topic's first load.
 pub const RESTORED: LedgerId = LedgerId(u64::MAX - 3);
+/// The ledger id in the key of the copy of the start of a topic's log.
+pub const START: LedgerId = LedgerId(u64::MAX - 4);
 
 /// Whether this id in a key is that of a ledger, and not one of the constants above.
 #[must_use]
 pub fn is_ledger(id: LedgerId) -> bool {
-    id < RESTORED
+    id < START
 }
 
 /// Random id of one upload attempt. Never reused within a cluster.

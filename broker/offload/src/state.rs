@@ -300,13 +300,7 @@ impl OffloadState {
             (OffloadState::Committed(old, _), Change::Commit(id, shape, part, at_ms))
                 if active(InjectedBug::CommitTwice) =>
             {
-                let object = ObjectRef {
-                    attempt: *id,
-                    begun_ms: old.begun_ms,
-                    shape: *shape,
-                    part: *part,
-                    store: old.store,
-                };
+                let object = ObjectRef { attempt: *id, shape: *shape, part: *part, ..*old };
                 step(OffloadState::Committed(object, *at_ms), Some(object_garbage(old, 0)), false)
             }
             (_, Change::Abandon(_) | Change::Commit(..)) => Err(Refused::OtherAttempt),

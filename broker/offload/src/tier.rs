@@ -256,6 +256,14 @@ impl Tier {
         found.copied().unwrap_or_default()
     }
 
+    /// Checks that this broker's configuration has a store.
+    ///
+    /// # Errors
+    /// It does not.
+    pub fn require(&self, name: StoreName) -> Result<(), ObjectError> {
+        self.named(name).map(drop)
+    }
+
     fn of(&self, tenant: &str) -> &Store {
         &self.stores[&self.store_of(tenant)]
     }

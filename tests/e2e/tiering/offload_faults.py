@@ -225,7 +225,9 @@ def main():
                 topics = [kill_in_offload(drill, size, step, when) for step, when in kills]
                 settled(drill, size)
                 # The others of a size's cases are the other size's.
+                trimmed = []
                 for trim, step, when in REMOVALS[size == PARTS::2]:
+                    trimmed += topics[-1:] if trim else []
                     hurt_removal(drill, size, topics.pop()[0], trim, step, when)
                 topics += storms(drill, size, 10 if arguments.long else 1)
                 settled(drill, size)
@@ -233,7 +235,7 @@ def main():
                 with context.client() as client:
                     for topic, count in topics[-3:]:
                         read_all(client, topic, count)
-                for topic, _ in topics:
+                for topic, _ in topics + trimmed:
                     check(context.status("DELETE", context.path(topic) + "?force=true") == 204, "topic deleted")
                 drill.down(size)
                 settled(drill, size)

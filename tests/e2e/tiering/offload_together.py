@@ -244,10 +244,20 @@ def came(reader):
         return None
 
 
+def contents(drill):
+    """All files except the nodes of the archive, which a rebuild replaces."""
+    return {name: (drill.s3.root / "objects" / name).read_bytes() for name in drill.s3.files() if f"/{2**64 - 1}-" not in name}
+
+
+def with_ledgers(drill):
+    """The number of objects that hold ledgers. The others have reserved ids."""
+    return sum(int(name.rsplit("/", 1)[1].split("-")[0]) < 2**63 for name in drill.s3.objects() if "/." not in name)
+
+
 def rebuilt(drill, told):
     """All metadata and all bookies are lost."""
     drill.down()
-    before = {name: (drill.s3.root / "objects" / name).read_bytes() for name in drill.s3.files()}
+    before = contents(drill)
     shutil.rmtree(drill.server.data_dir)
     try:
         drill.start()
@@ -265,14 +275,14 @@ def rebuilt(drill, told):
     with context.client() as client:
         for topic in drill.topics:
             check(topic.read(client) == told[topic.name], f"{topic.name}: {topic.count} messages as before, by hash of bytes, ids and times")
-    check({name: (drill.s3.root / "objects" / name).read_bytes() for name in drill.s3.files()} == before, "the bucket is as it was")
+    check(contents(drill) == before, "the bucket is as it was")
 
 
 def trimmed(drill, topic):
     """Retention reaches into the middle of objects: they stay for the ledgers that are left in them."""
     context = drill.context
     path = context.path(topic.name)
-    before = len(drill.s3.objects())
+    before = with_ledgers(drill)
     with context.client() as client:
         client.subscribe(topic.name, "keeps", initial_position=pulsar.InitialPosition.Earliest).close()
         check(context.status("DELETE", path + "/retention") == 204, "the topic keeps no longer what is consumed")
@@ -284,10 +294,10 @@ def trimmed(drill, topic):
         floor = sum(all_of_it[:max(len(all_of_it) // 2, starts[1])])
         check(context.status("POST", f"{path}/subscription/keeps/skip/{floor + 7}") in (200, 204), f"{floor + 7} messages are consumed")
         wait_until(lambda: sum(l["entries"] for l in ledgers(context, topic.name)) == sum(all_of_it) - floor, "half of the ledgers are trimmed", 30)
-        wait_until(lambda: len(drill.s3.objects()) < before, "an object is removed", 60)
+        wait_until(lambda: with_ledgers(drill) < before, "an object is removed", 60)
         time.sleep(3)
         topic.read(client, floor)
-        left = len(drill.s3.objects())
+        left = with_ledgers(drill)
         check(left < before, f"{left} of {before} objects are left; what is left of the topic is read back out of the middle of one")
         check(context.status("POST", f"{path}/subscription/keeps/skip_all") in (200, 204), "everything is consumed")
         wait_until(lambda: not any(l["entries"] > 0 for l in ledgers(context, topic.name)), "all of them are trimmed", 30)

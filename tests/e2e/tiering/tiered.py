@@ -29,6 +29,11 @@ def objects(directory: Path) -> set[str]:
     return {path.name for path in directory.rglob("*") if path.is_file()} - {"geminga.id"}
 
 
+def starts(directory: Path) -> set[str]:
+    """The objects that hold the start of a topic's log."""
+    return {name for name in objects(directory) if name.startswith(f"{2**64 - 5}-")}
+
+
 class Tiered:
     """The default store is the directory `default` in `root`."""
 

@@ -11,6 +11,7 @@
 use super::{FormatError, VERSION};
 use bytes::Bytes;
 use geminga_common::checksum::crc32c;
+use geminga_common::ids::{EntryId, LedgerId, Position};
 use prost::Message;
 
 const MAGIC: &[u8] = b"GMTSTATE";
@@ -82,6 +83,47 @@ pub struct SchemaRecord {
     pub value: Bytes,
 }
 
+/// The stored form of a position.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct StoredPosition {
+    #[prost(uint64, tag = "1")]
+    ledger: u64,
+    #[prost(uint64, tag = "2")]
+    entry: u64,
+}
+
+impl From<Position> for StoredPosition {
+    fn from(at: Position) -> Self {
+        Self { ledger: at.ledger.0, entry: at.entry.0 }
+    }
+}
+
+impl From<StoredPosition> for Position {
+    fn from(at: StoredPosition) -> Self {
+        Self::new(LedgerId(at.ledger), EntryId(at.entry))
+    }
+}
+
+/// Where a topic starts for its readers.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Start {
+    /// The first entry that is neither trimmed nor hidden by retention.
+    #[prost(message, required, tag = "1")]
+    pub log: StoredPosition,
+    /// The same for readers of the compacted view.
+    #[prost(message, required, tag = "2")]
+    pub view: StoredPosition,
+    /// The message index at `view`.
+    #[prost(uint64, tag = "3")]
+    pub index: u64,
+    /// The entry of `deleted_index`.
+    #[prost(message, required, tag = "4")]
+    pub deleted: StoredPosition,
+    /// A client has deleted the messages below this index.
+    #[prost(uint64, tag = "5")]
+    pub deleted_index: u64,
+}
+
 /// The contents of a state object. Its key says which fields it uses.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StateObject {
@@ -94,6 +136,9 @@ pub struct StateObject {
     /// Ledgers, oldest first.
     #[prost(message, repeated, tag = "3")]
     pub ledgers: Vec<LedgerState>,
+    /// The start of the log.
+    #[prost(message, optional, tag = "4")]
+    pub start: Option<Start>,
 }
 
 impl StateObject {
@@ -134,14 +179,17 @@ mod tests {
     fn the_format_is_stable_and_every_change_is_detected() {
         let view = Some(View { footer: 3, summary: "s".into(), end_index: 4 });
         let derived = Derived { aborted: "a".into(), record_times: "t".into(), view };
+        let at = |ledger| StoredPosition { ledger, entry: 1 };
         let object = StateObject {
             written_ms: 1,
             schemas: vec![SchemaRecord { suffix: "k".into(), value: "v".into() }],
             ledgers: vec![LedgerState { ledger: 2, derived, first_ms: 5, last_ms: 6, bytes: 7 }],
+            start: Some(Start { log: at(2), view: at(3), index: 4, deleted: at(5), deleted_index: 6 }),
         };
         let golden =
             b"GMTSTATE\x01\0\x08\x01\x12\x06\x0a\x01k\x12\x01v\x1a\x19\x08\x02\x12\x0f\x0a\x01a\x12\x01t\
-                       \x1a\x07\x08\x03\x12\x01s\x18\x04\x18\x05\x20\x06\x28\x07";
+                       \x1a\x07\x08\x03\x12\x01s\x18\x04\x18\x05\x20\x06\x28\x07\
+                       \x22\x16\x0a\x04\x08\x02\x10\x01\x12\x04\x08\x03\x10\x01\x18\x04\x22\x04\x08\x05\x10\x01\x28\x06";
         let sealed = object.seal();
         assert_eq!(sealed, [&golden[..], &crc32c(golden).to_le_bytes()].concat());
         assert_eq!(StateObject::open(&sealed), Ok(object));

@@ -55,6 +55,7 @@ impl Archiver {
             Phase::Ready | Phase::Idle(_) | Phase::Recording(_) => {
                 let planned = cx.deps.tier.as_ref().and_then(|tier| {
                     let node = state.list.plan_node()?;
+                    tier.require(state.latest_store()?).ok()?;
                     Some((tier.plan_small(cx.topic.tenant().as_str(), cx.deps.owner_epoch)?, node))
                 });
                 let Some((attempt, node)) = planned else {

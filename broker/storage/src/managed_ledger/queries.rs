@@ -379,9 +379,16 @@ impl ManagedLedger {
 
     // ---- offloading ---------------------------------------------------------------------------------------
 
+    /// The store of the newest offloaded ledger in memory, or else of the newest side object.
+    #[must_use]
+    pub fn latest_store(&self) -> Option<geminga_offload::StoreName> {
+        self.state().latest_store()
+    }
+
     /// Whether any ledger is offloaded or being offloaded.
     pub fn uses_store(&self) -> bool {
-        self.state().segments().iter().any(|segment| segment.offload != OffloadState::Bookies)
+        self.offloaded_bytes() > 0
+            || self.state().segments().iter().any(|segment| segment.offload != OffloadState::Bookies)
     }
 
     /// The uploads, and the deletions from bookies, that the topic should do now. See [`due`].

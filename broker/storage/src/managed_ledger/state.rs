@@ -544,6 +544,14 @@ impl State {
         self.totals().1 + self.side.iter().map(|side| side.ledger.length).sum::<u64>()
     }
 
+    /// The store of the newest offloaded ledger in memory, or else of the newest side object.
+    #[must_use]
+    pub fn latest_store(&self) -> Option<geminga_offload::StoreName> {
+        let side = self.side_objects.iter().map(|it| &it.offload);
+        let all = side.chain(self.segments().iter().map(|it| &it.offload));
+        all.rev().find_map(OffloadState::object).map(|object| object.store)
+    }
+
     /// The bytes of the ledgers that have a verified copy in the object store.
     #[must_use]
     pub fn offloaded_bytes(&self) -> u64 {

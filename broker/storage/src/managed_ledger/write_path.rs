@@ -431,7 +431,8 @@ impl WritePath {
             }
             Job::Roll(_) | Job::Terminate(_) | Job::Close(_) | Job::Delete(_) => {}
         }
-        let is_background = matches!(job, Job::Trim | Job::Offload(..) | Job::Layout(_));
+        let is_background = matches!(job, Job::Trim | Job::Offload(..) | Job::Layout(_))
+            || matches!(change.side_objects.as_deref(), Some(super::side::ObjectChange::Put(_)));
         if is_background && !self.background.may_write(cx, self.record.bytes_for(&change)) {
             return self.set_aside(cx, job, None);
         }

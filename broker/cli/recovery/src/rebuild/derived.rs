@@ -1,4 +1,4 @@
-//! Chooses a topic's schemas, compacted view, aborted entries and record times among what the stores hold.
+//! Chooses a topic's start, schemas, compacted view, aborted entries and record times among what the stores hold.
 
 use super::finding::Finding;
 use super::objects::{Found, Small};
@@ -18,6 +18,17 @@ pub(super) struct SideObjects {
 }
 
 impl SideObjects {
+    /// Whether all earlier ledgers were trimmed or hidden. Their objects are deleted in any order.
+    pub(super) fn starts_at_or_after(&self, ledger: LedgerId) -> bool {
+        let newest = self
+            .small
+            .iter()
+            .filter_map(|it| it.state.as_ref())
+            .filter(|it| it.start.is_some())
+            .max_by_key(|it| it.written_ms);
+        newest.and_then(|it| it.start).is_some_and(|start| Position::from(start.log).ledger >= ledger)
+    }
+
     /// Adds the newest object of each kind to a topic with these ledgers, and marks the others as obsolete.
     pub(super) fn add_to(mut self, topic: &mut Topic, ledgers: &[Found], findings: &mut Vec<Finding>) {
         self.views.sort_by_key(|view| (view.end, view.last_stamp_ms, view.ledger()));
@@ -35,11 +46,11 @@ impl SideObjects {
             LedgerState { ledger, derived, first_ms, last_ms, bytes: found.segment.bytes() }
         };
         let states: Vec<_> = ledgers.iter().map(state).skip_while(|it| it.derived.is_empty()).collect();
-        let view = self.views.pop();
+        let (view, start) = (self.views.pop(), self.take_newest(topic, key::START).and_then(|it| it.start));
         // The tenant's latest store gets the collected state.
-        let latest = view.as_ref().or(ledgers.last().filter(|_| !states.is_empty()));
-        topic.restored =
-            latest.map(|it| (it.object.store, StateObject { ledgers: states, ..StateObject::default() }));
+        let latest = view.as_ref().or(ledgers.last().filter(|_| !states.is_empty() || start.is_some()));
+        topic.restored = latest
+            .map(|it| (it.object.store, StateObject { ledgers: states, start, ..StateObject::default() }));
         findings.extend(view.and_then(|view| add_view(topic, &view, ledgers.first())));
         topic.obsolete.extend(self.views.iter().map(|view| (view.ledger(), view.object)));
         topic.obsolete.extend(self.small.iter().map(|it| (it.named.ledger, it.object)));

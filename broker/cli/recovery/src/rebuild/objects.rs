@@ -119,7 +119,7 @@ pub(super) async fn read(
 
 async fn read_small(store: &Store, key: &str, size: u64, named: ParsedKey) -> Result<Read, ObjectError> {
     let (mut shape, mut state) = (ObjectLayout { size, footer_offset: 0, footer_crc: 0 }, None);
-    if [key::SCHEMAS, key::ABORTED].contains(&named.ledger) {
+    if [key::SCHEMAS, key::ABORTED, key::START].contains(&named.ledger) {
         let bytes = if size == 0 { Default::default() } else { store.blobs.range(key, 0..size).await? };
         let opened =
             StateObject::open(&bytes).map_err(|error| ObjectError::Format { key: key.to_owned(), error })?;

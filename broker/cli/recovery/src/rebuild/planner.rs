@@ -280,7 +280,7 @@ fn chain(
             plan.findings.push(Finding::NotAttached { topic: name.clone(), why });
             return None;
         }
-        if next > end {
+        if next > end && !side.starts_at_or_after(before) {
             let messages = next.0 - end.0;
             plan.findings.push(Finding::Hole { topic: name.clone(), after, before, messages });
         }

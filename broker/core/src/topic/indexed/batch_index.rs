@@ -146,17 +146,25 @@ impl BatchIndex {
     }
 }
 
-/// The attachments of the index of a rebuilt topic that ends at `end`; none if its objects have no record times.
-pub(in crate::topic) fn rebuilt(ledgers: &[LedgerState], end: Position) -> Vec<(AttachmentKey, Bytes)> {
-    let Some(first) = ledgers.iter().position(|it| !it.derived.record_times.is_empty()) else {
+/// The attachments of the index of a rebuilt topic that ends at `end`; none if it has neither record times nor
+/// deleted messages.
+pub(in crate::topic) fn rebuilt(
+    ledgers: &[LedgerState],
+    (first_index, truncated): (u64, Position),
+    end: Position,
+) -> Vec<(AttachmentKey, Bytes)> {
+    let ledgers = &ledgers[ledgers.iter().take_while(|it| it.derived.record_times.is_empty()).count()..];
+    if ledgers.is_empty() && first_index == 0 {
         return Vec::new();
-    };
+    }
     let mut times = RecordTimes::default();
-    for it in &ledgers[first..] {
+    for it in ledgers {
         times.import(LedgerId(it.ledger), &it.derived.record_times, it.first_ms..=it.last_ms, it.bytes);
     }
-    let positions = vec![end.ledger.0, end.entry.0, ledgers[first].ledger, 0, 0, 0];
-    let snapshot = Snapshot { version: VERSION, positions, has_forgotten: true, ..Snapshot::default() };
+    let since = ledgers.first().map_or(end, |it| Position::new(LedgerId(it.ledger), EntryId(0)));
+    let positions = [end, since, truncated].iter().flat_map(|at| [at.ledger.0, at.entry.0]).collect();
+    let snapshot =
+        Snapshot { version: VERSION, positions, first_index, has_forgotten: true, ..Snapshot::default() };
     let mut changes = times.take_changes(LedgerId(0), true);
     changes.retain(|(_, value)| !value.is_empty());
     changes.push((AttachmentKey::BatchIndex, snapshot.encode_to_vec().into()));

@@ -14,6 +14,7 @@ mod release;
 pub(crate) mod restore;
 mod side_objects;
 mod skipped_ledgers;
+mod start_copy;
 #[cfg(test)]
 mod tests;
 mod uploads;
@@ -48,8 +49,8 @@ const BLOCKED_POLL_MS: u64 = 1000;
 type ChangeReply = oneshot::Sender<Result<(), ChangeError>>;
 
 pub(super) struct Offloader {
-    /// The version of the topic's ledger list when the offloader last checked it for work.
-    decided_version: Option<u64>,
+    /// The version of the topic's ledger list, and the mark of its start, at the last check for work.
+    decided_version: Option<(u64, u64)>,
     /// When to check for offload work again even if the ledger list is unchanged, in milliseconds since 1970.
     wake_ms: Option<u64>,
     /// The first and last ledger of the upload in progress.
@@ -92,7 +93,7 @@ impl Offloader {
         self.wake_ms
     }
 
-    /// Whether schemas or the compacted view are being copied to the object store.
+    /// Whether side objects are being copied to the object store.
     pub(super) fn is_copying(&self) -> bool {
         self.side.running.is_some()
     }
@@ -112,12 +113,13 @@ impl Offloader {
         if topic.context.tier.is_none() || topic.closing {
             return;
         }
-        let now_ms = topic.wall_ms();
+        let (now_ms, start) = (topic.wall_ms(), start_copy::mark(topic));
         let Some(ledger) = topic.log.ledgers() else { return };
-        let version = Some(ledger.chain_version());
+        let version = Some((ledger.chain_version(), start));
         if self.decided_version == version && self.wake_ms.is_none_or(|at| now_ms < at) {
             return;
         }
+        self.side.had_ledgers |= ledger.offloaded_bytes() > 0;
         let rules = Rules {
             before: self.uploads.manual_end,
             again: self.reupload_through,
@@ -167,10 +169,12 @@ impl Offloader {
         match due_ms.and_then(|ms| Some((ms, Copier::new(topic)?))) {
             Some((ms, _)) if ms > now_ms => self.wake_at(ms),
             Some((_, copier)) => {
-                let resume = self.resume.clone();
+                let (resume, has_ledgers) = (self.resume.clone(), topic.log.offloaded_bytes() > 0);
+                let start = self.side.start_step(topic, is_requested);
                 let update = async move {
-                    let result = copier.update(is_requested).await;
-                    resume.run(|this, topic| {
+                    let result = copier.update(is_requested, start).await;
+                    resume.run(move |this, topic| {
+                        this.side.had_ledgers &= has_ledgers || result.is_err();
                         this.side.finished(topic, result);
                         this.reconsider();
                     });
@@ -255,6 +259,7 @@ impl Offloader {
         let guard = topic.spawn_guarded(format!("offload of ledger {first}"), async move {
             let upload = async {
                 if let Some(copier) = copier {
+                    copier.check_store()?;
                     copier.copy_schemas().await?;
                 }
                 tier.offloader(name.tenant().as_str()).offload(jobs, &record).await
@@ -278,6 +283,7 @@ impl Offloader {
         match result {
             Ok(objects) => {
                 self.uploads.succeeded(first, last, now_ms);
+                self.side.store_answered(now_ms);
                 let (ledgers, bytes) = (objects.len(), objects.first().map_or(0, ObjectRef::whole));
                 tracing::info!(topic = %name, %first, %last, ledgers, bytes, "offloaded ledgers to the object store");
             }

@@ -1,10 +1,11 @@
-//! The first load of a topic that `storage rebuild` has created: copies its aborted entries and record times to the
+//! The first load of a topic that `storage rebuild` has created: copies its start, aborted entries and record times to the
 //! cursor log, and its compacted view to the bookies. One transaction ends this; until then every load repeats it.
 
 use crate::error::TopicError;
 use crate::reply::Reply;
 use crate::topic::compaction::START;
 use crate::topic::indexed::batch_index;
+use crate::topic::retention::LogStart;
 use crate::transaction::aborted;
 use geminga_broker_storage::cursor::transactions::{Key, Value};
 use geminga_broker_storage::cursor::{AttachmentKey, CursorLog, WriteError};
@@ -67,7 +68,7 @@ pub(crate) async fn run(
     let mut ledger = open(own).await.map_err(failed)?;
     let state = find(&ledger, Some(key::RESTORED)).ok_or(TopicError::NotReady)?;
     let (end, view, factory) = (ledger.end_position(), find(&ledger, None), ledger.side_factory());
-    attach(&tier, state, end, cursors).await?;
+    attach(&tier, state, (ledger.next_index(), end), cursors).await?;
     let objects = Some(Box::new(ObjectChange::Remove(vec![state.object.attempt])));
     let mut change = SideChange { objects, ..SideChange::default() };
     if let Some(view) = view {
@@ -89,10 +90,26 @@ pub(crate) async fn run(
     }
 }
 
-async fn attach(tier: &Tier, from: Target, end: Position, cursors: &CursorLog) -> Result<(), TopicError> {
+async fn attach(
+    tier: &Tier,
+    from: Target,
+    (end_index, end): (u64, Position),
+    cursors: &CursorLog,
+) -> Result<(), TopicError> {
     let bytes = tier.get_small(from.topic, from.ledger, &from.object).await.map_err(failed)?;
-    let ledgers = StateObject::open(&bytes).map_err(corrupt)?.ledgers;
-    let mut changes = batch_index::rebuilt(&ledgers, end);
+    let StateObject { ledgers, start, .. } = StateObject::open(&bytes).map_err(corrupt)?;
+    // The start may lie in a ledger that was never offloaded. New messages reuse such positions and indexes.
+    let deleted =
+        start.map_or((0, START), |it| (it.deleted_index.min(end_index), end.min(it.deleted.into())));
+    let mut changes = batch_index::rebuilt(&ledgers, deleted, end);
+    changes.extend(start.map(|it| {
+        let start = LogStart {
+            log: end.min(it.log.into()),
+            view: end.min(it.view.into()),
+            index: it.index.min(end_index),
+        };
+        (AttachmentKey::LogStart, start.encode())
+    }));
     for ledger in ledgers.iter().filter(|it| !it.derived.aborted.is_empty()) {
         if let Value::Aborted(entries) =
             Value::decode(Key::Aborted(START), &ledger.derived.aborted).map_err(corrupt)?

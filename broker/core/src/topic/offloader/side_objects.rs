@@ -1,10 +1,11 @@
-//! Keeps copies of a topic's schemas and compacted view in its object store, for `storage rebuild`.
+//! Keeps copies of a topic's start, schemas and compacted view in its object store, for `storage rebuild`.
 //!
 //! Schemas are copied before any entry that may use them. An older view and the ledgers after it are as good as
 //! the current view, so a new view waits for a pause, unless those ledgers have been trimmed. Aborted entries are
 //! copied once, for the objects of release 0.2, whose footers lack them.
 
 use super::footers::aborted_in;
+use super::start_copy::{self, Step};
 use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::indexed::bounds;
@@ -14,20 +15,23 @@ use geminga_broker_storage::managed_ledger::side::{ObjectChange, SideChange, Sid
 use geminga_common::ids::{LedgerId, MessageIndex, OwnerEpoch, TopicId};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TopicName;
+use geminga_common::retry::Backoff;
 use geminga_offload::format::attributes::Attributes;
 use geminga_offload::format::derived::{Derived, LedgerState, SchemaRecord, StateObject, View};
 use geminga_offload::offloader::{ChangeError, Job, OffloadError, TopicRecord};
 use geminga_offload::release::CommittedLedger;
 use geminga_offload::state::{Change, OffloadState};
 use geminga_offload::writer::LedgerTotals;
-use geminga_offload::{Tier, key};
+use geminga_offload::{StoreName, Tier, key};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_util::sync::DropGuard;
 
 /// The time between two uploads of a topic's view.
 const VIEW_PAUSE_MS: u64 = 600_000;
-const RETRY_MS: u64 = 30_000;
+/// Each failed upload costs two writes of the topic record.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(1800));
 
 /// Decides when the copies are brought up to date.
 #[derive(Default)]
@@ -38,6 +42,9 @@ pub(super) struct SideObjects {
     pub(super) failure: Option<String>,
     /// The copies have been brought up to date since the topic was loaded.
     is_checked: bool,
+    /// The store has held a ledger since the last update began.
+    pub(super) had_ledgers: bool,
+    failures: u32,
     not_before_ms: u64,
 }
 
@@ -65,20 +72,39 @@ impl SideObjects {
         let wants_view = topic.compacted.is_some()
             && (self.is_requested || rules.bytes_max.or(rules.age_max_ms).is_some());
         let ledger = topic.log.ledgers().filter(|_| topic.context.level.allows(Level::EXTENDED_STATE))?;
-        if !wants_view && ledger.side_objects().is_empty() && !ledger.uses_store() {
+        if !wants_view && !self.had_ledgers && ledger.side_objects().is_empty() && !ledger.uses_store() {
             return None;
         }
         if self.is_requested {
             return Some(0);
         }
-        Some(if self.is_checked { view_due_ms(topic)? } else { 0 }.max(self.not_before_ms))
+        let due_ms =
+            self.next_start_step(topic).map(|(ms, _)| ms).into_iter().chain(view_due_ms(topic)).min();
+        Some(if self.is_checked { due_ms? } else { 0 }.max(self.not_before_ms))
+    }
+
+    fn next_start_step(&self, topic: &mut TopicState) -> Option<(u64, Step)> {
+        let copy = listed(topic, Some(key::START));
+        start_copy::next(topic, copy.as_ref(), self.had_ledgers)
+    }
+
+    /// What an update that begins now does with the copy of the start.
+    pub(super) fn start_step(&self, topic: &mut TopicState, is_requested: bool) -> Option<Step> {
+        let (due_ms, step) = self.next_start_step(topic)?;
+        (due_ms <= topic.wall_ms() || (is_requested && matches!(step, Step::Put(..)))).then_some(step)
+    }
+
+    /// Shortens the backoff, because an upload has succeeded.
+    pub(super) fn store_answered(&mut self, now_ms: u64) {
+        self.not_before_ms = self.not_before_ms.min(now_ms + RETRY.first.as_millis() as u64);
     }
 
     pub(super) fn finished(&mut self, topic: &mut TopicState, result: Result<(), OffloadError>) {
         (self.running, self.is_checked, topic.is_copying_view) = (None, result.is_ok(), false);
+        (self.failures, self.not_before_ms) = (if result.is_ok() { 0 } else { self.failures + 1 }, 0);
         self.failure = result.err().map(|error| {
-            tracing::warn!(topic = %topic.name, %error, "cannot copy the schemas or the compacted view to the object store");
-            self.not_before_ms = topic.wall_ms() + RETRY_MS;
+            tracing::warn!(topic = %topic.name, %error, "cannot copy the topic's start, schemas or compacted view to the object store");
+            self.not_before_ms = topic.wall_ms() + RETRY.bound(self.failures - 1).as_millis() as u64;
             super::uploads::describe(&error)
         });
     }
@@ -96,6 +122,7 @@ pub(super) struct Copier {
     name: Arc<TopicName>,
     id: TopicId,
     epoch: OwnerEpoch,
+    latest_store: StoreName,
 }
 
 impl Copier {
@@ -104,7 +131,21 @@ impl Copier {
         let (context, id) = (topic.context.clone(), topic.log.topic_id());
         let tier = context.tier.clone().filter(|_| context.level.allows(Level::EXTENDED_STATE))?;
         let epoch = OwnerEpoch(topic.log.ledgers()?.owner_epoch());
-        Some(Self { context, tier, topic: topic.resume.clone(), name: topic.name.clone(), id, epoch })
+        let latest_store = topic.log.ledgers()?.latest_store().unwrap_or_default();
+        Some(Self {
+            context,
+            tier,
+            topic: topic.resume.clone(),
+            name: topic.name.clone(),
+            id,
+            epoch,
+            latest_store,
+        })
+    }
+
+    /// A broker that lacks the topic's store also lacks its tenant's assignment, and would upload to the wrong store.
+    pub(super) fn check_store(&self) -> Result<(), OffloadError> {
+        self.tier.require(self.latest_store).map_err(OffloadError::Object)
     }
 
     async fn ask<T: Send + 'static>(
@@ -125,7 +166,8 @@ impl Copier {
     }
 
     /// Brings all copies up to date. On request, it skips the pause and also replaces missing objects.
-    pub(super) async fn update(&self, is_requested: bool) -> Result<(), OffloadError> {
+    pub(super) async fn update(&self, is_requested: bool, start: Option<Step>) -> Result<(), OffloadError> {
+        self.check_store()?;
         self.remove_unusable(is_requested).await?;
         self.copy_schemas().await?;
         self.copy_aborted().await?;
@@ -133,7 +175,15 @@ impl Copier {
         if due_ms.is_some_and(|ms| is_requested || ms <= self.context.clock.wall_ms()) {
             self.copy_view().await?;
         }
-        Ok(())
+        // The start comes last, because an older view needs the trimmed ledgers after it.
+        match start {
+            Some(Step::Put(version, start)) => {
+                self.put(key::START, version, StateObject { start: Some(start), ..StateObject::default() })
+                    .await
+            }
+            Some(Step::Remove(attempt)) => Ok(self.commit(ObjectChange::Remove(vec![attempt])).await?),
+            None => Ok(()),
+        }
     }
 
     async fn remove_unusable(&self, asks_store: bool) -> Result<(), ChangeError> {

@@ -39,7 +39,7 @@ pub(in crate::topic) struct LogStart {
 impl LogStart {
     pub(in crate::topic) const NONE: Self = Self { log: START, view: START, index: 0 };
 
-    fn encode(self) -> Bytes {
+    pub(in crate::topic) fn encode(self) -> Bytes {
         let words = [self.log.ledger.0, self.log.entry.0, self.view.ledger.0, self.view.entry.0, self.index];
         [VERSION].into_iter().chain(words.into_iter().flat_map(u64::to_be_bytes)).collect()
     }

@@ -12,7 +12,7 @@ use geminga_offload::state_encoding::StoredError;
 pub struct SideObject {
     /// The id in its key: that of a compacted view's ledger, or a constant such as [`key::SCHEMAS`].
     pub ledger: LedgerId,
-    /// Identifies the contents: the ledger of a view's horizon, or a checksum of the list of schemas.
+    /// Identifies the contents: the ledger of a view's horizon, or a checksum of the schemas or the start.
     pub version: u64,
     /// `Prepared` during the upload, and then `Released`.
     pub offload: OffloadState,
@@ -93,6 +93,36 @@ impl StoredObject {
 mod tests {
     use super::*;
     use prost::Message as _;
+
+    #[test]
+    fn the_objects_of_a_topic_take_less_than_700_bytes_however_often_they_change() {
+        use geminga_offload::state::{Attempt, ObjectRef};
+        let store = geminga_offload::StoreName::parse(&"s".repeat(24)).unwrap();
+        let shape =
+            geminga_offload::writer::ObjectLayout { size: 1 << 40, footer_offset: 1 << 39, footer_crc: 1 };
+        let (mut listed, begun_ms, owner_epoch) =
+            (Vec::new(), 1 << 41, geminga_common::ids::OwnerEpoch(1 << 20));
+        for n in 0..1000 {
+            let ledger = [key::SCHEMAS, key::ABORTED, key::RESTORED, key::START, LedgerId(n)][n as usize % 5];
+            let id = AttemptId(n);
+            let steps = [
+                OffloadState::Prepared(Attempt {
+                    id,
+                    begun_ms,
+                    settled_ms: begun_ms,
+                    owner_epoch,
+                    compound_first: None,
+                    store,
+                }),
+                OffloadState::Released(ObjectRef { attempt: id, begun_ms, shape, part: None, store }),
+            ];
+            // Every third upload fails.
+            for offload in steps.into_iter().take(if n % 3 == 0 { 1 } else { 2 }) {
+                ObjectChange::Put(SideObject { ledger, version: u64::MAX, offload }).apply(&mut listed);
+                assert!(listed.iter().map(|it| StoredObject::new(it).encoded_len() + 3).sum::<usize>() < 700);
+            }
+        }
+    }
 
     #[test]
     fn an_object_is_deleted_only_when_its_successor_is_complete() {
