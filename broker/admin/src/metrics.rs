@@ -22,7 +22,18 @@ use geminga_common::names::TopicName;
 use std::collections::HashSet;
 
 /// The page that the caller may see: everything, or only the series of the tenants that it administers.
+#[expect(clippy::disallowed_methods, reason = "encoding tens of megabytes would stall the broker's clients")]
 pub(super) async fn scrape(rest: &Rest) -> String {
+    let page = collect(rest).await;
+    match tokio::task::spawn_blocking(|| page.encode()).await {
+        Ok(text) => text,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is stopping.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+async fn collect(rest: &Rest) -> Page {
     if rest.session.allows(Permission::Metrics, &Resource::Cluster) {
         let (loaded, unloaded) = rest.backend.0.reported_topics(None).await;
         let (stats, groups) = tokio::join!(rest.backend.stats_of(loaded), rest.backend.0.groups().local());
@@ -44,7 +55,7 @@ pub(super) async fn scrape(rest: &Rest) -> String {
         usage.retain(|tenant, _| visible.contains(tenant));
         tenants::add(&mut page, &labels, &usage);
     }
-    page.encode()
+    page
 }
 
 /// Renders the whole page.
@@ -53,7 +64,7 @@ fn render(
     stats: &[(TopicName, TopicStats)],
     unloaded: &UnloadedTopics,
     groups: &LocalGroups,
-) -> String {
+) -> Page {
     let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
     topics::add(&mut page, &labels, stats, rest.metrics_level);
     stored::add(&mut page, &labels, rest, stats, unloaded);
@@ -90,5 +101,5 @@ fn render(
     }
     metrics::add_process(&mut page, &labels);
     metrics::add_registered(&mut page);
-    page.encode()
+    page
 }
