@@ -7,6 +7,7 @@
 
 use crate::decode;
 use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_common::error::Code;
 use geminga_common::metadata::{
@@ -21,6 +22,7 @@ use std::marker::PhantomData;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// Delay before the next attempt to open a watch.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
@@ -106,17 +108,20 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
         tasks: &'a TaskGroup,
         changed: impl Fn() + Send + Sync + 'static,
     ) -> BoxFuture<'a, Result<(), MetaError>> {
-        self.untyped.follow(store, tasks, Box::new(changed), None)
+        self.untyped.follow(store, tasks, Box::new(changed), None, Box::pin(std::future::pending()))
     }
 
     /// As [`Self::start`], for the keys that `only` accepts. A listing reads no other value, and no unchanged one.
+    /// The watch ends when the result is dropped.
     pub(crate) async fn start_for(
         &self,
         store: &Arc<dyn MetadataStore>,
         tasks: &TaskGroup,
         only: KeyFilter,
-    ) -> Result<(), MetaError> {
-        self.untyped.follow(store, tasks, Box::new(|| ()), Some(only)).await
+    ) -> Result<oneshot::Sender<()>, MetaError> {
+        let (watch, dropped) = oneshot::channel();
+        self.untyped.follow(store, tasks, Box::new(|| ()), Some(only), dropped.map(drop).boxed()).await?;
+        Ok(watch)
     }
 
     fn typed(value: &Value) -> Arc<V> {
@@ -146,6 +151,7 @@ impl UntypedCache {
         tasks: &'a TaskGroup,
         changed: Box<dyn Fn() + Send + Sync>,
         only: Option<KeyFilter>,
+        until: BoxFuture<'static, ()>,
     ) -> BoxFuture<'a, Result<(), MetaError>> {
         Box::pin(async move {
             let mut stream = self.open(&**store, only.as_ref()).await?;
@@ -160,7 +166,14 @@ impl UntypedCache {
                     changed();
                 }
             };
-            let follow = async move { stop.run_until_cancelled(follow).await.unwrap_or(()) };
+            let follow = async move {
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => {}
+                    () = until => {}
+                    () = follow => {}
+                }
+            };
             tasks.spawn(format!("watch {}", self.prefix), OnFailure::StopProcess, follow);
             Ok(())
         })

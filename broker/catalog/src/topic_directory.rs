@@ -24,12 +24,13 @@ pub struct TopicDescription {
     pub record: Arc<TopicRecord>,
 }
 
-/// The topics of one namespace. Its watch runs until the broker stops.
+/// The topics of one namespace. Its watch runs until it is dropped.
 pub struct TopicDirectory {
     namespaces: Namespaces,
     namespace: NamespaceName,
     /// The storage id of each stored topic that is not a partition.
     stored: Arc<RecordCache<u64>>,
+    _watch: tokio::sync::oneshot::Sender<()>,
 }
 
 impl TopicDirectory {
@@ -45,8 +46,8 @@ impl TopicDirectory {
         let keys = namespaces.keys().clone();
         let only =
             move |key: &str| keys.topic_of_key(key).is_some_and(|topic| topic.partition_index().is_none());
-        stored.start_for(&namespaces.metadata(), tasks, Box::new(only)).await?;
-        Ok(Self { namespaces, namespace, stored })
+        let watch = stored.start_for(&namespaces.metadata(), tasks, Box::new(only)).await?;
+        Ok(Self { namespaces, namespace, stored, _watch: watch })
     }
 
     /// A number that rises whenever a description may have changed.

@@ -17,6 +17,7 @@
 //! | [`topic_metadata`] | what is removed together with a topic |
 //! | [`table`] | durable keyed rows for the state of a protocol's clients |
 //! | [`groups`], [`inventory`] | consumer groups, MQTT sessions and AMQP queues, for administration |
+//! | [`idle`] | when cached state can leave memory |
 //! | [`streams`] | byte streams to other brokers |
 //! | `policies`, [`quota`] | the policies in effect on a topic; limits that topics share |
 //! | [`transaction`], [`replication`] | the state machines of transactions and of replicated subscriptions |
@@ -38,6 +39,7 @@ pub mod filter;
 pub mod format;
 pub mod groups;
 mod health;
+pub mod idle;
 pub mod inventory;
 pub mod iso_time;
 mod level;

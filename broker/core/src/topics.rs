@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 /// The maximum number of attempts to create a topic while its namespace or partitioned topic keeps changing.
 const CREATION_ATTEMPTS: usize = 32;
@@ -82,6 +82,8 @@ pub(crate) struct Topics {
     pub(crate) load_meter: LoadMeter,
     load_slots: Semaphore,
     slots: Mutex<Slots>,
+    /// A sender is dropped when its topic is loaded.
+    awaited: Mutex<HashMap<TopicName, watch::Sender<()>>>,
 }
 
 impl Topics {
@@ -100,6 +102,7 @@ impl Topics {
             load_meter,
             load_slots,
             slots: Mutex::default(),
+            awaited: Mutex::default(),
         })
     }
 
@@ -127,6 +130,15 @@ impl Topics {
 
     pub(crate) fn get(&self, name: &TopicName) -> Option<TopicHandle> {
         self.slots.lock().get(name)?.handle()
+    }
+
+    /// Returns a channel that closes at the topic's next load.
+    pub(crate) fn next_load(&self, name: &TopicName) -> watch::Receiver<()> {
+        let mut awaited = self.awaited.lock();
+        if awaited.len() == awaited.capacity() {
+            awaited.retain(|_, sender| !sender.is_closed());
+        }
+        awaited.entry(name.clone()).or_default().subscribe()
     }
 
     /// Loads a topic, and creates it if the namespace allows auto-creation.
@@ -270,6 +282,7 @@ impl Topics {
             }
             slots.insert(name.clone(), Slot::Ready(handle.clone()));
         }
+        self.awaited.lock().remove(name);
         if let Some(settled) = self.context.unloaded.loaded(name, grant.epoch) {
             task.resume_from(&settled);
         }

@@ -157,15 +157,20 @@ struct Table {
     jobs_started: u64,
 }
 
-/// The times at which topics must be loaded, in milliseconds since 1970.
-#[derive(Default)]
-pub(crate) struct Schedule {
-    by_time: BTreeSet<(u64, TopicName)>,
-    by_name: HashMap<TopicName, u64>,
+/// The times at which topics or shards must be loaded, in milliseconds since 1970.
+pub(crate) struct Schedule<K> {
+    by_time: BTreeSet<(u64, K)>,
+    by_name: HashMap<K, u64>,
 }
 
-impl Schedule {
-    pub(crate) fn set(&mut self, name: &TopicName, at_ms: Option<u64>) {
+impl<K> Default for Schedule<K> {
+    fn default() -> Self {
+        Self { by_time: BTreeSet::new(), by_name: HashMap::new() }
+    }
+}
+
+impl<K: Clone + Ord + std::hash::Hash> Schedule<K> {
+    pub(crate) fn set(&mut self, name: &K, at_ms: Option<u64>) {
         if let Some(old) = self.by_name.remove(name) {
             self.by_time.remove(&(old, name.clone()));
         }
@@ -175,8 +180,8 @@ impl Schedule {
         }
     }
 
-    /// Removes a topic that is due, or else returns the next time.
-    pub(crate) fn pop(&mut self, now_ms: u64) -> Result<TopicName, Option<u64>> {
+    /// Removes an item that is due, or else returns the next time.
+    pub(crate) fn pop(&mut self, now_ms: u64) -> Result<K, Option<u64>> {
         let (at_ms, name) = self.by_time.first().cloned().ok_or(None)?;
         if at_ms > now_ms {
             return Err(Some(at_ms));
@@ -189,7 +194,7 @@ impl Schedule {
 #[derive(Default)]
 pub(crate) struct UnloadedStats {
     table: Mutex<Table>,
-    pub(crate) schedule: Mutex<Schedule>,
+    pub(crate) schedule: Mutex<Schedule<TopicName>>,
     /// Notified when `schedule` has a new entry.
     pub(crate) scheduled: Notify,
     /// The topics whose records a load would convert.

@@ -28,6 +28,13 @@ impl<T> Mailbox<T> {
         waker.into_iter().for_each(Waker::wake);
     }
 
+    /// Returns items to the front. Only the receiver may call this.
+    pub(crate) fn put_back(&self, mut items: VecDeque<T>) {
+        let queued = &mut self.0.lock().0;
+        items.append(queued);
+        *queued = items;
+    }
+
     pub(crate) fn poll_all(&self, task: &Context<'_>) -> Poll<VecDeque<T>> {
         let mut state = self.0.lock();
         if state.0.is_empty() {

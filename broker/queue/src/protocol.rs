@@ -52,6 +52,9 @@ pub trait Protocol: Send + Sync {
         messages: Vec<(Bytes, DeathReason)>,
     ) -> BoxFuture<'a, bool>;
 
+    /// Reports that a queue has stopped. Its timers run again only when a handle attaches.
+    fn interrupted(&self, _: &QueueSpec) {}
+
     /// Removes the declaration of a queue whose messages have been deleted.
     fn deleted<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, ()>;
 }

@@ -217,6 +217,8 @@ async fn unordered_times_are_found_and_a_truncation_lasts() {
 struct Decider(Arc<Shard>);
 
 impl Coordinator for Decider {
+    type Summary = ();
+
     fn call(self: Arc<Self>, _: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
         Box::pin(async { Ok("[]".into()) })
     }

@@ -120,6 +120,8 @@ impl Admin {
     /// Adds the latencies of publishes, lookups, topic loads and the object store, and the size of the cache.
     pub fn add_metrics(&self, page: &mut Page, labels: &Labels) {
         self.core.topics.context.metrics.add_to(page, labels, self.clock().mono());
+        let shards = self.core.topics.context.tables.loaded_count() as f64;
+        page.gauge("geminga_state_shards", "Shards of Kafka, MQTT and AMQP state in memory.", labels, shards);
         let cached = self.core.topics.storage.cache.used() as f64;
         page.gauge("pulsar_ml_cache_used_size", "Bytes in the entry cache.", labels, cached);
         self.tier().into_iter().for_each(|tier| tier.meters.calls().add_to(page, labels));

@@ -73,6 +73,38 @@ impl<'a> SharedLogs<'a> {
         self.0.topics.get(name).is_some()
     }
 
+    /// Waits until a topic's readable end differs from `end`. It neither loads the topic nor keeps it loaded.
+    /// Returns `false` when this broker does not own the topic, or its namespace is deleted.
+    pub async fn changed_since(self, name: &TopicName, end: u64) -> bool {
+        let (topics, bundles) = (&self.0.topics, &self.0.topics.bundles);
+        let mut deletions = bundles.namespaces.deletions();
+        let Some(grant) = bundles.bundle_of(name).ok().and_then(|it| bundles.ownership.held(&it)) else {
+            return false;
+        };
+        let changed = async {
+            loop {
+                let mut next_load = topics.next_load(name);
+                if let Some(topic) = topics.get(name)
+                    && Box::pin(differs_before_unload(topic, end)).await
+                {
+                    return;
+                }
+                let _closed_by_the_load = next_load.changed().await;
+            }
+        };
+        let deleted = async {
+            while bundles.namespaces.policies(name.namespace()).is_some() && deletions.changed().await.is_ok()
+            {
+            }
+        };
+        tokio::select! {
+            biased;
+            () = bundles.ownership.ended(&grant) => false,
+            () = deleted => false,
+            () = changed => true,
+        }
+    }
+
     /// Loads a non-partitioned topic, which is created if its namespace allows that. Also returns whether it is new.
     pub async fn open_or_create(
         self,
@@ -109,6 +141,12 @@ impl<'a> SharedLogs<'a> {
         topic.index_batches().await?;
         Ok(SharedLog { core: self.0.clone(), topic, client })
     }
+}
+
+async fn differs_before_unload(topic: TopicHandle, end: u64) -> bool {
+    // The topic may have been loaded only to be deleted, and the caller would create it again.
+    let Ok(reader) = LogReader::open(topic, None).await else { return false };
+    reader.into_wait(move |bounds| bounds.stable > end || bounds.end < end).await
 }
 
 /// One load of a topic. After the topic is unloaded every call fails, even if it has been loaded again.

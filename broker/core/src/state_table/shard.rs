@@ -10,6 +10,7 @@ use geminga_broker_storage::cursor::{CursorLog, WriteError};
 use geminga_common::metadata::cluster_level::Level;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -20,23 +21,39 @@ const SHARD_BYTES_MAX: usize = 32 << 20;
 pub struct Shard {
     id: ShardId,
     pub(crate) topics: Arc<Topics>,
-    grant: Grant,
+    pub(super) grant: Grant,
     log: CursorLog,
     slots: Mutex<Slots>,
     written: Notify,
+    is_released: AtomicBool,
     ended: CancellationToken,
 }
 
 impl Shard {
-    pub(super) async fn load(topics: Arc<Topics>, id: ShardId) -> Result<(Self, Rows), TopicError> {
-        let grant = topics.bundles.grant(&id.placement()).await?;
+    pub(super) async fn load(
+        topics: Arc<Topics>,
+        id: ShardId,
+        grant: Grant,
+    ) -> Result<(Self, Rows), TopicError> {
         let log = topics.cursor_logs.get(&grant).await?;
         let (_, attachments) = log.topic(id.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
         // The previous owner may have written large rows, which this one must be able to write again.
         topics.context.level.refresh(Level::EXTENDED_STATE).await?;
         let (slots, rows) = Slots::load(attachments, &id)?;
         let (written, ended) = (Notify::new(), topics.context.tasks.token().child_token());
-        Ok((Self { id, topics, grant, log, written, ended, slots: Mutex::new(slots) }, rows))
+        Ok((
+            Self {
+                id,
+                topics,
+                grant,
+                log,
+                written,
+                ended,
+                is_released: false.into(),
+                slots: Mutex::new(slots),
+            },
+            rows,
+        ))
     }
 
     /// The shard's name.
@@ -61,7 +78,7 @@ impl Shard {
         &self,
         changes: Vec<RowChange>,
     ) -> impl Future<Output = Result<(), TopicError>> + Send + use<> {
-        let (reply, result) = Reply::channel();
+        let ((reply, result), mut slots) = (Reply::channel(), self.slots.lock());
         let sizes = changes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
         if let Some(size) = sizes.max().filter(|size| *size > ROW_BYTES_MAX)
             && !self.topics.context.level.allows(Level::EXTENDED_STATE)
@@ -73,7 +90,6 @@ impl Shard {
             let done = move |result: Result<(), WriteError>| {
                 reply.send(result.map_err(|error| TopicError::storage(&error)));
             };
-            let mut slots = self.slots.lock();
             self.log.attach_all(
                 self.id.topic_id(),
                 changes.into_iter().map(|it| slots.apply(it)),
@@ -95,8 +111,22 @@ impl Shard {
     pub fn is_live(&self) -> bool {
         let context = &self.topics.context;
         self.topics.bundles.ownership.is_valid(&self.grant)
+            && !self.is_released()
             && !self.log.has_failed()
             && !context.draining.is_cancelled()
+    }
+
+    /// Whether the shard has ended because it was idle.
+    #[must_use]
+    pub fn is_released(&self) -> bool {
+        self.is_released.load(SeqCst)
+    }
+
+    /// Ends the shard. Each write either fails, or is queued before the read of the next load.
+    pub(super) fn release(&self) {
+        let _no_writes = self.slots.lock();
+        self.is_released.store(true, SeqCst);
+        self.ended.cancel();
     }
 
     /// Completes soon after [`Self::is_live`] has become false, or when the broker stops.

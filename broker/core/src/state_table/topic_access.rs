@@ -4,21 +4,31 @@ use super::shard::Shard;
 use crate::error::TopicError;
 use crate::topic::Bounds;
 use crate::topic::transactions::{finished_by_shards, send_decision};
+use crate::topics::Topics;
 use crate::transaction::{BufferRequest, Outcome, Request, Response, TransactionError};
 use geminga_common::ids::TransactionId;
 use geminga_common::names::TopicName;
 
-impl Shard {
-    async fn ask(&self, topic: &TopicName, request: Request) -> Result<Response, TopicError> {
-        self.topics.context.transactions().send(topic.clone(), request).await.map_err(|error| match error {
-            TransactionError::Missing(_) => TopicError::NotFound(topic.clone()),
-            error => error.into(),
-        })
-    }
+async fn ask(topics: &Topics, topic: &TopicName, request: Request) -> Result<Response, TopicError> {
+    topics.context.transactions().send(topic.clone(), request).await.map_err(|error| match error {
+        TransactionError::Missing(_) => TopicError::NotFound(topic.clone()),
+        error => error.into(),
+    })
+}
 
+pub(super) async fn bounds(topics: &Topics, partition: &TopicName) -> Result<Bounds, TopicError> {
+    match ask(topics, partition, Request::Bounds).await? {
+        Response::Bounds(bounds) => Ok(bounds),
+        _ => Err(TopicError::NotReady),
+    }
+}
+
+impl Shard {
     /// Allows the role `owner` to write to a topic in a transaction. Store the topic as a participant first.
     pub async fn enrol(&self, topic: &TopicName, id: TransactionId, owner: String) -> Result<(), TopicError> {
-        self.ask(topic, Request::Buffer(BufferRequest::Enrol { id, owner, writes: true })).await.map(drop)
+        ask(&self.topics, topic, Request::Buffer(BufferRequest::Enrol { id, owner, writes: true }))
+            .await
+            .map(drop)
     }
 
     /// Sends a durable decision to a topic until the topic has stored it or no longer exists.
@@ -33,10 +43,7 @@ impl Shard {
 
     /// Loads a topic and returns its indexes. A partition that was never used is not found.
     pub async fn bounds(&self, partition: &TopicName) -> Result<Bounds, TopicError> {
-        match self.ask(partition, Request::Bounds).await? {
-            Response::Bounds(bounds) => Ok(bounds),
-            _ => Err(TopicError::NotReady),
-        }
+        bounds(&self.topics, partition).await
     }
 
     /// Whether retention or compaction keeps a topic's entries when no subscription needs them.

@@ -12,7 +12,7 @@ pub const SHARDS: u32 = 8;
 const FIRST_TOPIC_ID: u64 = 1 << 62;
 
 /// A state table.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Table {
     /// Kafka's consumer groups and their offsets.
     KafkaGroups = 1,
@@ -30,7 +30,7 @@ impl Table {
 }
 
 /// Names one shard of a table.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ShardId {
     /// The namespace whose clients use it.
     pub namespace: NamespaceName,

@@ -19,6 +19,8 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A table, without the type of its coordinators.
 pub(crate) trait Host: Send + Sync {
+    fn loaded_count(&self) -> usize;
+
     /// `None` in a standalone server.
     fn assigner(&self) -> Option<&Assigner>;
 
@@ -31,6 +33,11 @@ pub(crate) struct Router(RwLock<HashMap<Table, Weak<dyn Host>>>);
 impl Router {
     pub(crate) fn register(&self, table: Table, host: Weak<dyn Host>) {
         self.0.write().insert(table, host);
+    }
+
+    /// The number of shards in memory.
+    pub(crate) fn loaded_count(&self) -> usize {
+        Table::ALL.into_iter().filter_map(|table| self.host(table)).map(|host| host.loaded_count()).sum()
     }
 
     fn host(&self, table: Table) -> Option<Arc<dyn Host>> {

@@ -42,7 +42,7 @@ impl Topology {
         self.core.topics.bundles.namespaces.boundaries().reload(namespace).await
     }
 
-    /// Starts to follow the topics of a namespace. Call this once for each namespace.
+    /// Follows the topics of a namespace until the result is dropped.
     pub async fn directory(&self, namespace: &NamespaceName) -> Result<TopicDirectory, NamespaceError> {
         let namespaces = self.core.topics.bundles.namespaces.clone();
         Ok(TopicDirectory::start(namespaces, namespace.clone(), self.core.tasks()).await?)

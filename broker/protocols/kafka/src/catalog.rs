@@ -10,10 +10,12 @@ use geminga_broker_core::topology::Topology;
 use geminga_broker_core::{Core, Session, TopicError};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{Domain, NamespaceName, TopicName};
+use geminga_common::tasks::OnFailure;
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
@@ -105,9 +107,18 @@ struct Topics {
     by_name: RwLock<HashMap<Box<str>, (u64, Arc<TopicInfo>)>>,
     /// The names of all ids, with the directory's version at which they were listed.
     by_id: Mutex<(u64, HashMap<Uuid, StrBytes>)>,
+    /// Whether it was used since the last check for idleness.
+    is_used: AtomicBool,
 }
 
 impl Topics {
+    fn used(self: &Arc<Self>) -> &Arc<Self> {
+        if !self.is_used.load(Relaxed) {
+            self.is_used.store(true, Relaxed);
+        }
+        self
+    }
+
     fn get(&self, name: &str) -> Option<Arc<TopicInfo>> {
         let version = self.directory.version();
         let known = match self.by_name.read().get(name) {
@@ -151,18 +162,24 @@ impl Topics {
 /// Looks up topics. It checks no permissions.
 pub(crate) struct Catalog {
     pub(crate) topology: Topology,
-    namespaces: RwLock<HashMap<NamespaceName, Arc<Topics>>>,
+    core: Arc<Core>,
+    namespaces: Arc<RwLock<HashMap<NamespaceName, Arc<Topics>>>>,
     opening: tokio::sync::Mutex<()>,
 }
 
 impl Catalog {
     pub(crate) fn new(core: Arc<Core>) -> Self {
-        Self { topology: Topology::new(core), namespaces: RwLock::default(), opening: Default::default() }
+        Self {
+            topology: Topology::new(core.clone()),
+            core,
+            namespaces: Arc::default(),
+            opening: Default::default(),
+        }
     }
 
     /// The topics of a namespace, or `None` if it does not exist.
     async fn open(&self, namespace: &NamespaceName) -> Result<Option<Arc<Topics>>, ResponseError> {
-        let known = || self.namespaces.read().get(namespace).cloned();
+        let known = || self.namespaces.read().get(namespace).map(Topics::used).cloned();
         if let Some(topics) = known() {
             return Ok(Some(topics));
         }
@@ -171,22 +188,42 @@ impl Catalog {
             result => result.map_err(|_| UNAVAILABLE)?,
         }
         let _opening = self.opening.lock().await;
-        if known().is_none() {
-            let directory = Box::pin(self.topology.directory(namespace)).await.map_err(|_| UNAVAILABLE)?;
-            let topics = Topics {
-                namespace: namespace.clone(),
-                directory,
-                by_name: RwLock::default(),
-                by_id: Mutex::default(),
-            };
-            self.namespaces.write().insert(namespace.clone(), Arc::new(topics));
+        if let Some(topics) = known() {
+            return Ok(Some(topics));
         }
-        Ok(known())
+        let directory = Box::pin(self.topology.directory(namespace)).await.map_err(|_| UNAVAILABLE)?;
+        let (by_name, by_id, is_used) = Default::default();
+        let topics = Arc::new(Topics { namespace: namespace.clone(), directory, by_name, by_id, is_used });
+        self.namespaces.write().insert(namespace.clone(), topics.clone());
+        self.close_when_idle(namespace.clone());
+        Ok(Some(topics))
+    }
+
+    fn close_when_idle(&self, namespace: NamespaceName) {
+        let (open, timeout) = (self.namespaces.clone(), self.core.config().idle_timeout());
+        let stop = self.core.tasks().token();
+        self.core.tasks().spawn("kafka topic directory", OnFailure::Log, async move {
+            while stop.run_until_cancelled(tokio::time::sleep(timeout)).await.is_some() {
+                let mut open = open.write();
+                if !open[&namespace].is_used.swap(false, Relaxed) {
+                    return drop(open.remove(&namespace));
+                }
+            }
+        });
+    }
+
+    /// Like [`Self::by_id`].
+    pub(crate) async fn by_name(
+        &self,
+        namespace: &NamespaceName,
+        name: &str,
+    ) -> Result<Option<Arc<TopicInfo>>, ResponseError> {
+        Ok(self.open(namespace).await?.and_then(|topics| topics.get(name)))
     }
 
     /// A topic, if it is in memory.
     pub(crate) fn cached(&self, namespace: &NamespaceName, name: &str) -> Option<Arc<TopicInfo>> {
-        self.namespaces.read().get(namespace)?.get(name)
+        self.namespaces.read().get(namespace)?.used().get(name)
     }
 
     pub(crate) async fn get(
@@ -236,5 +273,29 @@ impl Catalog {
             futures::future::try_join_all(reads).await.is_ok()
         };
         tokio::time::timeout(REFRESH_TIMEOUT, read).await.unwrap_or(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use geminga_broker_core::simulated_cluster::{Cluster, elapse};
+    use geminga_broker_core::testing::topic;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unused_namespace_ends_its_watch_and_misses_no_topic() {
+        let mut cluster = Cluster::new().await;
+        let server = cluster.add_broker().await.server;
+        let (catalog, namespace) = (Catalog::new(server.core.clone()), NamespaceName::public_default());
+        let watches = async || {
+            server.core.tasks().join(Duration::ZERO).await.iter().filter(|it| it.starts_with("watch")).count()
+        };
+        let before = watches().await;
+        assert!(catalog.list(&namespace).await.unwrap().is_empty());
+        assert_eq!(watches().await, before + 1);
+        elapse(1_800_000).await;
+        assert_eq!(watches().await, before);
+        server.publish(&topic("t"), vec!["message".into()]).await;
+        assert!(catalog.by_name(&namespace, "t").await.unwrap().is_some());
     }
 }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_cluster::ownership::Member;
 use geminga_broker_core::Core;
+use geminga_broker_core::idle::Held;
 use geminga_broker_core::session::Caller;
 use geminga_broker_core::streams::{PeerStream, StreamHandler, StreamService};
 use geminga_common::names::NamespaceName;
@@ -124,7 +125,7 @@ impl StreamHandler for Acceptor {
 }
 
 impl Acceptor {
-    async fn accept(&self, stream: &mut PeerStream) -> Option<(Arc<Coordinator>, Box<Applicant>)> {
+    async fn accept(&self, stream: &mut PeerStream) -> Option<(Held<Coordinator>, Box<Applicant>)> {
         let length =
             Some(stream.read_u32().await.ok()? as usize).filter(|length| *length <= HELLO_BYTES_MAX)?;
         let mut hello = vec![0; length];

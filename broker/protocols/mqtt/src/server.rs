@@ -8,6 +8,7 @@ use crate::relay::{self, Acceptor};
 use crate::shard::{Access, Coordinator, Shards, shard_of};
 use crate::wire::Wire;
 use futures::future::BoxFuture;
+use geminga_broker_core::idle::Held;
 use geminga_broker_core::streams::{StreamHandler, StreamService};
 use geminga_broker_core::topic::Client;
 use geminga_broker_core::{Core, TopicError};
@@ -58,7 +59,7 @@ struct Arrival<'a> {
 }
 
 enum Route {
-    Local(Arc<Coordinator>),
+    Local(Held<Coordinator>),
     Relayed(Box<Wire>),
 }
 

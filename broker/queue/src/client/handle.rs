@@ -175,7 +175,7 @@ impl QueueHandle {
         answer.await.map(|_| consumer)
     }
 
-    /// Keeps the queue loaded for as long as the handle exists, so that its timers run.
+    /// Starts the queue again whenever it stops, for as long as the handle exists, so that its timers run.
     pub fn keep_loaded(&self) {
         let mut state = self.inner.state.lock();
         state.keeps_loaded = true;

@@ -28,17 +28,25 @@ async fn dead_letter(protocol: &dyn Protocol, spec: &QueueSpec, messages: Vec<(B
     }
 }
 
+/// The earlier deliveries of the messages in a queue.
+#[derive(Default)]
+pub(super) struct History {
+    /// The ownership of the topic in which this was recorded.
+    epoch: u64,
+    /// Messages below this index may have been delivered before the queue was started.
+    loaded_end: u64,
+    requeued: RoaringTreemap,
+    /// Only kept with a delivery limit.
+    counts: BTreeMap<u64, u32>,
+}
+
 pub(super) struct Dispatch<'a> {
     pub(super) core: &'a Arc<Core>,
     pub(super) backlog: Backlog<'a>,
     pub(super) consumers: Consumers,
     /// By link and index.
     unacked: BTreeMap<(u64, u64), Item>,
-    /// Messages below this index may have been delivered before the queue was loaded.
-    loaded_end: u64,
-    requeued: RoaringTreemap,
-    /// Only kept with a delivery limit.
-    counts: BTreeMap<u64, u32>,
+    pub(super) history: History,
     rate: QueueRate,
     /// The messages and bytes that were delivered since the last report.
     unreported: [u64; 2],
@@ -50,15 +58,17 @@ pub(super) struct Dispatch<'a> {
 }
 
 impl<'a> Dispatch<'a> {
-    pub(super) fn new(core: &'a Arc<Core>, backlog: Backlog<'a>) -> Self {
+    pub(super) fn new(core: &'a Arc<Core>, backlog: Backlog<'a>, earlier: Option<History>) -> Self {
+        let (epoch, loaded_end) =
+            backlog.store.as_ref().map_or((0, 0), |it| (it.reader.owner_epoch(), it.end));
+        let earlier =
+            earlier.filter(|it| it.epoch == epoch && backlog.store.as_ref().is_some_and(|it| !it.is_new));
         let spec = backlog.spec;
         Self {
             core,
             consumers: Consumers::new(spec.settings.single_active),
             unacked: BTreeMap::new(),
-            loaded_end: backlog.store.as_ref().map_or(0, |store| store.end),
-            requeued: RoaringTreemap::new(),
-            counts: BTreeMap::new(),
+            history: earlier.unwrap_or_else(|| History { epoch, loaded_end, ..History::default() }),
             rate: QueueRate::dispatch(core, &spec.topic, spec.subscription.clone()),
             unreported: [0; 2],
             paused_until: Mono::ZERO,
@@ -131,7 +141,7 @@ impl<'a> Dispatch<'a> {
     }
 
     fn is_redelivered(&self, index: u64) -> bool {
-        index < self.loaded_end || self.requeued.contains(index)
+        index < self.history.loaded_end || self.history.requeued.contains(index)
     }
 
     fn pop(&mut self, now: Mono) -> Option<(Item, Delivered, Bytes)> {
@@ -139,7 +149,7 @@ impl<'a> Dispatch<'a> {
         let (index, payload) = (item.index, item.take_payload());
         self.paused_until = self.rate.charge(payload.len(), now);
         self.unreported = [self.unreported[0] + 1, self.unreported[1] + payload.len() as u64];
-        let count = self.counts.get(&index).copied().unwrap_or(0);
+        let count = self.history.counts.get(&index).copied().unwrap_or(0);
         Some((item, Delivered { index, redelivered: self.is_redelivered(index), count }, payload))
     }
 
@@ -168,12 +178,17 @@ impl<'a> Dispatch<'a> {
             Outcome::Unsent => self.backlog.insert(item, None),
             Outcome::Requeue => {
                 if let Some(limit) = self.backlog.spec.settings.delivery_limit
-                    && *self.counts.entry(index).and_modify(|it| *it = it.saturating_add(1)).or_insert(1)
+                    && *self
+                        .history
+                        .counts
+                        .entry(index)
+                        .and_modify(|it| *it = it.saturating_add(1))
+                        .or_insert(1)
                         > limit
                 {
                     return self.kill(item, DeathReason::DeliveryLimit);
                 }
-                self.requeued.insert(index);
+                self.history.requeued.insert(index);
                 self.backlog.insert(item, None);
             }
         }
@@ -186,8 +201,8 @@ impl<'a> Dispatch<'a> {
     }
 
     fn finish(&mut self, item: &Item) {
-        self.requeued.remove(item.index);
-        self.counts.remove(&item.index);
+        self.history.requeued.remove(item.index);
+        self.history.counts.remove(&item.index);
         self.backlog.ack(item);
     }
 
@@ -215,8 +230,8 @@ impl<'a> Dispatch<'a> {
 
     pub(super) async fn purge(&mut self) -> Result<(), QueueError> {
         self.backlog.purge(!self.unacked.is_empty() || !self.dying.is_empty()).await?;
-        self.requeued &= self.unacked.keys().map(|(_, index)| *index).collect::<RoaringTreemap>();
-        self.counts.retain(|index, _| self.requeued.contains(*index));
+        self.history.requeued &= self.unacked.keys().map(|(_, index)| *index).collect::<RoaringTreemap>();
+        self.history.counts.retain(|index, _| self.history.requeued.contains(*index));
         Ok(())
     }
 }

@@ -1,11 +1,12 @@
-//! Starts a queue when a handle attaches, and tells the handles when it has ended.
+//! Starts a queue when a handle attaches, and tells the handles when it has ended. An idle queue keeps only its links
+//! and its history of deliveries.
 
 use super::backlog::Backlog;
 use super::dispatch::Dispatch;
 use super::memory::MemoryLimits;
 use super::placement::remote_owner;
 use super::store::Store;
-use super::task::{Input, Links, Task};
+use super::task::{Idle, Input, Links, Task};
 use super::writer::Writer;
 use crate::link::{Command, Notice, Sink, decode, remote_sink};
 use crate::mailbox::Mailbox;
@@ -15,11 +16,13 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
+use geminga_broker_core::session::SharedLogs;
 use geminga_broker_core::streams::{PeerStream, StreamHandler, StreamService, frames};
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
@@ -78,6 +81,12 @@ impl Owners {
             links.extend(unread.iter().filter_map(Input::attached));
         }
         links.values().for_each(|link| link(Notice::Closed(error.clone()), Bytes::new()));
+        if error == QueueError::Unavailable
+            && !self.core.is_draining()
+            && let Some(protocol) = self.protocol.upgrade()
+        {
+            protocol.interrupted(&spec);
+        }
     }
 
     async fn serve_queue(
@@ -86,6 +95,49 @@ impl Owners {
         inputs: &Mailbox<Input>,
         links: &mut Links,
     ) -> Result<Infallible, QueueError> {
+        let mut earlier = None;
+        loop {
+            let idle = self.serve_until_idle(spec, inputs, links, earlier).boxed().await?;
+            self.wait_for_work(spec, inputs, links, &idle).await?;
+            earlier = Some(idle);
+        }
+    }
+
+    /// Waits for a command, a message from another protocol, or the deadline. Fails if the topic moves.
+    async fn wait_for_work(
+        &self,
+        spec: &QueueSpec,
+        inputs: &Mailbox<Input>,
+        links: &mut Links,
+        idle: &Idle,
+    ) -> Result<(), QueueError> {
+        let mut changed = pin!(SharedLogs(&self.core).changed_since(&spec.topic, idle.end));
+        loop {
+            let batch = tokio::select! {
+                batch = inputs.take_all() => batch,
+                is_owned = &mut changed => return is_owned.then_some(()).ok_or(QueueError::Unavailable),
+                () = tokio::time::sleep(idle.due.saturating_sub(self.core.clock().mono())) => return Ok(()),
+            };
+            if batch.iter().any(|it| matches!(it, Input::Command(..))) {
+                inputs.put_back(batch);
+                return Ok(());
+            }
+            for input in batch {
+                links.extend(input.attached());
+                if let Input::Detach(link) = input {
+                    links.remove(&link);
+                }
+            }
+        }
+    }
+
+    async fn serve_until_idle(
+        &self,
+        spec: &QueueSpec,
+        inputs: &Mailbox<Input>,
+        links: &mut Links,
+        earlier: Option<Idle>,
+    ) -> Result<Idle, QueueError> {
         let (core, protocol) = (&self.core, self.protocol.upgrade().ok_or(QueueError::Unavailable)?);
         if remote_owner(core, spec).await?.is_some() {
             return Err(QueueError::Unavailable);
@@ -97,7 +149,11 @@ impl Owners {
             if spec.durable { Some(Store::open(core, spec).boxed().await?) } else { None }.unzip();
         let writer = Writer::start(core, spec, protocol.kind(), log);
         let backlog = Backlog::new(spec, &*protocol, store, self.memory.of(spec.topic.tenant()));
-        let result = Task::new(Dispatch::new(core, backlog), &writer, links).run(inputs).boxed().await;
+        let (history, delete_at) = earlier.map(|it| (it.history, it.delete_at)).unzip();
+        let result = Task::new(Dispatch::new(core, backlog, history), &writer, links)
+            .run(inputs, delete_at)
+            .boxed()
+            .await;
         // Handles send unconfirmed messages again, so they must first get the confirms that are still to come.
         writer.close().await;
         result

@@ -1,6 +1,6 @@
 //! The event loop of a queue. It handles the commands of all handles in order. Any error ends it.
 
-use super::dispatch::Dispatch;
+use super::dispatch::{Dispatch, History};
 use super::placement::remote_owner;
 use super::store::Store;
 use super::writer::{Publish, Writer};
@@ -12,7 +12,6 @@ use futures::future::OptionFuture;
 use geminga_broker_core::session::SharedLogs;
 use geminga_common::clock::Mono;
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::time::Duration;
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
@@ -21,6 +20,8 @@ const READ_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 /// How long a requested deletion waits for the dead letters, whose target may keep refusing them.
 const DEAD_LETTER_WAIT: Duration = Duration::from_secs(10);
+/// How long a queue that seems idle waits for its appends.
+const FLUSH_WAIT: Duration = Duration::from_millis(100);
 
 pub(super) type Links = BTreeMap<u64, Sink<Notice>>;
 
@@ -35,6 +36,16 @@ impl Input {
     pub(super) fn attached(&self) -> Option<(u64, Sink<Notice>)> {
         if let Self::Attach(link, notices) = self { Some((*link, notices.clone())) } else { None }
     }
+}
+
+/// The part of an idle queue that stays in memory.
+pub(super) struct Idle {
+    pub(super) history: History,
+    pub(super) delete_at: Mono,
+    /// When the queue or its first message expires.
+    pub(super) due: Mono,
+    /// The end of its topic.
+    pub(super) end: u64,
 }
 
 pub(super) struct Task<'a> {
@@ -75,7 +86,7 @@ impl<'a> Task<'a> {
             delete_at: Mono::MAX,
             keep_until: Mono::ZERO,
             maintain_at,
-            used_at: Mono::ZERO,
+            used_at: maintain_at - MAINTENANCE_INTERVAL,
             stalled_until,
         }
     }
@@ -96,16 +107,23 @@ impl<'a> Task<'a> {
             .map_or(Mono::MAX, |it| self.now() + grace + Duration::from_millis(it));
     }
 
-    pub(super) async fn run(mut self, inputs: &Mailbox<Input>) -> Result<Infallible, QueueError> {
+    /// Returns when the queue is idle. `delete_at` is from its previous run, if that ended so.
+    pub(super) async fn run(
+        mut self,
+        inputs: &Mailbox<Input>,
+        delete_at: Option<Mono>,
+    ) -> Result<Idle, QueueError> {
         self.restart_expiry(RECONNECT_GRACE);
-        if self.store().is_some_and(|store| !store.is_new) {
+        if let Some(delete_at) = delete_at {
+            self.delete_at = delete_at;
+        } else if self.store().is_some_and(|store| !store.is_new) {
             self.keep_until = self.now() + RECONNECT_GRACE;
         }
         // Its broker has stopped, so its consumers are gone unless they reconnect from another one.
         if self.spec.auto_delete && !self.spec.durable && self.spec.home != self.dispatch.core.process() {
             self.delete_at = self.now() + RECONNECT_GRACE;
         }
-        let mut wait = self.advance().await?.min(MAINTENANCE_INTERVAL);
+        let mut wait = self.advance().await?.min(self.next_timer().saturating_sub(self.now()));
         loop {
             let appended =
                 OptionFuture::from(self.dispatch.backlog.store.as_mut().map(|it| it.reader.changed()));
@@ -114,6 +132,7 @@ impl<'a> Task<'a> {
                 batch = inputs.take_all() => {
                     // These links must be closed even if an earlier input ends the queue.
                     self.links.extend(batch.iter().filter_map(Input::attached));
+                    is_used = batch.iter().any(|it| matches!(it, Input::Command(..)));
                     for input in batch {
                         self.handle(input).await?;
                     }
@@ -131,6 +150,9 @@ impl<'a> Task<'a> {
             self.store().map_or(Ok(()), Store::follow)?;
             if self.now() >= self.maintain_at {
                 Box::pin(self.maintain()).await?;
+                if let Some(idle) = Box::pin(self.try_release()).await? {
+                    return Ok(idle);
+                }
             }
             self.answer_gets().await?;
             self.answer_deletions().await?;
@@ -162,17 +184,32 @@ impl<'a> Task<'a> {
         self.maintain_at.max(last + core.config().idle_timeout())
     }
 
-    /// Whether the queue can leave memory without a trace. A load would mark its messages as redelivered.
-    fn is_idle(&self) -> bool {
-        let (stats, settings) = (self.dispatch.stats(), &self.spec.settings);
-        let has_timers =
-            settings.message_ttl_ms.is_some() || settings.dead_letters || self.delete_at < Mono::MAX;
-        self.spec.durable
-            && !has_timers
-// Other protocols can add messages, which a length limit must drop.
-&& settings.max_length.or(settings.max_bytes).is_none()
-            && stats.ready + stats.unacked + stats.consumers == 0
+    fn is_unused(&self) -> bool {
+        let stats = self.dispatch.stats();
+        stats.unacked + stats.consumers == 0
+            && self.dispatch.dead_lettering.is_none()
+            && self.gets.is_empty()
+            && self.deletions.is_empty()
             && self.now() >= self.used_at + self.dispatch.core.config().idle_timeout()
+    }
+
+    /// Ends a durable queue that is unused and has no deadline within the idle time.
+    async fn try_release(&mut self) -> Result<Option<Idle>, QueueError> {
+        if !self.is_unused() || tokio::time::timeout(FLUSH_WAIT, self.writer.flush()).await.is_err() {
+            return Ok(None);
+        }
+        let due = self.now().saturating_add(self.advance().await?).min(self.delete_at);
+        let is_idle = self.is_unused() && due > self.now() + self.dispatch.core.config().idle_timeout();
+        let Some(store) = self.store().filter(|_| is_idle) else { return Ok(None) };
+        // A lost acknowledgement would repeat a message without marking it as redelivered.
+        store.sync().await?;
+        let end = store.end;
+        Ok(Some(Idle {
+            history: std::mem::take(&mut self.dispatch.history),
+            delete_at: self.delete_at,
+            due,
+            end,
+        }))
     }
 
     /// A message that cannot be read stops deliveries, but not the queue.
@@ -212,8 +249,7 @@ impl<'a> Task<'a> {
         if !self.spec.durable && matches!(remote_owner(self.dispatch.core, self.spec).await, Ok(Some(_))) {
             return Err(QueueError::Unavailable);
         }
-        self.refresh().await?;
-        if self.is_idle() { Err(QueueError::Unavailable) } else { Ok(()) }
+        self.refresh().await
     }
 
     async fn handle(&mut self, input: Input) -> Result<(), QueueError> {

@@ -25,22 +25,6 @@ conformance!(any:
 );
 conformance!(durable: batches_are_settled_message_by_message, requeued_messages_are_found_among_acknowledged_ones);
 
-conformance!(durable: only_an_empty_queue_leaves_memory);
-
-async fn only_an_empty_queue_leaves_memory(mut it: Fixture) {
-    it.spec.settings.dead_letters = false;
-    let queue = it.handle();
-    for body in ["first", "second"] {
-        it.publish(&queue, body).await;
-        elapse(3_600_000).await;
-        let delivery = get(&queue).await;
-        assert!(!delivery.redelivered);
-        assert_eq!(settle([delivery], Outcome::Ack), body);
-        elapse(7_200_000).await;
-        assert!(it.brokers[0].0.server.admin.loaded_topics().is_empty());
-    }
-}
-
 async fn calls_see_earlier_messages(it: Fixture) {
     let queue = it.handle();
     for body in ["a", "b\nb", "c"] {

@@ -25,5 +25,6 @@ macro_rules! conformance {
 mod delivery;
 mod failures;
 mod fixture;
+mod idle;
 mod limits;
 mod text_protocol;

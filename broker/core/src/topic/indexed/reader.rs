@@ -94,6 +94,15 @@ impl LogReader {
         let _changed_or_unloaded = self.published.changed().await;
     }
 
+    /// Waits for matching bounds, without keeping the topic loaded. Returns `false` if it is unloaded first.
+    pub(crate) fn into_wait(
+        self,
+        matches: impl Fn(Bounds) -> bool + Send,
+    ) -> impl Future<Output = bool> + Send {
+        let mut published = self.published;
+        async move { published.wait_for(move |it| matches(it.bounds)).await.is_ok() }
+    }
+
     /// The bounds after all appends and transactions that have been confirmed.
     pub async fn bounds(&self) -> Result<Bounds, TopicError> {
         self.topic.ask(bounds::current).await

@@ -6,7 +6,7 @@ use crate::error::Exception;
 use crate::topology::{Change, Request, Row, Topology, plan};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_broker_core::state_table::{Coordinator, Shard, StateTable};
+use geminga_broker_core::state_table::{Coordinator, Idle, Shard, StateTable};
 use geminga_broker_core::streams::{FrameSender, PeerStream, StreamHandler, frames};
 use geminga_broker_core::table::{Rows, Table};
 use geminga_broker_core::{Core, TopicError};
@@ -15,6 +15,7 @@ use geminga_common::error::Code;
 use geminga_common::tasks::OnFailure;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -34,9 +35,21 @@ struct Event {
     message: Option<ToCoordinator>,
 }
 
-pub(super) struct Mailbox(mpsc::Sender<Event>);
+pub(super) struct Mailbox {
+    events: mpsc::Sender<Event>,
+    /// The task waits for events, and has no followers.
+    is_idle: Arc<AtomicBool>,
+}
 
 impl Coordinator for Mailbox {
+    type Summary = ();
+
+    const CLEARS_ON_DELETION: bool = true;
+
+    fn idle(&self) -> Option<Idle<()>> {
+        self.is_idle.load(SeqCst).then_some(Idle { due_ms: None, summary: () })
+    }
+
     fn call(self: Arc<Self>, _: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
         Box::pin(async {
             Err(TopicError::NotAllowed("this table takes requests only on streams".to_owned()))
@@ -66,17 +79,17 @@ impl Coordinators {
             .inspect_err(|error| tracing::debug!(%namespace, %error, "cannot load the AMQP topology"))
             .ok()?;
         let ((sender, mut reader), mut message) = (frames(self.core.tasks(), stream), None);
-        while mailbox.0.send(Event { process, sender: sender.clone(), message }).await.is_ok() {
+        while mailbox.events.send(Event { process, sender: sender.clone(), message }).await.is_ok() {
             let frame = tokio::select! {
                 frame = reader.next() => frame,
-                () = mailbox.0.closed() => None,
+                () = mailbox.events.closed() => None,
             };
             let Some(next) = frame.and_then(|frame| serde_json::from_slice(&frame).ok()) else { break };
             message = Some(next);
         }
         sender.close();
         // This only wakes the task, which ignores the events of closed streams.
-        mailbox.0.send(Event { process, sender, message: None }).await.ok()
+        mailbox.events.send(Event { process, sender, message: None }).await.ok()
     }
 }
 
@@ -128,29 +141,34 @@ impl Task {
             changes: Vec::new(),
             answers: VecDeque::new(),
         };
-        let (mailbox, events) = mpsc::channel(MAILBOX);
+        let ((sender, events), is_idle) = (mpsc::channel(MAILBOX), Arc::<AtomicBool>::default());
+        let mailbox = Mailbox { events: sender, is_idle: is_idle.clone() };
         core.tasks().spawn("amqp topology", OnFailure::Log, async move {
             tokio::select! {
                 () = shard.ended() => {}
-                error = task.run(events) => tracing::debug!(%error, "cannot store the AMQP topology"),
+                error = task.run(events, &is_idle) => tracing::debug!(%error, "cannot store the AMQP topology"),
             }
         });
-        Ok(Arc::new(Mailbox(mailbox)))
+        Ok(Arc::new(mailbox))
     }
 
-    async fn run(&mut self, mut mailbox: mpsc::Receiver<Event>) -> TopicError {
+    async fn run(&mut self, mut mailbox: mpsc::Receiver<Event>, is_idle: &AtomicBool) -> TopicError {
         let mut is_cleared = false;
         loop {
+            is_idle.store(self.followers.is_empty(), SeqCst);
             let mut events = Vec::new();
             tokio::select! {
                 biased;
                 () = deleted(&self.core, &self.shard.id().namespace), if !is_cleared => {
                     is_cleared = true;
+                    is_idle.store(false, SeqCst);
                     self.clear().await;
                 }
                 1.. = mailbox.recv_many(&mut events, MAILBOX) => is_cleared = false,
                 () = tokio::time::sleep(TICK), if self.has_timers() => {}
+                else => return TopicError::NotReady,
             }
+            is_idle.store(false, SeqCst);
             if let Err(error) = self.step(events).await {
                 return error;
             }
@@ -238,8 +256,14 @@ impl Task {
                 sender.close();
                 follower.applied = 0;
             }
+            let has_queues = || {
+                self.topology
+                    .queues
+                    .values()
+                    .any(|it| it.declared.owner.is_some_and(|it| it.process == *process))
+            };
             if follower.sender.is_some()
-                || self.core.peers().all().iter().any(|peer| peer.process == *process)
+                || (self.core.peers().all().iter().any(|peer| peer.process == *process) && has_queues())
             {
                 follower.remove_at = now + ABSENCE_MAX;
             } else if now >= follower.remove_at.max(follower.lease_until) {

@@ -16,7 +16,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-const WAKE_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const WAKE_INTERVAL: Duration = Duration::from_secs(2);
 const DEAD_LETTER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Longer than a queue waits for its dead letters.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(12);
@@ -171,7 +171,16 @@ impl Vhost {
         Ok(())
     }
 
-    /// Keeps the queues loaded that may have timers.
+    /// Whether this broker runs a queue that cannot be loaded again.
+    pub(super) fn has_queues_in_memory(&self) -> bool {
+        self.topology
+            .latest()
+            .queues
+            .values()
+            .any(|it| !it.declared.is_stored() && it.declared.home == self.process)
+    }
+
+    /// Keeps the queues running that may have timers.
     pub(super) async fn wake_queues(&self) -> Infallible {
         loop {
             self.topology.changed.notified().await;

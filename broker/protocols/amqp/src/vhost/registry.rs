@@ -2,7 +2,7 @@
 
 use super::coordinator::Coordinators;
 use super::follower::Follower;
-use super::host::Vhost;
+use super::host::{Vhost, WAKE_INTERVAL};
 use super::lifetime::deleted;
 use super::link::Hello;
 use super::replica::Replica;
@@ -12,6 +12,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::Core;
+use geminga_broker_core::idle::{Held, Users};
+use geminga_broker_core::session::SharedLogs;
 use geminga_broker_core::streams::StreamService;
 use geminga_broker_queue::{Attributes, DeathReason, Protocol, QueueSpec, Queues};
 use geminga_common::metrics::{self, Labels, Registration};
@@ -20,13 +22,17 @@ use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
+use tokio::time::sleep;
+
+/// `None` for a virtual host that was closed because it was idle.
+type Hosts = Mutex<HashMap<NamespaceName, Option<(Arc<Vhost>, Arc<Users>)>>>;
 
 pub(crate) struct Vhosts {
     pub(crate) core: Arc<Core>,
     pub(crate) metrics: Arc<Metrics>,
     coordinators: Arc<Coordinators>,
     queues: Arc<Queues>,
-    open: Arc<Mutex<HashMap<NamespaceName, Arc<Vhost>>>>,
+    open: Arc<Hosts>,
     registration: OnceLock<Registration>,
 }
 
@@ -45,7 +51,24 @@ impl Vhosts {
         if !core.addresses().amqp.is_empty() {
             vhosts.register_metrics();
         }
+        let (this, stop) = (vhosts.clone(), core.tasks().token());
+        core.tasks().spawn("amqp owners", OnFailure::Log, async move {
+            stop.run_until_cancelled(this.reopen_after_moves()).await;
+        });
         vhosts
+    }
+
+    /// Opens an idle virtual host when its bundles move, so that its queues' timers run on their new owners.
+    async fn reopen_after_moves(&self) {
+        let changes = SharedLogs(&self.core).namespace_changes();
+        loop {
+            changes.wait().await;
+            for namespace in changes.take() {
+                if self.open.lock().contains_key(&namespace) && !self.core.is_draining() {
+                    self.open(&namespace);
+                }
+            }
+        }
     }
 
     fn register_metrics(&self) {
@@ -53,12 +76,15 @@ impl Vhosts {
         self.registration.get_or_init(|| metrics::register(move |page| counters.add_to(page, &labels)));
     }
 
-    /// Follows the namespace's topology from now until the namespace is deleted.
-    pub(crate) fn open(&self, namespace: &NamespaceName) -> Arc<Vhost> {
-        self.open.lock().entry(namespace.clone()).or_insert_with(|| self.follow(namespace.clone())).clone()
+    /// Follows the namespace's topology until the namespace is deleted or idle.
+    pub(crate) fn open(&self, namespace: &NamespaceName) -> Held<Vhost> {
+        let mut open = self.open.lock();
+        let (vhost, users) =
+            open.entry(namespace.clone()).or_default().get_or_insert_with(|| self.follow(namespace.clone()));
+        users.hold(vhost.clone())
     }
 
-    fn follow(&self, namespace: NamespaceName) -> Arc<Vhost> {
+    fn follow(&self, namespace: NamespaceName) -> (Arc<Vhost>, Arc<Users>) {
         let ((topology, calls), process) = (Replica::new(self.core.clock().clone()), self.core.process());
         let vhost = Arc::new(Vhost {
             namespace: namespace.clone(),
@@ -68,6 +94,9 @@ impl Vhosts {
             core: self.core.clone(),
         });
         let (this, coordinators, open) = (vhost.clone(), self.coordinators.clone(), self.open.clone());
+        // The queues with timers must have started before the virtual host closes.
+        let users = Users::new(self.core.config().idle_timeout().max(2 * WAKE_INTERVAL));
+        let (starting, entry) = (users.hold(this.clone()), (vhost, users.clone()));
         self.core.tasks().spawn("amqp virtual host", OnFailure::Log, async move {
             let core = &coordinators.core;
             tokio::select! {
@@ -75,10 +104,28 @@ impl Vhosts {
                 () = deleted(core, &this.namespace) => {}
                 () = Follower::new(&coordinators, &this.topology, calls).run(Hello { namespace, process }) => {}
                 _ = this.wake_queues() => {}
+                () = close_when_idle(starting, &users, &open) => return,
             }
             open.lock().remove(&this.namespace);
         });
-        vhost
+        entry
+    }
+}
+
+async fn close_when_idle(starting: Held<Vhost>, users: &Users, open: &Hosts) {
+    let vhost = Arc::clone(&starting);
+    let _has_ended = vhost.topology.read(|_| Ok(())).await;
+    drop(starting);
+    loop {
+        users.idle().await;
+        if vhost.has_queues_in_memory() {
+            sleep(vhost.core.config().idle_timeout()).await;
+            continue;
+        }
+        let mut open = open.lock();
+        if users.is_idle() {
+            return drop(open.insert(vhost.namespace.clone(), None));
+        }
     }
 }
 
@@ -118,6 +165,10 @@ impl Protocol for Vhosts {
         messages.iter().for_each(|_| self.metrics.dead_lettered.increment());
         let (vhost, now_ms) = (self.open(queue.topic.namespace()), self.core.clock().wall_ms());
         Box::pin(async move { vhost.dead_letter(&queue.name, messages, now_ms).await.is_ok() })
+    }
+
+    fn interrupted(&self, queue: &QueueSpec) {
+        self.open(queue.topic.namespace());
     }
 
     fn deleted<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, ()> {

@@ -75,7 +75,14 @@ async fn find_each(
 async fn find_name(cx: &Context, name: &str, is_fresh: bool, creations: &mut Option<usize>) -> Found {
     let topic = topic_name(&cx.namespace, name)?;
     cx.check_topic(TopicOperation::Lookup, &topic)?;
-    match (cx.shared.catalog.cached(&cx.namespace, name), creations) {
+    let catalog = &cx.shared.catalog;
+    // The namespace may have left memory since its refresh.
+    let found = if is_fresh {
+        catalog.by_name(&cx.namespace, name).await.map_err(|_| ResponseError::LeaderNotAvailable)?
+    } else {
+        catalog.cached(&cx.namespace, name)
+    };
+    match (found, creations) {
         (Some(info), _) => Ok(info),
         (None, None) if is_fresh => Err(ResponseError::UnknownTopicOrPartition),
         (None, Some(left)) if is_fresh && *left > 0 => {

@@ -7,6 +7,7 @@ use crate::groups::state::limits::ID_BYTES_MAX;
 use crate::groups::state::rows::Identity;
 use crate::groups::state::step::GroupResult;
 use geminga_broker_auth::TopicOperation;
+use geminga_broker_core::idle::Held;
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 use std::net::SocketAddr;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 const LABEL_CHARS_MAX: usize = 240;
 
 /// Authorizes the client for a group, and returns the group's coordinator.
-pub(super) async fn coordinator(cx: &Context, group: &str) -> GroupResult<Arc<GroupCoordinator>> {
+pub(super) async fn coordinator(cx: &Context, group: &str) -> GroupResult<Held<GroupCoordinator>> {
     if group.is_empty() || group.len() > ID_BYTES_MAX {
         return Err(ResponseError::InvalidGroupId);
     }

@@ -10,6 +10,7 @@ use crate::groups::state::rows::OffsetRow;
 use crate::groups::state::step::{GroupResult, Sender};
 use crate::transaction_requests::verify_offset_commit;
 use bytes::Bytes;
+use geminga_broker_core::idle::Held;
 use geminga_common::ids::TransactionId;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::offset_commit_response::{
@@ -39,7 +40,7 @@ fn with_partition(topic: &Lookup, index: i32) -> GroupResult<&TopicInfo> {
 
 /// Collects the valid offsets of a request. These responses have only an error code for each partition.
 struct Commit {
-    coordinator: GroupResult<Arc<GroupCoordinator>>,
+    coordinator: GroupResult<Held<GroupCoordinator>>,
     transaction: Option<TransactionId>,
     retention_ms: Option<u64>,
     offsets: OffsetMap,

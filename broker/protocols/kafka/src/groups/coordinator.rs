@@ -10,7 +10,8 @@ use crate::catalog::Catalog;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use geminga_broker_core::TopicError;
-use geminga_broker_core::state_table::Shard;
+use geminga_broker_core::groups::GroupStatus;
+use geminga_broker_core::state_table::{Idle, Shard};
 use geminga_broker_core::table::Rows;
 use geminga_broker_core::transaction::Outcome;
 use geminga_common::clock::Clock;
@@ -53,6 +54,10 @@ struct State {
     last_write: Write,
     reserved_ids: usize,
     has_ended: bool,
+    /// The number of writes since the load.
+    version: u64,
+    /// The groups as last measured for metrics, unless they have changed since.
+    measured: Option<Vec<GroupStatus>>,
 }
 
 pub(crate) struct GroupCoordinator {
@@ -130,6 +135,7 @@ impl GroupCoordinator {
         if !step.changes.is_empty() {
             *last_write = Some(self.shard.write(step.changes).map(|it| it.is_ok()).boxed().shared());
             state.last_write.clone_from(last_write);
+            (state.version, state.measured) = (state.version + 1, None);
         }
         if !group.offsets.pending.is_empty() {
             self.has_pending.notify_one();
@@ -207,6 +213,26 @@ impl GroupCoordinator {
 
     pub(crate) fn has_groups(&self) -> bool {
         !self.state.lock().groups.is_empty()
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        self.state.lock().version
+    }
+
+    /// Keeps a measurement that began at `version` for the time after the shard's release.
+    pub(super) fn remember(&self, version: u64, groups: &[GroupStatus]) {
+        let mut state = self.state.lock();
+        state.measured = (state.version == version && state.active.is_empty()).then(|| groups.to_vec());
+    }
+
+    /// `None` while a group has members, or offsets in a transaction.
+    pub(super) fn idle_state(&self) -> Option<Idle<Option<Vec<GroupStatus>>>> {
+        let state = self.state.lock();
+        let groups = || state.groups.values().map(|it| &it.group);
+        (state.active.is_empty() && groups().all(|it| it.offsets.pending.is_empty())).then(|| Idle {
+            due_ms: groups().map(Group::expiry_ms).min(),
+            summary: if state.groups.is_empty() { Some(Vec::new()) } else { state.measured.clone() },
+        })
     }
 
     fn collect<T>(&self, read: impl Fn(&str, &Group) -> Option<T>) -> Vec<T> {

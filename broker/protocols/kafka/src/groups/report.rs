@@ -17,7 +17,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 /// After this time, the lag of the remaining partitions is reported as unknown.
-const BOUNDS_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const BOUNDS_TIMEOUT: Duration = Duration::from_secs(3);
 const BOUNDS_CONCURRENCY: usize = 16;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

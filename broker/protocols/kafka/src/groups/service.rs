@@ -9,7 +9,8 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, try_join_all};
 use geminga_broker_cluster::ownership::Member;
 use geminga_broker_core::groups::{Deletion, GroupQuery, GroupSource, GroupStatus};
-use geminga_broker_core::state_table::{Coordinator, StateTable};
+use geminga_broker_core::idle::Held;
+use geminga_broker_core::state_table::{Coordinator, Idle, StateTable};
 use geminga_broker_core::table::{ShardId, Table};
 use geminga_broker_core::transaction::Outcome;
 use geminga_broker_core::{Core, TopicError};
@@ -41,6 +42,13 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TopicError> {
 }
 
 impl Coordinator for GroupCoordinator {
+    /// The groups with their lag, if they were measured after their last change.
+    type Summary = Option<Vec<GroupStatus>>;
+
+    fn idle(&self) -> Option<Idle<Self::Summary>> {
+        self.idle_state()
+    }
+
     fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
         Box::pin(async move {
             let request = decode(&request)?;
@@ -114,7 +122,7 @@ impl Groups {
         decode(&self.table.call(&shard, encode(request)).await?)
     }
 
-    async fn load(&self, shard: &ShardId) -> GroupResult<Arc<GroupCoordinator>> {
+    async fn load(&self, shard: &ShardId) -> GroupResult<Held<GroupCoordinator>> {
         self.table.local(shard).await.map_err(|error| match error {
             TopicError::NotOwner(_) => ResponseError::NotCoordinator,
             error => {
@@ -129,7 +137,7 @@ impl Groups {
         &self,
         namespace: &NamespaceName,
         group: &str,
-    ) -> GroupResult<Arc<GroupCoordinator>> {
+    ) -> GroupResult<Held<GroupCoordinator>> {
         self.load(&shard_of(namespace, group)).await
     }
 
@@ -149,6 +157,35 @@ impl Groups {
         join_all(answers).await
     }
 
+    /// The groups of a local shard, for metrics. A released shard is loaded only if one of their topics has changed.
+    async fn measure(&self, shard: ShardId) -> Option<Vec<GroupStatus>> {
+        if let Some(groups) = self.table.summary(&shard).flatten()
+            && tokio::time::timeout(report::BOUNDS_TIMEOUT, self.is_current(&groups)).await == Ok(true)
+        {
+            return Some(groups);
+        }
+        let coordinator = match self.table.peek(&shard) {
+            Some(coordinator) => coordinator,
+            None => Arc::clone(&*self.load(&shard).await.ok()?),
+        };
+        let version = coordinator.version();
+        let groups = report::query(&coordinator, &GroupQuery::default()).await.ok()?;
+        coordinator.remember(version, &groups);
+        Some(groups)
+    }
+
+    async fn is_current(&self, groups: &[GroupStatus]) -> bool {
+        for group in groups {
+            for it in &group.partitions {
+                let bounds = self.table.bounds(&it.topic).await;
+                if !bounds.is_ok_and(|now| it.start_offset.zip(it.end_offset) == Some((now.first, now.end))) {
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
     pub(crate) fn random_id(&self) -> Uuid {
         let mut rng = self.rng.lock();
         Uuid::from_u64_pair(rng.next_u64(), rng.next_u64())
@@ -161,12 +198,11 @@ impl GroupSource for Groups {
     }
 
     fn namespaces(&self) -> Vec<NamespaceName> {
-        self.table
-            .loaded()
-            .iter()
-            .filter(|it| it.has_groups())
-            .map(|it| it.shard.id().namespace.clone())
-            .collect()
+        let loaded = self.table.loaded().into_iter().filter(|it| it.has_groups());
+        let released = self.table.summaries(|id, groups| {
+            groups.as_ref().is_none_or(|it| !it.is_empty()).then(|| id.namespace.clone())
+        });
+        loaded.map(|it| it.shard.id().namespace.clone()).chain(released).collect()
     }
 
     fn query<'a>(
@@ -189,7 +225,7 @@ impl GroupSource for Groups {
 
     fn local<'a>(&'a self, namespace: &'a NamespaceName) -> BoxFuture<'a, Vec<GroupStatus>> {
         Box::pin(async move {
-            self.query_local(namespace, &GroupQuery::default())
+            join_all(ShardId::all(namespace, Table::KafkaGroups).map(|shard| self.measure(shard)))
                 .await
                 .into_iter()
                 .flatten()

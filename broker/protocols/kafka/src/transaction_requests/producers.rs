@@ -6,6 +6,7 @@ use crate::transactions::producer::{Identity, Init, Producer};
 use futures::future::join_all;
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_broker_core::TopicError;
+use geminga_broker_core::idle::Held;
 use geminga_broker_core::session::Logs;
 use geminga_broker_core::table::{ShardId, Table};
 use geminga_broker_core::transaction::Outcome;
@@ -20,7 +21,6 @@ use kafka_protocol::messages::{
     EndTxnRequest, EndTxnResponse, InitProducerIdRequest, InitProducerIdResponse, ProducerId,
 };
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 const NAME_BYTES_MAX: usize = 1024;
@@ -54,7 +54,7 @@ fn shard_of(cx: &Context, name: &str) -> Result<ShardId, ResponseError> {
         .ok_or(ResponseError::InvalidRequest)
 }
 
-pub(super) async fn coordinator(cx: &Context, name: &str) -> Result<Arc<Coordinator>, ResponseError> {
+pub(super) async fn coordinator(cx: &Context, name: &str) -> Result<Held<Coordinator>, ResponseError> {
     cx.shared.transactions.0.local(&shard_of(cx, name)?).await.map_err(|error| match error {
         TopicError::NotOwner(_) => ResponseError::NotCoordinator,
         _ => ResponseError::CoordinatorNotAvailable,
@@ -96,7 +96,7 @@ async fn add(
     cx: &Context,
     (name, sender): (&str, Identity),
     add: impl FnOnce(&mut Producer),
-) -> Result<(Arc<Coordinator>, TransactionId), ResponseError> {
+) -> Result<(Held<Coordinator>, TransactionId), ResponseError> {
     let coordinator = coordinator(cx, name).await?;
     coordinator.settle(name).await?;
     let stored = coordinator.update(name, |producer, now_ms| {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use geminga_broker_cluster::ownership::Member;
-use geminga_broker_core::state_table::{self, Shard, StateTable};
+use geminga_broker_core::state_table::{self, Idle, Shard, StateTable};
 use geminga_broker_core::table::{ROW_BYTES_MAX, Rows, SHARDS, ShardId, Table};
 use geminga_broker_core::transaction::Outcome;
 use geminga_broker_core::{Core, TopicError};
@@ -238,6 +238,14 @@ impl Coordinator {
 }
 
 impl state_table::Coordinator for Coordinator {
+    type Summary = ();
+
+    fn idle(&self) -> Option<Idle<()>> {
+        let producers = self.producers.lock();
+        let is_idle = producers.values().all(|it| it.unfinished().is_none());
+        is_idle.then(|| Idle { due_ms: producers.values().filter_map(Producer::due_ms).min(), summary: () })
+    }
+
     fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
         Box::pin(async move {
             let invalid = |error: serde_json::Error| TopicError::NotAllowed(error.to_string());

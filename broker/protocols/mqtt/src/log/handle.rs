@@ -90,6 +90,16 @@ impl Log {
         self.topic.check_exists(core)
     }
 
+    pub(super) fn has_appends(&self) -> bool {
+        self.copies
+            .read()
+            .topics
+            .values()
+            .chain([&self.topic])
+            .flat_map(|it| &it.writers)
+            .any(|it| it.has_appends())
+    }
+
     pub(super) fn shrink(&self) {
         self.topic.readers.iter().for_each(|reader| reader.shrink());
     }

@@ -7,6 +7,7 @@ use super::types::LogError;
 use geminga_broker_catalog::{Changes, Scope};
 use geminga_broker_core::session::SharedLogs;
 use geminga_broker_core::streams::{StreamHandler, StreamService};
+use geminga_broker_core::table::ShardId;
 use geminga_broker_core::topic::Client;
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::metadata::cluster_level::Level;
@@ -80,9 +81,18 @@ impl MessageLogs {
         self.insert(topic, layout).ok_or(LogError::Unavailable)
     }
 
-    /// The namespaces whose log is open.
-    pub(super) fn namespaces(&self) -> Vec<NamespaceName> {
-        self.logs.lock().iter().filter(|(_, log)| log.refresh()).map(|(name, _)| name.clone()).collect()
+    pub(crate) fn exists(&self, namespace: &NamespaceName) -> bool {
+        Layout::find(SharedLogs(&self.core).namespaces(), &topic_of(namespace)).is_some()
+    }
+
+    /// Whether this broker has messages that are not stored yet.
+    pub(crate) fn has_appends(&self, namespace: &NamespaceName) -> bool {
+        self.logs.lock().get(namespace).is_some_and(|log| log.has_appends())
+    }
+
+    /// The shards, on any broker, that have work and may have been released.
+    pub(crate) fn shards_to_wake(&self) -> &Changes<ShardId> {
+        &self.local.shards_to_wake
     }
 
     /// Returns all namespaces now, and later each one whose log, policies or owners have changed.
@@ -113,6 +123,10 @@ impl MessageLogs {
                 _ = sweeps.tick() => self.sweep(),
             }
             for namespace in changes.take() {
+                let topic = topic_of(&namespace);
+                if let Some(layout) = Layout::find(SharedLogs(&self.core).namespaces(), &topic) {
+                    layout.partition_ids(&topic).for_each(|id| self.local.watch(id.topic, 0));
+                }
                 let mut logs = self.logs.lock();
                 if logs.get(&namespace).is_some_and(|log| !log.refresh()) {
                     logs.remove(&namespace);
@@ -121,14 +135,11 @@ impl MessageLogs {
         }
     }
 
-    /// Frees idle memory, and starts the partitions that only other protocols use, so that their holds advance.
+    /// Closes the unused logs, and frees the idle memory of the others.
     fn sweep(&self) {
-        self.logs.lock().values().for_each(|log| log.shrink());
-        let shared = SharedLogs(&self.core);
-        for topic in self.namespaces().iter().map(topic_of) {
-            let ids =
-                Layout::find(shared.namespaces(), &topic).into_iter().flat_map(|it| it.partition_ids(&topic));
-            ids.filter(|id| shared.is_loaded(&id.topic)).for_each(|id| self.local.start(&id));
-        }
+        self.logs.lock().retain(|_, log| {
+            log.shrink();
+            Arc::strong_count(log) > 1 || log.has_appends()
+        });
     }
 }

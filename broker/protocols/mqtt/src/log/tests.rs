@@ -18,6 +18,8 @@ use std::sync::Arc;
 struct Sessions(Arc<Shard>);
 
 impl Coordinator for Sessions {
+    type Summary = ();
+
     fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
         Box::pin(async { Ok(request) })
     }
@@ -141,7 +143,7 @@ async fn the_partition_count_is_fixed_until_the_topic_is_deleted() {
     it.partition().await.admin(|reply| AdminRequest::Delete(true, reply)).await.unwrap();
     namespaces.delete_partitioned(&name, deletion).await.unwrap();
     assert_eq!(it.log.read(0, 0).await.unwrap_err(), LogError::Deleted);
-    assert_eq!(it.logs.namespaces(), []);
+    assert!(!it.logs.exists(&NamespaceName::public_default()));
     let log = it.reopen().await;
     assert!(log.id() != it.log.id() && log.partitions() == 4);
     assert_eq!(log.partition_of("hello"), 0x248b_fa47 % 4);

@@ -23,7 +23,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 const WINDOW_BYTES: usize = 4 << 20;
 /// Each append counts as at least this, so that no more are in doubt than the owner remembers.
 const APPEND_BYTES_MIN: usize = WINDOW_BYTES / super::owner::SEQUENCES_MAX;
-/// A writer without appends closes its producer after this time.
+/// A writer without appends closes its producer after this time, or after a shorter idle time.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
 struct Pending {
@@ -112,6 +112,10 @@ impl Writer {
         Arc::new(Self { route, producer, room, window: Mutex::default(), filled: Notify::new() })
     }
 
+    pub(super) fn has_appends(&self) -> bool {
+        !self.window.lock().appends.is_empty()
+    }
+
     /// Waits for room in the window. Callers are served in order.
     pub(super) async fn reserve(self: Arc<Self>, entry: EntryBuilder) -> Result<Reserved, LogError> {
         let bytes = entry.size().clamp(APPEND_BYTES_MIN, WINDOW_BYTES) as u32;
@@ -182,7 +186,8 @@ impl Writer {
             if !entries.is_empty() {
                 return Some(entries);
             }
-            if tokio::time::timeout(IDLE_MAX, self.filled.notified()).await.is_err() && self.stop_if_idle() {
+            let wait = IDLE_MAX.min(self.route.core.config().idle_timeout());
+            if tokio::time::timeout(wait, self.filled.notified()).await.is_err() && self.stop_if_idle() {
                 return None;
             }
         }

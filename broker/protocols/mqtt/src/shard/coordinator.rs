@@ -9,6 +9,8 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, try_join_all};
 use geminga_broker_core::TopicError;
 use geminga_broker_core::state_table::Shard;
+use geminga_broker_core::table::{ShardId, Table};
+use geminga_common::clock::Mono;
 use geminga_common::names::NamespaceName;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -56,6 +58,10 @@ pub(super) struct Uses {
     count: AtomicU64,
     has_waiters: AtomicBool,
     risen: Notify,
+    /// The count up to which checkpoints and holds are durable.
+    pub(super) checkpointed: AtomicU64,
+    /// The count at the last call of [`Self::quiet_for`], and when it was first seen.
+    observed: Mutex<Option<(u64, Mono)>>,
 }
 
 impl Uses {
@@ -69,6 +75,13 @@ impl Uses {
 
     pub(super) fn count(&self) -> u64 {
         self.count.load(SeqCst)
+    }
+
+    /// For how long the calls of this have seen the same count.
+    pub(super) fn quiet_for(&self, now: Mono) -> Duration {
+        let (count, mut observed) = (self.count(), self.observed.lock());
+        observed.take_if(|it| it.0 != count);
+        now.saturating_sub(observed.get_or_insert((count, now)).1)
     }
 
     /// Waits until the count exceeds `seen`, or for `limit`.
@@ -127,6 +140,8 @@ impl Coordinator {
         if !state.wills.due.is_empty() {
             self.will_due.notify_one();
         }
+        let shard_of = |filter: String| ShardId::of(self.namespace(), Table::MqttSessions, &filter);
+        self.deps.logs.shards_to_wake().extend(state.sessions.left_groups.drain(..).map(shard_of));
         let changes = std::mem::take(&mut state.changes.0);
         if is_use || !changes.is_empty() {
             self.uses.add();
@@ -182,6 +197,13 @@ impl Coordinator {
     /// Waits until all changes so far are durable.
     pub(super) async fn sync(&self) -> Result<(), Reason> {
         Ok(self.shard.write(Vec::new()).await?)
+    }
+
+    /// Has the members of the shard's shared subscriptions checked soon.
+    pub(super) fn check_groups(&self) {
+        if !self.maintain(|state| state.groups.is_empty()).0 {
+            self.deps.unchecked.extend([self.shard.id().clone()]);
+        }
     }
 
     /// Ends the state of earlier logs. The log must have been opened just now.

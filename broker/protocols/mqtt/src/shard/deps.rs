@@ -5,6 +5,7 @@ use crate::metrics::Metrics;
 use crate::reason::Reason;
 use geminga_broker_catalog::Changes;
 use geminga_broker_core::Core;
+use geminga_broker_core::table::ShardId;
 use geminga_common::budget::Budget;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::NamespaceName;
@@ -22,6 +23,8 @@ pub(crate) struct Deps {
     pub(crate) large_packets: Budget,
     /// The namespaces whose shards may have to be loaded.
     pub(super) unloaded: Arc<Changes<NamespaceName>>,
+    /// The local shards whose shared subscriptions may have lost members.
+    pub(super) unchecked: Changes<ShardId>,
     rng: Mutex<Rng>,
     warnings: LogLimiter,
 }
@@ -33,6 +36,7 @@ impl Deps {
             logs: MessageLogs::start(core),
             metrics: Metrics::default(),
             unloaded: MessageLogs::changes(core),
+            unchecked: Changes::default(),
             large_packets: Budget::new(LARGE_PACKETS_BYTES),
             rng: Mutex::new(Rng::from_system()),
             warnings: LogLimiter::default(),

@@ -114,6 +114,7 @@ pub(crate) async fn serve(shards: &Shards, stream: PeerStream) {
         }
     };
     shard.ended.child_token().run_until_cancelled(serve).await;
+    shard.check_groups();
 }
 
 struct Consumer<'a> {
@@ -134,7 +135,7 @@ impl<'a> Consumer<'a> {
         let (name, log) =
             (&*join.filter, shards.deps.logs.existing(&join.namespace).await?.ok_or(Reason::Unavailable)?);
         match shard.with(|state| state.groups.named(name).map(|group| group.needs_member_check())) {
-            Some(true) => shards.requests.check_members(shard, name).await,
+            Some(true) => _ = shards.requests.check_members(shard, name).await,
             Some(false) => {}
             None => Reason::QuotaExceeded.unless(!shard.shard.is_full())?,
         }

@@ -7,6 +7,7 @@
 //! | `tail` | reads and holds the log |
 //! | `parking` | copies queued messages out of the log |
 //! | `timers` | expiry, wills and periodic writes |
+//! | `idle` | decides whether a shard can leave memory |
 //! | `requests` | requests to shards on any broker, including the inventory |
 //! | `group_link` | the streams between a shared subscription and its members |
 //! | `deps`, `access` | dependencies and permission checks |
@@ -15,6 +16,7 @@ mod access;
 mod coordinator;
 mod deps;
 pub(crate) mod group_link;
+mod idle;
 mod parking;
 mod requests;
 mod service;

@@ -12,13 +12,13 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// A message is parked after one to two intervals. The log keeps it that long anyway.
-const INTERVAL: Duration = Duration::from_secs(15);
+pub(super) const INTERVAL: Duration = Duration::from_secs(15);
 /// The most reads of overflow ranges per interval.
 const LIST_READS_MAX: usize = 256;
 /// The namespace property that says how long an offline queue may hold the log.
 const HOLD_PROPERTY: &str = "mqtt.offline-hold-seconds";
 /// How often the queues of a quiet log are checked during that time.
-const CHECKS_PER_HOLD: u64 = 64;
+pub(super) const CHECKS_PER_HOLD: u64 = 64;
 
 pub(super) async fn run(shard: &Coordinator, log: &Log) -> Result<Infallible, LogError> {
     let mut handled = None;
@@ -52,7 +52,7 @@ pub(super) async fn run(shard: &Coordinator, log: &Log) -> Result<Infallible, Lo
     }
 }
 
-fn hold_ms(shard: &Coordinator) -> u64 {
+pub(super) fn hold_ms(shard: &Coordinator) -> u64 {
     let Some(policies) = SharedLogs(&shard.deps.core).namespaces().policies(shard.namespace()) else {
         return u64::MAX;
     };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, try_join_all};
 use geminga_broker_core::TopicError;
 use geminga_broker_core::inventory::{MqttSession, Page, Source};
-use geminga_broker_core::state_table::{self, StateTable};
+use geminga_broker_core::state_table::{self, Idle, StateTable};
 use geminga_broker_core::table::{ShardId, Table};
 use geminga_common::names::{NamespaceName, TopicName};
 use serde::de::DeserializeOwned;
@@ -28,7 +28,8 @@ pub(crate) fn shard_of(namespace: &NamespaceName, name: &str) -> ShardId {
 enum Request {
     List(Page),
     Delete(String),
-    /// Asks which members of a shared subscription have unsubscribed or lost their sessions.
+    /// Asks which members of a shared subscription have unsubscribed or lost their sessions. Without members, it
+    /// only loads the shard and has it check its own shared subscriptions.
     Ended {
         filter: String,
         members: Vec<Member>,
@@ -62,7 +63,14 @@ fn answer(state: &mut ShardState, request: Request, now_ms: u64) -> Bytes {
 
 /// Removes the dropped messages from a page, unless the shard has no subscribers or a partition does not answer.
 async fn apply_floors(shard: &Coordinator, page: &Page) -> Option<()> {
-    let log_id = shard.tail.borrow().log_id?;
+    shard.maintain(|state| state.uses_log()).0.then_some(())?;
+    // The request may have loaded the shard.
+    let mut tail = shard.tail.subscribe();
+    let log_id = tokio::time::timeout(FLOORS_TIMEOUT, tail.wait_for(|it| it.log_id.is_some()))
+        .await
+        .ok()?
+        .ok()?
+        .log_id?;
     let log = shard.deps.logs.existing(shard.namespace()).await.ok()?.filter(|log| log.id() == log_id)?;
     let floors = try_join_all((0..log.partitions()).map(|partition| log.floor(partition)));
     let floors = tokio::time::timeout(FLOORS_TIMEOUT, floors).await.ok()?.ok()?;
@@ -70,11 +78,19 @@ async fn apply_floors(shard: &Coordinator, page: &Page) -> Option<()> {
 }
 
 impl state_table::Coordinator for Coordinator {
+    type Summary = usize;
+
+    fn idle(&self) -> Option<Idle<usize>> {
+        super::idle::check(self)
+    }
+
     fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
         Box::pin(async move {
             let request = decode(&request)?;
-            if let Request::List(page) = &request {
-                apply_floors(&self, page).await;
+            match &request {
+                Request::List(page) => _ = apply_floors(&self, page).await,
+                Request::Ended { members, .. } if members.is_empty() => self.check_groups(),
+                _ => {}
             }
             let answer = self.with(|state| answer(state, request, self.deps.now_ms()));
             self.sync().await.map(|()| answer).map_err(|_| TopicError::NotReady)
@@ -90,8 +106,18 @@ impl Requests {
         decode(&self.0.call(&shard, encode(&request)).await?)
     }
 
-    /// Removes the members of a group whose subscriptions have ended. A member stays if its shard does not answer.
-    pub(super) async fn check_members(&self, shard: &Coordinator, filter: &str) {
+    /// Loads a shard on its owner. Returns `false` if that must be tried again.
+    pub(super) async fn wake(&self, shard: ShardId) -> bool {
+        let call =
+            self.call::<Vec<Member>>(shard, Request::Ended { filter: String::new(), members: Vec::new() });
+        matches!(
+            tokio::time::timeout(MEMBER_CHECK_TIMEOUT, call).await,
+            Ok(Ok(_) | Err(TopicError::NamespaceNotFound(_)))
+        )
+    }
+
+    /// Removes the members of a group whose subscriptions have ended. Returns whether all their shards have answered.
+    pub(super) async fn check_members(&self, shard: &Coordinator, filter: &str) -> bool {
         let mut by_shard = HashMap::<_, Vec<_>>::new();
         for member in
             shard.maintain(|state| Some(state.groups.named(filter)?.absent_members())).0.unwrap_or_default()
@@ -102,9 +128,11 @@ impl Requests {
             let call = self.call::<Vec<Member>>(id, Request::Ended { filter: filter.to_owned(), members });
             tokio::time::timeout(MEMBER_CHECK_TIMEOUT, call)
         });
-        let ended: Vec<_> =
-            join_all(calls).await.into_iter().filter_map(|answer| answer.ok()?.ok()).flatten().collect();
+        let answers: Vec<_> = join_all(calls).await.into_iter().map(|answer| answer.ok()?.ok()).collect();
+        let is_complete = answers.iter().all(Option::is_some);
+        let ended: Vec<_> = answers.into_iter().flatten().flatten().collect();
         shard.maintain(|state| state.groups.remove_members(filter, &ended, &mut state.changes));
+        is_complete
     }
 }
 

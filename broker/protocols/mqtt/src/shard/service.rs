@@ -1,11 +1,14 @@
-//! Loads shards and runs their tasks. Shards are loaded even without clients, because wills and expiry need them.
+//! Loads shards and runs their tasks. A new owner loads them even without clients, to find their wills and expiry times.
 
 use super::coordinator::Coordinator;
 use super::deps::Deps;
 use super::requests::{Requests, shard_of};
 use super::{tail, timers};
 use crate::state::ShardState;
+use futures::StreamExt as _;
 use futures::future::join_all;
+use geminga_broker_catalog::Changes;
+use geminga_broker_core::idle::Held;
 use geminga_broker_core::inventory::{MqttSession, Source};
 use geminga_broker_core::state_table::{Shard, StateTable};
 use geminga_broker_core::table::{Rows, ShardId, Table};
@@ -20,7 +23,9 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const LOAD_INTERVAL: Duration = Duration::from_secs(2);
-const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The time for which requests to wake or check a shard are combined.
+const VISIT_DELAY: Duration = Duration::from_secs(4);
+const CONCURRENT_VISITS: usize = 32;
 /// How many random client ids are tried to find one whose shard is on this broker.
 const CLIENT_ID_ATTEMPTS: usize = 32;
 
@@ -45,9 +50,29 @@ fn start_shard(deps: &Arc<Deps>, shard: Arc<Shard>, rows: &Rows) -> Result<Arc<C
             () = timers::publish_wills(&this) => {}
             _ = tail::run(&this) => {}
         }
-        this.deps.unloaded.extend([this.namespace().clone()]);
+        if !this.shard.is_released() {
+            this.deps.unloaded.extend([this.namespace().clone()]);
+        }
     });
     Ok(coordinator)
+}
+
+/// Visits each shard that is added to `due`, until the visit returns `true`.
+async fn visit_each<F: Future<Output = bool>>(
+    due: &Changes<ShardId>,
+    visit: impl Fn(ShardId) -> F,
+) -> Infallible {
+    let visit = &visit;
+    loop {
+        due.wait().await;
+        sleep(VISIT_DELAY).await;
+        let attempt = |id: ShardId| async move {
+            if !visit(id.clone()).await {
+                due.extend([id]);
+            }
+        };
+        futures::stream::iter(due.take()).for_each_concurrent(CONCURRENT_VISITS, attempt).await;
+    }
 }
 
 impl Shards {
@@ -65,7 +90,8 @@ impl Shards {
             tokio::select! {
                 () = stop.cancelled() => {}
                 _ = this.keep_loaded() => {}
-                _ = this.check_groups() => {}
+                _ = visit_each(&this.deps.unchecked, |id| this.check_groups(id)) => {}
+                _ = visit_each(this.deps.logs.shards_to_wake(), |id| this.requests.wake(id)) => {}
             }
         });
         shards
@@ -85,7 +111,7 @@ impl Shards {
             unloaded.wait().await;
             sleep(LOAD_INTERVAL).await;
             for namespace in unloaded.take() {
-                if !core.is_draining() && matches!(logs.existing(&namespace).await, Ok(Some(_))) {
+                if !core.is_draining() && logs.exists(&namespace) {
                     registration.get_or_insert_with(|| self.register_metrics());
                     join_all(ShardId::all(&namespace, Table::MqttSessions).map(|id| self.load(id))).await;
                 }
@@ -95,7 +121,10 @@ impl Shards {
 
     async fn load(&self, id: ShardId) {
         match (self.locate(&id).await, self.deps.logs.existing(&id.namespace).await) {
-            (Ok(shard), Ok(Some(log))) => return shard.adopt(&log),
+            (Ok(shard), Ok(Some(log))) => {
+                shard.adopt(&log);
+                return shard.check_groups();
+            }
             (Err(TopicError::NotOwner(_)), _) => return,
             (Err(error @ TopicError::Persistence(..)), _) => self.deps.warn(&id.namespace, &error),
             _ => {}
@@ -104,7 +133,7 @@ impl Shards {
     }
 
     /// Loads a shard, or fails with [`TopicError::NotOwner`]. A bundle without an owner is assigned first.
-    pub(crate) async fn locate(&self, id: &ShardId) -> Result<Arc<Coordinator>, TopicError> {
+    pub(crate) async fn locate(&self, id: &ShardId) -> Result<Held<Coordinator>, TopicError> {
         let owner = self.table.owner(id).await?;
         if !self.deps.core.streams().is_local(&owner) {
             return Err(TopicError::NotOwner(Box::new(owner)));
@@ -112,15 +141,17 @@ impl Shards {
         self.table.local(id).await
     }
 
-    async fn check_groups(&self) -> Infallible {
-        loop {
-            sleep(MEMBER_CHECK_INTERVAL).await;
-            for shard in self.table.loaded() {
-                for filter in shard.maintain(|state| state.groups.names()).0 {
-                    self.requests.check_members(&shard, &filter).await;
-                }
-            }
+    async fn check_groups(&self, id: ShardId) -> bool {
+        // A new owner checks the shard itself.
+        if !self.table.is_owned(&id) {
+            return true;
         }
+        let Ok(shard) = self.table.local(&id).await else { return false };
+        let mut is_complete = true;
+        for filter in shard.maintain(|state| state.groups.names()).0 {
+            is_complete &= self.requests.check_members(&shard, &filter).await;
+        }
+        is_complete
     }
 
     fn register_metrics(self: &Arc<Self>) -> Registration {
@@ -131,6 +162,7 @@ impl Shards {
                 .loaded()
                 .iter()
                 .map(|shard| shard.maintain(|state| state.sessions.count()).0)
+                .chain(this.table.summaries(|_, sessions| (*sessions > 0).then_some(*sessions)))
                 .sum();
             this.deps.metrics.add_to(page, &Labels::cluster(&this.deps.core.config().cluster), sessions);
         })

@@ -6,6 +6,7 @@ use crate::log::{Hold, Log, LogError};
 use crate::state::ShardState;
 use futures::future::{select_all, try_join_all};
 use std::convert::Infallible;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -107,6 +108,7 @@ async fn checkpoints(shard: &Coordinator, log: &Log) -> Result<(), LogError> {
         )
         .await?;
         if shard.maintain(|state| state.uses_log()).0 {
+            shard.uses.checkpointed.store(seen, SeqCst);
             shard.uses.wait(seen, Duration::MAX).await;
         }
     }

@@ -203,7 +203,7 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 

@@ -185,6 +185,11 @@ impl ShardState {
         }
     }
 
+    /// Whether a message is queued or parked.
+    pub(crate) fn holds_messages(&self) -> bool {
+        self.oldest().next().is_some() || !self.parked.is_empty()
+    }
+
     /// Whether a message is parked, or is queued below these indexes.
     pub(crate) fn needs_parking(&self, below: &[u64]) -> bool {
         !self.parked.is_empty() || self.oldest().any(|(partition, index)| index < index_of(below, partition))

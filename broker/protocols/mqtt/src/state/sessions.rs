@@ -6,6 +6,7 @@ use super::session::{Session, Signal};
 use super::subscriptions::envelope;
 use super::trie::Trie;
 use crate::log::Stored;
+use crate::packet::split_shared;
 use crate::reason::Reason;
 use geminga_broker_core::inventory::{MqttSession, Page};
 use roaring::RoaringTreemap;
@@ -30,6 +31,8 @@ pub(crate) struct Sessions {
     pub(super) expiries: BTreeSet<(u64, u64)>,
     /// The durable sessions whose flows may differ from their rows.
     pub(super) dirty: BTreeSet<u64>,
+    /// The shared subscriptions that have lost a member. The driver tells their shards.
+    pub(crate) left_groups: Vec<String>,
 }
 
 impl Sessions {
@@ -96,6 +99,9 @@ impl Sessions {
             self.expiries.remove(&(at_ms, key));
         }
         session.subscriptions.all().iter().for_each(|it| self.trie.remove(&it.filter, key));
+        self.left_groups.extend(
+            session.subscriptions.all().iter().filter(|it| it.is_shared()).map(|it| it.filter.clone()),
+        );
         if session.is_durable {
             for letter in [rows::SESSION, rows::FLOWS, rows::BACKLOG] {
                 changes.delete(letter, &session.client_id);
@@ -121,6 +127,7 @@ impl Sessions {
         if existed {
             session.scans.cancel(filter);
             self.trie.remove(filter, handle.key);
+            self.left_groups.extend(split_shared(filter).map(|_| filter.to_owned()));
         }
         existed
     }

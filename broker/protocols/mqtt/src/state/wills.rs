@@ -103,6 +103,11 @@ impl Wills {
         }
     }
 
+    /// Whether the rows alone restore the wills, and none is being published.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.publishing.is_empty() && !self.armed.values().any(|it| it.is_recovered)
+    }
+
     pub(super) fn next_due_ms(&self) -> Option<u64> {
         self.timers.first().map(|(at_ms, _)| *at_ms)
     }

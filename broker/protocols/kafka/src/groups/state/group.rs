@@ -276,6 +276,13 @@ impl Group {
         }
     }
 
+    /// When [`Self::expire`] next changes a group without members.
+    pub(crate) fn expiry_ms(&self) -> u64 {
+        let empty_since_ms = self.row().written_ms;
+        let first = self.offsets.committed.values().map(|row| offset_expiry_ms(row, empty_since_ms)).min();
+        first.unwrap_or(empty_since_ms + EMPTY_RETENTION_MS)
+    }
+
     /// Deletes the old offsets that are not in use, and finally the group.
     pub(crate) fn expire(&mut self, step: &mut Step<'_>) {
         if self.reserved_ids() > 0 || !self.offsets.pending.is_empty() {
@@ -285,13 +292,15 @@ impl Group {
             return self.expire_unsubscribed(step);
         }
         let (now_ms, empty_since_ms) = (step.wall_ms, self.row().written_ms);
-        let is_expired = |_: &NamedPartition, row: &OffsetRow| {
-            now_ms.saturating_sub(row.commit_ms.max(empty_since_ms))
-                >= row.retention_ms.unwrap_or(OFFSET_RETENTION_MS)
-        };
+        let is_expired =
+            |_: &NamedPartition, row: &OffsetRow| offset_expiry_ms(row, empty_since_ms) <= now_ms;
         self.offsets.delete_where(is_expired, step);
         if self.offsets.is_empty() && now_ms.saturating_sub(empty_since_ms) >= EMPTY_RETENTION_MS {
             self.delete(step);
         }
     }
+}
+
+fn offset_expiry_ms(row: &OffsetRow, empty_since_ms: u64) -> u64 {
+    row.commit_ms.max(empty_since_ms).saturating_add(row.retention_ms.unwrap_or(OFFSET_RETENTION_MS))
 }

@@ -12,6 +12,7 @@ use crate::log::layout::PartitionId;
 use crate::log::types::{LogError, Outcome};
 use crate::log::wire::Append;
 use geminga_bookie_client::entry::Kind;
+use geminga_broker_core::idle::Held;
 use geminga_broker_core::session::{Appender, SharedLogs};
 use geminga_broker_core::topic::{Appended, BatchRefusal, NewBatch};
 use geminga_broker_core::{Reply, TopicError};
@@ -39,7 +40,7 @@ impl Answers {
 pub(in crate::log) struct Intake {
     partitions: Arc<Partitions>,
     id: PartitionId,
-    partition: Option<Arc<Partition>>,
+    partition: Option<Held<Partition>>,
     appender: Option<Appender>,
     answers: Arc<Answers>,
 }
@@ -70,8 +71,8 @@ impl Intake {
     async fn try_append(&mut self, Append { number, shard, entry }: Append) -> Outcome {
         let summary = Summary::of(&entry).ok_or_else(|| LogError::Refused("malformed entry".to_owned()))?;
         let partition = match &self.partition {
-            Some(partition) => partition.clone(),
-            None => self.partition.insert(self.partitions.get(&self.id).await?).clone(),
+            Some(partition) => Arc::clone(partition),
+            None => Arc::clone(self.partition.insert(self.partitions.get(&self.id).await?)),
         };
         let needs_unsplit_row =
             summary.message.retain && !SharedLogs(self.partitions.core()).has_level(Level::EXTENDED_STATE);

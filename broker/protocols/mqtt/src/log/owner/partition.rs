@@ -6,7 +6,10 @@ use crate::format::Summary;
 use crate::log::layout::TOPIC;
 use crate::log::wire::{Request, Response};
 use geminga_bookie_client::entry::Kind;
+use geminga_broker_catalog::Changes;
+use geminga_broker_core::idle::Users;
 use geminga_broker_core::session::{SharedLog, SharedLogs};
+use geminga_broker_core::table::{ShardId, Table};
 use geminga_broker_core::topic::{Client, DerivedState, LogQuery, LogReader};
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::clock::{Clock, Mono};
@@ -95,9 +98,15 @@ impl Partition {
         }
     }
 
-    /// Writes checkpoints and advances the hold until the topic is unloaded.
-    pub(super) async fn maintain(&self, mut reader: LogReader) {
-        let (mut trim, mut used_at) = (Trim::default(), self.clock.mono());
+    /// Writes checkpoints and advances the hold. Returns the end of the log when the partition is idle, or `None` when
+    /// the topic is unloaded.
+    pub(super) async fn maintain(
+        &self,
+        reader: &mut LogReader,
+        users: &Users,
+        shards_to_wake: &Changes<ShardId>,
+    ) -> Option<u64> {
+        let (mut trim, mut used_at, mut announced) = (Trim::default(), self.clock.mono(), 0);
         loop {
             let unloaded = async {
                 while reader.recent_bounds().is_some() {
@@ -106,21 +115,42 @@ impl Partition {
                 }
             };
             if tokio::time::timeout(CHECKPOINT_INTERVAL, unloaded).await.is_ok() {
-                return;
+                return None;
             }
-            if let Err(error) = self.checkpoint(&reader, &mut trim).await {
+            let end = reader.peek_bounds().stable;
+            if std::mem::replace(&mut announced, end) != end {
+                users.touch();
+                // A released shard must match the new messages, or its hold would keep all of them.
+                let id = |index| ShardId {
+                    namespace: reader.topic().namespace().clone(),
+                    table: Table::MqttSessions,
+                    index,
+                };
+                shards_to_wake.extend(self.state.lock().shards_behind(end).map(id));
+            }
+            let is_idle = users.is_idle() && !self.state.lock().has_appends();
+            if let Err(error) = self.checkpoint(reader, &mut trim, is_idle.then_some(end)).await {
                 tracing::debug!(topic = %reader.topic(), %error, "cannot write the MQTT checkpoint");
+            } else if is_idle {
+                return Some(end);
             } else if self.clock.mono() > used_at + 2 * GRACE {
                 tokio::select! {
                     () = reader.changed() => used_at = self.clock.mono(),
                     () = self.hold_changed.notified() => used_at = self.clock.mono(),
+                    () = users.idle() => {}
                     () = tokio::time::sleep(QUIET_INTERVAL) => {}
                 }
             }
         }
     }
 
-    async fn checkpoint(&self, reader: &LogReader, trim: &mut Trim) -> Result<(), TopicError> {
+    /// An idle partition has no readers, so the messages below `idle_end` need no grace period.
+    async fn checkpoint(
+        &self,
+        reader: &LogReader,
+        trim: &mut Trim,
+        idle_end: Option<u64>,
+    ) -> Result<(), TopicError> {
         let bounds = reader.peek_bounds();
         let changes = self.state.lock().checkpoint(bounds.end, self.clock.wall_ms());
         if !changes.is_empty() {
@@ -134,7 +164,8 @@ impl Partition {
             self.rows.replay_from(saved).await?;
             trim.pinned = saved;
         }
-        let floor = trim.aged(self.clock.mono(), bounds.stable).min(self.state.lock().floor());
+        let aged = idle_end.unwrap_or_else(|| trim.aged(self.clock.mono(), bounds.stable));
+        let floor = aged.min(self.state.lock().floor());
         if floor > trim.held {
             self.rows.hold_from(floor).await?;
             trim.held = floor;

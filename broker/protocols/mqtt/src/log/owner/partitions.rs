@@ -1,14 +1,17 @@
-//! Loads partitions on demand. Each has a task that ends only when its topic is unloaded, so that one load of a
-//! topic never has two states.
+//! Loads partitions on demand. Each has a task that ends only when its topic is unloaded or nobody uses the partition, so
+//! that a topic never has two states.
 
 use super::partition::Partition;
-use crate::log::layout::{Layout, PartitionId};
+use crate::log::layout::{Layout, PartitionId, TOPIC};
 use crate::log::types::LogError;
 use crate::log::wire::{Request, Response};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
+use geminga_broker_catalog::Changes;
 use geminga_broker_core::Core;
+use geminga_broker_core::idle::{Held, Users};
 use geminga_broker_core::session::SharedLogs;
+use geminga_broker_core::table::ShardId;
 use geminga_broker_core::topic::Client;
 use geminga_common::names::TopicName;
 use geminga_common::tasks::OnFailure;
@@ -17,18 +20,30 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+use tokio_util::sync::DropGuard;
+
+/// The longest time from a message of another protocol to the load of its partition.
+const START_DELAY: Duration = Duration::from_secs(10);
 
 type Loaded = Result<Arc<Partition>, LogError>;
 type Loading = Shared<oneshot::Receiver<Loaded>>;
 
 pub(in crate::log) struct Partitions {
     core: Arc<Core>,
-    by_topic: Mutex<HashMap<TopicName, Loading>>,
+    by_topic: Mutex<HashMap<TopicName, (Loading, Arc<Users>)>>,
+    /// Stops the task that waits for messages in a partition that is not loaded.
+    watched: Mutex<HashMap<TopicName, DropGuard>>,
+    pub(in crate::log) shards_to_wake: Changes<ShardId>,
 }
 
 impl Partitions {
     pub(in crate::log) fn new(core: Arc<Core>) -> Arc<Self> {
-        Arc::new(Self { core, by_topic: Mutex::default() })
+        Arc::new(Self {
+            core,
+            by_topic: Mutex::default(),
+            watched: Mutex::default(),
+            shards_to_wake: Changes::default(),
+        })
     }
 
     pub(in crate::log) fn core(&self) -> &Arc<Core> {
@@ -43,38 +58,83 @@ impl Partitions {
         Ok(self.get(id).await?.answer(request).await?)
     }
 
-    /// Loads a partition in the background.
-    pub(in crate::log) fn start(self: &Arc<Self>, id: &PartitionId) {
-        drop(self.loading(&id.topic));
+    /// Loads a local partition when its log grows beyond `end`, so that its holds advance if only other protocols use it.
+    pub(in crate::log) fn watch(self: &Arc<Self>, topic: TopicName, end: u64) {
+        let (this, stop) = (self.clone(), self.core.tasks().token().child_token());
+        self.watched.lock().insert(topic.clone(), stop.clone().drop_guard());
+        self.core.tasks().spawn("idle MQTT partition", OnFailure::Log, async move {
+            stop.run_until_cancelled(this.load_after_change(&topic, end)).await;
+            let mut watched = this.watched.lock();
+            if !stop.is_cancelled() {
+                watched.remove(&topic);
+            }
+        });
     }
 
-    pub(super) async fn get(self: &Arc<Self>, id: &PartitionId) -> Loaded {
+    async fn load_after_change(self: &Arc<Self>, topic: &TopicName, end: u64) {
+        let logs = SharedLogs(&self.core);
+        while logs.changed_since(topic, end).await {
+            // The topic may have been loaded only to be deleted.
+            tokio::time::sleep(START_DELAY.min(self.core.config().idle_timeout() / 4)).await;
+            if Layout::find(logs.namespaces(), &topic.base()).is_none() {
+                return;
+            }
+            if logs.is_loaded(topic) {
+                return drop(self.load(topic).await);
+            }
+        }
+    }
+
+    pub(super) async fn get(self: &Arc<Self>, id: &PartitionId) -> Result<Held<Partition>, LogError> {
         // Either broker may be the one with the outdated record.
         let layout = Layout::find(SharedLogs(&self.core).namespaces(), &id.topic.base());
         layout.filter(|layout| layout.id == id.log).ok_or(LogError::Unavailable)?;
-        self.loading(&id.topic).await.unwrap_or(Err(LogError::Unavailable))
+        self.load(&id.topic).await
     }
 
-    fn loading(self: &Arc<Self>, topic: &TopicName) -> Loading {
-        let mut by_topic = self.by_topic.lock();
-        if let Some(loading) = by_topic.get(topic) {
-            return loading.clone();
-        }
-        let ((reply, loaded), this, name) = (oneshot::channel(), self.clone(), topic.clone());
+    async fn load(self: &Arc<Self>, topic: &TopicName) -> Result<Held<Partition>, LogError> {
+        let (loading, users) = {
+            let mut by_topic = self.by_topic.lock();
+            let (loading, users) = by_topic.entry(topic.clone()).or_insert_with(|| self.start(topic.clone()));
+            (loading.clone(), users.hold(users.clone()))
+        };
+        Ok(users.hold(loading.await.unwrap_or(Err(LogError::Unavailable))?))
+    }
+
+    fn start(self: &Arc<Self>, topic: TopicName) -> (Loading, Arc<Users>) {
+        let ((reply, loaded), users) = (oneshot::channel(), Users::new(self.core.config().idle_timeout()));
+        let (this, entry) = (self.clone(), (loaded.shared(), users.clone()));
         self.core.tasks().spawn(format!("MQTT partition {topic}"), OnFailure::StopProcess, async move {
-            this.core.tasks().token().run_until_cancelled(this.run(&name, reply)).await;
-            this.by_topic.lock().remove(&name);
+            let end = this
+                .core
+                .tasks()
+                .token()
+                .run_until_cancelled(this.run(&topic, &users, reply))
+                .await
+                .flatten();
+            if end.is_none() {
+                this.by_topic.lock().remove(&topic);
+            }
+            if topic.base_local() == TOPIC {
+                this.watch(topic, end.unwrap_or(0));
+            }
         });
-        by_topic.entry(topic.clone()).or_insert(loaded.shared()).clone()
+        entry
     }
 
-    async fn run(&self, topic: &TopicName, reply: oneshot::Sender<Loaded>) {
-        match Box::pin(Partition::load(&self.core, topic, Arc::new(AllClients(self.core.next_id())))).await {
-            Ok((partition, reader)) => {
-                drop(reply.send(Ok(partition.clone())));
-                partition.maintain(reader).await;
+    /// Returns the end of the log if it has removed the partition for being idle.
+    async fn run(&self, topic: &TopicName, users: &Users, reply: oneshot::Sender<Loaded>) -> Option<u64> {
+        let loaded =
+            Box::pin(Partition::load(&self.core, topic, Arc::new(AllClients(self.core.next_id())))).await;
+        drop(reply.send(loaded.as_ref().map(|it| it.0.clone()).map_err(|error| error.clone().into())));
+        let (partition, mut reader) = loaded.ok()?;
+        loop {
+            let end = partition.maintain(&mut reader, users, &self.shards_to_wake).await?;
+            let mut by_topic = self.by_topic.lock();
+            if users.is_idle() && !partition.state.lock().has_appends() {
+                by_topic.remove(topic);
+                return Some(end);
             }
-            Err(error) => drop(reply.send(Err(error.into()))),
         }
     }
 }

@@ -155,6 +155,18 @@ impl State {
         ([&[HOLD_KEY][..], &shard.to_be_bytes()].concat().into(), Some(known.encode_to_vec().into()))
     }
 
+    /// The shards whose holds are below `end`.
+    pub(super) fn shards_behind(&self, end: u64) -> impl Iterator<Item = u32> {
+        self.holds
+            .iter()
+            .filter(move |(_, hold)| hold.from.is_some_and(|from| from < end))
+            .map(|(shard, _)| *shard)
+    }
+
+    pub(super) fn has_appends(&self) -> bool {
+        !self.in_progress.is_empty()
+    }
+
     /// The lowest index that a shard or the next recovery needs.
     pub(super) fn floor(&self) -> u64 {
         self.holds.values().filter_map(|hold| hold.from).fold(self.saved(), u64::min)
