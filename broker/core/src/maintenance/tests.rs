@@ -166,5 +166,6 @@ async fn a_longer_retention_brings_nothing_back_that_expired_while_the_topic_was
     elapse(5 * HOUR).await;
     keep(-1).await;
     elapse(HOUR).await;
-    assert_eq!(open().await.admin(AdminRequest::FirstEntry).await, Ok(unread));
+    let first = open().await.admin(|reply| AdminRequest::NthEntry(true, 1, reply)).await;
+    assert_eq!(first, Ok((Some(unread), 1)));
 }
