@@ -93,6 +93,7 @@ def test_mqtt_wills_and_expiry_need_no_client(quiet: Cluster) -> None:
     pulsar_write(quiet.url, "mqtt", [Record(b"telemetry", b"unwanted")])
     await_total(quiet, "(?:pulsar_broker_msg_backlog|geminga_unloaded_topics_incomplete)", 0)
     pulsar_write(quiet.url, "mqtt", [Record(b"commands", b"queued")])
+    await_total(quiet, "geminga_state_shards", 1)
     await_release(quiet)
     with Mqtt(*addresses(quiet, "mqtt")) as mqtt:
         assert mqtt.client("device", persistent=True).receive(1) == [b"queued"]
