@@ -103,3 +103,17 @@ def test_a_start_in_the_archive_is_restored_and_trimming_rarely_copies_it(tiered
     server.restart()
     assert topic.read() == list(range(90, 200))
     wait_until(partial(has_entries, tiered, topic.name, 110), "the ledgers are trimmed again")
+
+
+@pytest.mark.long
+def test_an_unloaded_topic_deletes_its_start_after_its_last_ledger(tiered: Tiered) -> None:
+    with Kafka(tiered.server.address) as kafka:
+        topic = offloaded_topic(tiered, kafka)
+        delete_before(kafka, topic, 16)
+    wait_until(lambda: has_entries(tiered, f"{topic}-partition-0", 3), "the ledgers are trimmed")
+    tiered.wait_for_copies(partition(topic))
+    tiered.server.stop()
+    tiered.configure()
+    before = starts(tiered.root / "default")
+    tiered.server.start()
+    wait_until(lambda: starts(tiered.root / "default") < before, "the last copy is deleted")

@@ -147,9 +147,17 @@ pub(super) fn due_ms(
         .chain(oldest_ms.zip(rules.expire_after_ms()).map(|(ms, age)| ms.saturating_add(age)))
         .chain(compaction_progress(state).due_ms(policies))
         .map(|ms| ms.saturating_sub(LEAD.as_millis() as u64))
+        .chain(context.tier.as_ref().and_then(|it| start_copy_expiry_ms(state, it.config.removal_grace_ms())))
         .chain(state.next_trim_ms(floor, rules.retention, now_ms))
         .chain(offload.and_then(|it| offload::due(state.segments(), 0, it, now_ms, |_| None).wake_ms))
         .min()
+}
+
+/// When the copy of the log's start is deleted, if the topic has no more messages in the object store.
+fn start_copy_expiry_ms(state: &State, grace_ms: u64) -> Option<u64> {
+    let copy = state.side_objects.iter().find(|it| it.ledger == geminga_offload::key::START)?;
+    let is_unused = state.offloaded_bytes() == 0 && state.side_objects.iter().all(|it| it.kind().is_some());
+    is_unused.then(|| copy.offload.object().map_or(0, |object| object.begun_ms + grace_ms))
 }
 
 fn compaction_progress(state: &State) -> Progress {
