@@ -138,6 +138,39 @@ def test_a_missing_archive_is_an_error_that_does_not_stop_publishing(written, to
     assert topic.read() == list(range(COUNT + 1))
 
 
+def long_backlog(server, name):
+    """Returns a topic whose subscription starts in a page, and the size of that backlog."""
+    topic = History(server.url, server.http, name)
+    topic.publish(170)
+    topic.rest("PUT", "/subscription/s", position(topic, 40))
+    return topic, topic.rest("GET", "/stats")["backlogSize"]
+
+
+def test_a_size_quota_refuses_the_first_producer_after_a_load(written):
+    topic, size = long_backlog(written[0], "full")
+    topic.rest("POST", "/backlogQuota", {"limitSize": size - 1, "policy": "producer_exception"})
+    topic.rest("PUT", "/unload")
+    with pytest.raises(pulsar.ProducerBlockedQuotaExceededException):
+        topic.publish(1)
+
+
+def test_a_size_quota_evicts_in_one_step(written):
+    topic, size = long_backlog(written[0], "evicted")
+    cold(topic, "POST", "/backlogQuota", {"limitSize": size // 5, "policy": "consumer_backlog_eviction"})
+    left = wait_until(lambda: (now := topic.rest("GET", "/stats")["backlogSize"]) < size and now, "the eviction starts")
+    assert size // 7 < left <= size // 5
+
+
+def test_truncated_messages_do_not_return_after_a_crash(written):
+    server = written[0]
+    topic, _ = long_backlog(server, "truncated")
+    cold(topic, "DELETE", "/truncate")
+    server.kill()
+    server.start()
+    topic.publish(1)
+    assert topic.read() == [170]
+
+
 def test_paged_ledgers_move_off_drained_bookies(binary, etcd, tmp_path):
     with history_cluster(binary, tmp_path) as cluster:
         topic = History(cluster.url, cluster.http)

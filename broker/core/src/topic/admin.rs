@@ -67,7 +67,7 @@ impl TopicTask {
             AdminRequest::Terminate(reply) => self.terminate(reply),
             AdminRequest::Truncate(reply) => {
                 admin::skip_everything(subs, topic);
-                self.retention.truncate(topic);
+                let reply = self.retention.truncate(topic, reply);
                 self.compactor.discard(topic, true, reply);
             }
             AdminRequest::Compact(reply) => reply.send(self.compactor.start(topic)),

@@ -51,8 +51,8 @@ use tokio::sync::watch;
 const TICK: Duration = Duration::from_secs(5);
 /// Keeps a very distant deadline from overflowing the timer.
 const SLEEP_MAX: Duration = Duration::from_hours(365 * 24);
-/// The longest that new clients wait while a topic that was just loaded checks the age of its backlog.
-const AGE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest that new clients wait while a topic that was just loaded checks its backlog.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The mailbox of a topic that is being loaded. The managed ledger needs it before the task can be built.
 pub(crate) struct TopicMailbox {
@@ -83,10 +83,10 @@ pub(crate) struct Exit {
     pub(crate) settled: Option<Settled>,
 }
 
-/// New clients that wait while a topic that was just loaded checks the age of its backlog.
+/// New clients that wait while a topic that was just loaded checks its backlog.
 ///
 /// The check needs a read. Without the wait, the first consumer would receive messages that expired while the topic
-/// was not loaded, and the first producer would get past an age quota.
+/// was not loaded, and the first producer would get past a quota.
 struct HeldClients {
     deadline: Mono,
     requests: Vec<Message>,
@@ -170,7 +170,9 @@ impl TopicTask {
         delay_index::load(&mut topic);
         let snapshots =
             SnapshotStore { cursors: cursors.clone(), resume: resume(&mailbox, Message::Publisher) };
-        let held = HeldClients { deadline: topic.mono() + AGE_CHECK_TIMEOUT, requests: Vec::new() };
+        let is_size_unknown =
+            topic.policies.backlog.size.is_some() && topic.log.ledgers().is_some_and(|it| it.has_unlisted());
+        let held = HeldClients { deadline: topic.mono() + CHECK_TIMEOUT, requests: Vec::new() };
         Box::new(Self {
             publisher: Publisher::new(&mut topic, snapshots, attachments.get(&AttachmentKey::Deduplication)),
             subscriptions: Subscriptions::new(
@@ -193,7 +195,7 @@ impl TopicTask {
             inbox,
             policy_changes,
             phase: Phase::Serving,
-            held: topic.policies.backlog.depend_on_age().then_some(held),
+            held: (topic.policies.backlog.depend_on_age() || is_size_unknown).then_some(held),
             after_exit: Vec::new(),
             suspension: None,
             load,
@@ -296,7 +298,7 @@ impl TopicTask {
             || !self.publisher.is_idle()
             || self.subscriptions.is_changing()
             || self.subscriptions.is_writing()
-            || self.retention.is_checking_age()
+            || self.retention.is_checking()
             || self.transactions.is_coordinating()
             || self.offloader.is_copying()
             || self.inactivity.deadline(&self.topic).is_some()
@@ -493,7 +495,7 @@ impl TopicTask {
             self.drain_producers(&limit.into());
         }
         self.quota_rollover.run(&mut self.topic, now);
-        let checked = self.held.take_if(|held| !self.retention.is_checking_age() || now >= held.deadline);
+        let checked = self.held.take_if(|held| !self.retention.is_checking() || now >= held.deadline);
         for request in checked.into_iter().flat_map(|held| held.requests) {
             self.handle_message(request);
         }

@@ -337,6 +337,14 @@ impl ManagedLedger {
         self.state().index_rank(b).saturating_sub(self.state().index_rank(a))
     }
 
+    /// Whether the ledger that [`Self::position_leaving`] needs is in memory. If not, it is read.
+    #[must_use]
+    pub fn knows_position_leaving(&self, bytes: u64) -> bool {
+        let wanted = Wanted::Byte(self.state().byte_leaving(bytes));
+        self.need(wanted);
+        self.state().list.gap(wanted).is_none()
+    }
+
     /// The first position that is at most `bytes` from the end, estimated like [`Self::size_between`].
     #[must_use]
     pub fn position_leaving(&self, bytes: u64) -> Position {

@@ -129,7 +129,10 @@ impl WritePath {
     }
 
     pub(super) fn trim(&mut self, cx: &Context, durable_floor: Option<Position>, retention: Retention) {
-        self.trim_limits = Some((durable_floor, retention));
+        if self.trim_limits.replace((durable_floor, retention)) != self.trim_limits {
+            // The new limits may not need the ledgers for which a trim waits.
+            self.background.waiting.retain(|job| !matches!(job, Job::Trim));
+        }
         if self.life != Life::Dead
             && !self.pending_jobs().any(|job| matches!(job, Job::Trim))
             && (cx.deps.may_change)()

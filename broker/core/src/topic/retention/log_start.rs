@@ -6,6 +6,7 @@
 
 use super::expired::{self, Found, Rule};
 use crate::error::TopicError;
+use crate::reply::Reply;
 use crate::topic::compaction::START;
 use crate::topic::continuation::Resume;
 use crate::topic::state::TopicState;
@@ -65,12 +66,19 @@ pub(super) struct StartMover {
     /// The end of the log when the size was last within the retention.
     sized_at: Option<Position>,
     not_before_ms: u64,
+    /// Requests to truncate the topic, which wait until its cursors are stored.
+    pub(super) truncations: Vec<(LogStart, Reply<()>)>,
 }
 
 /// The first entry that must stay readable whatever its age.
 fn limit(topic: &TopicState, subs: &Subscriptions) -> Position {
     let uncompacted = topic.compaction_hold().filter(|_| topic.policies.view_retention().is_none());
-    let holds = [subs.trim_floor(), uncompacted, topic.batches.as_ref().and_then(|index| index.pinned)];
+    uncompacted.into_iter().fold(first_needed(topic, subs), Position::min)
+}
+
+/// The first entry that not even a truncation may hide.
+fn first_needed(topic: &TopicState, subs: &Subscriptions) -> Position {
+    let holds = [subs.trim_floor(), topic.batches.as_ref().and_then(|index| index.pinned)];
     holds.into_iter().flatten().fold(topic.stable_end(), Position::min)
 }
 
@@ -109,6 +117,7 @@ impl StartMover {
         if let Some(found) = self.found.take() {
             self.apply(*found, topic, subs, resume.clone());
         }
+        self.truncate(topic, subs, resume);
         if self.is_working || (topic.start_requests.is_empty() && self.replaced.is_none()) {
             return;
         }
@@ -140,6 +149,16 @@ impl StartMover {
         });
     }
 
+    fn truncate(&mut self, topic: &mut TopicState, subs: &Subscriptions, resume: &Resume<super::Retention>) {
+        let Some(&(to, _)) = self.truncations.last().filter(|_| !self.is_working) else { return };
+        if to.log <= first_needed(topic, subs) && to.view > topic.start.view {
+            self.store(LogStart { log: to.log.max(topic.start.log), ..to }, topic, subs, resume.clone());
+        } else if subs.is_writing() && subs.trim_floor().is_some_and(|floor| floor < to.log) {
+            return;
+        }
+        topic.start_requests.extend(self.truncations.drain(..).map(|(_, reply)| reply));
+    }
+
     fn apply(
         &mut self,
         (rule, found): (Rule, Found),
@@ -157,6 +176,16 @@ impl StartMover {
                 (start.view, start.index) = (found.position, found.index);
             }
         }
+        self.store(start, topic, subs, resume);
+    }
+
+    fn store(
+        &mut self,
+        start: LogStart,
+        topic: &mut TopicState,
+        subs: &Subscriptions,
+        resume: Resume<super::Retention>,
+    ) {
         self.is_working = topic.start != start && topic.context.level.allows(Level::EXTENDED_STATE);
         if self.is_working {
             let done = move |result: Result<(), WriteError>| {

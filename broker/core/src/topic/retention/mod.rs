@@ -15,6 +15,7 @@ use super::state::TopicState;
 use super::subscriptions::{Subscriptions, expire_all};
 use crate::error::TopicError;
 use crate::policies::Exceeded;
+use crate::reply::Reply;
 use geminga_broker_storage::managed_ledger::{self as ml, ReadEntry, ReadOutcome};
 use geminga_common::ids::Position;
 use log_start::StartMover;
@@ -33,7 +34,24 @@ pub(super) struct Retention {
     truncated: Option<Position>,
     /// Set when a search for expired entries has finished. Holds the position to expire up to, if any.
     expiry_found: Option<Option<Position>>,
+    /// A size quota needs older ledgers that are being read.
+    awaits_ledgers: bool,
     resume: Resume<Self>,
+}
+
+/// Whether a size quota needs ledgers that are not in memory yet. It then postpones an eviction, which would stop early.
+fn awaits_ledgers(topic: &mut TopicState, view: &mut View) -> bool {
+    let rules = topic.policies.backlog;
+    let Some(log) = rules.size.and_then(|_| topic.log.ledgers()).filter(|it| it.has_unlisted()) else {
+        return false;
+    };
+    if let Some(limit) = rules.evict_above_bytes().filter(|limit| view.backlog_bytes > *limit)
+        && !log.knows_position_leaving(planner::eviction_target(limit))
+    {
+        view.backlog_bytes = limit;
+        return true;
+    }
+    view.oldest.is_some_and(|floor| !topic.log.is_listed(floor))
 }
 
 impl Retention {
@@ -44,6 +62,7 @@ impl Retention {
             adoption_ms: Some(0),
             truncated: None,
             expiry_found: None,
+            awaits_ledgers: false,
             resume,
         }
     }
@@ -53,9 +72,9 @@ impl Retention {
         self.planner.wake_ms()
     }
 
-    /// Whether a read or a search for the age of the backlog is in progress.
-    pub(super) fn is_checking_age(&self) -> bool {
-        self.planner.is_checking_age()
+    /// Whether a read or a search for the age or size of the backlog is in progress.
+    pub(super) fn is_checking(&self) -> bool {
+        self.planner.is_checking_age() || self.awaits_ledgers
     }
 
     /// The time stamp of the oldest unacknowledged entry, if it has been read.
@@ -117,7 +136,8 @@ impl Retention {
         }
         let (mut actions, mut blocked) = (Vec::new(), None);
         for _ in 0..ROUNDS_MAX {
-            let view = self.view(topic, subs);
+            let mut view = self.view(topic, subs);
+            self.awaits_ledgers = awaits_ledgers(topic, &mut view);
             self.planner.decide(&topic.policies.backlog, &view, &mut actions);
             let mut decide_again = false;
             for action in actions.drain(..) {
@@ -199,10 +219,18 @@ impl Retention {
     }
 
     /// Exempts all current entries from retention, and closes the open ledger so that it can be deleted.
-    pub(super) fn truncate(&mut self, topic: &mut TopicState) {
-        self.truncated = Some(topic.log.end());
+    /// Once the returned reply has succeeded, it hides the entries, and then answers `reply`.
+    pub(super) fn truncate(&mut self, topic: &mut TopicState, reply: Reply<()>) -> Reply<()> {
+        let (end, index) = (topic.log.end(), topic.log.ledgers().map_or(0, |it| it.stored_indexes().end));
+        self.truncated = Some(end);
         topic.log.roll_now();
         topic.trim_due = true;
+        self.resume.reply(move |this, topic, result: Result<(), TopicError>| match result {
+            Ok(()) if !topic.log.is_terminated() => {
+                this.start.truncations.push((LogStart { log: end, view: end, index }, reply))
+            }
+            result => reply.send(result),
+        })
     }
 
     fn trim_limits(&self, topic: &TopicState, subs: &Subscriptions) -> (Option<Position>, ml::Retention) {

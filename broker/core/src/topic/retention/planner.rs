@@ -202,8 +202,7 @@ impl Planner {
         if view.now_ms < self.not_before_ms {
             return self.wake_at(self.not_before_ms);
         }
-        // Evict down to 90% of the limit, so that not every further message evicts another.
-        out.push(Action::Shrink(limit - limit / 10));
+        out.push(Action::Shrink(eviction_target(limit)));
         self.not_before_ms = view.now_ms + PAUSE_MS.0;
         self.wake_at(self.not_before_ms);
     }
@@ -268,5 +267,9 @@ impl Planner {
     }
 }
 
+/// The backlog after an eviction: 90% of the limit, so that not every further message evicts another.
+pub(super) fn eviction_target(limit: u64) -> u64 {
+    limit - limit / 10
+}
 #[cfg(test)]
 mod tests;

@@ -144,6 +144,12 @@ async fn without_its_archive_a_topic_takes_appends_and_reports_the_gap() {
     assert!(matches!(owner.result(token).await, Err(ReadError::Unlisted(..))));
     owner.append(208..220).await;
     assert_entries(&owner.read_all(all[130]).await, 130, 90);
+    // A trim that waits for the archive must not delay one that skips it.
+    for (floor, first) in [(9, 0), (130, 130)] {
+        owner.ml.trim(Some(all[floor]), Retention::NONE);
+        owner.settle().await;
+        assert_eq!(owner.ml.first_position(), all[first]);
+    }
     let token = owner.ml.delete();
     owner.changed(token).await.unwrap();
 }
