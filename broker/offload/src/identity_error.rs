@@ -10,8 +10,8 @@ pub enum StoreMismatch {
     /// it is the same one.
     #[error(
         "object store {here} has no identity object, but this cluster's offloaded ledgers are in {there}; \
-         {}point offload.url and offload.endpoint to that store, or to a complete copy of it that includes \
-         {key}",
+         {}point offload.url and offload.endpoint, or those of the named store, to that store or to a \
+         complete copy of it that includes {key}",
         mount_hint(.here)
     )]
     Empty {
@@ -26,7 +26,7 @@ pub enum StoreMismatch {
     /// id.
     #[error(
         "object store {here} belongs to another cluster ({owner}), and this cluster's offloaded ledgers are \
-         in {there}; point offload.url and offload.endpoint to that store"
+         in {there}; point offload.url and offload.endpoint, or those of the named store, to that store"
     )]
     Foreign {
         /// The location of the configured object store.
@@ -39,8 +39,8 @@ pub enum StoreMismatch {
     /// This cluster has no object store yet, and the configured store belongs to another cluster.
     #[error(
         "object store {here} is in use by {owner}, which this cluster's metadata does not record; set \
-         offload.url to an unused prefix, or restore the matching metadata. If the metadata is lost, see \
-         `geminga admin storage rebuild`"
+         offload.url, or that of the named store, to an unused prefix, or restore the matching metadata. \
+         If the metadata is lost, see `geminga admin storage rebuild`"
     )]
     Taken {
         /// The location of the configured object store.

@@ -2,6 +2,7 @@
 
 import random
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import confluent_kafka
@@ -169,6 +170,16 @@ def test_truncated_messages_do_not_return_after_a_crash(written):
     server.start()
     topic.publish(1)
     assert topic.read() == [170]
+
+
+def test_the_oldest_message_can_be_examined_during_trims(written):
+    topic, _ = long_backlog(written[0], "examined")
+    topic.rest("POST", "/retention", {"retentionTimeInMinutes": 0, "retentionSizeInMB": 0})
+    with ThreadPoolExecutor(1) as pool:
+        skips = pool.submit(lambda: [topic.rest("POST", "/subscription/s/skip/1") for _ in range(120)])
+        while not skips.done():
+            assert topic.rest("GET", "/examinemessage?initialPosition=earliest") <= 160
+        skips.result()
 
 
 def test_paged_ledgers_move_off_drained_bookies(binary, etcd, tmp_path):

@@ -62,7 +62,7 @@ def test_topics_start_where_they_did(tiered: Tiered) -> None:
         alter(kafka, expired, "retention.bytes", "135000")
         assert (first_kept := kafka.offset(expired, OffsetSpec.earliest())) in (5, 6)
         settle(expired, 15)
-    tiered.lose_all_but_the_stores()
+    assert "0..16 (deleted below 9)" in tiered.lose_all_but_the_stores()
     for end in (17, 18):
         server.restart()
         with Kafka(server.address) as kafka:

@@ -83,13 +83,14 @@ class Tiered:
         assert code == exit_code, output
         return output
 
-    def lose_all_but_the_stores(self) -> None:
-        """Deletes the data directory and rebuilds the topics. The server is stopped afterwards."""
+    def lose_all_but_the_stores(self) -> str:
+        """Deletes the data directory, rebuilds the topics and returns that report. The server is stopped afterwards."""
         self.storage("fsck", "--verify")
         shutil.rmtree(self.server.data_dir)
         with pytest.raises(RuntimeError):
             self.server.start()
         identities = re.findall(r"--adopt (\w+)", self.storage("rebuild", "--dry-run"))
         self.storage("rebuild", *(f"--adopt={identity}" for identity in identities))
-        self.storage("rebuild")
+        report = self.storage("rebuild")
         self.storage("fsck", "--verify")
+        return report

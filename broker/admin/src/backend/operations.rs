@@ -256,10 +256,15 @@ impl Backend {
         from_start: bool,
         nth: u64,
     ) -> Result<Option<StoredEntry>, ApiError> {
-        match self.nth(topic, from_start, nth).await? {
-            Some(at) => Ok(self.committed_entry(topic, at).await?.map(stored)),
-            None => Ok(None),
+        // A trim may remove the entry between the two requests.
+        let mut missing = None;
+        while let Some(at) = self.nth(topic, from_start, nth).await?.filter(|at| Some(*at) > missing) {
+            if let Some(entry) = self.committed_entry(topic, at).await? {
+                return Ok(Some(stored(entry)));
+            }
+            missing = Some(at);
         }
+        Ok(None)
     }
 
     /// The estimated size in bytes of the entries after `from`.

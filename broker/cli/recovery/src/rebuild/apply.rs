@@ -151,7 +151,7 @@ async fn prepare_objects(target: &Target, keys: &Keys, topic: &mut Topic) -> Res
     {
         archive(target, &mut topic.state).await?;
     }
-    let Some((store, state)) = topic.restored.take() else { return Ok(()) };
+    let Some((store, state)) = topic.restored.clone() else { return Ok(()) };
     let offload = OffloadState::Released(upload(target, store, (id, key::RESTORED), state.seal()).await?);
     topic.state.side_objects.push(SideObject { ledger: key::RESTORED, version: 0, offload });
     Ok(())

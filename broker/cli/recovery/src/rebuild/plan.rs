@@ -59,6 +59,12 @@ impl fmt::Display for Topic {
             "{}: {ledgers} ledgers, {entries} entries, {bytes} bytes, message indexes {first}..{end}",
             self.name
         )?;
+        let start = self.restored.as_ref().and_then(|(_, state)| state.start);
+        if let Some(index) =
+            start.map(|it| it.index.max(it.deleted_index).min(end.0)).filter(|it| *it > first.0)
+        {
+            write!(f, " (deleted below {index})")?;
+        }
         let has_view = self.state.side_objects.iter().any(|object| object.kind().is_none());
         let parts = [self.schemas.as_ref().map(|_| ", schemas"), has_view.then_some(", compacted view")];
         parts.into_iter().flatten().try_for_each(|part| f.write_str(part))
