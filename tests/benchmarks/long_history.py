@@ -14,7 +14,7 @@ from pathlib import Path
 from e2e.tiering.history import History, fsck, history_cluster, offline, stored
 from harness.cluster import Cluster
 from harness.presets import variables
-from harness.rest import metric
+from harness.rest import call, metric
 from harness.waiting import wait_until
 
 ROUNDS = 15
@@ -24,6 +24,19 @@ LIMIT_S = 3600
 
 def sent_to_etcd(cluster: Cluster) -> float:
     return metric(cluster.etcd_url, "etcd_network_client_grpc_received_bytes_total")[0]
+
+
+def etcd_megabytes(cluster: Cluster) -> float:
+    return metric(cluster.etcd_url, "etcd_mvcc_db_total_size_in_bytes")[0] / 1e6
+
+
+def drop_revisions(cluster: Cluster) -> None:
+    """Leaves etcd as if the ledgers had been written over months, and not within its hour of history."""
+    revision = call(cluster.etcd_url, "POST", "/v3/kv/range", {"key": "AA=="})["header"]["revision"]
+    before = etcd_megabytes(cluster)
+    call(cluster.etcd_url, "POST", "/v3/kv/compaction", {"revision": revision, "physical": True})
+    call(cluster.etcd_url, "POST", "/v3/maintenance/defragment", {})
+    print(f"writing the ledgers took {before:.0f} MB of etcd; offloading starts at {etcd_megabytes(cluster):.0f} MB")
 
 
 def restart(cluster: Cluster, **offload: str) -> None:
@@ -85,6 +98,8 @@ def measure_backlog(binaries: tuple[str, str], root: Path, ledgers: int, kills: 
     with history_cluster(binaries[0], root, deletion_lag_s="5") as cluster:
         topic = History(cluster.url, cluster.http)
         topic.publish(ledgers)
+        if binaries[0] != binaries[1]:
+            drop_revisions(cluster)
         cluster.binary = os.path.abspath(binaries[1])
         for bookie in cluster.names("bookie"):
             cluster.terminate(bookie)
@@ -100,9 +115,9 @@ def measure_backlog(binaries: tuple[str, str], root: Path, ledgers: int, kills: 
             topic.rest("GET", "/stats")
             time.sleep(random.random() * (number / 20) ** 2)
         await_archived(cluster, topic)
-        seconds, size = time.monotonic() - begun, metric(cluster.etcd_url, "etcd_mvcc_db_total_size_in_bytes")[0]
+        seconds, size = time.monotonic() - begun, etcd_megabytes(cluster)
         assert topic.read() == list(range(ledgers))
-        print(f"figure: {root.name}: {ledgers} ledgers offloaded in {seconds:.0f} s; etcd's file has {size / 1e6:.0f} MB")
+        print(f"figure: {root.name}: {ledgers} ledgers offloaded in {seconds:.0f} s; etcd's file has {size:.0f} MB")
         print(fsck(cluster))
 
 
