@@ -150,9 +150,10 @@ def long_backlog(server, name):
 def test_a_size_quota_refuses_the_first_producer_after_a_load(written):
     topic, size = long_backlog(written[0], "full")
     topic.rest("POST", "/backlogQuota", {"limitSize": size - 1, "policy": "producer_exception"})
-    topic.rest("PUT", "/unload")
-    with pytest.raises(pulsar.ProducerBlockedQuotaExceededException):
-        topic.publish(1)
+    for _ in range(10):
+        topic.rest("PUT", "/unload")
+        with topic.client() as client, pytest.raises(pulsar.ProducerBlockedQuotaExceededException):
+            client.create_producer(topic.name)
 
 
 def test_a_size_quota_evicts_in_one_step(written):
