@@ -14,7 +14,7 @@ use crate::topic_changes::RestTopicChanges;
 use futures::future::BoxFuture;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
-use geminga_broker_admin::{HttpServer, RemoteClients};
+use geminga_broker_admin::HttpServer;
 use geminga_broker_amqp::{AmqpFormat, AmqpServer};
 use geminga_broker_catalog::NamespaceError;
 use geminga_broker_core::format::EntryFormats;
@@ -26,7 +26,6 @@ use geminga_broker_mqtt::{MqttFormat, MqttServer};
 use geminga_broker_nsq::NsqServer;
 use geminga_broker_pulsar::{PulsarFormat, PulsarServer, PulsarTransport};
 use geminga_broker_rocketmq::RocketMqServer;
-use geminga_broker_rpc::Service;
 use geminga_common::connections::{ConnectionLimiter, ConnectionLimits, PortLimiters};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::OnFailure;
@@ -89,23 +88,16 @@ impl Broker {
         let (link_port, link) = listeners.link.take().unzip();
         let pulsar =
             PulsarServer::new(core.clone(), limiters.pulsar.clone(), self.catch_up.clone(), link.clone());
-        let gateway = RemoteClients::new(core.clone(), limiters.pulsar.clone());
-        let http = HttpServer::new(core.clone(), &self.metadata_url, limiters.clone(), link.clone());
+        let http = HttpServer::new(core.clone(), &self.metadata_url, limiters.clone());
         if let Some((port, link)) = link_port.zip(link) {
             let streams = LinkStreams {
                 link: link.clone(),
                 limiter: limiters.pulsar.clone(),
                 clock: core.clock().clone(),
             };
-            core.streams().set_transport(Box::new(streams.clone()));
-            let handler = Arc::new(LinkHandler {
-                core: core.clone(),
-                quotas: QuotaExchange::start(core, link.client(Service::Quota)),
-                admin: http.forwarded_requests(),
-                gateway,
-                streams,
-                pulsar: pulsar.clone(),
-            });
+            core.rpc().transport.get_or_init(|| Box::new(streams.clone()));
+            QuotaExchange::start(core);
+            let handler = Arc::new(LinkHandler { core: core.clone(), streams, pulsar: pulsar.clone() });
             geminga_broker_rpc::serve(&link, port, handler, limits.http, core.clock().clone(), tasks);
         }
         let acceptor = listeners.tls.as_ref().map(|(_, acceptor)| acceptor.clone());

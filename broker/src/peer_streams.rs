@@ -1,12 +1,10 @@
 //! Carries the core's streams on the link. Each is an open file, so it counts against the connection limit.
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use geminga_broker_cluster::LinkError;
-use geminga_broker_core::streams::{PeerStream, StreamTransport};
-use geminga_broker_rpc::{Link, Service};
+use geminga_broker_rpc::{CallError, Link, PeerStream, Service, StreamTransport, Transfer};
 use geminga_common::clock::Clock;
 use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};
+use geminga_common::error::Code;
 use geminga_common::tls::Stream;
 use std::io;
 use std::net::Ipv4Addr;
@@ -25,18 +23,22 @@ pub(crate) struct LinkStreams {
 impl LinkStreams {
     /// `None` if the broker is at its connection limit.
     pub(crate) fn admit(&self, stream: Stream) -> Option<PeerStream> {
-        let permit = self.limiter.admit((Ipv4Addr::UNSPECIFIED, 0).into(), self.clock.mono())?;
-        permit.set_active();
-        Some(Box::new(CountedStream { stream, _permit: permit }))
+        Some(Box::new(CountedStream { stream, _permit: self.permit()? }))
+    }
+
+    fn permit(&self) -> Option<ConnectionPermit> {
+        let permit = self.limiter.admit((Ipv4Addr::UNSPECIFIED, 0).into(), self.clock.mono());
+        permit.inspect(ConnectionPermit::set_active)
     }
 }
 
 impl StreamTransport for LinkStreams {
-    fn open<'a>(&'a self, address: &'a str, header: Bytes) -> BoxFuture<'a, Result<PeerStream, LinkError>> {
+    fn open<'a>(&'a self, service: Service, address: &'a str, header: Bytes) -> Transfer<'a, PeerStream> {
         Box::pin(async move {
-            let stream = self.link.open_stream(Service::Protocol, address, &header).await;
-            self.admit(stream.map_err(|error| LinkError::Failed(error.to_string()))?)
-                .ok_or_else(|| LinkError::Failed("the broker is at its connection limit".to_owned()))
+            let full = || format!("{}: the broker is at its connection limit", Code::TOO_MANY_CONNECTIONS);
+            let _permit = self.permit().ok_or_else(|| CallError::NotSent(full()))?;
+            let stream = self.link.open_stream(service, address, &header).await?;
+            Ok(Box::new(CountedStream { stream, _permit }) as PeerStream)
         })
     }
 }

@@ -124,26 +124,24 @@ impl<'a> FanOut<'a> {
         remote: RestCall<'_>,
         local: &(dyn Fn() -> ApiFuture<'b, T> + Sync),
     ) -> ApiResult<T> {
-        let (Rest { forwarder, session, .. }, backoff) = (self.rest, self.rest.forwarder.backoff());
-        loop {
-            let reason = match local().await {
-                result if !self.forwards => return result,
-                Err(ApiError::Moving(reason)) => reason,
+        let Rest { forwarder, session, .. } = self.rest;
+        let unavailable = |reason: String| Err(ApiError::Unavailable(format!("{reason} ({topic})")));
+        // The outer error is the reason for another attempt.
+        let attempt = || async {
+            match local().await {
+                result if !self.forwards => Ok(result),
+                Err(ApiError::Moving(reason)) => Err(reason),
                 Err(ApiError::NotOwner(owner)) => {
                     match forwarder.send(&owner, session, &remote.to_call(topic)).await {
-                        Ok(response) => return remote.result(topic, &response),
-                        Err(error) if error.retry == Retry::Never => {
-                            return Err(ApiError::Unavailable(format!("{} ({topic})", error.reason)));
-                        }
-                        Err(error) => error.reason,
+                        Ok(response) => Ok(remote.result(topic, &response)),
+                        Err(error) if error.retry == Retry::Never => Ok(unavailable(error.reason)),
+                        Err(error) => Err(error.reason),
                     }
                 }
-                result => return result,
-            };
-            if !backoff.pause().await {
-                return Err(ApiError::Unavailable(format!("{reason} ({topic})")));
+                result => Ok(result),
             }
-        }
+        };
+        forwarder.retry(|_| true, attempt).await.unwrap_or_else(unavailable)
     }
 
     pub(crate) async fn delete_topic(self, topic: &TopicName, force: bool) -> ApiResult {

@@ -65,7 +65,6 @@ mod topic_calls;
 
 pub use api::ApiError;
 pub use backend::Backend;
-pub use geminga_broker_websocket::gateway::RemoteClients;
 use geminga_broker_websocket::{origin, query};
-pub use server::{ForwardedRequests, HttpServer};
+pub use server::HttpServer;
 pub use topic_calls::TopicCalls;

@@ -3,10 +3,8 @@
 use crate::concurrent::join_all;
 use crate::routing::dispatch::{self, Dispatcher};
 use crate::topic_calls::TopicCalls;
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
-use geminga_broker_rpc::Link;
 use geminga_common::connections::{ConnectionLimiter, PortLimiters};
 use geminga_common::http::{HEAD_TIMEOUT, serve};
 use geminga_common::listener::Listener;
@@ -19,32 +17,14 @@ pub struct HttpServer {
     limiter: Arc<ConnectionLimiter>,
 }
 
-/// Serves the admin requests that other brokers forward to this one.
-pub struct ForwardedRequests(Arc<Dispatcher>);
-
-impl ForwardedRequests {
-    /// Answers a request from the link between brokers, or returns `None` if it is malformed. The principal
-    /// in the request is believed.
-    pub fn answer(&self, request: Bytes) -> BoxFuture<'_, Option<Bytes>> {
-        Box::pin(dispatch::handle_forwarded(&self.0, request))
-    }
-}
-
 impl HttpServer {
-    /// Creates the server. `metadata_url` is only reported by the admin API. `link` is `None` in a standalone
-    /// server.
+    /// Creates the server, which also answers other brokers. `metadata_url` is only reported by the admin API.
     #[must_use]
-    pub fn new(core: Arc<Core>, metadata_url: &str, limiters: PortLimiters, link: Option<Link>) -> Self {
-        Self {
-            limiter: limiters.http.clone(),
-            dispatcher: Dispatcher::new(core, metadata_url, limiters, link),
-        }
-    }
-
-    /// The handler of the requests that arrive over the link between brokers.
-    #[must_use]
-    pub fn forwarded_requests(&self) -> ForwardedRequests {
-        ForwardedRequests(self.dispatcher.clone())
+    pub fn new(core: Arc<Core>, metadata_url: &str, limiters: PortLimiters) -> Self {
+        let (limiter, dispatcher) = (limiters.http.clone(), Dispatcher::new(core, metadata_url, limiters));
+        dispatcher.core.rpc().serve_calls(&dispatcher, dispatch::handle_forwarded);
+        geminga_broker_websocket::gateway::serve_channels(&dispatcher.core);
+        Self { dispatcher, limiter }
     }
 
     /// REST operations on topics, for the admin requests of other protocols.

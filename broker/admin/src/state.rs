@@ -35,13 +35,12 @@ pub(crate) struct Rest {
 impl Rest {
     /// A gateway through which the request's client produces and consumes.
     pub(crate) fn gateway(&self, req: &Request) -> Gateway {
-        let Forwarder { core, link } = self.forwarder.clone();
+        let core = self.forwarder.core.clone();
         let address = req.connection().map(|connection| connection.address.clone()).unwrap_or_default();
         Gateway::new(
             core,
             self.session.clone(),
             self.namespaces.clone(),
-            link,
             self.limiters.pulsar.clone(),
             address,
         )

@@ -118,7 +118,8 @@ impl Resource {
         }
     }
 
-    pub(crate) fn namespace(&self) -> Option<&NamespaceName> {
+    /// The namespace that the resource is or belongs to.
+    pub fn namespace(&self) -> Option<&NamespaceName> {
         match self {
             Self::Namespace(namespace) | Self::NamespaceSubscription(namespace, _) => Some(namespace),
             other => other.topic().map(TopicName::namespace),

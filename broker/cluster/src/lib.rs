@@ -6,14 +6,13 @@
 //! | [`placement`] | the choice of a broker for a bundle, and the balancer's plan |
 //! | [`bookies`] | drains, racks and affinity groups |
 //! | `addresses`, `advertised_listeners` | the URLs under which clients reach a broker |
-//! | `directory`, `link` | the running brokers, and the interface for requests to them |
+//! | `directory` | the running brokers |
 
 mod addresses;
 mod advertised_listeners;
 mod assignment;
 pub mod bookies;
 mod directory;
-mod link;
 pub mod ownership;
 pub mod placement;
 
@@ -21,4 +20,3 @@ pub use addresses::{Addresses, TlsUrls, authority};
 pub use advertised_listeners::{AdvertisedListeners, ListenerUrls, UnknownListener};
 pub use assignment::Assignment;
 pub use directory::{Directory, Peer};
-pub use link::{LinkError, PeerLink};

@@ -10,27 +10,28 @@ use crate::groups::GroupSource;
 use crate::health::HealthCheck;
 use crate::inventory::Inventory;
 use crate::maintenance;
+use crate::membership::Members;
 use crate::policies::PolicyResolver;
 use crate::quota::Quotas;
 use crate::size_limits::SizeLimits;
 use crate::storage::Storage;
-use crate::streams::Streams;
 use crate::topic::context::TopicContext;
 use crate::topics::Topics;
-use crate::transaction_router::{self, TransactionRouter};
+use crate::transaction_router::TransactionRouter;
 use crate::usage::UsageTracker;
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_broker_auth::Gate;
-use geminga_broker_catalog::{Defaults, NamespaceError, Namespaces, TopicLists};
+use geminga_broker_catalog::{Changes, Defaults, NamespaceError, Namespaces, TopicLists};
 use geminga_broker_cluster::ownership::{self, Ownership};
 use geminga_broker_cluster::placement::Assigner;
 use geminga_broker_cluster::{Addresses, Assignment, Directory};
+use geminga_broker_rpc::{Opaque, Rpc};
 use geminga_broker_schema::SchemaRegistry;
 use geminga_common::clock::Clock;
 use geminga_common::metadata::cluster_level::Level;
+use geminga_common::names::NamespaceName;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use std::sync::atomic::AtomicU64;
@@ -47,7 +48,7 @@ const LEASE_END_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most topics that are compacted at the same time.
 const COMPACTIONS_MAX: usize = 2;
 
-/// The core of a broker. Its public methods give no access to topics or metadata; open a [`crate::Session`] for that.
+/// The core of a broker. Its public methods give no access to topics; open a [`crate::Session`] for that.
 pub struct Core {
     pub(crate) topics: Arc<Topics>,
     pub(crate) topic_lists: TopicLists,
@@ -63,7 +64,7 @@ pub struct Core {
     /// Cancelled when an administrator asks this broker to shut down.
     pub(crate) shutdown_request: CancellationToken,
     peers: Directory,
-    streams: Streams,
+    rpc: Arc<Rpc>,
     inventory: Inventory,
     size_limits: SizeLimits,
     in_cluster: bool,
@@ -81,7 +82,19 @@ impl Core {
         deps: Deps,
         plugins: Plugins,
     ) -> BoxFuture<'static, Result<Arc<Self>, NamespaceError>> {
-        Box::pin(Self::assemble(config, deps, plugins))
+        Box::pin(async { Self::assemble(config, deps, plugins).await.inspect(|core| core.serve_peers()) })
+    }
+
+    fn serve_peers(&self) {
+        TransactionRouter::install(&self.topics, &self.rpc);
+        self.rpc.serve_calls(&self.balancing, |balancing, request, call| async move {
+            Some(balancing.handle(request, call.format).await)
+        });
+        self.rpc.serve_calls(&self.topics, |topics, Opaque, call| async move {
+            let request = Some(call.body).filter(|it| it.starts_with(crate::table::LINK_PREFIX))?;
+            let answer = topics.context.tables.handle_forwarded(request).await;
+            Some(call.format.encode(&(), &answer.unwrap_or_default()))
+        });
     }
 
     async fn assemble(config: Config, deps: Deps, plugins: Plugins) -> Result<Arc<Self>, NamespaceError> {
@@ -124,13 +137,16 @@ impl Core {
         let id = ownership.member().id.clone();
         let assignment =
             Assignment::start(&deps.metadata, storage.keys.clone(), ownership.clone(), &deps.tasks).await?;
+        let rpc =
+            Rpc::new(deps.boot, Box::new(Members(peers.clone(), storage.level.clone())), deps.tasks.clone());
         let assigner = deps.link.clone().map(|link| {
-            Assigner::new(link, peers.clone(), id, namespaces.clone(), deps.clock.clone(), assignment.clone())
+            rpc.link.get_or_init(|| link);
+            let (namespaces, clock) = (namespaces.clone(), deps.clock.clone());
+            Assigner::new(rpc.clone(), peers.clone(), id, namespaces, clock, assignment.clone())
         });
         let bundles = Bundles::new(namespaces, ownership, assignment, assigner, deps.tasks.clone());
         let topics = Topics::new(context, storage.clone(), bundles);
         let cluster = Arc::new(Cluster::new(storage.clone(), &deps));
-        TransactionRouter::install(&topics);
         maintenance::follow_changes(&topics, lost);
         Ok(Arc::new(Self {
             topic_lists: TopicLists::new(topics.bundles.namespaces.clone(), deps.tasks.clone()),
@@ -143,7 +159,7 @@ impl Core {
             groups: Default::default(),
             gate,
             shutdown_request: CancellationToken::new(),
-            streams: Streams::new(deps.addresses.member().id, peers.clone(), deps.tasks.clone()),
+            rpc,
             inventory: Inventory::default(),
             peers,
             is_disk_full: deps.full,
@@ -237,10 +253,22 @@ impl Core {
         &self.peers
     }
 
-    /// The byte streams between the protocols of different brokers.
+    /// Calls and streams between brokers.
     #[must_use]
-    pub fn streams(&self) -> &Streams {
-        &self.streams
+    pub fn rpc(&self) -> &Arc<Rpc> {
+        &self.rpc
+    }
+
+    /// Namespaces, policies and partition counts, for reading. Changes go through [`crate::Session::admin`].
+    #[must_use]
+    pub fn catalog(&self) -> &Namespaces {
+        &self.topics.bundles.namespaces
+    }
+
+    /// Returns all namespaces now, and later each one whose record or owners have changed.
+    #[must_use]
+    pub fn namespace_changes(&self) -> Arc<Changes<NamespaceName>> {
+        self.topics.bundles.namespace_changes()
     }
 
     /// The places where protocols register their sessions and queues for administration.
@@ -259,15 +287,10 @@ impl Core {
         self.topics.context.level.require(needed, feature).await
     }
 
-    /// Answers a control request that another broker sent through its [`geminga_broker_cluster::PeerLink`].
-    pub async fn handle_peer_request(&self, request: Bytes) -> Bytes {
-        if request.starts_with(crate::table::LINK_PREFIX) {
-            return self.topics.context.tables.handle_forwarded(request).await.unwrap_or_default();
-        }
-        match request.strip_prefix(transaction_router::LINK_PREFIX) {
-            Some(request) => transaction_router::handle_forwarded(&self.topics, request).await,
-            None => self.balancing.handle(&request).await,
-        }
+    /// Whether the cluster level was at least `needed` when it was last read.
+    #[must_use]
+    pub fn has_level(&self, needed: Level) -> bool {
+        self.topics.context.level.allows(needed)
     }
 
     /// The id of this broker process, which changes with each start.

@@ -18,7 +18,7 @@
 //! | [`table`] | durable keyed rows for the state of a protocol's clients |
 //! | [`groups`], [`inventory`] | consumer groups, MQTT sessions and AMQP queues, for administration |
 //! | [`idle`] | when cached state can leave memory |
-//! | [`streams`] | byte streams to other brokers |
+//! | `membership` | the running brokers, for [`rpc`] |
 //! | `policies`, [`quota`] | the policies in effect on a topic; limits that topics share |
 //! | [`transaction`], [`replication`] | the state machines of transactions and of replicated subscriptions |
 //! | [`mod@format`], [`filter`] | the trait through which the core parses entries; the language of filters |
@@ -45,6 +45,7 @@ pub mod iso_time;
 mod level;
 pub mod mailbox;
 mod maintenance;
+mod membership;
 mod message_estimate;
 mod meter;
 mod metrics;
@@ -59,7 +60,6 @@ pub mod simulated_cluster;
 mod size_limits;
 pub mod state_table;
 mod storage;
-pub mod streams;
 pub mod table;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
@@ -79,6 +79,7 @@ pub use counter::Counter;
 pub use deps::{Deps, IsDiskFull, LowestEntryLimit, Plugins};
 pub use error::TopicError;
 pub use escaped_names::escaped_topic;
+pub use geminga_broker_rpc as rpc;
 pub use health::Unhealthy;
 pub use message_estimate::MessageEstimate;
 pub use policies::{Exceeded, schema_compatibility};

@@ -10,10 +10,9 @@ use crate::quota::peers::{QuotaPeers, Request};
 use crate::topics::Topics;
 use crate::usage::UsageTracker;
 use bytes::Bytes;
-use geminga_broker_cluster::PeerLink;
+use geminga_broker_rpc::Format;
 use geminga_common::names::TenantName;
 use geminga_common::tasks::OnFailure;
-use serde_json::json;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,8 +29,9 @@ pub struct QuotaExchange {
 }
 
 impl QuotaExchange {
-    /// Starts to share quotas. The peers at the other end of `link` must pass requests to [`Self::answer`].
-    pub fn start(core: &Core, link: Arc<dyn PeerLink>) -> Arc<Self> {
+    /// Starts to share quotas.
+    pub fn start(core: &Core) {
+        let link = core.rpc().clone();
         let (own_id, quotas) = (core.addresses().member().id, &core.topics.context.quotas);
         let new = || Arc::new(QuotaPeers::new(core.peers().clone(), own_id, link, core.clock().clone()));
         let exchange = Arc::new(Self {
@@ -45,7 +45,8 @@ impl QuotaExchange {
             let work = futures::future::join(running.borrow_tokens(brokers), running.follow_storage());
             stop.run_until_cancelled(work).await;
         });
-        exchange
+        core.rpc()
+            .serve_calls(&exchange, |it, request, call| std::future::ready(it.answer(request, call.format)));
     }
 
     fn quotas(&self) -> &Quotas {
@@ -53,23 +54,22 @@ impl QuotaExchange {
     }
 
     /// Answers another broker. Returns `None` if the request is malformed.
-    pub fn answer(&self, request: &[u8]) -> Option<Bytes> {
+    fn answer(&self, request: Request, format: Format) -> Option<Bytes> {
         let now = self.topics.context.clock.mono();
-        let response = match serde_json::from_slice(request).ok()? {
+        Some(match request {
             Request::Borrow(wanted) => {
                 let mut loans = vec![Tokens::default(); wanted.len()];
                 for ((id, tokens), loan) in wanted.iter().zip(&mut loans) {
                     self.quotas().visit_limiter(id, |limiter| *loan = limiter.lend(*tokens, now));
                 }
-                json!(loans)
+                format.encode(&loans, &[])
             }
             Request::Connections(tenant) => {
-                json!(self.quotas().connections_of(&TenantName::parse(&tenant).ok()?))
+                format.encode(&self.quotas().connections_of(&TenantName::parse(&tenant).ok()?), &[])
             }
             // Only brokers of release 0.2 need this. Later ones watch the reports.
-            Request::UsageChanged => json!(()),
-        };
-        Some(response.to_string().into())
+            Request::UsageChanged => format.encode(&(), &[]),
+        })
     }
 
     async fn borrow_tokens(&self, mut brokers: watch::Receiver<()>) {

@@ -5,7 +5,6 @@ use crate::config::Config;
 use crate::core::Core;
 use crate::deps::{Deps, Plugins};
 use crate::format::EntryFormats;
-use crate::streams::{PeerStream, StreamTransport};
 use crate::testing::TestCore;
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -15,7 +14,8 @@ use geminga_bookie_client::in_memory_bookies::MemoryBookies;
 use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
-use geminga_broker_cluster::{LinkError, Peer, PeerLink};
+use geminga_broker_cluster::Peer;
+use geminga_broker_rpc::{CallError, PeerLink, PeerStream, Service, StreamTransport, Transfer};
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
@@ -58,11 +58,11 @@ pub struct Network {
 }
 
 impl Network {
-    fn core(&self, address: &str) -> Result<Arc<Core>, LinkError> {
-        self.cores.lock().get(address).and_then(Weak::upgrade).ok_or(LinkError::Refused)
+    fn core(&self, address: &str) -> Result<Arc<Core>, CallError> {
+        self.cores.lock().get(address).and_then(Weak::upgrade).ok_or(CallError::Refused)
     }
 
-    /// Breaks all streams, and returns how many were opened since the last call.
+    /// Breaks the connections of all streams, and returns how many were opened since the last call.
     pub fn cut_streams(&self) -> usize {
         let streams = std::mem::take(&mut *self.streams.lock());
         streams.iter().for_each(CancellationToken::cancel);
@@ -73,23 +73,28 @@ impl Network {
 impl PeerLink for Network {
     fn call<'a>(
         &'a self,
+        service: Service,
         address: &'a str,
         request: Bytes,
         _: Duration,
-    ) -> BoxFuture<'a, Result<Bytes, LinkError>> {
-        Box::pin(async { Ok(self.core(address)?.handle_peer_request(request).await) })
+    ) -> Transfer<'a, Bytes> {
+        Box::pin(async move {
+            let answer = self.core(address)?.rpc().answer(service, request).await;
+            answer.ok_or_else(|| CallError::NoAnswer("closed".to_owned()))
+        })
     }
 }
 
 impl StreamTransport for Network {
-    fn open<'a>(&'a self, address: &'a str, header: Bytes) -> BoxFuture<'a, Result<PeerStream, LinkError>> {
+    fn open<'a>(&'a self, service: Service, address: &'a str, header: Bytes) -> Transfer<'a, PeerStream> {
         Box::pin(async move {
             let core = self.core(address)?;
             let [(client, mut near), (mut far, server)] = [PIPE_BYTES; 2].map(tokio::io::duplex);
+            let (rpc, stop) = (core.rpc().clone(), core.tasks().token());
             let (serve, cut) =
-                (core.streams().serve(&header, Box::new(server)), core.tasks().token().child_token());
+                (async move { rpc.accept(service, header, Box::new(server)).await }, stop.child_token());
             self.streams.lock().push(cut.clone());
-            core.tasks().spawn("stream", OnFailure::Log, serve.unwrap());
+            core.tasks().spawn("stream", OnFailure::Log, stop.run_until_cancelled_owned(serve).map(drop));
             core.tasks().spawn("network", OnFailure::Log, async move {
                 cut.run_until_cancelled(tokio::io::copy_bidirectional(&mut near, &mut far)).await;
             });
@@ -195,7 +200,7 @@ impl Cluster {
             Deps { clock: self.clock.clone(), boot: process, in_cluster: true, link: Some(link), ..alone };
         let plugins = Plugins { formats: self.formats.clone(), ..Plugins::default() };
         let core = Core::start(Config::default(), deps, plugins).await.unwrap();
-        core.streams().set_transport(Box::new(self.network.clone()));
+        core.rpc().transport.get_or_init(|| Box::new(self.network.clone()));
         self.network.cores.lock().insert(id.clone(), Arc::downgrade(&core));
         elapse(1).await;
         Broker { id, process, server: TestCore::new(core), lease }

@@ -4,33 +4,35 @@ use crate::error::TopicError;
 use crate::topic::{Bounds, TopicHandle};
 use crate::topics::Topics;
 use crate::transaction::{Answer, BufferRequest, Request, Response, TransactionError, Transport};
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
 use geminga_broker_cluster::ownership::Member;
+use geminga_broker_rpc::{Call, Kind, Rpc, Service, retry};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TopicName;
-use geminga_common::retry::Backoff;
-use parking_lot::Mutex;
-use std::collections::HashMap;
+use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::Semaphore;
 
-/// The first byte of these requests on the link between brokers. No other control request starts with it.
-pub(crate) const LINK_PREFIX: &[u8] = b"T";
 /// How long a request is repeated. Clients wait 30 s by default.
 const RETRY_FOR: Duration = Duration::from_secs(20);
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most requests of one kind that are in flight to one broker. Each takes a connection.
-const IN_FLIGHT_MAX: usize = 32;
+
+/// A request for another broker, which does not forward it again.
+#[derive(Serialize, Deserialize)]
+struct Forwarded(TopicName, Request);
+
+impl Call for Forwarded {
+    const KIND: Kind = Kind::Transaction;
+
+    fn service(&self) -> Service {
+        if matches!(self.1, Request::Coordinator(_)) { Service::Coordinators } else { Service::Transactions }
+    }
+}
 
 pub(crate) struct TransactionRouter {
     topics: Weak<Topics>,
-    /// Permits by broker and by whether the request is for a coordinator. Coordinators wait for topics, so
-    /// shared permits could deadlock.
-    permits: Mutex<HashMap<(String, bool), Arc<Semaphore>>>,
+    rpc: Arc<Rpc>,
 }
 
 fn unavailable(error: impl ToString) -> TransactionError {
@@ -38,33 +40,22 @@ fn unavailable(error: impl ToString) -> TransactionError {
 }
 
 impl TransactionRouter {
-    pub(crate) fn install(topics: &Arc<Topics>) {
-        let router = Self { topics: Arc::downgrade(topics), permits: Mutex::default() };
+    pub(crate) fn install(topics: &Arc<Topics>, rpc: &Arc<Rpc>) {
+        let router = Self { topics: Arc::downgrade(topics), rpc: rpc.clone() };
         topics.context.transaction_transport.get_or_init(|| Box::new(router));
+        rpc.serve_calls(topics, |topics, Forwarded(topic, request), call| async move {
+            let answer = match topics.bundles.namespaces.check_load(&topic) {
+                // The sender has passed this check, so this broker has not yet seen a new namespace or partition count.
+                Err(_) => Err(unavailable(TopicError::NotReady)),
+                Ok(_) => deliver(&topics, &topic, request).await.map_err(classify),
+            };
+            Some(call.format.encode(&answer, &[]))
+        });
     }
 
-    fn permits(&self, owner: &Member, request: &Request) -> Arc<Semaphore> {
-        let mut permits = self.permits.lock();
-        permits.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
-        let key = (owner.id.clone(), matches!(request, Request::Coordinator(_)));
-        permits.entry(key).or_insert_with(|| Arc::new(Semaphore::new(IN_FLIGHT_MAX))).clone()
-    }
-
-    async fn forward(&self, topics: &Topics, owner: &Member, topic: &TopicName, request: &Request) -> Answer {
-        let unreachable =
-            |why: &dyn std::fmt::Display| unavailable(format!("cannot reach broker {}: {why}", owner.id));
-        let permits = self.permits(owner, request);
-        let _permit = tokio::time::timeout(LINK_TIMEOUT, permits.acquire())
-            .await
-            .map_err(|error| unreachable(&error))?;
-        let route =
-            topics.bundles.assigner.as_ref().and_then(|it| Some((&it.link, it.peers.get(&owner.id)?)));
-        let (link, peer) = route.ok_or_else(|| unreachable(&"it is not registered"))?;
-        let mut bytes = LINK_PREFIX.to_vec();
-        serde_json::to_writer(&mut bytes, &(topic, request)).map_err(unavailable)?;
-        let response =
-            link.call(&peer.link, bytes.into(), LINK_TIMEOUT).await.map_err(|error| unreachable(&error))?;
-        serde_json::from_slice(&response).map_err(|error| unreachable(&error))?
+    async fn forward(&self, owner: &Member, request: &Forwarded) -> Answer {
+        let answer = async { self.rpc.ask(&self.rpc.address_of(&owner.id)?, request, LINK_TIMEOUT).await };
+        answer.await.map_err(|error| unavailable(format!("cannot reach broker {}: {error}", owner.id)))?
     }
 }
 
@@ -72,36 +63,18 @@ impl Transport for TransactionRouter {
     fn send(&self, topic: TopicName, request: Request) -> BoxFuture<'_, Answer> {
         Box::pin(async move {
             let topics = self.topics.upgrade().ok_or_else(|| unavailable(TopicError::NotReady))?;
-            let context = &topics.context;
-            let (deadline, mut retries) = (context.clock.mono() + RETRY_FOR, BACKOFF.start());
-            loop {
-                let answer = match deliver(&topics, &topic, request.clone()).await {
-                    Err(TopicError::NotOwner(owner)) => {
-                        Box::pin(self.forward(&topics, &owner, &topic, &request)).await
-                    }
+            let (context, request) = (&topics.context, Forwarded(topic, request));
+            let deadline = context.clock.mono() + RETRY_FOR;
+            let has_time = || !context.draining.is_cancelled() && context.clock.mono() < deadline;
+            let attempt = || async {
+                match deliver(&topics, &request.0, request.1.clone()).await {
+                    Err(TopicError::NotOwner(owner)) => Box::pin(self.forward(&owner, &request)).await,
                     result => result.map_err(classify),
-                };
-                let is_final = !matches!(answer, Err(TransactionError::Unavailable(_)));
-                if is_final || context.draining.is_cancelled() || context.clock.mono() >= deadline {
-                    return answer;
                 }
-                tokio::time::sleep(retries.next_delay()).await;
-            }
+            };
+            retry(|error| matches!(error, TransactionError::Unavailable(_)) && has_time(), attempt).await
         })
     }
-}
-
-/// Answers a request of another broker, without its prefix. It is not forwarded again.
-pub(crate) async fn handle_forwarded(topics: &Arc<Topics>, request: &[u8]) -> Bytes {
-    let answer = match serde_json::from_slice(request) {
-        // The sender has passed this check, so this broker has not yet seen a new namespace or partition count.
-        Ok((topic, _)) if topics.bundles.namespaces.check_load(&topic).is_err() => {
-            Err(unavailable(TopicError::NotReady))
-        }
-        Ok((topic, request)) => deliver(topics, &topic, request).await.map_err(classify),
-        Err(error) => Err(unavailable(error)),
-    };
-    serde_json::to_vec(&answer).expect("all maps in answers have string keys").into()
 }
 
 async fn deliver(topics: &Arc<Topics>, name: &TopicName, request: Request) -> Result<Response, TopicError> {

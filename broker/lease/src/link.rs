@@ -1,23 +1,21 @@
 //! The messages between a handle and the owner of a partition.
 //!
-//! Within a broker they are passed as values. Between brokers each is one frame: a line of JSON, then each payload
-//! after its length as a big-endian `u32`. The owner trusts the handle's broker to have authorized the client.
+//! Their order gives fields and variants their numbers between brokers, so add new ones at the end.
 
 use crate::entry::Entry;
 use crate::error::{LeaseError, Result};
 use crate::types::{Delivery, Poll, Properties, Published, Receipt, SubscribeOptions, TopicStats};
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_broker_core::streams::FrameSender;
+use geminga_broker_core::rpc::{Kind, Message, Opening};
 use geminga_broker_core::topic::{Client, Start};
 use geminga_common::ids::Position;
 use geminga_common::names::{SubscriptionName, TopicName};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Sends a message without waiting. Dropping the sink of commands ends the link.
+/// Sends a message without waiting.
 pub(crate) type Sink<T> = Box<dyn Fn(T) + Send + Sync>;
 
 /// A client as the stats show it.
@@ -173,45 +171,25 @@ impl Drop for Outlet {
     }
 }
 
-/// A message whose payloads stay out of its JSON.
-pub(crate) trait Frame: Serialize + DeserializeOwned {
-    fn payloads(&mut self) -> Vec<&mut Bytes>;
+impl Opening for Open {
+    const KIND: Kind = Kind::Lease;
+    const KEEPS_PAYLOADS: bool = true;
+    type Command = Command;
+    type Notice = Notice;
+}
 
-    fn sink(sender: FrameSender) -> Sink<Self> {
-        Box::new(move |mut message: Self| {
-            sender.send_with(|out| {
-                serde_json::to_writer((&mut *out).writer(), &message).expect("a message is serializable");
-                out.put_u8(b'\n');
-                for payload in message.payloads() {
-                    out.put_u32(payload.len() as u32);
-                    out.put_slice(payload);
-                }
-            });
-        })
-    }
-
-    fn decode(frame: Bytes) -> Option<Self> {
-        let end = frame.iter().position(|byte| *byte == b'\n')?;
-        let (mut message, mut rest): (Self, _) =
-            (serde_json::from_slice(&frame[..end]).ok()?, &frame[end + 1..]);
-        for payload in message.payloads() {
-            let length = rest.try_get_u32().ok()? as usize;
-            // A slice would keep the whole read buffer allocated while the entry is cached.
-            *payload = Bytes::copy_from_slice(rest.split_off(..length)?);
+impl Message for Request {
+    fn payloads(&mut self, visit: &mut dyn FnMut(&mut Bytes)) {
+        if let Self::Publish(entry) = self {
+            visit(&mut entry.bytes);
         }
-        Some(message)
     }
 }
 
-impl Frame for Command {
-    fn payloads(&mut self) -> Vec<&mut Bytes> {
-        if let Request::Publish(entry) = &mut self.1 { vec![&mut entry.bytes] } else { Vec::new() }
-    }
-}
-
-impl Frame for Notice {
-    fn payloads(&mut self) -> Vec<&mut Bytes> {
-        let Self::Answer(_, Ok(Response::Deliveries(deliveries))) = self else { return Vec::new() };
-        deliveries.iter_mut().map(|delivery| &mut delivery.message.payload).collect()
+impl Message for Notice {
+    fn payloads(&mut self, visit: &mut dyn FnMut(&mut Bytes)) {
+        if let Self::Answer(_, Ok(Response::Deliveries(deliveries))) = self {
+            deliveries.iter_mut().for_each(|delivery| visit(&mut delivery.message.payload));
+        }
     }
 }

@@ -1,7 +1,6 @@
 //! The arguments and results of the crate's operations.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use geminga_broker_core::session::SharedLogs;
 use geminga_broker_core::topic::Start;
 use geminga_broker_core::{Core, format};
 use geminga_common::ids::{EntryId, LedgerId, Position};
@@ -213,7 +212,7 @@ pub(crate) fn set_paused(properties: &mut Properties, paused: bool) {
 
 /// The properties of a topic, or of a partition's topic, from the metadata cache.
 pub(crate) fn topic_properties(core: &Arc<Core>, topic: &TopicName) -> Properties {
-    let namespaces = SharedLogs(core).namespaces();
+    let namespaces = core.catalog();
     let of_partitioned = namespaces.partitioned(&topic.base()).map(|record| record.properties.clone());
     of_partitioned.or_else(|| Some(namespaces.topic_record(topic)?.properties.clone())).unwrap_or_default()
 }

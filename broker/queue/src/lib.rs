@@ -2,12 +2,13 @@
 
 mod client;
 mod link;
-mod mailbox;
 mod owner;
 mod protocol;
 #[cfg(test)]
 mod tests;
 mod types;
+
+use geminga_broker_core::rpc::mailbox;
 
 pub use client::{Consumer, Delivery, Event, Inbox, QueueHandle, Queues, Receipt, Token};
 pub use protocol::{Attributes, DeathReason, Protocol};

@@ -1,9 +1,8 @@
-//! The messages between a handle and its queue. Between brokers each is one frame: a line of JSON, then the payload.
+//! The messages between a handle and its queue. Add fields and variants only at the end.
 
-use crate::types::{ConsumerOptions, DeleteIf, Outcome, QueueError, Stats};
-use bytes::{BufMut as _, Bytes};
-use geminga_broker_core::streams::FrameSender;
-use serde::de::DeserializeOwned;
+use crate::types::{ConsumerOptions, DeleteIf, Outcome, QueueError, QueueSpec, Stats};
+use bytes::Bytes;
+use geminga_broker_core::rpc::{Kind, Opening, WithBody};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -54,18 +53,13 @@ pub(crate) enum Notice {
     Closed(QueueError),
 }
 
-pub(crate) fn remote_sink<T: Serialize>(sender: FrameSender) -> Sink<T> {
-    Arc::new(move |message, payload| {
-        sender.send_with(|out| {
-            serde_json::to_writer((&mut *out).writer(), &message).expect("a message is serializable");
-            out.put_u8(b'\n');
-            out.put_slice(&payload);
-        });
-    })
-}
+/// Opens a link.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Open(pub(crate) QueueSpec);
 
-pub(crate) fn decode<T: DeserializeOwned>(frame: Bytes) -> Option<(T, Bytes)> {
-    let end = frame.iter().position(|byte| *byte == b'\n')?;
-    // A slice would keep the whole read buffer allocated for as long as the message is queued.
-    Some((serde_json::from_slice(&frame[..end]).ok()?, Bytes::copy_from_slice(&frame[end + 1..])))
+impl Opening for Open {
+    const KIND: Kind = Kind::Queue;
+    const KEEPS_PAYLOADS: bool = true;
+    type Command = WithBody<Command>;
+    type Notice = WithBody<Notice>;
 }

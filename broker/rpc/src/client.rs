@@ -3,11 +3,10 @@
 use crate::frame::{self, PAYLOAD_MAX};
 use crate::handshake::{Identity, Service};
 use crate::pool::Pool;
+use crate::transport::{CallError, PeerLink, Transfer};
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use geminga_broker_cluster::{LinkError, PeerLink};
 use geminga_common::tls::{self, Stream};
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -16,25 +15,7 @@ use tokio::time::{Instant, timeout_at};
 /// The time allowed for connecting and for the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a request got no answer.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum CallError {
-    /// The peer's host refused the TCP connection.
-    #[error("connection refused")]
-    Refused,
-    /// The request was not sent for another reason.
-    #[error("{0}")]
-    NotSent(String),
-    /// The peer may have handled the request.
-    #[error("{0}")]
-    NoAnswer(String),
-}
-
 impl CallError {
-    fn not_sent(error: &io::Error) -> Self {
-        Self::NotSent(tls::explain(error))
-    }
-
     fn connect_timeout() -> Self {
         Self::NotSent("no connection in time".to_owned())
     }
@@ -54,17 +35,11 @@ impl Link {
         Self { identity: Arc::new(identity), pool: Arc::default() }
     }
 
-    /// The core's view of one service.
-    #[must_use]
-    pub fn client(&self, service: Service) -> Arc<dyn PeerLink> {
-        Arc::new(ServiceClient { link: self.clone(), service })
-    }
-
     /// Sends a request once to the broker whose link listens on `address`, and returns the response.
     ///
     /// # Errors
     /// The peer cannot be reached, is not a broker of this cluster, or does not answer within `timeout`.
-    pub async fn request(
+    pub(crate) async fn request(
         &self,
         service: Service,
         address: &str,
@@ -109,14 +84,14 @@ impl Link {
         let _permit =
             timeout_at(deadline, route.permits.acquire()).await.map_err(|_| CallError::connect_timeout())?;
         let mut stream = self.connect(address, service, deadline).await?;
-        frame::write(&mut stream, header).await.map_err(|error| CallError::not_sent(&error))?;
+        frame::write(&mut stream, header).await?;
         Ok(stream)
     }
 
     async fn connect(&self, address: &str, service: Service, deadline: Instant) -> Result<Stream, CallError> {
         let connect = async {
             let handshake = self.identity.connect(dial(address).await?, address, service);
-            handshake.await.map_err(|error| CallError::not_sent(&error))
+            handshake.await.map_err(CallError::from)
         };
         let deadline = deadline.min(Instant::now() + CONNECT_TIMEOUT);
         // Boxed, so that the state of a TLS handshake does not enlarge every caller's future.
@@ -126,7 +101,7 @@ impl Link {
 
 /// Connects to one of the host's addresses. The error is [`CallError::Refused`] only if all of them refuse.
 async fn dial(address: &str) -> Result<TcpStream, CallError> {
-    let resolved = tokio::net::lookup_host(address).await.map_err(|error| CallError::not_sent(&error))?;
+    let resolved = tokio::net::lookup_host(address).await?;
     let mut failure = None;
     for candidate in resolved {
         match TcpStream::connect(candidate).await {
@@ -134,29 +109,20 @@ async fn dial(address: &str) -> Result<TcpStream, CallError> {
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
                 failure.get_or_insert(CallError::Refused);
             }
-            Err(error) => failure = Some(CallError::not_sent(&error)),
+            Err(error) => failure = Some(error.into()),
         }
     }
     Err(failure.unwrap_or_else(|| CallError::NotSent("the host name has no address".to_owned())))
 }
 
-struct ServiceClient {
-    link: Link,
-    service: Service,
-}
-
-impl PeerLink for ServiceClient {
+impl PeerLink for Link {
     fn call<'a>(
         &'a self,
+        service: Service,
         address: &'a str,
         request: Bytes,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<Bytes, LinkError>> {
-        Box::pin(async move {
-            self.link.request(self.service, address, &request, timeout).await.map_err(|error| match error {
-                CallError::Refused => LinkError::Refused,
-                CallError::NotSent(reason) | CallError::NoAnswer(reason) => LinkError::Failed(reason),
-            })
-        })
+    ) -> Transfer<'a, Bytes> {
+        Box::pin(async move { self.request(service, address, &request, timeout).await })
     }
 }

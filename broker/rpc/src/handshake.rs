@@ -35,10 +35,16 @@ pub enum Service {
     Admin,
     /// A relayed client of the Pulsar protocol. After one frame, the connection carries the client's bytes.
     Relay,
-    /// A producer or consumer of another broker's HTTP or WebSocket client. Like `Relay`, it is a stream.
+    /// A stream of the WebSocket gateway in the format of release 0.2.
     Gateway,
-    /// A stream between the MQTT or AMQP parts of two brokers.
+    /// Any other stream.
     Protocol,
+    /// Requests about transactions to topics. The peer sees `Control`, but the caller limits these connections.
+    #[serde(rename(serialize = "control"))]
+    Transactions,
+    /// Likewise to coordinators. These wait for topics, so a shared limit could deadlock.
+    #[serde(rename(serialize = "control"))]
+    Coordinators,
 }
 
 /// A broker's certificates for the link.

@@ -1,23 +1,50 @@
-//! The link between brokers: authenticated TCP connections, with mutual TLS if the cluster has a CA.
+//! Typed calls and streams between brokers, and the authenticated link that carries them.
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `frame` | length-prefixed frames |
-//! | `secret` | the secret that brokers share through the metadata store |
-//! | `handshake` | the identity of a broker, and the proof that a peer belongs to the cluster |
-//! | `client`, `pool` | outgoing requests and streams; their idle connections |
-//! | `server` | the listener |
+//! | `channel`, `requests` | ordered requests that follow the owner of a key |
+//! | `router`, `retry` | streams to the current owner of a key; the backoff after a move |
+//! | `node` | a broker's handlers, calls and streams |
+//! | `stream`, [`mailbox`], `remote` | the ends of a stream and their credit; a stream across connections |
+//! | `header`, `message`, `protobuf` | the contents of frames |
+//! | `legacy` | the formats of release 0.2 |
+//! | `transport` | the traits of the network and of the membership |
+//! | `client`, `pool`, `server`, `frame` | the link: TCP connections, with mutual TLS if the cluster has a CA |
+//! | `handshake`, `secret` | the proof that a peer belongs to the cluster |
 
+mod channel;
 mod client;
 mod frame;
 mod handshake;
+mod header;
+mod legacy;
+pub mod mailbox;
+mod message;
+mod node;
 mod pool;
+mod protobuf;
+mod remote;
+mod requests;
+mod retry;
+mod router;
 mod secret;
 mod server;
+mod stream;
 #[cfg(test)]
 mod tests;
+mod transport;
 
-pub use client::{CallError, Link};
+pub use channel::Channel;
+pub use client::Link;
 pub use handshake::{Identity, LinkTls, Service};
+pub use header::{Caller, Kind};
+pub use message::{Format, Message, Prost, Wire, WithBody};
+pub use node::{Call, Incoming, Opaque, Rpc};
+pub use requests::{Client, Requests, Room, Window};
+pub use retry::retry;
+pub use router::{Key, RouteError, Router};
 pub use secret::Secret;
 pub use server::{Handler, serve};
+pub use stream::{Opening, Sender, Stream};
+pub use tokio_util::sync::CancellationToken;
+pub use transport::{CallError, Duplex, Membership, PeerLink, PeerStream, StreamTransport, Transfer};

@@ -1,11 +1,12 @@
 //! Tests of the link over loopback sockets.
 #![allow(clippy::disallowed_methods)] // certificate files and their dates
 
+mod channels;
+
 use super::*;
 use crate::frame;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_broker_cluster::LinkError;
 use geminga_common::clock::SystemClock;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
@@ -171,19 +172,24 @@ async fn with_tls_only_a_certificate_of_the_cluster_ca_gets_in() {
 #[tokio::test]
 async fn only_a_closed_port_is_reported_as_refused() {
     let peer = Peer::start(None).await;
-    let (control, address) =
-        (Link::new(peer.identity.clone()).client(Service::Control), &peer.identity.address);
+    let (control, address) = (Link::new(peer.identity.clone()), &peer.identity.address);
     let (silent, short) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Duration::from_millis(50));
     for address in [&silent.local_addr().unwrap().to_string(), address, "no port"] {
-        let result = control.call(address, "hang".into(), short).await;
-        assert!(matches!(result, Err(LinkError::Failed(_))), "{address}: {result:?}");
+        let result = control.call(Service::Control, address, "hang".into(), short).await;
+        assert!(
+            matches!(result, Err(CallError::NotSent(_) | CallError::NoAnswer(_))),
+            "{address}: {result:?}"
+        );
     }
-    assert_eq!(control.call(address, "ping".into(), TIMEOUT).await, Ok("ping".into()));
+    assert_eq!(control.call(Service::Control, address, "ping".into(), TIMEOUT).await, Ok("ping".into()));
     peer.tasks.stop();
     assert_eq!(peer.tasks.join(TIMEOUT).await.len(), 0);
     // Let the runtime notice that the pooled connection was closed.
     tokio::task::yield_now().await;
-    assert_eq!(control.call(address, "ping".into(), TIMEOUT).await, Err(LinkError::Refused));
+    assert_eq!(
+        control.call(Service::Control, address, "ping".into(), TIMEOUT).await,
+        Err(CallError::Refused)
+    );
 }
 
 #[tokio::test]

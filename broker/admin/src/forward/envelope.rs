@@ -1,4 +1,4 @@
-//! Admin requests and responses on the link between brokers: a head as one line of JSON, and then the body.
+//! Admin requests and responses on the link between brokers.
 
 use super::Call;
 use crate::header_case::HeaderSpellings;
@@ -6,21 +6,19 @@ use crate::response::{HttpResponse, Retry, Verbatim};
 use axum::body::Body;
 use axum::http::{Request, Response, header};
 use bytes::Bytes;
-use geminga_broker_core::session::Caller;
-use serde::de::DeserializeOwned;
+use geminga_broker_rpc::{self as rpc, Format, Kind, Service};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 #[derive(Serialize, Deserialize)]
-struct RequestHead {
-    caller: Caller,
+pub(crate) struct RequestHead {
     method: String,
     target: String,
     content_type: String,
 }
 
 #[derive(Serialize, Deserialize)]
-struct ResponseHead {
+pub(crate) struct ResponseHead {
     status: u16,
     retry: Retry,
     /// The values are bytes, because a message's key need not be UTF-8.
@@ -29,29 +27,28 @@ struct ResponseHead {
     verbatim: bool,
 }
 
-fn join(head: &impl Serialize, body: &[u8]) -> Bytes {
-    let head = serde_json::to_vec(head).expect("a head has no maps");
-    [&head, &b"\n"[..], body].concat().into()
+impl rpc::Call for RequestHead {
+    const KIND: Kind = Kind::Admin;
+
+    fn service(&self) -> Service {
+        Service::Admin
+    }
 }
 
-fn split<T: DeserializeOwned>(bytes: Bytes) -> Option<(T, Bytes)> {
-    let end = bytes.iter().position(|byte| *byte == b'\n')?;
-    Some((serde_json::from_slice(&bytes[..end]).ok()?, bytes.slice(end + 1..)))
-}
+impl RequestHead {
+    pub(super) fn of(call: &Call) -> Self {
+        let (target, content_type) = (call.target.clone(), call.content_type.clone());
+        Self { method: call.method.to_string(), target, content_type }
+    }
 
-pub(super) fn encode_request(caller: Caller, call: &Call) -> Bytes {
-    let (target, content_type) = (call.target.clone(), call.content_type.clone());
-    join(&RequestHead { caller, method: call.method.to_string(), target, content_type }, &call.body)
-}
-
-pub(crate) fn decode_request(bytes: Bytes) -> Option<(Caller, Request<Body>)> {
-    let (head, body) = split::<RequestHead>(bytes)?;
-    let request = Request::builder().method(&*head.method).uri(head.target);
-    Some((head.caller, request.header(header::CONTENT_TYPE, head.content_type).body(body.into()).ok()?))
+    pub(crate) fn into_request(self, body: Bytes) -> Option<Request<Body>> {
+        let request = Request::builder().method(&*self.method).uri(self.target);
+        request.header(header::CONTENT_TYPE, self.content_type).body(body.into()).ok()
+    }
 }
 
 /// Returns `None` if the body cannot be read.
-pub(crate) async fn encode_response(response: HttpResponse, retry: Retry) -> Option<Bytes> {
+pub(crate) async fn encode_response(response: HttpResponse, retry: Retry, format: Format) -> Option<Bytes> {
     let (mut parts, body) = response.into_parts();
     let head = ResponseHead {
         status: parts.status.as_u16(),
@@ -64,11 +61,10 @@ pub(crate) async fn encode_response(response: HttpResponse, retry: Retry) -> Opt
         spellings: parts.extensions.remove().map(|HeaderSpellings(names)| names),
         verbatim: parts.extensions.get::<Verbatim>().is_some(),
     };
-    Some(join(&head, &axum::body::to_bytes(body, usize::MAX).await.ok()?))
+    Some(format.encode(&head, &axum::body::to_bytes(body, usize::MAX).await.ok()?))
 }
 
-pub(super) fn decode_response(bytes: Bytes) -> Option<(Response<Bytes>, Retry)> {
-    let (head, body) = split::<ResponseHead>(bytes)?;
+pub(super) fn decode_response((head, body): (ResponseHead, Bytes)) -> Option<(Response<Bytes>, Retry)> {
     let mut response = Response::builder().status(head.status);
     for (name, value) in head.headers {
         response = response.header(name, value);
@@ -98,13 +94,13 @@ mod tests {
         ) {
             let response = Response::builder().status(202).header("x-key", key.clone()).extension(Verbatim);
             let response = response.extension(HeaderSpellings(vec!["X-KEY".into()])).body(body.clone().into());
-            let encoded = block_on(encode_response(response.unwrap(), Retry::Always)).unwrap();
-            let (decoded, retry) = decode_response(encoded).unwrap();
+            let encoded = block_on(encode_response(response.unwrap(), Retry::Always, Format::default())).unwrap();
+            let (decoded, retry) = decode_response(Format::default().decode(encoded).unwrap()).unwrap();
             prop_assert_eq!((decoded.status().as_u16(), retry), (202, Retry::Always));
             prop_assert_eq!((decoded.headers()["x-key"].as_bytes(), &decoded.body()[..]), (&key[..], &body[..]));
             prop_assert!(decoded.extensions().get::<HeaderSpellings>().unwrap().0 == ["X-KEY"]);
             prop_assert!(decoded.extensions().get::<Verbatim>().is_some());
-            prop_assert!(decode_response(body.clone().into()).is_none() && decode_request(body.into()).is_none());
+            prop_assert!(Format::default().decode(body.into()).and_then(decode_response).is_none());
         }
     }
 }

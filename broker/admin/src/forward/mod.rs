@@ -13,9 +13,8 @@ use crate::response::{RestError, RestResult, Retry};
 use axum::http::{Method, Response, StatusCode};
 use bytes::Bytes;
 use geminga_broker_cluster::ownership::Member;
-use geminga_broker_core::session::Caller;
 use geminga_broker_core::{Core, Session};
-use geminga_broker_rpc::{CallError, Link, Service};
+use geminga_broker_rpc::{CallError, retry};
 use geminga_common::error::Code;
 use geminga_proto::admin::ErrorBody;
 use serde_json::Value;
@@ -27,8 +26,6 @@ use tokio::time::Instant;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a request is retried. It covers a hand-over and the detection of a killed broker.
 const RETRY_WINDOW: Duration = Duration::from_secs(5);
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// A REST request for another broker. It has no credentials.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,22 +57,23 @@ impl Call {
 #[derive(Clone)]
 pub(crate) struct Forwarder {
     pub(crate) core: Arc<Core>,
-    pub(crate) link: Option<Link>,
 }
 
 impl Forwarder {
-    pub(crate) fn new(core: Arc<Core>, link: Option<Link>) -> Self {
-        Self { core, link }
-    }
-
     /// Whether clients may be unable to reach other brokers under their advertised host.
     pub(crate) fn replaces_redirects(&self) -> bool {
         let addresses = self.core.addresses();
         addresses.relay || !addresses.listeners.is_empty()
     }
 
-    pub(crate) fn backoff(&self) -> Backoff<'_> {
-        Backoff { core: &self.core, started: Instant::now() }
+    /// Repeats an attempt for a few seconds, unless this broker is stopping.
+    pub(crate) async fn retry<T, E, F: Future<Output = Result<T, E>>>(
+        &self,
+        is_retried: impl Fn(&E) -> bool,
+        attempt: impl FnMut() -> F,
+    ) -> Result<T, E> {
+        let until = Instant::now() + RETRY_WINDOW;
+        retry(|error| is_retried(error) && Instant::now() < until && !self.core.is_draining(), attempt).await
     }
 
     /// Sends a request once, as the session's principal, and returns the owner's final response of any status.
@@ -90,8 +88,8 @@ impl Forwarder {
             let text = format!("{}: cannot reach broker {}: {reason}", Code::BROKER_UNREACHABLE, owner.id);
             RestError::unavailable(retry, text)
         };
-        let link = self.link.as_ref().ok_or_else(|| unreachable(Retry::Never, "this server has no link"))?;
-        let (response, retry) = match self.exchange(link, owner, session, call).await {
+        self.core.rpc().link.get().ok_or_else(|| unreachable(Retry::Never, "this server has no link"))?;
+        let (response, retry) = match self.exchange(owner, session, call).await {
             Ok(answer) => answer,
             Err(CallError::NoAnswer(reason)) if call.method != Method::GET => {
                 return Err(unreachable(
@@ -113,14 +111,14 @@ impl Forwarder {
 
     async fn exchange(
         &self,
-        link: &Link,
         owner: &Member,
         session: &Session,
         call: &Call,
     ) -> Result<(Response<Bytes>, Retry), CallError> {
         if let Some(peer) = self.core.peers().get(&owner.id) {
-            let request = envelope::encode_request(Caller::of(session), call);
-            let response = link.request(Service::Admin, &peer.link, &request, ANSWER_TIMEOUT).await?;
+            let (caller, head) = (Some(session.to_caller()), envelope::RequestHead::of(call));
+            let response =
+                self.core.rpc().ask_with(&peer.link, caller, &head, &call.body, ANSWER_TIMEOUT).await?;
             let malformed = || CallError::NoAnswer("its response is malformed".to_owned());
             return envelope::decode_response(response).ok_or_else(malformed);
         }
@@ -139,22 +137,4 @@ impl Forwarder {
 pub(crate) fn reason(response: &Response<Bytes>) -> String {
     let body = serde_json::from_slice::<ErrorBody>(response.body());
     body.map_or_else(|_| format!("the topic's owner answered {}", response.status()), |body| body.reason)
-}
-
-/// Paces the attempts of one request.
-pub(crate) struct Backoff<'a> {
-    core: &'a Core,
-    started: Instant,
-}
-
-impl Backoff<'_> {
-    /// Waits before the next attempt. Returns `false` at once if no further attempt may be made.
-    pub(crate) async fn pause(&self) -> bool {
-        let elapsed = self.started.elapsed();
-        if elapsed >= RETRY_WINDOW || self.core.is_draining() {
-            return false;
-        }
-        tokio::time::sleep(elapsed.clamp(PAUSE_MIN, PAUSE_MAX)).await;
-        true
-    }
 }

@@ -18,7 +18,7 @@ use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_broker_cluster::ownership::Member;
 use geminga_broker_core::session::Caller;
 use geminga_broker_core::{Core, Session};
-use geminga_broker_rpc::Link;
+use geminga_broker_rpc::Incoming;
 use geminga_common::connections::PortLimiters;
 use geminga_common::error::Code;
 use geminga_common::http::ConnectionInfo;
@@ -29,20 +29,14 @@ pub(crate) struct Dispatcher {
     pub(crate) core: Arc<Core>,
     metadata_url: Arc<str>,
     limiters: PortLimiters,
-    link: Option<Link>,
     redrives: RunningRedrives,
     failure_log: LogLimiter,
 }
 
 impl Dispatcher {
-    pub(crate) fn new(
-        core: Arc<Core>,
-        metadata_url: &str,
-        limiters: PortLimiters,
-        link: Option<Link>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(core: Arc<Core>, metadata_url: &str, limiters: PortLimiters) -> Arc<Self> {
         let (redrives, failure_log) = Default::default();
-        Arc::new(Self { core, metadata_url: metadata_url.into(), limiters, link, redrives, failure_log })
+        Arc::new(Self { core, metadata_url: metadata_url.into(), limiters, redrives, failure_log })
     }
 
     fn authorize(&self, session: Session, route: &'static Route, req: &mut Request) -> RestResult<Rest> {
@@ -57,7 +51,7 @@ impl Dispatcher {
             schemas: admin.schemas().clone(),
             backend: Backend(admin),
             redrives: self.redrives.clone(),
-            forwarder: Forwarder::new(self.core.clone(), self.link.clone()),
+            forwarder: Forwarder { core: self.core.clone() },
             clock: self.core.clock().clone(),
             metadata_url: self.metadata_url.clone(),
             metrics_level: self.core.config().metrics_level,
@@ -159,36 +153,37 @@ async fn run_on_owner(
     req: &Request,
     forwards: bool,
 ) -> RestResult<HttpResponse> {
-    let backoff = rest.forwarder.backoff();
-    loop {
-        let result = match route.handler.handle(rest, req).await {
+    let attempt = || async {
+        match route.handler.handle(rest, req).await {
             Err(RestError { redirect_to: Some(owner), .. }) if forwards => {
                 let answer = rest.forwarder.send(&owner, &rest.session, &Call::of(method, req)).await;
                 answer.map(|answer| answer.map(Body::from))
             }
             result => result,
-        };
-        let is_retryable = result.as_ref().is_err_and(|error| match error.retry {
-            Retry::Never => false,
-            Retry::IfIdempotent => route.is_idempotent,
-            Retry::Always => true,
-        });
-        if !is_retryable || !backoff.pause().await {
-            return result;
         }
-    }
+    };
+    let is_retried = |error: &RestError| match error.retry {
+        Retry::Never => false,
+        Retry::IfIdempotent => route.is_idempotent,
+        Retry::Always => true,
+    };
+    rest.forwarder.retry(is_retried, attempt).await
 }
 
 /// Serves a request that another broker has forwarded. Returns `None` if it is malformed.
-pub(crate) async fn handle_forwarded(dispatcher: &Dispatcher, request: Bytes) -> Option<Bytes> {
-    let (caller, request) = envelope::decode_request(request)?;
+pub(crate) async fn handle_forwarded(
+    dispatcher: Arc<Dispatcher>,
+    head: envelope::RequestHead,
+    call: Incoming,
+) -> Option<Bytes> {
+    let (dispatcher, caller, request) = (&*dispatcher, call.caller?, head.into_request(call.body)?);
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let (retry, response) = match dispatch_forwarded(dispatcher, caller, &method, request).await {
         Ok(response) => (Retry::Never, response),
         Err(error) if error.retry != Retry::Never => (error.retry, error.into_response()),
         Err(error) => (Retry::Never, error_response(dispatcher, &method, &uri, error)),
     };
-    envelope::encode_response(response, retry).await
+    envelope::encode_response(response, retry, call.format).await
 }
 
 /// Runs a forwarded request once, as its original principal. It is not forwarded again, so it cannot loop.
@@ -201,7 +196,7 @@ async fn dispatch_forwarded(
     let (parts, body) = request.into_parts();
     let mut req = Request::parse(parts)?;
     let route = table::find(method, &req.segments).ok_or_else(RestError::unknown_path)?;
-    let rest = dispatcher.authorize(caller.session(&dispatcher.core).await?, route, &mut req)?;
+    let rest = dispatcher.authorize(Session::of_caller(&dispatcher.core, caller).await?, route, &mut req)?;
     req.read_body(body).await?;
     // The sender has passed this check, so one of the two brokers has not yet seen a new namespace or partition
     // count.

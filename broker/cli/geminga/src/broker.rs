@@ -19,7 +19,6 @@ use geminga_bookie_client::rollback::RollbackBookies;
 use geminga_bookie_client::rpc::BookieRpc;
 use geminga_bookie_client::writer::state::Limits;
 use geminga_broker::Peer;
-use geminga_broker::link::Service;
 use geminga_broker::{Addresses, Broker, GatedStore};
 use geminga_common::clock::{Clock, SystemClock};
 use geminga_common::error::Coded as _;
@@ -214,7 +213,7 @@ async fn start_broker(
         addresses: addresses.clone(),
         security,
         in_cluster: true,
-        link: Some(link.client(Service::Control)),
+        link: Some(Arc::new(link.clone())),
         repair: Some(repair),
     };
     let broker = Broker::start(config.service.clone(), deps).await.context("starting the broker")?;

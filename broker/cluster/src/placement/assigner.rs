@@ -8,8 +8,9 @@ use super::error::BundleError;
 use super::requests::{ClusterLoad, LoadSummary};
 use super::rules::Rules;
 use crate::ownership::Ownership;
-use crate::{Assignment, Directory, Peer, PeerLink};
+use crate::{Assignment, Directory, Peer};
 use geminga_broker_catalog::{Namespaces, PlacementPolicies};
+use geminga_broker_rpc::Rpc;
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::names::{Bundle, NamespaceName};
@@ -34,7 +35,7 @@ struct Estimates {
 /// Chooses the broker for a bundle.
 pub struct Assigner {
     /// The link to the other brokers.
-    pub link: Arc<dyn PeerLink>,
+    pub link: Arc<Rpc>,
     /// The running brokers.
     pub peers: Directory,
     own_id: String,
@@ -49,7 +50,7 @@ pub struct Assigner {
 impl Assigner {
     /// Creates an assigner that knows no loads yet.
     pub fn new(
-        link: Arc<dyn PeerLink>,
+        link: Arc<Rpc>,
         peers: Directory,
         own_id: String,
         namespaces: Namespaces,

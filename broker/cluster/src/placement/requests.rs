@@ -1,9 +1,9 @@
-//! The control requests that brokers send to each other. Requests and responses are JSON.
+//! The control requests that brokers send to each other.
 
 use super::error::BundleError;
 use super::split_points::SplitAt;
-use crate::{LinkError, Peer, PeerLink};
-use bytes::Bytes;
+use crate::Peer;
+use geminga_broker_rpc::{Call, CallError, Kind, Rpc};
 use geminga_common::error::Code;
 use geminga_common::names::Bundle;
 use serde::de::DeserializeOwned;
@@ -86,16 +86,14 @@ impl Request {
     /// Sends the request. The outer error is a failure of the link, the inner one the peer's answer.
     pub async fn try_send<T: DeserializeOwned>(
         &self,
-        link: &dyn PeerLink,
+        link: &Rpc,
         to: &Peer,
-    ) -> Result<Result<T, BundleError>, LinkError> {
-        let response = link.call(&to.link, encode(self), self.timeout()).await?;
-        serde_json::from_slice(&response)
-            .map_err(|error| LinkError::Failed(format!("invalid response: {error}")))
+    ) -> Result<Result<T, BundleError>, CallError> {
+        link.ask(&to.link, self, self.timeout()).await
     }
 
     /// Sends the request, and reports a failure of the link as a [`BundleError`].
-    pub async fn send<T: DeserializeOwned>(&self, link: &dyn PeerLink, to: &Peer) -> Result<T, BundleError> {
+    pub async fn send<T: DeserializeOwned>(&self, link: &Rpc, to: &Peer) -> Result<T, BundleError> {
         self.try_send(link, to).await.unwrap_or_else(|error| {
             let (code, broker) = (Code::BROKER_UNREACHABLE, &to.member.id);
             Err(BundleError::Unavailable(format!("{code}: cannot reach broker {broker}: {error}")))
@@ -103,9 +101,8 @@ impl Request {
     }
 }
 
-/// Encodes a request or a response.
-pub fn encode(value: &impl Serialize) -> Bytes {
-    serde_json::to_vec(value).expect("all maps in control messages have string keys").into()
+impl Call for Request {
+    const KIND: Kind = Kind::Control;
 }
 
 /// Serializes a bundle as its name.

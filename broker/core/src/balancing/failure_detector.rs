@@ -8,9 +8,10 @@
 
 use super::service::Balancing;
 use futures::future::join_all;
+use geminga_broker_cluster::Peer;
 use geminga_broker_cluster::placement::Assigner;
 use geminga_broker_cluster::placement::requests::{Request, Status};
-use geminga_broker_cluster::{LinkError, Peer};
+use geminga_broker_rpc::CallError;
 use geminga_common::metadata::{Compare, LeaseId, MetaError, Op, Txn, TxnOutcome};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -57,12 +58,12 @@ pub(crate) async fn run(balancing: Arc<Balancing>) {
 async fn watch(balancing: &Balancing, assigner: &Assigner, watched: &mut Watched) {
     let mut refusals = 0;
     loop {
-        match Request::Ping.try_send::<Status>(&*assigner.link, &watched.peer).await {
+        match Request::Ping.try_send::<Status>(&assigner.link, &watched.peer).await {
             Ok(Ok(status)) if status.process == watched.peer.process => {
                 (refusals, watched.lease) = (0, status.lease.map(LeaseId).or(watched.lease));
             }
             // A new process on the same port shows as well that the old one has died.
-            Err(LinkError::Refused) | Ok(Ok(_)) if watched.lease.is_some() => refusals += 1,
+            Err(CallError::Refused) | Ok(Ok(_)) if watched.lease.is_some() => refusals += 1,
             _ => refusals = 0,
         }
         let pause = match watched.lease {

@@ -56,7 +56,7 @@ impl Handover<'_> {
     }
 
     async fn check_ready(&self, peer: &Peer) -> Result<(), BundleError> {
-        let status: Status = Request::Ping.send(&*self.assigner.link, peer).await?;
+        let status: Status = Request::Ping.send(&self.assigner.link, peer).await?;
         if status.leaving || status.lease.is_none() || status.process != peer.process {
             let name = peer.member.name();
             return Err(BundleError::Unavailable(format!(
@@ -78,7 +78,7 @@ impl Handover<'_> {
         let suspension = Suspension::begin(self.topics, bundle).await?;
         let take =
             Request::Take { bundle: bundle.clone(), from: Some(suspension.grant.acquisition_id()), cooldown };
-        let error = match take.send::<Member>(&*self.assigner.link, successor).await {
+        let error = match take.send::<Member>(&self.assigner.link, successor).await {
             Ok(member) if member == successor.member => {
                 tracing::info!(%bundle, to = member.id, took = ?clock.mono() - started, "handed the bundle over");
                 suspension.finish(&NewOwner { member, tls: successor.tls.clone() });

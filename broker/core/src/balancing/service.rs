@@ -10,8 +10,9 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use geminga_broker_cluster::Peer;
 use geminga_broker_cluster::ownership::{BundleOwner, Member, Owner};
-use geminga_broker_cluster::placement::requests::{Request, Status, encode};
+use geminga_broker_cluster::placement::requests::{Request, Status};
 use geminga_broker_cluster::placement::{Assigner, BrokerLoad, BundleError, SplitAt, split_points};
+use geminga_broker_rpc::Format;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::list_all;
 use geminga_common::names::Bundle;
@@ -198,17 +199,11 @@ impl Balancing {
         futures::stream::iter(bundles).for_each_concurrent(at_once, |load| hand_over(load.bundle)).await;
     }
 
-    /// Answers an encoded control request. The work continues if the caller is cancelled.
-    pub(crate) async fn handle(self: &Arc<Self>, request: &[u8]) -> Bytes {
-        let refuse = |error| encode(&Err::<(), BundleError>(error));
-        let request = match serde_json::from_slice(request) {
-            Ok(request) => request,
-            Err(error) => {
-                return refuse(BundleError::Refused(format!("unsupported control request: {error}")));
-            }
-        };
+    /// Answers a control request. The work continues if the caller is cancelled.
+    pub(crate) async fn handle(self: &Arc<Self>, request: Request, format: Format) -> Bytes {
+        let refuse = |error| format.encode(&Err::<(), BundleError>(error), &[]);
         let (balancing, (done, response)) = (self.clone(), oneshot::channel());
-        let work = async move { drop(done.send(balancing.answer(request).await)) };
+        let work = async move { drop(done.send(balancing.answer(request, format).await)) };
         self.topics.context.tasks.spawn("control request", OnFailure::Log, work);
         response.await.unwrap_or_else(|_| refuse(BundleError::unavailable("the broker is stopping")))
     }
@@ -224,13 +219,14 @@ impl Balancing {
         request: Request,
     ) -> Result<T, BundleError> {
         match self.assigner().filter(|_| peer.member.id != self.cluster.member().id) {
-            Some(assigner) => request.send(&*assigner.link, peer).await,
+            Some(assigner) => request.send(&assigner.link, peer).await,
             None => self.send_to_self(request).await,
         }
     }
 
     async fn send_to_self<T: DeserializeOwned>(self: &Arc<Self>, request: Request) -> Result<T, BundleError> {
-        serde_json::from_slice(&self.handle(&encode(&request)).await).map_err(BundleError::unavailable)?
+        let answer = Format::default().decode(self.handle(request, Format::default()).await);
+        answer.ok_or_else(|| BundleError::unavailable("the response is malformed"))?.0
     }
 
     async fn send_to_owner<T: DeserializeOwned>(
@@ -249,20 +245,22 @@ impl Balancing {
         Some(Handover { topics: &self.topics, assigner: self.assigner()?, bundle })
     }
 
-    async fn answer(&self, request: Request) -> Bytes {
+    async fn answer(&self, request: Request, format: Format) -> Bytes {
         match request {
             Request::Ping => {
                 let lease = self.topics.storage.lease.held().map(|(lease, _)| lease.0);
                 let status = Status { process: self.topics.context.boot, lease, leaving: self.is_leaving() };
-                encode(&Ok::<_, BundleError>(status))
+                format.encode(&Ok::<_, BundleError>(status), &[])
             }
             Request::Load(totals) => {
                 self.assigner().into_iter().for_each(|assigner| assigner.set_loads(totals.clone()));
-                encode(&Ok::<_, BundleError>(self.short_load()))
+                format.encode(&Ok::<_, BundleError>(self.short_load()), &[])
             }
-            Request::Take { bundle, from, cooldown } => encode(&self.take(&bundle, from, cooldown).await),
-            Request::Move { bundle, to } => encode(&self.move_own(&bundle, to.as_deref()).await),
-            Request::Split { bundle, at } => encode(&self.split_own(&bundle, at).await),
+            Request::Take { bundle, from, cooldown } => {
+                format.encode(&self.take(&bundle, from, cooldown).await, &[])
+            }
+            Request::Move { bundle, to } => format.encode(&self.move_own(&bundle, to.as_deref()).await, &[]),
+            Request::Split { bundle, at } => format.encode(&self.split_own(&bundle, at).await, &[]),
         }
     }
 

@@ -141,7 +141,7 @@ async fn a_load_report_only_counts_idle_bundles() {
     }
     topics(&broker).open(&topic("t"), true).await.unwrap();
     let answer =
-        broker.server.core.balancing.handle(&requests::encode(&requests::Request::Load([].into()))).await;
+        broker.server.core.balancing.handle(requests::Request::Load([].into()), Default::default()).await;
     let report = serde_json::from_slice::<Result<BrokerLoad, BundleError>>(&answer).unwrap().unwrap();
     assert_eq!((report.bundles.len(), report.idle_bundles), (1, 300));
 }

@@ -1,9 +1,9 @@
-//! Requests about quotas from this broker to the others, as JSON.
+//! Requests about quotas from this broker to the others.
 
 use super::accounts::Direction;
 use super::limiter::Tokens;
-use bytes::Bytes;
-use geminga_broker_cluster::{Directory, Peer, PeerLink};
+use geminga_broker_cluster::{Directory, Peer};
+use geminga_broker_rpc::{Call, Kind, Rpc, Service};
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::names::TenantName;
 use parking_lot::Mutex;
@@ -40,23 +40,26 @@ pub(crate) enum Request {
     UsageChanged,
 }
 
+impl Call for Request {
+    const KIND: Kind = Kind::Quota;
+
+    fn service(&self) -> Service {
+        Service::Quota
+    }
+}
+
 /// Sends requests to all other brokers that have a link.
 pub(crate) struct QuotaPeers {
     directory: Directory,
     own_id: String,
-    link: Arc<dyn PeerLink>,
+    link: Arc<Rpc>,
     clock: Arc<dyn Clock>,
     /// The time until which a broker's process is skipped.
     skipped: Mutex<HashMap<u64, Mono>>,
 }
 
 impl QuotaPeers {
-    pub(crate) fn new(
-        directory: Directory,
-        own_id: String,
-        link: Arc<dyn PeerLink>,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
+    pub(crate) fn new(directory: Directory, own_id: String, link: Arc<Rpc>, clock: Arc<dyn Clock>) -> Self {
         Self { directory, own_id, link, clock, skipped: Mutex::default() }
     }
 
@@ -66,19 +69,18 @@ impl QuotaPeers {
 
     /// Returns the response of each other broker, or `None` for one that gave none.
     pub(crate) async fn ask_all<T: DeserializeOwned>(&self, request: &Request) -> Vec<Option<T>> {
-        let request = Bytes::from(serde_json::to_vec(request).expect("a request has no maps"));
         let now = self.clock.mono();
         self.skipped.lock().retain(|_, until| now < *until);
-        let calls = self.others().into_iter().map(|peer| self.ask(peer, request.clone()));
+        let calls = self.others().into_iter().map(|peer| self.ask(peer, request));
         futures::future::join_all(calls).await
     }
 
-    async fn ask<T: DeserializeOwned>(&self, peer: Arc<Peer>, request: Bytes) -> Option<T> {
+    async fn ask<T: DeserializeOwned>(&self, peer: Arc<Peer>, request: &Request) -> Option<T> {
         if self.skipped.lock().contains_key(&peer.process) {
             return None;
         }
-        match self.link.call(&peer.link, request, TIMEOUT).await {
-            Ok(response) => serde_json::from_slice(&response).ok(),
+        match self.link.ask(&peer.link, request, TIMEOUT).await {
+            Ok(response) => Some(response),
             Err(error) => {
                 tracing::debug!(broker = peer.member.id, %error, "no answer to a request about quotas");
                 self.skipped.lock().insert(peer.process, self.clock.mono() + SKIP_AFTER_FAILURE);

@@ -3,12 +3,12 @@
 #[cfg(test)]
 mod access_tests;
 mod admin;
-mod caller;
 mod group_admin;
 mod login;
 mod logs;
 mod producer_consumer;
 mod queue_rates;
+mod routing;
 mod schemas;
 mod shared_logs;
 #[cfg(test)]
@@ -18,13 +18,13 @@ mod transactions;
 mod watched_login;
 
 pub use admin::Admin;
-pub use caller::Caller;
+pub use geminga_broker_rpc::Caller;
 pub use group_admin::GroupAdmin;
 pub use login::{Login, LoginRequest};
 pub use logs::{AppendOptions, Appender, Logs};
 pub use producer_consumer::{Consumer, Producer};
 pub use queue_rates::QueueRate;
-pub use shared_logs::{SharedLog, SharedLogs};
+pub use shared_logs::SharedLog;
 pub use transaction_admin::TransactionAdmin;
 pub use transactions::Transactions;
 pub use watched_login::{LoginEnded, WatchedLogin};
@@ -33,13 +33,15 @@ use crate::core::Core;
 use crate::error::TopicError;
 use crate::topic::{Attach, Client, ConsumerSpec, InTransaction, ProducerSpec, SeekTarget};
 use geminga_broker_auth::{
-    AuditedChange, NamespaceOperation, Permission, Principal, Resource, TopicOperation,
+    AuditedChange, AuthError, Credentials, NamespaceOperation, Permission, Principal, Resource,
+    TopicOperation,
 };
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_catalog::{DomainMode, NamespaceError, Pattern, TopicListWatcher, is_listed};
 use geminga_broker_cluster::TlsUrls;
 use geminga_broker_cluster::ownership::{BundleOwner, Member};
 use geminga_broker_schema::{SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema};
+use geminga_common::error::Code;
 use geminga_common::ids::TransactionId;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
@@ -75,11 +77,45 @@ pub struct Session {
     principal: Principal,
     /// The client's address, for the audit log.
     client: Arc<str>,
+    /// For the broker's own session, the namespace that takes the place of grants.
+    scope: Option<NamespaceName>,
 }
 
 impl Session {
     pub(crate) fn new(core: Arc<Core>, principal: Principal, client: Arc<str>) -> Self {
-        Self { core, principal, client }
+        Self { core, principal, client, scope: None }
+    }
+
+    /// The broker's own session, for work on behalf of many clients that the protocol has authorized. It may use the
+    /// topics of one namespace and nothing else, even if authentication is off.
+    #[must_use]
+    pub fn internal(core: &Arc<Core>, namespace: &NamespaceName) -> Self {
+        Self { scope: Some(namespace.clone()), ..Self::unauthenticated(core.clone(), Arc::default()) }
+    }
+
+    /// The session of a client that a broker has authenticated. One without a role is a client without credentials.
+    pub async fn of_caller(core: &Arc<Core>, caller: Caller) -> Result<Self, AuthError> {
+        let client = caller.client.into();
+        let principal = match (caller.role, caller.proxy) {
+            (Some(role), None) => Principal::Role(role.into()),
+            (Some(role), Some(proxy)) => Principal::Proxied { proxy: proxy.into(), original: role.into() },
+            (None, _) => {
+                let login = LoginRequest { credentials: Credentials::None, original_principal: None, client };
+                return Ok(login.authenticate(core).await?.session);
+            }
+        };
+        Ok(Self::new(core.clone(), principal, client))
+    }
+
+    /// The principal and the client's address, for [`Self::of_caller`].
+    #[must_use]
+    pub fn to_caller(&self) -> Caller {
+        let (role, proxy) = match &self.principal {
+            Principal::Unauthenticated => (None, None),
+            Principal::Role(role) => (Some(role.to_string()), None),
+            Principal::Proxied { proxy, original } => (Some(original.to_string()), Some(proxy.to_string())),
+        };
+        Caller { role, proxy, client: self.client.to_string() }
     }
 
     /// The session of a client that has not authenticated; [`LoginRequest`] opens the others. If
@@ -104,6 +140,13 @@ impl Session {
     /// Whether the principal has a permission, for filtering lists. A refusal is not logged.
     #[must_use]
     pub fn allows(&self, permission: Permission, resource: &Resource) -> bool {
+        if let Some(scope) = &self.scope {
+            let is_about_topics = matches!(
+                permission,
+                Permission::Topic(_) | Permission::Namespace(NamespaceOperation::CreateTopic)
+            );
+            return is_about_topics && resource.namespace() == Some(scope);
+        }
         self.core.gate.as_ref().is_none_or(|gate| gate.allows(&self.principal, permission, resource))
     }
 
@@ -142,6 +185,15 @@ impl Session {
 
     /// Fails, and writes to the audit log, unless the principal has the permission.
     pub fn check(&self, permission: Permission, resource: &Resource) -> Result<(), TopicError> {
+        if let Some(scope) = &self.scope {
+            let code = Code::AUTHORIZATION;
+            let refusal =
+                || format!("{code}: work for {scope} lacks the permission {permission} on {resource}");
+            return self
+                .allows(permission, resource)
+                .then_some(())
+                .ok_or_else(|| TopicError::Forbidden(refusal()));
+        }
         let Some(gate) = &self.core.gate else { return Ok(()) };
         gate.check(&self.principal, &self.client, permission, resource)
             .map_err(|it| TopicError::Forbidden(it.0))

@@ -6,7 +6,6 @@ use crate::link::Open;
 use crate::owner::Owners;
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_broker_core::Session;
-use geminga_broker_core::session::SharedLogs;
 use geminga_broker_core::topic::Client;
 use geminga_common::clock::Mono;
 use parking_lot::{Mutex, MutexGuard};
@@ -34,6 +33,7 @@ pub(super) struct Partition {
 
 pub(super) struct Partitions {
     owners: Arc<Owners>,
+    session: Session,
     open: Open,
     /// 0 if the topic is not partitioned.
     count: u32,
@@ -43,19 +43,19 @@ pub(super) struct Partitions {
 }
 
 impl Partitions {
-    pub(super) fn new(owners: &Arc<Owners>, open: Open, count: u32) -> Self {
-        let mut metadata_changes = SharedLogs(&owners.core).namespaces().changes();
+    pub(super) fn new(owners: &Arc<Owners>, session: Session, open: Open, count: u32) -> Self {
+        let mut metadata_changes = owners.core.catalog().changes();
         metadata_changes.mark_changed();
         // Short-lived handles must not all start at the same partition.
         let turn = geminga_proto::murmur::key_hash(&owners.core.next_id().to_le_bytes());
-        Self { owners: owners.clone(), open, count, metadata_changes, used: BTreeMap::new(), turn }
+        Self { owners: owners.clone(), session, open, count, metadata_changes, used: BTreeMap::new(), turn }
     }
 
     /// The current number of partitions, at least 1.
     pub(super) fn count(&mut self) -> u32 {
         if self.count > 0 && self.metadata_changes.has_changed().unwrap_or(false) {
             self.metadata_changes.mark_unchanged();
-            let stored = SharedLogs(&self.owners.core).namespaces().partition_count(&self.open.topic);
+            let stored = self.owners.core.catalog().partition_count(&self.open.topic);
             self.count = stored.unwrap_or(self.count);
         }
         self.count.max(1)
@@ -71,7 +71,7 @@ impl Partitions {
         self.used.entry(partition).or_insert_with(|| {
             let topic =
                 if self.count == 0 { self.open.topic.clone() } else { self.open.topic.partition(partition) };
-            let channel = Channel::new(&self.owners, Open { topic, partition, ..self.open.clone() });
+            let channel = Channel::new(&self.session, Open { topic, partition, ..self.open.clone() });
             Partition { channel, empty_at: None }
         })
     }

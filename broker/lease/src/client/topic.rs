@@ -12,7 +12,7 @@ use crate::types::{Properties, SubscribeOptions, TopicStats, is_paused, set_paus
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_catalog::{DomainMode, InactiveDeleteMode, InactiveTopicPolicies, NamespaceError};
-use geminga_broker_core::session::SharedLogs;
+use geminga_broker_core::session::Admin;
 use geminga_broker_core::topic::{Client, Start, UNCLAIMED_SUBSCRIPTION};
 use geminga_broker_core::{Core, Session, TopicError};
 use geminga_common::ids::Position;
@@ -86,6 +86,10 @@ impl Topic {
         access.check().map(|()| access)
     }
 
+    fn admin(&self, operation: TopicOperation) -> Result<Admin> {
+        Ok(self.session.admin(Permission::Topic(operation), &Resource::Topic(self.name.clone()))?)
+    }
+
     /// The number of partitions, or 0 for a plain topic. With `may_create`, auto-creation applies.
     pub async fn partitions(&self, may_create: bool) -> Result<u32> {
         if !self.name.is_persistent() {
@@ -95,12 +99,13 @@ impl Topic {
     }
 
     async fn handle(&self, client: &Arc<dyn Client>, access: Access, role: Role) -> Result<Handle> {
-        let _admission = SharedLogs(&self.owners.core).admit(self.name.tenant(), client).boxed().await?;
+        let _admission = self.session.admit(self.name.tenant(), client).boxed().await?;
         let origin =
             Origin { id: 0, address: client.address().to_owned(), version: client.version().to_owned() };
         let open =
             Open { topic: self.name.clone(), partition: 0, origin, creation: Creation::ByPolicy, role };
-        let partitions = Partitions::new(&self.owners, open, self.partitions(true).await?).into();
+        let partitions =
+            Partitions::new(&self.owners, self.session.clone(), open, self.partitions(true).await?).into();
         Ok(Handle { owners: self.owners.clone(), access, partitions, _admission })
     }
 
@@ -145,7 +150,7 @@ impl Topic {
     fn call(&self, (partition, count): (u32, u32), creation: Creation, request: Request) -> Call {
         let (topic, origin) = (self.name.clone(), Origin::default());
         let open = Open { topic, partition, origin, creation, role: Role::Administer };
-        Partitions::new(&self.owners, open, count).get(partition).channel.call(request)
+        Partitions::new(&self.owners, self.session.clone(), open, count).get(partition).channel.call(request)
     }
 
     /// Calls every partition. A subscription counts as missing only if no partition has it.
@@ -177,8 +182,8 @@ impl Topic {
 
     /// Has the topic deleted once it has no client and no subscription, unless it has its own policy for that.
     pub async fn make_ephemeral(&self) -> Result<()> {
-        self.authorize(TopicOperation::Lookup, None)?;
-        let namespaces = SharedLogs(&self.owners.core).namespaces();
+        let admin = self.admin(TopicOperation::Lookup)?;
+        let namespaces = admin.namespaces();
         let update = namespaces.update_topic_record(&self.name, |record| {
             record.policies.inactive.get_or_insert(InactiveTopicPolicies {
                 inactive_topic_delete_mode: Some(InactiveDeleteMode::DeleteWhenNoSubscriptions),
@@ -226,8 +231,7 @@ impl Topic {
     /// The properties of a subscription on the first partition; `None` if it or the topic does not exist.
     pub async fn subscription_properties(&self, name: &SubscriptionName) -> Result<Option<Properties>> {
         self.authorize(TopicOperation::Consume, Some(name))?;
-        let count =
-            SharedLogs(&self.owners.core).namespaces().partitioned(&self.name).map_or(0, |it| it.partitions);
+        let count = self.owners.core.catalog().partitioned(&self.name).map_or(0, |it| it.partitions);
         match self
             .call((0, count), Creation::Never, Request::Admin(AdminCall::Properties(name.clone())))
             .await
@@ -255,9 +259,9 @@ impl Topic {
             self.authorize(TopicOperation::Subscribe, Some(name))?;
             self.call_all(AdminCall::SetPaused(name.clone(), paused)).await?;
         } else {
-            self.authorize(TopicOperation::UpdateMetadata, None)?;
+            let admin = self.admin(TopicOperation::UpdateMetadata)?;
             self.partitions(false).await?;
-            let (namespaces, topic) = (SharedLogs(&self.owners.core).namespaces(), self.name.base());
+            let (namespaces, topic) = (admin.namespaces(), self.name.base());
             let changed = if namespaces.partitioned(&topic).is_some() {
                 namespaces.change_partitioned_properties(&topic, |it| set_paused(it, paused)).boxed()
             } else {

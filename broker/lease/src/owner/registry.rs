@@ -4,16 +4,15 @@ use super::backlog::Backlog;
 use super::feed::Feed;
 use super::input::{Input, Link, Running};
 use super::task::Task;
-use super::{admin, publishing};
+use super::{access, admin, publishing};
 use crate::error::{LeaseError, Result};
-use crate::link::{Command, Consume, Creation, Frame as _, Notice, Open, Origin, Outlet, Role, Sink};
-use bytes::Bytes;
+use crate::link::{Command, Consume, Creation, Notice, Open, Origin, Outlet, Role};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use geminga_broker_core::Core;
 use geminga_broker_core::mailbox::{Inbox, Mailbox, mailbox};
-use geminga_broker_core::session::{SharedLog, SharedLogs};
-use geminga_broker_core::streams::{PeerStream, StreamHandler, StreamService, frames};
+use geminga_broker_core::rpc::{Caller, Sender};
+use geminga_broker_core::session::SharedLog;
+use geminga_broker_core::{Core, Session};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
@@ -24,29 +23,10 @@ pub(crate) struct Owners {
     running: Running,
 }
 
-/// Calls its function with `None` when it is dropped.
-struct Attachment<F: Fn(Option<Command>)>(F);
-
-impl<F: Fn(Option<Command>) + Send + Sync + 'static> Attachment<F> {
-    fn into_sink(self) -> Sink<Command> {
-        Box::new(move |command| self.send(command))
-    }
-
-    fn send(&self, command: Command) {
-        (self.0)(Some(command));
-    }
-}
-
-impl<F: Fn(Option<Command>)> Drop for Attachment<F> {
-    fn drop(&mut self) {
-        (self.0)(None);
-    }
-}
-
 impl Owners {
     pub(crate) fn start(core: &Arc<Core>, background: LowPriorityPool) -> Arc<Self> {
         let owners = Arc::new(Self { core: core.clone(), background, running: Running::default() });
-        core.streams().register(StreamService::Lease, Arc::<Self>::downgrade(&owners));
+        core.rpc().serve(&owners, Self::attach);
         owners
     }
 
@@ -56,27 +36,34 @@ impl Owners {
         self.core.tasks().spawn(name, OnFailure::Log, stop.run_until_cancelled_owned(work).map(drop));
     }
 
-    pub(crate) fn attach(self: &Arc<Self>, open: Open, notices: Sink<Notice>) -> Sink<Command> {
-        let outlet = Outlet::new(notices);
+    async fn attach(
+        self: Arc<Self>,
+        caller: Option<Caller>,
+        open: Open,
+        notices: Sender<Notice>,
+    ) -> Sender<Command> {
+        let outlet = Outlet::new(Box::new(move |notice| notices.send(notice)));
+        let session = access::session(&self.core, caller, &open).await;
+        let Ok(session) = session.map_err(|error| outlet.fail(error)) else { return Sender::new(drop) };
         if let Role::Consume(consume) = open.role.clone() {
             return self.attach_consumer(Link { outlet, consume, creation: open.creation }, open);
         }
         let ((commands, inbox), owners) = (mailbox(), self.clone());
         let sender = commands.clone();
         let serve = async move {
-            if let Err(error) = owners.serve_link(&open, (commands, inbox), &outlet).await {
+            if let Err(error) = owners.serve_link(&session, &open, (commands, inbox), &outlet).await {
                 outlet.fail(error);
             }
         };
         self.spawn("lease link", serve.boxed());
-        Attachment(move |command| sender.put(command)).into_sink()
+        Sender::new(move |command| sender.put(command))
     }
 
-    async fn load(&self, open: &Open) -> Result<SharedLog> {
-        let (logs, client) = (SharedLogs(&self.core), self.client(open));
+    async fn load(&self, session: &Session, open: &Open) -> Result<SharedLog> {
+        let client = self.client(open);
         Ok(match open.creation {
-            Creation::ByPolicy => logs.open_or_create(&open.topic, client).boxed().await?.0,
-            creation => logs.load(&open.topic, creation == Creation::Always, client).boxed().await?,
+            Creation::ByPolicy => session.open_or_create_log(&open.topic, client).boxed().await?.0,
+            creation => session.load_log(&open.topic, creation == Creation::Always, client).boxed().await?,
         })
     }
 
@@ -86,22 +73,27 @@ impl Owners {
 
     async fn serve_link(
         &self,
+        session: &Session,
         open: &Open,
         commands: publishing::Commands,
         outlet: &Arc<Outlet>,
     ) -> Result<()> {
-        let log = self.load(open).await?;
+        let log = self.load(session, open).await?;
         match open.role {
             Role::Publish { keeps_unclaimed } => {
                 publishing::serve(&log, (open.partition, keeps_unclaimed), commands, outlet).await
             }
             _ => {
-                admin::serve(&log.leased(), &self.running, &self.background, commands.1, outlet).boxed().await
+                let (mut unchecked, (checked, inbox)) = (Vec::new(), mailbox());
+                commands.1.take(&mut unchecked).await;
+                unchecked.iter().flatten().try_for_each(|it| access::check_admin(session, open, &it.1))?;
+                unchecked.into_iter().for_each(|command| checked.put(command));
+                admin::serve(&log.leased(), &self.running, &self.background, inbox, outlet).boxed().await
             }
         }
     }
 
-    fn attach_consumer(self: &Arc<Self>, link: Link, open: Open) -> Sink<Command> {
+    fn attach_consumer(self: &Arc<Self>, link: Link, open: Open) -> Sender<Command> {
         let (id, key) = (self.core.next_id(), (open.topic.clone(), link.consume.options.name.clone()));
         let (mut running, consume, mut new_inbox) = (self.running.lock(), link.consume.clone(), None);
         let create = || {
@@ -117,12 +109,14 @@ impl Owners {
         }
         let input =
             move |command: Option<Command>| command.map_or(Input::Detach(id), |it| Input::Command(id, it));
-        Attachment(move |command| inputs.put(input(command))).into_sink()
+        Sender::new(move |command| inputs.put(input(command)))
     }
 
     async fn run(self: Arc<Self>, open: Open, consume: Consume, inputs: Mailbox<Input>, inbox: Inbox<Input>) {
         let feed = async {
-            let topic = self.load(&open).await?.leased();
+            // The task serves all links of the subscription. Each was authorized when it attached.
+            let session = Session::internal(&self.core, open.topic.namespace());
+            let topic = self.load(&session, &open).await?.leased();
             Feed::open(topic, self.client(&open), (&open, &consume), inputs, self.background.clone()).await
         };
         match feed.boxed().await {
@@ -146,18 +140,5 @@ async fn refuse(inbox: &Inbox<Input>, open: &Open, consume: &Consume, error: &Le
         {
             link.outlet.fail(error.clone());
         }
-    }
-}
-
-impl StreamHandler for Owners {
-    fn serve(self: Arc<Self>, header: Bytes, stream: PeerStream) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let Ok(open) = serde_json::from_slice(&header) else { return };
-            let (sender, mut reader) = frames(self.core.tasks(), stream);
-            let commands = self.attach(open, Notice::sink(sender));
-            while let Some(command) = reader.next().await.and_then(Command::decode) {
-                commands(command);
-            }
-        })
     }
 }

@@ -4,7 +4,7 @@ use super::fixture::{LEASE, batch, name, shared, up_to};
 use crate::{LeaseError, Leases, Poll, PublishOptions, Start, Topic};
 use futures::FutureExt as _;
 use geminga_broker_auth::Credentials;
-use geminga_broker_core::session::{LoginRequest, SharedLogs};
+use geminga_broker_core::session::LoginRequest;
 use geminga_broker_core::testing::TestCluster;
 use geminga_broker_core::testing::auth::{CALLERS, Level, secure_core};
 use geminga_broker_core::{Core, Plugins};
@@ -67,7 +67,7 @@ async fn a_revocation_applies_to_open_handles_and_waiting_polls() {
     let mut poll = Box::pin(group.poll(Poll { wait: LEASE, ..up_to(1) }));
     assert!((&mut poll).now_or_never().is_none());
     let name = own();
-    let revoke = SharedLogs(&core).namespaces().update_policies(name.namespace(), |policies| {
+    let revoke = core.catalog().update_policies(name.namespace(), |policies| {
         policies.auth_policies.namespace_auth.clear();
         Ok(())
     });

@@ -7,15 +7,14 @@
 use crate::connection::{self, Applicant};
 use crate::packet::{Connect, encode};
 use crate::reason::Reason;
-use crate::shard::{Access, Coordinator, Shards, group_link, shard_of};
+use crate::shard::{Access, Coordinator, Shards, shard_of};
 use crate::wire::{Output, Reader, Wire};
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_cluster::ownership::Member;
-use geminga_broker_core::Core;
 use geminga_broker_core::idle::Held;
+use geminga_broker_core::rpc::{Kind, PeerStream};
 use geminga_broker_core::session::Caller;
-use geminga_broker_core::streams::{PeerStream, StreamHandler, StreamService};
+use geminga_broker_core::{Core, Session};
 use geminga_common::names::NamespaceName;
 use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
@@ -24,7 +23,6 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-const HEADER: &[u8] = b"client";
 const HELLO_BYTES_MAX: usize = 1 << 20;
 /// How long the owner may take to read the last packets of a client that has left.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,13 +39,13 @@ struct Hello {
 pub(crate) async fn open(core: &Core, owner: &Member, applicant: &Applicant) -> Option<Wire> {
     let Applicant { connect, access, address } = applicant;
     let hello = Hello {
-        caller: Caller::of(&access.identity),
+        caller: access.identity.to_caller(),
         namespace: access.namespace.clone(),
         address: address.clone(),
         connect: connect.clone(),
     };
     let hello = serde_json::to_vec(&hello).ok()?;
-    let mut stream = core.streams().open(owner, StreamService::MqttClient, HEADER).await.ok()?;
+    let mut stream = core.rpc().relay(Kind::MqttClient, &owner.id).await.ok()?;
     stream.write_all(&[&(hello.len() as u32).to_be_bytes()[..], &hello].concat()).await.ok()?;
     stream.flush().await.ok()?;
     stream.read_u8().await.ok()?;
@@ -103,38 +101,26 @@ async fn copy_to_client(
     }
 }
 
-/// Serves the streams of relayed clients and of group members.
-pub(crate) struct Acceptor(pub(crate) Arc<Shards>);
-
-impl StreamHandler for Acceptor {
-    fn serve(self: Arc<Self>, header: Bytes, mut stream: PeerStream) -> BoxFuture<'static, ()> {
-        if header == group_link::HEADER {
-            return Box::pin(async move { group_link::serve(&self.0, stream).await });
+/// Serves a client that another broker relays.
+pub(crate) fn serve(shards: Arc<Shards>, mut stream: PeerStream) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let limit = shards.deps.core.config().handshake_timeout();
+        if let Ok(Some((shard, applicant))) = timeout(limit, Box::pin(accept(&shards, &mut stream))).await {
+            let mut wire = Wire::new(stream);
+            connection::serve(&shards, &shard, &mut wire, applicant, std::future::pending()).await;
+            wire.close().await;
         }
-        Box::pin(async move {
-            let limit = self.0.deps.core.config().handshake_timeout();
-            if header == HEADER
-                && let Ok(Some((shard, applicant))) = timeout(limit, Box::pin(self.accept(&mut stream))).await
-            {
-                let mut wire = Wire::new(stream);
-                connection::serve(&self.0, &shard, &mut wire, applicant, std::future::pending()).await;
-                wire.close().await;
-            }
-        })
-    }
+    })
 }
 
-impl Acceptor {
-    async fn accept(&self, stream: &mut PeerStream) -> Option<(Held<Coordinator>, Box<Applicant>)> {
-        let length =
-            Some(stream.read_u32().await.ok()? as usize).filter(|length| *length <= HELLO_BYTES_MAX)?;
-        let mut hello = vec![0; length];
-        stream.read_exact(&mut hello).await.ok()?;
-        let Hello { caller, namespace, address, connect } = serde_json::from_slice(&hello).ok()?;
-        let access = Access::new(caller.session(&self.0.deps.core).await.ok()?, namespace).ok()?;
-        let shard = self.0.table.local(&shard_of(&access.namespace, &connect.client_id)).await.ok()?;
-        stream.write_u8(1).await.ok()?;
-        stream.flush().await.ok()?;
-        Some((shard, Box::new(Applicant { connect, access, address })))
-    }
+async fn accept(shards: &Shards, stream: &mut PeerStream) -> Option<(Held<Coordinator>, Box<Applicant>)> {
+    let length = Some(stream.read_u32().await.ok()? as usize).filter(|length| *length <= HELLO_BYTES_MAX)?;
+    let mut hello = vec![0; length];
+    stream.read_exact(&mut hello).await.ok()?;
+    let Hello { caller, namespace, address, connect } = serde_json::from_slice(&hello).ok()?;
+    let access = Access::new(Session::of_caller(&shards.deps.core, caller).await.ok()?, namespace).ok()?;
+    let shard = shards.table.local(&shard_of(&access.namespace, &connect.client_id)).await.ok()?;
+    stream.write_u8(1).await.ok()?;
+    stream.flush().await.ok()?;
+    Some((shard, Box::new(Applicant { connect, access, address })))
 }

@@ -4,12 +4,12 @@ use crate::connection::{self, Applicant};
 use crate::login::Login;
 use crate::packet::{Connect, UserInfo, Version, decode_connect, encode, version_of};
 use crate::reason::Reason;
-use crate::relay::{self, Acceptor};
-use crate::shard::{Access, Coordinator, Shards, shard_of};
+use crate::relay;
+use crate::shard::{Access, Coordinator, Shards, group_link, shard_of};
 use crate::wire::Wire;
 use futures::future::BoxFuture;
 use geminga_broker_core::idle::Held;
-use geminga_broker_core::streams::{StreamHandler, StreamService};
+use geminga_broker_core::rpc::Kind;
 use geminga_broker_core::topic::Client;
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::connections::ConnectionPermit;
@@ -17,7 +17,7 @@ use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::NamespaceName;
 use geminga_common::tls::{PeerCertificate, Stream};
 use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -75,7 +75,6 @@ struct Admitted {
 #[derive(Clone)]
 pub struct MqttServer {
     shards: Arc<Shards>,
-    _acceptor: Arc<Acceptor>,
 }
 
 impl MqttServer {
@@ -83,10 +82,11 @@ impl MqttServer {
     #[must_use]
     pub fn start(core: &Arc<Core>) -> Self {
         let shards = Shards::start(core);
-        let acceptor = Arc::new(Acceptor(shards.clone()));
-        core.streams()
-            .register(StreamService::MqttClient, Arc::downgrade(&acceptor) as Weak<dyn StreamHandler>);
-        Self { shards, _acceptor: acceptor }
+        core.rpc().serve_relays(Kind::MqttClient, &shards, relay::serve);
+        core.rpc().serve_in_tasks(&shards, |shards, _, join: group_link::Join, stream| {
+            group_link::serve(shards, join, stream)
+        });
+        Self { shards }
     }
 
     /// Serves one connection until it ends. Dropping the future counts as a lost connection.
@@ -141,7 +141,7 @@ impl MqttServer {
             .await
             .inspect_err(|error| deps.warn(namespace, error))?;
         let peer: Arc<dyn Client> = Arc::new(Peer { id: core.next_id(), address: address.clone() });
-        let quota = deps.logs.admit(namespace, &peer).await?;
+        let quota = access.identity.admit(namespace.tenant(), &peer).await?;
         if connect.is_id_assigned {
             connect.client_id = self.shards.assign_client_id(namespace);
         }

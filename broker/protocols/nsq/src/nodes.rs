@@ -1,20 +1,17 @@
-//! The NSQ addresses of the brokers. A broker answers a stream of [`StreamService::Nsq`] with its own, as JSON.
+//! The NSQ addresses of the brokers.
 
 use crate::wire::VERSION;
-use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use geminga_broker_cluster::ownership::Member;
 use geminga_broker_cluster::{Addresses, authority};
-use geminga_broker_core::Core;
-use geminga_broker_core::streams::{PeerStream, StreamHandler, StreamService};
+use geminga_broker_core::rpc::{Key, Kind, Message, Opening, Router as _, Sender};
+use geminga_broker_core::{Core, Session};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Clients give up a lookup after about two seconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-const ANSWER_BYTES_MAX: u64 = 4096;
 
 /// A broker, as nsqlookupd describes an nsqd. A port that is not open is 0.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -52,7 +49,10 @@ pub(crate) struct Nodes(Arc<Core>);
 impl Nodes {
     pub(crate) fn start(core: &Arc<Core>) -> Arc<Self> {
         let nodes = Arc::new(Self(core.clone()));
-        core.streams().register(StreamService::Nsq, Arc::<Self>::downgrade(&nodes));
+        core.rpc().serve(core, |core, _, Describe, answer| {
+            answer.send(Node::of(core.addresses()));
+            std::future::ready(Sender::new(drop))
+        });
         nodes
     }
 
@@ -68,18 +68,19 @@ impl Nodes {
     }
 
     async fn ask(&self, member: &Member) -> Option<Node> {
-        let stream = self.0.streams().open(member, StreamService::Nsq, &[]).await.ok()?;
-        let mut answer = Vec::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await.ok()?;
-        serde_json::from_slice(&answer).ok()
+        let session = Session::unauthenticated(self.0.clone(), Arc::default());
+        session.stream(&Key::Broker(member.id.clone()), Describe).await.ok()?.receive().await
     }
 }
 
-impl StreamHandler for Nodes {
-    fn serve(self: Arc<Self>, _: Bytes, mut stream: PeerStream) -> BoxFuture<'static, ()> {
-        let answer = serde_json::json!(Node::of(self.0.addresses())).to_string();
-        Box::pin(async move {
-            let _peer_may_have_left = (stream.write_all(answer.as_bytes()).await, stream.shutdown().await);
-        })
-    }
+/// Asks a broker for its [`Node`].
+#[derive(Serialize, Deserialize)]
+struct Describe;
+
+impl Opening for Describe {
+    const KIND: Kind = Kind::NsqNode;
+    type Command = ();
+    type Notice = Node;
 }
+
+impl Message for Node {}

@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use geminga_broker_auth::AuthError;
 use geminga_broker_catalog::QuotaPolicy;
 use geminga_broker_core::TopicError;
+use geminga_broker_rpc::RouteError;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,17 @@ impl Failure {
 
     pub(crate) fn unreachable(error: impl std::fmt::Display) -> Self {
         Self::temporary(format!("{}: cannot reach the topic's broker: {error}", Code::BROKER_UNREACHABLE))
+    }
+
+    pub(crate) fn of_route(topic: &TopicName, error: RouteError<TopicError>) -> Self {
+        match error {
+            RouteError::NoOwner(error) => Self::of(topic, error),
+            RouteError::Unreachable(error) => Self::unreachable(error),
+        }
+    }
+
+    pub(crate) fn not_ready_in_time(topic: &TopicName) -> Self {
+        Self::temporary(format!("{}: {topic} was not ready in time", Code::TIMED_OUT))
     }
 
     /// Whether another client holds the producer name or the subscription.

@@ -1,25 +1,23 @@
 //! The interface of queues. The protocol must authorize its clients first.
 
-use super::driver;
-use super::state::{Attached, Delivery, Event, Shared, Unconfirmed};
+use super::state::{Attached, Delivery, Event, Pending, State};
 use crate::link::{Call, Command};
 use crate::mailbox::Mailbox;
-use crate::owner::Owners;
+use crate::owner::{Owners, key_of};
 use crate::protocol::Protocol;
 use crate::types::{ConsumerOptions, DeleteIf, QueueError, QueueSpec, Stats};
 use bytes::Bytes;
 use futures::FutureExt as _;
-use geminga_broker_core::Core;
+use geminga_broker_core::rpc::{Channel, Window};
+use geminga_broker_core::{Core, Session};
 use geminga_common::names::TenantName;
-use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
-use tokio_util::sync::DropGuard;
+use tokio::sync::oneshot;
 
 /// The unconfirmed bytes of one handle, and of all handles of a tenant.
 const WINDOW_BYTES: [usize; 2] = [2 << 20, 64 << 20];
@@ -33,7 +31,7 @@ const OTHERS_WAIT: Duration = Duration::from_secs(1);
 /// A broker's access to the queues of one protocol.
 pub struct Queues {
     owners: Arc<Owners>,
-    tenant_windows: Mutex<HashMap<TenantName, Arc<Semaphore>>>,
+    tenant_windows: Mutex<HashMap<TenantName, Arc<Window>>>,
 }
 
 impl Queues {
@@ -49,22 +47,23 @@ impl Queues {
         if tenants.len() == tenants.capacity() {
             tenants.retain(|_, window| Arc::strong_count(window) > 1);
         }
-        let [own, of_tenant] = WINDOW_BYTES.map(|bytes| Arc::new(Semaphore::new(bytes)));
+        let [own, of_tenant] = WINDOW_BYTES.map(|bytes| Arc::new(Window::new(bytes)));
         let windows = [own, tenants.entry(spec.topic.tenant().clone()).or_insert(of_tenant).clone()];
-        let (owners, state, tasks) = (self.owners.clone(), Shared::default(), self.owners.core.tasks());
-        let stop = tasks.token().child_token();
-        let inner = Arc::new(Inner { state: state.clone(), windows, _stop: stop.clone().drop_guard() });
-        tasks.spawn("queue handle", OnFailure::Log, async move {
-            stop.run_until_cancelled(driver::run(&owners, &spec, &state)).await;
-        });
-        QueueHandle { inner, client: 0 }
+        let session = Session::internal(&self.owners.core, spec.topic.namespace());
+        let channel = Channel::new(session, key_of(&spec), State::new(spec, self.owners.clone()));
+        QueueHandle { inner: Arc::new(Inner { channel, windows }), client: 0 }
     }
 }
 
 struct Inner {
-    state: Shared,
-    windows: [Arc<Semaphore>; 2],
-    _stop: DropGuard,
+    channel: Channel<State>,
+    windows: [Arc<Window>; 2],
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.channel.with(|state, requests| requests.end(state, QueueError::Unavailable));
+    }
 }
 
 /// Uses a queue from any broker. Methods wait while the queue moves, and each sees the messages that were published
@@ -100,16 +99,9 @@ impl QueueHandle {
     /// Waits for room in the publish windows, then queues a message. A crash of the queue's broker may store it twice.
     pub async fn publish(&self, payload: Bytes) -> Receipt {
         let size = payload.len() + MESSAGE_OVERHEAD;
-        let take = |nth: usize| {
-            let permit =
-                self.inner.windows[nth].clone().acquire_many_owned(size.min(WINDOW_BYTES[nth]) as u32);
-            tokio::task::unconstrained(permit).map(|it| it.expect("a window is never closed"))
-        };
-        let _window = [take(0).await, take(1).await];
-        let ((reply, result), mut state) = (oneshot::channel(), self.inner.state.lock());
-        let id = state.next_id();
-        state.send(Command::Publish(id), payload.clone());
-        state.unconfirmed.insert(id, Unconfirmed { client: self.client, payload, reply, _window });
+        let take = |nth: usize| tokio::task::unconstrained(self.inner.windows[nth].reserve(size));
+        let (_room, (reply, result)) = ([take(0).await, take(1).await], oneshot::channel());
+        self.inner.channel.push(Pending::Publish { client: self.client, payload, reply, _room });
         Receipt { result, _queue: self.clone() }
     }
 
@@ -118,15 +110,18 @@ impl QueueHandle {
         call: Call,
         consumer: Option<Attached>,
     ) -> (u64, impl Future<Output = Result<(Stats, Option<Delivery>), QueueError>>) {
-        let ((reply, mut answer), mut state) = (oneshot::channel(), self.inner.state.lock());
-        let id = state.next_id();
-        state.consumers.extend(consumer.map(|consumer| (id, consumer)));
-        state.add_call(id, call, reply);
+        let (reply, mut answer) = oneshot::channel();
+        let id = self.inner.channel.with(|state, requests| {
+            let id = requests.next_id();
+            state.consumers.extend(consumer.map(|consumer| (id, consumer)));
+            state.add_call(requests, id, Pending::Call(call, reply));
+            id
+        });
         let answer = async move {
             if let Ok(answer) = tokio::time::timeout(OTHERS_WAIT, &mut answer).await {
                 return answer;
             }
-            self.inner.state.lock().overtake_others(id, self.client);
+            self.inner.channel.with(|state, requests| state.overtake_others(requests, id, self.client));
             answer.await
         };
         (id, answer.map(|answer| answer.unwrap_or(Err(QueueError::Unavailable))))
@@ -177,9 +172,7 @@ impl QueueHandle {
 
     /// Starts the queue again whenever it stops, for as long as the handle exists, so that its timers run.
     pub fn keep_loaded(&self) {
-        let mut state = self.inner.state.lock();
-        state.keeps_loaded = true;
-        state.next_id();
+        self.inner.channel.with(|state, _| state.keeps_loaded = true);
     }
 }
 
@@ -198,20 +191,19 @@ impl Consumer {
 
     /// Allows more deliveries. Return the size of each payload as `bytes` once it has left memory.
     pub fn credit(&self, messages: u32, bytes: usize) {
-        let (mut state, bytes) = (self.queue.inner.state.lock(), bytes as i64);
-        let Some(consumer) = state.consumers.get_mut(&self.id) else { return };
-        consumer.options.credit = consumer.options.credit.saturating_add(messages);
-        consumer.bytes += bytes;
-        state.send(Command::Credit { consumer: self.id, messages, bytes }, Bytes::new());
+        let bytes = bytes as i64;
+        self.queue.inner.channel.with(|state, requests| {
+            let Some(consumer) = state.consumers.get_mut(&self.id) else { return };
+            consumer.options.credit = consumer.options.credit.saturating_add(messages);
+            consumer.bytes += bytes;
+            requests.send(Command::Credit { consumer: self.id, messages, bytes }.into());
+        });
     }
 }
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        let mut state = self.queue.inner.state.lock();
-        state.send(Command::Cancel(self.id), Bytes::new());
-        state.calls.remove(&self.id);
-        state.consumers.remove(&self.id);
+        self.queue.inner.channel.with(|state, requests| state.cancel(requests, self.id));
     }
 }
 

@@ -1,7 +1,5 @@
-//! The use of a queue from any broker: `handle` is the interface, `state` has what must survive a reconnection,
-//! and `driver` keeps the link to the queue.
+//! The use of a queue from any broker: `handle` is the interface, and `state` has what must survive a move.
 
-mod driver;
 mod handle;
 mod state;
 

@@ -1,20 +1,28 @@
-//! The unanswered requests and the consumers of a handle. They are sent again on each new link.
+//! The consumers of a handle, and the order of its calls and messages.
 
-use crate::link::{Call, Command, Delivered, Notice, Sink};
+use crate::link::{Call, Command, Delivered, Notice, Open};
 use crate::mailbox::Mailbox;
-use crate::types::{ConsumerOptions, Outcome, QueueError, Stats};
+use crate::owner::Owners;
+use crate::types::{ConsumerOptions, Outcome, QueueError, QueueSpec, Stats};
 use bytes::Bytes;
-use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use geminga_broker_core::rpc::{Client, Requests, Room, RouteError, Sender, WithBody};
+use geminga_broker_core::{Session, TopicError};
+use geminga_common::retry::Backoff;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The time after which a queue that must stay loaded is loaded again.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) type Reply<T> = oneshot::Sender<Result<T, QueueError>>;
 
 /// The right to settle one delivery. Dropping it returns the message to the queue. After the queue has moved it has
 /// no effect, because the message is then delivered again.
 pub struct Token {
-    link: Sink<Command>,
+    link: Sender<WithBody<Command>>,
     index: u64,
     outcome: Outcome,
 }
@@ -33,7 +41,7 @@ impl Token {
 
 impl Drop for Token {
     fn drop(&mut self) {
-        (self.link)(Command::Settle(self.index, self.outcome), Bytes::new());
+        self.link.send(Command::Settle(self.index, self.outcome).into());
     }
 }
 
@@ -57,18 +65,9 @@ pub enum Event {
     Cancelled,
 }
 
-pub(super) struct Unconfirmed {
-    pub(super) client: u64,
-    pub(super) payload: Bytes,
-    pub(super) reply: Reply<()>,
-    pub(super) _window: [OwnedSemaphorePermit; 2],
-}
-
-pub(super) struct PendingCall {
-    call: Call,
-    reply: Reply<(Stats, Option<Delivery>)>,
-    /// The call is sent when the messages with lower ids than this are confirmed.
-    barrier: u64,
+pub(super) enum Pending {
+    Publish { client: u64, payload: Bytes, reply: Reply<()>, _room: [Room; 2] },
+    Call(Call, Reply<(Stats, Option<Delivery>)>),
 }
 
 pub(super) struct Attached {
@@ -79,98 +78,117 @@ pub(super) struct Attached {
     pub(super) key: u64,
 }
 
-#[derive(Default)]
 pub(super) struct State {
-    pub(super) unconfirmed: BTreeMap<u64, Unconfirmed>,
-    pub(super) calls: BTreeMap<u64, PendingCall>,
+    spec: QueueSpec,
     pub(super) consumers: BTreeMap<u64, Attached>,
-    /// Notified when a link is needed.
-    pub(super) demand: Arc<Notify>,
-    pub(super) link: Option<Sink<Command>>,
     /// A link is needed even without requests.
     pub(super) keeps_loaded: bool,
-    /// The barriers and ids of the calls that were not sent on this link.
-    unsent: BTreeSet<(u64, u64)>,
-    last_id: u64,
+    /// Calls by barrier and id. Each is sent when the messages with lower ids than its barrier are confirmed.
+    held: BTreeMap<(u64, u64), Pending>,
+    /// Keeps a local queue's unread inputs, which may hold this channel's sender, from being dropped under its lock.
+    _owners: Arc<Owners>,
 }
 
-pub(super) type Shared = Arc<Mutex<State>>;
-
 impl State {
-    pub(super) fn next_id(&mut self) -> u64 {
-        self.last_id += 1;
-        if self.link.is_none() {
-            self.demand.notify_one();
-        }
-        self.last_id
-    }
-
-    pub(super) fn send(&self, command: Command, payload: Bytes) {
-        if let Some(link) = &self.link {
-            link(command, payload);
-        }
+    pub(super) fn new(spec: QueueSpec, _owners: Arc<Owners>) -> Self {
+        Self { spec, consumers: BTreeMap::new(), keeps_loaded: false, held: BTreeMap::new(), _owners }
     }
 
     /// A call waits for the earlier messages of the handle, so that it sees them.
-    pub(super) fn add_call(&mut self, id: u64, call: Call, reply: Reply<(Stats, Option<Delivery>)>) {
-        self.calls.insert(id, PendingCall { call, reply, barrier: id });
-        self.unsent.insert((id, id));
-        self.send_calls();
+    pub(super) fn add_call(&mut self, requests: &mut Requests<Self>, id: u64, call: Pending) {
+        self.held.insert((id, id), call);
+        self.send_calls(requests);
     }
 
     /// Lets a call wait only for the earlier messages of its own client.
-    pub(super) fn overtake_others(&mut self, id: u64, client: u64) {
-        let Some(call) = self.calls.get_mut(&id) else { return };
-        let own = self.unconfirmed.range(..id).rfind(|(_, it)| it.client == client);
-        call.barrier = own.map_or(0, |(id, _)| id + 1);
-        if self.unsent.remove(&(id, id)) {
-            self.unsent.insert((call.barrier, id));
-            self.send_calls();
+    pub(super) fn overtake_others(&mut self, requests: &mut Requests<Self>, id: u64, own: u64) {
+        let Some(call) = self.held.remove(&(id, id)) else { return };
+        let is_own = |it: &Pending| matches!(it, Pending::Publish { client, .. } if *client == own);
+        let barrier = requests.iter().rfind(|(at, it)| *at < id && is_own(it)).map_or(0, |(at, _)| at + 1);
+        self.held.insert((barrier, id), call);
+        self.send_calls(requests);
+    }
+
+    fn send_calls(&mut self, requests: &mut Requests<Self>) {
+        if self.held.is_empty() {
+            return;
+        }
+        let oldest =
+            requests.iter().find(|it| matches!(it.1, Pending::Publish { .. })).map_or(u64::MAX, |it| it.0);
+        while let Some(first) = self.held.first_entry().filter(|it| it.key().0 <= oldest) {
+            let ((_, id), call) = first.remove_entry();
+            requests.insert(self, id, call);
         }
     }
 
-    fn send_calls(&mut self) {
-        let oldest = self.unconfirmed.keys().next().copied().unwrap_or(u64::MAX);
-        while let Some(&(_, id)) = self.unsent.first().filter(|(barrier, _)| *barrier <= oldest) {
-            self.unsent.pop_first();
-            if let Some(pending) = self.calls.get(&id) {
-                self.send(Command::Call(id, pending.call), Bytes::new());
-            }
+    pub(super) fn cancel(&mut self, requests: &mut Requests<Self>, consumer: u64) {
+        requests.send(Command::Cancel(consumer).into());
+        requests.remove(consumer);
+        self.held.retain(|(_, id), _| *id != consumer);
+        self.consumers.remove(&consumer);
+    }
+}
+
+impl Client for State {
+    type Router = Session;
+    type Open = Open;
+    type Request = Pending;
+    type Error = QueueError;
+
+    const BACKOFF: Backoff = Backoff::new(RETRY_INTERVAL, RETRY_INTERVAL);
+
+    fn opening(&self) -> Open {
+        Open(self.spec.clone())
+    }
+
+    fn command(&mut self, id: u64, request: &mut Pending) -> Result<WithBody<Command>, QueueError> {
+        Ok(match request {
+            Pending::Publish { payload, .. } => WithBody(Command::Publish(id), payload.clone()),
+            Pending::Call(call, _) => Command::Call(id, *call).into(),
+        })
+    }
+
+    fn fail(&self, request: Pending, error: QueueError) {
+        match request {
+            Pending::Publish { reply, .. } => drop(reply.send(Err(error))),
+            Pending::Call(_, reply) => drop(reply.send(Err(error))),
         }
     }
 
-    pub(super) fn connected(&mut self, link: Sink<Command>) {
-        self.calls.retain(|_, it| !it.reply.is_closed());
-        for (id, it) in self.consumers.iter().filter(|(id, _)| !self.calls.contains_key(id)) {
-            link(Command::Call(*id, Call::Consume(it.options, it.bytes)), Bytes::new());
-        }
-        self.unconfirmed.iter().for_each(|(id, it)| link(Command::Publish(*id), it.payload.clone()));
-        self.link = Some(link);
-        self.unsent = self.calls.iter().map(|(id, it)| (it.barrier, *id)).collect();
-        self.send_calls();
+    fn error(&self, error: RouteError<TopicError>) -> QueueError {
+        TopicError::from(error).into()
     }
 
-    /// Fails everything that is pending, unless another attempt may succeed.
-    pub(super) fn disconnected(&mut self, error: &QueueError) {
-        self.link = None;
+    fn connected(&mut self, requests: &mut Requests<Self>) {
+        let is_new = |id: u64| requests.contains(id) || self.held.keys().any(|it| it.1 == id);
+        for (id, it) in self.consumers.iter().filter(|(id, _)| !is_new(**id)) {
+            requests.send(Command::Call(*id, Call::Consume(it.options, it.bytes)).into());
+        }
+        let is_wanted = |it: &Pending| !matches!(it, Pending::Call(_, reply) if reply.is_closed());
+        self.held.retain(|_, it| is_wanted(it));
+        requests.resend(self, is_wanted);
+    }
+
+    fn disconnected(&mut self, _: &mut Requests<Self>, error: &QueueError) -> bool {
         if *error != QueueError::Unavailable {
-            std::mem::take(&mut self.unconfirmed)
-                .into_values()
-                .for_each(|it| drop(it.reply.send(Err(error.clone()))));
-            std::mem::take(&mut self.calls)
-                .into_values()
-                .for_each(|it| drop(it.reply.send(Err(error.clone()))));
+            std::mem::take(&mut self.held).into_values().for_each(|it| self.fail(it, error.clone()));
             std::mem::take(&mut self.consumers)
                 .into_values()
                 .for_each(|it| it.inbox.put((it.key, Event::Cancelled)));
-        } else if !(self.unconfirmed.is_empty() && self.calls.is_empty() && self.consumers.is_empty()) {
-            self.demand.notify_one();
+        }
+        *error == QueueError::Unavailable
+    }
+
+    fn standing(&self) -> Option<Duration> {
+        if self.consumers.is_empty() {
+            self.keeps_loaded.then_some(RELOAD_INTERVAL)
+        } else {
+            Some(Duration::ZERO)
         }
     }
 
-    /// Fails when the link is closed.
-    pub(super) fn receive(&mut self, notice: Notice, payload: Bytes) -> Result<(), QueueError> {
-        let link = self.link.as_ref().ok_or(QueueError::Unavailable)?;
+    fn receive(&mut self, requests: &mut Requests<Self>, notice: WithBody<Notice>) -> Result<(), QueueError> {
+        let (WithBody(notice, payload), link) = (notice, requests.sender().ok_or(QueueError::Unavailable)?);
         let deliver = |Delivered { index, redelivered, count }| Delivery {
             payload,
             redelivered,
@@ -179,12 +197,14 @@ impl State {
         };
         match notice {
             Notice::Confirm(id, result) => {
-                let _may_be_unwanted = self.unconfirmed.remove(&id).map(|it| it.reply.send(result));
-                self.send_calls();
+                if let Some(Pending::Publish { reply, .. }) = requests.remove(id) {
+                    let _may_be_unwanted = reply.send(result);
+                }
+                self.send_calls(requests);
             }
             Notice::Answer(id, answer) => {
                 let answer = answer.map(|(stats, delivered)| (stats, delivered.map(deliver)));
-                if let Some(PendingCall { reply, .. }) = self.calls.remove(&id) {
+                if let Some(Pending::Call(_, reply)) = requests.remove(id) {
                     let _may_be_unwanted = reply.send(answer);
                 } else if answer.is_err()
                     && let Some(consumer) = self.consumers.remove(&id)

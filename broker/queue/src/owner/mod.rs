@@ -18,5 +18,5 @@ mod store;
 mod task;
 mod writer;
 
-pub(crate) use placement::remote_owner;
+pub(crate) use placement::key_of;
 pub(crate) use registry::Owners;

@@ -1,17 +1,15 @@
 //! The broker on which a queue runs.
 
 use crate::types::{QueueError, QueueSpec};
-use geminga_broker_cluster::ownership::Member;
-use geminga_broker_core::Core;
-use geminga_broker_core::session::SharedLogs;
+use geminga_broker_core::rpc::{Key, Router as _};
+use geminga_broker_core::{Core, Session};
 use std::sync::Arc;
 
 /// Returns `None` for this broker.
-pub(crate) async fn remote_owner(core: &Arc<Core>, spec: &QueueSpec) -> Result<Option<Member>, QueueError> {
-    if !spec.durable
-        && let Some(home) = core.peers().all().iter().find(|peer| peer.process == spec.home)
-    {
-        return Ok((!core.streams().is_local(&home.member)).then(|| home.member.clone()));
-    }
-    Ok(Box::pin(SharedLogs(core).remote_owner(&spec.topic)).await?)
+pub(crate) async fn remote_owner(core: &Arc<Core>, spec: &QueueSpec) -> Result<Option<String>, QueueError> {
+    Ok(Session::internal(core, spec.topic.namespace()).remote_owner(&key_of(spec)).await?)
+}
+
+pub(crate) fn key_of(spec: &QueueSpec) -> Key {
+    if spec.durable { Key::Topic(spec.topic.clone()) } else { Key::Home(spec.home, spec.topic.clone()) }
 }

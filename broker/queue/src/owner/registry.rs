@@ -8,16 +8,14 @@ use super::placement::remote_owner;
 use super::store::Store;
 use super::task::{Idle, Input, Links, Task};
 use super::writer::Writer;
-use crate::link::{Command, Notice, Sink, decode, remote_sink};
+use crate::link::{Command, Notice, Open, Sink};
 use crate::mailbox::Mailbox;
 use crate::protocol::Protocol;
 use crate::types::{QueueError, QueueSpec};
 use bytes::Bytes;
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
-use geminga_broker_core::Core;
-use geminga_broker_core::session::SharedLogs;
-use geminga_broker_core::streams::{PeerStream, StreamHandler, StreamService, frames};
+use geminga_broker_core::rpc::{Sender, WithBody};
+use geminga_broker_core::{Core, Session};
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -33,34 +31,19 @@ pub(crate) struct Owners {
     running: Mutex<HashMap<u64, Mailbox<Input>>>,
 }
 
-/// A handle's link to a queue. Dropping it cancels the link's consumers and requeues its messages.
-pub(crate) struct Attachment {
-    inputs: Mailbox<Input>,
-    link: u64,
-}
-
-impl Attachment {
-    pub(crate) fn sink(&self) -> Sink<Command> {
-        let (inputs, link) = (self.inputs.clone(), self.link);
-        Arc::new(move |command, payload| inputs.put(Input::Command(link, command, payload)))
-    }
-}
-
-impl Drop for Attachment {
-    fn drop(&mut self) {
-        self.inputs.put(Input::Detach(self.link));
-    }
-}
-
 impl Owners {
     pub(crate) fn start(core: &Arc<Core>, protocol: Weak<dyn Protocol>) -> Arc<Self> {
         let memory = MemoryLimits::new();
         let owners = Arc::new(Self { core: core.clone(), protocol, memory, running: Mutex::default() });
-        core.streams().register(StreamService::Queue, Arc::<Self>::downgrade(&owners));
+        core.rpc().serve(&owners, |owners, _, Open(spec), notices| {
+            let notices = Arc::new(move |notice, payload| notices.send(WithBody(notice, payload)));
+            std::future::ready(owners.attach(&spec, notices))
+        });
         owners
     }
 
-    pub(crate) fn attach(self: &Arc<Self>, spec: &QueueSpec, notices: Sink<Notice>) -> Attachment {
+    /// The end of a link cancels its consumers and requeues its messages.
+    fn attach(self: &Arc<Self>, spec: &QueueSpec, notices: Sink<Notice>) -> Sender<WithBody<Command>> {
         let (link, mut running) = (self.core.next_id(), self.running.lock());
         let inputs = running.entry(spec.id).or_insert_with(|| {
             let (inputs, stop) = (Mailbox::default(), self.core.tasks().token().child_token());
@@ -69,7 +52,11 @@ impl Owners {
             inputs
         });
         inputs.put(Input::Attach(link, notices));
-        Attachment { inputs: inputs.clone(), link }
+        let inputs = inputs.clone();
+        Sender::new(move |command| match command {
+            Some(WithBody(command, payload)) => inputs.put(Input::Command(link, command, payload)),
+            None => inputs.put(Input::Detach(link)),
+        })
     }
 
     async fn run(self: Arc<Self>, spec: QueueSpec, inputs: Mailbox<Input>) {
@@ -111,7 +98,8 @@ impl Owners {
         links: &mut Links,
         idle: &Idle,
     ) -> Result<(), QueueError> {
-        let mut changed = pin!(SharedLogs(&self.core).changed_since(&spec.topic, idle.end));
+        let session = Session::internal(&self.core, spec.topic.namespace());
+        let mut changed = pin!(session.changed_since(&spec.topic, idle.end));
         loop {
             let batch = tokio::select! {
                 batch = inputs.take_all() => batch,
@@ -157,19 +145,5 @@ impl Owners {
         // Handles send unconfirmed messages again, so they must first get the confirms that are still to come.
         writer.close().await;
         result
-    }
-}
-
-impl StreamHandler for Owners {
-    fn serve(self: Arc<Self>, header: Bytes, stream: PeerStream) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let Ok(spec) = serde_json::from_slice(&header) else { return };
-            let (sender, mut reader) = frames(self.core.tasks(), stream);
-            let attachment = self.attach(&spec, remote_sink(sender));
-            let commands = attachment.sink();
-            while let Some((command, payload)) = reader.next().await.and_then(decode) {
-                commands(command, payload);
-            }
-        })
     }
 }

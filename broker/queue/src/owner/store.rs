@@ -4,7 +4,7 @@ use crate::protocol::Protocol;
 use crate::types::{QueueError, QueueSpec};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_broker_core::session::{SharedLog, SharedLogs};
+use geminga_broker_core::session::{Session, SharedLog};
 use geminga_broker_core::topic::{AckedId, Client, CursorStatus, LogReader, QueueCursor, QueueReporter};
 use geminga_broker_core::{Core, Reply, TopicError};
 use geminga_common::ids::Position;
@@ -75,8 +75,9 @@ pub(super) struct Store {
 
 impl Store {
     pub(super) async fn open(core: &Arc<Core>, spec: &QueueSpec) -> Result<(SharedLog, Self), TopicError> {
-        let (log, is_new) =
-            SharedLogs(core).open_or_create(&spec.topic, Arc::new(QueueClient(core.next_id()))).await?;
+        let (log, is_new) = Session::internal(core, spec.topic.namespace())
+            .open_or_create_log(&spec.topic, Arc::new(QueueClient(core.next_id())))
+            .await?;
         // A partition belongs to its partitioned topic, and its rows may belong to MQTT.
         let is_own_topic = spec.topic.partition_index().is_none() && {
             let (state, rows) = log.state().await?;

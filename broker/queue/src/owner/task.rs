@@ -9,7 +9,6 @@ use crate::mailbox::Mailbox;
 use crate::types::{DeleteIf, Overflow, QueueError, QueueSpec};
 use bytes::Bytes;
 use futures::future::OptionFuture;
-use geminga_broker_core::session::SharedLogs;
 use geminga_common::clock::Mono;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -237,8 +236,7 @@ impl<'a> Task<'a> {
         let backlog = &mut self.dispatch.backlog;
         backlog.shrink();
         if self.links.is_empty() {
-            let has_namespace =
-                SharedLogs(self.dispatch.core).namespaces().policies(self.spec.topic.namespace()).is_some();
+            let has_namespace = self.dispatch.core.catalog().policies(self.spec.topic.namespace()).is_some();
             // A queue in memory cannot be loaded again, so it stays while its declaration is unknown.
             let is_kept =
                 backlog.protocol.is_declared(self.spec).await.unwrap_or(!self.spec.durable && has_namespace);

@@ -12,7 +12,9 @@ use geminga_bookie_client::in_memory_bookies::MemoryBookies;
 use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
-use geminga_broker_cluster::{LinkError, Peer, PeerLink};
+use geminga_broker_cluster::Peer;
+use geminga_broker_cluster::placement::requests::Request;
+use geminga_broker_rpc::{CallError, Format, PeerLink, Service};
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
@@ -111,21 +113,23 @@ impl MetadataStore for Process {
 impl PeerLink for Process {
     fn call<'a>(
         &'a self,
+        service: Service,
         address: &'a str,
         request: Bytes,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<Bytes, LinkError>> {
+    ) -> BoxFuture<'a, Result<Bytes, CallError>> {
         // Pings and load reports are periodic, and would shift the number of every other step.
-        let is_counted = !request.starts_with(b"\"Ping") && !request.starts_with(b"{\"Load");
+        let is_counted =
+            !matches!(Format::default().decode(request.clone()), Some((Request::Ping | Request::Load(_), _)));
         let deliver = async move {
             let target = self.network.upgrade().and_then(|network| network.lock().get(address).cloned());
             let running = target.filter(|(_, process)| !process.has_crashed());
-            let core = running.and_then(|(core, _)| core.upgrade()).ok_or(LinkError::Refused)?;
-            let response = tokio::time::timeout(timeout, core.handle_peer_request(request)).await;
-            response.map_err(|_| LinkError::Failed("timed out".to_owned()))
+            let core = running.and_then(|(core, _)| core.upgrade()).ok_or(CallError::Refused)?;
+            let response = tokio::time::timeout(timeout, core.rpc().answer(service, request)).await;
+            response.ok().flatten().ok_or_else(|| CallError::NoAnswer("timed out".to_owned()))
         };
         self.step(is_counted, deliver)
-            .map(|result| result.unwrap_or(Err(LinkError::Failed("lost".to_owned()))))
+            .map(|result| result.unwrap_or(Err(CallError::NoAnswer("lost".to_owned()))))
             .boxed()
     }
 }

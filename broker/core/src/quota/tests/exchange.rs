@@ -2,23 +2,16 @@
 
 use super::*;
 use crate::quota_exchange::QuotaExchange;
-use futures::future::BoxFuture;
-use geminga_broker_cluster::{LinkError, Peer, PeerLink};
+use geminga_broker_cluster::Peer;
+use geminga_broker_rpc::{CallError, PeerLink, Rpc, Service, Transfer};
 use geminga_common::metadata::{Op, Txn};
-use std::sync::OnceLock;
 
 /// A link to one other broker.
-#[derive(Default)]
-struct DirectLink(OnceLock<Arc<QuotaExchange>>);
+struct DirectLink(Arc<Rpc>);
 
 impl PeerLink for DirectLink {
-    fn call<'a>(
-        &'a self,
-        _: &'a str,
-        request: Bytes,
-        _: Duration,
-    ) -> BoxFuture<'a, Result<Bytes, LinkError>> {
-        Box::pin(async move { self.0.get().and_then(|peer| peer.answer(&request)).ok_or(LinkError::Refused) })
+    fn call<'a>(&'a self, service: Service, _: &'a str, request: Bytes, _: Duration) -> Transfer<'a, Bytes> {
+        Box::pin(async move { self.0.answer(service, request).await.ok_or(CallError::Refused) })
     }
 }
 
@@ -45,9 +38,10 @@ async fn two_brokers(quota: TenantQuota) -> ([Broker; 2], TopicName) {
         cluster.metadata.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
     }
     until(async || brokers.iter().all(|broker| broker.server.core.peers().all().len() == 2)).await;
-    let links = [(); 2].map(|()| Arc::new(DirectLink::default()));
     for (index, broker) in brokers.iter().enumerate() {
-        links[1 - index].0.get_or_init(|| QuotaExchange::start(&broker.server.core, links[index].clone()));
+        let link = DirectLink(brokers[1 - index].server.core.rpc().clone());
+        broker.server.core.rpc().link.get_or_init(|| Arc::new(link));
+        QuotaExchange::start(&broker.server.core);
     }
     (brokers, other)
 }

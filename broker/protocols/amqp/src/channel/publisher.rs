@@ -8,7 +8,6 @@ use crate::format::Message;
 use crate::topology::{QueueEntry, route};
 use crate::wire::{Envelope, Property};
 use bytes::Bytes;
-use geminga_broker_core::session::SharedLogs;
 use geminga_common::metadata::cluster_level::Level;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -25,7 +24,7 @@ fn hide_bcc(cx: &Context<'_>, message: &Message<'_>, keys: &[u8]) -> Bytes {
     let mut properties = message.parsed_properties();
     let headers = properties.headers().without(&["BCC"]);
     properties.set(Property::Headers, Some(&headers));
-    let bcc = SharedLogs(cx.core).has_level(Level::EXTENDED_STATE).then_some(keys);
+    let bcc = cx.core.has_level(Level::EXTENDED_STATE).then_some(keys);
     Message { bcc, properties: &properties.encode(), ..*message }.encode()
 }
 

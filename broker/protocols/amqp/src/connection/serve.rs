@@ -15,7 +15,6 @@ use amq_protocol::protocol::connection::{AMQPMethod, CloseOk, OpenOk, UpdateSecr
 use bytes::Buf as _;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
-use geminga_broker_core::session::SharedLogs;
 use geminga_broker_core::topic::Client;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::metadata::cluster_level::Level;
@@ -126,10 +125,10 @@ async fn admit(
     };
     let mut access = Access::new(login.watched.session().clone(), namespace.clone(), login.user.clone());
     access.refresh()?;
-    SharedLogs(core).namespaces().live_policies(&namespace).map_err(|_| missing())?;
+    core.catalog().live_policies(&namespace).map_err(|_| missing())?;
     core.require_level(Level::QUEUES, "the AMQP protocol").await?;
     let peer: Arc<dyn Client> = Arc::new(Peer(core.next_id(), address.to_owned()));
-    let quota = SharedLogs(core).admit(namespace.tenant(), &peer).await?;
+    let quota = login.watched.session().admit(namespace.tenant(), &peer).await?;
     Ok((namespace, access, quota))
 }
 

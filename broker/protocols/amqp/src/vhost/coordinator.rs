@@ -1,13 +1,13 @@
 //! The task that owns the topology of a virtual host: it stores changes, sends them to followers, and grants leases.
 
 use super::lifetime::{deleted, is_absent};
-use super::link::{Hello, LEASE, ToCoordinator, ToFollower, send, shard_of};
+use super::link::{Hello, LEASE, ToCoordinator, ToFollower, shard_of};
 use crate::error::Exception;
 use crate::topology::{Change, Request, Row, Topology, plan};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use geminga_broker_core::rpc::{Sender, Stream};
 use geminga_broker_core::state_table::{Coordinator, Idle, Shard, StateTable};
-use geminga_broker_core::streams::{FrameSender, PeerStream, StreamHandler, frames};
 use geminga_broker_core::table::{Rows, Table};
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::clock::Mono;
@@ -30,7 +30,7 @@ const FENCE_KEY: Bytes = Bytes::from_static(b"-");
 
 struct Event {
     process: u64,
-    sender: FrameSender,
+    sender: Sender<ToFollower>,
     /// `None` when the stream opens.
     message: Option<ToCoordinator>,
 }
@@ -72,20 +72,25 @@ impl Coordinators {
         Self { core: core.clone(), table }
     }
 
-    async fn forward(&self, header: &[u8], stream: PeerStream) -> Option<()> {
-        let Hello { namespace, process } = serde_json::from_slice(header).ok()?;
+    pub(super) async fn forward(
+        self: Arc<Self>,
+        hello: Hello,
+        mut stream: Stream<ToFollower, ToCoordinator>,
+    ) -> Option<()> {
+        let Hello { namespace, process } = hello;
         let loaded = self.table.local(&shard_of(&namespace)).await;
         let mailbox = loaded
             .inspect_err(|error| tracing::debug!(%namespace, %error, "cannot load the AMQP topology"))
             .ok()?;
-        let ((sender, mut reader), mut message) = (frames(self.core.tasks(), stream), None);
+        let (sender, mut message) = (stream.sender.clone(), None);
         while mailbox.events.send(Event { process, sender: sender.clone(), message }).await.is_ok() {
-            let frame = tokio::select! {
-                frame = reader.next() => frame,
+            message = tokio::select! {
+                next = stream.receive() => next,
                 () = mailbox.events.closed() => None,
             };
-            let Some(next) = frame.and_then(|frame| serde_json::from_slice(&frame).ok()) else { break };
-            message = Some(next);
+            if message.is_none() {
+                break;
+            }
         }
         sender.close();
         // This only wakes the task, which ignores the events of closed streams.
@@ -93,15 +98,9 @@ impl Coordinators {
     }
 }
 
-impl StreamHandler for Coordinators {
-    fn serve(self: Arc<Self>, header: Bytes, stream: PeerStream) -> BoxFuture<'static, ()> {
-        Box::pin(async move { self.forward(&header, stream).await.unwrap_or_default() })
-    }
-}
-
 #[derive(Default)]
 struct Follower {
-    sender: Option<FrameSender>,
+    sender: Option<Sender<ToFollower>>,
     applied: u64,
     lease_until: Mono,
     /// When the follower is removed, unless it is seen again.
@@ -118,7 +117,7 @@ struct Task {
     /// Applied to `topology`, and not yet stored.
     changes: Vec<Change>,
     /// Each answer waits until its version is settled. Followers limit their requests in flight.
-    answers: VecDeque<(u64, FrameSender, Result<(), Exception>)>,
+    answers: VecDeque<(u64, Sender<ToFollower>, Result<(), Exception>)>,
 }
 
 impl Task {
@@ -179,7 +178,7 @@ impl Task {
     fn has_timers(&self) -> bool {
         !self.is_settled
             || !self.answers.is_empty()
-            || self.followers.values().any(|it| it.sender.as_ref().is_none_or(FrameSender::is_closed))
+            || self.followers.values().any(|it| it.sender.as_ref().is_none_or(Sender::is_closed))
     }
 
     /// Removes the declarations of a deleted namespace. With durable queues at stake, the cache is not proof enough.
@@ -198,7 +197,7 @@ impl Task {
             follower.remove_at = self.core.clock().mono() + ABSENCE_MAX;
             match message {
                 None => {
-                    follower.sender.replace(sender.clone()).inspect(FrameSender::close);
+                    follower.sender.replace(sender.clone()).inspect(Sender::close);
                     self.change(Change::Add(Row::Follower(process)));
                     joined.push(sender);
                 }
@@ -221,8 +220,8 @@ impl Task {
             let changes = ToFollower::Changes(self.version, std::mem::take(&mut self.changes));
             self.broadcast(&changes);
         }
-        joined.iter().for_each(|it| send(it, &ToFollower::Snapshot(self.version, self.topology.snapshot())));
-        renewed.iter().for_each(|it| send(it, &ToFollower::Lease));
+        joined.iter().for_each(|it| it.send(ToFollower::Snapshot(self.version, self.topology.snapshot())));
+        renewed.iter().for_each(|it| it.send(ToFollower::Lease));
         self.answers.extend(answers.into_iter().map(|(sender, result)| (self.version, sender, result)));
         self.settle();
         Ok(())
@@ -245,7 +244,10 @@ impl Task {
     }
 
     fn broadcast(&self, message: &ToFollower) {
-        self.followers.values().filter_map(|it| it.sender.as_ref()).for_each(|sender| send(sender, message));
+        self.followers
+            .values()
+            .filter_map(|it| it.sender.as_ref())
+            .for_each(|sender| sender.send(message.clone()));
     }
 
     fn remove_absent(&mut self) {
@@ -284,7 +286,7 @@ impl Task {
             self.broadcast(&ToFollower::Settled);
         }
         while let Some((_, sender, result)) = self.answers.pop_front_if(|answer| answer.0 <= settled) {
-            send(&sender, &ToFollower::Answer(result));
+            sender.send(ToFollower::Answer(result));
         }
     }
 }

@@ -1,118 +1,111 @@
-//! Keeps a replica connected to its coordinator, on whichever broker that runs.
+//! Applies the coordinator's messages to this broker's copy of a topology, and renews its lease.
 
-use super::coordinator::Coordinators;
-use super::link::{Hello, LEASE, ToCoordinator, ToFollower, send, shard_of};
-use super::replica::{Call, REQUESTS_MAX, Replica};
-use geminga_broker_core::TopicError;
-use geminga_broker_core::streams::{FrameReader, FrameSender, StreamService, frames};
-use geminga_common::clock::Mono;
-use std::collections::VecDeque;
+use super::link::{Hello, LEASE, ToCoordinator, ToFollower};
+use crate::error::Exception;
+use crate::topology::{Request, Topology};
+use geminga_broker_core::rpc::{CancellationToken, Client, Requests, Room, RouteError};
+use geminga_broker_core::{Session, TopicError};
+use geminga_common::clock::{Clock, Mono};
+use parking_lot::RwLock;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, oneshot};
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-
-pub(super) struct Follower<'a> {
-    coordinators: &'a Coordinators,
-    replica: &'a Replica,
-    calls: mpsc::Receiver<Call>,
-    unanswered: VecDeque<Call>,
-    /// When the unanswered request for a lease was sent.
-    renewing_since: Option<Mono>,
+pub(super) struct State {
+    pub(super) topology: Topology,
+    pub(super) lease_until: Mono,
+    /// Whether all other brokers are known to have this topology too.
+    pub(super) is_settled: bool,
 }
 
-impl<'a> Follower<'a> {
-    pub(super) fn new(
-        coordinators: &'a Coordinators,
-        replica: &'a Replica,
-        calls: mpsc::Receiver<Call>,
-    ) -> Self {
-        Self { coordinators, replica, calls, unanswered: VecDeque::new(), renewing_since: None }
-    }
+pub(super) struct Shared {
+    /// Must not be held while the follower's channel is used.
+    pub(super) state: RwLock<State>,
+    pub(super) got_lease: Notify,
+    /// Notified when the topology has changed.
+    pub(super) changed: Notify,
+    pub(super) ended: CancellationToken,
+    pub(super) clock: Arc<dyn Clock>,
+}
 
-    /// Returns when the namespace no longer exists.
-    pub(super) async fn run(mut self, hello: Hello) {
-        loop {
-            match self.connect(&hello).await {
-                Ok((sender, reader)) => self.follow(&sender, reader).await.unwrap_or_default(),
-                Err(TopicError::NamespaceNotFound(_)) => return,
-                Err(error) => {
-                    tracing::debug!(namespace = %hello.namespace, %error, "cannot reach the AMQP topology")
-                }
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+pub(super) struct Follower {
+    pub(super) hello: Hello,
+    pub(super) shared: Arc<Shared>,
+    /// When the unanswered request for a lease was sent.
+    pub(super) renewing_since: Option<Mono>,
+    pub(super) has_snapshot: bool,
+}
+
+impl Follower {
+    pub(super) fn renew(&mut self, requests: &mut Requests<Self>) {
+        if self.renewing_since.is_none() {
+            self.renewing_since = Some(self.shared.clock.mono());
+            requests.send(ToCoordinator::Renew);
         }
     }
+}
 
-    async fn connect(&self, hello: &Hello) -> Result<(FrameSender, FrameReader), TopicError> {
-        let Coordinators { core, table, .. } = self.coordinators;
-        let owner = Box::pin(table.owner(&shard_of(&hello.namespace))).await?;
-        let header = serde_json::to_vec(hello).expect("the header is serializable");
-        Ok(frames(core.tasks(), core.streams().open(&owner, StreamService::AmqpTopology, &header).await?))
+impl Client for Follower {
+    type Router = Session;
+    type Open = Hello;
+    type Request = (Request, oneshot::Sender<Result<(), Exception>>, Room);
+    type Error = TopicError;
+
+    fn opening(&self) -> Hello {
+        self.hello.clone()
     }
 
-    /// Returns `None` when the stream ends.
-    async fn follow(&mut self, sender: &FrameSender, mut reader: FrameReader) -> Option<()> {
-        self.renew(sender);
-        self.unanswered.retain(|(_, reply)| !reply.is_closed());
-        self.unanswered
-            .iter()
-            .for_each(|(request, _)| send(sender, &ToCoordinator::Request(request.clone())));
-        let mut has_snapshot = false;
-        loop {
-            tokio::select! {
-                frame = reader.next() => {
-                    let message = serde_json::from_slice(&frame?).ok()?;
-                    // Changes that precede the snapshot are contained in it.
-                    has_snapshot |= matches!(message, ToFollower::Snapshot(..));
-                    if has_snapshot {
-                        self.receive(message, sender)?;
-                    }
-                }
-                Some(call) = self.calls.recv(), if self.unanswered.len() < REQUESTS_MAX => {
-                    send(sender, &ToCoordinator::Request(call.0.clone()));
-                    self.unanswered.push_back(call);
-                }
-                () = self.replica.wants_lease.notified(), if self.renewing_since.is_none() => {
-                    if self.replica.state.read().lease_until < self.now() + LEASE / 2 {
-                        self.renew(sender);
-                    }
-                }
-            }
+    fn command(&mut self, _: u64, call: &mut Self::Request) -> Result<ToCoordinator, TopicError> {
+        Ok(ToCoordinator::Request(call.0.clone()))
+    }
+
+    fn error(&self, error: RouteError<TopicError>) -> TopicError {
+        error.into()
+    }
+
+    fn connected(&mut self, requests: &mut Requests<Self>) {
+        (self.renewing_since, self.has_snapshot) = (None, false);
+        self.renew(requests);
+        requests.resend(self, |(_, reply, _)| !reply.is_closed());
+    }
+
+    fn disconnected(&mut self, _: &mut Requests<Self>, error: &TopicError) -> bool {
+        if matches!(error, TopicError::NamespaceNotFound(_)) {
+            self.shared.ended.cancel();
         }
+        true
     }
 
-    fn now(&self) -> Mono {
-        self.coordinators.core.clock().mono()
+    fn standing(&self) -> Option<Duration> {
+        Some(Duration::ZERO)
     }
 
-    fn renew(&mut self, sender: &FrameSender) {
-        self.renewing_since = Some(self.now());
-        send(sender, &ToCoordinator::Renew);
-    }
-
-    fn receive(&mut self, message: ToFollower, sender: &FrameSender) -> Option<()> {
-        let mut state = self.replica.state.write();
+    fn receive(&mut self, requests: &mut Requests<Self>, message: ToFollower) -> Result<(), TopicError> {
+        let mut state = self.shared.state.write();
         match message {
             ToFollower::Snapshot(version, rows) => {
                 state.topology.restore(rows);
-                state.is_settled = false;
-                self.replica.changed.notify_one();
-                send(sender, &ToCoordinator::Applied(version));
+                (state.is_settled, self.has_snapshot) = (false, true);
+                self.shared.changed.notify_one();
+                requests.send(ToCoordinator::Applied(version));
             }
+            // Changes that precede the snapshot are contained in it.
+            _ if !self.has_snapshot => {}
             ToFollower::Changes(version, changes) => {
                 changes.into_iter().for_each(|change| state.topology.apply(change));
                 state.is_settled = false;
-                self.replica.changed.notify_one();
-                send(sender, &ToCoordinator::Applied(version));
+                self.shared.changed.notify_one();
+                requests.send(ToCoordinator::Applied(version));
             }
             ToFollower::Settled => state.is_settled = true,
             ToFollower::Lease => {
-                state.lease_until = self.renewing_since.take()? + LEASE;
-                self.replica.got_lease.notify_waiters();
+                state.lease_until = self.renewing_since.take().ok_or(TopicError::NotReady)? + LEASE;
+                self.shared.got_lease.notify_waiters();
             }
-            ToFollower::Answer(result) => drop(self.unanswered.pop_front()?.1.send(result)),
+            ToFollower::Answer(result) => {
+                drop(requests.remove_oldest().ok_or(TopicError::NotReady)?.1.send(result))
+            }
         }
-        Some(())
+        Ok(())
     }
 }

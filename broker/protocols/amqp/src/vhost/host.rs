@@ -9,7 +9,6 @@ use crate::wire::{Table, Value};
 use bytes::Bytes;
 use futures::future::join_all;
 use geminga_broker_core::Core;
-use geminga_broker_core::session::SharedLogs;
 use geminga_broker_queue::{DeathReason, DeleteIf, QueueError, QueueHandle, QueueSpec, Queues, Stats};
 use geminga_common::names::NamespaceName;
 use std::convert::Infallible;
@@ -96,7 +95,7 @@ impl Vhost {
 
     async fn lacks_topic(&self, queue: &Queue) -> bool {
         let topic = topic_of(&self.namespace, &queue.name);
-        matches!(SharedLogs(&self.core).namespaces().topic_stored(&topic).await, Ok(false))
+        matches!(self.core.catalog().topic_stored(&topic).await, Ok(false))
     }
 
     /// Deletes the exclusive queues of a connection, after their dead letters are stored.
@@ -183,7 +182,7 @@ impl Vhost {
     /// Keeps the queues running that may have timers.
     pub(super) async fn wake_queues(&self) -> Infallible {
         loop {
-            self.topology.changed.notified().await;
+            self.topology.shared.changed.notified().await;
             tokio::time::sleep(WAKE_INTERVAL).await;
             for entry in self.topology.latest().queues.values() {
                 let arguments = entry.declared.arguments.table();

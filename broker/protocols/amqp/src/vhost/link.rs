@@ -1,9 +1,8 @@
-//! The messages on the stream between a follower and its coordinator, each as one frame of JSON.
+//! The messages on the stream between a follower and its coordinator.
 
 use crate::error::Exception;
 use crate::topology::{Change, Request, Row};
-use bytes::BufMut as _;
-use geminga_broker_core::streams::FrameSender;
+use geminga_broker_core::rpc::{Kind, Message, Opening};
 use geminga_broker_core::table::{ShardId, Table};
 use geminga_common::names::NamespaceName;
 use serde::{Deserialize, Serialize};
@@ -18,13 +17,13 @@ pub(super) fn shard_of(namespace: &NamespaceName) -> ShardId {
 }
 
 /// The header of a stream.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Hello {
     pub(super) namespace: NamespaceName,
     pub(super) process: u64,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) enum ToCoordinator {
     Request(Request),
     /// The follower has this version.
@@ -33,7 +32,7 @@ pub(super) enum ToCoordinator {
 }
 
 /// Versions count from 1 at each load of the shard.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) enum ToFollower {
     Snapshot(u64, Vec<Row>),
     Changes(u64, Vec<Change>),
@@ -44,6 +43,12 @@ pub(super) enum ToFollower {
     Answer(Result<(), Exception>),
 }
 
-pub(super) fn send(sender: &FrameSender, message: &impl Serialize) {
-    sender.send_with(|out| serde_json::to_writer(out.writer(), message).expect("a message is serializable"));
+impl Opening for Hello {
+    const KIND: Kind = Kind::AmqpTopology;
+    type Command = ToCoordinator;
+    type Notice = ToFollower;
 }
+
+impl Message for ToCoordinator {}
+
+impl Message for ToFollower {}

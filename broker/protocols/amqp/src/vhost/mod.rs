@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `link` | the messages between coordinator and follower |
 //! | `coordinator` | the task that owns the shard |
-//! | `replica`, `follower` | a broker's copy, and the task that updates it |
+//! | `replica`, `follower` | a broker's copy, and its updates |
 //! | `lifetime` | the deletion of the namespace |
 //! | `host` | a virtual host with its queues |
 //! | `registry` | the virtual hosts of this broker |

@@ -1,7 +1,6 @@
 //! The virtual hosts that this broker has used, and what queues need to know about AMQP.
 
 use super::coordinator::Coordinators;
-use super::follower::Follower;
 use super::host::{Vhost, WAKE_INTERVAL};
 use super::lifetime::deleted;
 use super::link::Hello;
@@ -13,8 +12,6 @@ use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::Core;
 use geminga_broker_core::idle::{Held, Users};
-use geminga_broker_core::session::SharedLogs;
-use geminga_broker_core::streams::StreamService;
 use geminga_broker_queue::{Attributes, DeathReason, Protocol, QueueSpec, Queues};
 use geminga_common::metrics::{self, Labels, Registration};
 use geminga_common::names::NamespaceName;
@@ -39,7 +36,7 @@ pub(crate) struct Vhosts {
 impl Vhosts {
     pub(crate) fn start(core: &Arc<Core>) -> Arc<Self> {
         let coordinators = Arc::new(Coordinators::new(core));
-        core.streams().register(StreamService::AmqpTopology, Arc::<Coordinators>::downgrade(&coordinators));
+        core.rpc().serve_in_tasks(&coordinators, |it, _, hello: Hello, stream| it.forward(hello, stream));
         let vhosts = Arc::new_cyclic(|this: &Weak<Self>| Self {
             core: core.clone(),
             metrics: Arc::default(),
@@ -60,7 +57,7 @@ impl Vhosts {
 
     /// Opens an idle virtual host when its bundles move, so that its queues' timers run on their new owners.
     async fn reopen_after_moves(&self) {
-        let changes = SharedLogs(&self.core).namespace_changes();
+        let changes = self.core.namespace_changes();
         loop {
             changes.wait().await;
             for namespace in changes.take() {
@@ -85,7 +82,8 @@ impl Vhosts {
     }
 
     fn follow(&self, namespace: NamespaceName) -> (Arc<Vhost>, Arc<Users>) {
-        let ((topology, calls), process) = (Replica::new(self.core.clock().clone()), self.core.process());
+        let process = self.core.process();
+        let topology = Replica::new(&self.core, Hello { namespace: namespace.clone(), process });
         let vhost = Arc::new(Vhost {
             namespace: namespace.clone(),
             process,
@@ -98,11 +96,10 @@ impl Vhosts {
         let users = Users::new(self.core.config().idle_timeout().max(2 * WAKE_INTERVAL));
         let (starting, entry) = (users.hold(this.clone()), (vhost, users.clone()));
         self.core.tasks().spawn("amqp virtual host", OnFailure::Log, async move {
-            let core = &coordinators.core;
+            let (core, _end) = (&coordinators.core, this.topology.shared.ended.clone().drop_guard());
             tokio::select! {
-                () = core.tasks().token().cancelled_owned() => {}
                 () = deleted(core, &this.namespace) => {}
-                () = Follower::new(&coordinators, &this.topology, calls).run(Hello { namespace, process }) => {}
+                () = this.topology.ended() => {}
                 _ = this.wake_queues() => {}
                 () = close_when_idle(starting, &users, &open) => return,
             }

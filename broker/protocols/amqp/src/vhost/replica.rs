@@ -1,61 +1,47 @@
 //! A broker's copy of the topology of a virtual host.
 
-use super::link::LEASE;
+use super::follower::{Follower, Shared, State};
+use super::link::{Hello, LEASE, shard_of};
 use crate::error::Exception;
 use crate::topology::{Request, Topology, plan};
-use geminga_common::clock::{Clock, Mono};
-use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
+use geminga_broker_core::rpc::{Channel, Window};
+use geminga_broker_core::{Core, Session};
+use geminga_common::clock::Mono;
+use parking_lot::{MappedRwLockReadGuard, RwLockReadGuard};
 use std::sync::Arc;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::oneshot;
 
-/// The most requests that wait to be sent, and the most that wait for an answer.
-pub(super) const REQUESTS_MAX: usize = 256;
-
-pub(super) type Call = (Request, oneshot::Sender<Result<(), Exception>>);
-
-pub(super) struct State {
-    pub(super) topology: Topology,
-    pub(super) lease_until: Mono,
-    /// Whether all other brokers are known to have this topology too.
-    pub(super) is_settled: bool,
-}
+/// The most requests that wait for an answer.
+const REQUESTS_MAX: usize = 256;
 
 /// Methods wait for as long as the coordinator is unreachable, and fail only when the replica has ended.
 pub(crate) struct Replica {
-    pub(super) state: RwLock<State>,
-    /// The lease is renewed on demand, so an idle virtual host writes nothing.
-    pub(super) wants_lease: Notify,
-    pub(super) got_lease: Notify,
-    /// Notified when the topology has changed.
-    pub(super) changed: Notify,
-    calls: mpsc::Sender<Call>,
-    clock: Arc<dyn Clock>,
+    pub(super) shared: Arc<Shared>,
+    channel: Channel<Follower>,
+    window: Window,
 }
 
 impl Replica {
-    pub(super) fn new(clock: Arc<dyn Clock>) -> (Self, mpsc::Receiver<Call>) {
-        let (calls, receiver) = mpsc::channel(REQUESTS_MAX);
+    pub(super) fn new(core: &Arc<Core>, hello: Hello) -> Self {
         let state = State { topology: Topology::new(Vec::new()), lease_until: Mono::ZERO, is_settled: false };
-        (
-            Self {
-                state: state.into(),
-                wants_lease: Notify::new(),
-                got_lease: Notify::new(),
-                changed: Notify::new(),
-                calls,
-                clock,
-            },
-            receiver,
-        )
+        let (ended, clock) = (core.tasks().token().child_token(), core.clock().clone());
+        let (got_lease, changed) = Default::default();
+        let shared = Arc::new(Shared { state: state.into(), got_lease, changed, ended, clock });
+        let (session, key) = (Session::internal(core, &hello.namespace), shard_of(&hello.namespace).into());
+        let follower = Follower { hello, shared: shared.clone(), renewing_since: None, has_snapshot: false };
+        let channel = Channel::until(shared.ended.clone(), session, key, follower);
+        Self { shared, channel, window: Window::new(REQUESTS_MAX) }
     }
 
+    /// The lease is renewed on demand, so an idle virtual host writes nothing.
     fn leased(&self) -> Option<RwLockReadGuard<'_, State>> {
-        let state = self.state.read();
-        let left = state.lease_until.saturating_sub(self.clock.mono());
-        if left < LEASE / 2 {
-            self.wants_lease.notify_one();
-        }
-        (!left.is_zero()).then_some(state)
+        let with_time = |left| {
+            Some(self.shared.state.read()).filter(|it| it.lease_until > self.shared.clock.mono() + left)
+        };
+        with_time(LEASE / 2).or_else(|| {
+            self.channel.with(Follower::renew);
+            with_time(Mono::ZERO)
+        })
     }
 
     /// Reads a topology that has every change that was confirmed before the call.
@@ -64,7 +50,7 @@ impl Replica {
         read: impl FnOnce(&Topology) -> Result<T, Exception>,
     ) -> Result<T, Exception> {
         loop {
-            let got_lease = self.got_lease.notified();
+            let got_lease = self.shared.got_lease.notified();
             if let Some(state) = self.leased() {
                 return read(&state.topology);
             }
@@ -77,7 +63,7 @@ impl Replica {
 
     /// The topology as last received, which may be out of date.
     pub(crate) fn latest(&self) -> MappedRwLockReadGuard<'_, Topology> {
-        RwLockReadGuard::map(self.state.read(), |state| &state.topology)
+        RwLockReadGuard::map(self.shared.state.read(), |state| &state.topology)
     }
 
     /// Completes when the request is durable and in effect on all brokers. A repeated declaration is answered here.
@@ -90,12 +76,12 @@ impl Replica {
             return Ok(());
         }
         let (reply, answer) = oneshot::channel();
-        self.calls.send((request, reply)).await.map_err(|_| Exception::unavailable())?;
+        self.channel.push((request, reply, self.window.reserve(1).await));
         answer.await.map_err(|_| Exception::unavailable())?
     }
 
     /// Completes when the namespace is deleted or the broker stops.
     pub(crate) async fn ended(&self) {
-        self.calls.closed().await;
+        self.shared.ended.cancelled().await;
     }
 }

@@ -8,7 +8,6 @@ use crate::reason::Reason;
 use crate::shard::{Access, Coordinator, Shards};
 use crate::state::{Client, Handle, Session, Subscription, Will};
 use crate::wire::Output;
-use geminga_broker_core::session::Caller;
 use std::sync::Arc;
 
 /// An authenticated client that has not received its CONNACK yet.
@@ -26,7 +25,7 @@ impl Applicant {
             id,
             client_id: self.connect.client_id.clone(),
             role: self.access.role().to_owned(),
-            caller: serde_json::to_vec(&Caller::of(&self.access.identity))
+            caller: serde_json::to_vec(&self.access.identity.to_caller())
                 .map_err(|_| Reason::Refused)?
                 .into(),
             message: message.into(),

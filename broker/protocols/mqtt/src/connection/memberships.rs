@@ -4,20 +4,29 @@ use crate::message::Message;
 use crate::packet::Connect;
 use crate::packet::encode::Envelope;
 use crate::reason::Reason;
-use crate::shard::Shards;
-use crate::shard::group_link::{GroupLink, Join, Ticket};
+use crate::shard::group_link::{Ack, Join, Notice};
+use crate::shard::{Shards, shard_of};
 use crate::state::{Member, Session, Signal, Subscription, envelope};
+use geminga_broker_core::rpc::{Channel, Client, Requests, RouteError, Sender, WithBody};
+use geminga_broker_core::{Session as CoreSession, TopicError};
 use geminga_common::names::NamespaceName;
-use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
-use tokio_util::sync::DropGuard;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Acknowledges one message to its group. After its stream has ended, the group sends the message again.
+struct Ticket(Sender<Ack>, Ack);
+
+impl Ticket {
+    fn acknowledge(self) {
+        self.0.send(self.1);
+    }
+}
 
 /// The windows of the groups bound `waiting`, and the session's window bounds `in_flight`.
 #[derive(Default)]
@@ -33,8 +42,8 @@ pub(super) struct Memberships {
     receive_max: u16,
     signal: Arc<Signal>,
     inbox: Arc<Mutex<Inbox>>,
-    /// Stops the task of each filter.
-    tasks: Mutex<HashMap<String, DropGuard>>,
+    /// By filter.
+    links: Mutex<HashMap<String, Channel<Link>>>,
 }
 
 impl Memberships {
@@ -52,7 +61,7 @@ impl Memberships {
             receive_max,
             signal,
             inbox: Arc::default(),
-            tasks: Mutex::default(),
+            links: Mutex::default(),
         }
     }
 
@@ -68,47 +77,28 @@ impl Memberships {
 
     /// Joins the group of a new subscription.
     pub(super) async fn join(&self, subscription: &Subscription) -> Result<(), Reason> {
-        let join = self.request(subscription);
-        let link =
-            timeout(JOIN_TIMEOUT, open(&self.shards, &join)).await.map_err(|_| Reason::Unavailable)??;
-        self.spawn(join, Some(link));
+        let (reply, joined) = oneshot::channel();
+        let link = self.link(subscription, Some(reply));
+        timeout(JOIN_TIMEOUT, joined).await.ok().and_then(Result::ok).ok_or(Reason::Unavailable)??;
+        self.links.lock().insert(subscription.filter.clone(), link);
         Ok(())
     }
 
     /// Links a resumed session to its group in the background.
     pub(super) fn resume(&self, subscription: &Subscription) {
-        self.spawn(self.request(subscription), None);
+        self.links.lock().insert(subscription.filter.clone(), self.link(subscription, None));
     }
 
     pub(super) fn leave(&self, filter: &str) {
-        self.tasks.lock().remove(filter);
+        self.links.lock().remove(filter);
         self.inbox.lock().waiting.retain(|(join, ..)| join.filter != filter);
     }
 
-    fn spawn(&self, join: Arc<Join>, mut link: Option<GroupLink>) {
-        let tasks = self.shards.deps.core.tasks();
-        let (shards, inbox, signal, stop) =
-            (self.shards.clone(), self.inbox.clone(), self.signal.clone(), tasks.token().child_token());
-        self.tasks.lock().insert(join.filter.clone(), stop.clone().drop_guard());
-        let receive = async move {
-            loop {
-                if link.is_none() {
-                    link = open(&shards, &join).await.ok();
-                }
-                while let Some(link) = &mut link
-                    && let Some((message, ticket)) = link.next().await
-                {
-                    inbox.lock().waiting.push_back((join.clone(), message, ticket));
-                    signal.work.notify_one();
-                }
-                link = None;
-                inbox.lock().waiting.retain(|(.., ticket)| !ticket.is_void());
-                sleep(RETRY_INTERVAL).await;
-            }
-        };
-        tasks.spawn("mqtt group member", OnFailure::Log, async move {
-            stop.run_until_cancelled(receive).await;
-        });
+    fn link(&self, subscription: &Subscription, joined: Option<Joined>) -> Channel<Link> {
+        let (join, inbox, signal) = (self.request(subscription), self.inbox.clone(), self.signal.clone());
+        let session = CoreSession::internal(&self.shards.deps.core, &self.namespace);
+        let key = shard_of(&self.namespace, &join.filter).into();
+        Channel::new(session, key, Link { join, inbox, signal, joined })
     }
 
     /// Returns the messages that can be sent now, and puts them in flight.
@@ -143,11 +133,59 @@ impl Memberships {
     }
 }
 
-async fn open(shards: &Shards, join: &Join) -> Result<GroupLink, Reason> {
-    loop {
-        match Box::pin(GroupLink::open(shards, join)).await {
-            Err(Reason::Unavailable) => sleep(RETRY_INTERVAL).await,
-            result => return result,
+type Joined = oneshot::Sender<Result<(), Reason>>;
+
+/// The member's end of the stream to one group.
+struct Link {
+    join: Arc<Join>,
+    inbox: Arc<Mutex<Inbox>>,
+    signal: Arc<Signal>,
+    joined: Option<Joined>,
+}
+
+impl Client for Link {
+    type Router = CoreSession;
+    type Open = Join;
+    type Request = std::convert::Infallible;
+    type Error = Reason;
+
+    fn opening(&self) -> Join {
+        Join::clone(&self.join)
+    }
+
+    fn command(&mut self, _: u64, never: &mut Self::Request) -> Result<Ack, Reason> {
+        match *never {}
+    }
+
+    fn receive(&mut self, requests: &mut Requests<Self>, notice: WithBody<Notice>) -> Result<(), Reason> {
+        match notice.0 {
+            Notice::Joined(code) => {
+                Reason::QuotaExceeded.unless(code != Reason::QuotaExceeded as u8)?;
+                Reason::Unavailable.unless(code == Reason::Success as u8)?;
+                self.joined.take().map(|reply| reply.send(Ok(())));
+            }
+            Notice::Message(position) => {
+                let (message, sender) =
+                    crate::format::decode(&notice.1).zip(requests.sender()).ok_or(Reason::Unavailable)?;
+                let ticket = Ticket(sender.clone(), Ack(position));
+                self.inbox.lock().waiting.push_back((self.join.clone(), message, ticket));
+                self.signal.work.notify_one();
+            }
         }
+        Ok(())
+    }
+
+    fn error(&self, error: RouteError<TopicError>) -> Reason {
+        TopicError::from(error).into()
+    }
+
+    fn disconnected(&mut self, _: &mut Requests<Self>, reason: &Reason) -> bool {
+        self.inbox.lock().waiting.retain(|(.., ticket)| !ticket.0.is_closed());
+        self.joined.take_if(|_| *reason != Reason::Unavailable).map(|reply| reply.send(Err(*reason)));
+        true
+    }
+
+    fn standing(&self) -> Option<Duration> {
+        Some(Duration::ZERO)
     }
 }

@@ -7,7 +7,6 @@ use crate::reason::Reason;
 use crate::shard::ends;
 use crate::state::{ShardState, Subscription};
 use bytestring::ByteString;
-use geminga_broker_core::session::SharedLogs;
 use geminga_common::metadata::cluster_level::Level;
 use rmqtt_codec::v5::RetainHandling;
 use std::time::Duration;
@@ -104,7 +103,7 @@ fn insert(
     let is_new = session.subscriptions.get(&subscription.filter).is_none();
     Reason::QuotaExceeded.unless(!(is_new && session.is_durable && cx.shard.shard.is_full()))?;
     subscription.has_own_row =
-        session.subscriptions.is_large() && SharedLogs(&cx.shard.deps.core).has_level(Level::EXTENDED_STATE);
+        session.subscriptions.is_large() && cx.shard.deps.core.has_level(Level::EXTENDED_STATE);
     let sends_retained =
         handling == RetainHandling::AtSubscribe || (handling == RetainHandling::AtSubscribeNew && is_new);
     state.subscribe(&cx.handle, subscription, ends, sends_retained).map(|()| is_new)

@@ -13,7 +13,6 @@ use crate::message::Message;
 use crate::names::matches;
 use geminga_broker_catalog::Policies;
 use geminga_broker_core::Core;
-use geminga_broker_core::session::SharedLogs;
 use geminga_broker_core::state_table::Shard;
 use geminga_common::names::TopicName;
 use parking_lot::RwLock;
@@ -45,7 +44,7 @@ impl Topic {
 
     /// Ends all operations if the topic has been deleted.
     fn check_exists(&self, core: &Arc<Core>) -> bool {
-        if Layout::find(SharedLogs(core).namespaces(), &self.name) != Some(self.layout) {
+        if Layout::find(core.catalog(), &self.name) != Some(self.layout) {
             self.ended.cancel();
         }
         !self.ended.is_cancelled()
@@ -81,7 +80,7 @@ impl Log {
     pub(super) fn refresh(&self) -> bool {
         let (core, namespace, copies) =
             (self.local.core(), self.topic.name.namespace(), &mut *self.copies.write());
-        let policies = SharedLogs(core).namespaces().policies(namespace);
+        let policies = core.catalog().policies(namespace);
         if policies.as_ref().map(Arc::as_ptr) != copies.policies.as_ref().map(Arc::as_ptr) {
             copies.rules = policies.iter().flat_map(|it| rules::parse(namespace, &it.properties)).collect();
             copies.policies = policies;
@@ -138,7 +137,7 @@ impl Log {
             copies.push(Box::pin(self.reserve_copy(target, message)).await?);
         }
         let original =
-            self.topic.writer(message).reserve(EntryBuilder::of(message)).await?.append(shard, once);
+            self.topic.writer(message).reserve(EntryBuilder::of(message)).await.append(shard, once);
         Ok(Receipt { original, copies: copies.into_iter().map(|copy| copy.append(shard, once)).collect() })
     }
 
@@ -147,13 +146,12 @@ impl Log {
         let writer = match known {
             Some(writer) => writer,
             None => {
-                let layout =
-                    Layout::find_or_create(SharedLogs(self.local.core()).namespaces(), &target).await?;
+                let layout = self.local.find_or_create(&target).await?;
                 let topic = Topic::new(&self.local, target.clone(), layout, self.topic.ended.child_token());
                 self.copies.write().topics.entry(target).or_insert(topic).writer(message)
             }
         };
-        writer.reserve(EntryBuilder::of(message)).await
+        Ok(writer.reserve(EntryBuilder::of(message)).await)
     }
 
     fn reader(&self, partition: u32) -> Result<&Arc<Reader>, LogError> {

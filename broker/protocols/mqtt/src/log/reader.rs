@@ -1,13 +1,14 @@
 //! This broker's requests to one partition. Its session shards share the reads: those at the same index wait for
 //! one request, and those slightly behind are served from the latest results.
 
-use super::route::{Link, Route};
+use super::route::Route;
 use super::types::{Batch, LogError};
-use super::wire::{Opening, Request, Response, to_json};
+use super::wire::{Queries, Request, Response};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, WeakShared};
+use geminga_broker_core::TopicError;
+use geminga_broker_core::rpc::{Prost, Router as _, Stream};
 use parking_lot::Mutex;
-use prost::Message as _;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -28,7 +29,7 @@ struct Cached {
 pub(super) struct Reader {
     route: Arc<Route>,
     requests: Semaphore,
-    idle: Mutex<Vec<Link>>,
+    idle: Mutex<Vec<Stream<Request, Prost<Response>>>>,
     /// The reads in progress, by first index.
     reading: Mutex<Vec<(u64, WeakShared<Reading>)>>,
     /// Latest first.
@@ -54,21 +55,21 @@ impl Reader {
     }
 
     async fn ask_once(&self, request: &Request) -> Result<Response, LogError> {
-        let mut link = self.idle.lock().pop();
-        if link.is_none() {
-            link = self.route.connect(Opening::Requests).await?;
-        }
-        let Some((sender, mut reader)) = link else {
-            return self.route.local.answer(&self.route.id, request).await;
+        let (Route { local, id, .. }, (session, key)) = (&*self.route, self.route.session_and_key());
+        let idle = self.idle.lock().pop();
+        let mut stream = match idle {
+            Some(stream) => stream,
+            None if session.remote_owner(&key).await?.is_none() => return local.answer(id, request).await,
+            None => session.stream(&key, Queries(id.clone())).await.map_err(TopicError::from)?,
         };
-        sender.send(&to_json(request));
-        let response = reader.next().await.and_then(|frame| Response::decode(frame).ok());
+        stream.sender.send(request.clone());
+        let response = stream.receive().await.map(|it| it.0);
         let mut idle = self.idle.lock();
         if response.is_none() {
             // They lead to the same broker.
             idle.clear();
         } else if idle.len() < REQUESTS_MAX {
-            idle.push((sender, reader));
+            idle.push(stream);
         }
         response.ok_or(LogError::Unavailable)
     }

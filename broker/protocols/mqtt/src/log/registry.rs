@@ -2,14 +2,11 @@
 
 use super::handle::Log;
 use super::layout::{Layout, TOPIC, topic_of};
-use super::owner::{Partitions, Service};
+use super::owner::{Partitions, serve};
 use super::types::LogError;
 use geminga_broker_catalog::{Changes, Scope};
-use geminga_broker_core::session::SharedLogs;
-use geminga_broker_core::streams::{StreamHandler, StreamService};
+use geminga_broker_core::Core;
 use geminga_broker_core::table::ShardId;
-use geminga_broker_core::topic::Client;
-use geminga_broker_core::{Core, TopicError};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::tasks::OnFailure;
@@ -26,17 +23,15 @@ pub(crate) struct MessageLogs {
     logs: Mutex<HashMap<NamespaceName, Arc<Log>>>,
     /// Held while a log is opened, so that many new clients cause one write of metadata.
     opening: tokio::sync::Mutex<()>,
-    _service: Arc<dyn StreamHandler>,
 }
 
 impl MessageLogs {
     /// Serves this broker's partitions to other brokers.
     pub(crate) fn start(core: &Arc<Core>) -> Arc<Self> {
         let local = Partitions::new(core.clone());
-        let service: Arc<dyn StreamHandler> = Arc::new(Service(local.clone()));
-        core.streams().register(StreamService::MqttLog, Arc::downgrade(&service));
+        serve(&local);
         let (logs, opening) = Default::default();
-        let this = Arc::new(Self { core: core.clone(), local, logs, opening, _service: service });
+        let this = Arc::new(Self { core: core.clone(), local, logs, opening });
         let (maintain, stop) = (this.clone().maintain(), core.tasks().token());
         core.tasks().spawn("MQTT logs", OnFailure::Log, async move {
             stop.run_until_cancelled(maintain).await;
@@ -55,7 +50,7 @@ impl MessageLogs {
     /// Like [`Self::open`], but `None` if the namespace has no log.
     pub(crate) async fn existing(&self, namespace: &NamespaceName) -> Result<Option<Arc<Log>>, LogError> {
         let topic = topic_of(namespace);
-        let layout = Layout::find(SharedLogs(&self.core).namespaces(), &topic);
+        let layout = Layout::find(self.core.catalog(), &topic);
         Ok(self.find(namespace).or_else(|| self.insert(topic, layout?)))
     }
 
@@ -77,12 +72,12 @@ impl MessageLogs {
         self.core.require_level(Level::QUEUES, "the MQTT protocol").await?;
         let _opening = self.opening.lock().await;
         let topic = topic_of(namespace);
-        let layout = Layout::find_or_create(SharedLogs(&self.core).namespaces(), &topic).await?;
+        let layout = self.local.find_or_create(&topic).await?;
         self.insert(topic, layout).ok_or(LogError::Unavailable)
     }
 
     pub(crate) fn exists(&self, namespace: &NamespaceName) -> bool {
-        Layout::find(SharedLogs(&self.core).namespaces(), &topic_of(namespace)).is_some()
+        Layout::find(self.core.catalog(), &topic_of(namespace)).is_some()
     }
 
     /// Whether this broker has messages that are not stored yet.
@@ -97,21 +92,12 @@ impl MessageLogs {
 
     /// Returns all namespaces now, and later each one whose log, policies or owners have changed.
     pub(crate) fn changes(core: &Arc<Core>) -> Arc<Changes<NamespaceName>> {
-        let changes = SharedLogs(core).namespace_changes();
-        SharedLogs(core).namespaces().changed_scopes().forward(&changes, |scope| match scope {
+        let changes = core.namespace_changes();
+        core.catalog().changed_scopes().forward(&changes, |scope| match scope {
             Scope::Topic(topic) if topic.local() == TOPIC => Some(topic.namespace().clone()),
             _ => None,
         });
         changes
-    }
-
-    /// Checks the tenant's connection quota. The connection counts for as long as the returned handle exists.
-    pub(crate) async fn admit(
-        &self,
-        namespace: &NamespaceName,
-        client: &Arc<dyn Client>,
-    ) -> Result<Arc<dyn Client>, TopicError> {
-        SharedLogs(&self.core).admit(namespace.tenant(), client).await
     }
 
     async fn maintain(self: Arc<Self>) {
@@ -124,7 +110,7 @@ impl MessageLogs {
             }
             for namespace in changes.take() {
                 let topic = topic_of(&namespace);
-                if let Some(layout) = Layout::find(SharedLogs(&self.core).namespaces(), &topic) {
+                if let Some(layout) = Layout::find(self.core.catalog(), &topic) {
                     layout.partition_ids(&topic).for_each(|id| self.local.watch(id.topic, 0));
                 }
                 let mut logs = self.logs.lock();

@@ -1,29 +1,43 @@
-//! The messages between a broker and the owner of a partition. A stream starts with an [`Opening`] in JSON.
-//!
-//! | Stream | Frame to the owner | Frame from the owner |
-//! |---|---|---|
-//! | appends, pipelined | an [`Append`] | its number, then a `LogError` in JSON if it was refused |
-//! | requests, one at a time | a [`Request`] in JSON | a [`Response`] in Protocol Buffers |
-//!
+//! The messages between a broker and the owner of a partition.
 //! The owner closes the stream after an error that calls for a retry.
 
 use super::layout::PartitionId;
 use super::types::{Hold, Outcome, Stored};
 use crate::format::decode_all;
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
+use geminga_broker_core::rpc::{Kind, Message, Opening, Prost, WithBody};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// The size at which a response is complete.
 pub(super) const RESPONSE_BYTES: usize = 256 << 10;
 
+/// Opens a stream of pipelined appends.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Opening {
-    Appends(PartitionId),
-    Requests(PartitionId),
+pub(super) struct Appends(pub(super) PartitionId);
+
+/// An entry with its number, the shard of the publisher's session, and the epoch of that shard's owner.
+pub(super) type Append = WithBody<(u64, (u32, u64))>;
+
+impl Opening for Appends {
+    const KIND: Kind = Kind::MqttAppends;
+    type Command = Append;
+    type Notice = WithBody<(u64, Outcome)>;
 }
 
+/// Opens a stream for one request at a time.
 #[derive(Serialize, Deserialize)]
+pub(super) struct Queries(pub(super) PartitionId);
+
+impl Opening for Queries {
+    const KIND: Kind = Kind::MqttRequests;
+    type Command = Request;
+    type Notice = Prost<Response>;
+}
+
+impl Message for Request {}
+
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) enum Request {
     End,
     Read {
@@ -85,63 +99,5 @@ impl Response {
             messages.extend(all.filter(|stored| is_wanted(stored.index)).map(Arc::new));
         }
         messages
-    }
-}
-
-pub(super) fn to_json(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("plain data is serializable")
-}
-
-/// One entry of a writer. Its frame has the fields in this order, big endian.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Append {
-    pub(super) number: u64,
-    /// The shard of the publisher's session, and the epoch of that shard's owner.
-    pub(super) shard: (u32, u64),
-    pub(super) entry: Bytes,
-}
-
-impl Append {
-    pub(super) fn put(&self, out: &mut BytesMut) {
-        out.put_u64(self.number);
-        out.put_u32(self.shard.0);
-        out.put_u64(self.shard.1);
-        out.put_slice(&self.entry);
-    }
-
-    pub(super) fn parse(mut frame: Bytes) -> Option<Self> {
-        let number = frame.try_get_u64().ok()?;
-        Some(Self { number, shard: (frame.try_get_u32().ok()?, frame.try_get_u64().ok()?), entry: frame })
-    }
-}
-
-pub(super) fn put_outcome(out: &mut BytesMut, number: u64, outcome: &Outcome) {
-    out.put_u64(number);
-    if let Err(error) = outcome {
-        out.put_slice(&to_json(error));
-    }
-}
-
-pub(super) fn parse_outcome(mut frame: Bytes) -> Option<(u64, Outcome)> {
-    let number = frame.try_get_u64().ok()?;
-    Some((number, if frame.is_empty() { Ok(()) } else { Err(serde_json::from_slice(&frame).ok()?) }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::log::types::LogError;
-
-    #[test]
-    fn frames_are_parsed_as_they_were_written() {
-        let (append, mut out) = (Append { number: 1, shard: (2, 3), entry: "e".into() }, BytesMut::new());
-        append.put(&mut out);
-        let frame = out.split().freeze();
-        assert!((0..20).all(|length| Append::parse(frame.slice(..length)).is_none()));
-        assert_eq!(Append::parse(frame), Some(append));
-        for outcome in [Ok(()), Err(LogError::Refused("why".to_owned()))] {
-            put_outcome(&mut out, 7, &outcome);
-            assert_eq!(parse_outcome(out.split().freeze()), Some((7, outcome)));
-        }
     }
 }

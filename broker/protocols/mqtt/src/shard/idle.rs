@@ -2,7 +2,6 @@
 
 use super::coordinator::Coordinator;
 use super::parking;
-use geminga_broker_core::session::SharedLogs;
 use geminga_broker_core::state_table::Idle;
 use geminga_common::metadata::cluster_level::Level;
 use std::sync::atomic::Ordering::SeqCst;
@@ -26,7 +25,7 @@ pub(super) fn check(shard: &Coordinator) -> Option<Idle<usize>> {
             && shard.tail.borrow().log_id.is_some()
             && uses.checkpointed.load(SeqCst) == uses.count();
         let is_parked = uses.quiet_for(deps.core.clock().mono()) >= PARKING_INTERVALS * parking::INTERVAL
-            && SharedLogs(&deps.core).has_level(Level::EXTENDED_STATE);
+            && deps.core.has_level(Level::EXTENDED_STATE);
         let parking_ms =
             (parks && hold_ms < u64::MAX).then(|| deps.now_ms() + hold_ms / parking::CHECKS_PER_HOLD);
         (state.wills.is_idle() && (!reads || is_checkpointed) && (!parks || is_parked)).then(|| Idle {

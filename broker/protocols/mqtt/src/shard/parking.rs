@@ -4,7 +4,6 @@ use super::coordinator::Coordinator;
 use crate::log::{Log, LogError};
 use crate::state::offline::{self, Dropped};
 use futures::future::try_join_all;
-use geminga_broker_core::session::SharedLogs;
 use geminga_common::metadata::cluster_level::Level;
 use std::convert::Infallible;
 use std::num::ParseIntError;
@@ -35,7 +34,7 @@ pub(super) async fn run(shard: &Coordinator, log: &Log) -> Result<Infallible, Lo
             }
             continue;
         }
-        if !SharedLogs(&shard.deps.core).has_level(Level::EXTENDED_STATE) {
+        if !shard.deps.core.has_level(Level::EXTENDED_STATE) {
             continue;
         }
         if handled.is_none() {
@@ -53,7 +52,7 @@ pub(super) async fn run(shard: &Coordinator, log: &Log) -> Result<Infallible, Lo
 }
 
 pub(super) fn hold_ms(shard: &Coordinator) -> u64 {
-    let Some(policies) = SharedLogs(&shard.deps.core).namespaces().policies(shard.namespace()) else {
+    let Some(policies) = shard.deps.core.catalog().policies(shard.namespace()) else {
         return u64::MAX;
     };
     parse_hold_ms(policies.properties.get(HOLD_PROPERTY).map(String::as_str)).unwrap_or_else(|error| {

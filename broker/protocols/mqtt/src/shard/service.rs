@@ -135,7 +135,7 @@ impl Shards {
     /// Loads a shard, or fails with [`TopicError::NotOwner`]. A bundle without an owner is assigned first.
     pub(crate) async fn locate(&self, id: &ShardId) -> Result<Held<Coordinator>, TopicError> {
         let owner = self.table.owner(id).await?;
-        if !self.deps.core.streams().is_local(&owner) {
+        if owner.id != self.deps.core.addresses().member().id {
             return Err(TopicError::NotOwner(Box::new(owner)));
         }
         self.table.local(id).await

@@ -57,7 +57,8 @@ async fn finish(shard: &Coordinator, will: Will) {
 async fn publish(shard: &Coordinator, will: &Will) -> Result<(), Reason> {
     let (deps, namespace) = (&shard.deps, shard.namespace());
     let caller: Caller = serde_json::from_slice(&will.caller).map_err(|_| Reason::Malformed)?;
-    Access::new(caller.session(&deps.core).await?, namespace.clone())?.check_publish()?;
+    Access::new(geminga_broker_core::Session::of_caller(&deps.core, caller).await?, namespace.clone())?
+        .check_publish()?;
     let message = crate::format::decode(&will.message).ok_or(Reason::Malformed)?;
     let message = Message { time_ms: deps.now_ms(), client_id: will.client_id.as_str().into(), ..message };
     let log = deps.logs.existing(namespace).await?.ok_or(Reason::Refused)?;

@@ -8,7 +8,6 @@ use crate::settings::TopicSettings;
 use crate::wire::{Code, EndTransactionRequest, Message, Status, TransactionResolution};
 use bytes::Bytes;
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
-use geminga_broker_core::session::SharedLogs;
 use geminga_broker_lease::{LeaseError, PublishOptions};
 use geminga_common::rng::Rng;
 
@@ -51,7 +50,7 @@ pub(super) async fn prepare(
 
 /// Refuses a half message that its topic would refuse at the commit.
 fn check_size(client: &Client, topic: &OpenTopic, message: &Message) -> Result<(), Status> {
-    let Some(max) = SharedLogs(&client.deps.core).message_size_max(&topic.name) else { return Ok(()) };
+    let Some(max) = client.session.message_size_max(&topic.name) else { return Ok(()) };
     // This sequence has the longest encoding.
     let options =
         PublishOptions { sequence: Some((u64::MAX >> 1, u32::MAX >> 1)), ..PublishOptions::default() };

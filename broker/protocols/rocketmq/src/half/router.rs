@@ -6,28 +6,26 @@ use super::table::unknown;
 use crate::metrics::Metrics;
 use crate::names;
 use crate::wire::{Code, Status};
-use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use geminga_broker_catalog::HALF_MESSAGE_TOPIC;
-use geminga_broker_cluster::ownership::Member;
-use geminga_broker_core::session::SharedLogs;
-use geminga_broker_core::streams::{FrameSender, PeerStream, StreamHandler, StreamService, frames};
+use geminga_broker_core::rpc::{
+    self, Channel, Key, Kind, Opening, Prost, Requests, RouteError, Router as _, Stream, retry,
+};
 use geminga_broker_core::topic::Client;
-use geminga_broker_core::{Core, TopicError};
+use geminga_broker_core::{Core, Session, TopicError};
 use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
-use prost::Message as _;
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, oneshot};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Coordinators and streams end after this long without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most requests in progress on one stream.
@@ -37,7 +35,7 @@ const CALLS_MAX: usize = 4096;
 #[derive(Default)]
 struct Route {
     local: Option<Arc<Coordinator>>,
-    remote: Option<Arc<Link>>,
+    remote: Option<Channel<Calls>>,
     is_used: bool,
 }
 
@@ -53,7 +51,7 @@ pub(crate) struct HalfMessages {
 impl HalfMessages {
     pub(crate) fn start(core: &Arc<Core>, client: Arc<dyn Client>, metrics: Arc<Metrics>) -> Arc<Self> {
         let this = Arc::new(Self { core: core.clone(), client, metrics, routes: Mutex::default() });
-        core.streams().register(StreamService::RocketMq, Arc::<Self>::downgrade(&this));
+        core.rpc().serve_in_tasks(&this, |this, _, Calls, stream| this.serve(stream));
         this
     }
 
@@ -62,36 +60,31 @@ impl HalfMessages {
     pub(crate) fn call<'a>(
         self: &'a Arc<Self>,
         namespace: &'a NamespaceName,
-        mut request: Request,
+        request: Request,
     ) -> BoxFuture<'a, Result<Response, Status>> {
         Box::pin(async move {
-            let (topic, deadline) =
-                (names::in_namespace(namespace, HALF_MESSAGE_TOPIC)?, Instant::now() + CALL_TIMEOUT);
-            loop {
-                let result = timeout_at(deadline, self.attempt(&topic, &mut request)).await;
-                match result.map_err(|_| TopicError::NotReady)? {
-                    Err(error) if error.code() == Code::InternalServerError && Instant::now() < deadline => {
-                        sleep(RETRY_DELAY).await
-                    }
-                    result => return result,
-                }
-            }
+            let topic = names::in_namespace(namespace, HALF_MESSAGE_TOPIC)?;
+            let attempts = retry(is_temporary, || self.attempt(&topic, &request));
+            timeout(CALL_TIMEOUT, attempts).await.map_err(|_| TopicError::NotReady)?
         })
     }
 
-    async fn attempt(self: &Arc<Self>, topic: &TopicName, request: &mut Request) -> Result<Response, Status> {
-        let Some(owner) = SharedLogs(&self.core).remote_owner(topic).await? else {
+    async fn attempt(self: &Arc<Self>, topic: &TopicName, request: &Request) -> Result<Response, Status> {
+        let (session, key) = (Session::internal(&self.core, topic.namespace()), Key::Topic(topic.clone()));
+        if session.remote_owner(&key).await?.is_none() {
             return self.handle(topic, request).await;
-        };
-        let mut route = self.route(topic).lock_owned().await;
-        (route.is_used, request.call, request.namespace) =
-            (true, self.core.next_id() + 1, topic.namespace().to_string());
-        let link = match &mut route.remote {
-            Some(link) if link.broker == owner.id && !link.sender.is_closed() => link.clone(),
-            stale => stale.insert(Link::open(&self.core, &owner).await?).clone(),
-        };
+        }
+        let (mut route, (reply, response)) = (self.route(topic).lock_owned().await, oneshot::channel());
+        let request = Request { namespace: topic.namespace().to_string(), ..request.clone() };
+        route.is_used = true;
+        route.remote.get_or_insert_with(|| Channel::new(session, key, Calls)).push((request, reply));
         drop(route);
-        link.call(request).await
+        let mut response = response.await.map_err(|_| TopicError::NotReady)?;
+        if response.error.as_ref().is_some_and(is_temporary) {
+            // A former owner keeps its streams open.
+            self.route(topic).lock().await.remote = None;
+        }
+        response.error.take().map_or(Ok(response), Err)
     }
 
     async fn handle(self: &Arc<Self>, topic: &TopicName, request: &Request) -> Result<Response, Status> {
@@ -106,13 +99,13 @@ impl HalfMessages {
     }
 
     async fn load(&self, topic: &TopicName, operation: Operation) -> Result<Arc<Coordinator>, Status> {
-        let logs = SharedLogs(&self.core);
+        let session = Session::internal(&self.core, topic.namespace());
         if operation != Operation::Prepare
-            && !logs.namespaces().topic_stored(topic).await.map_err(|_| TopicError::NotReady)?
+            && !self.core.catalog().topic_stored(topic).await.map_err(|_| TopicError::NotReady)?
         {
             return Err(unknown());
         }
-        let log = logs.open(topic, self.client.clone()).await?;
+        let log = session.open_indexed_log(topic, self.client.clone()).await?;
         Coordinator::load(log, self.core.clock().clone(), self.metrics.clone()).await.map(Arc::new)
     }
 
@@ -140,72 +133,60 @@ impl HalfMessages {
     }
 
     /// Answers a request of another broker. It is not forwarded again.
-    async fn answer(self: &Arc<Self>, frame: Bytes) -> Option<Response> {
-        let request = Request::decode(frame).ok()?;
+    async fn answer(self: &Arc<Self>, request: Request) -> Option<Response> {
         let topic =
             names::in_namespace(&NamespaceName::parse(&request.namespace).ok()?, HALF_MESSAGE_TOPIC).ok()?;
         let result = timeout(CALL_TIMEOUT, self.handle(&topic, &request)).await.ok()?;
         let response = result.unwrap_or_else(|error| Response { error: Some(error), ..Response::default() });
         Some(Response { call: request.call, ..response })
     }
-}
 
-impl StreamHandler for HalfMessages {
-    fn serve(self: Arc<Self>, _: Bytes, stream: PeerStream) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let ((sender, mut reader), mut calls) =
-                (frames(self.core.tasks(), stream), FuturesUnordered::new());
-            loop {
-                sender.ready().await;
-                tokio::select! {
-                    frame = reader.next(), if calls.len() < CALLS_MAX => match frame {
-                        Some(frame) => calls.push(self.answer(frame)),
-                        None => return,
-                    },
-                    Some(response) = calls.next() => match response {
-                        Some(response) => sender.send(&response.encode_to_vec()),
-                        None => return,
-                    },
-                }
+    async fn serve(self: Arc<Self>, mut stream: Stream<Prost<Response>, Prost<Request>>) -> Option<()> {
+        let mut calls = FuturesUnordered::new();
+        loop {
+            stream.sender.ready().await;
+            tokio::select! {
+                request = stream.receive(), if calls.len() < CALLS_MAX => calls.push(self.answer(request?.0)),
+                Some(response) = calls.next() => stream.sender.send(Prost(response?)),
             }
-        })
+        }
     }
 }
 
-/// A stream to another broker. It is closed when this is dropped.
-struct Link {
-    broker: String,
-    sender: FrameSender,
-    /// `None` once the stream has ended.
-    waiting: Arc<Mutex<Option<HashMap<u64, oneshot::Sender<Response>>>>>,
+fn is_temporary(error: &Status) -> bool {
+    error.code() == Code::InternalServerError
 }
 
-impl Link {
-    async fn open(core: &Core, owner: &Member) -> Result<Arc<Self>, Status> {
-        let stream = core.streams().open(owner, StreamService::RocketMq, &[]).await?;
-        let (sender, mut reader) = frames(core.tasks(), stream);
-        let link =
-            Self { broker: owner.id.clone(), sender, waiting: Arc::new(Mutex::new(Some(HashMap::new()))) };
-        let (waiting, stop) = (link.waiting.clone(), core.tasks().token());
-        core.tasks().spawn("RocketMQ link", OnFailure::Log, async move {
-            while let Some(Some(frame)) = stop.run_until_cancelled(reader.next()).await {
-                if let Ok(response) = Response::decode(frame)
-                    && let Some(caller) = waiting.lock().as_mut().and_then(|it| it.remove(&response.call))
-                {
-                    drop(caller.send(response));
-                }
-            }
-            waiting.lock().take();
-        });
-        Ok(Arc::new(link))
+/// Concurrent requests to a coordinator on another broker.
+#[derive(Serialize, Deserialize)]
+struct Calls;
+
+impl Opening for Calls {
+    const KIND: Kind = Kind::HalfMessages;
+    type Command = Prost<Request>;
+    type Notice = Prost<Response>;
+}
+
+impl rpc::Client for Calls {
+    type Router = Session;
+    type Open = Self;
+    type Request = (Request, oneshot::Sender<Response>);
+    type Error = ();
+
+    /// The caller repeats the request, because this broker may be the next owner.
+    const RETRY_TIMEOUT: Option<Duration> = Some(Duration::ZERO);
+
+    fn opening(&self) -> Self {
+        Self
     }
 
-    async fn call(&self, request: &Request) -> Result<Response, Status> {
-        self.sender.ready().await;
-        let (caller, response) = oneshot::channel();
-        self.waiting.lock().as_mut().ok_or(TopicError::NotReady)?.insert(request.call, caller);
-        self.sender.send(&request.encode_to_vec());
-        let mut response = response.await.map_err(|_| TopicError::NotReady)?;
-        response.error.take().map_or(Ok(response), Err)
+    fn command(&mut self, call: u64, (request, _): &mut Self::Request) -> Result<Prost<Request>, ()> {
+        Ok(Prost(Request { call, ..std::mem::take(request) }))
     }
+
+    fn receive(&mut self, requests: &mut Requests<Self>, Prost(response): Prost<Response>) -> Result<(), ()> {
+        requests.remove(response.call).map(|(_, reply)| drop(reply.send(response))).ok_or(())
+    }
+
+    fn error(&self, _: RouteError<TopicError>) {}
 }

@@ -1,16 +1,15 @@
-//! The frames of a channel: the lengths of a head and a body, 4 bytes each and big endian, the head as JSON,
-//! and the body. Only `Send` and `Entry` have a body, which is an entry in Pulsar's format.
+//! The messages of a channel. Only `Send` and `Entry` have a body, which is an entry in Pulsar's format.
 
 use crate::error::Failure;
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use geminga_broker_rpc::{Kind, Opening, Sender, Stream, WithBody};
 use geminga_broker_schema::{SchemaData, SchemaType};
 use geminga_common::ids::{self, LedgerId, Position};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::{Error, Result};
 
-/// The largest head and body together. It must hold the largest message.
-const FRAME_MAX: usize = 128 << 20;
+/// Either end of a channel.
+pub(super) type Channel = Stream<WithBody<Frame>, WithBody<Frame>>;
+pub(super) type Outbox = Sender<WithBody<Frame>>;
 
 /// The ledger id and the entry id of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -107,9 +106,6 @@ pub(crate) struct ConsumerOptions {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Frame {
-    /// Sent by an end that has had nothing else to send for a while.
-    Ping,
-
     Send {
         first: u64,
         highest: Option<u64>,
@@ -138,10 +134,10 @@ pub(super) enum Frame {
         start: Option<EntryId>,
     },
     /// The answer to the oldest unanswered `Send`.
-    Sent(std::result::Result<EntryId, Failure>),
+    Sent(Result<EntryId, Failure>),
     Entry(EntryHead),
     EndOfTopic,
-    Unsubscribed(std::result::Result<(), Failure>),
+    Unsubscribed(Result<(), Failure>),
     /// The owner has refused or closed the client.
     Closed(Failure),
 }
@@ -159,53 +155,8 @@ pub struct EntryHead {
     pub epoch: u64,
 }
 
-impl Frame {
-    pub(super) fn encode(&self, body: &[u8], out: &mut BytesMut) {
-        let start = out.len();
-        out.put_u32(0);
-        out.put_u32(body.len() as u32);
-        serde_json::to_writer(out.writer(), self).expect("a head has no maps");
-        let head = (out.len() - start - 8) as u32;
-        out[start..start + 4].copy_from_slice(&head.to_be_bytes());
-        out.put_slice(body);
-    }
-
-    /// Takes one frame and its body from `input`; `None` if it has not fully arrived.
-    pub(super) fn decode(input: &mut BytesMut) -> Result<Option<(Self, Bytes)>> {
-        let Some(mut lengths) = input.get(..8) else { return Ok(None) };
-        let (head, body) = (lengths.get_u32() as usize, lengths.get_u32() as usize);
-        if head + body > FRAME_MAX {
-            return Err(Error::other(format!(
-                "a frame of {} bytes exceeds the limit of {FRAME_MAX}",
-                head + body
-            )));
-        }
-        if input.len() < 8 + head + body {
-            return Ok(None);
-        }
-        let frame = serde_json::from_slice(&input.split_to(8 + head)[8..])?;
-        Ok(Some((frame, input.split_to(body).freeze())))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
-
-    proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
-        #[test]
-        fn a_frame_round_trips_once_it_is_complete(ack_set: Vec<u64>, body: Vec<u8>, cut: usize) {
-            let frame = Frame::Entry(EntryHead { id: EntryId(u64::MAX, 1), redelivery_count: 2, ack_set, epoch: 3 });
-            let mut bytes = BytesMut::new();
-            frame.encode(&body, &mut bytes);
-            prop_assert_eq!(Frame::decode(&mut bytes[..cut % bytes.len()].into()).unwrap(), None);
-            prop_assert!(!matches!(Frame::decode(&mut body[..].into()), Ok(Some(_))));
-            prop_assert_eq!(Frame::decode(&mut bytes).unwrap(), Some((frame, body.into())));
-            prop_assert!(bytes.is_empty());
-        }
-    }
+impl Opening for Attach {
+    const KIND: Kind = Kind::Gateway;
+    type Command = WithBody<Frame>;
+    type Notice = WithBody<Frame>;
 }

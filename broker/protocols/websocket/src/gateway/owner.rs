@@ -1,9 +1,8 @@
 //! The owner's end of a channel: one producer or consumer of a `Session`.
 
-use super::channel::{Channel, Outbox};
-use super::connect::admit;
 use super::frames::{
-    Attach, ConsumerOptions, EntryHead, EntryId, Frame, Role, Schema, Start, SubscriptionKind,
+    Attach, Channel, ConsumerOptions, EntryHead, EntryId, Frame, Outbox, Role, Schema, Start,
+    SubscriptionKind,
 };
 use crate::error::Failure;
 use axum::http::StatusCode;
@@ -12,64 +11,40 @@ use geminga_broker_core::session::{Caller, Consumer, SubscribeOptions};
 use geminga_broker_core::topic::{
     Ack, AckedId, Activation, Client, ConsumerClosed, ConsumerSink, ConsumerSpec, DeliveredEntry,
     DeliveryInfo, InitialPosition, NewEntry, NewOwner, ProducerSink, ProducerSpec, Rejection, SeekTarget,
-    SequenceIds, Wake,
+    SequenceIds, Wake, WriteGrant,
 };
 use geminga_broker_core::{Core, Reply, Session, TopicError};
 use geminga_broker_dispatch::SubscriptionType;
-use geminga_common::connections::ConnectionLimiter;
+use geminga_broker_rpc::WithBody;
 use geminga_common::error::Code;
 use geminga_common::ids::Position;
 use geminga_common::names::{SubscriptionName, TopicName};
-use geminga_common::tls::Stream;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The bytes by which an entry may exceed the largest message, as on the Pulsar port.
 const ENTRY_SLACK: usize = 10 << 10;
 
-/// Serves the HTTP and WebSocket clients of other brokers on the topics that this broker owns.
-pub struct RemoteClients {
-    core: Arc<Core>,
-    limiter: Arc<ConnectionLimiter>,
-}
-
-impl RemoteClients {
-    /// `limiter` is that of the Pulsar ports.
-    #[must_use]
-    pub fn new(core: Arc<Core>, limiter: Arc<ConnectionLimiter>) -> Self {
-        Self { core, limiter }
-    }
-
-    /// Serves a stream from the link between brokers. The principal in `header` is believed.
-    pub fn serve<'a>(&'a self, header: &'a [u8], stream: Stream) -> BoxFuture<'a, ()> {
-        Box::pin(self.serve_stream(header, stream))
-    }
-
-    async fn serve_stream(&self, header: &[u8], stream: Stream) {
-        let Ok((caller, attach)) = serde_json::from_slice::<(Caller, Attach)>(header) else { return };
-        let (permit, session) =
-            (admit(&self.core, &self.limiter, &attach.address), caller.session(&self.core).await);
-        let session = session.map_err(|error| Failure::new(StatusCode::UNAUTHORIZED, error.to_string()));
-        match session.and_then(|session| Ok((session, permit?))) {
-            Ok((session, permit)) => {
-                serve(&self.core, &session, attach, Channel::new(&self.core, stream, Some(permit))).await;
-            }
-            Err(failure) => Channel::new(&self.core, stream, None).outbox.push(&Frame::Closed(failure)),
-        }
-    }
+/// Serves the HTTP and WebSocket clients of all brokers on the topics that this broker owns.
+pub fn serve_channels(core: &Arc<Core>) {
+    core.rpc().serve_in_tasks(core, serve);
 }
 
 /// Serves a channel until the other end closes it.
-pub(super) async fn serve(core: &Core, session: &Session, attach: Attach, mut channel: Channel) {
-    let Ok(topic) = TopicName::parse(&attach.topic) else { return };
+async fn serve(core: Arc<Core>, caller: Option<Caller>, attach: Attach, mut channel: Channel) {
+    let (Ok(topic), Some(caller)) = (TopicName::parse(&attach.topic), caller) else { return };
+    let session = &match Session::of_caller(&core, caller).await {
+        Ok(session) => session,
+        Err(error) => return channel.sender.send(Frame::Closed(error.into()).into()),
+    };
     let sink = Arc::new(ChannelSink {
         topic,
         connection: attach.connection,
         address: format!("/{}", attach.address),
-        outbox: channel.outbox.clone(),
+        outbox: channel.sender.clone(),
     });
     let result = match attach.role {
-        Role::Producer { name, schema } => produce(core, session, &sink, name, schema, &mut channel).await,
+        Role::Producer { name, schema } => produce(&core, session, &sink, name, schema, &mut channel).await,
         Role::Consumer(options) => consume(session, &sink, options, &mut channel).await,
     };
     if let Err(error) = result {
@@ -89,13 +64,13 @@ async fn produce(
     let schema = schema.map(|schema| schema.into_data(core.clock().wall_ms()));
     let producer = session.producer(&sink.topic, spec, schema.as_ref()).await?;
     let schema_version = producer.schema_version.map(|version| version.0);
-    sink.outbox.push(&Frame::Attached {
-        schema_version,
-        last_sequence_id: producer.last_sequence_id,
-        start: None,
-    });
-    while let Ok((Frame::Send { first, highest, messages, publish_ms, is_delayed, encrypted }, entry)) =
-        channel.receive().await
+    sink.outbox.send(
+        Frame::Attached { schema_version, last_sequence_id: producer.last_sequence_id, start: None }.into(),
+    );
+    while let Some(WithBody(
+        Frame::Send { first, highest, messages, publish_ms, is_delayed, encrypted },
+        entry,
+    )) = channel.receive().await
     {
         let refusal =
             size_refusal(core, entry.len()).map(|it| sink.refusal(StatusCode::PAYLOAD_TOO_LARGE, &it));
@@ -166,8 +141,8 @@ async fn consume(
     let consumer = session.subscribe(&sink.topic, spec, &create).await?;
     let served = async {
         let start = if needs_start { first_unacknowledged(&consumer).await? } else { None };
-        sink.outbox.push(&Frame::Attached { schema_version: None, last_sequence_id: None, start });
-        while let Ok((frame, _)) = channel.receive().await {
+        sink.outbox.send(Frame::Attached { schema_version: None, last_sequence_id: None, start }.into());
+        while let Some(WithBody(frame, _)) = channel.receive().await {
             handle(&consumer, sink, frame);
         }
         Ok(())
@@ -199,8 +174,9 @@ fn handle(consumer: &Consumer, sink: &Arc<ChannelSink>, frame: Frame) {
         Frame::Unsubscribe => {
             let sink = sink.clone();
             let answer = move |result: Result<(), TopicError>| {
-                sink.outbox
-                    .push(&Frame::Unsubscribed(result.map_err(|error| Failure::of(&sink.topic, error))));
+                sink.outbox.send(
+                    Frame::Unsubscribed(result.map_err(|error| Failure::of(&sink.topic, error))).into(),
+                );
             };
             consumer.unsubscribe(false, Reply::new(answer));
         }
@@ -213,12 +189,12 @@ struct ChannelSink {
     topic: TopicName,
     connection: u64,
     address: String,
-    outbox: Arc<Outbox>,
+    outbox: Outbox,
 }
 
 impl ChannelSink {
     fn close(&self, reason: TopicError) {
-        self.outbox.push(&Frame::Closed(Failure::of(&self.topic, reason)));
+        self.outbox.send(Frame::Closed(Failure::of(&self.topic, reason)).into());
         self.outbox.close();
     }
 
@@ -226,7 +202,7 @@ impl ChannelSink {
     fn refusal(&self, status: StatusCode, reason: &str) -> Rejection {
         let (outbox, answer) =
             (self.outbox.clone(), Frame::Sent(Err(Failure::new(status, reason.to_owned()))));
-        Rejection { closes_producer: false, respond: Box::new(move || outbox.push(&answer)) }
+        Rejection { closes_producer: false, respond: Box::new(move || outbox.send(answer.into())) }
     }
 }
 
@@ -252,12 +228,12 @@ impl Client for ChannelSink {
 impl ProducerSink for ChannelSink {
     fn receipts(&self, first: Position, sends: &[SequenceIds]) {
         for entry in (first.entry.0..).take(sends.len()) {
-            self.outbox.push(&Frame::Sent(Ok(EntryId(first.ledger.0, entry))));
+            self.outbox.send(Frame::Sent(Ok(EntryId(first.ledger.0, entry))).into());
         }
     }
 
     fn duplicates(&self, sends: &[SequenceIds]) {
-        sends.iter().for_each(|_| self.outbox.push(&Frame::Sent(Ok(EntryId::DUPLICATE))));
+        sends.iter().for_each(|_| self.outbox.send(Frame::Sent(Ok(EntryId::DUPLICATE)).into()));
     }
 
     /// The other end repeats every unanswered send on a new channel.
@@ -288,12 +264,15 @@ impl ConsumerSink for ChannelSink {
                 ack_set: entry.ack_set.to_vec(),
                 epoch: info.consumer_epoch.unwrap_or(0),
             };
-            self.outbox.push_with_body(&Frame::Entry(head), entry.payload);
+            self.outbox.send(WithBody(Frame::Entry(head), entry.payload.clone()));
         }
     }
 
     fn is_writable_or_wait(&self, _: usize, wake: &dyn Fn() -> Wake) -> bool {
-        self.outbox.is_writable_or_wait(wake)
+        self.outbox.has_credit_or(|| {
+            let wake = wake();
+            Box::new(|| wake(Box::new(Grant)))
+        })
     }
 
     fn is_full(&self, _: bool) -> bool {
@@ -303,7 +282,7 @@ impl ConsumerSink for ChannelSink {
     fn active_changed(&self, _: bool) {}
 
     fn end_of_topic(&self) {
-        self.outbox.push(&Frame::EndOfTopic);
+        self.outbox.send(Frame::EndOfTopic.into());
     }
 
     fn closed(&self, _: ConsumerClosed) {
@@ -312,5 +291,18 @@ impl ConsumerSink for ChannelSink {
 
     fn moved(&self, _: &NewOwner) {
         self.close(TopicError::NotReady);
+    }
+}
+
+/// A channel carries one consumer, so it takes no turns.
+struct Grant;
+
+impl WriteGrant for Grant {
+    fn allows_read(&self) -> bool {
+        true
+    }
+
+    fn request_read(&self, wake: Wake) {
+        wake(Box::new(Self));
     }
 }

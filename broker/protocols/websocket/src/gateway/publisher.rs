@@ -1,14 +1,12 @@
 //! A producer on all partitions of a topic. A partition is attached when its first message is routed to it.
 
-use super::channel::LINGER;
-use super::connect::{ATTACH_TIMEOUT, Attachment, Gateway};
+use super::connect::{Gateway, LINGER};
 use super::frames::{Role, Schema};
 use super::sender::{Batching, NewMessage, Outgoing, Sender, SenderOptions};
 use super::unpack::MessageId;
 use crate::error::Failure;
 use axum::http::StatusCode;
 use futures::future::BoxFuture;
-use geminga_broker_core::session::SharedLogs;
 use geminga_broker_schema::SchemaData;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
@@ -104,7 +102,7 @@ pub struct Publisher {
     /// Selects the partition of the next message without a key.
     turn: u32,
     queues: HashMap<u32, mpsc::Sender<Outgoing>>,
-    /// Each sender task holds one receiver.
+    /// Each sender holds one receiver, until the owner has removed its producer.
     running: watch::Sender<()>,
     stop: (CancellationToken, DropGuard),
     /// The version of the producer's schema.
@@ -149,27 +147,22 @@ impl Publisher {
             schema_version: None,
             gateway,
         };
-        let (index, deadline) =
-            (publisher.turn % publisher.partitions.max(1), Instant::now() + ATTACH_TIMEOUT);
-        let (partition, role) = (publisher.partition(index), &publisher.options.role);
-        let attachment = publisher.gateway.attach(&partition, role, deadline, options.waits_for_name).await?;
-        publisher.schema_version = attachment.schema_version;
-        publisher.start_sender(index, Some(attachment));
+        let index = publisher.turn % publisher.partitions.max(1);
+        let sender = publisher.sender(index);
+        publisher.schema_version = sender.attach(options.waits_for_name).await?;
+        publisher.start_sender(index, sender);
         Ok(publisher)
     }
 
-    fn partition(&self, index: u32) -> TopicName {
-        if self.partitions == 0 { self.topic.clone() } else { self.topic.partition(index) }
+    fn sender(&self, index: u32) -> Sender {
+        let topic = if self.partitions == 0 { self.topic.clone() } else { self.topic.partition(index) };
+        Sender::new(&self.gateway, topic, self.options.clone(), self.running.subscribe())
     }
 
-    fn start_sender(&mut self, index: u32, attachment: Option<Attachment>) {
-        let (queue, messages) = mpsc::channel(PENDING_MAX);
-        let sender =
-            Sender::new(self.gateway.clone(), self.partition(index), self.options.clone(), attachment);
-        let (running, stop) = (self.running.subscribe(), self.stop.0.clone());
+    fn start_sender(&mut self, index: u32, sender: Sender) {
+        let ((queue, messages), stop) = (mpsc::channel(PENDING_MAX), self.stop.0.clone());
         self.gateway.spawn(async move {
             stop.run_until_cancelled(sender.run(messages)).await;
-            drop(running);
         });
         self.queues.insert(index, queue);
     }
@@ -209,7 +202,7 @@ impl Publisher {
             metadata.publish_time = self.gateway.core.clock().wall_ms();
             let index = self.route(metadata.partition_key.as_deref());
             if !self.queues.contains_key(&index) {
-                self.start_sender(index, None);
+                self.start_sender(index, self.sender(index));
             }
             let deadline = self.send_timeout.map(|timeout| Instant::now() + timeout);
             let needs_sequence_id = message.metadata.sequence_id == 0 && !self.has_sequence_ids;
@@ -227,7 +220,7 @@ impl Publisher {
         messages: Vec<NewMessage>,
         until: Option<Instant>,
     ) -> Vec<Result<MessageId, Failure>> {
-        let is_limited = SharedLogs(&self.gateway.core).has_publish_rate(&self.topic);
+        let is_limited = self.gateway.session.has_publish_rate(&self.topic);
         let (total, mut rest) = (messages.len(), messages.into_iter());
         let (mut results, mut count) = (Vec::with_capacity(total), if is_limited { 1 } else { total });
         loop {

@@ -1,13 +1,14 @@
-//! Sends the messages of one partition in order, and repeats the unanswered ones on a new channel when the
-//! partition moves or its owner fails.
+//! Batches and numbers the messages of one partition, and enforces their send timeout.
 
-use super::connect::{ATTACH_TIMEOUT, Attachment, Gateway};
-use super::frames::{EntryId, Frame, Role};
+use super::connect::{ATTACH_TIMEOUT, Gateway};
+use super::frames::{Attach, EntryId, Frame, Role};
 use super::unpack::{BATCH_MAX, MessageId};
 use crate::error::Failure;
 use axum::http::StatusCode;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::future::OptionFuture;
+use geminga_broker_core::{Core, Session, TopicError};
+use geminga_broker_rpc::{Channel, Client, Key, Requests, RouteError, WithBody};
 use geminga_broker_schema::SchemaVersion;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
@@ -15,19 +16,17 @@ use geminga_proto::compression::compress;
 use geminga_proto::payload::encode_payload;
 use geminga_proto::pulsar::{CompressionType, MessageMetadata, SingleMessageMetadata};
 use prost::Message as _;
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 /// The size at which a batch is full, as in the Java client.
 const BATCH_BYTES_MAX: usize = 128 << 10;
 /// An upper bound on what a message adds to a batch besides its payload and its own metadata.
 const MEMBER_OVERHEAD: usize = 32;
-
-/// The pause after a channel has ended. An owner that cannot store messages may still accept the producer.
-const RESEND_PAUSE: Duration = Duration::from_millis(50);
+/// Messages without a send timeout wait for the holder of the name for this many attempts, which take about 10 s.
+const REFUSALS_MAX: u32 = 40;
 
 /// A message to publish. A sequence id of 0 means none, unless the publisher's options say otherwise.
 pub struct NewMessage {
@@ -61,75 +60,69 @@ pub(super) struct Outgoing {
     pub(super) reply: oneshot::Sender<Result<MessageId, Failure>>,
 }
 
+/// Dropping a sender abandons its unanswered messages.
 pub(super) struct Sender {
-    gateway: Gateway,
-    topic: TopicName,
-    options: Arc<SenderOptions>,
-    attachment: Option<Attachment>,
-    /// The messages of each unanswered entry, oldest first.
-    pending: VecDeque<Vec<Outgoing>>,
-    next_sequence_id: u64,
+    core: Arc<Core>,
+    batching: Option<Batching>,
+    channel: Channel<Producer>,
+    answered: Arc<Notify>,
 }
 
 impl Sender {
     pub(super) fn new(
-        gateway: Gateway,
+        gateway: &Gateway,
         topic: TopicName,
         options: Arc<SenderOptions>,
-        attachment: Option<Attachment>,
+        running: watch::Receiver<()>,
     ) -> Self {
-        let next_sequence_id = options.first_sequence_id.unwrap_or(0);
-        Self { gateway, topic, options, attachment, pending: VecDeque::new(), next_sequence_id }
+        let (key, batching, answered) =
+            (Key::Topic(topic.clone()), options.batching, Arc::<Notify>::default());
+        let producer = Producer {
+            opening: gateway.opening(&topic, &options.role),
+            attached: Err(Failure::not_ready_in_time(&topic)),
+            next_sequence_id: options.first_sequence_id.unwrap_or(0),
+            topic,
+            options,
+            first: None,
+            refusals: 0,
+            answered: answered.clone(),
+            _running: running,
+        };
+        let channel = Channel::new(gateway.session.clone(), key, producer);
+        Self { core: gateway.core.clone(), batching, channel, answered }
+    }
+
+    /// Attaches before the first message, and returns the schema's version.
+    pub(super) async fn attach(&self, waits_for_name: bool) -> Result<Option<u64>, Failure> {
+        let (reply, attached) = oneshot::channel();
+        self.channel.with(|producer, _| producer.first = Some((reply, waits_for_name)));
+        let result = timeout(ATTACH_TIMEOUT, attached).await.ok().and_then(Result::ok);
+        result.unwrap_or_else(|| self.channel.with(|producer, _| producer.attached.clone()))
     }
 
     /// Runs until `queue` is closed and all its messages are answered.
-    pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Outgoing>) {
+    pub(super) async fn run(self, mut queue: mpsc::Receiver<Outgoing>) {
         let mut is_open = true;
-        while is_open || !self.pending.is_empty() {
-            let deadline = self.pending.front().and_then(|entry| entry[0].deadline);
-            if self.attachment.is_none() && !self.pending.is_empty() {
-                self.attach(deadline).await;
-                continue;
+        loop {
+            let oldest = self.channel.with(Producer::expire);
+            if !is_open && oldest.is_none() {
+                return;
             }
-            let answer = OptionFuture::from(self.attachment.as_mut().map(|it| it.channel.receive()));
             tokio::select! {
-                biased;
-                Some(answer) = answer => match answer {
-                    Ok((Frame::Sent(result), _)) => self.answer_oldest(&result),
-                    _ => {
-                        self.attachment = None;
-                        tokio::time::sleep(RESEND_PAUSE).await;
-                    }
-                },
-                Some(()) = OptionFuture::from(deadline.map(sleep_until)) => {
-                    let reason = "the message was not confirmed within the send timeout; it may have been stored";
-                    self.fail_all(&Failure::temporary(format!("{}: {reason}", Code::TIMED_OUT)));
-                }
+                () = self.answered.notified(), if !is_open => {}
+                Some(()) = OptionFuture::from(oldest.flatten().map(sleep_until)) => {}
                 first = queue.recv(), if is_open => match first {
                     Some(first) => self.add(first, &mut queue).await,
                     None => is_open = false,
                 },
             }
         }
-        OptionFuture::from(self.attachment.map(|attachment| attachment.channel.finish())).await;
-    }
-
-    async fn attach(&mut self, deadline: Option<Instant>) {
-        let until = deadline.unwrap_or_else(|| Instant::now() + ATTACH_TIMEOUT);
-        match self.gateway.attach(&self.topic, &self.options.role, until, true).await {
-            Ok(attachment) => {
-                self.attachment = Some(attachment);
-                std::mem::take(&mut self.pending).into_iter().for_each(|entry| self.send(entry));
-            }
-            Err(failure) if failure.is_temporary && deadline.is_none() => {}
-            Err(failure) => self.fail_all(&failure),
-        }
     }
 
     /// Sends a message, with batching together with those that follow within the delay.
-    async fn add(&mut self, first: Outgoing, queue: &mut mpsc::Receiver<Outgoing>) {
-        let Some(batching) = self.options.batching else { return self.send(vec![first]) };
-        let core = &self.gateway.core;
+    async fn add(&self, first: Outgoing, queue: &mut mpsc::Receiver<Outgoing>) {
+        let Some(batching) = self.batching else { return self.send(vec![first]) };
+        let core = &self.core;
         let bytes_max = BATCH_BYTES_MAX.min(core.size_limits().announced(core.clock().mono()) / 2);
         // A delayed message is never batched, because an entry has one delivery time.
         let size = |NewMessage { metadata, payload }: &NewMessage| match metadata.deliver_at_time {
@@ -152,30 +145,46 @@ impl Sender {
         self.send(batch);
     }
 
-    fn send(&mut self, mut entry: Vec<Outgoing>) {
-        if let Some(attachment) = &self.attachment {
-            let stored = attachment.last_sequence_id.filter(|_| self.options.first_sequence_id.is_none());
-            let lowest = stored.and_then(|last| u64::try_from(last).ok()).map_or(0, |last| last + 1);
-            for Outgoing { message, needs_sequence_id, .. } in &mut entry {
-                // A repeated message keeps its id, so that deduplication recognises it.
-                if std::mem::take(needs_sequence_id) {
-                    message.metadata.sequence_id = self.next_sequence_id.max(lowest);
-                }
-                self.next_sequence_id =
-                    self.next_sequence_id.max(message.metadata.sequence_id.saturating_add(1));
-            }
-            match encode(&self.options, attachment.schema_version, &entry) {
-                Ok((frame, bytes)) => attachment.channel.outbox.push_with_body(&frame, &bytes),
-                Err(failure) => return self.answer(entry, &Err(failure)),
-            }
-        }
-        self.pending.push_back(entry);
+    fn send(&self, entry: Vec<Outgoing>) {
+        self.channel.push(entry);
     }
+}
 
-    fn answer_oldest(&mut self, result: &Result<EntryId, Failure>) {
-        if let Some(entry) = self.pending.pop_front() {
-            self.answer(entry, result);
+impl Drop for Sender {
+    fn drop(&mut self) {
+        self.channel
+            .with(|producer, entries| entries.end(producer, Failure::temporary("the producer is closed")));
+    }
+}
+
+/// The schema's version, or why the producer is not attached.
+type Attached = Result<Option<u64>, Failure>;
+
+struct Producer {
+    topic: TopicName,
+    opening: Attach,
+    options: Arc<SenderOptions>,
+    attached: Attached,
+    next_sequence_id: u64,
+    /// Waits for the first attachment. With `true`, also while another client holds the name.
+    first: Option<(oneshot::Sender<Attached>, bool)>,
+    /// How often in a row another client has held the name.
+    refusals: u32,
+    answered: Arc<Notify>,
+    _running: watch::Receiver<()>,
+}
+
+impl Producer {
+    /// Fails all entries if the oldest is overdue. Returns its deadline if it remains.
+    fn expire(&mut self, entries: &mut Requests<Self>) -> Option<Option<Instant>> {
+        let deadline = entries.iter().next()?.1[0].deadline;
+        if deadline.is_none_or(|at| Instant::now() < at) {
+            return Some(deadline);
         }
+        let reason = "the message was not confirmed within the send timeout; it may have been stored";
+        let late = Failure::temporary(format!("{}: {reason}", Code::TIMED_OUT));
+        entries.fail_all(self, self.attached.as_ref().err().unwrap_or(&late));
+        None
     }
 
     fn answer(&self, entry: Vec<Outgoing>, result: &Result<EntryId, Failure>) {
@@ -184,14 +193,73 @@ impl Sender {
             let batch = (size > 1).then_some((index, size));
             drop(outgoing.reply.send(result.clone().map(|entry| MessageId { partition, entry, batch })));
         }
+        self.answered.notify_one();
+    }
+}
+
+impl Client for Producer {
+    type Router = Session;
+    type Open = Attach;
+    type Request = Vec<Outgoing>;
+    type Error = Failure;
+
+    fn opening(&self) -> Attach {
+        self.opening.clone()
     }
 
-    /// Fails all unanswered messages, and drops the channel on which their answers could still arrive.
-    fn fail_all(&mut self, failure: &Failure) {
-        self.attachment = None;
-        while !self.pending.is_empty() {
-            self.answer_oldest(&Err(failure.clone()));
+    fn command(&mut self, _: u64, entry: &mut Vec<Outgoing>) -> Result<WithBody<Frame>, Failure> {
+        for Outgoing { message, needs_sequence_id, .. } in &mut *entry {
+            // A repeated message keeps its id, so that deduplication recognises it.
+            if std::mem::take(needs_sequence_id) {
+                message.metadata.sequence_id = self.next_sequence_id;
+            }
+            self.next_sequence_id = self.next_sequence_id.max(message.metadata.sequence_id.saturating_add(1));
         }
+        encode(&self.options, self.attached.clone()?, entry)
+    }
+
+    fn receive(&mut self, entries: &mut Requests<Self>, frame: WithBody<Frame>) -> Result<(), Failure> {
+        match frame.0 {
+            Frame::Attached { schema_version, last_sequence_id, .. } => {
+                let stored = last_sequence_id.filter(|_| self.options.first_sequence_id.is_none());
+                let lowest = stored.and_then(|last| u64::try_from(last).ok()).map_or(0, |last| last + 1);
+                (self.attached, self.next_sequence_id) =
+                    (Ok(schema_version), self.next_sequence_id.max(lowest));
+                self.first.take().map(|(reply, _)| reply.send(Ok(schema_version)));
+                entries.resend(self, |_| true);
+            }
+            Frame::Sent(result) => self.answer(entries.remove_oldest().unwrap_or_default(), &result),
+            Frame::Closed(failure) => return Err(failure),
+            _ => return Err(Failure::unreachable("unexpected frame")),
+        }
+        Ok(())
+    }
+
+    fn fail(&self, entry: Vec<Outgoing>, failure: Failure) {
+        self.answer(entry, &Err(failure));
+    }
+
+    fn error(&self, error: RouteError<TopicError>) -> Failure {
+        Failure::of_route(&self.topic, error)
+    }
+
+    /// Entries are encoded with the contents of [`Frame::Attached`], so they wait for it.
+    fn connected(&mut self, _: &mut Requests<Self>) {}
+
+    fn disconnected(&mut self, entries: &mut Requests<Self>, failure: &Failure) -> bool {
+        let was_attached = std::mem::replace(&mut self.attached, Err(failure.clone())).is_ok();
+        self.refusals = if was_attached || !failure.is_conflict() { 0 } else { self.refusals + 1 };
+        // The holder of the name may be this client's previous channel.
+        let has_time = self.refusals < REFUSALS_MAX
+            || entries.iter().next().is_some_and(|it| it.1[0].deadline.is_some());
+        let waits = failure.is_conflict() && self.first.as_ref().map_or(has_time, |(_, waits)| *waits);
+        let is_retried = was_attached || failure.is_temporary || waits;
+        self.first.take_if(|_| !is_retried).map(|(reply, _)| reply.send(Err(failure.clone())));
+        is_retried
+    }
+
+    fn standing(&self) -> Option<Duration> {
+        self.first.as_ref().map(|_| Duration::ZERO)
     }
 }
 
@@ -199,7 +267,7 @@ fn encode(
     options: &SenderOptions,
     schema_version: Option<u64>,
     entry: &[Outgoing],
-) -> Result<(Frame, BytesMut), Failure> {
+) -> Result<WithBody<Frame>, Failure> {
     let first = &entry[0].message;
     let (mut metadata, mut payload) = (first.metadata.clone(), first.payload.clone());
     if let [_, .., last] = entry {
@@ -230,7 +298,7 @@ fn encode(
     };
     let mut bytes = BytesMut::new();
     encode_payload(&metadata, &payload, &mut bytes);
-    Ok((frame, bytes))
+    Ok(WithBody(frame, bytes.freeze()))
 }
 
 fn encode_batch(entry: &[Outgoing]) -> Bytes {

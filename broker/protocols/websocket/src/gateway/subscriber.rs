@@ -2,19 +2,18 @@
 //!
 //! Only one entry at a time is unpacked. The others wait in their channels, which stops their owners.
 
-use super::channel::{LINGER, Outbox};
-use super::connect::{ATTACH_TIMEOUT, Attachment, Gateway};
-use super::frames::{ConsumerOptions, EntryHead, EntryId, Frame, Role, Start};
+use super::connect::{ATTACH_TIMEOUT, Attachment, Gateway, LINGER};
+use super::frames::{ConsumerOptions, EntryHead, EntryId, Frame, Outbox, Role, Start};
 use super::unpack::{Chunks, Entry, MessageId, Messages, Received};
 use crate::error::Failure;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use futures::stream::{BoxStream, SelectAll};
 use futures::{StreamExt as _, TryStreamExt as _};
+use geminga_broker_rpc::WithBody;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
 use std::iter::Peekable;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -36,7 +35,7 @@ pub(crate) enum OnEncrypted {
 }
 
 enum Event {
-    Attached { outbox: Arc<Outbox>, is_at_end: bool },
+    Attached { outbox: Outbox, is_at_end: bool },
     Frame(Frame, Bytes),
     Failed(Failure),
 }
@@ -70,11 +69,11 @@ impl Follower {
                 }
             };
             if !std::mem::replace(&mut self.is_announced, true) {
-                return Some(Event::Attached { outbox: channel.outbox.clone(), is_at_end: *is_at_end });
+                return Some(Event::Attached { outbox: channel.sender.clone(), is_at_end: *is_at_end });
             }
             match channel.receive().await {
-                Ok((Frame::Closed(_), _)) | Err(_) => self.attachment = None,
-                Ok((frame, body)) => {
+                Some(WithBody(Frame::Closed(_), _)) | None => self.attachment = None,
+                Some(WithBody(frame, body)) => {
                     if let Frame::Entry(head) = &frame
                         && !self.options.durable
                     {
@@ -90,7 +89,7 @@ impl Follower {
 struct Partition {
     topic: TopicName,
     /// Closed while the partition has no channel.
-    outbox: Arc<Outbox>,
+    outbox: Outbox,
     /// Entries of an earlier epoch were sent before the last request to redeliver everything.
     epoch: u64,
     used_permits: u32,
@@ -175,14 +174,13 @@ impl Subscriber {
     }
 
     fn add(&mut self, mut follower: Follower) {
-        let (index, topic, outbox) =
-            (self.partitions.len(), follower.topic.clone(), Arc::<Outbox>::default());
+        let (index, topic, outbox) = (self.partitions.len(), follower.topic.clone(), Outbox::new(drop));
         outbox.close();
         self.partitions.push(Partition { topic, outbox, epoch: 0, used_permits: 0, is_at_end: false });
         // Grant the permits before the client learns of its success, or a non-persistent topic would drop
         // the first messages.
         if let Some(attachment) = &follower.attachment {
-            self.attached(index, attachment.channel.outbox.clone(), attachment.is_at_end);
+            self.attached(index, attachment.channel.sender.clone(), attachment.is_at_end);
             follower.is_announced = true;
         }
         let next =
@@ -190,8 +188,8 @@ impl Subscriber {
         self.events.push(futures::stream::unfold(follower, next).fuse().boxed());
     }
 
-    fn attached(&mut self, index: usize, outbox: Arc<Outbox>, is_at_end: bool) {
-        outbox.push(&Frame::Flow(self.permits));
+    fn attached(&mut self, index: usize, outbox: Outbox, is_at_end: bool) {
+        outbox.send(Frame::Flow(self.permits).into());
         let partition = &mut self.partitions[index];
         (partition.outbox, partition.is_at_end) = (outbox, is_at_end);
         (partition.epoch, partition.used_permits) = (0, 0);
@@ -241,7 +239,7 @@ impl Subscriber {
         let entry = Entry::parse(id.partition, head, bytes).map_err(unreadable)?;
         partition.used_permits += entry.permits();
         if partition.used_permits >= self.permits / 2 {
-            partition.outbox.push(&Frame::Flow(std::mem::take(&mut partition.used_permits)));
+            partition.outbox.send(Frame::Flow(std::mem::take(&mut partition.used_permits)).into());
         }
         if entry.head.epoch < partition.epoch {
             return Ok(());
@@ -271,14 +269,16 @@ impl Subscriber {
 
     /// Whether the owner of the message's partition is behind with reading acknowledgements.
     pub(crate) fn is_congested(&mut self, id: MessageId) -> bool {
-        self.partition_of(id).is_some_and(|partition| partition.outbox.is_full())
+        self.partition_of(id).is_some_and(|partition| !partition.outbox.has_credit())
     }
 
     /// Acknowledges a message. If its partition has no channel just now, the message is delivered again.
     pub(crate) fn ack(&mut self, id: MessageId, chunks: &[EntryId]) {
         let Some(partition) = self.partition_of(id) else { return };
-        chunks.iter().for_each(|entry| partition.outbox.push(&Frame::Ack { entry: *entry, batch: None }));
-        partition.outbox.push(&Frame::Ack { entry: id.entry, batch: id.batch });
+        chunks
+            .iter()
+            .for_each(|entry| partition.outbox.send(Frame::Ack { entry: *entry, batch: None }.into()));
+        partition.outbox.send(Frame::Ack { entry: id.entry, batch: id.batch }.into());
     }
 
     /// Requests a message again. On Shared and Key_Shared this redelivers the unacknowledged messages of its
@@ -288,7 +288,7 @@ impl Subscriber {
         let Some(partition) = self.partition_of(id) else { return };
         let entries = is_shared.then(|| [chunks, &[id.entry]].concat());
         partition.epoch += u64::from(!is_shared);
-        partition.outbox.push(&Frame::Redeliver { entries, epoch: partition.epoch });
+        partition.outbox.send(Frame::Redeliver { entries, epoch: partition.epoch }.into());
         let is_repeated =
             |next: &Received| next.id.partition == id.partition && (!is_shared || next.id.entry == id.entry);
         if self.messages.peek().is_some_and(is_repeated) {
@@ -303,14 +303,14 @@ impl Subscriber {
 
     /// Deletes the subscription on all partitions.
     pub(crate) async fn unsubscribe(&mut self) -> Result<(), Failure> {
-        self.partitions.iter().for_each(|partition| partition.outbox.push(&Frame::Unsubscribe));
+        self.partitions.iter().for_each(|partition| partition.outbox.send(Frame::Unsubscribe.into()));
         let mut left = self.partitions.len();
         let answered = async {
             while left > 0
                 && let Some((_, event)) = self.events.next().await
             {
                 match event {
-                    Event::Attached { outbox, .. } => outbox.push(&Frame::Unsubscribe),
+                    Event::Attached { outbox, .. } => outbox.send(Frame::Unsubscribe.into()),
                     Event::Frame(Frame::Unsubscribed(Ok(())), _) => left -= 1,
                     Event::Frame(Frame::Unsubscribed(Err(failure)), _) | Event::Failed(failure) => {
                         return Err(failure);

@@ -13,7 +13,8 @@ use crate::log::types::{LogError, Outcome};
 use crate::log::wire::Append;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::idle::Held;
-use geminga_broker_core::session::{Appender, SharedLogs};
+use geminga_broker_core::rpc::WithBody;
+use geminga_broker_core::session::Appender;
 use geminga_broker_core::topic::{Appended, BatchRefusal, NewBatch};
 use geminga_broker_core::{Reply, TopicError};
 use geminga_common::metadata::cluster_level::Level;
@@ -60,7 +61,7 @@ impl Intake {
 
     /// Waits for the publish rates and the budget, but not for storage.
     pub(in crate::log) async fn append(&mut self, append: Append) {
-        let number = append.number;
+        let number = append.0.0;
         if !self.answers.failed.is_cancelled()
             && let Err(error) = self.try_append(append).await
         {
@@ -68,14 +69,14 @@ impl Intake {
         }
     }
 
-    async fn try_append(&mut self, Append { number, shard, entry }: Append) -> Outcome {
+    async fn try_append(&mut self, WithBody((number, shard), entry): Append) -> Outcome {
         let summary = Summary::of(&entry).ok_or_else(|| LogError::Refused("malformed entry".to_owned()))?;
         let partition = match &self.partition {
             Some(partition) => Arc::clone(partition),
             None => Arc::clone(self.partition.insert(self.partitions.get(&self.id).await?)),
         };
         let needs_unsplit_row =
-            summary.message.retain && !SharedLogs(self.partitions.core()).has_level(Level::EXTENDED_STATE);
+            summary.message.retain && !self.partitions.core().has_level(Level::EXTENDED_STATE);
         if needs_unsplit_row && entry.len() > ENTRY_BYTES_MAX {
             return Err(LogError::TooLarge);
         }

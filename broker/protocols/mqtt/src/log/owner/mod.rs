@@ -2,7 +2,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `service` | serves the streams of other brokers |
+//! | `service` | serves the streams of writers and readers |
 //! | `intake` | deduplicates and appends the entries of one writer |
 //! | `partitions`, `partition` | the loaded partitions; the recovery, checkpoints and requests of one |
 //! | `reads` | reads of the log |
@@ -18,7 +18,6 @@ mod retained;
 mod service;
 mod state;
 
-pub(super) use intake::Intake;
 pub(super) use partitions::Partitions;
 pub(super) use producers::SEQUENCES_MAX;
-pub(super) use service::Service;
+pub(super) use service::serve;

@@ -8,7 +8,7 @@ use crate::log::wire::{Request, Response};
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::Changes;
 use geminga_broker_core::idle::Users;
-use geminga_broker_core::session::{SharedLog, SharedLogs};
+use geminga_broker_core::session::{Session, SharedLog};
 use geminga_broker_core::table::{ShardId, Table};
 use geminga_broker_core::topic::{Client, DerivedState, LogQuery, LogReader};
 use geminga_broker_core::{Core, TopicError};
@@ -47,7 +47,7 @@ impl Partition {
         topic: &TopicName,
         client: Arc<dyn Client>,
     ) -> Result<(Arc<Self>, LogReader), TopicError> {
-        let log = Arc::new(SharedLogs(core).open(topic, client).await?);
+        let log = Arc::new(Session::internal(core, topic.namespace()).open_indexed_log(topic, client).await?);
         let ((rows, stored), mut reader) = (log.state().await?, log.reader().await?);
         let (end, is_copy, clock) =
             (reader.bounds().await?.end, topic.base_local() != TOPIC, core.clock().clone());

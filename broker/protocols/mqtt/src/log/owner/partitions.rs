@@ -7,12 +7,12 @@ use crate::log::types::LogError;
 use crate::log::wire::{Request, Response};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
+use geminga_broker_auth::{NamespaceOperation, Permission, Resource};
 use geminga_broker_catalog::Changes;
-use geminga_broker_core::Core;
 use geminga_broker_core::idle::{Held, Users};
-use geminga_broker_core::session::SharedLogs;
 use geminga_broker_core::table::ShardId;
 use geminga_broker_core::topic::Client;
+use geminga_broker_core::{Core, Session};
 use geminga_common::names::TopicName;
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
@@ -50,6 +50,13 @@ impl Partitions {
         &self.core
     }
 
+    pub(in crate::log) async fn find_or_create(&self, topic: &TopicName) -> Result<Layout, LogError> {
+        let (namespace, create) = (topic.namespace(), Permission::Namespace(NamespaceOperation::CreateTopic));
+        let admin = Session::internal(&self.core, namespace)
+            .admin(create, &Resource::Namespace(namespace.clone()))?;
+        Layout::find_or_create(admin.namespaces(), topic).await
+    }
+
     pub(in crate::log) async fn answer(
         self: &Arc<Self>,
         id: &PartitionId,
@@ -72,14 +79,14 @@ impl Partitions {
     }
 
     async fn load_after_change(self: &Arc<Self>, topic: &TopicName, end: u64) {
-        let logs = SharedLogs(&self.core);
-        while logs.changed_since(topic, end).await {
+        let session = Session::internal(&self.core, topic.namespace());
+        while session.changed_since(topic, end).await {
             // The topic may have been loaded only to be deleted.
             tokio::time::sleep(START_DELAY.min(self.core.config().idle_timeout() / 4)).await;
-            if Layout::find(logs.namespaces(), &topic.base()).is_none() {
+            if Layout::find(self.core.catalog(), &topic.base()).is_none() {
                 return;
             }
-            if logs.is_loaded(topic) {
+            if session.is_loaded(topic) {
                 return drop(self.load(topic).await);
             }
         }
@@ -87,7 +94,7 @@ impl Partitions {
 
     pub(super) async fn get(self: &Arc<Self>, id: &PartitionId) -> Result<Held<Partition>, LogError> {
         // Either broker may be the one with the outdated record.
-        let layout = Layout::find(SharedLogs(&self.core).namespaces(), &id.topic.base());
+        let layout = Layout::find(self.core.catalog(), &id.topic.base());
         layout.filter(|layout| layout.id == id.log).ok_or(LogError::Unavailable)?;
         self.load(&id.topic).await
     }

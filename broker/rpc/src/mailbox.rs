@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-pub(crate) struct Mailbox<T>(Arc<Mutex<(VecDeque<T>, Option<Waker>)>>);
+/// Either end of the queue.
+pub struct Mailbox<T>(Arc<Mutex<(VecDeque<T>, Option<Waker>)>>);
 
 impl<T> Clone for Mailbox<T> {
     fn clone(&self) -> Self {
@@ -20,7 +21,8 @@ impl<T> Default for Mailbox<T> {
 }
 
 impl<T> Mailbox<T> {
-    pub(crate) fn put(&self, item: T) {
+    /// Appends an item.
+    pub fn put(&self, item: T) {
         let mut state = self.0.lock();
         state.0.push_back(item);
         let waker = state.1.take();
@@ -29,13 +31,14 @@ impl<T> Mailbox<T> {
     }
 
     /// Returns items to the front. Only the receiver may call this.
-    pub(crate) fn put_back(&self, mut items: VecDeque<T>) {
+    pub fn put_back(&self, mut items: VecDeque<T>) {
         let queued = &mut self.0.lock().0;
         items.append(queued);
         *queued = items;
     }
 
-    pub(crate) fn poll_all(&self, task: &Context<'_>) -> Poll<VecDeque<T>> {
+    /// Takes all items, if there are any.
+    pub fn poll_all(&self, task: &Context<'_>) -> Poll<VecDeque<T>> {
         let mut state = self.0.lock();
         if state.0.is_empty() {
             state.1 = Some(task.waker().clone());
@@ -45,7 +48,7 @@ impl<T> Mailbox<T> {
     }
 
     /// Waits for at least one item. Cancel-safe.
-    pub(crate) async fn take_all(&self) -> VecDeque<T> {
+    pub async fn take_all(&self) -> VecDeque<T> {
         tokio::task::consume_budget().await;
         std::future::poll_fn(|task| self.poll_all(task)).await
     }

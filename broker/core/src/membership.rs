@@ -1,0 +1,26 @@
+//! Tells the RPC layer which brokers run, and which formats they understand.
+
+use crate::level::LevelWatch;
+use futures::future::BoxFuture;
+use geminga_broker_cluster::Directory;
+use geminga_broker_rpc::Membership;
+use geminga_common::metadata::cluster_level::Level;
+use std::sync::Arc;
+
+pub(crate) struct Members(pub(crate) Directory, pub(crate) Arc<LevelWatch>);
+
+impl Membership for Members {
+    fn find(&self, broker: &str) -> Option<(String, u64)> {
+        self.0.get(broker).map(|peer| (peer.link.clone(), peer.process))
+    }
+
+    fn departed(&self, process: u64) -> BoxFuture<'_, ()> {
+        let has_left = move || self.0.all().iter().all(|peer| peer.process != process);
+        let mut changes = self.0.changes();
+        Box::pin(async move { while !has_left() && changes.changed().await.is_ok() {} })
+    }
+
+    fn has_legacy_brokers(&self) -> bool {
+        !self.1.allows(Level::EXTENDED_STATE)
+    }
+}
