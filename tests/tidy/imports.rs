@@ -16,9 +16,9 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-broker-catalog", "common bookie-client broker-storage"),
     ("geminga-broker-schema", "common broker-catalog"),
     ("geminga-broker-auth", "common broker-catalog"),
-    ("geminga-broker-cluster", "common bookie-client broker-storage broker-catalog"),
-    ("geminga-broker-rpc", "common broker-cluster"),
-    ("geminga-broker-core", "BASE offload broker-storage"),
+    ("geminga-broker-rpc", "common"),
+    ("geminga-broker-cluster", "common bookie-client broker-storage broker-catalog broker-rpc"),
+    ("geminga-broker-core", "BASE offload broker-storage broker-rpc"),
     ("geminga-broker-queue", "BASE proto broker-core"),
     ("geminga-broker-lease", "BASE proto broker-core"),
     ("geminga-broker-pulsar", "BASE proto broker-core broker-rpc"),
@@ -84,4 +84,27 @@ fn forbidden_dependencies_are_found() -> Result<()> {
     let fine = "[package]\nname = 'geminga-broker'\n[dependencies]\ngeminga-common.workspace = true";
     assert_eq!(wrong("x", fine)?.len(), 0);
     Ok(())
+}
+
+/// The code that works for many clients together. All other code must use its client's session.
+const INTERNAL_SESSIONS: &[&str] = &[
+    "broker/core/",
+    "broker/lease/src/owner/",
+    "broker/queue/",
+    "broker/protocols/amqp/src/vhost/",
+    "broker/protocols/mqtt/src/connection/memberships.rs",
+    "broker/protocols/mqtt/src/log/",
+    "broker/protocols/rocketmq/src/half/",
+];
+
+#[test]
+fn only_shared_work_uses_the_brokers_own_session() -> Result<()> {
+    let is_wrong = |name: &str, text: &str| {
+        text.contains("Session::internal")
+            && !name.contains("tests")
+            && !INTERNAL_SESSIONS.iter().any(|allowed| name.starts_with(allowed))
+    };
+    assert!(is_wrong("broker/protocols/nsq/src/a.rs", "Session::internal(core, namespace)"));
+    let wrong = crate::sources()?.into_iter().filter(|(name, text)| is_wrong(name, text));
+    crate::none("bypasses the client's session", &wrong.map(|(name, _)| name).collect::<Vec<_>>())
 }

@@ -2,6 +2,7 @@
 
 The load and its checks are those of e2e/cluster/faults.py: no acknowledged record may be lost, changed or reordered, and no
 message may return after its acknowledgement got a receipt. Subscriptions without consumers must keep their exact positions.
+A release with more protocols than Pulsar also gets the load of protocol_load.py, and first an upgrade that is rolled back.
 """
 
 import argparse
@@ -9,6 +10,7 @@ import contextlib
 import functools
 import itertools
 import re
+from collections.abc import Callable
 
 import pulsar
 import pytest
@@ -20,7 +22,8 @@ from harness.presets import SMALL_FILES, write_config
 from harness.waiting import wait_until
 
 from . import traffic
-from .releases import RELEASES
+from .protocol_load import ProtocolLoad
+from .releases import ALL_PORTS, RELEASES
 
 # Enough topics to have some in both halves of most bundles.
 IDLE_TOPICS = [f"{NAMESPACE}/idle-{number}" for number in range(24)]
@@ -79,27 +82,52 @@ class Upgrade(NodesWorkload):
             self.nodes.rest("broker-0", "PUT", traffic.rest_path(topic))
             self.nodes.rest("broker-0", "PUT", f"{traffic.rest_path(topic)}/subscription/idle")
 
-    def run(self, binary: str, old_level: int) -> None:
+    def replace(self, action: str, binary: str, names: list[str], check: Callable[[], None]) -> None:
+        nodes = self.nodes
+        nodes.binary = binary
+        for name in names:
+            with self.event(f"{action} {name}"):
+                nodes.terminate(name)
+                self.await_receipts()
+                (nodes.start_broker if name.startswith("broker") else nodes.start_bookie)(name)
+            check()
+            if name == "broker-1":
+                self.check_idle_subscriptions(f"with brokers of both releases ({action})")
+
+    def run_protocols(self, binary: str, old_level: int) -> None:
+        nodes, old_binary = self.nodes, self.nodes.binary
+        bookies, brokers = nodes.names("bookie"), nodes.names("broker")
+        self.check_idle_subscriptions("at the start")
+        with ProtocolLoad(nodes) as load:
+            self.replace("try", binary, bookies + brokers, load.check)
+            self.replace("roll back", old_binary, brokers[:1], load.check)
+            # Each release now owns everything once, with clients on the other.
+            for owner in brokers[:2]:
+                self.move_all(owner)
+                load.check()
+            self.replace("roll back", old_binary, brokers[1:] + bookies, load.check)
+            self.run(binary, old_level, load.check)
+            # A move opens all streams again, in the formats of the new level.
+            for owner in brokers[:2]:
+                self.move_all(owner)
+                load.check()
+
+    def move_all(self, owner: str) -> None:
+        with self.event(f"move all bundles to {owner}"):
+            for source in set(self.nodes.names("broker")) - {owner}:
+                for bundle in self.nodes.owned_bundles(source):
+                    self.nodes.move(bundle, source, owner)
+
+    def run(self, binary: str, old_level: int, check: Callable[[], None] = lambda: None) -> None:
         nodes = self.nodes
         self.check_idle_subscriptions("before the upgrade")
-        nodes.binary = binary
-        for name in nodes.names("bookie"):
-            with self.event(f"upgrade {name}"):
-                nodes.terminate(name)
-                self.await_receipts()
-                nodes.start_bookie(name)
-        for name in nodes.names("broker"):
-            with self.event(f"upgrade {name}"):
-                nodes.terminate(name)
-                self.await_receipts()
-                nodes.start_broker(name)
-            if name == "broker-1":
-                self.check_idle_subscriptions("with brokers of both releases")
+        self.replace("upgrade", binary, nodes.names("bookie") + nodes.names("broker"), check)
         with self.event("raise the cluster level"):
             level, supported = self.levels()
             assert level == old_level, "the level changed before it was raised"
             self.cluster_level("--raise")
             assert self.levels() == [supported, supported]
+        check()
         for bundle in sorted({nodes.bundle(partition, "broker-0") for partition in self.partitions}):
             with self.event(f"split {bundle}"):
                 nodes.split(bundle, self.dice.choice(nodes.names("broker")))
@@ -109,11 +137,11 @@ class Upgrade(NodesWorkload):
 @pytest.mark.long
 @pytest.mark.parametrize("release", RELEASES, ids=str)
 def test_rolling_upgrade(binary, etcd, scenario_consumer, audit, seed, release, tmp_path):
-    with Cluster(release.binary(), tmp_path, etcd, settings=SMALL_FILES) as nodes:
+    with Cluster(release.binary(), tmp_path, etcd, settings=SMALL_FILES, broker_ports=release.ports) as nodes:
         nodes.start(brokers=3)
         upgrade = Upgrade(argparse.Namespace(consumer=scenario_consumer, audit=audit, rate=100, seed=seed), nodes)
         upgrade.prepare()
         with upgrade.running():
-            upgrade.run(binary, release.level)
+            (upgrade.run_protocols if release.ports == ALL_PORTS else upgrade.run)(binary, release.level)
         upgrade.check_idle_subscriptions("after kill -9 of all brokers")
     print(f"figure: rolling upgrade from {release}: {len(upgrade.writer.acked)} acknowledged: 0 violations")

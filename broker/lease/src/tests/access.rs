@@ -1,13 +1,15 @@
 //! The permission of each operation, and its revocation.
 
 use super::fixture::{LEASE, batch, name, shared, up_to};
+use crate::link::{AdminCall, Consume, Creation, Notice, Open, Request, Role};
 use crate::{LeaseError, Leases, Poll, PublishOptions, Start, Topic};
 use futures::FutureExt as _;
-use geminga_broker_auth::Credentials;
+use geminga_broker_auth::{Credentials, Permission, Resource};
+use geminga_broker_core::rpc::{Key, Router as _};
 use geminga_broker_core::session::LoginRequest;
 use geminga_broker_core::testing::TestCluster;
 use geminga_broker_core::testing::auth::{CALLERS, Level, secure_core};
-use geminga_broker_core::{Core, Plugins};
+use geminga_broker_core::{Core, Plugins, Session};
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::names::TopicName;
@@ -18,9 +20,13 @@ fn own() -> TopicName {
 }
 
 async fn topic_of(core: &Arc<Core>, leases: &Leases, role: &'static str) -> Topic {
+    leases.topic(&session_of(core, role).await, &own())
+}
+
+async fn session_of(core: &Arc<Core>, role: &'static str) -> Session {
     let credentials = Credentials::Token(role.into());
     let login = LoginRequest { credentials, original_principal: None, client: "test".into() };
-    leases.topic(&login.authenticate(core).await.unwrap().session, &own())
+    login.authenticate(core).await.unwrap().session
 }
 
 #[tokio::test]
@@ -78,4 +84,36 @@ async fn a_revocation_applies_to_open_handles_and_waiting_polls() {
     ));
     assert!(matches!(tokio::time::timeout(LEASE / 2, poll).await, Ok(Err(LeaseError::Forbidden(_)))));
     admin.publish(&batch("b"), PublishOptions::default()).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_owner_checks_the_caller_even_if_no_handle_has() {
+    let cluster = TestCluster::new(1);
+    let core = secure_core(&cluster, Plugins::default()).await;
+    let _leases = Leases::start(&core, LowPriorityPool::inline());
+    let consume = Role::Consume(Consume { options: shared(), is_standing: false, resume_at: None });
+    for (caller, role, creation, request) in [
+        ("consumer", Role::Publish { keeps_unclaimed: false }, Creation::ByPolicy, Request::Ping),
+        ("producer", consume, Creation::ByPolicy, Request::Ping),
+        ("producer", Role::Administer, Creation::Always, Request::Ping),
+        ("producer", Role::Administer, Creation::ByPolicy, Request::Admin(AdminCall::Delete(name("s")))),
+    ] {
+        let open = Open { topic: own(), partition: 0, origin: Default::default(), creation, role };
+        let mut link = session_of(&core, caller).await.stream(&Key::Topic(own()), open).await.unwrap();
+        link.sender.send((1, request));
+        assert!(matches!(link.receive().await, Some(Notice::Closed(LeaseError::Forbidden(_)))));
+    }
+}
+
+#[tokio::test]
+async fn the_brokers_own_session_is_confined_to_its_namespace() {
+    let cluster = TestCluster::new(1);
+    let core = secure_core(&cluster, Plugins::default()).await;
+    let client = Leases::start(&core, LowPriorityPool::inline()).client("", "");
+    let (session, other) =
+        (Session::internal(&core, own().namespace()), geminga_broker_core::testing::topic("t"));
+    assert!(session.load_log(&own(), true, client.clone()).await.is_ok());
+    let refusal = session.load_log(&other, true, client).await.err().map(LeaseError::from);
+    assert!(matches!(refusal, Some(LeaseError::Forbidden(_))));
+    assert!(!session.allows(Permission::TenantAdmin, &Resource::Topic(own())));
 }

@@ -33,3 +33,4 @@ mod delivery;
 mod failures;
 mod fixture;
 mod formats;
+mod wire;

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 conformance!(any:
     moves_neither_lose_nor_repeat_messages,
-    broken_streams_lose_nothing,
+    broken_connections_neither_lose_nor_repeat_messages,
     a_crashed_broker_returns_its_deliveries,
     failed_dead_lettering_is_repeated,
     auto_delete_waits_for_disconnected_consumers,
@@ -68,7 +68,7 @@ async fn moves_neither_lose_nor_repeat_messages(mut it: Fixture) {
     assert_eq!(numbers(&drain(&it.handle()).await), Vec::from_iter(0..ROUNDS * BURST));
 }
 
-async fn broken_streams_lose_nothing(it: Fixture) {
+async fn broken_connections_neither_lose_nor_repeat_messages(it: Fixture) {
     let (queue, mut receipts) = (it.handle(), Vec::new());
     for steps in 0..ROUNDS {
         queue.touch().await.unwrap();
@@ -76,7 +76,7 @@ async fn broken_streams_lose_nothing(it: Fixture) {
         it.cluster.network.cut_streams();
     }
     try_join_all(receipts).await.unwrap();
-    assert_eq!(without_repeats(numbers(&drain(&queue).await)), Vec::from_iter(0..ROUNDS * BURST));
+    assert_eq!(numbers(&drain(&queue).await), Vec::from_iter(0..ROUNDS * BURST));
 }
 
 async fn confirmed_messages_survive_crashes(mut it: Fixture) {

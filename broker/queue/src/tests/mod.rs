@@ -28,3 +28,4 @@ mod fixture;
 mod idle;
 mod limits;
 mod text_protocol;
+mod wire;
