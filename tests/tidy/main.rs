@@ -86,6 +86,11 @@ fn the_core_uses_no_sockets_and_no_type_is_scattered() -> Result<()> {
 }
 
 #[test]
+fn the_core_names_no_protocol() -> Result<()> {
+    none("let the protocol register this, or pass it in", &layers::protocol_names(&sources()?))
+}
+
+#[test]
 fn dist_inherits_no_lowered_optimisation_from_release() -> Result<()> {
     let manifest: toml::Table = toml::from_str(&read("Cargo.toml")?)?;
     let packages = |profile: &str| manifest["profile"][profile]["package"].as_table().context("no table");

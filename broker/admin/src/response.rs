@@ -6,7 +6,6 @@ use axum::http::{HeaderValue, Response, StatusCode, header};
 use geminga_broker_auth::AuthError;
 use geminga_broker_catalog::{NamespaceError, ResolveError};
 use geminga_broker_cluster::ownership::Member;
-use geminga_broker_core::topic_metadata::CleanupError;
 use geminga_broker_core::transaction::TransactionError;
 use geminga_broker_schema::SchemaError;
 use geminga_broker_websocket::Failure;
@@ -390,6 +389,7 @@ impl From<NamespaceError> for RestError {
                 StatusCode::PRECONDITION_FAILED
             }
             E::Refused(_) => StatusCode::PRECONDITION_FAILED,
+            E::Sweep(_) => StatusCode::SERVICE_UNAVAILABLE,
             E::Decode(_) => StatusCode::INTERNAL_SERVER_ERROR,
             E::Metadata(error) => return Self::metadata(error),
         };
@@ -413,15 +413,6 @@ impl From<SchemaError> for RestError {
             SchemaError::Metadata(error) => return Self::metadata(error),
         };
         Self::new(status, error.to_string())
-    }
-}
-
-impl From<CleanupError> for RestError {
-    fn from(error: CleanupError) -> Self {
-        match error {
-            CleanupError::Namespace(error) => error.into(),
-            CleanupError::Schema(error) => error.into(),
-        }
     }
 }
 

@@ -35,6 +35,9 @@ pub enum NamespaceError {
     /// The namespace is being deleted, so nothing can be created in it.
     #[error("Namespace {0} is being deleted")]
     NamespaceDeleting(NamespaceName),
+    /// The state of a deleted namespace or topic cannot be freed now.
+    #[error("cannot complete a deletion: {0}. Check the bookies and try again")]
+    Sweep(String),
     /// The topic already exists.
     #[error("This topic already exists")]
     TopicExists(TopicName),

@@ -7,7 +7,9 @@
 //! | `policies`, `topic_policies`, `policy_values`, `partitioned` | the record types |
 //! | [`clusters`] | the names, addresses and credentials of other clusters |
 //! | `creation` | rules for loading and auto-creating topics |
-//! | `listing`, [`reserved`] | topic list hash and pattern filter; the broker's own topics and subscriptions |
+//! | `listing`, [`reserved`] | topic list hash and pattern filter; the broker's own topics, subscriptions and tables |
+//! | [`kafka_configs`], `cleanup` | topic configs, and the retention and compaction that they ask for |
+//! | [`inventory`] | the sessions, queues and exchanges that protocols report to the admin API |
 //! | `topic_directory` | the identity and settings of all topics of a namespace, in memory |
 //! | `topic_lists` | watches of a namespace's topic list, shared by all clients |
 //! | `record_cache` | in-memory copies of records, updated by watches and local writes |
@@ -20,10 +22,12 @@
 
 mod cas;
 mod changes;
+mod cleanup;
 pub mod clusters;
 mod codec;
 mod creation;
 mod error;
+pub mod inventory;
 pub mod kafka_configs;
 mod keyed_lock;
 pub mod lenient_json;
@@ -43,6 +47,7 @@ mod topic_policies;
 mod tests;
 
 pub use changes::{Changes, Feed, Scope};
+pub use cleanup::Cleanup;
 pub use codec::{DecodeError, decode, encode};
 pub use creation::{AutoCreation, Defaults, Metadata, ResolveError, check_load, resolve_metadata};
 pub use error::NamespaceError;
@@ -61,12 +66,14 @@ pub use record_cache::{RecordCache, UntypedCache};
 pub use registry::Namespaces;
 pub use registry::boundaries::{Boundaries, has_bundle};
 pub use registry::cluster_records::{ClusterRecords, RemoteClusters};
+pub use registry::incarnations::Incarnations;
 pub use registry::non_persistent::NonPersistentRecords;
 pub use registry::placement_records::{
     IsolationPolicy, PlacementPolicies, PlacementRecords, whole_name_pattern,
 };
 pub use registry::quota_records::{QuotaRecords, ResourceGroup, TenantQuota};
 pub use registry::settings::{BrokerSettings, SettingError, SettingRecords};
+pub use registry::sweep::{Deleted, Sweep, Sweeper};
 pub use registry::topics::Deletion;
 pub use tenant_limit::TenantLimit;
 pub use topic_directory::{TopicDescription, TopicDirectory};

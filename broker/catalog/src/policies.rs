@@ -178,6 +178,9 @@ policies! {
     pub latency_stats_sample_rate: BTreeMap<String, i32>,
     /// Set while the namespace is being deleted; nothing can be created in it then.
     pub deleted: bool,
+    /// Distinguishes the namespace from earlier ones of its name; see [`crate::Incarnations`]. The admin API hides it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub incarnation: Option<u64>,
     /// Whether unencrypted messages are refused.
     pub encryption_required: bool,
     /// Whether subscription names must begin with the role.
@@ -267,6 +270,7 @@ impl Default for Policies {
             publish_max_message_rate: BTreeMap::new(),
             latency_stats_sample_rate: BTreeMap::new(),
             deleted: false,
+            incarnation: None,
             encryption_required: false,
             subscription_auth_mode: SubscriptionAuthMode::None,
             offload_threshold: -1,

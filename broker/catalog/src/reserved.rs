@@ -1,6 +1,7 @@
-//! The topics and subscriptions that the broker itself uses.
+//! The topics, subscriptions and state tables that the broker itself uses.
 
 use geminga_common::names::TopicName;
+use serde::{Deserialize, Serialize};
 use std::sync::LazyLock;
 
 /// The partitioned topic through which Pulsar's clients find the coordinators. Partition n hosts coordinator n.
@@ -17,5 +18,40 @@ pub const HOLD_SUBSCRIPTION: &str = "__mqtt";
 /// The subscription of an AMQP queue. It never expires.
 pub const AMQP_SUBSCRIPTION: &str = "__amqp";
 
+/// The subscription of RocketMQ's undecided half messages. It never expires.
+pub const ROCKETMQ_SUBSCRIPTION: &str = "__rocketmq";
+
+/// The subscriptions with which protocols keep their messages. Nobody else may use, move or delete them.
+pub const PROTOCOL_SUBSCRIPTIONS: &[&str] = &[AMQP_SUBSCRIPTION, HOLD_SUBSCRIPTION, ROCKETMQ_SUBSCRIPTION];
+
+/// Those of [`PROTOCOL_SUBSCRIPTIONS`] that are queues from which clients consume.
+pub const QUEUE_SUBSCRIPTIONS: &[&str] = &[AMQP_SUBSCRIPTION];
+
+/// Whether neither a TTL nor a backlog quota applies to a topic. Among half messages, one open transaction would use up
+/// the quota for all, and an expiry would make its commit fail.
+#[must_use]
+pub fn has_unlimited_backlog(topic: &TopicName) -> bool {
+    topic.local() == crate::listing::HALF_MESSAGE_TOPIC
+}
+
 /// Deleting the subscription of this name deletes the compacted view, as in Pulsar.
 pub const COMPACTION_SUBSCRIPTION: &str = "__compaction";
+
+/// A state table. The numbers are stored, and the names are sent between brokers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub enum Table {
+    /// Kafka's consumer groups and their offsets.
+    KafkaGroups = 1,
+    /// Kafka's transactional ids and their current transactions.
+    KafkaTransactions = 2,
+    /// MQTT sessions.
+    MqttSessions = 3,
+    /// AMQP exchanges, queues and bindings.
+    AmqpTopology = 4,
+}
+
+impl Table {
+    /// All tables. A split must keep their rows whether or not their protocols run.
+    pub const ALL: [Self; 4] =
+        [Self::KafkaGroups, Self::KafkaTransactions, Self::MqttSessions, Self::AmqpTopology];
+}

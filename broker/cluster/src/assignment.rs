@@ -68,7 +68,8 @@ impl Assignment {
         Ok(this)
     }
 
-    fn all(&self) -> Vec<Bundle> {
+    /// The bundles that have an epoch counter.
+    pub fn all(&self) -> Vec<Bundle> {
         self.epochs.collect_under("", |key, _| self.keys.bundle_of_key(key))
     }
 

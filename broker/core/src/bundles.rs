@@ -11,6 +11,7 @@ use geminga_broker_cluster::placement::requests::Request;
 use geminga_broker_cluster::placement::{Assigner, BundleError};
 use geminga_broker_cluster::{Assignment, Peer};
 use geminga_common::error::Code;
+use geminga_common::ids::OwnerEpoch;
 use geminga_common::names::{Bundle, NamespaceName, TopicName};
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use parking_lot::Mutex;
@@ -72,6 +73,11 @@ impl Bundles {
         changes
     }
 
+    /// Whether this is the epoch in which the bundles of a namespace get their first owners.
+    pub(crate) fn is_first_epoch(&self, namespace: &NamespaceName, epoch: OwnerEpoch) -> bool {
+        epoch.0 == self.namespaces.incarnations().of(namespace) + 1
+    }
+
     pub(crate) fn bundle_of(&self, name: &TopicName) -> Result<Bundle, TopicError> {
         match self.namespaces.boundaries().of(name.namespace()) {
             Some(bundles) => Ok(bundles.bundle_of(name)),
@@ -98,7 +104,18 @@ impl Bundles {
 
     /// Returns this broker's ownership of the topic's bundle. Fails if another broker owns it or is assigned it.
     pub(crate) async fn grant(&self, name: &TopicName) -> Result<Grant, TopicError> {
-        match self.owner(name).await? {
+        let is_outdated =
+            |grant: &Grant| grant.epoch.0 <= self.namespaces.incarnations().of(name.namespace());
+        let mut owner = self.owner(name).await?;
+        // This broker may learn of a new incarnation before it learns that it has lost the bundles of the old one.
+        if let BundleOwner::Local(grant) = &owner
+            && is_outdated(grant)
+        {
+            self.ownership.verify(&grant.bundle).await;
+            owner = self.owner(name).await?;
+        }
+        match owner {
+            BundleOwner::Local(grant) if is_outdated(&grant) => Err(TopicError::NotReady),
             BundleOwner::Local(grant) => Ok(grant),
             BundleOwner::Remote(member) => Err(TopicError::NotOwner(Box::new(member))),
         }

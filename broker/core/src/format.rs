@@ -2,11 +2,15 @@
 
 use crate::replication::SourcePosition;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use geminga_bookie_client::entry::{Header, Kind, Payload};
 use geminga_broker_catalog::clusters::PREFIX;
+use geminga_broker_catalog::reserved::Table;
+use geminga_broker_catalog::{NamespaceError, Namespaces};
 use geminga_broker_dispatch::ChunkRef;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::TransactionId;
+use geminga_common::names::TopicName;
 use std::sync::Arc;
 
 /// The format in which subscriptions and the admin API return entries.
@@ -134,6 +138,21 @@ pub trait EntryFormat: Send + Sync {
         None
     }
 
+    /// The table whose shards decide the transactions of this format's idempotent producers.
+    fn transaction_table(&self) -> Option<Table> {
+        None
+    }
+
+    /// Stores the retention that this format's readers need, for a topic that has such entries and no retention. `None`
+    /// if they need none.
+    fn adopt<'a>(
+        &self,
+        _namespaces: &'a Namespaces,
+        _topic: &'a TopicName,
+    ) -> Option<BoxFuture<'a, Result<(), NamespaceError>>> {
+        None
+    }
+
     /// The sequence of an idempotent producer's batch.
     fn sequence(&self, _payload: &Bytes) -> Option<BatchSequence> {
         None
@@ -188,7 +207,7 @@ impl EntryFormats {
         self.of(read.entry.header.kind).ok()?.inspect(&read.entry.payload, hash_key)
     }
 
-    fn of(&self, kind: Kind) -> Result<&dyn EntryFormat, Opaque> {
+    pub(crate) fn of(&self, kind: Kind) -> Result<&dyn EntryFormat, Opaque> {
         let format = self.0.iter().find(|format| format.kind() == kind);
         format.map(Arc::as_ref).ok_or_else(|| Opaque::Malformed("unknown entry format".to_owned()))
     }

@@ -103,6 +103,10 @@ impl Storage {
     }
 
     pub(crate) fn cursor_deps(&self, grant: &Grant) -> cursor::Deps {
+        self.guarded_cursor_deps(grant.epoch, grant.guard.clone())
+    }
+
+    pub(crate) fn guarded_cursor_deps(&self, owner_epoch: OwnerEpoch, guard: Vec<Compare>) -> cursor::Deps {
         let level = self.level.clone();
         cursor::Deps {
             ledgers: self.ledgers.clone(),
@@ -111,8 +115,8 @@ impl Storage {
             clock: self.clock.clone(),
             tasks: self.tasks.clone(),
             rng: Arc::new(Mutex::new(Rng::from_system())),
-            guard: grant.guard.clone(),
-            owner_epoch: grant.epoch,
+            guard,
+            owner_epoch,
             tombstones_left: self.tombstones_left.clone(),
             tombstone: ml::record::encode_tombstone,
             may_split: Arc::new(move || level.allows(Level::EXTENDED_STATE)),

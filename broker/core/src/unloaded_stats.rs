@@ -12,7 +12,7 @@ use geminga_common::ids::OwnerEpoch;
 use geminga_common::names::{Bundle, NamespaceName, SubscriptionName, TopicName};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -194,6 +194,8 @@ impl<K: Clone + Ord + std::hash::Hash> Schedule<K> {
 #[derive(Default)]
 pub(crate) struct UnloadedStats {
     table: Mutex<Table>,
+    /// The state table in which a protocol stores consumer groups.
+    pub(crate) group_table: OnceLock<crate::table::Table>,
     pub(crate) schedule: Mutex<Schedule<TopicName>>,
     /// Notified when `schedule` has a new entry.
     pub(crate) scheduled: Notify,

@@ -52,12 +52,15 @@ impl Level {
     pub const TRANSACTIONS: Self = Self(4);
     /// The level from which geo-replication may be configured.
     pub const REPLICATION: Self = Self(4);
-    /// The level from which Kafka batches and state tables may be stored.
-    pub const KAFKA: Self = Self(5);
+    /// The level from which the index of a topic's batches, and state tables, may be stored.
+    pub const INDEXED_LOGS: Self = Self(5);
+
+    /// The level from which Kafka batches may be stored.
+    pub const KAFKA: Self = Self::INDEXED_LOGS;
     /// The level from which the messages and state of MQTT and AMQP clients may be stored.
     pub const QUEUES: Self = Self(6);
     /// The level from which state rows may be split, topics may store their log start, ledger lists may be
-    /// paged, object stores may be named, and ledgers may move off full bookies.
+    /// paged, object stores may be named, ledgers may move off full bookies, and deletions write tombstones.
     pub const EXTENDED_STATE: Self = Self(7);
 
     /// Encodes the level as the metadata store holds it: decimal text.

@@ -19,6 +19,8 @@
 //! | `owner/{tenant}/{ns}/{range}` | the owner of a bundle; leased |
 //! | `bd/{tenant}/{ns}/{range}` | a bundle's epoch counter |
 //! | `tn/{tenant}`, `ns/{tenant}/{ns}` | tenant; namespace |
+//! | `deleted/{tenant}/{ns}`, `deleted/{tenant}/{ns}/{topic}` | a tombstone, until the state under that name is freed; empty |
+//! | `incarnation` | the incarnation of new namespaces: 8 bytes, big endian |
 //! | `quota/{tenant}`, `rg/{name}` | a tenant's quota; a resource group |
 //! | `usage/{broker}/{tenant}` | a tenant's traffic, connections and stored bytes on one broker; leased |
 //! | `pt/{tenant}/{ns}/{topic}` | partition count |
@@ -49,6 +51,7 @@
 //! percent-encoded local name. Non-persistent topics get the suffix `~np`, which cannot occur in an encoded
 //! name.
 
+mod deletions;
 mod storage;
 
 use super::Record;

@@ -12,8 +12,9 @@ use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, Route};
 use crate::state::Rest;
 use geminga_broker_auth::Permission;
+use geminga_broker_catalog::inventory::{AmqpExchange, AmqpQueue, MqttSession};
 use geminga_broker_core::TopicError;
-use geminga_broker_core::inventory::{AmqpExchange, AmqpQueue, Inventory, MqttSession, Page, Slot};
+use geminga_broker_core::inventory::Page;
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1000;
@@ -45,24 +46,20 @@ pub(crate) fn routes() -> Vec<Route> {
     lists.chain(deletions.map(|route| route.query(&[NAME]))).collect()
 }
 
-trait Item: Sized {
+trait Item: Sized + 'static {
     const NOUN: &str;
-    const SLOT: fn(&Inventory) -> &Slot<Self>;
 }
 
 impl Item for MqttSession {
     const NOUN: &str = "MQTT session";
-    const SLOT: fn(&Inventory) -> &Slot<Self> = |all| &all.mqtt_sessions;
 }
 
 impl Item for AmqpQueue {
     const NOUN: &str = "AMQP queue";
-    const SLOT: fn(&Inventory) -> &Slot<Self> = |all| &all.amqp_queues;
 }
 
 impl Item for AmqpExchange {
     const NOUN: &str = "AMQP exchange";
-    const SLOT: fn(&Inventory) -> &Slot<Self> = |all| &all.amqp_exchanges;
 }
 
 fn failure(error: TopicError) -> RestError {
@@ -78,7 +75,7 @@ async fn list<T: Item>(rest: &Rest, req: &Request, namespace: &KnownNamespace) -
         from: req.query(FROM).unwrap_or_default().to_owned(),
         limit: req.number_up_to(LIMIT, PAGE_MAX)?.unwrap_or(PAGE_DEFAULT),
     };
-    Ok(Json(match rest.backend.0.inventory(T::SLOT).await.map_err(failure)? {
+    Ok(Json(match rest.backend.0.inventory::<T>().await.map_err(failure)? {
         Some(source) => source.list(&namespace.name, page).await.map_err(failure)?,
         None => Vec::new(),
     }))
@@ -87,7 +84,7 @@ async fn list<T: Item>(rest: &Rest, req: &Request, namespace: &KnownNamespace) -
 async fn delete<T: Item>(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult {
     let name =
         req.query(NAME).ok_or_else(|| RestError::bad_request("The query parameter name is missing"))?;
-    match rest.backend.0.inventory(T::SLOT).await.map_err(failure)? {
+    match rest.backend.0.inventory::<T>().await.map_err(failure)? {
         Some(source) if source.delete(&namespace.name, name).await.map_err(failure)? => Ok(NoContent),
         _ => Err(RestError::not_found(format!("{} {name:?} does not exist", T::NOUN))),
     }

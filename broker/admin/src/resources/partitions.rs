@@ -17,7 +17,6 @@ use axum::http::StatusCode;
 use geminga_broker_auth::{NamespaceOperation, Permission, PolicyOperation, TopicOperation};
 use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
 use geminga_broker_catalog::{self as catalog, NamespaceError, lenient_json};
-use geminga_broker_core::topic_metadata::delete_topic_metadata;
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::admin::{MessageId, PartitionedTopicMetadata};
 use std::collections::BTreeMap;
@@ -216,7 +215,7 @@ async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
         Err(NamespaceError::NotPartitioned(_)) | Ok(()) => {}
         Err(error) => return Err(error.into()),
     }
-    delete_topic_metadata(&rest.namespaces, &rest.schemas, topic).await?;
+    rest.namespaces.incarnations().finish_deletion(topic).await?;
     Ok(NoContent)
 }
 

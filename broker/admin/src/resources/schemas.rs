@@ -10,7 +10,7 @@ use crate::state::Rest;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use geminga_broker_auth::{Permission, TopicOperation};
-use geminga_broker_catalog::SchemaCompatibility;
+use geminga_broker_catalog::{Deleted, SchemaCompatibility};
 use geminga_broker_core::schema_compatibility;
 use geminga_broker_schema::{
     SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema, join_key_value, split_key_value,
@@ -163,6 +163,8 @@ async fn upload(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Jso
     rest.namespaces.live_policies(topic.namespace())?;
     let schema = posted_schema(rest, req)?;
     let strategy = schema_compatibility(&rest.namespaces, topic);
+    // The sweep of a deleted topic of this name must not take the new schema.
+    rest.namespaces.incarnations().sweep(Deleted::Topic(topic.base())).await?;
     let version = rest.schemas.get_or_create(topic, &schema, strategy, true).await?;
     Ok(Json(UploadedSchema { version: version.into() }))
 }

@@ -12,7 +12,6 @@ use crate::state::Rest;
 use futures::future::BoxFuture;
 use geminga_broker_auth::{NamespaceOperation, Permission, TopicOperation};
 use geminga_broker_catalog::{DomainMode, NamespaceError, TopicRecord};
-use geminga_broker_core::topic_metadata::delete_topic_metadata;
 use geminga_common::names::{BundleRange, Domain, NamespaceName, TopicName, topic_hash};
 use geminga_proto::admin::MessageId;
 use std::ops::Range;
@@ -127,7 +126,7 @@ async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     }
     let deleted = rest.backend.delete_topic(topic, req.flag(FORCE)).await;
     or_unused(rest, topic, deleted, || ())?;
-    delete_topic_metadata(&rest.namespaces, &rest.schemas, topic).await?;
+    rest.namespaces.incarnations().finish_deletion(topic).await?;
     Ok(NoContent)
 }
 

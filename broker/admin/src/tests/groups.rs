@@ -30,6 +30,10 @@ impl GroupSource for Source {
         !self.is_inactive.load(Relaxed)
     }
 
+    fn is_offered(&self) -> BoxFuture<'_, Result<bool, TopicError>> {
+        Box::pin(async { Ok(false) })
+    }
+
     fn namespaces(&self) -> Vec<NamespaceName> {
         self.other.lock().iter().cloned().chain([NamespaceName::public_default()]).collect()
     }

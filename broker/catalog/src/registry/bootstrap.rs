@@ -1,34 +1,42 @@
 //! Creates the tenants and namespaces that every cluster has: `public/default` and `pulsar/system`.
 
-use super::caches::Caches;
+use super::Namespaces;
 use crate::cas::ATTEMPTS;
 use crate::codec::encode;
 use crate::error::NamespaceError;
 use crate::policies::{Policies, Tenant};
 use crate::record_cache::WriteResult;
-use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOutcome};
-use geminga_common::names::{NamespaceName, TenantName};
+use geminga_common::metadata::{Compare, MetaError, Op, Txn, TxnOutcome};
+use geminga_common::names::NamespaceName;
 
-/// Creates the missing built-in records in one transaction. New namespaces get `policies`.
-pub(crate) async fn create_builtin(
-    store: &dyn MetadataStore,
-    keys: &Keys,
-    caches: &Caches,
-    cluster: &str,
-    policies: &Policies,
-) -> Result<(), NamespaceError> {
-    let (public, pulsar) = (builtin_tenant("public"), builtin_tenant("pulsar"));
-    let mut txn = Txn::default();
-    let mut written = Vec::new();
-    for tenant in [&public, &pulsar] {
-        let key = keys.tenant(tenant);
-        let record = Tenant { allowed_clusters: [cluster.to_owned()].into(), ..Tenant::default() };
-        written.push((key, encode(&record), true));
-    }
-    for (tenant, local) in [(&public, "default"), (&pulsar, "system")] {
-        let name = NamespaceName::new(tenant.clone(), local).expect("the literals are namespace names");
-        written.push((keys.namespace(&name), encode(policies), false));
+pub(super) fn builtin_namespaces() -> [NamespaceName; 2] {
+    ["public/default", "pulsar/system"]
+        .map(|name| NamespaceName::parse(name).expect("a valid namespace name"))
+}
+
+/// Creates the missing built-in records in one transaction.
+pub(crate) async fn create_builtin(namespaces: &Namespaces) -> Result<(), NamespaceError> {
+    let (store, keys, caches) = (namespaces.store(), namespaces.keys(), namespaces.caches());
+    let (mut txn, mut written, incarnations) = (Txn::default(), Vec::new(), namespaces.incarnations());
+    let tenant =
+        Tenant { allowed_clusters: [namespaces.defaults().cluster.clone()].into(), ..Tenant::default() };
+    for name in builtin_namespaces() {
+        written.push((keys.tenant(name.tenant()), encode(&tenant), true));
+        if namespaces.policies(&name).is_some()
+            || (!incarnations.has_sweepers()
+                && incarnations.has_state(&name, incarnations.are_stored().await?).await?)
+        {
+            continue;
+        }
+        let incarnation = match incarnations.prepare_namespace(&name).await {
+            Err(NamespaceError::NamespaceExists(_)) => continue,
+            prepared => prepared?,
+        };
+        written.push((
+            keys.namespace(&name),
+            encode(&Policies { incarnation, ..namespaces.initial_policies() }),
+            false,
+        ));
     }
     for _ in 0..ATTEMPTS {
         txn.compares.clear();
@@ -66,8 +74,4 @@ pub(crate) async fn create_builtin(
         }
     }
     Err(NamespaceError::Conflict)
-}
-
-fn builtin_tenant(name: &str) -> TenantName {
-    TenantName::parse(name).expect("a built-in tenant name must be valid")
 }

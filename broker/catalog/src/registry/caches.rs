@@ -5,6 +5,7 @@ use super::cluster_records::{ClusterRecords, RemoteClusters};
 use super::placement_records::{PlacementPolicies, PlacementRecords};
 use super::quota_records::{ResourceGroup, TenantQuota};
 use super::settings::{BrokerSettings, SettingRecords};
+use super::sweep::Deleted;
 use crate::changes::{Feed, Scope};
 use crate::partitioned::PartitionedTopicMetadata;
 use crate::policies::{Policies, Tenant};
@@ -12,12 +13,13 @@ use crate::record_cache::RecordCache;
 use crate::topic_policies::TopicRecord;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore};
-use geminga_common::names::NamespaceName;
+use geminga_common::names::{NamespaceName, TenantName};
 use geminga_common::tasks::TaskGroup;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 pub(crate) struct Caches {
     pub(crate) tenants: Arc<RecordCache<Tenant>>,
@@ -33,6 +35,11 @@ pub(crate) struct Caches {
     /// The group of each namespace that is in an anti-affinity group.
     pub(crate) anti_affinity: Arc<Mutex<BTreeMap<NamespaceName, String>>>,
     pub(crate) namespace_deletions: watch::Sender<()>,
+    pub(crate) tombstones: Arc<RecordCache<()>>,
+    pub(crate) deleted: Arc<Feed<Deleted>>,
+    pub(crate) deleted_tenants: Arc<Feed<TenantName>>,
+    /// A token for the current incarnation of each namespace.
+    pub(crate) lifetimes: Arc<Mutex<BTreeMap<NamespaceName, CancellationToken>>>,
     changes: watch::Sender<u64>,
 }
 
@@ -56,9 +63,14 @@ impl Caches {
             scopes: Arc::default(),
             anti_affinity: Arc::default(),
             namespace_deletions: watch::Sender::default(),
+            tombstones: RecordCache::with_decoder(keys.deletions_prefix(), |_| Ok(())),
+            deleted: Arc::default(),
+            deleted_tenants: Arc::default(),
+            lifetimes: Arc::default(),
             changes: watch::Sender::new(0),
         });
         caches.observe(keys);
+        caches.observe_deletions(keys);
         let notify = || {
             let caches = caches.clone();
             move || caches.notify()
@@ -72,6 +84,7 @@ impl Caches {
         caches.placement.start(store, tasks, || ()).await?;
         caches.settings.start(store, tasks, notify()).await?;
         caches.clusters.start(store, tasks, notify()).await?;
+        caches.tombstones.start(store, tasks, || ()).await?;
         Ok(caches)
     }
 
@@ -91,15 +104,40 @@ impl Caches {
         self.report(&self.groups, keys, |_, _| Some(Scope::Cluster));
         self.report(&self.settings, keys, |_, _| Some(Scope::Cluster));
         self.report(&self.clusters, keys, |_, _| Some(Scope::Cluster));
-        let (keys, groups, deletions) =
-            (keys.clone(), self.anti_affinity.clone(), self.namespace_deletions.clone());
+        let (keys, groups) = (keys.clone(), self.anti_affinity.clone());
         self.namespaces.observe(move |key, _, new| {
             let Some(name) = keys.namespace_of_key(key) else { return };
             match new.and_then(|it| it.namespace_anti_affinity_group.clone()).filter(|it| !it.is_empty()) {
                 Some(group) => groups.lock().insert(name, group),
                 None => groups.lock().remove(&name),
             };
-            deletions.send_if_modified(|()| new.is_none());
+        });
+    }
+
+    fn observe_deletions(&self, cluster_keys: &Keys) {
+        let (keys, deleted) = (cluster_keys.clone(), self.deleted.clone());
+        self.tombstones.observe(move |key, _, new| {
+            new.and_then(|()| Deleted::of_key(&keys, key)).inspect(|it| deleted.send(it));
+        });
+        let (keys, deleted) = (cluster_keys.clone(), self.deleted_tenants.clone());
+        self.tenants.observe(move |key, _, new| {
+            keys.tenant_of_key(key).filter(|_| new.is_none()).inspect(|it| deleted.send(it));
+        });
+        let (keys, deleted) = (cluster_keys.clone(), self.deleted.clone());
+        let (lifetimes, deletions) = (self.lifetimes.clone(), self.namespace_deletions.clone());
+        self.namespaces.observe(move |key, old, new| {
+            // The cache can skip a deletion, and go from one incarnation straight to the next.
+            let has_changed = old.map(|it| it.incarnation) != new.map(|it| it.incarnation);
+            let Some(name) = keys.namespace_of_key(key).filter(|_| has_changed) else { return };
+            let ended = match new {
+                Some(_) => lifetimes.lock().insert(name.clone(), CancellationToken::new()),
+                None => lifetimes.lock().remove(&name),
+            };
+            if let Some(ended) = ended {
+                ended.cancel();
+                deletions.send_replace(());
+                deleted.send(&Deleted::Namespace(name));
+            }
         });
     }
 

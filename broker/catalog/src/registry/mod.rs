@@ -13,19 +13,23 @@ mod bootstrap;
 pub(crate) mod boundaries;
 mod caches;
 pub(crate) mod cluster_records;
+pub(crate) mod incarnations;
 pub(crate) mod non_persistent;
 pub(crate) mod placement_records;
 pub(crate) mod quota_records;
 pub(crate) mod settings;
+pub(crate) mod sweep;
 pub(crate) mod topics;
 
 use self::bootstrap::create_builtin;
 use self::boundaries::Boundaries;
 use self::caches::Caches;
 use self::cluster_records::ClusterRecords;
+use self::incarnations::Incarnations;
 use self::placement_records::PlacementRecords;
 use self::quota_records::QuotaRecords;
 use self::settings::SettingRecords;
+use self::sweep::{Deleted, Sweeper};
 use crate::cas::{self, ATTEMPTS, Step};
 use crate::changes::{Feed, Scope};
 use crate::codec::{decode, encode};
@@ -40,8 +44,13 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetadataStore, Op, Txn};
 use geminga_common::names::{NamespaceName, TenantName};
 use geminga_common::tasks::TaskGroup;
-use std::sync::Arc;
+use parking_lot::Mutex;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// How long the deletion of a namespace waits for its sweep, which needs the bookies.
+const SWEEP_WAIT: Duration = Duration::from_secs(5);
 
 /// The registry of tenants, namespaces, policies and partition counts. Cheap to clone.
 #[derive(Clone)]
@@ -54,6 +63,7 @@ pub(crate) struct Inner {
     keys: Keys,
     defaults: Defaults,
     caches: Arc<Caches>,
+    sweepers: Mutex<Vec<Weak<dyn Sweeper>>>,
     /// Locks by tenant name, which serialize topic creation where a namespace or tenant has a topic limit.
     pub(crate) limit_locks: KeyedLock,
     /// Locks by topic name, which serialize explicit requests to create a topic.
@@ -74,20 +84,32 @@ impl Namespaces {
             let keys = Keys::new(&defaults.cluster);
             let caches = Caches::start(&store, &keys, tasks).await?;
             let (limit_locks, creation_locks) = (KeyedLock::default(), KeyedLock::default());
-            let inner = Arc::new(Inner { store, keys, defaults, caches, limit_locks, creation_locks });
+            let inner = Arc::new(Inner {
+                store,
+                keys,
+                defaults,
+                caches,
+                sweepers: Mutex::default(),
+                limit_locks,
+                creation_locks,
+            });
             Ok(Self { inner })
         })
     }
 
-    /// Creates `public/default` and `pulsar/system` in one transaction, unless they exist.
+    /// Creates `public/default` and `pulsar/system` in one transaction, unless they exist. One whose
+    /// deletion was interrupted waits for a call after the sweepers are registered.
     ///
     /// # Errors
     /// Metadata errors.
     pub fn bootstrap(&self) -> BoxFuture<'_, Result<(), NamespaceError>> {
-        Box::pin(async move {
-            let (cluster, policies) = (&self.defaults().cluster, self.initial_policies());
-            create_builtin(self.store(), self.keys(), self.caches(), cluster, &policies).await
-        })
+        Box::pin(create_builtin(self))
+    }
+
+    /// Whether the namespaces of [`Self::bootstrap`] exist.
+    #[must_use]
+    pub fn is_bootstrapped(&self) -> bool {
+        bootstrap::builtin_namespaces().iter().all(|name| self.policies(name).is_some())
     }
 
     /// The broker-level defaults.
@@ -112,6 +134,12 @@ impl Namespaces {
     #[must_use]
     pub fn deletions(&self) -> watch::Receiver<()> {
         self.caches().namespace_deletions.subscribe()
+    }
+
+    /// The lifetimes of namespaces and topics.
+    #[must_use]
+    pub fn incarnations(&self) -> Incarnations<'_> {
+        Incarnations(self)
     }
 
     /// Tenant quotas and resource groups.
@@ -297,7 +325,7 @@ impl Namespaces {
         Ok(Compare::ModRevision(key, found.mod_revision))
     }
 
-    /// Creates a namespace.
+    /// Creates a namespace with a new incarnation, after freeing the state of a deleted one of its name.
     ///
     /// # Errors
     /// The tenant does not exist, the namespace already exists, or a metadata error.
@@ -307,10 +335,12 @@ impl Namespaces {
         policies: &Policies,
     ) -> Result<(), NamespaceError> {
         let (key, tenant_key) = (self.keys().namespace(name), self.keys().tenant(name.tenant()));
-        let value = encode(policies);
         for _ in 0..ATTEMPTS {
             let tenant = self.store().get(&tenant_key).await?;
             let tenant = tenant.ok_or_else(|| NamespaceError::TenantNotFound(name.tenant().clone()))?;
+            // The tenant's revision also proves that the name was not used since this check.
+            let incarnation = self.incarnations().prepare_namespace(name).await?;
+            let value = encode(&Policies { incarnation, ..policies.clone() });
             let compares = vec![
                 Compare::ModRevision(tenant_key.clone(), tenant.mod_revision),
                 Compare::Absent(key.clone()),
@@ -390,6 +420,8 @@ impl Namespaces {
             return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
         }
         let key = self.keys().namespace(name);
+        let deleted = Deleted::Namespace(name.clone());
+        let tombstone = self.incarnations().tombstone(&deleted).await?;
         let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
             if !decode::<Policies>(&found.value)?.deleted {
@@ -398,11 +430,13 @@ impl Namespaces {
             }
             let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
             let affinity = Affinity::key(self.keys(), &name.to_string());
-            Ok(Step::Write(Txn { compares, ops: vec![Op::delete(key.clone()), Op::delete(affinity)] }, None))
+            let ops = [Op::delete(key.clone()), Op::delete(affinity)].into_iter().chain(tombstone.clone());
+            Ok(Step::Write(Txn { compares, ops: ops.collect() }, None))
         })
         .await?;
         self.caches().namespaces.apply(&key, applied);
         self.caches().notify();
+        let _maintenance_retries = tokio::time::timeout(SWEEP_WAIT, self.incarnations().sweep(deleted)).await;
         Ok(())
     }
 

@@ -6,6 +6,7 @@
 
 use super::Namespaces;
 use super::non_persistent::{NonPersistentRecords, existence_key};
+use super::sweep::Deleted;
 use crate::TenantLimit;
 use crate::cas::{self, ATTEMPTS, Step};
 use crate::codec::{decode, encode};
@@ -154,9 +155,11 @@ impl Namespaces {
                 .filter(|it| !it.is_empty())
                 .map(|it| (self.keys().topic_settings(topic), encode(it)));
             for _ in 0..ATTEMPTS {
+                let swept = self.incarnations().prepare_topic(topic).await?;
                 let guard = self.creation_guard(topic.namespace()).await?;
                 let value = encode(record);
-                let compares = vec![guard, Compare::Absent(key.clone()), Compare::Absent(plain.clone())];
+                let compares =
+                    vec![guard, swept, Compare::Absent(key.clone()), Compare::Absent(plain.clone())];
                 let mut txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
                 txn.ops.extend(settings.clone().map(|(key, value)| Op::put(key, value)));
                 if let Some(applied) = cas::commit(self.store(), &key, txn, Some(value)).await? {
@@ -318,13 +321,15 @@ impl Namespaces {
         deletion: Deletion,
     ) -> Result<(), NamespaceError> {
         let (key, settings) = (self.keys().partitioned(topic), self.keys().topic_settings(topic));
+        let tombstone = self.incarnations().tombstone(&Deleted::Topic(topic.clone())).await?;
         let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
             if found.mod_revision != deletion.revision {
                 return Err(NamespaceError::Conflict);
             }
             let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-            Ok(Step::Write(Txn { compares, ops: vec![Op::delete(&key), Op::delete(&settings)] }, None))
+            let ops = [Op::delete(&key), Op::delete(&settings)].into_iter().chain(tombstone.clone());
+            Ok(Step::Write(Txn { compares, ops: ops.collect() }, None))
         })
         .await?;
         self.caches().topics.apply(&settings, applied.clone());
@@ -434,7 +439,7 @@ impl Namespaces {
 
     /// Returns all conditions that a transaction must include to create this topic: the one from
     /// [`Self::creation_guard`], and one on the partitioned-topic record. For a non-partitioned topic that
-    /// record must be absent. For a partition it must be unchanged.
+    /// record must be absent. For a partition it must be unchanged. An earlier deletion of the topic is completed first.
     ///
     /// # Errors
     /// The namespace does not exist, the namespace or the partitioned topic is being deleted, the name
@@ -444,6 +449,7 @@ impl Namespaces {
         topic: &'a TopicName,
     ) -> BoxFuture<'a, Result<Vec<Compare>, NamespaceError>> {
         Box::pin(async move {
+            let swept = self.incarnations().prepare_topic(topic).await?;
             let namespace = self.creation_guard(topic.namespace()).await?;
             let key = self.keys().partitioned(&topic.base());
             let parent = self.store().get(&key).await?;
@@ -459,7 +465,7 @@ impl Namespaces {
                 Some(record) => Compare::ModRevision(key, record.mod_revision),
                 None => Compare::Absent(key),
             };
-            Ok(vec![namespace, parent])
+            Ok(vec![namespace, parent, swept])
         })
     }
 

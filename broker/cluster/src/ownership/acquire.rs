@@ -69,15 +69,15 @@ enum Phase {
 enum Counter {
     /// The counter's revision, and the last epoch.
     Stored(Revision, OwnerEpoch),
-    /// There is no counter, and the namespace's record had the bundle at this revision.
-    Absent(Revision),
+    /// There is no counter, and the namespace's record had the bundle at this revision and incarnation.
+    Absent(Revision, u64),
 }
 
 impl Counter {
     fn next_epoch(self) -> OwnerEpoch {
         match self {
             Self::Stored(_, last) => OwnerEpoch(last.0 + 1),
-            Self::Absent(_) => OwnerEpoch(1),
+            Self::Absent(_, incarnation) => OwnerEpoch(incarnation + 1),
         }
     }
 }
@@ -159,7 +159,7 @@ impl Acquisition {
             Counter::Stored(revision, _) => {
                 compares.push(Compare::ModRevision(counter_key.clone(), revision))
             }
-            Counter::Absent(revision) => {
+            Counter::Absent(revision, _) => {
                 compares.extend([
                     Compare::Absent(counter_key.clone()),
                     Compare::ModRevision(namespace, revision),
@@ -237,12 +237,12 @@ impl Acquisition {
         }
     }
 
-    /// Handles the result of reading the namespace: its record's revision, or `None` if it has no such bundle.
-    pub fn on_namespace_read(&mut self, read: Result<Option<Revision>, String>) {
+    /// Handles the result of reading the namespace: its revision and incarnation, or `None` if it has no such bundle.
+    pub fn on_namespace_read(&mut self, read: Result<Option<(Revision, u64)>, String>) {
         let Phase::Namespace(previous) = &self.phase else { return };
         self.phase = match read {
-            Ok(Some(revision)) => {
-                Phase::Commit { previous: previous.clone(), counter: Counter::Absent(revision) }
+            Ok(Some((revision, incarnation))) => {
+                Phase::Commit { previous: previous.clone(), counter: Counter::Absent(revision, incarnation) }
             }
             Ok(None) => Phase::Done(Outcome::NoSuchBundle),
             Err(error) => Phase::Done(Outcome::Undecided(error)),

@@ -83,7 +83,7 @@ impl World {
             Step::ReadCounter => p.acquisition.on_counter_read(now(self.store.get("bd/b"))),
             Step::ReadNamespace => {
                 p.acquisition
-                    .on_namespace_read(Ok(now(self.store.get("ns/n")).unwrap().map(|r| r.mod_revision)));
+                    .on_namespace_read(Ok(now(self.store.get("ns/n")).unwrap().map(|r| (r.mod_revision, 0))));
             }
             Step::Commit(txn) => {
                 let answer = match self.rng.below(4) {

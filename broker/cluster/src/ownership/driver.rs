@@ -38,12 +38,13 @@ pub(super) async fn run(store: &dyn MetadataStore, bundle: &Bundle, mut acquisit
     }
 }
 
-/// The revision of a namespace's record, if that record has the bundle.
+/// The revision and incarnation of a namespace's record, if that record has the bundle.
 async fn boundaries_revision(
     store: &dyn MetadataStore,
     key: &str,
     bundle: &Bundle,
-) -> Result<Option<Revision>, NamespaceError> {
+) -> Result<Option<(Revision, u64)>, NamespaceError> {
     let Some(stored) = store.get(key).await? else { return Ok(None) };
-    Ok(has_bundle(&decode(&stored.value)?, bundle).then_some(stored.mod_revision))
+    let policies = decode(&stored.value)?;
+    Ok(has_bundle(&policies, bundle).then_some((stored.mod_revision, policies.incarnation.unwrap_or(0))))
 }

@@ -31,8 +31,7 @@ mod tests;
 
 pub use gated_store::GatedStore;
 pub use locks::BundleLock;
-pub(crate) use record::decode_epoch;
-pub use record::{Member, Owner};
+pub use record::{Member, Owner, decode_epoch};
 
 use acquire::{Acquisition, BundleKeys, Candidate, Outcome};
 use driver::run;

@@ -161,8 +161,8 @@ pub(super) fn encode_epoch(epoch: OwnerEpoch) -> Bytes {
 /// Decodes the epoch counter.
 ///
 /// # Errors
-/// The value is not exactly what [`encode_epoch`] writes.
-pub(crate) fn decode_epoch(value: &[u8]) -> Result<OwnerEpoch, InvalidRecord> {
+/// The value is not exactly a version byte and an epoch.
+pub fn decode_epoch(value: &[u8]) -> Result<OwnerEpoch, InvalidRecord> {
     match value.split_first() {
         Some((&VERSION, epoch)) => {
             epoch.try_into().map(|bytes| OwnerEpoch(u64::from_be_bytes(bytes))).map_err(|_| InvalidRecord)

@@ -16,6 +16,9 @@ pub trait GroupSource: Send + Sync {
     /// Whether a coordinator runs on this broker.
     fn is_active(&self) -> bool;
 
+    /// Whether clients can create groups in this cluster, or ever could. It loads no coordinator.
+    fn is_offered(&self) -> BoxFuture<'_, Result<bool, TopicError>>;
+
     /// The namespace of each coordinator on this broker that has groups.
     fn namespaces(&self) -> Vec<NamespaceName>;
 

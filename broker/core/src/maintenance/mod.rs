@@ -5,6 +5,7 @@
 //! | `metadata_changes` | passes lost bundles and changed policies on to loaded topics |
 //! | `orphans` | recovers the topics and cursor logs that a dead broker left open |
 //! | `bookies` | reacts to bookies that fail or return, and finishes ledger deletions |
+//! | `deletions` | frees the state of deleted namespaces and topics |
 //! | `dead_ids` | lets bookies forget deleted ledgers |
 //! | `object_store` | deletes objects that no topic refers to |
 //! | `side_ledgers` | deletes side ledgers that were never completed |
@@ -15,6 +16,7 @@
 
 mod bookies;
 mod dead_ids;
+mod deletions;
 mod metadata_changes;
 pub(crate) mod non_persistent;
 mod object_store;
@@ -33,6 +35,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
+use geminga_broker_catalog::{Changes, Deleted};
 use geminga_common::metadata::MetaError;
 use geminga_common::names::Bundle;
 use geminga_common::tasks::OnFailure;
@@ -40,8 +43,9 @@ use std::sync::Arc;
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
-/// Starts the tasks that tell loaded topics about lost bundles and changed policies.
+/// Starts the tasks that tell loaded topics about lost bundles and changed policies, and lets sweeps free bundles.
 pub(crate) fn follow_changes(topics: &Arc<Topics>, lost: mpsc::Receiver<Bundle>) {
+    topics.bundles.namespaces.incarnations().register(Arc::<Topics>::downgrade(topics));
     let stop = topics.context.tasks.token();
     spawn(
         topics,
@@ -85,7 +89,13 @@ pub(crate) fn start(
         bookies::finish_deletions(storage(), bookies_settled),
     );
     spawn(topics, "side ledgers", log, stop, side_ledgers::delete_abandoned_ledgers(storage(), in_cluster));
-    spawn(topics, "cluster level", log, stop, follow_level(topics.clone()));
+    let deleted = topics.bundles.namespaces.incarnations().deleted();
+    spawn(topics, "cluster level", log, stop, follow_level(topics.clone(), deleted.clone()));
+    spawn(topics, "sweep deletions", log, draining, deletions::sweep(topics.clone(), deleted));
+    spawn(topics, "deleted tenants", log, draining, deletions::clear_usage(topics.clone()));
+    if !topics.bundles.namespaces.is_bootstrapped() {
+        spawn(topics, "built-in namespaces", log, draining, deletions::finish_bootstrap(topics.clone()));
+    }
     spawn(topics, "dead ledger ids", log, stop, dead_ids::raise_periodically(storage()));
     match topics.context.tier.clone() {
         Some(tier) => {
@@ -115,8 +125,9 @@ pub(crate) fn start(
     spawn(topics, "orphans", log, draining, orphans::recover(topics.clone()));
 }
 
-async fn follow_level(topics: Arc<Topics>) {
+async fn follow_level(topics: Arc<Topics>, deleted: Arc<Changes<Deleted>>) {
     side_ledgers::await_level(&topics).await;
+    deletions::add_bundles(&topics, &deleted);
     unloaded_topics::convert_records(&topics).await;
 }
 

@@ -65,7 +65,9 @@ async fn find(topics: &Topics, changes: &Changes<Bundle>, pause: Duration) -> Ve
     while bundles.ownership.lease_status() == LeaseStatus::Held
         && let Some(bundle) = changed.first()
     {
-        if let Some(assigned) = bundles.assignment.get(bundle) {
+        if let Some(assigned) = bundles.assignment.get(bundle)
+            && !(assigned.is_own && bundles.is_first_epoch(&bundle.namespace, assigned.epoch))
+        {
             match orphans::find(&*storage.metadata, &storage.keys, assigned).await {
                 Ok(orphan) => found.extend(orphan),
                 Err(error) => {
@@ -117,7 +119,11 @@ pub(crate) async fn delete_unused_cursor_logs(topics: Arc<Topics>, repeat: bool)
 
 /// A split ends a bundle's first ownership, whether or not it succeeds.
 fn may_have_split(topics: &Topics, namespace: &NamespaceName) -> bool {
-    topics.bundles.assigned(namespace).iter().any(|it| it.epoch.0 > 1 || !it.is_own)
+    topics
+        .bundles
+        .assigned(namespace)
+        .iter()
+        .any(|it| !topics.bundles.is_first_epoch(namespace, it.epoch) || !it.is_own)
 }
 
 async fn recover_bundle(topics: &Arc<Topics>, orphan: &Orphan, permits: &Semaphore) {

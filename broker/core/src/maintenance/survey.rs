@@ -147,14 +147,15 @@ async fn measure_bundle(topics: &Arc<Topics>, job: &Job) -> Result<Measured, Top
     let (mut measured, ledgers) = (Measured::default(), topics.storage.unowned_deps().ledgers);
     let records = records(topics, job).await.map_err(|error| TopicError::metadata(&error))?;
     // Groups that are newer than this broker's ownership have a loaded coordinator.
-    let is_first_owner = job.epoch.0 == 1 && topics.bundles.ownership.held(&job.bundle).is_some();
+    let is_first_owner = topics.bundles.is_first_epoch(&job.bundle.namespace, job.epoch)
+        && topics.bundles.ownership.held(&job.bundle).is_some();
     let reads_groups = matches!(job.outdated, Outdated::All) && !is_first_owner;
     if records.is_empty() && !reads_groups {
         return Ok(measured);
     }
     let cursors = cursors_of(topics, &*ledgers, &job.bundle).await?;
-    if reads_groups {
-        measured.has_groups = Some(has_groups(&cursors, &job.bundle).await?);
+    if reads_groups && let Some(&table) = topics.context.unloaded.group_table.get() {
+        measured.has_groups = Some(has_rows(&cursors, &job.bundle, table).await?);
     }
     for (name, stored) in records {
         match measure_topic(topics, &*ledgers, &cursors, job, &name, &stored).await {
@@ -166,9 +167,9 @@ async fn measure_bundle(topics: &Arc<Topics>, job: &Job) -> Result<Measured, Top
     Ok(measured)
 }
 
-async fn has_groups(cursors: &BundleCursors, bundle: &Bundle) -> Result<bool, TopicError> {
+async fn has_rows(cursors: &BundleCursors, bundle: &Bundle, table: Table) -> Result<bool, TopicError> {
     let mut found = false;
-    for shard in ShardId::all(&bundle.namespace, Table::KafkaGroups) {
+    for shard in ShardId::all(&bundle.namespace, table) {
         found = found
             || match cursors {
                 BundleCursors::Open(log) => {

@@ -1,12 +1,10 @@
 //! The policies in effect on a topic. A topic's own value overrides its namespace's, which overrides the broker's
 //! default.
 
-mod cleanup;
 mod resolver;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use cleanup::Cleanup;
 pub(crate) use resolver::PolicyResolver;
 pub use resolver::schema_compatibility;
 
@@ -14,7 +12,8 @@ use crate::quota::Rate;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_catalog::{
-    DispatchRate, InactiveDeleteMode, QuotaPolicy, SchemaCompatibility, SubscribeRate, SubscriptionTypeName,
+    Cleanup, DispatchRate, InactiveDeleteMode, QuotaPolicy, SchemaCompatibility, SubscribeRate,
+    SubscriptionTypeName,
 };
 use geminga_broker_dispatch::{DispatchConfig, SubscriptionType};
 use geminga_broker_storage::managed_ledger::Retention;
@@ -192,7 +191,7 @@ pub(crate) struct TopicPolicies {
     pub(crate) deduplication: Option<DeduplicationRules>,
     /// The size in bytes of the entries after the compacted view at which a compaction starts.
     pub(crate) compaction_threshold: Option<u64>,
-    /// Set if Kafka clients use the topic.
+    /// Set if the topic has configs that refine its policies.
     pub(crate) cleanup: Option<Box<Cleanup>>,
     /// The quorum of new ledgers, unless the broker's default applies.
     pub(crate) quorum: Option<QuorumSpec>,
@@ -213,7 +212,7 @@ impl TopicPolicies {
         self.cleanup.as_ref()?.view_retention
     }
 
-    /// Set if Kafka's rules decide when the topic is compacted.
+    /// Set if the topic's configs decide when the topic is compacted.
     pub(crate) fn timed_compaction(&self) -> Option<&Cleanup> {
         self.cleanup.as_deref().filter(|it| it.compacts)
     }

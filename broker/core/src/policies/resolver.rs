@@ -7,8 +7,8 @@ use super::{
 use crate::config::Config;
 use crate::quota::Rate;
 use geminga_broker_catalog::{
-    self as catalog, BacklogQuotaType, BrokerSettings, HALF_MESSAGE_TOPIC, InactiveDeleteMode, Namespaces,
-    Policies, QuotaPolicy, ReadPriority, SchemaAutoUpdate, SchemaCompatibility, SubscriptionTypeName,
+    self as catalog, BacklogQuotaType, BrokerSettings, Cleanup, InactiveDeleteMode, Namespaces, Policies,
+    QuotaPolicy, ReadPriority, SchemaAutoUpdate, SchemaCompatibility, SubscriptionTypeName, reserved,
 };
 use geminga_broker_dispatch::DispatchConfig;
 use geminga_broker_storage::managed_ledger::Retention;
@@ -80,8 +80,7 @@ impl PolicyResolver {
             rates: levels.rates(&self.cluster),
             dispatch: levels.dispatch(self.dispatch.clone()),
             backlog: match levels.backlog() {
-                // One open transaction would use up the quota for all, and an expiry would make its commit fail.
-                rules if name.local() == HALF_MESSAGE_TOPIC => {
+                rules if reserved::has_unlimited_backlog(name) => {
                     BacklogRules { ttl_ms: None, size: None, age: None, ..rules }
                 }
                 rules => rules,
@@ -93,8 +92,13 @@ impl PolicyResolver {
             cleanup: None,
             quorum: levels.first(|t| t.persistence.as_ref()?.quorum(), |n| n.persistence.as_ref()?.quorum()),
         };
-        if let Some(record) = records.topic.as_ref().filter(|it| !it.kafka_configs.is_empty()) {
-            super::cleanup::apply(&mut policies, record, levels.namespace.and_then(|n| n.retention_policies));
+        let inherited = levels.namespace.and_then(|n| n.retention_policies);
+        if let Some(cleanup) =
+            records.topic.as_ref().and_then(|it| Cleanup::of(it, inherited, compaction_threshold))
+        {
+            policies.backlog.retention = cleanup.retention;
+            policies.compaction_threshold = cleanup.compaction_threshold;
+            policies.cleanup = Some(Box::new(cleanup));
         }
         policies
     }

@@ -227,6 +227,13 @@ impl Quotas {
         }
     }
 
+    pub(crate) fn clear_traffic(&self, tenant: &TenantName) {
+        if let Some(account) = self.tenants.lock().get(tenant) {
+            account.traffic.iter().flatten().for_each(|counter| counter.store(0, Relaxed));
+            account.marker.mark();
+        }
+    }
+
     pub(crate) fn forget_if_deleted(&self, tenant: &TenantName) {
         let mut tenants = self.tenants.lock();
         if self.namespaces.tenant(tenant).is_none() {

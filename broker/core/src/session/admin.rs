@@ -7,7 +7,7 @@ use crate::core::Core;
 use crate::error::TopicError;
 use crate::format::EntryFormats;
 use crate::health::Unhealthy;
-use crate::inventory::{Inventory, Slot, Source};
+use crate::inventory::Source;
 use crate::session::GroupAdmin;
 use crate::topic::snapshot::Snapshot;
 use crate::topic::{AdminRequest, TopicHandle};
@@ -61,18 +61,15 @@ impl Admin {
     }
 
     /// A protocol's sessions, queues or exchanges. `None` if the cluster cannot have any.
-    pub async fn inventory<T>(
-        &self,
-        slot: fn(&Inventory) -> &Slot<T>,
-    ) -> Result<Option<Arc<dyn Source<T>>>, TopicError> {
+    pub async fn inventory<T: 'static>(&self) -> Result<Option<Arc<dyn Source<T>>>, TopicError> {
         let is_allowed = self.core.topics.context.level.refresh(Level::QUEUES).await?;
-        Ok(slot(self.core.inventory()).get().filter(|_| is_allowed))
+        Ok(self.core.inventory().get().filter(|_| is_allowed))
     }
 
-    /// The connected MQTT subscribers whose sessions are on this broker; see [`Source::local_consumers`].
+    /// The connected subscribers whose sessions are on this broker; see [`Source::local_consumers`].
     #[must_use]
     pub fn session_consumers(&self) -> Vec<(TopicName, u64)> {
-        self.core.inventory().mqtt_sessions.get().map(|source| source.local_consumers()).unwrap_or_default()
+        self.core.inventory().local_consumers()
     }
 
     /// Consumer groups and their lag.
@@ -121,7 +118,7 @@ impl Admin {
     pub fn add_metrics(&self, page: &mut Page, labels: &Labels) {
         self.core.topics.context.metrics.add_to(page, labels, self.clock().mono());
         let shards = self.core.topics.context.tables.loaded_count() as f64;
-        page.gauge("geminga_state_shards", "Shards of Kafka, MQTT and AMQP state in memory.", labels, shards);
+        page.gauge("geminga_state_shards", "Shards of state tables in memory.", labels, shards);
         let cached = self.core.topics.storage.cache.used() as f64;
         page.gauge("pulsar_ml_cache_used_size", "Bytes in the entry cache.", labels, cached);
         self.tier().into_iter().for_each(|tier| tier.meters.calls().add_to(page, labels));

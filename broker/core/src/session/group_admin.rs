@@ -1,6 +1,6 @@
 //! Connects the REST API to the protocol that coordinates consumer groups.
 //!
-//! A query loads shards and assigns their bundles, so none is made in a cluster that never had a Kafka port.
+//! A query loads shards and assigns their bundles, so none is made in a cluster that never offered groups.
 
 use crate::core::Core;
 use crate::error::TopicError;
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How long a broker relies on having read that the cluster has no Kafka port.
+/// How long a broker relies on having read that the cluster offers no groups.
 const UNUSED_TTL: Duration = Duration::from_secs(30);
 /// The shortest time between two measurements of the local groups.
 const MEASUREMENT_TTL: Duration = Duration::from_secs(2);
@@ -34,12 +34,8 @@ impl GroupAdmin<'_> {
         let Some(source) = registry.source.get().and_then(Weak::upgrade) else { return Ok(None) };
         let (mut is_used, valid_until) = *registry.is_used.lock();
         is_used = is_used || source.is_active();
-        let has_port = !self.0.addresses().kafka.is_empty();
-        // In a cluster, a broker with a Kafka port takes a node id, and that record is never deleted.
         if !is_used && now >= valid_until {
-            let node_ids = topics.storage.metadata.get(&topics.storage.keys.kafka_node_ids()).await;
-            let had_port = node_ids.map_err(|error| TopicError::metadata(&error))?.is_some();
-            is_used = (has_port || had_port) && topics.context.level.refresh(Level::KAFKA).await?;
+            is_used = source.is_offered().await? && topics.context.level.refresh(Level::INDEXED_LOGS).await?;
             *registry.is_used.lock() = (is_used, now + UNUSED_TTL);
         }
         Ok(is_used.then_some(source))

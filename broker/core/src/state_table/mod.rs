@@ -19,6 +19,7 @@ use crate::unloaded_stats::{LEAD, Schedule};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use geminga_broker_catalog::Sweeper;
 use geminga_broker_cluster::ownership::{BundleOwner, Grant, Member};
 use geminga_broker_cluster::placement::Assigner;
 use geminga_common::ids::OwnerEpoch;
@@ -31,6 +32,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 /// The longest sleep before a deadline, because the wall clock can jump, and between attempts to release a shard.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
@@ -52,8 +54,11 @@ pub trait Coordinator: Send + Sync + 'static {
     /// The part of a released shard that stays in memory.
     type Summary: Clone + Send;
 
-    /// Whether a released shard is loaded when its namespace has been deleted, so that it can remove its rows.
+    /// Has no effect: every shard ends with its namespace.
     const CLEARS_ON_DELETION: bool = false;
+
+    /// Whether the rows are consumer groups, whose lag is measured even if no client loads their shard.
+    const HOLDS_GROUPS: bool = false;
 
     /// `None` unless a new coordinator could continue from the rows written so far. It is called under a lock of the
     /// table, when nobody has held the coordinator for the idle time.
@@ -63,6 +68,12 @@ pub trait Coordinator: Send + Sync + 'static {
 
     /// Answers a request from [`StateTable::call`], which any broker may have sent. Callers are already authorized.
     fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>>;
+}
+
+/// Lets a protocol free the state that it keeps for a topic outside of that topic. Shards need no sweeper to end with
+/// their namespace.
+pub fn register_sweeper(core: &Core, sweeper: Weak<dyn Sweeper>) {
+    core.topics.bundles.namespaces.incarnations().register(sweeper);
 }
 
 type Start<C> = Box<dyn Fn(Arc<Shard>, Rows) -> Result<Arc<C>, TopicError> + Send + Sync>;
@@ -77,6 +88,7 @@ struct Loaded<C> {
 struct Released<S> {
     bundle: Bundle,
     epoch: OwnerEpoch,
+    lifetime: CancellationToken,
     summary: S,
 }
 
@@ -128,6 +140,9 @@ impl<C: Coordinator> StateTable<C> {
             stop.run_until_cancelled(futures::future::join(timers.load_on_time(), timers.follow_deletions()))
                 .await;
         });
+        if C::HOLDS_GROUPS {
+            core.topics.context.unloaded.group_table.get_or_init(|| table);
+        }
         core.topics.context.tables.register(table, Arc::downgrade(&this) as Weak<dyn Host>);
         this
     }
@@ -153,7 +168,7 @@ impl<C: Coordinator> StateTable<C> {
         if let Some(coordinator) = self.shards.lock().hold(id) {
             return Ok(coordinator);
         }
-        self.topics.context.level.require(Level::KAFKA, "the Kafka protocol").await?;
+        self.topics.context.level.require(Level::INDEXED_LOGS, "this protocol").await?;
         Box::pin(async { self.load(id, self.topics.bundles.grant(&id.placement()).await?).await }).await
     }
 
@@ -214,18 +229,19 @@ impl<C: Coordinator> StateTable<C> {
             return None;
         }
         shard.release();
-        let released = Released { bundle: shard.grant.bundle.clone(), epoch: shard.grant.epoch, summary };
+        let released = Released {
+            bundle: shard.grant.bundle.clone(),
+            epoch: shard.grant.epoch,
+            lifetime: shard.lifetime.clone(),
+            summary,
+        };
         shards.last_release = Some(Instant::now());
-        if self.has_namespace(id) {
+        if !released.lifetime.is_cancelled() {
             shards.released.insert(id.clone(), released);
             shards.deadlines.set(id, due_ms.map(|at| at - lead_ms));
             self.scheduled.notify_one();
         }
         Some(())
-    }
-
-    fn has_namespace(&self, id: &ShardId) -> bool {
-        self.topics.bundles.namespaces.policies(&id.namespace).is_some()
     }
 
     fn grant_of(&self, released: &Released<C::Summary>) -> Option<Grant> {
@@ -266,14 +282,9 @@ impl<C: Coordinator> StateTable<C> {
         let mut deletions = self.topics.bundles.namespaces.deletions();
         while deletions.changed().await.is_ok() {
             let Shards { released, deadlines, .. } = &mut *self.shards.lock();
-            released.retain(|id, _| {
-                if self.has_namespace(id) {
-                    return true;
-                }
-                deadlines.set(id, C::CLEARS_ON_DELETION.then_some(0));
-                C::CLEARS_ON_DELETION
-            });
-            self.scheduled.notify_one();
+            released
+                .extract_if(|_, it| it.lifetime.is_cancelled())
+                .for_each(|(id, _)| deadlines.set(&id, None));
         }
     }
 

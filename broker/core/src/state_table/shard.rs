@@ -22,6 +22,8 @@ pub struct Shard {
     id: ShardId,
     pub(crate) topics: Arc<Topics>,
     pub(super) grant: Grant,
+    /// Cancelled when the namespace's incarnation ends.
+    pub(super) lifetime: CancellationToken,
     log: CursorLog,
     slots: Mutex<Slots>,
     written: Notify,
@@ -35,6 +37,7 @@ impl Shard {
         id: ShardId,
         grant: Grant,
     ) -> Result<(Self, Rows), TopicError> {
+        let lifetime = topics.bundles.namespaces.incarnations().lifetime(&id.namespace);
         let log = topics.cursor_logs.get(&grant).await?;
         let (_, attachments) = log.topic(id.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
         // The previous owner may have written large rows, which this one must be able to write again.
@@ -46,6 +49,7 @@ impl Shard {
                 id,
                 topics,
                 grant,
+                lifetime,
                 log,
                 written,
                 ended,
@@ -112,6 +116,7 @@ impl Shard {
         let context = &self.topics.context;
         self.topics.bundles.ownership.is_valid(&self.grant)
             && !self.is_released()
+            && !self.lifetime.is_cancelled()
             && !self.log.has_failed()
             && !context.draining.is_cancelled()
     }
@@ -147,6 +152,7 @@ impl Shard {
             () = self.topics.context.draining.cancelled() => {}
             () = self.topics.bundles.ownership.ended(&self.grant) => {}
             () = self.log.ended() => {}
+            () = self.lifetime.cancelled() => {}
         }
         self.ended.cancel();
     }

@@ -32,11 +32,11 @@ async fn start() -> (Cluster, Arc<StateTable<Counter>>, ShardId) {
     let mut cluster = Cluster::new().await;
     let core = cluster.add_broker().await.server.core;
     crate::maintenance::start(&core.topics, &core.usage, true, Arc::default());
-    let table = StateTable::register(&core, Table::KafkaGroups, |shard, rows| {
+    let table = StateTable::register(&core, Table::ALL[0], |shard, rows| {
         Ok(Arc::new(Counter { shard, count: rows.len().into(), due_ms: None.into() }))
     });
     elapse(1).await;
-    (cluster, table, ShardId::of(&NamespaceName::public_default(), Table::KafkaGroups, ""))
+    (cluster, table, ShardId::of(&NamespaceName::public_default(), Table::ALL[0], ""))
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
-//! The tables, and the names of their shards. The numbers and hashes here are part of the stored format.
+//! The names of shards. The numbers and hashes here are part of the stored format.
 
+pub use geminga_broker_catalog::reserved::Table;
 use geminga_common::checksum::crc32c;
 use geminga_common::ids::TopicId;
 use geminga_common::names::{Domain, NamespaceName, TopicName};
@@ -10,24 +11,6 @@ pub const SHARDS: u32 = 8;
 
 /// In a cursor log, shards take the topic ids from here on.
 const FIRST_TOPIC_ID: u64 = 1 << 62;
-
-/// A state table.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub enum Table {
-    /// Kafka's consumer groups and their offsets.
-    KafkaGroups = 1,
-    /// Kafka's transactional ids and their current transactions.
-    KafkaTransactions = 2,
-    /// MQTT sessions.
-    MqttSessions = 3,
-    /// AMQP exchanges, queues and bindings.
-    AmqpTopology = 4,
-}
-
-impl Table {
-    pub(crate) const ALL: [Self; 4] =
-        [Self::KafkaGroups, Self::KafkaTransactions, Self::MqttSessions, Self::AmqpTopology];
-}
 
 /// Names one shard of a table.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]

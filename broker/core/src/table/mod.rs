@@ -6,7 +6,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `id` | the tables, and the names of their shards |
+//! | `id` | the names of shards |
 //! | `rows` | the rows of a loaded shard, and their stored form |
 //! | `router` | delivers requests to the coordinators on any broker |
 

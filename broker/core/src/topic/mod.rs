@@ -70,9 +70,7 @@ pub use sink::*;
 pub(crate) use subscriptions::expiry_ms;
 pub use subscriptions::leased::{LeaseConsumer, LeasedTopic, Start};
 pub(crate) use subscriptions::queue_cursor::is_reserved;
-pub use subscriptions::queue_cursor::{
-    AMQP_SUBSCRIPTION, CursorStatus, QueueCursor, QueueEntry, ROCKETMQ_SUBSCRIPTION,
-};
+pub use subscriptions::queue_cursor::{CursorStatus, QueueCursor, QueueEntry};
 pub use subscriptions::queue_report::QueueReporter;
 pub use subscriptions::unacked_runs::{BacklogRange, UnackedRuns};
 pub use subscriptions::unclaimed::UNCLAIMED_SUBSCRIPTION;

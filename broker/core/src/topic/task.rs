@@ -276,12 +276,7 @@ impl TopicTask {
         // A non-persistent topic also ends when it is merely unused, and must keep its grants then.
         if self.is_deleted && self.non_persistent.is_none() {
             let context = &self.topic.context;
-            Box::pin(delete_after_topic(
-                context.namespaces.clone(),
-                context.schemas.clone(),
-                self.topic.name.clone(),
-            ))
-            .await;
+            Box::pin(delete_after_topic(context.namespaces.clone(), self.topic.name.clone())).await;
         }
         on_exit(Exit { ownership_in_doubt: self.ownership_in_doubt, settled });
         self.after_exit.drain(..).for_each(|(reply, result)| reply.send(result));

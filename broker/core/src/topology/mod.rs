@@ -2,8 +2,8 @@
 //!
 //! Nothing here checks permissions: the protocol must ask the client's [`crate::Session`] before it shows a topic.
 
-mod nodes;
+mod membership;
 mod view;
 
-pub use nodes::{Endpoint, Endpoints, Node, Nodes};
+pub use membership::{Endpoint, Endpoints, Membership};
 pub use view::{Leader, Topology};

@@ -1,7 +1,7 @@
 //! Reserved names, and the topic of a queue.
 
+use geminga_broker_catalog::reserved::AMQP_SUBSCRIPTION;
 use geminga_broker_core::escaped_topic;
-use geminga_broker_core::topic::AMQP_SUBSCRIPTION;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName};
 use geminga_common::rng::Rng;
 use std::sync::LazyLock;

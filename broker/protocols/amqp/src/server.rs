@@ -3,6 +3,7 @@
 use crate::connection;
 use crate::vhost::Vhosts;
 use futures::future::BoxFuture;
+use geminga_broker_catalog::inventory::{AmqpExchange, AmqpQueue};
 use geminga_broker_core::Core;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::names::NamespaceName;
@@ -19,8 +20,8 @@ impl AmqpServer {
     #[must_use]
     pub fn start(core: &Arc<Core>) -> Self {
         let vhosts = Vhosts::start(core);
-        core.inventory().amqp_queues.register(Arc::<Vhosts>::downgrade(&vhosts));
-        core.inventory().amqp_exchanges.register(Arc::<Vhosts>::downgrade(&vhosts));
+        core.inventory().register::<AmqpQueue>(Arc::<Vhosts>::downgrade(&vhosts));
+        core.inventory().register::<AmqpExchange>(Arc::<Vhosts>::downgrade(&vhosts));
         Self(vhosts)
     }
 

@@ -3,11 +3,11 @@
 use crate::catalog::{Catalog, TopicInfo, topic_name};
 use crate::groups::Groups;
 use crate::metrics::Metrics;
+use crate::nodes::Nodes;
 use crate::topic_changes::TopicChanges;
 use crate::transactions::Transactions;
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_core::topic::Client;
-use geminga_broker_core::topology::Nodes;
 use geminga_broker_core::{Core, Session};
 use geminga_common::budget::Budget;
 use geminga_common::low_priority::LowPriorityPool;

@@ -4,11 +4,15 @@ use crate::batch::compression::{compress, decompress};
 use crate::batch::header::{BatchHeader, CODEC, HEADER_LEN, TRANSACTIONAL};
 use crate::batch::records;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use geminga_bookie_client::entry::{Header, Kind};
+use geminga_broker_catalog::{NamespaceError, Namespaces, kafka_configs};
 use geminga_broker_core::format::{EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal};
+use geminga_broker_core::table::Table;
 use geminga_broker_core::topic::BatchSequence;
 use geminga_broker_core::transaction::ProducerTransaction;
 use geminga_common::ids::TransactionId;
+use geminga_common::names::TopicName;
 use geminga_proto::compression::UNCOMPRESSED_BYTES_MAX;
 
 /// A generous guess of how much a compressed batch expands.
@@ -51,6 +55,18 @@ impl EntryFormat for KafkaFormat {
     fn transaction(&self, payload: &Bytes) -> Option<TransactionId> {
         let header = BatchHeader::parse(payload).ok().filter(|header| header.has(TRANSACTIONAL))?;
         Some(ProducerTransaction::any_of(header.sequence()?.producer))
+    }
+
+    fn transaction_table(&self) -> Option<Table> {
+        Some(Table::KafkaTransactions)
+    }
+
+    fn adopt<'a>(
+        &self,
+        namespaces: &'a Namespaces,
+        topic: &'a TopicName,
+    ) -> Option<BoxFuture<'a, Result<(), NamespaceError>>> {
+        Some(Box::pin(kafka_configs::adopt(namespaces, topic)))
     }
 
     fn sequence(&self, payload: &Bytes) -> Option<BatchSequence> {

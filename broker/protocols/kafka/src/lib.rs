@@ -16,6 +16,7 @@ mod group_requests;
 mod groups;
 mod limits;
 mod metrics;
+mod nodes;
 mod offsets;
 mod partition_error;
 mod produce;

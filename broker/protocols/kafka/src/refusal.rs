@@ -73,7 +73,7 @@ impl From<NamespaceError> for Refusal {
             TopicExists(_) => ResponseError::TopicAlreadyExists,
             PartitionCount(_) | PartitionsFewer { .. } => ResponseError::InvalidPartitions,
             Metadata(MetaError::TooLarge(_)) => ResponseError::PolicyViolation,
-            Metadata(_) | Conflict => UNAVAILABLE,
+            Metadata(_) | Conflict | Sweep(_) => UNAVAILABLE,
             Decode(_) => ResponseError::UnknownServerError,
             _ => ResponseError::PolicyViolation,
         };

@@ -4,10 +4,11 @@ use crate::calls::CheckBack;
 use crate::client::Deps;
 use crate::connection::Connection;
 use crate::grpc::Budgets;
-use crate::half::HalfMessages;
+use crate::half::{HalfMessages, HalfSweeper};
 use crate::metrics::Metrics;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
+use geminga_broker_core::state_table::register_sweeper;
 use geminga_broker_lease::Leases;
 use geminga_common::budget::Budget;
 use geminga_common::connections::ConnectionPermit;
@@ -28,6 +29,7 @@ pub struct RocketMqServer {
     pub(crate) deps: Arc<Deps>,
     pub(crate) check_back: Arc<CheckBack>,
     budget: Budget,
+    _sweeper: Arc<HalfSweeper>,
     _metrics: Option<Arc<Registration>>,
 }
 
@@ -41,6 +43,8 @@ impl RocketMqServer {
             Arc::new(metrics::register(move |page| counters.add_to(page, &labels)))
         });
         let half_messages = HalfMessages::start(core, leases.client("broker", "rocketmq"), metrics.clone());
+        let sweeper = Arc::new(HalfSweeper(half_messages.clone()));
+        register_sweeper(core, Arc::<HalfSweeper>::downgrade(&sweeper));
         let deps = Arc::new(Deps {
             core: core.clone(),
             leases: leases.clone(),
@@ -51,7 +55,13 @@ impl RocketMqServer {
         });
         let budget =
             Budget::new(BROKER_FACTOR * CONNECTION_BYTES.max(2 * core.config().max_message() as u64));
-        Self { check_back: CheckBack::new(deps.clone()), deps, budget, _metrics: registration }
+        Self {
+            check_back: CheckBack::new(deps.clone()),
+            deps,
+            budget,
+            _sweeper: sweeper,
+            _metrics: registration,
+        }
     }
 
     /// Serves one connection until it ends. Dropping the future counts as a lost connection.

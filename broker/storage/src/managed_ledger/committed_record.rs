@@ -215,6 +215,9 @@ impl CommittedRecord {
         let mut record_bytes = 0;
         if deletes {
             txn.ops.push(Op::delete(key.clone()));
+            if cx.topic.partition_index().is_none() && (deps.may_page)() {
+                txn.ops.push(Op::put(deps.keys.deleted_topic(&cx.topic), ""));
+            }
         } else {
             next.writer_epoch = deps.owner_epoch;
             let record = record::encode(&next, op_id);

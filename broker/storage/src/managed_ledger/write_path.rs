@@ -457,7 +457,7 @@ impl WritePath {
             Update { change, close, deletes: matches!(job, Job::Delete(_)), ..Update::default() };
         let state = &self.record.state;
         let is_paged = state.list.inline().len() as u64 != state.list.count();
-        if update.deletes && (is_paged || state.segments().len() + state.side.len() > TRIM_MAX) {
+        if update.deletes && (is_paged || state.segments().len() + state.side.len() >= TRIM_MAX) {
             // Too many ledgers for one transaction: remove some, then run the job again.
             update.deletes = false;
             update.change.side_removed =

@@ -15,7 +15,7 @@ use crate::topic::{AckedId, AdminRequest, SeekTarget, TopicHandle};
 use bytes::Bytes;
 use geminga_bookie_client::entry::Kind;
 use geminga_bookie_client::rpc::ReadClass;
-use geminga_broker_catalog::reserved::HOLD_SUBSCRIPTION;
+use geminga_broker_catalog::reserved::PROTOCOL_SUBSCRIPTIONS;
 use geminga_broker_storage::cursor::{DurableFloor, LOST_CURSORS};
 use geminga_broker_storage::managed_ledger::history::Wanted;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit};
@@ -24,14 +24,9 @@ use geminga_common::names::SubscriptionName;
 use std::ops::Range;
 use std::sync::Arc;
 
-pub use geminga_broker_catalog::reserved::AMQP_SUBSCRIPTION;
-
-/// The subscription of RocketMQ's undecided half messages. It never expires.
-pub const ROCKETMQ_SUBSCRIPTION: &str = "__rocketmq";
-
 /// Whether a protocol keeps its messages with this subscription, so that nobody else may use, move or delete it.
 pub(crate) fn is_reserved(name: &SubscriptionName) -> bool {
-    [AMQP_SUBSCRIPTION, HOLD_SUBSCRIPTION, ROCKETMQ_SUBSCRIPTION].contains(&name.as_str())
+    PROTOCOL_SUBSCRIPTIONS.contains(&name.as_str())
 }
 
 /// An entry with unacknowledged messages.

@@ -51,9 +51,9 @@ pub(in crate::topic) struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// Whether an AMQP queue is declared on the topic.
+    /// Whether a queue is declared on the topic.
     pub(in crate::topic) fn has_queue(&self) -> bool {
-        self.by_name.get(crate::topic::AMQP_SUBSCRIPTION).is_some()
+        geminga_broker_catalog::reserved::QUEUE_SUBSCRIPTIONS.iter().any(|it| self.by_name.get(*it).is_some())
     }
 
     pub(in crate::topic) fn new(

@@ -1,7 +1,7 @@
 //! The placeholder subscription of a topic that NSQ or RocketMQ clients write before anyone consumes it.
 
-use crate::topic::AMQP_SUBSCRIPTION;
 use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_catalog::reserved::QUEUE_SUBSCRIPTIONS;
 use geminga_common::names::SubscriptionName;
 use std::sync::LazyLock;
 
@@ -11,6 +11,6 @@ pub static UNCLAIMED_SUBSCRIPTION: LazyLock<SubscriptionName> =
 
 /// Whether a new durable subscription replaces the placeholder. The broker's internal subscriptions do not.
 pub(super) fn is_replaced_by(name: &SubscriptionName) -> bool {
-    let is_internal = name.as_str().starts_with("__") && name.as_str() != AMQP_SUBSCRIPTION;
+    let is_internal = name.as_str().starts_with("__") && !QUEUE_SUBSCRIPTIONS.contains(&name.as_str());
     !is_internal && !is_replicator(name.as_str()) && *name != *UNCLAIMED_SUBSCRIPTION
 }

@@ -1,7 +1,7 @@
 //! The work of transactions that waits for storage or for other topics.
 
 use crate::error::TopicError;
-use crate::table::{SHARDS, ShardId, Table};
+use crate::table::{SHARDS, ShardId};
 use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::scan::LogScan;
@@ -119,10 +119,8 @@ pub(crate) async fn finished_by_shards(
         let request = serde_json::to_vec(&own).ok().filter(|_| !own.is_empty())?;
         serde_json::from_slice::<Vec<_>>(&context.tables.call(&shard, request.into()).await.ok()?).ok()
     };
-    join_all(ShardId::all(namespace, Table::KafkaTransactions).map(ask))
-        .await
-        .into_iter()
-        .flatten()
-        .flatten()
-        .collect()
+    let Some(table) = context.formats.0.iter().find_map(|it| it.transaction_table()) else {
+        return Vec::new();
+    };
+    join_all(ShardId::all(namespace, table).map(ask)).await.into_iter().flatten().flatten().collect()
 }

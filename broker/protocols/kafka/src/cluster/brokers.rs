@@ -2,8 +2,8 @@
 
 use crate::acl_operations;
 use crate::context::Context;
+use crate::nodes::Node;
 use crate::refusal::Refusal;
-use geminga_broker_core::topology::Node;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;

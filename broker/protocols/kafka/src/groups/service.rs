@@ -12,8 +12,10 @@ use geminga_broker_core::groups::{Deletion, GroupQuery, GroupSource, GroupStatus
 use geminga_broker_core::idle::Held;
 use geminga_broker_core::state_table::{Coordinator, Idle, StateTable};
 use geminga_broker_core::table::{ShardId, Table};
+use geminga_broker_core::topology::Membership;
 use geminga_broker_core::transaction::Outcome;
 use geminga_broker_core::{Core, TopicError};
+use geminga_common::error::Coded as _;
 use geminga_common::ids::TransactionId;
 use geminga_common::names::NamespaceName;
 use geminga_common::rng::Rng;
@@ -44,6 +46,8 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TopicError> {
 impl Coordinator for GroupCoordinator {
     /// The groups with their lag, if they were measured after their last change.
     type Summary = Option<Vec<GroupStatus>>;
+
+    const HOLDS_GROUPS: bool = true;
 
     fn idle(&self) -> Option<Idle<Self::Summary>> {
         self.idle_state()
@@ -76,6 +80,8 @@ impl Coordinator for GroupCoordinator {
 pub(crate) struct Groups {
     table: Arc<StateTable<GroupCoordinator>>,
     rng: Mutex<Rng>,
+    has_port: bool,
+    membership: Membership,
 }
 
 fn shard_of(namespace: &NamespaceName, group: &str) -> ShardId {
@@ -89,7 +95,12 @@ impl Groups {
         let table = StateTable::register(core, Table::KafkaGroups, move |shard, rows| {
             GroupCoordinator::start(shard, &rows, catalog.clone(), clock.clone(), &tasks)
         });
-        let this = Arc::new(Self { table, rng: Mutex::new(Rng::from_system()) });
+        let this = Arc::new(Self {
+            table,
+            has_port: !core.addresses().kafka.is_empty(),
+            membership: Membership::of(core),
+            rng: Mutex::new(Rng::from_system()),
+        });
         core.register_groups(Arc::downgrade(&this) as Weak<dyn GroupSource>);
         this
     }
@@ -195,6 +206,15 @@ impl Groups {
 impl GroupSource for Groups {
     fn is_active(&self) -> bool {
         !self.table.is_empty()
+    }
+
+    /// In a cluster, a broker with a Kafka port takes a node id, and that record is never deleted.
+    fn is_offered(&self) -> BoxFuture<'_, Result<bool, TopicError>> {
+        Box::pin(async {
+            let node_ids = self.membership.metadata.get(&self.membership.keys.kafka_node_ids()).await;
+            let node_ids = node_ids.map_err(|error| TopicError::Metadata(error.code(), error.to_string()))?;
+            Ok(self.has_port || node_ids.is_some())
+        })
     }
 
     fn namespaces(&self) -> Vec<NamespaceName> {

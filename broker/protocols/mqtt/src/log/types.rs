@@ -57,9 +57,10 @@ impl From<NamespaceError> for LogError {
             NamespaceError::TooManyTopics(_) | NamespaceError::TenantLimit(_) => {
                 Self::QuotaExceeded(error.to_string())
             }
-            NamespaceError::Metadata(_) | NamespaceError::Conflict | NamespaceError::TopicDeleting(_) => {
-                Self::Unavailable
-            }
+            NamespaceError::Metadata(_)
+            | NamespaceError::Conflict
+            | NamespaceError::Sweep(_)
+            | NamespaceError::TopicDeleting(_) => Self::Unavailable,
             _ => Self::Refused(error.to_string()),
         }
     }

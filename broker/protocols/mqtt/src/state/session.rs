@@ -10,7 +10,7 @@ use crate::log::Stored;
 use crate::packet::Ack;
 use crate::packet::encode::Envelope;
 use crate::reason::Reason;
-use geminga_broker_core::inventory::MqttSession;
+use geminga_broker_catalog::inventory::MqttSession;
 use std::sync::Arc;
 use tokio::sync::{Notify, SetOnce};
 

@@ -11,10 +11,11 @@ use crate::metrics::{Counter, Metrics};
 use crate::wire::{Code, Status};
 use bytes::Bytes;
 use geminga_bookie_client::entry::Kind;
+use geminga_broker_catalog::reserved::ROCKETMQ_SUBSCRIPTION;
 use geminga_broker_core::session::{Appender, SharedLog};
 use geminga_broker_core::table::Rows;
 use geminga_broker_core::topic::{
-    AckedId, Appended, BatchRefusal, DerivedState, LogReader, QueueCursor, QueueEntry, ROCKETMQ_SUBSCRIPTION,
+    AckedId, Appended, BatchRefusal, DerivedState, LogReader, QueueCursor, QueueEntry,
 };
 use geminga_broker_core::{Reply, TopicError};
 use geminga_broker_lease::{LeaseError, PublishOptions};
@@ -92,6 +93,12 @@ impl Coordinator {
             Operation::RollBack => {
                 self.metrics.count(Counter::RolledBack, self.table.lock().roll_back(key)?.into());
                 self.ack_durably(key).await?;
+            }
+            Operation::ListOpen => response.due = self.table.lock().list_open(&key.topic),
+            Operation::Discard => {
+                self.metrics.count(Counter::RolledBack, self.table.lock().discard(key)?.into());
+                self.ack_durably(key).await?;
+                self.delete_decision(key.id);
             }
             Operation::ListDue => {
                 let now_ms = self.clock.wall_ms();

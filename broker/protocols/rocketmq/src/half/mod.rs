@@ -11,8 +11,10 @@ mod coordinator;
 mod record;
 mod requests;
 mod router;
+mod sweeper;
 mod table;
 
 pub(crate) use record::{Header, Sequence, decode_entry};
 pub(crate) use requests::{Due, Operation, Request};
 pub(crate) use router::HalfMessages;
+pub(crate) use sweeper::HalfSweeper;

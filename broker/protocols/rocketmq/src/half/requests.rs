@@ -17,6 +17,10 @@ pub(crate) enum Operation {
     RollBack = 4,
     /// Lists the transactions of `topics` that `broker` must check now.
     ListDue = 5,
+    /// Lists some open transactions of the header's topic. Release 0.2 takes it for `Read`, and finds no transaction.
+    ListOpen = 6,
+    /// Ends a transaction of a deleted topic, even if its commit has begun.
+    Discard = 7,
 }
 
 #[derive(Clone, prost::Message)]

@@ -115,6 +115,21 @@ impl Table {
         Ok(true)
     }
 
+    /// Some of the open transactions of a topic.
+    pub(super) fn list_open(&self, topic: &str) -> Vec<Due> {
+        let open = self.by_id.values().filter(|it| it.is_open() && it.header.topic == topic);
+        open.take(DUE_MAX).map(|it| Due { id: it.header.id, ..Due::default() }).collect()
+    }
+
+    /// Rolls back whatever was decided. Returns `false` if the transaction had already ended.
+    pub(super) fn discard(&mut self, key: &Header) -> Result<bool, Status> {
+        let is_open = self.get(key)?.is_open();
+        if is_open {
+            self.end(key.id, State::RolledBack);
+        }
+        Ok(is_open)
+    }
+
     /// Removes an unfinished commit whose entry has expired, so that its outcome is unknown.
     pub(super) fn forget(&mut self, id: u64) {
         if self.by_id.get(&id).is_some_and(Transaction::is_open) {

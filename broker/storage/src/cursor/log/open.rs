@@ -126,10 +126,24 @@ async fn replay_all(ledgers: &dyn Ledgers, chain: &Chain) -> Result<Replay, Open
 
 /// Recovers and closes the cursor log's open ledger, if any, and returns its ledger list and revision.
 pub(super) async fn closed_chain(deps: &Deps, key: &str) -> Result<(Chain, Option<Revision>), OpenError> {
+    close(deps, key, false).await
+}
+
+/// Like [`closed_chain`]. With `checks_guard`, it fences only a ledger that was listed before `deps.guard` was seen to
+/// hold, so that a slow deletion cannot disturb a new log under the same key.
+pub(super) async fn close(
+    deps: &Deps,
+    key: &str,
+    checks_guard: bool,
+) -> Result<(Chain, Option<Revision>), OpenError> {
     for nth in 0..ATTEMPTS {
         let Some(stored) = deps.metadata.get(key).await? else { return Ok((Chain::default(), None)) };
         let chain = Chain::decode(&stored.value)?;
         let Some(open) = chain.open else { return Ok((chain, Some(stored.mod_revision))) };
+        let check = Txn { compares: deps.guard.clone(), ops: Vec::new() };
+        if checks_guard && deps.metadata.txn(check).await? == TxnOutcome::CompareFailed {
+            return Err(OpenError::Lost);
+        }
         match deps.ledgers.recover(open).await {
             Ok(recovered) => {
                 let mut next = chain.closed(recovered.closed.clone());

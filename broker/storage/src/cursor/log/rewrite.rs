@@ -1,4 +1,4 @@
-//! Reads, replaces and deletes whole cursor logs, for bundle splits.
+//! Reads, replaces and deletes whole cursor logs, for bundle splits and deleted namespaces.
 //!
 //! No [`super::CursorLog`] of the bundle may accept writes during these calls. A ledger that is still open is
 //! fenced and closed first.
@@ -66,7 +66,7 @@ pub async fn replace(deps: Deps, bundle: &Bundle, cursors: Cursors) -> Result<()
 /// See [`RewriteError`].
 pub async fn delete(deps: Deps, bundle: &Bundle) -> Result<(), RewriteError> {
     let key = deps.keys.cursor_log(bundle);
-    let (chain, revision) = open::closed_chain(&deps, &key).await?;
+    let (chain, revision) = open::close(&deps, &key, true).await?;
     let mut store = ChainStore::new(deps, bundle, chain, revision);
     store.mark_closed_obsolete();
     store.drop_obsolete().await?;

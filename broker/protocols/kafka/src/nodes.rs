@@ -4,9 +4,9 @@
 //! and a broker's position in it is its node id. `kafka/{broker}` is a [`Node`], under the broker's lease.
 //! A standalone server is node 0 and stores neither.
 
-use crate::core::Core;
-use crate::storage::Storage;
 use geminga_broker_catalog::{NamespaceError, RecordCache, decode, encode};
+use geminga_broker_core::Core;
+use geminga_broker_core::topology::{Endpoints, Membership};
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::metadata::{Compare, MetaError, Op, Txn, TxnOutcome, list_all};
 use geminga_common::tasks::OnFailure;
@@ -24,40 +24,15 @@ const REUSE_IDS_FROM: usize = 1024;
 const FAILED_LISTED_FOR: Duration = Duration::from_secs(9);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// The advertised address of a port.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Endpoint {
-    /// A host name or an IP address, without brackets.
-    pub host: String,
-    /// The TCP port.
-    pub port: u16,
-}
-
-impl fmt::Display for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { host, port } = self;
-        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
-    }
-}
-
-/// The Kafka ports of a broker.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Endpoints {
-    /// The port without TLS.
-    pub plain: Option<Endpoint>,
-    /// The port with TLS.
-    pub tls: Option<Endpoint>,
-}
-
 /// A running broker that has a Kafka port.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Node {
+pub(crate) struct Node {
     /// The node id.
-    pub id: i32,
+    pub(crate) id: i32,
     /// The broker's member id.
-    pub broker: String,
+    pub(crate) broker: String,
     /// Its ports.
-    pub endpoints: Endpoints,
+    pub(crate) endpoints: Endpoints,
     /// The broker is shutting down, so the end of its record is no failure.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_stopping: bool,
@@ -84,7 +59,7 @@ impl History {
 }
 
 /// An in-memory list of the nodes.
-pub struct Nodes {
+pub(crate) struct Nodes {
     own: Arc<Node>,
     registered: Arc<RecordCache<Node>>,
     history: Arc<Mutex<History>>,
@@ -93,47 +68,44 @@ pub struct Nodes {
 
 impl Nodes {
     /// Gets this broker's node id and announces its ports. Retries until the metadata store answers.
-    pub async fn join(core: &Core, endpoints: Endpoints) -> Self {
-        let storage = core.topics.storage.clone();
-        let registered = RecordCache::<Node>::new(storage.keys.broker_kafka(""));
-        let mut own = Node { id: 0, broker: core.cluster.member().id.clone(), endpoints, is_stopping: false };
-        let (history, context) = (Arc::<Mutex<History>>::default(), &core.topics.context);
-        if core.balancing.in_cluster() {
-            own.id = retry(|| node_id(&storage, &own.broker)).await;
-            let generation = retry(|| register(&storage, &own)).await;
-            let (cache, history, clock) = (registered.clone(), history.clone(), context.clock.clone());
+    pub(crate) async fn join(core: &Core, endpoints: Endpoints) -> Self {
+        let membership = Membership::of(core);
+        let registered = RecordCache::<Node>::new(membership.keys.broker_kafka(""));
+        let mut own = Node { id: 0, broker: core.addresses().member().id, endpoints, is_stopping: false };
+        let history = Arc::<Mutex<History>>::default();
+        if membership.in_cluster {
+            own.id = retry(|| node_id(&membership, &own.broker)).await;
+            let generation = retry(|| register(&membership, &own)).await;
+            let (cache, history, clock) = (registered.clone(), history.clone(), core.clock().clone());
             let update = move || {
                 history.lock().update(cache.collect_under("", |_, node| Some(node.clone())), clock.mono())
             };
-            retry(|| registered.start(&storage.metadata, &storage.tasks, update.clone())).await;
+            retry(|| registered.start(&membership.metadata, core.tasks(), update.clone())).await;
             update();
-            let (stop, draining, node) = (core.tasks().token(), context.draining.clone(), own.clone());
+            let (stop, draining, node) = (core.tasks().token(), membership.draining.clone(), own.clone());
             let announce = async move {
-                draining.run_until_cancelled(stay_registered(&storage, &node, generation)).await;
-                let _best_effort = register(&storage, &Node { is_stopping: true, ..node }).await;
+                draining.run_until_cancelled(stay_registered(&membership, &node, generation)).await;
+                let _best_effort = register(&membership, &Node { is_stopping: true, ..node }).await;
             };
             core.tasks().spawn("kafka registration", OnFailure::StopProcess, async move {
                 stop.run_until_cancelled(announce).await;
             });
         }
-        Self { own: Arc::new(own), registered, history, clock: context.clock.clone() }
+        Self { own: Arc::new(own), registered, history, clock: core.clock().clone() }
     }
 
     /// The nodes that have failed in the last few seconds. `running` is the result of [`Self::all`].
-    #[must_use]
-    pub fn recently_failed(&self, running: &[Arc<Node>]) -> Vec<Arc<Node>> {
+    pub(crate) fn recently_failed(&self, running: &[Arc<Node>]) -> Vec<Arc<Node>> {
         self.history.lock().failed(running, self.clock.mono())
     }
 
     /// This broker.
-    #[must_use]
-    pub fn own(&self) -> &Node {
+    pub(crate) fn own(&self) -> &Node {
         &self.own
     }
 
     /// All nodes in the order of their ids, always including this one.
-    #[must_use]
-    pub fn all(&self) -> Vec<Arc<Node>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Node>> {
         let mut nodes =
             self.registered.collect_under("", |_, node| (node.id != self.own.id).then(|| node.clone()));
         nodes.push(self.own.clone());
@@ -153,8 +125,8 @@ async fn retry<T, E: fmt::Display, F: Future<Output = Result<T, E>>>(attempt: im
 }
 
 /// Finds or allocates the node id of a broker.
-async fn node_id(storage: &Storage, broker: &str) -> Result<i32, NamespaceError> {
-    let (store, keys, key) = (&*storage.metadata, &storage.keys, storage.keys.kafka_node_ids());
+async fn node_id(membership: &Membership, broker: &str) -> Result<i32, NamespaceError> {
+    let (store, keys, key) = (&*membership.metadata, &membership.keys, membership.keys.kafka_node_ids());
     loop {
         let (mut brokers, unchanged): (Vec<String>, _) = match store.get(&key).await? {
             Some(found) => (decode(&found.value)?, Compare::ModRevision(key.clone(), found.mod_revision)),
@@ -184,27 +156,28 @@ async fn node_id(storage: &Storage, broker: &str) -> Result<i32, NamespaceError>
 }
 
 /// Writes the node's record under the current lease, and returns the lease's generation.
-async fn register(storage: &Storage, node: &Node) -> Result<u64, MetaError> {
+async fn register(membership: &Membership, node: &Node) -> Result<u64, MetaError> {
     let not_held = || MetaError::Unavailable("the lease is not held".to_owned());
-    let (lease, generation) = storage.lease.held().ok_or_else(not_held)?;
+    let (lease, generation) = membership.lease.held().ok_or_else(not_held)?;
     let put =
-        Op::Put { key: storage.keys.broker_kafka(&node.broker), value: encode(node), lease: Some(lease) };
-    storage.metadata.txn(Txn { compares: Vec::new(), ops: vec![put] }).await.map(|_| generation)
+        Op::Put { key: membership.keys.broker_kafka(&node.broker), value: encode(node), lease: Some(lease) };
+    membership.metadata.txn(Txn { compares: Vec::new(), ops: vec![put] }).await.map(|_| generation)
 }
 
 /// Registers the node again under each new lease.
-async fn stay_registered(storage: &Storage, node: &Node, mut registered: u64) {
-    let mut generations = storage.lease.generations();
+async fn stay_registered(membership: &Membership, node: &Node, mut registered: u64) {
+    let mut generations = membership.lease.generations();
     while generations.wait_for(|generation| *generation > registered).await.is_ok() {
-        registered = retry(|| register(storage, node)).await;
+        registered = retry(|| register(membership, node)).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Config;
-    use crate::testing::TestCluster;
+    use geminga_broker_core::Config;
+    use geminga_broker_core::testing::TestCluster;
+    use geminga_broker_core::topology::Endpoint;
 
     #[test]
     fn the_stored_form_of_a_node_does_not_change() {
@@ -234,16 +207,16 @@ mod tests {
     async fn node_ids_are_stable_and_only_those_of_stopped_brokers_are_reused() {
         let cluster = TestCluster::new(1);
         let server = cluster.start(Config::default()).await;
-        let storage = &server.core.topics.storage;
+        let membership = &Membership::of(&server.core);
         for (broker, id) in [("a", 0), ("b", 1), ("a", 0)] {
-            assert_eq!(node_id(storage, broker).await.unwrap(), id);
+            assert_eq!(node_id(membership, broker).await.unwrap(), id);
         }
-        let key = storage.keys.kafka_node_ids();
+        let key = membership.keys.kafka_node_ids();
         assert_eq!(cluster.metadata.get(&key).await.unwrap().unwrap().value, r#"{"v":1,"r":["a","b"]}"#);
 
         let full: Vec<String> = (0..REUSE_IDS_FROM).map(|id| id.to_string()).collect();
-        let ops = vec![Op::put(key, encode(&full)), Op::put(storage.keys.live_broker("0"), "live")];
+        let ops = vec![Op::put(key, encode(&full)), Op::put(membership.keys.live_broker("0"), "live")];
         cluster.metadata.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
-        assert_eq!(node_id(storage, "new").await.unwrap(), 1);
+        assert_eq!(node_id(membership, "new").await.unwrap(), 1);
     }
 }
