@@ -7,6 +7,7 @@ import pytest
 from e2e.amqp.clients import Amqp
 from harness import footprint
 from harness.cluster import Cluster
+from harness.presets import write_config
 from harness.waiting import wait_until
 
 from .releases import RELEASES
@@ -65,6 +66,7 @@ def test_only_the_state_of_deleted_namespaces_is_freed(binary: str, etcd: str, t
         assert {name: exchanges(cluster, name) for name in expected} == expected
 
         switch(cluster, binary)
-        cluster.geminga("admin", "cluster-level", "--raise", "--url", cluster.http)
+        config = write_config(tmp_path, f'broker = {{ cluster = "{cluster.name}", metadata.url = "etcd:{cluster.etcd_url}" }}')
+        cluster.geminga("admin", "cluster-level", "--raise", "--config", str(config))
         wait_until(lambda: not kinds_of_keys(cluster, "abandoned"), "no key is left")
         assert {name: exchanges(cluster, name) for name in expected} == expected

@@ -26,13 +26,18 @@ from harness.waiting import TIMEOUT_S, wait_until
 TENANT, PATH, SCHEMA = "tenants/public", f"namespaces/{NAMESPACE}", f"schemas/{NAMESPACE}/planned/schema"
 
 
+def kafka_at(address: str) -> Kafka:
+    """With the family `v4`, librdkafka resolves no address on a host that has only a loopback interface."""
+    return Kafka(address, broker_address_family="any")
+
+
 class Broker(ExitStack):
     """The clients of all protocols on one broker."""
 
     def __init__(self, address: Callable[[str], str]) -> None:
         super().__init__()
         self.address, self.http = address, f"http://{address('http')}"
-        self.kafka, self.mqtt = self.enter_context(Kafka(address("kafka"))), self.enter_context(Mqtt(address("mqtt")))
+        self.kafka, self.mqtt = self.enter_context(kafka_at(address("kafka"))), self.enter_context(Mqtt(address("mqtt")))
         self.amqp, self.rocketmq = self.enter_context(Amqp(address("amqp"))), self.enter_context(Client(address("rocketmq")))
 
     def rest(self, method: str, path: str, body: object = None) -> Any:
@@ -43,6 +48,7 @@ class Broker(ExitStack):
 
     def use(self) -> None:
         self.rest("POST", SCHEMA, {"type": "STRING", "schema": "", "properties": {}})
+        self.rest("PUT", f"{TOPICS}/orders/partitions", 1)
         pulsar_write(f"pulsar://{self.address('pulsar')}", "orders", [Record(None, b"order")])
         producer = self.kafka.transactional("billing", allow_auto_create_topics=False)
         producer.begin_transaction()
@@ -74,9 +80,7 @@ class Broker(ExitStack):
     def assert_empty(self) -> None:
         wait_until(lambda: self.status("GET", PATH) == 200, "the namespace exists")
         assert "incarnation" not in self.rest("GET", PATH)
-        groups = self.kafka.admin.list_consumer_groups().result(TIMEOUT_S)
-        assert (groups.valid, groups.errors) == ([], [])
-        assert [self.rest("GET", f"{PATH}/{kind}") for kind in ("mqttSessions", "amqpQueues")] == [[], []]
+        assert [self.rest("GET", f"{PATH}/{kind}") for kind in ("groups", "mqttSessions", "amqpQueues")] == [[], [], []]
         assert all(it["name"].startswith("amq.") for it in self.rest("GET", f"{PATH}/amqpExchanges"))
         assert self.status("GET", SCHEMA) == 404
         wait_until(lambda: self.rest("GET", f"{TENANT}/usage")["msgInCounter"] == 0, "the usage starts again")
@@ -152,13 +156,13 @@ def test_a_topic_inherits_no_offsets_and_no_half_messages(server: Server, suffix
     topic, other = unique("deleted"), unique("kept")
     path, partitions = f"{TOPICS}/{topic}{suffix}", 1 if suffix else None
     server.rest("PUT", path, partitions)
-    with Kafka(server.address_of("kafka")) as kafka, Client(server.address_of("rocketmq")) as client:
+    with kafka_at(server.address_of("kafka")) as kafka, Client(server.address_of("rocketmq")) as client:
         kafka.consumer().commit(offsets=[TopicPartition(topic, 0, 1)], asynchronous=False)
         old, kept = [client.send_half(topic, b"old") for _ in range(300)], client.send_half(other, b"kept")
     server.rest("DELETE", f"{path}?force=true")
     server.rest("PUT", path, partitions)
     server.restart()
-    with Kafka(server.address_of("kafka")) as kafka, Client(server.address_of("rocketmq")) as client:
+    with kafka_at(server.address_of("kafka")) as kafka, Client(server.address_of("rocketmq")) as client:
         assert kafka.consumer().committed([TopicPartition(topic, 0)], TIMEOUT_S)[0].offset == OFFSET_INVALID
         for half in old:
             with refused("INVALID_TRANSACTION_ID"):
