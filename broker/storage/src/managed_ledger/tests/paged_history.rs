@@ -91,7 +91,9 @@ async fn run(seed: u64) {
     story.sweep().await;
     assert_eq!(objects(&story).await, [""; 0], "seed {seed}");
     let keys = list_all(&story.rig.meta.inner, story.rig.deps.keys.root()).await.unwrap();
-    assert!(keys.iter().all(|it| it.key.ends_with("ids")), "seed {seed}: {keys:?}");
+    // The catalog's sweep removes the topic's tombstone.
+    let left: Vec<_> = keys.iter().map(|it| it.key.as_str()).filter(|key| !key.ends_with("ids")).collect();
+    assert_eq!(left, ["/geminga/test/v1/deleted/public/default/story"], "seed {seed}");
 }
 
 #[tokio::test(start_paused = true)]
