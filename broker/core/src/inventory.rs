@@ -53,9 +53,9 @@ impl<T: 'static> AnySource for Weak<dyn Source<T>> {
 
 /// A broker's sources, one for each type of item. They are read through [`crate::session::Admin::inventory`].
 #[derive(Default)]
-pub struct Sources(RwLock<Vec<Box<dyn AnySource>>>);
+pub struct Inventory(RwLock<Vec<Box<dyn AnySource>>>);
 
-impl Sources {
+impl Inventory {
     /// Installs the source of a type of item.
     pub fn register<T: 'static>(&self, source: Weak<dyn Source<T>>) {
         self.0.write().push(Box::new(source));
@@ -70,21 +70,5 @@ impl Sources {
 
     pub(crate) fn local_consumers(&self) -> Vec<(TopicName, u64)> {
         self.0.read().iter().flat_map(|it| it.consumers()).collect()
-    }
-}
-
-pub use geminga_broker_catalog::inventory::MqttSession;
-
-/// The sources, also under the name by which MQTT registers.
-#[derive(Default)]
-pub struct Inventory {
-    /// All sources.
-    pub mqtt_sessions: Sources,
-}
-
-impl std::ops::Deref for Inventory {
-    type Target = Sources;
-    fn deref(&self) -> &Sources {
-        &self.mqtt_sessions
     }
 }

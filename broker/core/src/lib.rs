@@ -14,9 +14,9 @@
 //! | `cluster`, `health`, `level`, `size_limits` | the state of the cluster as this broker sees it |
 //! | [`topic`] | the task that owns a loaded topic; the sink traits that protocols implement |
 //! | [`unloaded_stats`] | the size and backlog of topics that are not loaded |
-//! | [`topic_metadata`] | what is removed together with a topic |
+//! | `topic_metadata` | what is removed together with a topic |
 //! | [`table`] | durable keyed rows for the state of a protocol's clients |
-//! | [`groups`], [`inventory`] | consumer groups, MQTT sessions and AMQP queues, for administration |
+//! | [`groups`], [`inventory`] | consumer groups, sessions and queues, for administration |
 //! | [`idle`] | when cached state can leave memory |
 //! | `membership` | the running brokers, for [`rpc`] |
 //! | `policies`, [`quota`] | the policies in effect on a topic; limits that topics share |
@@ -64,7 +64,7 @@ pub mod table;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
 pub mod topic;
-pub mod topic_metadata;
+mod topic_metadata;
 mod topics;
 pub mod topology;
 pub mod transaction;

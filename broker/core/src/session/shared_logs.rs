@@ -47,7 +47,7 @@ impl Session {
         if self.check_topic(TopicOperation::GetStats, name).is_err() {
             return false;
         }
-        let mut deletions = bundles.namespaces.deletions();
+        let lifetime = bundles.namespaces.incarnations().lifetime(name.namespace());
         let Some(grant) = bundles.bundle_of(name).ok().and_then(|it| bundles.ownership.held(&it)) else {
             return false;
         };
@@ -62,15 +62,10 @@ impl Session {
                 let _closed_by_the_load = next_load.changed().await;
             }
         };
-        let deleted = async {
-            while bundles.namespaces.policies(name.namespace()).is_some() && deletions.changed().await.is_ok()
-            {
-            }
-        };
         tokio::select! {
             biased;
             () = bundles.ownership.ended(&grant) => false,
-            () = deleted => false,
+            () = lifetime.cancelled() => false,
             () = changed => true,
         }
     }

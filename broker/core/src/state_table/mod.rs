@@ -19,7 +19,6 @@ use crate::unloaded_stats::{LEAD, Schedule};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use geminga_broker_catalog::Sweeper;
 use geminga_broker_cluster::ownership::{BundleOwner, Grant, Member};
 use geminga_broker_cluster::placement::Assigner;
 use geminga_common::ids::OwnerEpoch;
@@ -54,9 +53,6 @@ pub trait Coordinator: Send + Sync + 'static {
     /// The part of a released shard that stays in memory.
     type Summary: Clone + Send;
 
-    /// Has no effect: every shard ends with its namespace.
-    const CLEARS_ON_DELETION: bool = false;
-
     /// Whether the rows are consumer groups, whose lag is measured even if no client loads their shard.
     const HOLDS_GROUPS: bool = false;
 
@@ -68,12 +64,6 @@ pub trait Coordinator: Send + Sync + 'static {
 
     /// Answers a request from [`StateTable::call`], which any broker may have sent. Callers are already authorized.
     fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>>;
-}
-
-/// Lets a protocol free the state that it keeps for a topic outside of that topic. Shards need no sweeper to end with
-/// their namespace.
-pub fn register_sweeper(core: &Core, sweeper: Weak<dyn Sweeper>) {
-    core.topics.bundles.namespaces.incarnations().register(sweeper);
 }
 
 type Start<C> = Box<dyn Fn(Arc<Shard>, Rows) -> Result<Arc<C>, TopicError> + Send + Sync>;

@@ -8,7 +8,6 @@ use crate::half::{HalfMessages, HalfSweeper};
 use crate::metrics::Metrics;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
-use geminga_broker_core::state_table::register_sweeper;
 use geminga_broker_lease::Leases;
 use geminga_common::budget::Budget;
 use geminga_common::connections::ConnectionPermit;
@@ -44,7 +43,7 @@ impl RocketMqServer {
         });
         let half_messages = HalfMessages::start(core, leases.client("broker", "rocketmq"), metrics.clone());
         let sweeper = Arc::new(HalfSweeper(half_messages.clone()));
-        register_sweeper(core, Arc::<HalfSweeper>::downgrade(&sweeper));
+        core.catalog().incarnations().register(Arc::<HalfSweeper>::downgrade(&sweeper));
         let deps = Arc::new(Deps {
             core: core.clone(),
             leases: leases.clone(),

@@ -1,6 +1,5 @@
 //! The task that owns the topology of a virtual host: it stores changes, sends them to followers, and grants leases.
 
-use super::lifetime::{deleted, is_absent};
 use super::link::{Hello, LEASE, ToCoordinator, ToFollower, shard_of};
 use crate::error::Exception;
 use crate::topology::{Change, Request, Row, Topology, plan};
@@ -43,8 +42,6 @@ pub(super) struct Mailbox {
 
 impl Coordinator for Mailbox {
     type Summary = ();
-
-    const CLEARS_ON_DELETION: bool = true;
 
     fn idle(&self) -> Option<Idle<()>> {
         self.is_idle.load(SeqCst).then_some(Idle { due_ms: None, summary: () })
@@ -152,18 +149,12 @@ impl Task {
     }
 
     async fn run(&mut self, mut mailbox: mpsc::Receiver<Event>, is_idle: &AtomicBool) -> TopicError {
-        let mut is_cleared = false;
         loop {
             is_idle.store(self.followers.is_empty(), SeqCst);
             let mut events = Vec::new();
             tokio::select! {
                 biased;
-                () = deleted(&self.core, &self.shard.id().namespace), if !is_cleared => {
-                    is_cleared = true;
-                    is_idle.store(false, SeqCst);
-                    self.clear().await;
-                }
-                1.. = mailbox.recv_many(&mut events, MAILBOX) => is_cleared = false,
+                1.. = mailbox.recv_many(&mut events, MAILBOX) => {}
                 () = tokio::time::sleep(TICK), if self.has_timers() => {}
                 else => return TopicError::NotReady,
             }
@@ -179,14 +170,6 @@ impl Task {
         !self.is_settled
             || !self.answers.is_empty()
             || self.followers.values().any(|it| it.sender.as_ref().is_none_or(Sender::is_closed))
-    }
-
-    /// Removes the declarations of a deleted namespace. With durable queues at stake, the cache is not proof enough.
-    async fn clear(&mut self) {
-        let has_stored = self.topology.queues.values().any(|entry| entry.declared.is_stored());
-        if !has_stored || is_absent(&self.core, &self.shard.id().namespace).await {
-            self.topology.snapshot().into_iter().rev().for_each(|row| self.change(Change::Remove(row)));
-        }
     }
 
     /// Handles events with one write. Followers learn nothing before that write is durable.

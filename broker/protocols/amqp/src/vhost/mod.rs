@@ -9,14 +9,12 @@
 //! | `link` | the messages between coordinator and follower |
 //! | `coordinator` | the task that owns the shard |
 //! | `replica`, `follower` | a broker's copy, and its updates |
-//! | `lifetime` | the deletion of the namespace |
 //! | `host` | a virtual host with its queues |
 //! | `registry` | the virtual hosts of this broker |
 
 mod coordinator;
 mod follower;
 mod host;
-mod lifetime;
 mod link;
 mod registry;
 mod replica;

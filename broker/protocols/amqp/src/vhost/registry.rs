@@ -2,7 +2,6 @@
 
 use super::coordinator::Coordinators;
 use super::host::{Vhost, WAKE_INTERVAL};
-use super::lifetime::deleted;
 use super::link::Hello;
 use super::replica::Replica;
 use crate::format::{self, Message};
@@ -95,10 +94,11 @@ impl Vhosts {
         // The queues with timers must have started before the virtual host closes.
         let users = Users::new(self.core.config().idle_timeout().max(2 * WAKE_INTERVAL));
         let (starting, entry) = (users.hold(this.clone()), (vhost, users.clone()));
+        let lifetime = self.core.catalog().incarnations().lifetime(&namespace);
         self.core.tasks().spawn("amqp virtual host", OnFailure::Log, async move {
             let (core, _end) = (&coordinators.core, this.topology.shared.ended.clone().drop_guard());
             tokio::select! {
-                () = deleted(core, &this.namespace) => {}
+                () = lifetime.cancelled() => {}
                 () = this.topology.ended() => {}
                 _ = this.wake_queues() => {}
                 () = close_when_idle(starting, &users, &open) => return,

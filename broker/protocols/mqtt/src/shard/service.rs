@@ -8,8 +8,9 @@ use crate::state::ShardState;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use geminga_broker_catalog::Changes;
+use geminga_broker_catalog::inventory::MqttSession;
 use geminga_broker_core::idle::Held;
-use geminga_broker_core::inventory::{MqttSession, Source};
+use geminga_broker_core::inventory::Source;
 use geminga_broker_core::state_table::{Shard, StateTable};
 use geminga_broker_core::table::{Rows, ShardId, Table};
 use geminga_broker_core::{Core, TopicError};
@@ -83,7 +84,7 @@ impl Shards {
             start_shard(&shared, shard, &rows)
         });
         let requests = Arc::new(Requests(table.clone()));
-        core.inventory().mqtt_sessions.register(Arc::downgrade(&requests) as Weak<dyn Source<MqttSession>>);
+        core.inventory().register(Arc::downgrade(&requests) as Weak<dyn Source<MqttSession>>);
         let shards = Arc::new(Self { deps, table, requests });
         let (this, stop) = (shards.clone(), core.tasks().token());
         core.tasks().spawn("mqtt shards", OnFailure::Log, async move {
