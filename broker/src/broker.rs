@@ -63,7 +63,7 @@ impl Broker {
                 replication: Some(transport),
             };
             let core = Core::start(config, deps, plugins).await?;
-            let leases = Leases::start(&core, catch_up.clone());
+            let leases = Leases::start(&core);
             Ok(Arc::new(Self {
                 kafka: KafkaServer::start(&core, catch_up.clone()),
                 mqtt: MqttServer::start(&core),

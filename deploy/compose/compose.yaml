@@ -38,7 +38,10 @@ x-bookie: &bookie
 
 x-broker: &broker
   <<: *node
-  environment: *s3-keys
+  environment:
+    <<: *s3-keys
+    # Large non-durable AMQP queues use temporary files.
+    TMPDIR: /var/lib/geminga
   depends_on:
     bookie-1: {condition: service_healthy}
     bookie-2: {condition: service_healthy}
@@ -100,11 +103,13 @@ services:
     <<: *broker
     command: [broker, --config=/etc/geminga/geminga.toml, --advertised-host=broker-1]
     ports: ["127.0.0.1:6650:6650", "127.0.0.1:8080:8080"]
+    volumes: ["broker-1:/var/lib/geminga"]
 
   broker-2:
     <<: *broker
     command: [broker, --config=/etc/geminga/geminga.toml, --advertised-host=broker-2]
     ports: ["127.0.0.1:6660:6650", "127.0.0.1:8090:8080"]
+    volumes: ["broker-2:/var/lib/geminga"]
 
 configs:
   geminga:
@@ -116,3 +121,5 @@ volumes:
   bookie-1:
   bookie-2:
   bookie-3:
+  broker-1:
+  broker-2:

@@ -47,6 +47,8 @@ const LEASE_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The most topics that are compacted at the same time.
 const COMPACTIONS_MAX: usize = 2;
+/// The most chunked messages that are joined at a time.
+const JOINS_MAX: usize = 2;
 
 /// The core of a broker. Its public methods give no access to topics; open a [`crate::Session`] for that.
 pub struct Core {
@@ -111,6 +113,7 @@ impl Core {
             level,
             background: deps.catch_up.clone(),
             compactions: Semaphore::new(COMPACTIONS_MAX),
+            joins: Semaphore::new(JOINS_MAX),
             clock: deps.clock.clone(),
             tasks: deps.tasks.clone(),
             draining: CancellationToken::new(),
@@ -167,6 +170,12 @@ impl Core {
             in_cluster: deps.in_cluster,
             bookies_settled: Arc::default(),
         }))
+    }
+
+    /// The threads for work that must not delay publishers.
+    #[must_use]
+    pub fn background(&self) -> &geminga_common::low_priority::LowPriorityPool {
+        &self.topics.context.background
     }
 
     /// Starts the background tasks: recovery of unowned bundles, repair, balancing, deletion and policies of

@@ -161,6 +161,11 @@ pub trait EntryFormat: Send + Sync {
     /// Passes the entry's messages to `visit`, for a reader of another protocol. It is bounded like [`Self::unpack`].
     fn decode(&self, payload: &Bytes, count: u32, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque>;
 
+    /// Builds the payload of a whole message from those of its chunks.
+    fn join(&self, _chunks: Vec<Bytes>) -> Result<Bytes, Opaque> {
+        Err(Opaque::Malformed("the format has no chunks".to_owned()))
+    }
+
     /// Starts a payload that stands for an entry of another format, with the same message indexes.
     fn encoder(&self, header: &Header) -> Box<dyn EntryEncoder>;
 
@@ -214,6 +219,10 @@ impl EntryFormats {
 
     pub(crate) fn decode(&self, read: &ReadEntry, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {
         self.of(read.entry.header.kind)?.decode(&read.entry.payload, read.entry.header.messages, visit)
+    }
+
+    pub(crate) fn join(&self, chunks: Vec<Bytes>) -> Result<Bytes, Opaque> {
+        self.of(NATIVE)?.join(chunks)
     }
 
     /// The entry's payload in another format, and its size before compression.

@@ -14,6 +14,7 @@
 //! | `cluster`, `health`, `level`, `size_limits` | the state of the cluster as this broker sees it |
 //! | [`topic`] | the task that owns a loaded topic; the sink traits that protocols implement |
 //! | [`unloaded_stats`] | the size and backlog of topics that are not loaded |
+//! | [`coalescing`] | fewer wake-ups under a flood of small commands |
 //! | `topic_metadata` | what is removed together with a topic |
 //! | [`table`] | durable keyed rows for the state of a protocol's clients |
 //! | [`groups`], [`inventory`] | consumer groups, sessions and queues, for administration |
@@ -28,6 +29,7 @@ mod bounds;
 mod bundles;
 mod client;
 mod cluster;
+pub mod coalescing;
 mod config;
 mod core;
 mod counter;

@@ -13,6 +13,7 @@
 //! | `consumers`, `delayed` | their permits and round robin; their delayed-message tracker |
 //! | `reader` | the read position and the read in flight |
 //! | `position_map` | a paged map from positions to small values |
+//! | [`work`] | the work-queue engine, which delivers single messages |
 //! | [`hashing`] | Murmur3 as Pulsar clients compute it |
 
 mod chunks;
@@ -31,6 +32,7 @@ mod selector;
 mod shared;
 mod single_active;
 mod types;
+pub mod work;
 
 pub use dispatcher::Dispatcher;
 pub use members::Members;

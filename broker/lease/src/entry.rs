@@ -148,7 +148,11 @@ pub fn decode(payload: &Bytes) -> Result<Vec<Message>> {
     let parts = parse_payload(payload.clone()).map_err(unreadable)?;
     let view = MetadataView::parse(parts.metadata()).map_err(unreadable)?;
     if view.encryption_keys > 0 || view.is_chunk() {
-        return Err(unreadable("it is encrypted, or a chunk of a larger message"));
+        return Err(unreadable(if view.is_chunk() {
+            "it is a chunk of a larger message"
+        } else {
+            "it is encrypted"
+        }));
     }
     let body: Bytes = match view.compression {
         0 => parts.payload_bytes(),

@@ -34,7 +34,7 @@ pub enum LeaseError {
     /// The receipt's lease has ended.
     #[error("the message is no longer leased under this receipt")]
     NotLeased,
-    /// The next entry is encrypted, chunked or malformed. Delivery stops until an administrator skips it.
+    /// An entry is encrypted or malformed.
     #[error("{0}")]
     Unreadable(String),
     /// The owner or the storage did not answer despite retries. The operation may have taken effect.

@@ -5,31 +5,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
 
-/// The attributes of a message that its queue uses.
-#[derive(Clone, Copy, Debug)]
-pub struct Attributes {
-    /// When it was published, in milliseconds since 1970.
-    pub arrival_ms: u64,
-    /// Its own time to live.
-    pub ttl_ms: Option<u64>,
-    /// Higher priorities are delivered first.
-    pub priority: u8,
-    /// The bytes that count against the queue's limit.
-    pub size: u32,
-}
-
-/// Why a message is dead-lettered.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum DeathReason {
-    /// A consumer rejected it.
-    Rejected,
-    /// Its time to live has passed.
-    Expired,
-    /// The queue was full.
-    Overflow,
-    /// It was requeued too often.
-    DeliveryLimit,
-}
+pub use geminga_broker_dispatch::work::{Attributes, DeathReason};
 
 /// The protocol's side of its queues. It is called on the broker that runs the queue.
 pub trait Protocol: Send + Sync {

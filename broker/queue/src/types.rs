@@ -15,7 +15,7 @@ pub struct QueueSpec {
     pub topic: TopicName,
     /// Stores the acknowledgements if the queue is durable.
     pub subscription: SubscriptionName,
-    /// If not, the messages are only in memory.
+    /// If not, the messages are in memory and in temporary files.
     pub durable: bool,
     /// Whether the queue is deleted when its last consumer leaves.
     pub auto_delete: bool,
@@ -46,6 +46,9 @@ pub struct Settings {
     pub single_active: bool,
     /// Whether removed messages go to [`crate::Protocol::dead_letter`].
     pub dead_letters: bool,
+    /// Without `max_priority`, messages of at least this priority get two of every three deliveries.
+    #[serde(default)]
+    pub high_priority: Option<u8>,
 }
 
 /// How a full queue handles a new message.

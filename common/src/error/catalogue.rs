@@ -114,7 +114,8 @@ codes! {
         [Subscription filters](../guides/filters.md).";
     2025 MESSAGE_UNREADABLE: "the broker cannot unpack a stored message", pulsar 22, http 422, grpc 3,
         retry false, advice "Correct the producer: its batch or compressed payload is malformed, or exceeds \
-        64 MiB uncompressed. Compaction keeps such a message, and filters deliver it.";
+        64 MiB uncompressed. Compaction keeps such a message, and filters deliver it. Readers of other protocols \
+        set it aside, like an encrypted one; `geminga admin explain` counts them.";
     2031 REPLICATION_STALLED: "messages cannot be replicated to another cluster", pulsar 6, http 503, grpc 14,
         retry true, advice "The broker keeps retrying, and the messages wait in a backlog. Look up the cause in \
         [Geo-replication](../operations/geo-replication.md#when-replication-stalls).";

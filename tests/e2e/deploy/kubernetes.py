@@ -190,6 +190,8 @@ class Namespace:
 
     def volume(self, pod: str, volume: Object) -> Path:
         directory = self.sandbox.directory(f"volumes/{pod}/{volume['name']}")
+        if "emptyDir" in volume:
+            return directory
         if "persistentVolumeClaim" in volume:
             (directory / "lost+found").mkdir()
             return directory

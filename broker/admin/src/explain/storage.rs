@@ -21,7 +21,14 @@ pub(super) fn explain(facts: &Facts) -> Vec<Finding> {
         let text = format!("Data stays on the bookies because offloading is delayed: {reason}.");
         finding("offload_delayed", Warning, text, doctor())
     });
-    [kept(facts), replication, offload].into_iter().flatten().collect()
+    let set_aside = topic.set_aside.as_ref().map(|it| {
+let text = format!(
+            "Clients of other protocols have not received {} that cannot be decoded: {}. The first is {}. A Pulsar \
+             client can still read them. They stay in the backlog until you acknowledge or skip them.",
+count(it.entries, "entry"), it.reason, it.first);
+finding("entries_set_aside", Warning, text, facts.command("admin topics browse", ""))
+});
+    [set_aside, kept(facts), replication, offload].into_iter().flatten().collect()
 }
 
 /// Why the topic's oldest ledger still exists.

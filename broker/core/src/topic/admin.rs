@@ -6,7 +6,7 @@ use super::message::Message;
 use super::request::AdminRequest;
 use super::snapshot::{OldestBacklog, QuotaSnapshot, RulesSnapshot, Snapshot, SubscriptionSnapshot};
 use super::subscriptions::replication::flag;
-use super::subscriptions::{self, admin, browse, delayed_admin, queue_report, replication};
+use super::subscriptions::{self, admin, browse, delayed_admin, replication};
 use super::task::{RecordChange, TopicTask};
 use crate::error::TopicError;
 use crate::reply::Reply;
@@ -172,14 +172,12 @@ impl TopicTask {
     fn snapshot(&mut self) -> Snapshot {
         let offload = self.offloader.snapshot(&mut self.topic);
         let topic = &self.topic;
-        let (mut messages_out, mut bytes_out) = self.delivery.totals();
+        let (messages_out, bytes_out) = self.delivery.totals();
         let mut rates_out =
             self.delivery.read_by_index.as_ref().map_or([0.0; 2], |it| it.rates(topic.mono()));
         let mut subscriptions = Vec::new();
         for sub in self.subscriptions.iter() {
-            let mut snapshot = subscriptions::snapshot(sub, topic);
-            let [messages, bytes] = queue_report::add_to(&mut snapshot, sub, topic.mono());
-            (messages_out, bytes_out) = (messages_out + messages, bytes_out + bytes);
+            let snapshot = subscriptions::snapshot(sub, topic);
             if !is_replicator(snapshot.name.as_str()) {
                 rates_out = [0, 1].map(|n| rates_out[n] + snapshot.rates[n]);
             }
@@ -197,6 +195,7 @@ impl TopicTask {
             rates_out,
             needs_compacted: browse::is_only_compacted(topic, topic.start.view),
             oldest_backlog: self.oldest_backlog(&subscriptions),
+            set_aside: super::set_aside::snapshot(&self.subscriptions, topic),
             created_ms: topic.log.created_ms(),
             properties: topic.log.properties().clone(),
             subscriptions,

@@ -55,6 +55,8 @@ pub(crate) struct TopicContext {
     pub(crate) background: LowPriorityPool,
     /// Limits the number of compactions that run at once, and with it their memory.
     pub(crate) compactions: Semaphore,
+    /// The same for joining the chunks of messages.
+    pub(crate) joins: Semaphore,
     /// The object store, if one is configured.
     pub(crate) tier: Option<Arc<Tier>>,
     /// The producer backoff of topics that were closed for a full disk. It is kept here to outlive those

@@ -2,6 +2,7 @@
 //! a small cache.
 
 use crate::topic::context::TopicContext;
+use crate::topic::set_aside::Unreadable;
 use bytes::Bytes;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError};
@@ -54,6 +55,8 @@ pub(crate) enum Origin {
     Log,
     /// These entries lack messages that the log has at the same positions, so they bypass the cache.
     CompactedView,
+    /// Some of these were joined from chunks, and are too large for the cache.
+    Joined,
 }
 
 pub(crate) fn is_needed(entries: &[ReadEntry], to: Kind) -> bool {
@@ -68,45 +71,71 @@ pub(crate) async fn convert(
     origin: Origin,
     to: Kind,
 ) -> Result<Vec<ReadEntry>, ReadError> {
+    let Converted { mut entries, unreadable, .. } = convert_readable(context, entries, origin, to).await?;
+    if let Some((at, reason)) = unreadable.into_iter().next() {
+        entries.retain(|read| read.position < at);
+        if entries.is_empty() {
+            return Err(ReadError::Unconvertible(at, reason));
+        }
+    }
+    Ok(entries)
+}
+
+#[derive(Default)]
+pub(super) struct Converted {
+    pub(super) entries: Vec<ReadEntry>,
+    pub(super) unreadable: Unreadable,
+    /// The index and position of the first entry that was left for another call.
+    pub(super) rest: Option<(u64, Position)>,
+}
+
+/// Like [`convert`], but it continues after an entry that cannot be converted.
+pub(super) async fn convert_readable(
+    context: &Arc<TopicContext>,
+    entries: Vec<ReadEntry>,
+    origin: Origin,
+    to: Kind,
+) -> Result<Converted, ReadError> {
     let foreign = entries.iter().filter(|read| read.entry.header.kind != to);
     let sizes = foreign
         .filter_map(|read| context.formats.inspect(read, false))
         .map(|it| u64::from(it.unpacked_bytes));
     if sizes.sum::<u64>() < INLINE_BYTES {
-        return convert_now(context, entries, origin, to);
+        return Ok(convert_now(context, entries, origin, to));
     }
     let (first, shared) = (entries[0].position, context.clone());
     let converted = context.background.run(async move { convert_now(&shared, entries, origin, to) });
-    Box::pin(converted).await.unwrap_or(Err(ReadError::Unavailable(first)))
+    Box::pin(converted).await.map_err(|_| ReadError::Unavailable(first))
 }
 
-fn convert_now(
-    context: &TopicContext,
-    mut entries: Vec<ReadEntry>,
-    origin: Origin,
-    to: Kind,
-) -> Result<Vec<ReadEntry>, ReadError> {
-    let (cache, mut bytes, mut count) = ((origin == Origin::Log).then_some(&context.conversions), 0, 0);
-    while let Some(read) = entries.get_mut(count).filter(|_| bytes < STEP_BYTES) {
+fn convert_now(context: &TopicContext, entries: Vec<ReadEntry>, origin: Origin, to: Kind) -> Converted {
+    let (cache, mut bytes) = ((origin == Origin::Log).then_some(&context.conversions), 0);
+    let mut out = Converted { entries: Vec::with_capacity(entries.len()), ..Converted::default() };
+    for mut read in entries {
+        if bytes >= STEP_BYTES {
+            out.rest = Some((read.indexes().start, read.position));
+            break;
+        }
         if read.entry.header.kind != to {
             let key = (read.position, to);
             let convert = || {
-                let (payload, processed) = context.formats.convert(read, to)?;
+                let (payload, processed) = context.formats.convert(&read, to)?;
                 cache.inspect(|cache| cache.insert(key, payload.clone()));
                 bytes += processed.saturating_sub(payload.len());
                 Ok::<_, crate::format::Opaque>(payload)
             };
             match cache.and_then(|cache| cache.get(key)).map_or_else(convert, Ok) {
                 Ok(payload) => (read.entry.header.kind, read.entry.payload) = (to, payload),
-                Err(why) if count == 0 => {
-                    return Err(ReadError::Unconvertible(read.position, why.to_string()));
+                Err(reason) => {
+                    bytes +=
+                        context.formats.inspect(&read, false).map_or(0, |info| info.unpacked_bytes as usize);
+                    out.unreadable.push((read.position, reason.to_string()));
+                    continue;
                 }
-                Err(_) => break,
             }
             bytes += read.entry.payload.len();
         }
-        count += 1;
+        out.entries.push(read);
     }
-    entries.truncate(count);
-    Ok(entries)
+    out
 }

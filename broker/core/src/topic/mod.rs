@@ -9,7 +9,7 @@
 //! | `subscriptions` | consumers, delivery, acknowledgements, seeks, filters, replicators |
 //! | `indexed` | idempotent batches, and reads by message index without a subscription |
 //! | [`replicator`] | the interface of the protocol that copies messages to other clusters |
-//! | `conversion` | converts entries for readers of another protocol |
+//! | `conversion`, `set_aside` | converts entries for readers of another protocol; the entries for which that fails |
 //! | `retention` | TTL, backlog quotas, hiding of expired entries, trimming |
 //! | `offloader` | uploads to the object store, release of bookie copies |
 //! | `compaction` | the compacted view |
@@ -48,6 +48,7 @@ pub mod replicator;
 mod request;
 mod retention;
 mod scan;
+mod set_aside;
 mod sink;
 pub mod snapshot;
 mod state;
@@ -58,6 +59,7 @@ pub(crate) mod task;
 pub(crate) mod transactions;
 
 pub use access_mode::AccessMode;
+pub use geminga_broker_storage::managed_ledger::ReadEntry;
 pub use handle::TopicHandle;
 pub(crate) use indexed::batch_index::BatchIndex;
 pub use indexed::{
@@ -68,10 +70,10 @@ pub(crate) use offloader::restore;
 pub use request::*;
 pub use sink::*;
 pub(crate) use subscriptions::expiry_ms;
-pub use subscriptions::leased::{LeaseConsumer, LeasedTopic, Start};
+pub use subscriptions::leased::{LeasedTopic, Start};
 pub(crate) use subscriptions::queue_cursor::is_reserved;
 pub use subscriptions::queue_cursor::{CursorStatus, QueueCursor, QueueEntry};
-pub use subscriptions::queue_report::QueueReporter;
 pub use subscriptions::unacked_runs::{BacklogRange, UnackedRuns};
 pub use subscriptions::unclaimed::UNCLAIMED_SUBSCRIPTION;
+pub use subscriptions::work::{Place, Work, WorkProtocol, WorkQueue};
 pub(crate) use suspended::SuspendedClients;

@@ -32,6 +32,7 @@ pub struct Snapshot {
     /// Whether only the compacted view has some of the readable entries.
     pub needs_compacted: bool,
     pub oldest_backlog: Option<OldestBacklog>,
+    pub set_aside: Option<SetAsideSnapshot>,
     pub created_ms: u64,
     pub properties: BTreeMap<String, String>,
     /// Includes the subscriptions of replicators.
@@ -293,6 +294,15 @@ pub struct OldestBacklog {
     pub subscription: SubscriptionName,
     pub position: Position,
     pub time: ml::EntryTime,
+}
+
+/// The stored entries that readers of another protocol cannot decode.
+#[derive(Clone, Debug)]
+pub struct SetAsideSnapshot {
+    pub entries: u64,
+    pub first: Position,
+    /// The reason for the latest one.
+    pub reason: String,
 }
 
 /// The state of a topic's backlog quotas.

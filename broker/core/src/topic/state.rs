@@ -8,6 +8,7 @@ use super::indexed::batch_index::BatchIndex;
 use super::indexed::bounds::Readers;
 use super::log::TopicLog;
 use super::retention::LogStart;
+use super::set_aside::SetAside;
 use super::storage_rates::StorageMeter;
 use crate::error::TopicError;
 use crate::format::NATIVE;
@@ -19,6 +20,7 @@ use crate::transaction::Response;
 use crate::transaction::buffer::Buffer;
 use geminga_bookie_client::record::Fragment;
 use geminga_broker_catalog::TenantLimit;
+use geminga_broker_storage::cursor::{AttachmentKey, Attachments};
 use geminga_broker_storage::managed_ledger::side::{SideChange, SideFactory, SideReader};
 use geminga_broker_storage::managed_ledger::{LedgerStats, LedgerWindow};
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadOutcome, Token};
@@ -51,6 +53,7 @@ pub(super) struct TopicState {
     pub(super) trim_due: bool,
     /// A chunked message was published since the topic was loaded.
     pub(super) has_chunks: bool,
+    pub(super) set_aside: Option<Box<SetAside>>,
     pub(super) compacted: Option<Arc<CompactedView>>,
     pub(super) is_compacting: bool,
     /// The view is being uploaded, so an automatic compaction must not delete it.
@@ -111,9 +114,18 @@ impl TopicState {
             quota_exceeded: None,
             trim_due: false,
             has_chunks: false,
+            set_aside: None,
             reads: HashMap::new(),
             searches: HashMap::new(),
         }
+    }
+
+    /// Loads the state that the cursor log has for the whole topic.
+    pub(super) fn restore(&mut self, attachments: &Attachments) {
+        let start = attachments.get(&AttachmentKey::LogStart).and_then(|stored| LogStart::decode(stored));
+        self.start = start.unwrap_or(LogStart::NONE);
+        self.set_aside =
+            attachments.get(&AttachmentKey::SetAside).and_then(|stored| SetAside::decode(stored));
     }
 
     /// The tenant's storage quota, if it is reached.

@@ -22,7 +22,7 @@ use super::offloader::Offloader;
 use super::publisher::{Publisher, SnapshotStore, append_batch, publish_allowed};
 use super::quota_rollover::QuotaRollover;
 use super::request::{AdminRequest, Admitted, Attach, ConsumerRequest, ProducerSpec};
-use super::retention::{LogStart, Retention, Rule};
+use super::retention::{Retention, Rule};
 use super::state::{TopicState, configure_log};
 use super::subscriptions::{self, Delivery, Expiry, Subscriptions, replication};
 use super::suspended::SuspendedClients;
@@ -165,8 +165,7 @@ impl TopicTask {
             size,
             resume(&mailbox, Message::State),
         );
-        let start = attachments.get(&AttachmentKey::LogStart).and_then(|stored| LogStart::decode(stored));
-        topic.start = start.unwrap_or(LogStart::NONE);
+        topic.restore(&attachments);
         delay_index::load(&mut topic);
         let snapshots =
             SnapshotStore { cursors: cursors.clone(), resume: resume(&mailbox, Message::Publisher) };
@@ -676,6 +675,7 @@ impl TopicTask {
         self.phase = Phase::Unloading { ledger_closed: false };
         self.topic.closing = true;
         self.drain_producers(&TopicError::NotReady);
+        subscriptions::work::close_all(&mut self.subscriptions, &mut self.topic);
         self.subscriptions.close_all_consumers();
         subscriptions::persist_all(&mut self.subscriptions, &self.topic);
         self.record_changes.insert(self.topic.log.close(), RecordChange::Close);

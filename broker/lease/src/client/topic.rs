@@ -7,7 +7,7 @@ use super::receiver::Receiver;
 use super::subscription::Subscription;
 use crate::error::{LeaseError, Result};
 use crate::link::{AdminCall, Consume, Creation, Open, Origin, Request, Response, Role};
-use crate::owner::{Owners, STATUS_AGE_MAX};
+use crate::owner::{Owners, PAUSE_DELAY};
 use crate::types::{Properties, SubscribeOptions, TopicStats, is_paused, set_paused, topic_properties};
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
@@ -16,7 +16,6 @@ use geminga_broker_core::session::Admin;
 use geminga_broker_core::topic::{Client, Start, UNCLAIMED_SUBSCRIPTION};
 use geminga_broker_core::{Core, Session, TopicError};
 use geminga_common::ids::Position;
-use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,10 +30,10 @@ const EPHEMERAL_SECONDS: i32 = 5;
 pub struct Leases(Arc<Owners>);
 
 impl Leases {
-    /// Starts to accept links. `background` decompresses large entries.
+    /// Starts to accept links.
     #[must_use]
-    pub fn start(core: &Arc<Core>, background: LowPriorityPool) -> Arc<Self> {
-        Arc::new(Self(Owners::start(core, background)))
+    pub fn start(core: &Arc<Core>) -> Arc<Self> {
+        Arc::new(Self(Owners::start(core)))
     }
 
     /// Describes a new connection, for stats and the tenant's connection quota.
@@ -249,7 +248,6 @@ impl Topic {
             Err(LeaseError::SubscriptionNotFound(_)) if name.is_none() => {}
             result => drop(result?),
         }
-        await_owners().await;
         Ok(())
     }
 
@@ -301,7 +299,7 @@ impl Topic {
 
 /// Waits until no owner delivers by a status from before the call, with a margin for its metadata cache.
 async fn await_owners() {
-    tokio::time::sleep(STATUS_AGE_MAX * 3 / 2).await;
+    tokio::time::sleep(PAUSE_DELAY * 3 / 2).await;
 }
 
 fn add(total: &mut TopicStats, partition: TopicStats) {

@@ -1,22 +1,22 @@
 //! Administrative requests for one partition.
 
-use super::feed::decode_in;
-use super::input::{Input, Running};
+use super::access;
+use crate::entry::decode;
 use crate::error::{LeaseError, Result};
-use crate::link::{AdminCall, Command, Outlet, Request, Response};
+use crate::link::{AdminCall, Command, Open, Outlet, Request, Response};
 use crate::types::{SubscriptionStats, TopicStats, is_paused, set_paused};
+use geminga_broker_core::Session;
 use geminga_broker_core::TopicError;
 use geminga_broker_core::mailbox::Inbox;
-use geminga_broker_core::topic::snapshot::SubscriptionSnapshot;
 use geminga_broker_core::topic::{AdminRequest, LeasedTopic, UNCLAIMED_SUBSCRIPTION};
 use geminga_common::ids::Position;
 use geminga_common::low_priority::LowPriorityPool;
-use tokio::sync::oneshot;
 
 /// Answers the link's only request. After a temporary error, the handle repeats it.
 pub(super) async fn serve(
+    (session, open): (&Session, &Open),
     topic: &LeasedTopic,
-    running: &Running,
+
     background: &LowPriorityPool,
     inbox: Inbox<Option<Command>>,
     outlet: &Outlet,
@@ -24,8 +24,9 @@ pub(super) async fn serve(
     let mut commands = Vec::new();
     inbox.take(&mut commands).await;
     for (id, request) in commands.into_iter().flatten() {
+        access::check_admin(session, open, &request)?;
         let response = match request {
-            Request::Admin(call) => answer(topic, running, background, call).await?,
+            Request::Admin(call) => answer(topic, background, call).await?,
             _ => Response::Done,
         };
         outlet.answer(id, Ok(response));
@@ -33,14 +34,9 @@ pub(super) async fn serve(
     Ok(())
 }
 
-async fn answer(
-    topic: &LeasedTopic,
-    running: &Running,
-    background: &LowPriorityPool,
-    call: AdminCall,
-) -> Result<Response> {
+async fn answer(topic: &LeasedTopic, background: &LowPriorityPool, call: AdminCall) -> Result<Response> {
     match call {
-        AdminCall::Stats => return stats(topic, running).await.map(Response::Stats),
+        AdminCall::Stats => return stats(topic).await.map(Response::Stats),
         AdminCall::Properties(name) => return Ok(Response::Properties(topic.status(name).await?.1)),
         AdminCall::CancelDelayed(position, property) => {
             return cancel_delayed(topic, background, position, &property).await.map(Response::Cancelled);
@@ -68,7 +64,8 @@ async fn cancel_delayed(
     let Some(read) = topic.0.admin(|reply| AdminRequest::Entry(position, reply)).await? else {
         return Ok(false);
     };
-    let due_ms = match decode_in(background, &read.entry.payload).await {
+    let decoded = background.run(async move { decode(&read.entry.payload) });
+    let due_ms = match decoded.await.map_err(|_| LeaseError::not_ready())? {
         Ok(messages) if messages.iter().all(|it| it.properties.contains(property)) => {
             messages.first().and_then(|it| it.deliver_at_ms).unwrap_or(0)
         }
@@ -88,22 +85,25 @@ async fn cancel_delayed(
     Ok(true)
 }
 
-async fn stats(topic: &LeasedTopic, running: &Running) -> Result<TopicStats> {
-    let mut held = std::collections::HashMap::new();
-    // The tasks answer first, so that the second snapshot includes their acknowledgements.
-    for sub in topic.0.admin(AdminRequest::Snapshot).await?.subscriptions {
-        let Some(task) = running.lock().get(&(topic.0.name().clone(), sub.name.clone())).cloned() else {
-            continue;
-        };
-        let (reply, counts) = oneshot::channel();
-        task.put(Input::Stats(reply));
-        held.insert(sub.name, counts.await.unwrap_or_default());
-    }
+async fn stats(topic: &LeasedTopic) -> Result<TopicStats> {
     let snapshot = topic.0.admin(AdminRequest::Snapshot).await?;
     let (messages, bytes) = (snapshot.publishing.messages_in, snapshot.publishing.bytes_in);
     let mut stats = TopicStats { messages, bytes, ..TopicStats::default() };
     for sub in snapshot.user_subscriptions() {
-        let counts = complete(topic, sub, held.remove(&sub.name).unwrap_or_default()).await?;
+        let of_queue = match topic.count(sub.name.clone()).await {
+            Err(TopicError::SubscriptionNotFound(_)) => continue,
+            counted => counted?,
+        };
+        let counts = SubscriptionStats {
+            depth: of_queue.ready.saturating_sub(sub.delayed),
+            in_flight: of_queue.held,
+            deferred: of_queue.deferred + sub.delayed,
+            messages: sub.messages_out,
+            released: of_queue.released,
+            expired: of_queue.timed_out,
+            receivers: of_queue.consumers,
+            paused: is_paused(&sub.properties),
+        };
         if sub.name == *UNCLAIMED_SUBSCRIPTION {
             stats.unclaimed = counts.depth + counts.deferred;
         } else {
@@ -111,21 +111,4 @@ async fn stats(topic: &LeasedTopic, running: &Running) -> Result<TopicStats> {
         }
     }
     Ok(stats)
-}
-
-/// Adds the part of the backlog that the subscription's task does not hold.
-async fn complete(
-    topic: &LeasedTopic,
-    sub: &SubscriptionSnapshot,
-    (held, held_entries): (SubscriptionStats, u64),
-) -> Result<SubscriptionStats> {
-    let entries = sub.backlog.saturating_sub(held_entries + sub.delayed);
-    let batched = if entries > 0 { topic.batched_ahead(sub.name.clone()).await? } else { 0 };
-    Ok(SubscriptionStats {
-        depth: held.depth + entries + batched,
-        deferred: held.deferred + sub.delayed,
-        messages: sub.messages_out,
-        paused: is_paused(&sub.properties),
-        ..held
-    })
 }

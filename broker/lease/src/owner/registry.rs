@@ -1,7 +1,5 @@
 //! Accepts links from this broker and others, and starts the tasks that serve them.
 
-use super::backlog::Backlog;
-use super::feed::Feed;
 use super::input::{Input, Link, Running};
 use super::task::Task;
 use super::{access, admin, publishing};
@@ -13,19 +11,17 @@ use geminga_broker_core::mailbox::{Inbox, Mailbox, mailbox};
 use geminga_broker_core::rpc::{Caller, Sender};
 use geminga_broker_core::session::SharedLog;
 use geminga_broker_core::{Core, Session};
-use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
 
 pub(crate) struct Owners {
     pub(crate) core: Arc<Core>,
-    background: LowPriorityPool,
     running: Running,
 }
 
 impl Owners {
-    pub(crate) fn start(core: &Arc<Core>, background: LowPriorityPool) -> Arc<Self> {
-        let owners = Arc::new(Self { core: core.clone(), background, running: Running::default() });
+    pub(crate) fn start(core: &Arc<Core>) -> Arc<Self> {
+        let owners = Arc::new(Self { core: core.clone(), running: Running::default() });
         core.rpc().serve(&owners, Self::attach);
         owners
     }
@@ -84,11 +80,9 @@ impl Owners {
                 publishing::serve(&log, (open.partition, keeps_unclaimed), commands, outlet).await
             }
             _ => {
-                let (mut unchecked, (checked, inbox)) = (Vec::new(), mailbox());
-                commands.1.take(&mut unchecked).await;
-                unchecked.iter().flatten().try_for_each(|it| access::check_admin(session, open, &it.1))?;
-                unchecked.into_iter().for_each(|command| checked.put(command));
-                admin::serve(&log.leased(), &self.running, &self.background, inbox, outlet).boxed().await
+                admin::serve((session, open), &log.leased(), self.core.background(), commands.1, outlet)
+                    .boxed()
+                    .await
             }
         }
     }
@@ -113,17 +107,14 @@ impl Owners {
     }
 
     async fn run(self: Arc<Self>, open: Open, consume: Consume, inputs: Mailbox<Input>, inbox: Inbox<Input>) {
-        let feed = async {
+        let task = async {
             // The task serves all links of the subscription. Each was authorized when it attached.
             let session = Session::internal(&self.core, open.topic.namespace());
             let topic = self.load(&session, &open).await?.leased();
-            Feed::open(topic, self.client(&open), (&open, &consume), inputs, self.background.clone()).await
+            Task::open(self.core.clone(), topic, self.client(&open), (&open, &consume), inputs).await
         };
-        match feed.boxed().await {
-            Ok(feed) => {
-                let backlog = Backlog::new(feed, consume.options.fifo);
-                Task::new(self.core.clone(), consume.options.clone(), backlog).run(&inbox).await;
-            }
+        match task.boxed().await {
+            Ok(task) => task.run(&inbox).await,
             Err(error) => refuse(&inbox, &open, &consume, &error).await,
         }
         self.running.lock().remove(&(open.topic, consume.options.name));

@@ -11,7 +11,6 @@ use geminga_broker_core::testing::TestCluster;
 use geminga_broker_core::testing::auth::{CALLERS, Level, secure_core};
 use geminga_broker_core::{Core, Plugins, Session};
 use geminga_common::ids::{EntryId, LedgerId, Position};
-use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::names::TopicName;
 use std::sync::Arc;
 
@@ -33,7 +32,7 @@ async fn session_of(core: &Arc<Core>, role: &'static str) -> Session {
 async fn each_operation_needs_its_permission() {
     let cluster = TestCluster::new(1);
     let core = secure_core(&cluster, Plugins::default()).await;
-    let leases = Leases::start(&core, LowPriorityPool::inline());
+    let leases = Leases::start(&core);
     let (client, s, position) = (leases.client("", ""), name("s"), Position::new(LedgerId(0), EntryId(0)));
     for caller in CALLERS.iter().filter(|caller| caller.proxy.is_none()) {
         let topic = topic_of(&core, &leases, caller.role).await;
@@ -65,7 +64,7 @@ async fn each_operation_needs_its_permission() {
 async fn a_revocation_applies_to_open_handles_and_waiting_polls() {
     let cluster = TestCluster::new(1);
     let core = secure_core(&cluster, Plugins::default()).await;
-    let leases = Leases::start(&core, LowPriorityPool::inline());
+    let leases = Leases::start(&core);
     let client = leases.client("", "");
     let publisher = async |role| topic_of(&core, &leases, role).await.publisher(&client, true).await.unwrap();
     let (revoked, admin) = (publisher("producer").await, publisher("admin").await);
@@ -90,7 +89,7 @@ async fn a_revocation_applies_to_open_handles_and_waiting_polls() {
 async fn the_owner_checks_the_caller_even_if_no_handle_has() {
     let cluster = TestCluster::new(1);
     let core = secure_core(&cluster, Plugins::default()).await;
-    let _leases = Leases::start(&core, LowPriorityPool::inline());
+    let _leases = Leases::start(&core);
     let consume = Role::Consume(Consume { options: shared(), is_standing: false, resume_at: None });
     for (caller, role, creation, request) in [
         ("consumer", Role::Publish { keeps_unclaimed: false }, Creation::ByPolicy, Request::Ping),
@@ -109,7 +108,7 @@ async fn the_owner_checks_the_caller_even_if_no_handle_has() {
 async fn the_brokers_own_session_is_confined_to_its_namespace() {
     let cluster = TestCluster::new(1);
     let core = secure_core(&cluster, Plugins::default()).await;
-    let client = Leases::start(&core, LowPriorityPool::inline()).client("", "");
+    let client = Leases::start(&core).client("", "");
     let (session, other) =
         (Session::internal(&core, own().namespace()), geminga_broker_core::testing::topic("t"));
     assert!(session.load_log(&own(), true, client.clone()).await.is_ok());

@@ -16,7 +16,7 @@ conformance!(any:
     a_failed_message_blocks_only_its_key,
     large_messages_respect_the_byte_limits,
 );
-conformance!(plain: an_unreadable_entry_is_not_skipped);
+conformance!(plain: an_unreadable_entry_is_set_aside);
 conformance!(@ deferred_messages_do_not_stall_the_rest: direct 0 0);
 conformance!(@ a_busy_partition_does_not_starve_a_new_one: partitioned 1 3);
 
@@ -129,18 +129,19 @@ async fn large_messages_respect_the_byte_limits(it: Fixture) {
     }
 }
 
-async fn an_unreadable_entry_is_not_skipped(it: Fixture) {
+async fn an_unreadable_entry_is_set_aside(mut it: Fixture) {
     it.publish("a").await;
     it.owner().publish(&topic("t"), vec!["no entry".into()]).await;
     it.publish("b").await;
     let group = it.subscription(shared()).await;
-    let first = group.poll(up_to(10)).await.unwrap();
-    assert_eq!(words(&first), "a");
-    group.ack(first[0].receipt).await.unwrap();
-    assert!(matches!(group.poll(up_to(10)).await, Err(LeaseError::Unreadable(_))));
+    assert_eq!((drain(&group).await, it.counts().await), ("a b".into(), (0, 0, 0)));
+    drop(group);
+    it.move_bundles().await;
     let handle = it.owner().admin.topic(&topic("t")).await.unwrap();
+    let snapshot = handle.admin(AdminRequest::Snapshot).await.unwrap();
+    assert_eq!((snapshot.subscriptions[0].backlog, snapshot.set_aside.unwrap().entries), (1, 1));
     handle.admin(|reply| AdminRequest::Skip(name("s"), Some(1), reply)).await.unwrap();
-    assert_eq!(drain(&group).await, "b");
+    assert!(handle.admin(AdminRequest::Snapshot).await.unwrap().set_aside.is_none());
 }
 
 /// It defers more messages than a consumer may leave unacknowledged.

@@ -3,15 +3,19 @@
 use super::fixture::*;
 use crate::{Event, LeaseError, PublishOptions, SubscribeOptions};
 use geminga_broker_core::simulated_cluster::elapse;
+use geminga_broker_core::testing::topic;
+use geminga_broker_core::topic::{AdminRequest, SeekTarget};
 use std::time::Duration;
 
 conformance!(any:
     moves_neither_repeat_nor_reorder_publishes,
     attempts_and_receipts_survive_a_move,
+    deadlines_and_delays_survive_a_crash,
     a_receiver_gets_nothing_twice_after_a_move,
     a_non_durable_subscription_follows_a_move,
     sequences_and_acknowledgements_survive_a_crash,
 );
+conformance!(plain: a_seek_ends_all_leases);
 conformance!(@ faults_under_load_lose_nothing: forwarded 1 0, partitioned 1 3);
 conformance!(@ only_the_leases_of_receivers_end_with_their_broker: forwarded 1 0, partitioned 1 3);
 
@@ -50,7 +54,23 @@ async fn attempts_and_receipts_survive_a_move(mut it: Fixture) {
     it.move_bundles().await;
     assert_eq!(words(&group.poll(up_to(1)).await.unwrap()), "k:a#2");
     it.subscription(shared()).await.ack(all[2].receipt).await.unwrap();
-    assert_eq!(drain(&group).await, "k:b");
+    group.extend(all[1].receipt, 10 * SECOND).await.unwrap();
+    assert_eq!(drain(&group).await, "");
+    elapse(10_000).await;
+    assert_eq!(drain(&group).await, "k:b#2");
+}
+
+async fn deadlines_and_delays_survive_a_crash(mut it: Fixture) {
+    it.publish("deferred+leased+unread").await;
+    let group = it.subscription(shared()).await;
+    group.release(group.poll(up_to(2)).await.unwrap()[0].receipt, 2 * LEASE).await.unwrap();
+    elapse(1000).await;
+    it.crash_owner().await;
+    assert_eq!(it.counts().await, (1, 1, 1));
+    for expected in ["unread", "leased#2", "deferred#2"] {
+        assert_eq!(drain(&it.subscription(shared()).await).await, expected);
+        elapse(60_000).await;
+    }
 }
 
 async fn a_receiver_gets_nothing_twice_after_a_move(mut it: Fixture) {
@@ -136,4 +156,14 @@ async fn faults_under_load_lose_nothing(mut it: Fixture) {
         it.crash_owner().await;
     };
     tokio::join!(publish, consume, disturb);
+}
+
+async fn a_seek_ends_all_leases(mut it: Fixture) {
+    it.publish("a").await;
+    let group = it.subscription(shared()).await;
+    group.release(group.poll(up_to(1)).await.unwrap()[0].receipt, LEASE).await.unwrap();
+    let handle = it.owner().admin.topic(&topic("t")).await.unwrap();
+    handle.admin(|reply| AdminRequest::Seek(name("s"), SeekTarget::Earliest, reply)).await.unwrap();
+    it.move_bundles().await;
+    assert_eq!(drain(&group).await, "a");
 }

@@ -8,7 +8,6 @@ use crate::{
 use geminga_broker_core::simulated_cluster::{Broker, Cluster, elapse};
 use geminga_broker_core::testing::{TestCore, topic};
 use geminga_broker_core::topic::Client;
-use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +40,7 @@ impl Fixture {
 
     async fn add_broker(&mut self) {
         let broker = Box::pin(self.cluster.add_broker()).await;
-        let leases = Leases::start(&broker.server.core, LowPriorityPool::inline());
+        let leases = Leases::start(&broker.server.core);
         self.brokers.push((broker, leases));
     }
 

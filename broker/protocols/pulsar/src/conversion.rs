@@ -39,6 +39,28 @@ struct EventTime {
     ms: u64,
 }
 
+/// Implements [`geminga_broker_core::format::EntryFormat::join`]. Each chunk has the metadata of the whole message.
+pub(crate) fn join(chunks: Vec<Bytes>) -> Result<Bytes, Opaque> {
+    let (mut metadata, mut body) =
+        (MessageMetadata::default(), Vec::with_capacity(chunks.iter().map(Bytes::len).sum()));
+    for chunk in chunks {
+        let parts = parse_payload(chunk).map_err(malformed)?;
+        metadata = MessageMetadata::decode(parts.metadata()).map_err(malformed)?;
+        body.extend_from_slice(parts.payload());
+    }
+    let total = metadata.total_chunk_msg_size.take();
+    if metadata.encryption_keys.is_empty() && total.is_some_and(|total| total as usize != body.len()) {
+        return Err(malformed("the chunks do not have the size of their message"));
+    }
+    let mut out = BytesMut::new();
+    encode_payload(
+        &MessageMetadata { uuid: None, chunk_id: None, num_chunks_from_msg: None, ..metadata },
+        &body,
+        &mut out,
+    );
+    Ok(out.freeze())
+}
+
 /// Implements [`geminga_broker_core::format::EntryFormat::decode`].
 pub(crate) fn decode(payload: &Bytes, count: u32, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {
     let parts = parse_payload(payload.clone()).map_err(malformed)?;

@@ -68,6 +68,10 @@ impl EntryFormat for PulsarFormat {
         conversion::decode(payload, count, visit)
     }
 
+    fn join(&self, chunks: Vec<Bytes>) -> Result<Bytes, Opaque> {
+        conversion::join(chunks)
+    }
+
     fn encoder(&self, header: &Header) -> Box<dyn EntryEncoder> {
         Box::new(conversion::Encoder::new(header))
     }

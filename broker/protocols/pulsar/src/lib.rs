@@ -20,7 +20,6 @@
 mod access;
 mod batches;
 mod client_detection;
-mod coalescing;
 mod commands;
 mod connection;
 mod consume;
@@ -52,7 +51,6 @@ mod wire_error;
 mod write_scheduler;
 mod writer;
 
-pub use coalescing::coalesce_wakeups;
 pub use format::PulsarFormat;
 pub use replication::PulsarTransport;
 pub use server::PulsarServer;

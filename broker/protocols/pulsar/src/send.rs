@@ -1,7 +1,6 @@
 //! SEND, the hot path. The command is decoded by hand, the checksum is verified, and the payload goes to the topic as
 //! a slice of the read buffer. Nothing here waits for storage; the producer's sink sends the receipt.
 
-use crate::coalescing;
 use crate::context::{Context, End};
 use crate::peer::ProducerSlot;
 use crate::rejection::{Reason, reject};
@@ -10,6 +9,7 @@ use crate::transactions::id_of;
 use bytes::{Bytes, BytesMut};
 use geminga_bookie_client::entry::Payload;
 use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_core::coalescing;
 use geminga_broker_core::session::Producer;
 use geminga_broker_core::topic::{NewEntry, Rejection, SequenceIds};
 use geminga_common::checksum::Crc32c;

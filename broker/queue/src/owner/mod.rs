@@ -4,18 +4,19 @@
 //! |---|---|
 //! | `registry`, `placement` | starts and ends queues; the broker on which a queue runs |
 //! | `task` | the event loop of a queue |
-//! | `dispatch`, `consumers` | delivery, expiry and dead letters; the choice of a consumer |
-//! | `backlog`, `store`, `memory` | the ready messages; their topic; the limits of queues without a topic |
-//! | `writer` | appends and confirms |
+//! | `engine`, `store` | the translation of commands for the work-queue engine; the place where that runs |
+//! | `transient`, `spill`, `memory` | a queue without a topic, its temporary files and its limits |
+//! | `writer`, `dead_letters` | appends and confirms; passing dead letters to the protocol |
 
-mod backlog;
-mod consumers;
-mod dispatch;
+mod dead_letters;
+mod engine;
 mod memory;
 mod placement;
 mod registry;
+mod spill;
 mod store;
 mod task;
+mod transient;
 mod writer;
 
 pub(crate) use placement::key_of;

@@ -1,12 +1,12 @@
-//! Starts a queue when a handle attaches, and tells the handles when it has ended. An idle queue keeps only its links
-//! and its history of deliveries.
+//! Starts a queue when a handle attaches, and tells the handles when it has ended. An idle queue keeps only its links.
 
-use super::backlog::Backlog;
-use super::dispatch::Dispatch;
+use super::engine;
 use super::memory::MemoryLimits;
 use super::placement::remote_owner;
-use super::store::Store;
+use super::spill::Spill;
+use super::store::{Durable, Format, Store};
 use super::task::{Idle, Input, Links, Task};
+use super::transient::Transient;
 use super::writer::Writer;
 use crate::link::{Command, Notice, Open, Sink};
 use crate::mailbox::Mailbox;
@@ -15,6 +15,7 @@ use crate::types::{QueueError, QueueSpec};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use geminga_broker_core::rpc::{Sender, WithBody};
+use geminga_broker_core::session::QueueRate;
 use geminga_broker_core::{Core, Session};
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
@@ -133,15 +134,23 @@ impl Owners {
         if !protocol.is_declared(spec).await.ok_or(QueueError::Unavailable)? {
             return Err(QueueError::Deleted);
         }
-        let (log, store) =
-            if spec.durable { Some(Store::open(core, spec).boxed().await?) } else { None }.unzip();
+        let (sender, events) = tokio::sync::mpsc::channel(2);
+        let engine = engine::new(&spec.settings, sender.clone());
+        let (log, store) = if spec.durable {
+            let (log, store) =
+                Durable::open(core, spec, Format { protocol: protocol.clone(), events: sender }, engine)
+                    .boxed()
+                    .await?;
+            (Some(log), Store::Durable(Box::new(store)))
+        } else {
+            let rate = QueueRate::dispatch(core, &spec.topic, spec.subscription.clone());
+            let (memory, spill) =
+                (self.memory.of(spec.topic.tenant()), Spill::new(core.background().clone()));
+            (None, Store::Transient(Box::new(Transient::new(engine, protocol.clone(), memory, spill, rate))))
+        };
         let writer = Writer::start(core, spec, protocol.kind(), log);
-        let backlog = Backlog::new(spec, &*protocol, store, self.memory.of(spec.topic.tenant()));
-        let (history, delete_at) = earlier.map(|it| (it.history, it.delete_at)).unzip();
-        let result = Task::new(Dispatch::new(core, backlog, history), &writer, links)
-            .run(inputs, delete_at)
-            .boxed()
-            .await;
+        let task = Task::new(core, spec, &*protocol, store, &writer, links);
+        let result = task.run(inputs, events, earlier.map(|it| it.delete_at)).boxed().await;
         // Handles send unconfirmed messages again, so they must first get the confirms that are still to come.
         writer.close().await;
         result

@@ -1,21 +1,24 @@
-//! The topic and the subscription of a durable queue.
+//! The messages of a queue. The engine of a durable queue runs on its topic's task, and that of any other right here.
 
+use super::engine::{self, Engine, Event, Outlet};
+use super::transient::Transient;
+use crate::link::Command;
 use crate::protocol::Protocol;
 use crate::types::{QueueError, QueueSpec};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::session::{Session, SharedLog};
-use geminga_broker_core::topic::{AckedId, Client, CursorStatus, LogReader, QueueCursor, QueueReporter};
-use geminga_broker_core::{Core, Reply, TopicError};
-use geminga_common::ids::Position;
-use std::collections::BTreeMap;
+use geminga_broker_core::topic::{Client, LogReader, QueueCursor, ReadEntry, WorkProtocol, WorkQueue};
+use geminga_broker_core::{Core, TopicError};
+use geminga_broker_dispatch::work::{Message, Stats};
+use geminga_common::clock::Clock;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
 
 /// A topic has a row with this key if a queue created it. Only then is it deleted with the queue.
 const CREATED_KEY: Bytes = Bytes::from_static(b"created-by-queue");
-/// The least distance between two indexes whose positions are remembered.
-const MARK_DISTANCE: u64 = 256;
 
 /// A queue as the topic's stats show it.
 struct QueueClient(u64);
@@ -38,43 +41,52 @@ impl Client for QueueClient {
     }
 }
 
-/// Where a message is stored.
-#[derive(Clone, Copy)]
-pub(super) struct Location {
-    pub(super) position: Position,
-    nth: u32,
-    batch_size: u32,
+pub(super) struct Format {
+    pub(super) protocol: Arc<dyn Protocol>,
+    pub(super) events: mpsc::Sender<Event>,
 }
 
-/// The result of one read.
-pub(super) struct Chunk {
-    /// The unacknowledged messages with their indexes.
-    pub(super) messages: Vec<(u64, Location, Bytes)>,
-    /// The index and position after the last entry, or `None` at the end of the topic.
-    pub(super) next: Option<(u64, Position)>,
+impl WorkProtocol for Format {
+    type Sink = Outlet;
+
+    fn kind(&self) -> Kind {
+        self.protocol.kind()
+    }
+
+    fn split(&self, read: &ReadEntry, out: &mut Vec<Message<Bytes>>) -> Result<(), String> {
+        let (messages, first) =
+            (self.protocol.split(&read.entry.payload).ok_or("it is malformed")?, read.indexes().start);
+        out.extend(
+            messages
+                .into_iter()
+                .map(|(nth, it)| engine::message(&*self.protocol, first + u64::from(nth), it)),
+        );
+        Ok(())
+    }
+
+    fn closed(&self) {
+        _ = self.events.try_send(None);
+    }
 }
 
-pub(super) struct Store {
+pub(super) struct Durable {
+    work: WorkQueue<Format>,
     cursor: QueueCursor,
-    pub(super) reporter: QueueReporter,
     pub(super) reader: LogReader,
     is_own_topic: bool,
     /// Whether this load has created the topic.
     pub(super) is_new: bool,
-    pub(super) status: CursorStatus,
-    /// The index after the last committed message.
-    pub(super) end: u64,
-    /// Where the next scan starts.
-    scanned: (u64, Position),
-    /// Whether a scan has found the index that belongs to the position in `scanned`.
-    is_located: bool,
-    /// The positions of some scanned indexes.
-    marks: BTreeMap<u64, Position>,
-    acks: Vec<AckedId>,
+    /// The credits and settlements for the next batch, with their links.
+    commands: Vec<(u64, Command)>,
 }
 
-impl Store {
-    pub(super) async fn open(core: &Arc<Core>, spec: &QueueSpec) -> Result<(SharedLog, Self), TopicError> {
+impl Durable {
+    pub(super) async fn open(
+        core: &Arc<Core>,
+        spec: &QueueSpec,
+        format: Format,
+        engine: Engine,
+    ) -> Result<(SharedLog, Self), TopicError> {
         let (log, is_new) = Session::internal(core, spec.topic.namespace())
             .open_or_create_log(&spec.topic, Arc::new(QueueClient(core.next_id())))
             .await?;
@@ -87,136 +99,75 @@ impl Store {
             is_new || rows.contains_key(&CREATED_KEY)
         };
         let (cursor, reader) = (log.cursor(&spec.subscription).await?, log.reader().await?);
-        let (status, end) = (cursor.status().await?, reader.bounds().await?.stable);
-        let scanned = (reader.peek_bounds().first, status.floor);
-        let (marks, acks) = Default::default();
-        Ok((
-            log,
-            Self {
-                reporter: cursor.reporter(),
-                cursor,
-                reader,
-                is_own_topic,
-                is_new,
-                status,
-                end,
-                scanned,
-                is_located: false,
-                marks,
-                acks,
-            },
-        ))
+        let work = cursor.work(format, engine).await?;
+        Ok((log, Self { work, cursor, reader, is_own_topic, is_new, commands: Vec::new() }))
     }
 
-    /// Takes the end that the topic has last announced.
-    pub(super) fn follow(&mut self) -> Result<(), QueueError> {
-        self.end = self.end.max(self.reader.recent_bounds().ok_or(QueueError::Unavailable)?.stable);
-        Ok(())
-    }
-
-    /// Asks the topic for its end, and for acknowledgements that were made without the queue.
-    pub(super) async fn refresh(&mut self) -> Result<(), QueueError> {
-        self.flush();
-        (self.end, self.status) = (self.reader.bounds().await?.stable, self.cursor.status().await?);
-        self.is_located &= self.status.floor <= self.scanned.1;
-        while self.marks.first_key_value().is_some_and(|(_, position)| *position < self.status.floor) {
-            self.marks.pop_first();
+    fn flush(&mut self) -> &WorkQueue<Format> {
+        if !self.commands.is_empty() {
+            let commands = std::mem::take(&mut self.commands);
+            self.work.run(move |work| {
+                commands.iter().for_each(|(link, it)| engine::apply(&mut work.queue, *link, it))
+            });
         }
-        Ok(())
-    }
-
-    pub(super) fn unscanned(&self) -> u64 {
-        self.end.saturating_sub(self.scanned.0)
-    }
-
-    /// Whether [`Self::unscanned`] may include acknowledged or aborted messages.
-    pub(super) fn is_inexact(&self) -> bool {
-        !self.is_located || self.status.last_touched >= Some(self.scanned.1)
-    }
-
-    /// Reads the next messages that were not scanned before.
-    pub(super) async fn scan(&mut self, protocol: &dyn Protocol) -> Result<Chunk, QueueError> {
-        let chunk = self.read(self.scanned.1, protocol).await?;
-        for (index, location, _) in &chunk.messages {
-            if self.marks.last_key_value().is_none_or(|(last, _)| last + MARK_DISTANCE <= *index) {
-                self.marks.insert(*index, location.position);
-            }
-        }
-        (self.scanned, self.is_located) = (chunk.next.unwrap_or((self.end, self.scanned.1)), true);
-        Ok(chunk)
-    }
-
-    /// A position at or before a scanned message that is not acknowledged.
-    pub(super) fn position_before(&self, index: u64) -> Position {
-        self.marks.range(..=index).next_back().map_or(self.status.floor, |(_, position)| *position)
-    }
-
-    pub(super) async fn read(
-        &mut self,
-        from: Position,
-        protocol: &dyn Protocol,
-    ) -> Result<Chunk, QueueError> {
-        self.flush();
-        let entries =
-            Box::pin(self.cursor.read(from, protocol.kind())).await.map_err(|error| match error {
-                TopicError::Persistence(..) => QueueError::Refused(error.to_string()),
-                error => error.into(),
-            })?;
-        let mut chunk = Chunk { messages: Vec::with_capacity(entries.len()), next: None };
-        for entry in entries {
-            let (position, batch_size) = (entry.position, (entry.indexes.end - entry.indexes.start) as u32);
-            let malformed = || QueueError::Refused(format!("entry {position} is malformed"));
-            let messages = protocol.split(&entry.payload).ok_or_else(malformed)?;
-            if messages.is_empty() {
-                self.acks.push(AckedId { position, ack_set: Vec::new(), batch_size });
-            }
-            let is_set = |nth: u32| {
-                entry.ack_set.get(nth as usize / 64).is_some_and(|word| word >> (nth % 64) & 1 == 1)
-            };
-            for (nth, payload) in messages.into_iter().filter(|(nth, _)| *nth < batch_size) {
-                if entry.ack_set.is_empty() || is_set(nth) {
-                    chunk.messages.push((
-                        entry.indexes.start + u64::from(nth),
-                        Location { position, nth, batch_size },
-                        payload,
-                    ));
-                }
-            }
-            chunk.next = Some((entry.indexes.end, entry.after));
-        }
-        Ok(chunk)
-    }
-
-    pub(super) fn ack(&mut self, Location { position, nth, batch_size }: Location) {
-        if self.acks.last().is_none_or(|last| last.position != position) {
-            let words = if batch_size > 1 { batch_size.div_ceil(64) } else { 0 };
-            self.acks.push(AckedId { position, ack_set: vec![u64::MAX; words as usize], batch_size });
-        }
-        if let Some(word) = self.acks.last_mut().and_then(|last| last.ack_set.get_mut(nth as usize / 64)) {
-            *word &= !(1 << (nth % 64));
-        }
-    }
-
-    /// Passes the acknowledgements to the topic.
-    pub(super) fn flush(&mut self) {
-        if !self.acks.is_empty() {
-            self.cursor.ack(std::mem::take(&mut self.acks), None);
-        }
-    }
-
-    /// Waits until the acknowledgements are durable.
-    pub(super) async fn sync(&mut self) -> Result<(), QueueError> {
-        let (reply, durable) = Reply::channel();
-        self.cursor.ack(std::mem::take(&mut self.acks), Some(reply));
-        Ok(durable.await?)
-    }
-
-    pub(super) async fn skip_all(&mut self) -> Result<(), QueueError> {
-        self.cursor.skip_all().await?;
-        self.refresh().await
+        &self.work
     }
 
     pub(super) async fn delete(&self) -> Result<(), QueueError> {
         Ok(self.cursor.delete(self.is_own_topic).await?)
+    }
+}
+
+/// Requests take effect in the order of the calls.
+pub(super) enum Store {
+    Durable(Box<Durable>),
+    Transient(Box<Transient>),
+}
+
+impl Store {
+    pub(super) fn durable(&self) -> Option<&Durable> {
+        if let Self::Durable(it) = self { Some(it) } else { None }
+    }
+
+    pub(super) fn apply(&mut self, link: u64, command: Command) {
+        match self {
+            Self::Durable(it) => it.commands.push((link, command)),
+            Self::Transient(it) => engine::apply(&mut it.engine, link, &command),
+        }
+    }
+
+    pub(super) fn run(&mut self, request: impl FnOnce(&mut Engine) + Send + 'static) {
+        match self {
+            Self::Durable(it) => it.flush().run(|work| request(&mut work.queue)),
+            Self::Transient(it) => request(&mut it.engine),
+        }
+    }
+
+    /// Lets the engine act on the requests so far. Returns after how long it must be called again.
+    pub(super) async fn advance(&mut self, clock: &dyn Clock) -> Duration {
+        match self {
+            Self::Durable(it) => {
+                it.flush();
+                Duration::MAX
+            }
+            Self::Transient(it) => it.advance(clock).await,
+        }
+    }
+
+    /// The counts after all requests so far, with every message that has been confirmed.
+    pub(super) async fn stats(&mut self, clock: &dyn Clock) -> Result<Stats, QueueError> {
+        self.advance(clock).await;
+        match self {
+            Self::Durable(it) => Ok(it.work.stats().await?),
+            Self::Transient(it) => Ok(it.engine.stats()),
+        }
+    }
+
+    pub(super) async fn purge(&mut self) -> Result<(), QueueError> {
+        match self {
+            Self::Durable(it) => it.flush().purge().await?,
+            Self::Transient(it) => it.engine.purge(0),
+        }
+        Ok(())
     }
 }

@@ -25,6 +25,8 @@ conformance!(durable:
     acknowledgements_and_purges_survive_a_crash,
     a_dead_letter_stays_until_it_is_stored,
     consumers_follow_a_move,
+    attempts_and_rejections_survive_moves_and_crashes,
+    only_possible_deliveries_are_marked,
     a_lost_cursor_restarts_before_its_backlog,
     auto_delete_waits_for_consumers_after_a_move,
 );
@@ -232,4 +234,37 @@ async fn auto_delete_follows_a_crashed_consumer(mut it: Fixture) {
     let _crashed = Worker::start(&it.handle_on(Route::Forwarded), credit(0)).await.unwrap();
     it.crash(Route::Forwarded).await;
     assert!(it.is_deleted_after(20_000).await);
+}
+
+async fn attempts_and_rejections_survive_moves_and_crashes(mut it: Fixture) {
+    it.spec.settings.delivery_limit = Some(3);
+    let protocol = it.protocol.clone();
+    let gate = protocol.dead_letter_gate.lock().await;
+    it.publish(&it.handle(), "a").await;
+    for count in 0..4 {
+        let queue = it.handle();
+        let delivery = get(&queue).await;
+        assert_eq!(delivery.count, count);
+        delivery.token.settle(Outcome::Requeue);
+        elapse(SETTLE_MS).await;
+        if count % 2 == 0 { it.move_bundle().await } else { it.crash(Route::Direct).await }
+    }
+    assert_eq!(drain(&it.handle()).await, "");
+    drop(gate);
+    assert_eq!(it.dead_letters(DeathReason::DeliveryLimit).await, "a");
+}
+
+async fn only_possible_deliveries_are_marked(mut it: Fixture) {
+    it.publish(&it.handle(), "a b").await;
+    it.crash(Route::Direct).await;
+    let queue = it.handle();
+    let held = get(&queue).await;
+    it.move_bundle().await;
+    let again = [get(&queue).await, get(&queue).await];
+    assert_eq!([held.redelivered, again[0].redelivered, again[1].redelivered], [false, true, false]);
+    // No record of these deliveries is stored yet.
+    it.crash(Route::Direct).await;
+    let queue = it.handle();
+    let after_crash = [get(&queue).await, get(&queue).await];
+    assert!(after_crash.iter().all(|it| it.redelivered));
 }

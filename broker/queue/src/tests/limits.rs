@@ -21,6 +21,24 @@ conformance!(any:
     a_throttled_publisher_delays_only_its_own_calls,
 );
 
+conformance!(@ a_queue_outgrows_its_memory: in_memory Direct false);
+
+async fn a_queue_outgrows_its_memory(mut it: Fixture) {
+    it.spec.settings.max_priority = 1;
+    let queue = it.handle();
+    let message =
+        |n: usize| encode(0, None, (n % 2) as u8, &format!("{n}{}", "x".repeat([1 << 20, 9, 40_000][n % 3])));
+    for n in 0..420 {
+        queue.publish(message(n)).await.await.unwrap();
+    }
+    for n in (1..420).step_by(2).chain((0..420).step_by(2)) {
+        let delivery = get(&queue).await;
+        assert!(delivery.payload == message(n), "{n}");
+        delivery.token.settle(Outcome::Ack);
+    }
+    assert_eq!(drain(&queue).await, "");
+}
+
 async fn the_shorter_time_to_live_applies(mut it: Fixture) {
     it.spec.settings.message_ttl_ms = Some(1000);
     let (queue, now_ms) = (it.handle(), it.cluster.clock.wall_ms());

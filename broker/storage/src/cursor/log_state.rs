@@ -121,6 +121,9 @@ impl Cursors {
                 let image = self.image(*id)?;
                 image.acked = acked.clone();
                 image.ack_properties.clear();
+                if let Some(attachments) = self.attachments.get_mut(&self.cursors[id].topic) {
+                    attachments.retain(|key, _| !matches!(key, AttachmentKey::Attempts(of, _) if of == id));
+                }
                 self.attach(self.cursors[id].topic, AttachmentKey::RedeliveryCounts(*id), Bytes::new());
             }
             Record::Delete(id) => {

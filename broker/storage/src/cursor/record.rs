@@ -26,7 +26,8 @@
 //!
 //! - key: byte 1 (deduplication), or byte 2 (redelivery counts) and v cursor, or byte 3 and a key of
 //!   [`super::transactions`], or byte 4 (batch index), or byte 5 (record times) and v ledger, or byte 6 (a row of a
-//!   state table) and v slot
+//!   state table) and v slot, or byte 7 (log start), or byte 8 (attempts), v cursor and v page, or byte 9 (entries that
+//!   are set aside)
 //! - flags: 1 = replicated
 //! - properties: v count, then (s, s) pairs
 //! - numbers: v count, then (s, v) pairs
@@ -118,13 +119,19 @@ pub enum AttachmentKey {
     RecordTimes(LedgerId),
     /// A row of a state table, by its slot.
     Row(u64),
+    /// A page of the attempts and deadlines of a work queue. A seek deletes them too.
+    Attempts(CursorId, u64),
+    /// The entries that readers could not decode.
+    SetAside,
 }
 
 impl AttachmentKey {
     /// The cursor that owns the attachment, if the topic itself does not.
     pub(super) fn cursor(self) -> Option<CursorId> {
         match self {
-            Self::RedeliveryCounts(id) | Self::Transaction(transactions::Key::PendingAck(.., id)) => Some(id),
+            Self::RedeliveryCounts(id)
+            | Self::Attempts(id, _)
+            | Self::Transaction(transactions::Key::PendingAck(.., id)) => Some(id),
             _ => None,
         }
     }
@@ -193,6 +200,8 @@ impl Record {
                     AttachmentKey::Deduplication => out.push(1),
                     AttachmentKey::BatchIndex => out.push(4),
                     AttachmentKey::LogStart => out.push(7),
+                    AttachmentKey::Attempts(id, page) => transactions::put_varints(out, &[8, id.0, *page]),
+                    AttachmentKey::SetAside => out.push(9),
                     AttachmentKey::RecordTimes(ledger) => transactions::put_varints(out, &[5, ledger.0]),
                     AttachmentKey::Row(slot) => transactions::put_varints(out, &[6, *slot]),
                     AttachmentKey::RedeliveryCounts(id) => {
@@ -234,6 +243,8 @@ impl Record {
                     5 => AttachmentKey::RecordTimes(LedgerId(r.varint()?)),
                     6 => AttachmentKey::Row(r.varint()?),
                     7 => AttachmentKey::LogStart,
+                    8 => AttachmentKey::Attempts(CursorId(r.varint()?), r.varint()?),
+                    9 => AttachmentKey::SetAside,
                     _ => return Err(DecodeError::Damaged("unknown attachment")),
                 };
                 Record::Attach(topic, key, Bytes::copy_from_slice(r.bytes()?))

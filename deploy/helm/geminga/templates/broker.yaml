@@ -67,6 +67,8 @@ spec:
               {{- end }}
               exec /usr/bin/geminga broker --config=/etc/geminga/broker.toml "--advertised-host=$host"
           env:
+            # Large non-durable AMQP queues use temporary files.
+            - {name: TMPDIR, value: /var/spool/geminga}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             {{- range $values.extraEnv }}
@@ -116,11 +118,13 @@ spec:
           {{- include "geminga.containerSecurity" . | nindent 10 }}
           volumeMounts:
             {{- include "geminga.volumeMounts" $broker | nindent 12 }}
+            - {name: spill, mountPath: /var/spool/geminga}
             {{- range $values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
       volumes:
         {{- include "geminga.volumes" $broker | nindent 8 }}
+        - {name: spill, emptyDir: {}}
         {{- range $values.extraVolumes }}
         - {{ toJson . }}
         {{- end }}

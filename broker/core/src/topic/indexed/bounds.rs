@@ -45,6 +45,11 @@ pub(in crate::topic) fn known(topic: &mut TopicState) -> Bounds {
     }
 }
 
+/// The index of the stable end, or a lower limit of it.
+pub(in crate::topic) fn stable(topic: &mut TopicState) -> u64 {
+    known(topic).stable.max(topic.readers.as_ref().map_or(0, |it| it.sender.borrow().bounds.stable))
+}
+
 /// Finds the index of the first message at or after a position.
 pub(in crate::topic) fn index_of(topic: &mut TopicState, at: Position, reply: Reply<u64>) {
     let end = known(topic).end;

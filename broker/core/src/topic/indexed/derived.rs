@@ -1,6 +1,7 @@
 //! State that a protocol derives from a topic's log: rows that move and are deleted with the topic, and a
 //! subscription that keeps the entries which the protocol still needs.
 
+use super::assembler::Assembler;
 use super::batch_index;
 use super::read::locate;
 use crate::error::TopicError;
@@ -11,6 +12,7 @@ use crate::topic::subscriptions::admin::skip_to;
 use crate::topic::{AdminRequest, SeekTarget, TopicHandle};
 use geminga_broker_catalog::reserved::HOLD_SUBSCRIPTION;
 use geminga_broker_storage::cursor::WriteError;
+use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -65,6 +67,18 @@ impl DerivedState {
         topic.ask(move |topic, reply| batch_index::pin(topic, at, reply)).await
     }
 
+    /// A chunked message needs its earlier chunks too. They are in danger when the hold leaves a ledger.
+    async fn start_of_open_message(&self, index: u64, at: Position) -> Result<Option<Position>, TopicError> {
+        let (reply, context) = Reply::channel();
+        self.handle.resume(Message::Subscriptions).run(move |subs, topic| {
+            let leaves_ledger =
+                subs.floor_of(HOLD_SUBSCRIPTION).is_some_and(|floor| floor.ledger != at.ledger);
+            reply.send(Ok((leaves_ledger || topic.has_chunks).then(|| topic.context.clone())));
+        });
+        let Some(context) = context.await? else { return Ok(None) };
+        Assembler::new(&self.handle, context).start_of_open_message(index).await
+    }
+
     /// Keeps the messages from `index` on, subject to TTL and backlog quotas. The hold never moves backwards.
     pub async fn hold_from(&self, index: u64) -> Result<(), TopicError> {
         let name = SubscriptionName::parse(HOLD_SUBSCRIPTION).expect("a valid subscription name");
@@ -75,6 +89,7 @@ impl DerivedState {
             Err(TopicError::Conflict(_)) => {}
             created => return created,
         }
+        let at = Box::pin(self.start_of_open_message(index, at)).await?.map_or(at, |start| start.min(at));
         let (reply, moved) = Reply::channel();
         self.handle.resume(Message::Subscriptions).run(move |subs, topic| {
             if !topic.closing {

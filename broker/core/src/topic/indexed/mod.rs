@@ -7,9 +7,11 @@
 //! | `producers`, `record_times` | its parts: the last batches of each producer, and the highest record times |
 //! | `bounds` | the first, stable and end index, and the notification of readers |
 //! | `reader`, `read` | a client's handle; one read |
+//! | `assembler` | joins chunks, converts entries, and finds those that cannot be decoded |
 //! | `derived` | rows that a protocol derives from the log, and the subscription that holds the log for it |
 //! | `search` | the search by record time |
 
+pub(super) mod assembler;
 pub(super) mod batch_index;
 pub(super) mod bounds;
 mod derived;

@@ -1,5 +1,6 @@
 //! A client's handle for reading a topic by message index.
 
+use super::assembler::Assembler;
 use super::bounds::{self, Published};
 use super::read::{Bookmark, Chunk, Read, locate};
 use super::types::{Bounds, LogEntries, LogQuery, ProducerProgress, TimedIndex};
@@ -11,7 +12,7 @@ use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::message::Message;
 use crate::topic::subscriptions::Delivery;
-use crate::topic::{Client, TopicHandle, conversion};
+use crate::topic::{Client, TopicHandle, conversion, set_aside};
 use geminga_bookie_client::entry::Kind;
 use geminga_common::clock::Mono;
 use geminga_common::names::TopicName;
@@ -121,6 +122,7 @@ impl LogReader {
     }
 
     /// Reads entries within [`Self::recent_bounds`], converted to the format `kind`. It does not wait for new ones.
+    /// Chunks are joined, and entries that cannot be converted are set aside.
     pub async fn read(&mut self, query: LogQuery, kind: Kind) -> Result<LogEntries, TopicError> {
         self.read_as(query, Some(kind)).await
     }
@@ -148,14 +150,17 @@ impl LogReader {
         if may_be_expired && query.from < Box::pin(self.first_index()).await? {
             return Ok(LogEntries { entries: Vec::new(), next: query.from });
         }
-        let count = entries.len();
-        if let Some(kind) = kind {
-            entries = conversion::convert(&self.context, entries, origin, kind)
-                .await
-                .map_err(|it| TopicError::read(&it))?;
-        }
-        if let Some(last) = entries.last().filter(|_| entries.len() < count) {
-            next = (last.indexes().end, last.after());
+        if let Some(kind) = kind.filter(|kind| conversion::is_needed(&entries, *kind)) {
+            let assembler = Assembler::new(&self.handle, self.context.clone());
+            let whole = Box::pin(assembler.assemble(entries, origin, kind)).await?;
+            if !whole.unreadable.is_empty() {
+                let (reply, kept) = Reply::channel();
+                self.handle
+                    .resume(Message::Subscriptions)
+                    .run(|subs, topic| set_aside::keep(subs, topic, whole.unreadable, reply));
+                kept.await?;
+            }
+            (entries, next) = (whole.entries, whole.rest.unwrap_or(next));
         }
         (self.bookmarks[1], self.paused_until) = (next, paused_until);
         Ok(LogEntries { entries, next: next.0 })

@@ -44,7 +44,7 @@ pub(super) fn acknowledge(subs: &mut Subscriptions, topic: &TopicState, key: Con
     // On Shared and Key_Shared one id may stand for a whole batch.
     let messages = old_unacked.saturating_sub(sub.dispatcher.unacked_messages()).max(ids.len() as u64);
     let now = topic.now();
-    sub.count_acks(key, messages, now);
+    sub.count_acks(Some(key), messages, now);
     match receipt {
         Some(receipt) if sub.is_durable() => sub.writes.receipts.push(receipt),
         Some(receipt) => receipt.send(Ok(())),
@@ -61,6 +61,9 @@ pub(super) fn acknowledge_one(sub: &mut Subscription, topic: &TopicState, id: &A
     } else {
         sub.acks.ack_batch(position, &id.ack_set, batch_size(sub, topic, id), &sub.log(topic))
     };
+    if let Some(work) = &mut sub.work {
+        work.source().acked.push(position);
+    }
     match outcome {
         cursor::Ack::Entry => {
             sub.dispatcher.acked(position);

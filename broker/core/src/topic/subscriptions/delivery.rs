@@ -5,16 +5,18 @@ use super::converter::Converter;
 use super::subscription::{Reading, Subscription};
 use super::table::Subscriptions;
 use super::throttle::{OuterLimits, Throttle};
+use super::work::{Prefetched, Turn};
 use super::{acks, backpressure, compacted_reader, delay_reader, filtering, transactional};
 use crate::format::{NATIVE, Removal};
 use crate::mailbox::Mailbox;
 use crate::meter::Meter;
 use crate::quota::{Amount, Direction, RateLimiter};
+use crate::topic::context::Now;
 use crate::topic::continuation::Resume;
 use crate::topic::message::Message;
 use crate::topic::sink::{DeliveredEntry, DeliveryInfo};
 use crate::topic::state::TopicState;
-use crate::topic::{conversion, delay_index};
+use crate::topic::{conversion, delay_index, set_aside};
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_dispatch::{
     self as dispatch, Decision, Effect, EntryMeta, LogView, Offered, ReadId, Share, Shares, SubscriptionType,
@@ -141,6 +143,32 @@ impl Delivery {
         throttle.held_until()
     }
 
+    /// How much the rate limits allow a subscription to deliver; `None` if it must wait.
+    pub(super) fn allowance(&mut self, sub: &mut Subscription, topic: &TopicState) -> Option<Amount> {
+        let mut outer = OuterLimits { topic: &mut self.limiter, shared: &topic.quotas };
+        if !sub.throttle.is_limited(&outer) {
+            return Some(Amount::UNLIMITED);
+        }
+        let now = topic.mono();
+        let max = sub.throttle.may_read(&mut outer, now).then(|| sub.throttle.allowance(&mut outer, now))?;
+        Some(Amount { messages: max.messages.max(1), bytes: max.bytes.max(1) })
+    }
+
+    /// Counts a delivery in the stats and the tenant's usage, and against the rate limits.
+    pub(super) fn charge(&mut self, sub: &mut Subscription, topic: &TopicState, sent: Amount, now: Now) {
+        sub.traffic.add([sent.messages, sent.bytes, 0, 0, 0], now.mono);
+        sub.counters.last_consumed_ms = now.wall_ms;
+        sub.counters.messages_out += sent.messages;
+        sub.counters.bytes_out += sent.bytes;
+        self.messages_out += sent.messages;
+        self.bytes_out += sent.bytes;
+        topic.quotas.count(Direction::Dispatch, sent);
+        let mut outer = OuterLimits { topic: &mut self.limiter, shared: &topic.quotas };
+        if sub.throttle.is_limited(&outer) {
+            sub.throttle.charge(&mut outer, sent, now.mono);
+        }
+    }
+
     /// Adds an entry for each assigned part of a batch, and makes its assignment refer to that.
     fn pack_parts<'a>(
         &mut self,
@@ -200,13 +228,18 @@ impl Delivery {
         // Subscriptions that have nothing to do share one reading of the clock.
         let mut now_ms = None;
         subs.by_name.for_each_active(|sub| {
-            if sub.consumers.is_empty() {
+            if sub.consumers.is_empty() && sub.work.is_none() {
                 return;
             }
             sub.throttle.follow_publish_rate(|| published.rates(topic.mono()));
             sub.throttle.expire(|| topic.mono());
-            Dispatch { shared: self, sub, topic, durable: &mut subs.durable, resume: &subs.resume }
-                .run(&mut now_ms);
+            let (durable, cursors, resume) = (&mut subs.durable, &subs.cursors, &subs.resume);
+            if !sub.consumers.is_empty() {
+                // A work queue grants its permits before the dispatcher runs, and delivers afterwards.
+                Turn { sub, topic, durable, cursors, resume }.run(self, false);
+                Dispatch { shared: self, sub, topic, durable, resume }.run(&mut now_ms);
+            }
+            self.has_more |= Turn { sub, topic, durable, cursors, resume }.run(self, true);
         });
     }
 
@@ -234,6 +267,10 @@ impl Delivery {
             Dispatch { shared: self, sub, topic, durable: &mut subs.durable, resume: &subs.resume };
         match result {
             Ok(entries) => dispatch.read_succeeded(&reading, &entries),
+            Err(ReadError::Unconvertible(at, reason)) if dispatch.sub.work.is_some() => {
+                dispatch.offer(reading.read, &[], following(at));
+                set_aside::record(topic, &subs.cursors, vec![(at, reason)]);
+            }
             Err(error) => dispatch.read_failed(reading.read, &error),
         }
     }
@@ -308,32 +345,17 @@ impl Dispatch<'_> {
     /// Shrinks the read that the dispatcher has requested to what the rate limits allow. If they allow none
     /// now, cancels the read and returns `None`.
     fn throttled(&mut self, entries: usize, bytes: u32) -> Option<ReadLimit> {
-        let mut outer = OuterLimits { topic: &mut self.shared.limiter, shared: &self.topic.quotas };
-        let mut allowed = Amount { messages: entries as u64, bytes: bytes.into() };
-        if self.sub.throttle.is_limited(&outer) {
-            let now = self.topic.mono();
-            if !self.sub.throttle.may_read(&mut outer, now) {
-                self.sub.dispatcher.cancel_read();
-                return None;
-            }
-            let Amount { messages, bytes } = self.sub.throttle.allowance(&mut outer, now);
-            allowed = allowed.min(Amount { messages: messages.max(1), bytes: bytes.max(1) });
-        }
+        let Some(max) = self.shared.allowance(self.sub, self.topic) else {
+            self.sub.dispatcher.cancel_read();
+            return None;
+        };
+        let allowed = max.min(Amount { messages: entries as u64, bytes: bytes.into() });
         Some(ReadLimit { entries: allowed.messages as usize, bytes: allowed.bytes as usize })
     }
 
     fn allowed_entries(&mut self, entries: &[ReadEntry]) -> usize {
         let mut outer = OuterLimits { topic: &mut self.shared.limiter, shared: &self.topic.quotas };
         self.sub.throttle.allowed_entries(&mut outer, entries, || self.topic.mono())
-    }
-
-    /// Counts a delivery in the tenant's usage and against the rate limits.
-    fn charge(&mut self, delivered: Amount) {
-        self.topic.quotas.count(Direction::Dispatch, delivered);
-        let mut outer = OuterLimits { topic: &mut self.shared.limiter, shared: &self.topic.quotas };
-        if self.sub.throttle.is_limited(&outer) {
-            self.sub.throttle.charge(&mut outer, delivered, self.topic.mono());
-        }
     }
 
     /// The position at which reads for this subscription stop: the topic's stable end, or just after the last
@@ -558,15 +580,12 @@ impl Dispatch<'_> {
             return;
         }
         let entries = shares.map_or(entries.into(), |shares| shared.pack_parts(topic, entries, shares));
-        let delivered = self.queue(&entries, now_ms);
-        if delivered.messages > 0 {
-            self.charge(delivered);
-        }
+        self.queue(&entries, now_ms);
     }
 
     /// Passes the entries that the dispatcher assigned to their consumers' connections, with one call for
-    /// consecutive entries of the same consumer. Returns their total.
-    fn queue(&mut self, entries: &[ReadEntry], now_ms: u64) -> Amount {
+    /// consecutive entries of the same consumer.
+    fn queue(&mut self, entries: &[ReadEntry], now_ms: u64) {
         let Self { shared, sub, topic, resume, .. } = self;
         let now = topic.mono();
         let catching_up = entries.first().is_some_and(|first| topic.log.has_closed(first.position.ledger));
@@ -593,7 +612,15 @@ impl Dispatch<'_> {
                 }
             });
             let info = DeliveryInfo { consumer_epoch: consumer.spec.epoch, catching_up };
-            consumer.spec.sink.deliver(info, &mut delivered);
+            let prefetched = run.iter().map(|it| Prefetched {
+                read: entry_of(it).clone(),
+                permits: shared.metas[it.index as usize].messages,
+                redelivery_count: it.redelivery_count,
+            });
+            match sub.work.as_mut().map(|work| work.source()).filter(|it| it.consumer == Some(key)) {
+                Some(source) => sub.dispatcher.set_writable(key, source.prefetch(prefetched)),
+                None => consumer.spec.sink.deliver(info, &mut delivered),
+            }
             let (mut messages, mut bytes, mut redelivered, mut chunks) = (0, 0, 0, 0);
             for assigned in run {
                 let meta = &shared.metas[assigned.index as usize];
@@ -609,18 +636,15 @@ impl Dispatch<'_> {
             consumer.last_consumed_ms = now_ms;
             consumer.traffic.add([messages, bytes, redelivered, 0, 0], now);
             consumer.chunks.add([chunks], now);
-            sub.traffic.add([messages, bytes, redelivered, 0, 0], now);
+            sub.traffic.add([0, 0, redelivered, 0, 0], now);
             sub.chunks.add([chunks], now);
-            sub.counters.last_consumed_ms = now_ms;
-            sub.counters.messages_out += messages;
-            sub.counters.bytes_out += bytes;
-            shared.messages_out += messages;
-            shared.bytes_out += bytes;
             total.messages += messages;
             total.bytes += bytes;
             backpressure::pause_if_full(resume, key, consumer, &mut sub.dispatcher, bytes);
         }
-        total
+        if total.messages > 0 {
+            shared.charge(sub, topic, total, Now { mono: now, wall_ms: now_ms });
+        }
     }
 
     /// Notifies the consumers of a terminated topic, once, when no backlog is left.

@@ -4,24 +4,27 @@ use super::admin::{self, not_found};
 use super::subscription::Subscription;
 use super::table::Subscriptions;
 use super::unclaimed::UNCLAIMED_SUBSCRIPTION;
-use super::{acks, attach, filtering, replication};
+use super::work::{self, WorkProtocol, WorkQueue};
+use super::{attach, replication};
 use crate::error::TopicError;
 use crate::reply::Reply;
 use crate::topic::indexed::bounds;
 use crate::topic::message::Message;
+use crate::topic::sink::{
+    Client, ConsumerClosed, ConsumerSink, DeliveredEntry, DeliveryInfo, NewOwner, Wake,
+};
 use crate::topic::state::TopicState;
-use crate::topic::{Ack, AckedId, Attach, ConsumerRequest, ConsumerSpec, TopicHandle, is_reserved};
+use crate::topic::{Attach, ConsumerSpec, SeekTarget, TopicHandle, is_reserved};
 use crate::transaction::buffer::Buffer;
-use bytes::Bytes;
-use geminga_bookie_client::entry::Header;
 use geminga_broker_catalog::clusters::is_replicator;
-use geminga_broker_dispatch::ConsumerKey;
+use geminga_broker_dispatch::SubscriptionType;
+use geminga_broker_dispatch::work::{Queue, Stats};
 use geminga_broker_storage::cursor::{CursorImage, LOST_CURSORS};
-use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The placeholder has this property if no entry precedes its start.
 const COMPLETE_PROPERTY: &str = "geminga.complete";
@@ -116,16 +119,28 @@ impl LeasedTopic {
         self.claim().await
     }
 
-    /// Adds a consumer. A durable subscription must exist.
-    pub async fn subscribe(&self, spec: ConsumerSpec) -> Result<LeaseConsumer, TopicError> {
-        let (name, spec) =
-            (spec.subscription.clone(), ConsumerSpec { name: CONSUMER_NAME.to_owned(), ..spec });
+    /// Runs a work queue as a consumer. A durable subscription must exist. With a start, it is not durable.
+    pub async fn work<P: WorkProtocol>(
+        &self,
+        client: Arc<dyn Client>,
+        (name, kind, start): (SubscriptionName, SubscriptionType, Option<Position>),
+        protocol: P,
+    ) -> Result<WorkQueue<P>, TopicError> {
+        let spec = ConsumerSpec {
+            name: CONSUMER_NAME.to_owned(),
+            kind,
+            durable: start.is_none(),
+            start: start.map(|at| SeekTarget::Entry(at, Vec::new())),
+            ..ConsumerSpec::new(client, Arc::new(Bypassed), name.clone())
+        };
         let attached = self.ask(|subs, topic, reply| match subs.get(&spec.subscription) {
             None if spec.durable => reply.send(Err(not_found(&spec.subscription))),
             _ => attach::subscribe(subs, topic, Box::new(spec), reply),
         });
         match attached.await? {
-            Attach::Done(key) => Ok(LeaseConsumer { topic: self.clone(), name, key }),
+            Attach::Done(key) => {
+                WorkQueue::open(&self.0, (name, Some(key)), protocol, Queue::default()).await
+            }
             Attach::HeldBy(_) => Err(TopicError::EXCLUSIVE_CONSUMER),
         }
     }
@@ -144,19 +159,13 @@ impl LeasedTopic {
         hidden.await
     }
 
-    /// How many more messages than entries follow the last entry that a subscription has delivered or acknowledged.
-    pub async fn batched_ahead(&self, name: SubscriptionName) -> Result<u64, TopicError> {
-        let count = self.ask(move |subs, topic, reply| {
-            let Some(sub) = subs.get(&name) else { return reply.send(Ok(0)) };
-            let read = (!sub.consumers.is_empty()).then(|| sub.dispatcher.read_position());
-            let touched = sub.acks.last_touched().map(|last| topic.log.next(last));
-            let from = topic.log.clamp(read.into_iter().chain(touched).fold(sub.floor(topic), Position::max));
-            let entries = topic.log.entries_between(from, topic.log.end());
-            let end = bounds::known(topic).end;
-            let count = move |first: u64| end.saturating_sub(first + entries);
-            bounds::index_of(topic, from, Reply::new(move |first| reply.send(first.map(count))));
+    /// Counts the messages of a subscription by their state. `ready` includes delayed entries.
+    pub async fn count(&self, name: SubscriptionName) -> Result<Stats, TopicError> {
+        let counts = self.ask(move |subs, topic, reply| match subs.by_name.get_mut(&name) {
+            Some(sub) => work::count(sub, topic, reply),
+            None => reply.send(Err(not_found(&name))),
         });
-        count.await
+        counts.await
     }
 
     /// The index of the first stored message at or after a position.
@@ -198,82 +207,26 @@ fn new_cursor(subs: &Subscriptions, topic: &TopicState, start: Start) -> CursorI
     image
 }
 
-/// A consumer that keeps its entries until they are acknowledged, and redelivers messages itself. Dropping it closes it.
-pub struct LeaseConsumer {
-    topic: LeasedTopic,
-    name: SubscriptionName,
-    key: ConsumerKey,
-}
+/// The sink of a work queue's consumer. The queue takes the entries on the topic's task, and notices there when the
+/// consumer is closed.
+struct Bypassed;
 
-impl LeaseConsumer {
-    /// Allows the delivery of this many more messages.
-    pub fn flow(&self, permits: u32) {
-        self.topic.0.consumer_request(self.key, ConsumerRequest::Flow(permits));
+impl ConsumerSink for Bypassed {
+    fn deliver(&self, _: DeliveryInfo, _: &mut dyn Iterator<Item = DeliveredEntry<'_>>) {}
+
+    fn is_writable_or_wait(&self, _: usize, _: &dyn Fn() -> Wake) -> bool {
+        true
     }
 
-    /// Acknowledges messages. The reply comes once that would survive a move, or with `durably` a crash.
-    pub fn ack(&self, ids: Vec<AckedId>, durably: bool, reply: Reply<()>) {
-        let key = self.key;
-        self.topic.run(move |subs, topic| {
-            if subs.by_consumer.contains_key(&key) {
-                let (receipt, applied) = if durably { (Some(reply), None) } else { (None, Some(reply)) };
-                acks::acknowledge(
-                    subs,
-                    topic,
-                    key,
-                    Ack { cumulative: false, ids, properties: Vec::new(), receipt },
-                );
-                applied.into_iter().for_each(|reply| reply.send(Ok(())));
-            }
-        });
+    fn is_full(&self, _: bool) -> bool {
+        false
     }
 
-    /// Stores the redelivery counts of entries. They no longer count for the limits on unacknowledged messages, so
-    /// that those which wait for a retry do not stop the subscription.
-    pub fn record_failures(&self, mut counts: Vec<(Position, u32)>) {
-        let key = self.key;
-        self.topic.run(move |subs, topic| {
-            let Some(sub) = subs.of_consumer(key) else { return };
-            counts.retain(|(position, _)| !sub.acks.is_acked(*position));
-            for (position, _) in &counts {
-                sub.dispatcher.acked_partially(*position, 0);
-            }
-            sub.dispatcher.restore_redelivery_counts(&mut counts);
-            sub.redelivery_counts_changed(topic);
-        });
-    }
+    fn active_changed(&self, _: bool) {}
 
-    /// Reads an entry as the subscription delivers it, unless it is acknowledged. For a partly acknowledged batch, it
-    /// also returns one bit for each unacknowledged message.
-    pub async fn read(&self, position: Position) -> Result<Option<(Header, Bytes, Vec<u64>)>, TopicError> {
-        let name = self.name.clone();
-        let read = self.topic.ask(move |subs, topic, reply| {
-            let done = subs.resume.reply(move |subs, topic, read: Result<Option<ReadEntry>, TopicError>| {
-                reply.send(read.map(|read| as_delivered(subs, topic, &name, read?)));
-            });
-            topic.read_entry(position, done);
-        });
-        read.await
-    }
-}
+    fn end_of_topic(&self) {}
 
-impl Drop for LeaseConsumer {
-    fn drop(&mut self) {
-        self.topic.0.consumer_request(self.key, ConsumerRequest::Close(None));
-    }
-}
+    fn closed(&self, _: ConsumerClosed) {}
 
-fn as_delivered(
-    subs: &mut Subscriptions,
-    topic: &TopicState,
-    name: &SubscriptionName,
-    read: ReadEntry,
-) -> Option<(Header, Bytes, Vec<u64>)> {
-    let at = read.position;
-    let sub = subs.by_name.get_mut(name).filter(|sub| !sub.acks.is_acked(at) && topic.is_committed(at))?;
-    let old_floor = sub.acks.floor();
-    let filtered = filtering::apply(sub, topic, std::slice::from_ref(&read), read.after());
-    acks::after_change(sub, &mut subs.durable, topic, old_floor, topic.now());
-    let entry = filtered.map_or(Some(read), |(mut selected, _)| selected.pop())?.entry;
-    Some((entry.header, entry.payload, sub.acks.remaining(at).unwrap_or_default().to_vec()))
+    fn moved(&self, _: &NewOwner) {}
 }

@@ -22,7 +22,7 @@
 //! | `unclaimed` | the placeholder that keeps messages for the first subscription |
 //! | `seek` | moving a subscription |
 //! | `leased` | operations for protocols that lease single messages |
-//! | `queue_report` | the consumers and deliveries of a work queue, for stats |
+//! | `work`, `queue_cursor` | the work-queue engine on a subscription; a subscription that a protocol reads itself |
 //! | `browse` | reading and acknowledging without a consumer |
 //! | `admin`, `delayed_admin`, `queries` | administrative changes; delayed messages; stats and the last message id |
 
@@ -44,7 +44,6 @@ pub(super) mod listing;
 mod persist;
 mod queries;
 pub(super) mod queue_cursor;
-pub(super) mod queue_report;
 mod read_backoff;
 mod redelivery_counts;
 pub(super) mod replication;
@@ -58,6 +57,7 @@ mod tracked_map;
 pub(super) mod transactional;
 pub(super) mod unacked_runs;
 pub(super) mod unclaimed;
+pub(super) mod work;
 
 pub(super) use acks::expire_all;
 pub(super) use attach::{create_initial, subscribe};

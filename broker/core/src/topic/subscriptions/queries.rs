@@ -161,7 +161,7 @@ pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> Subs
         backlog: sub.acks.backlog(log),
         backlog_messages: super::unacked_runs::estimate(sub, topic),
         needs_compacted: super::browse::is_only_compacted(topic, sub.acks.floor()),
-        connected: sub.consumers.len() as u64,
+        connected: sub.consumers.len() as u64 + sub.work.as_ref().map_or(0, |it| it.further_clients()),
         floor,
         mark_delete: mark_delete(sub, topic),
         holes: sub.acks.individually_deleted(HOLES_SHOWN),

@@ -1,10 +1,10 @@
-//! A durable subscription that a work queue reads and acknowledges itself, without the topic's dispatcher.
+//! A durable subscription that a protocol reads and acknowledges itself, without the topic's dispatcher.
 
 use super::acks;
 use super::admin::{BACKLOG_READ, committed_run, not_found};
-use super::queue_report::QueueReporter;
 use super::subscription::Subscription;
 use super::table::Subscriptions;
+use super::work::{WorkProtocol, WorkQueue};
 use crate::error::TopicError;
 use crate::reply::Reply;
 use crate::topic::context::TopicContext;
@@ -16,9 +16,10 @@ use bytes::Bytes;
 use geminga_bookie_client::entry::Kind;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_catalog::reserved::PROTOCOL_SUBSCRIPTIONS;
+use geminga_broker_dispatch::work::Queue;
 use geminga_broker_storage::cursor::{DurableFloor, LOST_CURSORS};
 use geminga_broker_storage::managed_ledger::history::Wanted;
-use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit};
+use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit, ReadOutcome};
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 use std::ops::Range;
@@ -39,8 +40,6 @@ pub struct QueueEntry {
     pub indexes: Range<u64>,
     /// Its payload in the requested format.
     pub payload: Bytes,
-    /// For a partly acknowledged batch, one bit for each unacknowledged message; otherwise empty.
-    pub ack_set: Vec<u64>,
 }
 
 /// The state of a [`QueueCursor`].
@@ -48,8 +47,6 @@ pub struct QueueEntry {
 pub struct CursorStatus {
     /// All entries below are acknowledged.
     pub floor: Position,
-    /// No entry above is aborted or acknowledged, even in part.
-    pub last_touched: Option<Position>,
     /// Whether the topic has other subscriptions, or entries under a retention.
     pub is_shared: bool,
 }
@@ -97,10 +94,13 @@ impl QueueCursor {
         });
     }
 
-    /// Lets the subscription's stats show the queue's consumers and deliveries.
-    #[must_use]
-    pub fn reporter(&self) -> QueueReporter {
-        QueueReporter::new(&self.handle, self.name.clone())
+    /// Runs a work queue on the subscription.
+    pub async fn work<P: WorkProtocol>(
+        &self,
+        protocol: P,
+        queue: Queue<P::Sink>,
+    ) -> Result<WorkQueue<P>, TopicError> {
+        WorkQueue::open(&self.handle, (self.name.clone(), None), protocol, queue).await
     }
 
     /// The current state.
@@ -109,13 +109,8 @@ impl QueueCursor {
         self.handle.resume(Message::Subscriptions).run(move |subs, topic| {
             let is_retained = topic.policies.keeps_entries() && topic.log.first_position() < topic.log.end();
             let is_shared = is_retained || subs.by_name.values().nth(1).is_some();
-            let last_aborted = topic.transactions.as_ref().and_then(|buffer| buffer.aborted().last());
             let acks = subs.get(&name).map(|sub| &sub.acks).ok_or_else(|| not_found(&name));
-            reply.send(acks.map(|it| CursorStatus {
-                floor: it.floor(),
-                last_touched: it.last_touched().max(last_aborted),
-                is_shared,
-            }));
+            reply.send(acks.map(|it| CursorStatus { floor: it.floor(), is_shared }));
         });
         status.await
     }
@@ -124,7 +119,10 @@ impl QueueCursor {
     pub async fn read(&self, from: Position, kind: Kind) -> Result<Vec<QueueEntry>, TopicError> {
         let entries = loop {
             let (reply, read) = Reply::channel();
-            self.run(reply, move |sub, durable, topic, reply| start_read(sub, durable, topic, from, reply));
+            self.run(reply, move |sub, durable, topic, reply| match next_read(sub, durable, topic, from) {
+                Some(outcome) => topic.after_read(outcome, move |read| reply.send(Ok(read.map(Some)))),
+                None => reply.send(Ok(Ok(None))),
+            });
             match read.await? {
                 Err(ReadError::Lost(first, last)) => {
                     self.run(Reply::<()>::new(drop), move |sub, durable, topic, _| {
@@ -132,24 +130,18 @@ impl QueueCursor {
                     });
                 }
                 Err(error) => return Err(TopicError::read(&error)),
-                Ok(Some(entries)) => break entries,
-                Ok(None) => {}
+                Ok(Some(entries)) if entries.is_empty() => {}
+                Ok(entries) => break entries.unwrap_or_default(),
             }
         };
         let converted = conversion::convert(&self.context, entries, Origin::Log, kind).await;
-        let (entries, (reply, described)) =
-            (converted.map_err(|error| TopicError::read(&error))?, Reply::channel());
-        self.run(reply, |sub, _, _, reply| {
-            let describe = |read: ReadEntry| QueueEntry {
-                position: read.position,
-                after: read.after(),
-                indexes: read.indexes(),
-                ack_set: sub.acks.remaining(read.position).unwrap_or_default().to_vec(),
-                payload: read.entry.payload,
-            };
-            reply.send(Ok(entries.into_iter().map(describe).collect()));
-        });
-        described.await
+        let describe = |read: ReadEntry| QueueEntry {
+            position: read.position,
+            after: read.after(),
+            indexes: read.indexes(),
+            payload: read.entry.payload,
+        };
+        Ok(converted.map_err(|error| TopicError::read(&error))?.into_iter().map(describe).collect())
     }
 
     /// Acknowledges messages. With a receipt they are stored at once, otherwise within `cursor_write_ms`.
@@ -160,16 +152,6 @@ impl QueueCursor {
             sub.writes.receipts.extend(receipt);
             acks::after_change(sub, durable, topic, old_floor, topic.now());
         });
-    }
-
-    /// Acknowledges all committed entries, and completes when that is durable.
-    pub async fn skip_all(&self) -> Result<(), TopicError> {
-        let ((reply, skipped), name) = (Reply::channel(), self.name.clone());
-        let skip = move |subs: &mut _, topic: &mut TopicState| {
-            super::admin::skip_to(subs, topic, &name, topic.stable_end(), reply)
-        };
-        self.handle.resume(Message::Subscriptions).run(skip);
-        skipped.await
     }
 
     /// Deletes the subscription; with `and_topic` also the topic, unless it is shared or has other clients.
@@ -190,14 +172,14 @@ impl QueueCursor {
     }
 }
 
-/// Answers `None` if it has read only the ledger list, and must be repeated.
-fn start_read(
+/// Starts a read of the next committed, unacknowledged entries, if there are any. A read without entries has only
+/// loaded the ledger list, and must be repeated.
+pub(super) fn next_read(
     sub: &mut Subscription,
     durable: &mut DurableFloor,
     topic: &mut TopicState,
     from: Position,
-    reply: Reply<Result<Option<Vec<ReadEntry>>, ReadError>>,
-) {
+) -> Option<ReadOutcome> {
     let (old_floor, from) = (sub.acks.floor(), from.max(sub.acks.floor()));
     let run = committed_run(sub, topic, from, BACKLOG_READ.entries as u64);
     let skipped_to = run.as_ref().map_or(topic.stable_end(), |run| run.first);
@@ -206,17 +188,15 @@ fn start_read(
         sub.acks.ack_range(from, skipped_to, &topic.log);
         acks::after_change(sub, durable, topic, old_floor, topic.now());
     }
-    let Some(run) = run else { return reply.send(Ok(Ok(Some(Vec::new())))) };
+    let run = run?;
     if !topic.log.is_listed(run.first)
         && let Some(ledgers) = topic.log.ledgers()
     {
-        let outcome = ledgers.list(Wanted::Ledger(run.first.ledger));
-        return topic.after_read(outcome, move |read| reply.send(Ok(read.map(|_| None))));
+        return Some(ledgers.list(Wanted::Ledger(run.first.ledger)));
     }
-    let outcome = topic.log.read(
+    Some(topic.log.read(
         run.first,
         ReadLimit { entries: run.entries as usize, ..BACKLOG_READ },
         ReadClass::Tail,
-    );
-    topic.after_read(outcome, move |read| reply.send(Ok(read.map(Some))));
+    ))
 }

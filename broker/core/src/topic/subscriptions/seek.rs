@@ -84,6 +84,8 @@ fn reset(subs: &mut Subscriptions, topic: &mut TopicState, seek: Seek, position:
     };
     sub.acks.reset(position, (!ack_set.is_empty()).then_some((ack_set, 0)), &topic.positions(true));
     sub.acks_changed(topic.mono());
+    sub.work = None;
+    sub.journal.reset();
     sub.dispatcher.reset(sub.acks.floor());
     (sub.reading, sub.delays, sub.saved_counts) = (None, DelayReader::default(), Vec::new());
     // Unwritten acknowledgements are obsolete, and writes in progress precede the reset in the cursor log.

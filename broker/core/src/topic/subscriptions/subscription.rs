@@ -9,6 +9,7 @@ use super::filtering::Filtering;
 use super::read_backoff::ReadBackoff;
 use super::throttle::Throttle;
 use super::tracked_map::Tracking;
+use super::work::{Hosted, Journal};
 use crate::error::TopicError;
 use crate::meter::Meter;
 use crate::reply::Reply;
@@ -189,7 +190,8 @@ pub(in crate::topic) struct Subscription {
     pub(super) is_consumed_here: bool,
     pub(super) filtering: Option<Box<Filtering>>,
     /// Set if a work queue delivers the messages.
-    pub(super) queue: Option<super::queue_report::SharedReport>,
+    pub(super) work: Option<Box<dyn Hosted>>,
+    pub(super) journal: Journal,
     /// Redelivery counts that wait for a Shared or Key_Shared dispatcher.
     pub(super) saved_counts: Vec<(Position, u32)>,
     pub(super) throttle: Throttle,
@@ -242,7 +244,8 @@ impl Subscription {
             aborted_batches: BTreeMap::new(),
             is_consumed_here: false,
             filtering: None,
-            queue: None,
+            work: None,
+            journal: Journal::default(),
             saved_counts: Vec::new(),
             throttle,
             fenced: false,
@@ -410,11 +413,11 @@ impl Subscription {
     }
 
     /// Counts messages that a consumer has acknowledged.
-    pub(super) fn count_acks(&mut self, key: ConsumerKey, messages: u64, now: Now) {
+    pub(super) fn count_acks(&mut self, key: Option<ConsumerKey>, messages: u64, now: Now) {
         self.counters.last_acked_ms = now.wall_ms;
         self.is_consumed_here = true;
         self.traffic.add([0, 0, 0, messages, 0], now.mono);
-        if let Some(consumer) = self.consumers.get_mut(&key) {
+        if let Some(consumer) = key.and_then(|key| self.consumers.get_mut(&key)) {
             consumer.last_acked_ms = now.wall_ms;
             consumer.traffic.add([0, 0, 0, messages, 0], now.mono);
         }

@@ -6,6 +6,7 @@ use super::replication::{self, Replication};
 use super::subscribe_rate::SubscribeCounts;
 use super::subscription::Subscription;
 use super::tracked_map::TrackedMap;
+use super::work::Journal;
 use crate::reply::Reply;
 use crate::topic::context::Now;
 use crate::topic::continuation::Resume;
@@ -77,8 +78,9 @@ impl Subscriptions {
         };
         for (name, cursor, image) in stored {
             let counts = attachments.get(&AttachmentKey::RedeliveryCounts(cursor));
-            subs.insert_durable(topic, name, cursor, image).saved_counts =
-                counts.map(|counts| redelivery_counts::decode(counts)).unwrap_or_default();
+            let sub = subs.insert_durable(topic, name, cursor, image);
+            sub.journal = Journal::load(cursor, attachments);
+            sub.saved_counts = counts.map(|counts| redelivery_counts::decode(counts)).unwrap_or_default();
         }
         subs
     }
@@ -146,7 +148,11 @@ impl Subscriptions {
 
     /// Whether a cursor write is in progress.
     pub(in crate::topic) fn is_writing(&self) -> bool {
-        self.iter().any(|sub| !sub.writes.in_flight.is_empty())
+        self.iter().any(|sub| !sub.writes.in_flight.is_empty() || sub.journal.writes > 0)
+    }
+
+    pub(in crate::topic) fn floor_of(&self, name: &str) -> Option<Position> {
+        self.by_name.get(name).map(|sub| sub.acks.floor())
     }
 
     /// The lowest floor of a durable subscription, as it is in memory.
@@ -218,14 +224,16 @@ impl Subscriptions {
     pub(in crate::topic) fn end_turn(&mut self, topic: &TopicState, now: Now) {
         let write_interval = topic.policies.cursor_write_interval;
         self.by_name.end_turn(|sub| {
-            let has_consumers = !sub.consumers.is_empty();
+            let work = sub.work.as_ref().filter(|_| !topic.closing);
+            let has_consumers = !sub.consumers.is_empty() || work.is_some();
             let due = [sub.dispatcher.next_wakeup_ms(), sub.delays.wake_ms].into_iter().flatten().min();
-            let dispatch = due.filter(|_| has_consumers);
+            let dispatch = due.filter(|_| !sub.consumers.is_empty());
             [
                 sub.writes.dirty_since.map(|since| since + write_interval),
                 dispatch.map(|at_ms| now.mono + Duration::from_millis(at_ms.saturating_sub(now.wall_ms))),
                 sub.read_backoff.retry_at().filter(|_| has_consumers),
                 sub.throttle.delay().map(|(_, until)| until).filter(|_| has_consumers && !topic.closing),
+                work.and_then(|work| work.deadline()),
                 sub.reading.as_ref().and_then(|reading| reading.grants_until),
             ]
             .into_iter()

@@ -48,7 +48,7 @@ pub(super) fn acknowledge(
         .map_err(TransactionError::Conflict)
         .and_then(|()| claim(sub, topic, within, ack.cumulative, ack.ids));
     if result.is_ok() {
-        sub.count_acks(key, count, topic.now());
+        sub.count_acks(Some(key), count, topic.now());
     }
     let Some(receipt) = ack.receipt else { return };
     match (result, &mut topic.transactions) {

@@ -1,5 +1,6 @@
 //! Tracks published messages until all their copies are stored, and confirms them in order.
 
+use crate::error::{Exception, ReplyCode};
 use crate::metrics::Metrics;
 use crate::wire::Output;
 use amq_protocol::protocol::basic::{AMQPMethod, Ack, Nack};
@@ -17,6 +18,8 @@ pub(super) struct Confirms {
     pending: VecDeque<Option<Receipt>>,
     /// Whether a copy of the first pending message was refused.
     is_refused: bool,
+    /// Why a message was refused for which the client gets no `basic.nack`.
+    unreported: Option<QueueError>,
     /// Runs of completed messages: whether they were stored, and their number.
     completed: Vec<(bool, u64)>,
     /// The tag of the last confirmed message; `None` unless the channel is in confirm mode.
@@ -43,6 +46,12 @@ impl Confirms {
                 // A queue that was deleted since then needs no copy.
                 let result = std::task::ready!(receipt.poll_unpin(task));
                 self.is_refused |= !matches!(result, Ok(()) | Err(QueueError::Deleted));
+                // Dropping at a length limit is the behaviour that the queue was declared with.
+                if let (Err(error @ (QueueError::Refused(_) | QueueError::Unavailable)), None) =
+                    (result, self.last_tag)
+                {
+                    self.unreported = Some(error);
+                }
             } else {
                 let is_stored = !std::mem::take(&mut self.is_refused);
                 match self.completed.last_mut() {
@@ -56,6 +65,13 @@ impl Confirms {
             self.pending.pop_front();
         }
         Poll::Ready(())
+    }
+
+    /// Fails the connection after a refusal, because a publisher without confirms has no other way to learn of it.
+    pub(super) fn check(&mut self) -> Result<(), Exception> {
+        self.unreported.take().map_or(Ok(()), |error| {
+            Err(ReplyCode::ResourceError.with(format!("a message was not stored: {error}")))
+        })
     }
 
     /// Confirms the completed messages if the client has asked for that. Returns whether all of them were stored.

@@ -10,9 +10,6 @@ use geminga_broker_auth::TopicOperation;
 use geminga_broker_queue::ConsumerOptions;
 use std::sync::Arc;
 
-/// The messages that may be on their way to a consumer without a prefetch limit.
-const WINDOW: u16 = 1024;
-
 fn priority(consume: &Consume) -> Result<i64, Exception> {
     let arguments = arguments(&consume.arguments)?;
     if arguments
@@ -62,19 +59,14 @@ pub(super) async fn consume(
         REPLY_TO => declare_reply_queue(cx, deliveries, no_ack).await?,
         _ => cx.queue(queue, TopicOperation::Consume).await?,
     };
-    let has_prefetch = !no_ack && deliveries.consumer_prefetch > 0;
-    let credit = match deliveries.channel_prefetch {
-        _ if has_prefetch => deliveries.consumer_prefetch,
-        limit @ 1.. if !no_ack => limit,
-        _ => WINDOW,
-    };
+    let (prefetch, credit) = deliveries.new_prefetch(no_ack);
     let key = consumer_key(deliveries.channel, cx.core.next_id());
-    let options = ConsumerOptions { exclusive: consume.exclusive, priority, credit: credit.into() };
+    let options = ConsumerOptions { exclusive: consume.exclusive, priority, credit };
     let consumer = cx.writer.call(cx.handle(&entry).consume(options, &cx.inbox, key)).await?;
     let queue = entry.declared.name.clone();
     deliveries
         .consumers
-        .insert(key, Subscriber { tag: tag.clone(), queue, consumer, no_ack, has_prefetch, _counted });
+        .insert(key, Subscriber { tag: tag.clone(), queue, consumer, no_ack, prefetch, _counted });
     Ok(tag)
 }
 

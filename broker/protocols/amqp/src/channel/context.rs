@@ -21,6 +21,16 @@ const BUFFERED_BYTES_MAX: usize = 64 << 20;
 const CONSUMERS_MAX: u64 = 4096;
 const ARGUMENTS_BYTES_MAX: usize = 8 << 10;
 
+/// The behaviour that depends on the client's library.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Quirks {
+    /// Whether the client understands `basic.cancel` from the server.
+    pub(crate) announces_cancel: bool,
+    /// Whether `basic.qos` without `global` also applies to running consumers. Celery expects that of every server that
+    /// is not named RabbitMQ.
+    pub(crate) changes_running_consumers: bool,
+}
+
 pub(crate) struct Context<'a> {
     pub(crate) core: &'a Arc<Core>,
     pub(crate) metrics: &'a Metrics,
@@ -29,8 +39,7 @@ pub(crate) struct Context<'a> {
     pub(crate) access: Access,
     /// Receives the deliveries of all consumers.
     pub(crate) inbox: Inbox,
-    /// Whether the client understands `basic.cancel` from the server.
-    pub(crate) announces_cancel: bool,
+    pub(crate) quirks: Quirks,
     pub(super) owner: Owner,
     pub(super) buffered: Budget,
     pub(super) consumers: Budget,
@@ -65,7 +74,7 @@ impl<'a> Context<'a> {
             writer,
             access,
             inbox: Inbox::default(),
-            announces_cancel: false,
+            quirks: Quirks::default(),
             owner: Owner { process: vhost.process, connection: core.next_id() },
             buffered: Budget::new((BUFFERED_BYTES_MAX + message_max) as u64),
             consumers: Budget::new(CONSUMERS_MAX),

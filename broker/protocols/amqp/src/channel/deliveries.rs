@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// The most unacknowledged messages of a channel, even without a prefetch limit.
 pub(super) const UNACKED_MAX: usize = 1 << 17;
+/// The messages that may be on their way to a consumer without a prefetch limit.
+const WINDOW: usize = 1024;
 const DELIVERY_COUNT: &str = "x-delivery-count";
 
 /// The key of a consumer in the connection's inbox. `id` is unique within the connection.
@@ -28,9 +30,45 @@ pub(super) struct Subscriber {
     pub(super) queue: String,
     pub(super) consumer: Consumer,
     pub(super) no_ack: bool,
-    /// If so, an acknowledgement returns a message's credit. Otherwise sending it does.
-    pub(super) has_prefetch: bool,
+    pub(super) prefetch: Prefetch,
     pub(super) _counted: (Permit, Gauge),
+}
+
+/// The prefetch limit of a consumer, and its credit. A message that arrives beyond a limit returns to its queue.
+#[derive(Default)]
+pub(super) struct Prefetch {
+    /// 0 for none.
+    limit: usize,
+    unacked: usize,
+    /// The messages that the queue may still send, or that wait in the channel.
+    granted: usize,
+    /// A message was returned, so those that are on their way must follow it to keep the order.
+    is_returning: bool,
+    /// It has lost the channel's last free place to another consumer, so its next message waits in the channel.
+    was_passed_over: bool,
+}
+
+impl Prefetch {
+    fn room(&self) -> usize {
+        if self.limit == 0 { WINDOW } else { self.limit.saturating_sub(self.unacked) }
+    }
+
+    /// Returns the new credit.
+    fn grant(&mut self, share: usize) -> u32 {
+        self.is_returning &= self.granted > 0;
+        let more = if self.is_returning { 0 } else { self.room().min(share).saturating_sub(self.granted) };
+        self.granted += more;
+        more as u32
+    }
+}
+
+impl Subscriber {
+    fn credit(&mut self, share: usize, bytes: usize) {
+        let messages = self.prefetch.grant(if self.no_ack { WINDOW } else { share });
+        if messages > 0 || bytes > 0 {
+            self.consumer.credit(messages, bytes);
+        }
+    }
 }
 
 pub(super) struct Unacked {
@@ -45,12 +83,12 @@ pub(super) struct Deliveries {
     /// Dropped before the messages, so that these are not delivered to this channel again.
     pub(super) consumers: BTreeMap<u64, Subscriber>,
     pub(super) unacked: BTreeMap<u64, Unacked>,
-    /// Messages that wait for the channel's prefetch limit. Their consumers' credits bound them.
+    /// Messages that wait for the channel's prefetch limit, at most one of each consumer.
     held: VecDeque<(u64, Delivery)>,
     /// The prefetch limit of each new consumer, or 0.
-    pub(super) consumer_prefetch: u16,
+    consumer_prefetch: u16,
     /// The prefetch limit of all consumers together, or 0.
-    pub(super) channel_prefetch: u16,
+    channel_prefetch: u16,
     /// The unsettled messages of consumers.
     outstanding: usize,
     last_tag: u64,
@@ -63,15 +101,45 @@ impl Deliveries {
         Self { channel, ..Self::default() }
     }
 
+    fn room(&self) -> usize {
+        let limit = if self.channel_prefetch == 0 { UNACKED_MAX } else { self.channel_prefetch.into() };
+        limit.saturating_sub(self.outstanding)
+    }
+
+    /// The most credit of each of this many consumers. Under a common limit they get one message at a time.
+    fn share(&self, consumers: usize) -> usize {
+        self.room().min(if self.channel_prefetch > 0 && consumers > 1 { 1 } else { usize::MAX })
+    }
+
+    /// The state and the first credit of a new consumer.
+    pub(super) fn new_prefetch(&self, no_ack: bool) -> (Prefetch, u32) {
+        let (limit, share) = if no_ack {
+            (0, WINDOW)
+        } else {
+            (self.consumer_prefetch.into(), self.share(self.consumers.len() + 1))
+        };
+        let mut prefetch = Prefetch { limit, ..Prefetch::default() };
+        let credit = prefetch.grant(share);
+        (prefetch, credit)
+    }
+
+    /// Handles `basic.qos`.
+    pub(super) fn set_prefetch(&mut self, cx: &mut Context<'_>, count: u16, is_global: bool) {
+        *(if is_global { &mut self.channel_prefetch } else { &mut self.consumer_prefetch }) = count;
+        if !is_global && cx.quirks.changes_running_consumers {
+            self.consumers
+                .values_mut()
+                .filter(|it| !it.no_ack)
+                .for_each(|it| it.prefetch.limit = count.into());
+        }
+        self.resume_all(cx);
+    }
+
     pub(super) fn receive(&mut self, cx: &mut Context<'_>, key: u64, event: Event) {
         match event {
-            Event::Delivery(delivery) if self.consumers.get(&key).is_some_and(|it| !it.no_ack) => {
-                self.held.push_back((key, delivery));
-                self.send_held(cx);
-            }
             Event::Delivery(delivery) => self.deliver(cx, key, delivery),
             Event::Cancelled => {
-                if let Some(tag) = self.cancel(key).filter(|_| cx.announces_cancel) {
+                if let Some(tag) = self.cancel(key).filter(|_| cx.quirks.announces_cancel) {
                     cx.writer.out.basic(
                         self.channel,
                         AMQPMethod::Cancel(Cancel { consumer_tag: tag.into(), nowait: true }),
@@ -89,21 +157,38 @@ impl Deliveries {
         Some(tag)
     }
 
-    pub(super) fn send_held(&mut self, cx: &mut Context<'_>) {
-        let limit = if self.channel_prefetch == 0 { UNACKED_MAX } else { self.channel_prefetch.into() };
-        while self.outstanding < limit
+    fn resume_all(&mut self, cx: &mut Context<'_>) {
+        while self.room() > 0
             && let Some((key, delivery)) = self.held.pop_front()
         {
             self.deliver(cx, key, delivery);
         }
+        let share = self.share(self.consumers.len());
+        self.consumers.values_mut().for_each(|it| it.credit(share, 0));
     }
 
     fn deliver(&mut self, cx: &mut Context<'_>, key: u64, delivery: Delivery) {
-        let Some(subscriber) = self.consumers.get(&key) else { return };
-        let (consumer, redelivered) = (subscriber.tag.as_str(), delivery.redelivered);
-        self.write(cx, Envelope::Deliver { consumer, tag: self.last_tag + 1, redelivered }, &delivery);
-        subscriber.consumer.credit((!subscriber.has_prefetch).into(), delivery.payload.len());
-        self.record(delivery.token, Some(key), subscriber.no_ack);
+        let (has_room, bytes) = (self.room() > 0, delivery.payload.len());
+        let Some(&mut Subscriber { no_ack, ref mut prefetch, .. }) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let is_wanted = !prefetch.is_returning && prefetch.room() > 0;
+        if is_wanted && !has_room && prefetch.was_passed_over && prefetch.granted == 1 {
+            return self.held.push_back((key, delivery));
+        }
+        let is_sent = no_ack || (is_wanted && has_room);
+        prefetch.granted = prefetch.granted.saturating_sub(1);
+        (prefetch.is_returning, prefetch.was_passed_over) = (!is_sent, !is_sent);
+        if is_sent {
+            prefetch.unacked += usize::from(!no_ack);
+            let (consumer, redelivered) = (self.consumers[&key].tag.as_str(), delivery.redelivered);
+            self.write(cx, Envelope::Deliver { consumer, tag: self.last_tag + 1, redelivered }, &delivery);
+            self.record(delivery.token, Some(key), no_ack);
+        } else {
+            delivery.token.settle(Outcome::Unsent);
+        }
+        let share = self.share(self.consumers.len());
+        self.consumers.get_mut(&key).into_iter().for_each(|it| it.credit(share, bytes));
     }
 
     pub(super) fn answer_get(
@@ -163,12 +248,17 @@ impl Deliveries {
             it.consumer
         };
         let keys: Vec<_> = messages.into_iter().filter_map(settle).collect();
+        let was_limited = self.channel_prefetch > 0 || self.room() == 0;
         self.outstanding -= keys.len();
+        let share = if was_limited { 0 } else { self.room() };
         for run in keys.chunk_by(u64::eq) {
-            if let Some(subscriber) = self.consumers.get(&run[0]).filter(|it| it.has_prefetch) {
-                subscriber.consumer.credit(run.len() as u32, 0);
+            if let Some(subscriber) = self.consumers.get_mut(&run[0]) {
+                subscriber.prefetch.unacked -= run.len();
+                subscriber.credit(share, 0);
             }
         }
-        self.send_held(cx);
+        if was_limited {
+            self.resume_all(cx);
+        }
     }
 }

@@ -87,16 +87,18 @@ impl Channel {
         &mut self,
         cx: &mut Context<'_>,
         task: &mut std::task::Context<'_>,
-    ) -> Poll<()> {
+    ) -> Poll<Result<(), Exception>> {
         let poll = self.publisher.confirms.poll(task, cx.metrics);
         self.publisher.confirms.report(self.id, &mut cx.writer.out);
-        poll
+        self.publisher.confirms.check()?;
+        poll.map(Ok)
     }
 
     /// Waits for the published messages, so that a client that closes in order finds them on any broker.
     pub(crate) async fn close(mut self: Box<Self>, cx: &mut Context<'_>) -> Result<(), Exception> {
-        self.publisher.confirms.last_tag = None;
-        self.publisher.flush(cx).await.map(drop)
+        let had_confirms = self.publisher.confirms.last_tag.take().is_some();
+        self.publisher.flush(cx).await?;
+        if had_confirms { Ok(()) } else { self.publisher.confirms.check() }
     }
 
     /// Fails if the client may no longer read a queue that it consumes.
@@ -118,6 +120,7 @@ impl Channel {
                     return Err(Exception::precondition("cannot switch from tx to confirm mode"));
                 }
                 self.publisher.flush(cx).await?;
+                self.publisher.confirms.check()?;
                 self.publisher.confirms.last_tag.get_or_insert(0);
                 Ok((!select.nowait)
                     .then_some(AMQPClass::Confirm(confirm::AMQPMethod::SelectOk(confirm::SelectOk {}))))
@@ -145,14 +148,8 @@ impl Channel {
             (&mut self.deliveries, |requeue| if requeue { Outcome::Requeue } else { Outcome::Reject });
         match method {
             Method::Qos(it) => {
-                let limit = if it.global {
-                    &mut deliveries.channel_prefetch
-                } else {
-                    &mut deliveries.consumer_prefetch
-                };
-                *limit = it.prefetch_count;
                 cx.writer.out.basic(self.id, Method::QosOk(basic::QosOk {}));
-                deliveries.send_held(cx);
+                deliveries.set_prefetch(cx, it.prefetch_count, it.global);
             }
             Method::Consume(it) => {
                 let consumer_tag =

@@ -17,6 +17,6 @@ mod deliveries;
 mod methods;
 mod publisher;
 
-pub(crate) use context::Context;
+pub(crate) use context::{Context, Quirks};
 pub(crate) use deliveries::channel_of;
 pub(crate) use methods::Channel;

@@ -89,9 +89,19 @@ impl Channels {
     }
 
     /// Encodes the confirms and deliveries that are due, and registers the task for more.
-    pub(super) fn poll_queues(&mut self, cx: &mut Context<'_>, task: &mut std::task::Context<'_>) {
-        self.publishing
-            .retain(|id| self.open.get_mut(id).is_some_and(|it| it.poll_confirms(cx, task).is_pending()));
+    pub(super) fn poll_queues(
+        &mut self,
+        cx: &mut Context<'_>,
+        task: &mut std::task::Context<'_>,
+    ) -> Result<(), Exception> {
+        let mut refusal = Ok(());
+        self.publishing.retain(|id| {
+            let poll = self
+                .open
+                .get_mut(id)
+                .map(|it| it.poll_confirms(cx, task).map_err(|error| refusal = Err(error)));
+            poll.is_some_and(|it| it.is_pending())
+        });
         while cx.writer.out.bytes.len() < OUTPUT_FULL
             && let Poll::Ready((key, event)) = cx.inbox.poll(task)
         {
@@ -99,5 +109,6 @@ impl Channels {
                 channel.receive(cx, key, event);
             }
         }
+        refusal
     }
 }

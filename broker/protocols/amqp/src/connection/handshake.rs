@@ -2,6 +2,7 @@
 
 use super::login::Login;
 use super::reader::Reader;
+use crate::channel::Quirks;
 use crate::error::{Exception, ReplyCode};
 use crate::wire::{FRAME_MAX, FRAME_MIN, PROTOCOL_HEADER};
 use crate::writer::Writer;
@@ -33,8 +34,15 @@ pub(super) struct Negotiated {
     pub(super) virtual_host: String,
     pub(super) channel_max: u16,
     pub(super) heartbeat: Option<Duration>,
-    /// Whether the client understands `basic.cancel` from the server.
-    pub(super) announces_cancel: bool,
+    pub(super) quirks: Quirks,
+}
+
+fn quirks(properties: &FieldTable) -> Quirks {
+    let product = properties.inner().get("product").and_then(|it| it.as_long_string());
+    Quirks {
+        announces_cancel: has_capability(properties, "consumer_cancel_notify"),
+        changes_running_consumers: product.is_some_and(|it| it.as_bytes() == b"py-amqp"),
+    }
 }
 
 fn start(core: &Core, has_certificate: bool) -> Start {
@@ -93,8 +101,7 @@ pub(super) async fn negotiate(
         return expected("start-ok");
     };
     writer.announces_blocking = has_capability(&hello.client_properties, "connection.blocked");
-    let announces_cancel =
-        has_capability(&std::mem::take(&mut hello.client_properties), "consumer_cancel_notify");
+    let quirks = quirks(&std::mem::take(&mut hello.client_properties));
     let login =
         Login::new(core, hello.mechanism.as_str(), hello.response.as_bytes(), certificate, address).await?;
 
@@ -109,11 +116,5 @@ pub(super) async fn negotiate(
         writer.start_heartbeats(timeout);
     }
     let Some(AMQPMethod::Open(open)) = reader.next_method().await? else { return expected("open") };
-    Ok(Some(Negotiated {
-        login,
-        virtual_host: open.virtual_host.into(),
-        channel_max,
-        heartbeat,
-        announces_cancel,
-    }))
+    Ok(Some(Negotiated { login, virtual_host: open.virtual_host.into(), channel_max, heartbeat, quirks }))
 }

@@ -77,7 +77,7 @@ pub(crate) async fn serve(
         writer.out.connection(AMQPMethod::OpenOk(OpenOk {}));
         let vhost = vhosts.open(&namespace);
         let mut cx = Context::new(vhosts, &vhost, &mut writer, access);
-        cx.announces_cancel = terms.announces_cancel;
+        cx.quirks = terms.quirks;
         let mut connection = Connection {
             channels: Channels::new(terms.channel_max),
             cx,
@@ -161,7 +161,7 @@ impl Connection<'_> {
             }
             let may_read = self.cx.writer.out.bytes.len() < output_max;
             let write = poll_fn(|task| {
-                self.channels.poll_queues(&mut self.cx, task);
+                self.channels.poll_queues(&mut self.cx, task)?;
                 pin!(self.cx.writer.step()).poll(task)
             });
             tokio::select! {

@@ -8,6 +8,8 @@ use std::ops::RangeInclusive;
 /// Ten years.
 const DURATION_MAX_MS: u64 = 315_360_000_000;
 const QUORUM_DELIVERY_LIMIT: i64 = 20;
+/// A quorum queue has two priorities, and the higher one starts here.
+const QUORUM_HIGH_PRIORITY: u8 = 5;
 
 /// These must be equal when a queue is declared again.
 const COMPARED: [&str; 11] = [
@@ -42,6 +44,8 @@ pub(crate) struct QueueArguments<'a> {
     pub(crate) dead_letter_exchange: Option<&'a str>,
     pub(crate) dead_letter_routing_key: Option<&'a str>,
     pub(crate) is_quorum: bool,
+    /// Whether dead letters wait for a route, and for room in their targets.
+    pub(crate) keeps_dead_letters: bool,
 }
 
 fn get<'a, T>(
@@ -69,9 +73,10 @@ impl<'a> QueueArguments<'a> {
             get(table, name, &all.join(" or "), |it| it.text().filter(|it| all.contains(it)))
         };
         let short = |name| get(table, name, "a short string", |it| it.text().filter(|it| it.len() <= 255));
-        // Backlogs are never kept in memory and dead letters are never dropped, which satisfies each of these values.
+        // Backlogs are never kept in memory, which satisfies both values.
         choice("x-queue-mode", &["default", "lazy"])?;
-        choice("x-dead-letter-strategy", &["at-most-once", "at-least-once"])?;
+        let keeps_dead_letters =
+            choice("x-dead-letter-strategy", &["at-most-once", "at-least-once"])? == Some("at-least-once");
         let (dead_letter_exchange, dead_letter_routing_key) =
             (short("x-dead-letter-exchange")?, short("x-dead-letter-routing-key")?);
         if dead_letter_exchange.is_none() && dead_letter_routing_key.is_some() {
@@ -95,8 +100,9 @@ impl<'a> QueueArguments<'a> {
                 .and_then(|it| it.try_into().ok()),
             single_active: get(table, "x-single-active-consumer", "a boolean", Value::boolean)? == Some(true),
             dead_letters: dead_letter_exchange.is_some(),
+            high_priority: is_quorum.then_some(QUORUM_HIGH_PRIORITY),
         };
-        Ok(Self { settings, dead_letter_exchange, dead_letter_routing_key, is_quorum })
+        Ok(Self { settings, dead_letter_exchange, dead_letter_routing_key, is_quorum, keeps_dead_letters })
     }
 }
 

@@ -117,7 +117,8 @@ impl Vhost {
         self.topology.request(Request::CloseConnection(owner)).await
     }
 
-    /// Completes when each message is durable in its target queues, unless their length limits reject it.
+    /// Completes when each message is durable in its target queues. Unless the source keeps its dead letters, one
+    /// is dropped if it has no route or a length limit rejects it.
     pub(super) async fn dead_letter(
         &self,
         queue: &str,
@@ -127,7 +128,7 @@ impl Vhost {
         let Some(source) = self.find(queue).await? else { return Ok(()) };
         let arguments = QueueArguments::parse(source.declared.arguments.table())?;
         let Some(exchange) = arguments.dead_letter_exchange else { return Ok(()) };
-        let (mut copies, mut targets) = (Vec::new(), Vec::new());
+        let mut letters = Vec::new();
         for (payload, reason) in messages {
             let death = Death {
                 queue,
@@ -139,6 +140,26 @@ impl Vhost {
             let payload = death.apply(
                 &Message::decode(&payload).ok_or_else(|| ReplyCode::InternalError.with("corrupt message"))?,
             );
+            letters.push((payload, Vec::new()));
+        }
+        let mut is_logged = false;
+        while let Some(reason) = self.store_dead_letters(&mut letters, arguments.keeps_dead_letters).await? {
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::warn!(namespace = %self.namespace, from = ?queue, reason, "a dead letter was refused; retrying");
+            }
+            tokio::time::sleep(DEAD_LETTER_RETRY_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Each letter has the ids of the queues that have taken it. Leaves those to repeat, and returns why.
+    async fn store_dead_letters(
+        &self,
+        letters: &mut Vec<(Bytes, Vec<u64>)>,
+        must_arrive: bool,
+    ) -> Result<Option<String>, Exception> {
+        let (mut sent, mut targets, mut reason) = (Vec::new(), Vec::new(), None);
+        for (payload, taken) in letters.drain(..) {
             let message = Message::decode(&payload).unwrap_or_default();
             let (mut headers, mut with_bcc) = (message.parsed_properties().headers(), Vec::new());
             if let Some(bytes) = message.bcc {
@@ -147,27 +168,37 @@ impl Vhost {
                 headers = Table(&with_bcc);
             }
             let routed = self.topology.read(|topology| {
-                route(topology, exchange, message.routing_key, headers, &mut targets);
+                route(topology, message.exchange, message.routing_key, headers, &mut targets);
                 Ok(())
             });
             routed.await?;
-            targets.retain(|target| cycle_queues(headers).all(|name| name != target.declared.name));
+            let failure =
+                (must_arrive && targets.is_empty() && taken.is_empty()).then(|| "it has no route".to_owned());
+            targets.retain(|it| {
+                !taken.contains(&it.declared.id) && cycle_queues(headers).all(|name| name != it.declared.name)
+            });
+            let mut copies = Vec::new();
             for target in targets.drain(..) {
-                copies.push((self.handle(&target).publish(payload.clone()).await, target, payload.clone()));
+                copies.push((self.handle(&target).publish(payload.clone()).await, target));
             }
+            sent.push((payload, taken, copies, failure));
         }
-        for (mut receipt, target, payload) in copies {
-            let mut is_logged = false;
-            while let Err(error @ (QueueError::Refused(_) | QueueError::Unavailable)) = receipt.await {
-                if !std::mem::replace(&mut is_logged, true) {
-                    let (namespace, to) = (&self.namespace, &target.declared.name);
-                    tracing::warn!(%namespace, from = ?queue, ?to, %error, "a dead letter was refused; retrying");
+        for (payload, mut taken, copies, mut failure) in sent {
+            for (receipt, target) in copies {
+                match receipt.await {
+                    Err(error)
+                        if must_arrive
+                            || matches!(error, QueueError::Refused(_) | QueueError::Unavailable) =>
+                    {
+                        failure = Some(format!("queue {:?}: {error}", target.declared.name));
+                    }
+                    _ => taken.push(target.declared.id),
                 }
-                tokio::time::sleep(DEAD_LETTER_RETRY_INTERVAL).await;
-                receipt = self.handle(&target).publish(payload.clone()).await;
             }
+            letters.extend(failure.is_some().then_some((payload, taken)));
+            reason = reason.or(failure);
         }
-        Ok(())
+        Ok(reason)
     }
 
     /// Whether this broker runs a queue that cannot be loaded again.

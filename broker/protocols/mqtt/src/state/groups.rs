@@ -1,7 +1,7 @@
 //! Shared subscriptions. A group has one backlog, in the shard of its name; its members' sessions are in any shard.
 //!
-//! A connected member is a consumer. Messages go round-robin to the consumers that have room, and return to the
-//! backlog if their consumer leaves without acknowledging them. The group ends with its last member.
+//! A connected member is a consumer of the group's work queue. The backlog is that queue's log, because a group's
+//! messages are spread over all partitions and may be parked. The group ends with its last member.
 
 use super::backlog::{Backlog, Fetched, Loaded, Position, Wanted};
 use super::rows::{self, Changes, GroupRow, Member, index_of};
@@ -12,24 +12,36 @@ use crate::names::matches;
 use crate::packet::encode::Envelope;
 use crate::packet::split_shared;
 use crate::reason::Reason;
+use geminga_broker_dispatch::work::{self, Claim, ConsumerId, Demand, Need, Outcome, Queue, Receipt, Sink};
 use roaring::RoaringTreemap;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 const MEMBERS_MAX: usize = 1000;
 /// The most unacknowledged messages of a consumer.
-const WINDOW_MAX: usize = 32;
+const WINDOW_MAX: u16 = 32;
 /// A consumer with this many unacknowledged bytes gets no further message.
-const WINDOW_BYTES: usize = 1 << 20;
+const WINDOW_BYTES: i64 = 1 << 20;
+/// An index of the work queue has the partition in this many low bits.
+const PARTITION_BITS: u32 = 8;
 
 struct Consumer {
     member: Member,
     signal: Arc<Signal>,
-    window: usize,
-    /// The size and QoS of each assigned message.
-    unacked: BTreeMap<Position, (usize, u8)>,
-    unacked_bytes: usize,
     unsent: Vec<(u32, Arc<Stored>)>,
+}
+
+impl Sink for Consumer {
+    type Content = (u32, Arc<Stored>);
+
+    fn deliver(&mut self, _: Receipt, message: Self::Content) {
+        self.unsent.push(message);
+        self.signal.work.notify_one();
+    }
+}
+
+fn queue_index((partition, index): Position) -> u64 {
+    index << PARTITION_BITS | u64::from(partition)
 }
 
 #[derive(Default)]
@@ -37,8 +49,10 @@ pub(crate) struct Group {
     pub(super) name: String,
     from: Vec<u64>,
     members: BTreeSet<Member>,
-    consumers: Vec<Consumer>,
-    next_consumer: usize,
+    queue: Queue<Consumer>,
+    last_consumer: u64,
+    /// The position, size and QoS of each message in `queue`.
+    unacked: BTreeMap<u64, (Position, usize, u8)>,
     pub(super) backlog: Backlog,
     pub(super) is_dirty: bool,
     offline_ms: Option<u64>,
@@ -53,27 +67,30 @@ fn envelope_of(stored: &Stored) -> Envelope {
 }
 
 impl Group {
-    fn find(&self, signal: &Arc<Signal>) -> Option<usize> {
-        self.consumers.iter().position(|consumer| Arc::ptr_eq(&consumer.signal, signal))
+    fn find(&self, signal: &Arc<Signal>) -> Option<ConsumerId> {
+        self.queue.consumers.iter().find(|(_, it)| Arc::ptr_eq(&it.signal, signal)).map(|(id, _)| id)
+    }
+
+    fn first_consumer(&self) -> Option<(ConsumerId, &Consumer)> {
+        self.queue.consumers.iter().next()
     }
 
     fn dispatch(&mut self) {
         self.is_dirty = true;
-        let count = self.consumers.len();
-        let has_room = |it: &Consumer| it.unacked.len() < it.window && it.unacked_bytes < WINDOW_BYTES;
-        while let Some(at) = (0..count)
-            .map(|step| (self.next_consumer + step) % count)
-            .find(|at| has_room(&self.consumers[*at]))
-            && let Some(message) = self.backlog.pop()
+        while self.queue.consumers.has_demand()
+            && let Some(it) = self.backlog.pop()
         {
-            let (consumer, size) = (&mut self.consumers[at], message.stored.message.size());
-            consumer.unacked.insert(message.position(), (size, message.envelope.qos));
-            consumer.unacked_bytes += size;
-            consumer.unsent.push((message.partition, message.stored));
-            consumer.signal.work.notify_one();
-            self.next_consumer = at + 1;
+            let (index, bytes) = (queue_index(it.position()), it.stored.message.size());
+            self.unacked.insert(index, (it.position(), bytes, it.envelope.qos));
+            let (attributes, content) = (work::Attributes::default(), (it.partition, it.stored));
+            self.queue.insert(work::Message { index, attributes, key: None, bytes, content });
+            // MQTT has no deadlines, and reads of the log are subject to the dispatch rates.
+            let need = self.queue.advance(0, &mut |_| true);
+            debug_assert_eq!(need, Need::Nothing);
         }
-        if let Some(first) = self.consumers.first().filter(|_| self.backlog.needs_fetch()) {
+        // The row of the backlog stores the unacknowledged messages.
+        self.queue.changes.clear();
+        if let Some((_, first)) = self.first_consumer().filter(|_| self.backlog.needs_fetch()) {
             first.signal.work.notify_one();
         }
     }
@@ -83,11 +100,9 @@ impl Group {
         &mut self,
         signal: &Arc<Signal>,
     ) -> Option<(Vec<(u32, Arc<Stored>)>, Option<Vec<Wanted>>)> {
-        let at = self.find(signal)?;
-        Some((
-            std::mem::take(&mut self.consumers[at].unsent),
-            if at == 0 { self.backlog.wanted() } else { None },
-        ))
+        let id = self.find(signal)?;
+        let wanted = if self.first_consumer()?.0 == id { self.backlog.wanted() } else { None };
+        Some((std::mem::take(&mut self.queue.consumers.get_mut(id)?.unsent), wanted))
     }
 
     pub(crate) fn fill(&mut self, signal: &Arc<Signal>, fetched: Vec<Fetched>) {
@@ -108,7 +123,7 @@ impl Group {
 
     /// Since when it has had no consumer. The time starts with the first call that finds none.
     pub(super) fn offline_since(&mut self, now_ms: u64, changes: &mut Changes) -> Option<u64> {
-        if self.consumers.is_empty() && self.offline_ms.is_none() {
+        if self.first_consumer().is_none() && self.offline_ms.is_none() {
             self.offline_ms = Some(now_ms);
             self.save(changes);
         }
@@ -116,22 +131,29 @@ impl Group {
     }
 
     pub(crate) fn acknowledge(&mut self, signal: &Arc<Signal>, positions: &[Position]) {
-        let Some(consumer) = self.find(signal).map(|at| &mut self.consumers[at]) else { return };
-        for position in positions {
-            consumer.unacked_bytes -= consumer.unacked.remove(position).map_or(0, |(size, _)| size);
+        let Some(id) = self.find(signal) else { return };
+        for index in positions.iter().copied().map(queue_index) {
+            if self.queue.settle(index, Claim::Holder(id.0), Outcome::Ack)
+                && let Some((_, bytes, _)) = self.unacked.remove(&index)
+            {
+                self.queue.consumers.credit(id, 1, bytes as i64);
+            }
         }
         self.dispatch();
     }
 
     pub(crate) fn disconnect(&mut self, signal: &Arc<Signal>) {
-        let Some(consumer) = self.find(signal).map(|at| self.consumers.remove(at)) else { return };
-        consumer.signal.work.notify_one();
-        for (position, _) in consumer.unacked.into_iter().filter(|(_, (_, qos))| *qos > 0) {
+        let Some(id) = self.find(signal) else { return };
+        signal.work.notify_one();
+        self.queue.consumers.remove(|other| other == id);
+        for (index, _) in self.queue.held_by(id.0) {
+            self.queue.forget(index);
+            let Some((position, _, 1..)) = self.unacked.remove(&index) else { continue };
             // The loaded messages are newer, so they must wait for this one.
             self.backlog.unload();
             self.backlog.requeue(position);
         }
-        if self.consumers.is_empty() {
+        if self.first_consumer().is_none() {
             self.backlog.disconnect();
         }
         self.dispatch();
@@ -139,17 +161,17 @@ impl Group {
 
     /// Whether a new member depends on the absent ones: the group may have ended, or may have no room.
     pub(crate) fn needs_member_check(&self) -> bool {
-        self.consumers.is_empty() || self.members.len() >= MEMBERS_MAX
+        self.first_consumer().is_none() || self.members.len() >= MEMBERS_MAX
     }
 
     /// The members that are not connected. Their subscriptions may have ended.
     pub(crate) fn absent_members(&self) -> Vec<Member> {
-        let connected: BTreeSet<_> = self.consumers.iter().map(|consumer| &consumer.member).collect();
+        let connected: BTreeSet<_> = self.queue.consumers.iter().map(|(_, it)| &it.member).collect();
         self.members.iter().filter(|member| !connected.contains(member)).cloned().collect()
     }
 
     fn unacked(&self) -> impl Iterator<Item = Position> {
-        self.consumers.iter().flat_map(|consumer| consumer.unacked.keys().copied())
+        self.unacked.values().map(|(position, ..)| *position)
     }
 
     fn save(&self, changes: &mut Changes) {
@@ -175,16 +197,16 @@ impl Group {
         self.members.insert(member.clone());
         self.offline_ms = None;
         self.save(changes);
-        let earlier = self.consumers.iter().find(|it| it.member == *member).map(|it| it.signal.clone());
-        let (signal, window) = (Arc::<Signal>::default(), WINDOW_MAX.min(receive_max.into()));
-        self.consumers.push(Consumer {
-            member: member.clone(),
-            signal: signal.clone(),
-            window,
-            unacked: BTreeMap::new(),
-            unacked_bytes: 0,
-            unsent: Vec::new(),
-        });
+        let earlier =
+            self.queue.consumers.iter().find(|(_, it)| it.member == *member).map(|(_, it)| it.signal.clone());
+        let (signal, messages) = (Arc::<Signal>::default(), WINDOW_MAX.min(receive_max).into());
+        let consumer = Consumer { member: member.clone(), signal: signal.clone(), unsent: Vec::new() };
+        self.last_consumer += 1;
+        self.queue.consumers.add(
+            (self.last_consumer, 0),
+            Demand { messages, bytes: WINDOW_BYTES, ..Demand::default() },
+            consumer,
+        );
         match earlier {
             Some(earlier) => self.disconnect(&earlier),
             None => self.dispatch(),
@@ -291,7 +313,7 @@ impl Groups {
 
     pub(super) fn clear(&mut self, changes: &mut Changes) {
         for group in std::mem::take(self).by_key.into_values() {
-            group.consumers.iter().for_each(|consumer| consumer.signal.work.notify_one());
+            group.queue.consumers.iter().for_each(|(_, consumer)| consumer.signal.work.notify_one());
             changes.delete(rows::GROUP, &group.name);
             changes.delete(rows::GROUP_BACKLOG, &group.name);
         }

@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::error::{Closed, Code, ProtocolError};
 use crate::publishers::Publishers;
 use crate::wire::{Command, Decoder, Frames, Publish};
+use geminga_broker_core::coalescing;
 use geminga_common::tls::Acceptor;
 use std::io;
 use std::ops::ControlFlow;
@@ -132,15 +133,18 @@ impl<'a> Connection<'a> {
         &mut self,
         transport: &mut Transport,
     ) -> Result<ControlFlow<()>, ProtocolError> {
+        let mut commands = 0;
         while self.may_read(transport)
             && let Some(command) = self.decoder.next(&mut transport.input)?
         {
+            commands += 1;
             let is_identify = matches!(command, Command::Identify(_));
             self.execute(command, &mut transport.out).await?;
             if is_identify {
                 return Ok(ControlFlow::Break(()));
             }
         }
+        coalescing::record_answers(commands, self.consumer.as_ref().map_or(0, |it| it.in_flight()));
         // Only an authenticated client may have a large body buffered.
         if let Some(command @ Command::Publish(_)) = self.decoder.partial() {
             self.handshake.check_tls(command)?;

@@ -65,6 +65,10 @@ impl<'a> Consumer<'a> {
         self.receiver.check().map_err(failed)
     }
 
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight.len()
+    }
+
     pub(super) fn set_ready(&mut self, count: u32) {
         if !self.is_closing {
             self.receiver.set_ceiling(count);

@@ -14,7 +14,6 @@ use geminga_broker_core::testing::topic;
 use geminga_broker_lease::testing::MetadataOnly;
 use geminga_broker_lease::{Leases, PublishOptions};
 use geminga_common::budget::Budget;
-use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::names::NamespaceName;
 use prost::Message as _;
 use std::sync::Arc;
@@ -54,7 +53,7 @@ async fn start() -> (Cluster, Node, Node) {
 impl Node {
     async fn start(cluster: &mut Cluster) -> Self {
         let broker = Box::pin(cluster.add_broker()).await;
-        let leases = Leases::start(&broker.server.core, LowPriorityPool::inline());
+        let leases = Leases::start(&broker.server.core);
         let server = RocketMqServer::start(&broker.server.core, &leases);
         let (session, connection) = (broker.server.session.clone(), leases.client("test", "test"));
         let client =

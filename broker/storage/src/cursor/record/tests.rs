@@ -280,3 +280,16 @@ fn small_records_never_make_an_entry_that_a_bookie_may_refuse() {
     });
     assert!(packer.finish().iter().all(|entry| (1000..=PACKED_MAX).contains(&entry.len())));
 }
+
+#[test]
+fn the_keys_of_work_queues_are_stable() {
+    for (key, bytes) in [
+        (AttachmentKey::Attempts(CursorId(2), 3), &[1, 10, 6, 7, 8, 2, 3, 1, b'v'][..]),
+        (AttachmentKey::SetAside, &[1, 10, 4, 7, 9, 1, b'v']),
+    ] {
+        let (record, mut packer) =
+            (Record::Attach(TopicId(7), key, Bytes::from_static(b"v")), Packer::default());
+        packer.push(&record);
+        assert_eq!((&packer.finish()[0][..], decode(bytes).unwrap()), (bytes, vec![record]));
+    }
+}

@@ -185,7 +185,7 @@ impl Attachment {
             };
             let (old_floor, now) = (sub.acks.floor(), topic.now());
             sub.acks.ack_cumulative(last, None, &topic.log);
-            sub.count_acks(key, progress.messages, now);
+            sub.count_acks(Some(key), progress.messages, now);
             sub.add_permits(key, u32::try_from(progress.messages).unwrap_or(u32::MAX), now.wall_ms);
             acks::after_change(sub, &mut subs.durable, topic, old_floor, now);
             if let Some(link) = link_mut(subs, &target) {

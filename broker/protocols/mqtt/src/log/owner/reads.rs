@@ -7,20 +7,17 @@ use geminga_broker_core::TopicError;
 use geminga_broker_core::session::SharedLog;
 use geminga_broker_core::topic::{AdminRequest, LogQuery, LogReader};
 use geminga_common::clock::{Clock, Mono};
-use geminga_common::error::Code;
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 const IDLE_READERS_MAX: usize = 16;
 /// The most reads for one fetch.
 const FETCH_READS_MAX: usize = 16;
 /// A fetch reads through a gap of up to this many messages, and searches for the next index after a longer one.
 const FETCH_GAP_MAX: u64 = 256;
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) fn query(from: u64, bytes_max: usize) -> LogQuery {
     LogQuery { from, bytes_max, committed_only: true, prefers_compacted: false }
@@ -31,7 +28,6 @@ struct Pool {
     /// Each with the index at which it can continue without a search. Latest first.
     idle: VecDeque<(u64, LogReader)>,
     paused_until: Option<Mono>,
-    next_warning: Option<Mono>,
     /// The latest result of [`Reads::floor`], with its position.
     floor: Option<(Position, u64)>,
 }
@@ -135,24 +131,11 @@ impl Reads {
         if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
             tokio::time::sleep(pause).await;
         }
-        match reader.read(query, Kind::Mqtt).await {
-            Ok(read) => {
-                let entries = read.entries.into_iter();
-                let entries =
-                    entries.map(|it| IndexedEntry { index: it.indexes().start, entry: it.entry.payload });
-                Ok(Response { entries: entries.collect(), ..Response::at(read.next) })
-            }
-            // Stopping at this entry would stop every subscriber of the namespace.
-            Err(TopicError::Persistence(code, reason)) if code == Code::MESSAGE_UNREADABLE => {
-                let next = reader.read_stored(LogQuery { bytes_max: 0, ..query }).await?.next;
-                let (now, mut pool) = (self.clock.mono(), self.pool.lock());
-                if pool.next_warning <= Some(now) {
-                    pool.next_warning = Some(now + WARNING_INTERVAL);
-                    tracing::warn!(%code, topic = %reader.topic(), reason, "MQTT subscribers skip an entry");
-                }
-                Ok(Response::at(next))
-            }
-            Err(error) => Err(error),
-        }
+        let read = reader.read(query, Kind::Mqtt).await?;
+        let entries = read
+            .entries
+            .into_iter()
+            .map(|it| IndexedEntry { index: it.indexes().start, entry: it.entry.payload });
+        Ok(Response { entries: entries.collect(), ..Response::at(read.next) })
     }
 }

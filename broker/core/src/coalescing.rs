@@ -44,9 +44,17 @@ impl Coalescer {
 
 thread_local!(static STATE: RefCell<Coalescer> = RefCell::default());
 
-/// Records the number of sends in one socket read.
-pub(crate) fn record_read(sends: usize) {
+/// Records the number of sends, or of similar small commands, in one socket read.
+pub fn record_read(sends: usize) {
     STATE.with_borrow_mut(|state| state.read(sends));
+}
+
+/// Like [`record_read`], for a client that still has `outstanding` messages to answer, and so does not wait either.
+pub fn record_answers(answers: usize, outstanding: usize) {
+    record_read(answers);
+    if answers >= WORTHWHILE && outstanding >= 2 * FLOOD {
+        STATE.with_borrow_mut(|state| state.sleeps_left = SLEEPS_MAX);
+    }
 }
 
 /// The hook for the runtime's `on_thread_park`. It may block the thread for a fraction of a millisecond.

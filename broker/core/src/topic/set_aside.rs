@@ -1,0 +1,126 @@
+//! The entries that readers of another protocol have passed because they cannot be decoded.
+//!
+//! The list is an attachment of the topic, from cluster level 7 on: the version byte 1, then a protobuf message. Field 1
+//! has three packed varints for each run of entries: ledger id, first entry id and length. Field 2 is the latest reason.
+
+use super::request::SeekTarget;
+use super::snapshot::SetAsideSnapshot;
+use super::state::TopicState;
+use super::subscriptions::{Subscriptions, admin};
+use crate::error::TopicError;
+use crate::reply::Reply;
+use bytes::Bytes;
+use geminga_broker_storage::cursor::{AttachmentKey, CursorLog, Holes};
+use geminga_common::error::Code;
+use geminga_common::ids::{LedgerId, Position};
+use geminga_common::metadata::cluster_level::Level;
+use geminga_common::names::SubscriptionName;
+use prost::Message;
+
+/// Keeps the entries that neither a work queue nor a retention keeps.
+const SUBSCRIPTION: &str = "__unreadable";
+/// Only this many of the oldest runs are stored.
+const RUNS_MAX: usize = 1000;
+
+/// Entries with the reasons why they cannot be decoded.
+pub(super) type Unreadable = Vec<(Position, String)>;
+
+#[derive(Default)]
+pub(super) struct SetAside {
+    pub(super) entries: Holes,
+    reason: String,
+}
+
+#[derive(Message)]
+struct Stored {
+    #[prost(uint64, repeated, tag = "1")]
+    runs: Vec<u64>,
+    #[prost(string, tag = "2")]
+    reason: String,
+}
+
+impl SetAside {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Box<Self>> {
+        let (Stored { runs, reason }, mut entries) =
+            (Stored::decode(bytes.strip_prefix(&[1])?).ok()?, Holes::default());
+        for &[ledger, first, length] in runs.as_chunks().0 {
+            let end = u32::try_from(first.checked_add(length)?).ok()?;
+            entries.insert_range(LedgerId(ledger), first..end.into());
+        }
+        Some(Box::new(Self { entries, reason }))
+    }
+
+    fn encode(&self) -> Bytes {
+        let runs = self
+            .entries
+            .runs()
+            .take(RUNS_MAX)
+            .flat_map(|(ledger, ids)| [ledger.0, ids.start, ids.end - ids.start]);
+        [&[1][..], &Stored { runs: runs.collect(), reason: self.reason.clone() }.encode_to_vec()]
+            .concat()
+            .into()
+    }
+}
+
+/// Lists entries.
+pub(super) fn record(topic: &mut TopicState, cursors: &CursorLog, mut entries: Unreadable) {
+    entries.retain(|(at, _)| topic.set_aside.get_or_insert_default().entries.insert(*at));
+    let Some(((first, reason), list)) = entries.into_iter().next().zip(topic.set_aside.as_mut()) else {
+        return;
+    };
+    list.entries.remove_below(topic.log.first_position());
+    if list.reason != reason {
+        tracing::warn!(
+            code = %Code::MESSAGE_UNREADABLE, topic = %topic.name, %first, reason,
+            "entries that cannot be decoded are set aside; `geminga admin explain` counts them"
+        );
+    }
+    list.reason = reason;
+    if topic.context.level.allows(Level::EXTENDED_STATE) && !topic.closing {
+        cursors.attach_all(topic.log.topic_id(), [(AttachmentKey::SetAside, list.encode())], Box::new(drop));
+    }
+}
+
+/// Like [`record`], for a reader without a subscription. Answers once the entries are safe from trimming.
+pub(super) fn keep(subs: &mut Subscriptions, topic: &mut TopicState, entries: Unreadable, reply: Reply<()>) {
+    if topic.closing {
+        return;
+    }
+    let name = SubscriptionName::parse(SUBSCRIPTION).expect("a valid subscription name");
+    match entries.iter().map(|(at, _)| *at).min() {
+        Some(first) if !topic.policies.keeps_entries() && subs.get(&name).is_none() => {
+            // A limit on subscriptions must not stop the reader.
+            let reply = Reply::new(|result| {
+                reply.send(if let Err(TopicError::NotAllowed(_)) = result { Ok(()) } else { result })
+            });
+            admin::create(subs, topic, name, &SeekTarget::Entry(first, Vec::new()), [].into(), reply)
+        }
+        _ => reply.send(Ok(())),
+    }
+    record(topic, &subs.cursor_log(), entries);
+}
+
+/// The listed entries that a subscription or a retention still keeps.
+pub(super) fn snapshot(subs: &Subscriptions, topic: &TopicState) -> Option<SetAsideSnapshot> {
+    let SetAside { entries, reason } = topic.set_aside.as_deref()?;
+    let (mut kept, is_retained) = (entries.clone(), topic.policies.keeps_entries());
+    kept.remove_below(if is_retained { topic.positions(false).first() } else { subs.lowest_floor()? });
+    Some(SetAsideSnapshot { entries: kept.len(), first: kept.first()?, reason: reason.clone() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_is_stable() {
+        let bytes = [1, 10, 3, 7, 4, 2, 18, 1, b'x'];
+        let list = SetAside::decode(&bytes).unwrap();
+        assert_eq!(
+            (list.entries.runs().collect::<Vec<_>>(), &*list.reason),
+            (vec![(LedgerId(7), 4..6)], "x")
+        );
+        assert_eq!(list.encode(), bytes[..]);
+        assert!(SetAside::decode(&bytes[..4]).is_none());
+    }
+}

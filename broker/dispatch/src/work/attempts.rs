@@ -1,0 +1,74 @@
+//! The messages that were delivered at least once, indexed by deadline.
+
+use super::types::{Changes, NEVER, PAGE_INDEXES, Record, State};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The lane and the size with which a message returns to the backlog.
+pub(super) type Rank = (u8, u32);
+
+#[derive(Clone, Copy)]
+pub(super) struct Tracked {
+    pub(super) record: Record,
+    pub(super) holder: Option<u64>,
+    pub(super) delivered_ms: u64,
+    /// `None` for a restored record whose message is not inserted yet.
+    pub(super) rank: Option<Rank>,
+}
+
+impl Tracked {
+    pub(super) fn with(self, state: State) -> Self {
+        Self { record: Record { state, ..self.record }, ..self }
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        matches!(self.record.state, State::Held(_))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Attempts {
+    pub(super) all: BTreeMap<u64, Tracked>,
+    /// Times and indexes.
+    pub(super) timers: BTreeSet<(u64, u64)>,
+    pub(super) held: u64,
+    pub(super) deferred: u64,
+    pub(super) uninserted: u64,
+}
+
+impl Attempts {
+    /// Replaces or removes the state of a message.
+    pub(super) fn set(&mut self, index: u64, new: Option<Tracked>, changes: &mut Changes) {
+        let old = match new {
+            Some(new) => self.all.insert(index, new),
+            None => self.all.remove(&index),
+        };
+        if old.map(|it| it.record) != new.map(|it| it.record) {
+            changes.pages.insert(index / PAGE_INDEXES);
+        }
+        if let Some(at) = old.and_then(|old| self.count(&old, -1)) {
+            self.timers.remove(&(at, index));
+        }
+        if let Some(at) = new.and_then(|new| self.count(&new, 1)) {
+            self.timers.insert((at, index));
+        }
+    }
+
+    /// Returns the message's timer.
+    fn count(&mut self, it: &Tracked, step: i64) -> Option<u64> {
+        if it.rank.is_none() {
+            self.uninserted = self.uninserted.wrapping_add_signed(step);
+        }
+        let (count, at) = match it.record.state {
+            State::Held(at) => (&mut self.held, at),
+            State::Deferred(at) => (&mut self.deferred, at),
+            State::Ready | State::Dying(_) => return None,
+        };
+        *count = count.wrapping_add_signed(step);
+        (at != NEVER).then_some(at)
+    }
+
+    /// Whether only its key can keep a message from being delivered.
+    pub(super) fn is_ready(&self, index: u64) -> bool {
+        self.all.get(&index).is_none_or(|it| it.record.state == State::Ready)
+    }
+}

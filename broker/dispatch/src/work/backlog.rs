@@ -1,0 +1,103 @@
+//! The messages that wait for a consumer or for dead-lettering: a bitmap of indexes for each lane, and a cache.
+
+use super::types::{DeathReason, Message};
+use roaring::RoaringTreemap;
+use std::collections::BTreeMap;
+
+const CACHE_BYTES_MAX: usize = 2 << 20;
+/// Counted for each message in memory in addition to its bytes.
+pub(super) const OVERHEAD: usize = 128;
+
+/// The messages of a lane leave it in the order of their indexes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Lane {
+    Purged,
+    Dying(DeathReason),
+    /// By priority.
+    Ready(u8),
+}
+
+pub(super) struct Backlog<C> {
+    /// Has no empty lanes.
+    pub(super) lanes: BTreeMap<Lane, RoaringTreemap>,
+    pub(super) ready: u64,
+    pub(super) ready_bytes: u64,
+    /// Each with whether it was already there at the last [`Self::evict_old`].
+    cache: BTreeMap<u64, (Message<C>, bool)>,
+    pub(super) cached_bytes: usize,
+}
+
+impl<C> Backlog<C> {
+    pub(super) fn new() -> Self {
+        Self { lanes: BTreeMap::new(), ready: 0, ready_bytes: 0, cache: BTreeMap::new(), cached_bytes: 0 }
+    }
+
+    pub(super) fn insert(&mut self, lane: Lane, index: u64, size: u32) {
+        if self.lanes.entry(lane).or_default().insert(index) && matches!(lane, Lane::Ready(_)) {
+            (self.ready, self.ready_bytes) = (self.ready + 1, self.ready_bytes + u64::from(size));
+        }
+    }
+
+    /// An unknown size counts as the average.
+    pub(super) fn remove(&mut self, lane: Lane, index: u64, size: Option<u32>) {
+        let Some(indexes) = self.lanes.get_mut(&lane) else { return };
+        if indexes.remove(index) && matches!(lane, Lane::Ready(_)) {
+            let size = size.filter(|_| self.ready > 1).map_or(self.ready_bytes / self.ready, u64::from);
+            (self.ready, self.ready_bytes) = (self.ready - 1, self.ready_bytes.saturating_sub(size));
+        }
+        if indexes.is_empty() {
+            self.lanes.remove(&lane);
+        }
+    }
+
+    pub(super) fn lane_of(&self, index: u64) -> Option<Lane> {
+        self.lanes.iter().find(|(_, indexes)| indexes.contains(index)).map(|(lane, _)| *lane)
+    }
+
+    /// The first message of each lane, by ascending lane.
+    pub(super) fn heads(&self) -> impl DoubleEndedIterator<Item = (Lane, u64)> {
+        self.lanes.iter().filter_map(|(lane, indexes)| Some((*lane, indexes.min()?)))
+    }
+
+    /// Moves all ready messages to [`Lane::Purged`].
+    pub(super) fn purge(&mut self) {
+        for indexes in self.lanes.split_off(&Lane::Ready(0)).into_values() {
+            *self.lanes.entry(Lane::Purged).or_default() |= indexes;
+        }
+        (self.ready, self.ready_bytes) = (0, 0);
+    }
+
+    pub(super) fn cached(&self, index: u64) -> Option<&Message<C>> {
+        self.cache.get(&index).map(|(message, _)| message)
+    }
+
+    /// Keeps a message if there is room. Those that are not needed soon get half of it.
+    pub(super) fn cache(&mut self, message: Message<C>, is_needed_soon: bool) {
+        if self.cached_bytes < if is_needed_soon { CACHE_BYTES_MAX } else { CACHE_BYTES_MAX / 2 } {
+            self.cache.entry(message.index).or_insert_with(|| {
+                self.cached_bytes += message.bytes + OVERHEAD;
+                (message, false)
+            });
+        }
+    }
+
+    pub(super) fn take(&mut self, index: u64) -> Option<Message<C>> {
+        let (message, _) = self.cache.remove(&index)?;
+        self.cached_bytes -= message.bytes + OVERHEAD;
+        Some(message)
+    }
+
+    /// Evicts the latest messages until a quarter of the cache is free.
+    pub(super) fn make_room(&mut self) {
+        while self.cached_bytes > CACHE_BYTES_MAX / 4 * 3
+            && let Some((&last, _)) = self.cache.last_key_value()
+        {
+            self.take(last);
+        }
+    }
+
+    pub(super) fn evict_old(&mut self) {
+        self.cache.retain(|_, (_, is_old)| !std::mem::replace(is_old, true));
+        self.cached_bytes = self.cache.values().map(|(it, _)| it.bytes + OVERHEAD).sum();
+    }
+}

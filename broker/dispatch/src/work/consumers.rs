@@ -1,0 +1,154 @@
+//! The consumers and polls of a queue. Consumers take turns within their credit. Polls come after them, in order of
+//! arrival, and each takes as much as it can.
+
+use super::types::{ConsumerId, Demand, NEVER};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+struct Consumer<S> {
+    sink: S,
+    demand: Demand,
+    joined: u64,
+    served: u64,
+}
+
+pub(super) struct Poll<S> {
+    id: ConsumerId,
+    pub(super) sink: S,
+    demand: Demand,
+    until_ms: u64,
+    pub(super) has_messages: bool,
+}
+
+/// The consumers and polls of a queue.
+pub struct Consumers<S> {
+    all: BTreeMap<ConsumerId, Consumer<S>>,
+    /// Those that may get a message, in the order in which they do.
+    available: BTreeSet<(Reverse<i64>, u64, ConsumerId)>,
+    is_single_active: bool,
+    oldest: Option<ConsumerId>,
+    /// A logical time.
+    now: u64,
+    pub(super) polls: VecDeque<Poll<S>>,
+    /// No poll's wait ends earlier.
+    pub(super) polls_until_ms: u64,
+}
+
+impl<S> Consumers<S> {
+    pub(super) fn new(is_single_active: bool) -> Self {
+        let (all, available, polls) = Default::default();
+        Self { all, available, is_single_active, oldest: None, now: 0, polls, polls_until_ms: NEVER }
+    }
+
+    /// The consumers by id.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (ConsumerId, &S)> {
+        self.all.iter().map(|(id, it)| (*id, &it.sink))
+    }
+
+    /// The sink of a consumer.
+    pub fn get_mut(&mut self, id: ConsumerId) -> Option<&mut S> {
+        self.all.get_mut(&id).map(|it| &mut it.sink)
+    }
+
+    /// Whether a consumer or a poll can take a message.
+    #[must_use]
+    pub fn has_demand(&self) -> bool {
+        self.has_credit() || !self.polls.is_empty()
+    }
+
+    pub(super) fn has_credit(&self) -> bool {
+        !self.available.is_empty()
+    }
+
+    fn update(&mut self, id: ConsumerId, change: impl FnOnce(&mut Consumer<S>)) {
+        let Some(it) = self.all.get_mut(&id) else { return };
+        self.available.remove(&(Reverse(it.demand.priority), it.served, id));
+        change(it);
+        if it.demand.messages > 0
+            && it.demand.bytes > 0
+            && (!self.is_single_active || self.oldest == Some(id))
+        {
+            self.available.insert((Reverse(it.demand.priority), it.served, id));
+        }
+    }
+
+    /// Adds a consumer.
+    pub fn add(&mut self, id: ConsumerId, demand: Demand, sink: S) {
+        self.now += 1;
+        self.all.insert(id, Consumer { sink, demand, joined: self.now, served: self.now });
+        self.oldest.get_or_insert(id);
+        self.update(id, |_| {});
+    }
+
+    /// Adds to a consumer's credit.
+    pub fn credit(&mut self, id: ConsumerId, messages: u32, bytes: i64) {
+        self.update(id, |Consumer { demand, .. }| {
+            (demand.messages, demand.bytes) =
+                (demand.messages.saturating_add(messages), demand.bytes + bytes);
+        });
+    }
+
+    /// Adds a poll, which ends with its first messages or at `until_ms`. It takes one even without credit.
+    pub fn poll(&mut self, id: ConsumerId, demand: Demand, until_ms: u64, sink: S) {
+        self.polls_until_ms = self.polls_until_ms.min(until_ms);
+        self.polls.push_back(Poll { id, sink, demand, until_ms, has_messages: false });
+    }
+
+    /// Removes a poll without ending it.
+    pub fn cancel_poll(&mut self, id: ConsumerId) -> Option<S> {
+        Some(self.polls.remove(self.polls.iter().position(|it| it.id == id)?)?.sink)
+    }
+
+    /// Removes consumers and polls. Their holders keep their deliveries.
+    pub fn remove(&mut self, is_removed: impl Fn(ConsumerId) -> bool) {
+        self.polls.retain(|it| !is_removed(it.id));
+        self.all.retain(|id, _| !is_removed(*id));
+        self.available.retain(|(_, _, id)| !is_removed(*id));
+        self.oldest = self.all.iter().min_by_key(|(_, it)| it.joined).map(|(id, _)| *id);
+        self.oldest.into_iter().for_each(|id| self.update(id, |_| {}));
+    }
+
+    /// The holder, lease and sink that the next message goes to.
+    pub(super) fn next(&mut self) -> Option<(u64, Option<u64>, &mut S)> {
+        match self.available.first() {
+            Some((_, _, id)) => self.all.get_mut(id).map(|it| (id.0, it.demand.lease_ms, &mut it.sink)),
+            None => self.polls.front_mut().map(|it| (it.id.0, it.demand.lease_ms, &mut it.sink)),
+        }
+    }
+
+    /// Charges a message to [`Self::next`].
+    pub(super) fn charge(&mut self, bytes: usize) {
+        self.now += 1;
+        let now = self.now;
+        let less = |it: Demand| Demand {
+            messages: it.messages.saturating_sub(1),
+            bytes: it.bytes - bytes as i64,
+            ..it
+        };
+        if let Some(&(_, _, id)) = self.available.first() {
+            self.update(id, |it| (it.demand, it.served) = (less(it.demand), now));
+        } else if let Some(it) = self.polls.front_mut() {
+            (it.demand, it.has_messages) = (less(it.demand), true);
+        }
+    }
+
+    /// Whether the next message would go to a poll that already has some.
+    pub(super) fn is_filling(&self) -> bool {
+        !self.has_credit() && self.polls.front().is_some_and(|it| it.has_messages)
+    }
+
+    /// Removes the first poll if it cannot take another message of this size.
+    pub(super) fn take_full(&mut self, bytes: i64) -> Option<Poll<S>> {
+        self.polls.pop_front_if(|it| it.has_messages && (it.demand.messages == 0 || it.demand.bytes < bytes))
+    }
+
+    /// Removes the polls whose wait is over.
+    pub(super) fn take_due(&mut self, now_ms: u64) -> VecDeque<Poll<S>> {
+        let mut due = VecDeque::new();
+        if self.polls_until_ms <= now_ms {
+            (due, self.polls) = self.polls.drain(..).partition(|it| it.until_ms <= now_ms);
+            self.polls_until_ms = self.polls.iter().map(|it| it.until_ms).fold(NEVER, u64::min);
+        }
+        due
+    }
+}

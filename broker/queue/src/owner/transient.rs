@@ -1,0 +1,116 @@
+//! A non-durable queue. It has no topic, so the engine runs on the queue's own task, over messages in memory or in
+//! temporary files.
+
+use super::engine::{Engine, message};
+use super::memory::Memory;
+use super::spill::Spill;
+use crate::protocol::Protocol;
+use crate::types::QueueError;
+use bytes::Bytes;
+use geminga_broker_core::session::QueueRate;
+use geminga_broker_dispatch::work::Need;
+use geminga_common::budget::Permit;
+use geminga_common::clock::{Clock, Mono};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The bytes of one queue in memory.
+const MEMORY_BYTES_MAX: u64 = 64 << 20;
+/// Counted for each message in addition to its payload, in memory and in a file.
+const OVERHEAD: [u64; 2] = [256, 1024];
+const READ_BYTES: usize = 1 << 20;
+const READ_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) struct Transient {
+    pub(super) engine: Engine,
+    protocol: Arc<dyn Protocol>,
+    budgets: Memory,
+    in_memory: BTreeMap<u64, (Bytes, [Permit; 2])>,
+    memory_bytes: u64,
+    spill: Spill,
+    last_index: u64,
+    rate: QueueRate,
+    paused_until: Mono,
+}
+
+impl Transient {
+    pub(super) fn new(
+        engine: Engine,
+        protocol: Arc<dyn Protocol>,
+        budgets: Memory,
+        spill: Spill,
+        rate: QueueRate,
+    ) -> Self {
+        let (in_memory, memory_bytes, last_index, paused_until) = Default::default();
+        Self { engine, protocol, budgets, in_memory, memory_bytes, spill, last_index, rate, paused_until }
+    }
+
+    pub(super) async fn push(&mut self, payload: Bytes) -> Result<(), QueueError> {
+        self.last_index += 1;
+        let [in_memory, in_file] = OVERHEAD.map(|more| payload.len() as u64 + more);
+        if let Some(memory) =
+            self.budgets.take_memory(in_memory).filter(|_| self.memory_bytes < MEMORY_BYTES_MAX)
+        {
+            self.memory_bytes += memory[0].bytes();
+            self.in_memory.insert(self.last_index, (payload.clone(), memory));
+        } else {
+            let refused =
+                |reason: &str| QueueError::Refused(format!("a non-durable queue cannot grow: {reason}"));
+            let space = self
+                .budgets
+                .take_disk(in_file)
+                .ok_or_else(|| refused("the space for such queues is used up"))?;
+            let written = Box::pin(self.spill.push(self.last_index, &payload, space)).await;
+            written.map_err(|error| refused(&format!("cannot write to the temporary directory: {error}")))?;
+        }
+        self.engine.insert(message(&*self.protocol, self.last_index, payload));
+        Ok(())
+    }
+
+    async fn load(&mut self) -> std::io::Result<()> {
+        let wanted = self.engine.wanted();
+        let mut found: Vec<_> =
+            wanted.iter().map_while(|index| Some((*index, self.in_memory.get(index)?.0.clone()))).collect();
+        if found.is_empty() {
+            found = Box::pin(self.spill.read(&wanted, READ_BYTES)).await?;
+        }
+        self.engine.fill(found.into_iter().map(|(index, payload)| message(&*self.protocol, index, payload)));
+        Ok(())
+    }
+
+    /// Delivers, expires and drops what it can. Returns after how long it must be called again.
+    pub(super) async fn advance(&mut self, clock: &dyn Clock) -> Duration {
+        loop {
+            let (now, now_ms) = (clock.mono(), clock.wall_ms());
+            self.engine.supply.is_paused = now < self.paused_until;
+            let need = self.engine.advance(now_ms, &mut |bytes| {
+                self.paused_until = self.rate.charge(bytes, now);
+                now >= self.paused_until
+            });
+            for index in &self.engine.changes.finished {
+                match self.in_memory.remove(index) {
+                    Some((_, memory)) => self.memory_bytes -= memory[0].bytes(),
+                    None => self.spill.remove(*index),
+                }
+            }
+            self.engine.changes.clear();
+            match need {
+                Need::Turn => tokio::task::yield_now().await,
+                Need::Resume => return self.paused_until.saturating_sub(now),
+                Need::Load => {
+                    let Err(error) = self.load().await else { continue };
+                    tracing::warn!(%error, "a non-durable queue cannot read its temporary file");
+                    self.engine.end_polls(Some(now_ms), Some(&error.to_string()));
+                    return READ_RETRY_INTERVAL;
+                }
+                _ => {
+                    self.engine.end_polls(Some(now_ms), None);
+                    let wake_ms = self.engine.stats().wake_ms;
+                    return wake_ms
+                        .map_or(Duration::MAX, |at| Duration::from_millis(at.saturating_sub(now_ms)));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,130 @@
+"""Attempts, dead letters, prefetch limits, priorities and large non-durable queues."""
+
+import os
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from celery import Celery
+
+from harness.names import TOPICS, payloads, unique
+from harness.server import Server
+from harness.waiting import TIMEOUT_S
+
+from .clients import Amqp, Channel, bodies
+
+RESOURCE_ERROR = 506
+
+
+def test_the_delivery_limit_outlasts_unloads(server: Server) -> None:
+    with Amqp(server.address) as amqp:
+        channel = amqp.channel()
+        queue = channel.queue(x_queue_type="quorum", x_delivery_limit=3)
+        channel.publish(queue, b"poison")
+        for count in range(4):
+            delivery = channel.get(queue)
+            assert (delivery.properties.headers or {}).get("x-delivery-count", 0) == count
+            channel.basic_nack(delivery.tag)
+            if count in (0, 2):
+                server.rest("PUT", f"{TOPICS}/{queue}/unload")
+        assert channel.drain(queue) == []
+
+
+def test_an_orderly_restart_marks_only_delivered_messages(server: Server) -> None:
+    with Amqp(server.address) as amqp:
+        channel = amqp.channel()
+        queue = channel.queue()
+        channel.publish(queue, *payloads(11))
+        channel.get(queue)
+        server.stop()
+        server.start()
+        channel = amqp.channel()
+        assert [channel.get(queue).method.redelivered for _ in range(11)] == [True] + [False] * 10
+
+
+@pytest.mark.parametrize("is_declared", [True, False], ids=["full", "missing"])
+def test_dead_letters_wait_for_their_target(server: Server, is_declared: bool) -> None:
+    with Amqp(server.address) as amqp:
+        channel, target = amqp.channel(), unique("target")
+        if is_declared:
+            channel.queue(target, x_max_length=2, x_overflow="reject-publish")
+        route = {"x_dead_letter_exchange": "", "x_dead_letter_routing_key": target, "x_dead_letter_strategy": "at-least-once"}
+        queue = channel.queue(None, True, x_queue_type="quorum", x_overflow="reject-publish", **route)
+        channel.publish(queue, *payloads(5))
+        for _ in range(5):
+            channel.basic_reject(channel.get(queue).tag, requeue=False)
+        assert channel.depth(queue) == 0
+        if not is_declared:
+            server.rest("PUT", f"{TOPICS}/{queue}/unload")
+            assert channel.depth(queue) == 0
+            channel.queue(target)
+        channel.consume(target, auto_ack=True)
+        assert sorted(bodies(channel.receive(5))) == payloads(5)
+
+
+def test_a_non_durable_queue_keeps_more_than_its_memory(amqp: Amqp) -> None:
+    channel = amqp.channel(confirms=False)
+    queue = channel.queue(durable=False)
+    for number in range(400):
+        channel.publish(queue, number.to_bytes(4, "big") * (64 << 10))
+    channel.await_depth(queue, 400)
+    assert all(channel.get(queue, auto_ack=True).body == number.to_bytes(4, "big") * (64 << 10) for number in range(400))
+
+
+def test_a_refusal_disconnects_a_publisher_without_confirms(server: Server) -> None:
+    with Amqp(server.address) as amqp:
+        channel = amqp.channel(confirms=False)
+        queue = channel.queue()
+        server.rest("POST", f"{TOPICS}/{queue}/terminate")
+        with channel.refused(RESOURCE_ERROR):
+            channel.publish(queue, b"refused")
+            channel.wait(lambda: False, "the connection is closed")
+
+
+@pytest.mark.parametrize("is_set_first", [True, False])
+def test_a_full_channel_leaves_messages_to_others(channel: Channel, other: Channel, queue: str, is_set_first: bool) -> None:
+    if is_set_first:
+        channel.basic_qos(prefetch_count=1, global_qos=True)
+    channel.consume(queue)
+    channel.basic_qos(prefetch_count=1, global_qos=True)
+    channel.publish(queue, b"first", b"second")
+    assert bodies(channel.receive(1)) == [b"first"]
+    other.consume(queue)
+    assert [(it.body, it.method.redelivered) for it in other.receive(1)] == [(b"second", False)]
+
+
+def test_a_channel_limit_can_change_and_keeps_the_order(channel: Channel, queue: str) -> None:
+    channel.consume(queue)
+    channel.basic_qos(prefetch_count=1, global_qos=True)
+    channel.publish(queue, *payloads(20))
+    received = channel.receive(1)
+    channel.basic_qos(prefetch_count=3, global_qos=True)
+    received += channel.receive(2)
+    for nth in range(17):
+        channel.basic_ack(received[nth].tag)
+        received += channel.receive(1)
+    assert bodies(received) == payloads(20)
+
+
+def test_a_quorum_queue_prefers_high_priorities(channel: Channel) -> None:
+    queue = channel.queue(x_queue_type="quorum")
+    for number, priority in enumerate([0, 4, 5, 9, 5, 5, 5]):
+        channel.publish(queue, b"%d" % number, priority=priority)
+    assert b"".join(channel.drain(queue)) == b"2304516"
+
+
+def test_celery_runs_a_task_while_its_workers_hold_later_ones(addresses: list[str]) -> None:
+    url, queue = f"amqp://{addresses[0]}", unique("tasks")
+    with ExitStack() as stack:
+        for name in ("first", "second"):
+            flags = f"-q -A countdown_tasks worker -n {name}@{queue} -Q {queue} -c 1 --prefetch-multiplier 1 -P threads"
+            command = [sys.executable, "-B", "-m", "celery", *flags.split(), "--without-mingle"]
+            worker = subprocess.Popen(command, cwd=Path(__file__).parent, env=os.environ | {"CELERY_BROKER_URL": url})
+            stack.enter_context(worker)
+            stack.callback(worker.kill)
+        client = stack.enter_context(Celery(broker=url, backend="rpc://"))
+        for _ in range(2):
+            client.send_task("double", (0,), countdown=3600, queue=queue)
+        assert client.send_task("double", (21,), queue=queue).get(TIMEOUT_S) == 42
