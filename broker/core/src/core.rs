@@ -106,11 +106,10 @@ impl Core {
         let storage = Arc::new(Storage::new(&config, &deps));
         let peers = Directory::start(&deps.metadata, storage.keys.clone(), &deps.tasks).await?;
         let (ownership, lost) = Ownership::start(ownership_deps(&deps, &storage), &deps.tasks);
-        let level = storage.level.clone();
-        let _read_again_later = level.refresh(Level::TOPIC_STATE).await;
+        let _read_again_later = storage.level.refresh(Level::TOPIC_STATE).await;
         let schemas = SchemaRegistry::new(deps.metadata.clone(), &config.cluster);
         let context = Arc::new(TopicContext {
-            level,
+            level: storage.level.clone(),
             background: deps.catch_up.clone(),
             compactions: Semaphore::new(COMPACTIONS_MAX),
             joins: Semaphore::new(JOINS_MAX),
