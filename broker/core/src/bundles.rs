@@ -187,7 +187,7 @@ impl Bundles {
         let own_id = &self.ownership.member().id;
         if peer.member.id != *own_id {
             let take = Request::Take { bundle: bundle.clone(), from: None, cooldown };
-            let owner: Member = take.send(&*assigner.link, peer).await?;
+            let owner: Member = take.send(&assigner.link, peer).await?;
             if owner.id != *own_id {
                 return Ok(BundleOwner::Remote(owner));
             }

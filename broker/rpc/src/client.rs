@@ -39,7 +39,7 @@ impl Link {
     ///
     /// # Errors
     /// The peer cannot be reached, is not a broker of this cluster, or does not answer within `timeout`.
-    pub(crate) async fn request(
+    pub async fn request(
         &self,
         service: Service,
         address: &str,

@@ -29,6 +29,19 @@ def test_backlog_delays_and_pause_survive_a_kill(server: Server, topic: str) -> 
         assert sorted(consumer.take(36), key=int) == payloads(36) and consumer.is_quiet()
 
 
+def test_a_restart_keeps_attempts_and_delays_but_ends_deliveries(server: Server, topic: str) -> None:
+    with Connections(server.address) as connect:
+        consumer = connect(msg_timeout=MESSAGE_TIMEOUT_MS).subscribe(topic, ready=1)
+        connect().publish(topic, b"deferred", b"held")
+        consumer.send(f"REQ {consumer.message().id} 3600000")
+        assert consumer.message().body == b"held"
+        server.stop()
+        server.start()
+        consumer = connect().subscribe(topic)
+        again = consumer.message()
+        assert (again.body, again.attempts) == (b"held", 2) and consumer.is_quiet()
+
+
 def test_clients_stay_connected_when_bundles_move(cluster: Cluster, topic: str) -> None:
     with Connections(*cluster.addresses) as connect:
         producer, consumers = connect(), [connect().subscribe(topic, channel) for channel in ("a", "b", "c#ephemeral")]

@@ -9,7 +9,7 @@ pub(super) type Rank = (u8, u32);
 #[derive(Clone, Copy)]
 pub(super) struct Tracked {
     pub(super) record: Record,
-    pub(super) holder: Option<u64>,
+    pub(super) holder: u64,
     pub(super) delivered_ms: u64,
     /// `None` for a restored record whose message is not inserted yet.
     pub(super) rank: Option<Rank>,

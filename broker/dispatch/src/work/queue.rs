@@ -79,7 +79,7 @@ impl<S: Sink> Queue<S> {
     /// Adds a stored record, before its message is inserted. A delivery without a deadline has ended with its holder.
     /// It counts, but never as the last attempt, because no client may have seen it.
     pub fn restore(&mut self, index: u64, record: Record) {
-        let tracked = Tracked { record, holder: None, delivered_ms: 0, rank: None };
+        let tracked = Tracked { record, holder: EARLIER_HOLDER, delivered_ms: 0, rank: None };
         let state = if record.state == State::Held(NEVER) { State::Ready } else { record.state };
         if !self.attempts.all.contains_key(&index) {
             self.attempts.set(index, Some(tracked.with(state)), &mut self.changes);
@@ -229,7 +229,7 @@ impl<S: Sink> Queue<S> {
 
     fn claimed(&self, index: u64, claim: Claim) -> Option<Tracked> {
         self.attempts.all.get(&index).copied().filter(|it| match claim {
-            Claim::Holder(holder) => it.is_held() && it.holder == Some(holder),
+            Claim::Holder(holder) => it.is_held() && it.holder == holder,
             Claim::Attempt(nth) => it.record.attempts == nth && !matches!(it.record.state, State::Dying(_)),
         })
     }
@@ -270,7 +270,7 @@ impl<S: Sink> Queue<S> {
     pub fn extend(&mut self, index: u64, claim: Claim, holder: u64, until_ms: u64) -> bool {
         let Some(it) = self.claimed(index, claim).filter(Tracked::is_held) else { return false };
         // The record is stored at once, like that of an old delivery.
-        self.put(index, Tracked { holder: Some(holder), delivered_ms: 0, ..it.with(State::Held(until_ms)) });
+        self.put(index, Tracked { holder, delivered_ms: 0, ..it.with(State::Held(until_ms)) });
         true
     }
 
@@ -278,7 +278,7 @@ impl<S: Sink> Queue<S> {
     #[must_use]
     pub fn held_by(&self, holder: u64) -> Vec<(u64, u64)> {
         let held = self.attempts.all.iter().filter_map(|(index, it)| match it.record.state {
-            State::Held(until_ms) if it.holder == Some(holder) => Some((*index, until_ms)),
+            State::Held(until_ms) if it.holder == holder => Some((*index, until_ms)),
             _ => None,
         });
         held.collect()
@@ -446,7 +446,7 @@ impl<S: Sink> Queue<S> {
         sink.deliver(Receipt { index, attempt, is_redelivery }, content);
         let state = State::Held(now_ms.saturating_add(lease_ms.unwrap_or(NEVER)));
         let record = Record { attempts: attempt, state };
-        self.put(index, Tracked { record, holder: Some(holder), delivered_ms: now_ms, rank });
+        self.put(index, Tracked { record, holder, delivered_ms: now_ms, rank });
         let (first, taken) = self.run.filter(|_| lane.is_none()).unwrap_or((index, 0));
         self.run = Some((first, taken + 1)).filter(|_| !self.consumers.has_credit());
         self.deliveries += 1;

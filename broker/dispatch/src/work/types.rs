@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 /// The deadline of a delivery that has none.
 pub const NEVER: u64 = u64::MAX;
+/// The holder of restored deliveries.
+pub const EARLIER_HOLDER: u64 = u64::MAX;
 /// The number of consecutive indexes whose records are stored together.
 pub const PAGE_INDEXES: u64 = 256;
 

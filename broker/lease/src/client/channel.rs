@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 /// The most bytes of unanswered requests.
 const WINDOW_BYTES: usize = 64 << 20;
@@ -25,6 +25,8 @@ fn is_poll(request: &Request) -> bool {
 struct State {
     open: Open,
     window: Window,
+    was_disconnected: bool,
+    reconnected: Arc<Notify>,
 }
 
 impl State {
@@ -76,6 +78,9 @@ impl Client for State {
             Notice::ResumeAt(position) => {
                 let Role::Consume(consume) = &mut self.open.role else { return Ok(()) };
                 consume.resume_at = Some(position);
+                if std::mem::take(&mut self.was_disconnected) {
+                    self.reconnected.notify_one();
+                }
                 if consume.is_standing {
                     self.open.creation = Creation::Never;
                 }
@@ -99,6 +104,7 @@ impl Client for State {
     }
 
     fn disconnected(&mut self, requests: &mut Requests<Self>, error: &LeaseError) -> bool {
+        self.was_disconnected = true;
         if self.standing().is_some() && !error.is_temporary() {
             requests.end(self, error.clone());
         }
@@ -114,9 +120,13 @@ impl Client for State {
 pub(super) struct Channel(Arc<rpc::Channel<State>>);
 
 impl Channel {
-    pub(super) fn new(session: &Session, open: Open) -> Self {
+    pub(super) fn new(session: &Session, open: Open, reconnected: Arc<Notify>) -> Self {
         let (key, window) = (Key::Topic(open.topic.clone()), Window::new(WINDOW_BYTES));
-        Self(Arc::new(rpc::Channel::new(session.clone(), key, State { open, window })))
+        Self(Arc::new(rpc::Channel::new(
+            session.clone(),
+            key,
+            State { open, window, was_disconnected: false, reconnected },
+        )))
     }
 
     /// Queues a request whose answer does not matter.

@@ -11,7 +11,7 @@ use geminga_common::clock::Mono;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 pub(super) struct Access {
     pub(super) session: Session,
@@ -40,6 +40,8 @@ pub(super) struct Partitions {
     metadata_changes: watch::Receiver<u64>,
     used: BTreeMap<u32, Partition>,
     turn: u32,
+    /// Notified when a subscription's owner has accepted a further link.
+    pub(super) reconnected: Arc<Notify>,
 }
 
 impl Partitions {
@@ -48,7 +50,16 @@ impl Partitions {
         metadata_changes.mark_changed();
         // Short-lived handles must not all start at the same partition.
         let turn = geminga_proto::murmur::key_hash(&owners.core.next_id().to_le_bytes());
-        Self { owners: owners.clone(), session, open, count, metadata_changes, used: BTreeMap::new(), turn }
+        Self {
+            owners: owners.clone(),
+            session,
+            open,
+            count,
+            metadata_changes,
+            used: BTreeMap::new(),
+            turn,
+            reconnected: Arc::default(),
+        }
     }
 
     /// The current number of partitions, at least 1.
@@ -71,7 +82,11 @@ impl Partitions {
         self.used.entry(partition).or_insert_with(|| {
             let topic =
                 if self.count == 0 { self.open.topic.clone() } else { self.open.topic.partition(partition) };
-            let channel = Channel::new(&self.session, Open { topic, partition, ..self.open.clone() });
+            let channel = Channel::new(
+                &self.session,
+                Open { topic, partition, ..self.open.clone() },
+                self.reconnected.clone(),
+            );
             Partition { channel, empty_at: None }
         })
     }

@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep};
 
 const POLL_BYTES: usize = 256 << 10;
@@ -44,6 +45,7 @@ pub struct Receiver {
     subscription: Arc<Subscription>,
     lease: Duration,
     ceiling: usize,
+    reconnected: Arc<Notify>,
     /// The rest of the last poll's messages, and when they arrived.
     arrived: (VecDeque<Delivery>, Mono),
     /// Ledger ids are unique, so message ids of different partitions differ.
@@ -55,8 +57,10 @@ pub struct Receiver {
 
 impl Receiver {
     pub(super) fn new(subscription: Subscription, lease: Duration) -> Self {
+        let reconnected = subscription.0.partitions.lock().reconnected.clone();
         Self {
             poll: None,
+            reconnected,
             subscription: Arc::new(subscription),
             lease: lease.min(LEASE_MAX),
             ceiling: 0,
@@ -132,12 +136,21 @@ impl Receiver {
             let (_, open) = self.poll.get_or_insert_with(start);
             tokio::select! {
                 biased;
+                () = self.reconnected.notified() => self.claim_again(),
                 deliveries = open => {
                     self.poll = None;
                     self.arrived = (deliveries?.into(), self.subscription.0.now());
                 }
                 () = &mut self.timer.1, if self.timer.0 < Mono::MAX => self.timer.0 = Mono::MAX,
             }
+        }
+    }
+
+    /// An owner soon ends the leases of an earlier link, because their receiver may be gone.
+    fn claim_again(&self) {
+        let now = self.subscription.0.now();
+        for InFlight { current, until, .. } in self.in_flight.values() {
+            self.subscription.send(*current, LeaseRequest::Extend(*current, until.saturating_sub(now)));
         }
     }
 

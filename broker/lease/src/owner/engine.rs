@@ -182,7 +182,14 @@ pub(super) fn apply(work: &mut Work<Leasing>, link: u64, request: LeaseRequest, 
 
 pub(super) fn detach(work: &mut Work<Leasing>, link: u64, is_standing: bool) {
     work.queue.consumers.remove(|id| id.0 == link);
-    for (index, until_ms) in if is_standing { work.queue.held_by(link) } else { Vec::new() } {
+    if is_standing {
+        shorten(work, link);
+    }
+}
+
+/// Ends the leases of a link soon, unless a receiver claims them in time.
+pub(super) fn shorten(work: &mut Work<Leasing>, link: u64) {
+    for (index, until_ms) in work.queue.held_by(link) {
         work.queue.extend(index, Claim::Holder(link), link, until_ms.min(work.now_ms + DETACH_GRACE_MS));
     }
 }

@@ -11,6 +11,7 @@ use geminga_broker_core::mailbox::{Inbox, Mailbox};
 use geminga_broker_core::topic::{Client, LeasedTopic, WorkQueue};
 use geminga_broker_core::{Core, TopicError};
 use geminga_broker_dispatch::SubscriptionType;
+use geminga_broker_dispatch::work::EARLIER_HOLDER;
 use geminga_common::ids::Position;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +42,7 @@ impl Task {
         core: Arc<Core>,
         topic: LeasedTopic,
         client: Arc<dyn Client>,
-        (open, Consume { options, resume_at, .. }): (&Open, &Consume),
+        (open, Consume { options, resume_at, is_standing }): (&Open, &Consume),
         inputs: Mailbox<Input>,
     ) -> Result<Self> {
         let SubscribeOptions { name, durable: is_durable, fifo: is_fifo, start } = options.clone();
@@ -59,6 +60,9 @@ impl Task {
             inputs,
         };
         let queue = topic.work(client, (name, kind, (!is_durable).then_some(position)), leasing).await?;
+        if *is_standing {
+            queue.run(|work| engine::shorten(work, EARLIER_HOLDER));
+        }
         topic.claim().await?;
         let ((links, requests, filter), options) = (Default::default(), options.clone());
         Ok(Self {

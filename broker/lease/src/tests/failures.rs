@@ -81,6 +81,7 @@ async fn a_receiver_gets_nothing_twice_after_a_move(mut it: Fixture) {
     receiver.ack(all[0].receipt);
     it.publish("d").await;
     assert_eq!(words(&receive(&mut receiver).await), "d");
+    assert!(tokio::time::timeout(10 * SECOND, receiver.recv()).await.is_err(), "its leases continue");
     assert!(receiver.ack(all[1].receipt) && receiver.release(all[2].receipt, LEASE));
     assert_eq!(it.counts().await, (0, 1, 1));
 }

@@ -26,7 +26,8 @@ type Hosts = Mutex<HashMap<NamespaceName, Option<(Arc<Vhost>, Arc<Users>)>>>;
 pub(crate) struct Vhosts {
     pub(crate) core: Arc<Core>,
     pub(crate) metrics: Arc<Metrics>,
-    coordinators: Arc<Coordinators>,
+    /// The RPC layer serves them only while they exist.
+    _coordinators: Arc<Coordinators>,
     queues: Arc<Queues>,
     open: Arc<Hosts>,
     registration: OnceLock<Registration>,
@@ -39,7 +40,7 @@ impl Vhosts {
         let vhosts = Arc::new_cyclic(|this: &Weak<Self>| Self {
             core: core.clone(),
             metrics: Arc::default(),
-            coordinators,
+            _coordinators: coordinators,
             queues: Queues::start(core, this.clone()),
             open: Arc::default(),
             registration: OnceLock::new(),
@@ -90,13 +91,13 @@ impl Vhosts {
             queues: self.queues.clone(),
             core: self.core.clone(),
         });
-        let (this, coordinators, open) = (vhost.clone(), self.coordinators.clone(), self.open.clone());
+        let (this, open) = (vhost.clone(), self.open.clone());
         // The queues with timers must have started before the virtual host closes.
         let users = Users::new(self.core.config().idle_timeout().max(2 * WAKE_INTERVAL));
         let (starting, entry) = (users.hold(this.clone()), (vhost, users.clone()));
         let lifetime = self.core.catalog().incarnations().lifetime(&namespace);
         self.core.tasks().spawn("amqp virtual host", OnFailure::Log, async move {
-            let (core, _end) = (&coordinators.core, this.topology.shared.ended.clone().drop_guard());
+            let _end = this.topology.shared.ended.clone().drop_guard();
             tokio::select! {
                 () = lifetime.cancelled() => {}
                 () = this.topology.ended() => {}
