@@ -136,15 +136,14 @@ impl Core {
         });
         let security = deps.security.clone();
         let gate = security.map(|it| Gate::start(it, namespaces.clone(), deps.clock.clone(), &deps.tasks));
-        let id = ownership.member().id.clone();
         let assignment =
             Assignment::start(&deps.metadata, storage.keys.clone(), ownership.clone(), &deps.tasks).await?;
         let rpc =
             Rpc::new(deps.boot, Box::new(Members(peers.clone(), storage.level.clone())), deps.tasks.clone());
         let assigner = deps.link.clone().map(|link| {
             rpc.link.get_or_init(|| link);
-            let (namespaces, clock) = (namespaces.clone(), deps.clock.clone());
-            Assigner::new(rpc.clone(), peers.clone(), id, namespaces, clock, assignment.clone())
+            let (id, clock) = (ownership.member().id.clone(), deps.clock.clone());
+            Assigner::new(rpc.clone(), peers.clone(), id, namespaces.clone(), clock, assignment.clone())
         });
         let bundles = Bundles::new(namespaces, ownership, assignment, assigner, deps.tasks.clone());
         let topics = Topics::new(context, storage.clone(), bundles);

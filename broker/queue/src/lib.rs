@@ -11,5 +11,5 @@ mod types;
 use geminga_broker_core::rpc::mailbox;
 
 pub use client::{Consumer, Delivery, Event, Inbox, QueueHandle, Queues, Receipt, Token};
-pub use protocol::{Attributes, DeathReason, Protocol};
+pub use protocol::{Attributes, DeadLetter, DeathReason, Protocol};
 pub use types::{ConsumerOptions, DeleteIf, Outcome, Overflow, QueueError, QueueSpec, Settings, Stats};

@@ -7,6 +7,20 @@ use geminga_bookie_client::entry::Kind;
 
 pub use geminga_broker_dispatch::work::{Attributes, DeathReason};
 
+/// A message on its way out of its queue.
+pub struct DeadLetter {
+    /// The message.
+    pub payload: Bytes,
+    /// Why it leaves.
+    pub reason: DeathReason,
+    /// Whether an earlier attempt has failed.
+    pub is_retry: bool,
+    /// The ids of the queues that have taken it so far.
+    pub taken_by: Vec<u64>,
+    /// `None` if it was not admitted.
+    pub(crate) index: Option<u64>,
+}
+
 /// The protocol's side of its queues. It is called on the broker that runs the queue.
 pub trait Protocol: Send + Sync {
     /// The format of messages. Entries of other formats are converted to it.
@@ -21,12 +35,9 @@ pub trait Protocol: Send + Sync {
     /// Whether the declaration still exists, or `None` if that is unknown.
     fn is_declared<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Option<bool>>;
 
-    /// Stores messages elsewhere. The queue repeats the call until it returns `true`, and only then removes them.
-    fn dead_letter<'a>(
-        &'a self,
-        queue: &'a QueueSpec,
-        messages: Vec<(Bytes, DeathReason)>,
-    ) -> BoxFuture<'a, bool>;
+    /// Tries once to store messages elsewhere, and removes those that are done. The queue repeats the others.
+    fn dead_letter<'a>(&'a self, queue: &'a QueueSpec, letters: &'a mut Vec<DeadLetter>)
+    -> BoxFuture<'a, ()>;
 
     /// Reports that a queue has stopped. Its timers run again only when a handle attaches.
     fn interrupted(&self, _: &QueueSpec) {}

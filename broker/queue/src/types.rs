@@ -49,6 +49,9 @@ pub struct Settings {
     /// Without `max_priority`, messages of at least this priority get two of every three deliveries.
     #[serde(default)]
     pub high_priority: Option<u8>,
+    /// Whether dead letters belong to the queue until they are stored, for its length limit and for a purge.
+    #[serde(default)]
+    pub keeps_dead_letters: bool,
 }
 
 /// How a full queue handles a new message.

@@ -277,14 +277,13 @@ async fn compaction_keeps_offsets_and_keeps_tombstones_for_the_retention_time() 
 }
 
 #[tokio::test]
-async fn an_entry_that_cannot_be_converted_stops_the_reader() {
+async fn an_entry_that_cannot_be_converted_is_set_aside() {
     let bench = start(-1).await;
     let encrypted =
         MessageMetadata { encryption_keys: vec![EncryptionKeys::default()], ..Default::default() };
     let zstd = MessageMetadata { compression: Some(3), ..Default::default() };
     bench.publish(vec![raw_entry(&encrypted, b"x"), entry(&[pair("a", 1), pair("b", 2)], zstd)]).await;
-    let error = read(&bench, 0, true).await.unwrap_err().to_string();
-    assert!(error.starts_with("GM-2025") && error.contains("encrypted"), "{error}");
+    assert_eq!(read(&bench, 0, true).await.unwrap(), "1=1 2=2");
     assert_eq!(read(&bench, 1, true).await.unwrap(), "1=1 2=2");
 }
 

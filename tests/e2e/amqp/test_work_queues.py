@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from celery import Celery
+from pika.exceptions import NackError
 
 from harness.names import TOPICS, payloads, unique
 from harness.server import Server
@@ -62,6 +63,24 @@ def test_dead_letters_wait_for_their_target(server: Server, is_declared: bool) -
             channel.queue(target)
         channel.consume(target, auto_ack=True)
         assert sorted(bodies(channel.receive(5))) == payloads(5)
+
+
+def test_a_waiting_dead_letter_counts_and_lets_others_pass(server: Server) -> None:
+    with Amqp(server.address) as amqp:
+        channel = amqp.channel()
+        entry, target = channel.exchange("fanout"), channel.queue()
+        queue = channel.bound(
+            entry, x_max_length=2, x_overflow="reject-publish", x_dead_letter_exchange="", x_dead_letter_strategy="at-least-once"
+        )
+        for key in ("missing", target):
+            channel.publish(key, b"rejected", exchange=entry)
+            channel.basic_reject(channel.get(queue).tag, requeue=False)
+        channel.await_depth(target, 1)
+        assert "dead_letters_waiting" in str(server.rest("GET", f"{TOPICS}/{queue}/explain"))
+        with pytest.raises(NackError):
+            channel.publish(queue, *payloads(2))
+        channel.queue_purge(queue)
+        channel.publish(queue, *payloads(2))
 
 
 def test_a_non_durable_queue_keeps_more_than_its_memory(amqp: Amqp) -> None:

@@ -2,6 +2,7 @@
 
 use super::facts::{Facts, finding};
 use crate::human::{count, duration, shell_word, size};
+use geminga_broker_catalog::reserved::PROTOCOL_SUBSCRIPTIONS;
 use geminga_broker_storage::managed_ledger::Retention;
 use geminga_common::ids::Position;
 use geminga_proto::admin::Finding;
@@ -41,13 +42,22 @@ fn kept(facts: &Facts) -> Option<Finding> {
     let stored = size(topic.ledger.bytes);
     let (cause, reason, command) = if let Some(oldest) = holder {
         let name = &oldest.subscription;
+        let is_deletable = !PROTOCOL_SUBSCRIPTIONS.contains(&name.as_str());
+        let advice = if is_deletable {
+            ". Consume its backlog, or delete the subscription if it is abandoned"
+        } else {
+            ""
+        };
         let reason = format!(
-            "subscription {name} has not acknowledged a message that is {} old. Consume its backlog, or delete the \
-             subscription if it is abandoned",
+            "subscription {name} has not acknowledged a message that is {} old{advice}",
             facts.since(oldest.time.ms)
         );
         let arguments = format!("{} --dry-run", shell_word(name.as_str()));
-        ("kept_for_subscription", reason, facts.command("admin subscriptions delete", &arguments))
+        (
+            "kept_for_subscription",
+            reason,
+            facts.command("admin subscriptions delete", &arguments).filter(|_| is_deletable),
+        )
     } else if rules.retention != Retention::NONE {
         let limits = [
             rules.retention.time_ms.map(|ms| format!("for {}", duration(ms))),

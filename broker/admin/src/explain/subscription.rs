@@ -23,7 +23,8 @@ struct Rules<'a> {
 pub(super) fn explain(facts: &Facts, sub: &SubscriptionSnapshot) -> Vec<Finding> {
     let rules = Rules { facts, sub };
     let state = rules
-        .served_elsewhere()
+        .undeliverable()
+        .or_else(|| rules.served_elsewhere())
         .or_else(|| rules.blocked())
         .or_else(|| rules.in_transaction())
         .or_else(|| rules.limited())
@@ -66,6 +67,26 @@ impl Rules<'_> {
 
     fn is_progressing(&self) -> bool {
         self.facts.now_ms.saturating_sub(self.sub.last_acked_ms) < PROGRESS_MS
+    }
+
+    /// A backlog that no consumer of a work queue is going to get.
+    fn undeliverable(&self) -> Option<Finding> {
+        let sub = self.sub;
+        if sub.dead_letters > 0 {
+            let text = format!(
+                "keeps {} until a dead-letter target takes them. If this lasts, the target is missing or full, \
+                 and the broker's log names it.",
+                count(sub.dead_letters, "message")
+            );
+            return Some(self.say("dead_letters_waiting", Warning, &text, None));
+        }
+        self.facts
+            .topic
+            .set_aside
+            .as_ref()
+            .filter(|it| it.first == sub.floor && sub.backlog <= it.entries)?;
+        let text = "keeps an entry that only a Pulsar client can read. Read it, then skip it.";
+        Some(self.say("kept_for_protocol", Info, text, self.command("skip", "--count 1 --dry-run")))
     }
 
     /// The state of a subscription whose messages do not pass the topic's dispatcher.

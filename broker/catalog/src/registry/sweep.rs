@@ -64,7 +64,7 @@ pub trait Sweeper: Send + Sync {
 pub struct Sweep<'a> {
     /// The catalog.
     pub namespaces: &'a Namespaces,
-    /// What was deleted.
+    /// The deleted namespace or topic.
     pub deleted: &'a Deleted,
     /// Conditions that hold only while there is no successor.
     pub guard: Vec<Compare>,

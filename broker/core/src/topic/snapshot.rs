@@ -217,6 +217,8 @@ pub struct SubscriptionSnapshot {
     pub needs_compacted: bool,
     /// The number of consumers, including those of a work queue, which `consumers` does not list.
     pub connected: u64,
+    /// The messages that a work queue has yet to dead-letter.
+    pub dead_letters: u64,
     /// The first unacknowledged position.
     pub floor: Position,
     pub mark_delete: (u64, i64),

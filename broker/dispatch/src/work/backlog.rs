@@ -59,9 +59,9 @@ impl<C> Backlog<C> {
         self.lanes.iter().filter_map(|(lane, indexes)| Some((*lane, indexes.min()?)))
     }
 
-    /// Moves all ready messages to [`Lane::Purged`].
-    pub(super) fn purge(&mut self) {
-        for indexes in self.lanes.split_off(&Lane::Ready(0)).into_values() {
+    /// Moves the ready messages, and those of the other lanes from `first` on, to [`Lane::Purged`].
+    pub(super) fn purge(&mut self, first: Lane) {
+        for indexes in self.lanes.split_off(&first).into_values() {
             *self.lanes.entry(Lane::Purged).or_default() |= indexes;
         }
         (self.ready, self.ready_bytes) = (0, 0);

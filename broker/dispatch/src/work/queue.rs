@@ -6,12 +6,14 @@ use super::backlog::{Backlog, Lane, OVERHEAD};
 use super::consumers::Consumers;
 use super::keys::Keys;
 use super::types::*;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The most messages that one [`Queue::advance`] handles.
 const STEPS_MAX: usize = 4096;
 const WANTED_MAX: usize = 1000;
-const DEAD_LETTERS_BYTES_MAX: usize = 1 << 20;
+/// Dead letters can pass those that their target refuses, until this much is with the sink.
+const DEAD_LETTERS_BYTES_MAX: usize = 4 << 20;
 /// With weighted priorities, delivery starts when this much is scanned, and the scan continues beside it.
 const WEIGHTED_SCAN_BYTES: u64 = 64 << 20;
 
@@ -29,8 +31,9 @@ pub struct Queue<S: Sink> {
     attempts: Attempts,
     keys: Keys,
     dead_letters: Option<DeadLetterSink<S::Content>>,
-    /// The messages that `dead_letters` is storing.
-    leaving: Vec<u64>,
+    /// The messages that `dead_letters` is storing, with their sizes.
+    leaving: BTreeMap<u64, usize>,
+    leaving_bytes: usize,
     /// The first ready message. Its attributes outlast its content in the cache.
     head: Option<(u64, Attributes)>,
     expiry_ms: u64,
@@ -63,7 +66,8 @@ impl<S: Sink> Queue<S> {
             attempts: Attempts::default(),
             keys: Keys::default(),
             dead_letters,
-            leaving: Vec::new(),
+            leaving: BTreeMap::new(),
+            leaving_bytes: 0,
             head: None,
             expiry_ms: NEVER,
             run: None,
@@ -224,7 +228,7 @@ impl<S: Sink> Queue<S> {
     /// Acknowledges the ready messages, including those below `end` that are inserted later.
     pub fn purge(&mut self, end: u64) {
         self.purged_below = end;
-        self.backlog.purge();
+        self.backlog.purge(Lane::Ready(0));
     }
 
     fn claimed(&self, index: u64, claim: Claim) -> Option<Tracked> {
@@ -284,9 +288,20 @@ impl<S: Sink> Queue<S> {
         held.collect()
     }
 
-    /// Acknowledges the messages that the sink of dead letters has last received.
-    pub fn dead_letters_stored(&mut self) {
-        std::mem::take(&mut self.leaving).into_iter().for_each(|index| self.finish(index));
+    /// Acknowledges a message that the sink of dead letters has received.
+    pub fn dead_letter_stored(&mut self, index: u64) {
+        if let Some(bytes) = self.leaving.remove(&index) {
+            self.leaving_bytes -= bytes;
+            self.finish(index);
+        }
+    }
+
+    /// Acknowledges the ready messages and the dead letters that are inserted. The sink must drop those that it has.
+    pub fn purge_with_dead_letters(&mut self) {
+        while let Some((&index, _)) = self.leaving.first_key_value() {
+            self.dead_letter_stored(index);
+        }
+        self.backlog.purge(Lane::Purged);
     }
 
     /// The current counts.
@@ -461,24 +476,21 @@ impl<S: Sink> Queue<S> {
     }
 
     fn send_dead_letters(&mut self) -> Option<Need> {
-        let sink = self.dead_letters.as_mut().filter(|_| self.leaving.is_empty())?;
-        let (mut letters, mut bytes) = (Vec::new(), 0);
-        while bytes < DEAD_LETTERS_BYTES_MAX {
+        let sink = self.dead_letters.as_mut()?;
+        let (mut letters, mut need) = (Vec::new(), None);
+        while self.leaving_bytes < DEAD_LETTERS_BYTES_MAX {
             let Some((lane @ Lane::Dying(reason), index)) = self.backlog.heads().next() else { break };
             let Some(message) = self.backlog.take(index) else {
-                if letters.is_empty() {
-                    self.wanted = Some(lane);
-                    return Some(Need::Load);
-                }
+                (self.wanted, need) = (Some(lane), Some(Need::Load));
                 break;
             };
             self.backlog.remove(lane, index, None);
-            self.leaving.push(index);
-            bytes += message.bytes + OVERHEAD;
-            letters.push((message.content, reason));
+            self.leaving.insert(index, message.bytes + OVERHEAD);
+            self.leaving_bytes += message.bytes + OVERHEAD;
+            letters.push((index, message.content, reason));
         }
         Some(letters).into_iter().filter(|it| !it.is_empty()).for_each(sink);
-        None
+        need
     }
 
     /// Ends the poll that has messages. With a time, it also ends those whose wait is over. Pass none while messages

@@ -95,8 +95,8 @@ pub trait Sink {
     fn end(&mut self, _stats: &Stats, _read_error: Option<&str>) {}
 }
 
-/// Stores dead letters elsewhere, and then has [`super::Queue::dead_letters_stored`] called.
-pub type DeadLetterSink<C> = Box<dyn FnMut(Vec<(C, DeathReason)>) + Send + Sync>;
+/// Stores dead letters elsewhere, and then has [`super::Queue::dead_letter_stored`] called with each index.
+pub type DeadLetterSink<C> = Box<dyn FnMut(Vec<(u64, C, DeathReason)>) + Send + Sync>;
 
 /// The holder of deliveries, such as a link, and an id within it.
 pub type ConsumerId = (u64, u64);

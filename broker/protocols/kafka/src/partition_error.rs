@@ -5,7 +5,6 @@ use crate::context::Context;
 use geminga_broker_catalog::QuotaPolicy;
 use geminga_broker_core::TopicError;
 use geminga_broker_core::topic::{BatchRefusal, LogReader};
-use geminga_common::error::Code;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::TopicName;
 use kafka_protocol::ResponseError;
@@ -24,7 +23,6 @@ pub(crate) fn of(error: &TopicError) -> ResponseError {
             ResponseError::UnknownTopicOrPartition
         }
         InvalidName(_) => ResponseError::InvalidTopicException,
-        Persistence(code, _) if *code == Code::MESSAGE_UNREADABLE => ResponseError::CorruptMessage,
         Persistence(..) | Metadata(..) | DiskFull(_) | Lost(_) => ResponseError::KafkaStorageError,
         QuotaExceeded(quota) if quota.policy() == QuotaPolicy::ProducerRequestHold => {
             ResponseError::KafkaStorageError
@@ -39,7 +37,7 @@ pub(crate) fn of_read(cx: &Context, topic: &TopicName, error: &TopicError) -> Re
         ResponseError::PolicyViolation => ResponseError::KafkaStorageError,
         code => code,
     };
-    if matches!(code, ResponseError::KafkaStorageError | ResponseError::CorruptMessage)
+    if code == ResponseError::KafkaStorageError
         && let Some(suppressed) = READ_WARNINGS.admit(cx.shared.core.clock().mono())
     {
         tracing::warn!(%topic, %error, suppressed, "a Kafka consumer cannot read");

@@ -1,10 +1,13 @@
 //! Passes a queue's dead letters to its protocol, one batch at a time.
+//! Those that fail are repeated, and do not stop the others.
 
-use crate::protocol::{DeathReason, Protocol};
+use crate::protocol::{DeadLetter, DeathReason, Protocol};
 use crate::types::QueueSpec;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use std::collections::BTreeSet;
 use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
 
 /// The bytes of refused messages that may wait. More are dropped, as without dead-lettering.
 const REFUSED_BYTES_MAX: usize = 8 << 20;
@@ -13,50 +16,67 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct DeadLetters<'a> {
     protocol: &'a dyn Protocol,
     spec: &'a QueueSpec,
-    waiting: Vec<(Bytes, DeathReason)>,
+    waiting: Vec<DeadLetter>,
+    failed: Vec<DeadLetter>,
+    retry_at: Instant,
     refused_bytes: usize,
-    /// Whether `waiting` has a batch of the engine.
-    is_from_engine: bool,
-    storing: Option<BoxFuture<'a, bool>>,
+    /// Returns the indexes that are done, and the other letters.
+    storing: Option<BoxFuture<'a, (BTreeSet<u64>, Vec<DeadLetter>)>>,
 }
 
 impl<'a> DeadLetters<'a> {
     pub(super) fn new(protocol: &'a dyn Protocol, spec: &'a QueueSpec) -> Self {
-        Self { protocol, spec, waiting: Vec::new(), refused_bytes: 0, is_from_engine: false, storing: None }
+        let (waiting, failed, refused_bytes, storing) = Default::default();
+        Self { protocol, spec, waiting, failed, retry_at: Instant::now(), refused_bytes, storing }
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        self.storing.is_some() || !self.waiting.is_empty()
+        self.storing.is_some() || !self.waiting.is_empty() || !self.failed.is_empty()
     }
 
-    pub(super) fn add(&mut self, batch: Vec<(Bytes, DeathReason)>) {
-        self.waiting.extend(batch);
-        self.is_from_engine = true;
+    fn push(&mut self, index: Option<u64>, payload: Bytes, reason: DeathReason) {
+        self.waiting.push(DeadLetter { payload, reason, is_retry: false, taken_by: Vec::new(), index });
+    }
+
+    pub(super) fn add(&mut self, batch: Vec<(u64, Bytes, DeathReason)>) {
+        batch.into_iter().for_each(|(index, payload, reason)| self.push(Some(index), payload, reason));
     }
 
     /// Adds a message that was not admitted.
     pub(super) fn refuse(&mut self, payload: Bytes) {
         if self.spec.settings.dead_letters && self.refused_bytes < REFUSED_BYTES_MAX {
             self.refused_bytes += payload.len();
-            self.waiting.push((payload, DeathReason::Overflow));
+            self.push(None, payload, DeathReason::Overflow);
         }
     }
 
-    /// Stores the next batch, and returns whether it included the engine's. Never completes without one. Cancel-safe.
-    pub(super) async fn stored(&mut self) -> bool {
-        if self.storing.is_none() && !self.waiting.is_empty() {
-            let Self { protocol, spec, waiting, is_from_engine, .. } =
-                std::mem::replace(self, Self::new(self.protocol, self.spec));
+    /// Tries the next batch, and returns the indexes that are stored. Never completes without a batch. Cancel-safe.
+    pub(super) async fn stored(&mut self) -> BTreeSet<u64> {
+        if self.storing.is_none() && self.is_busy() {
+            if self.waiting.is_empty() {
+                sleep_until(self.retry_at).await;
+            }
+            let mut batch =
+                if Instant::now() >= self.retry_at { std::mem::take(&mut self.failed) } else { Vec::new() };
+            batch.append(&mut self.waiting);
+            let (protocol, spec) = (self.protocol, self.spec);
+            let indexes =
+                |batch: &[DeadLetter]| batch.iter().filter_map(|it| it.index).collect::<BTreeSet<_>>();
             self.storing = Some(Box::pin(async move {
-                while !protocol.dead_letter(spec, waiting.clone()).await {
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                }
-                is_from_engine
+                let all = indexes(&batch);
+                protocol.dead_letter(spec, &mut batch).await;
+                (&all - &indexes(&batch), batch)
             }));
         }
         let Some(storing) = &mut self.storing else { return std::future::pending().await };
-        let is_from_engine = storing.await;
+        let (done, failed) = storing.await;
         self.storing = None;
-        is_from_engine
+        if self.failed.is_empty() {
+            self.retry_at = Instant::now() + RETRY_INTERVAL;
+        }
+        self.failed.extend(failed.into_iter().map(|it| DeadLetter { is_retry: true, ..it }));
+        let refused = self.waiting.iter().chain(&self.failed).filter(|it| it.index.is_none());
+        self.refused_bytes = refused.map(|it| it.payload.len()).sum();
+        done
     }
 }

@@ -8,8 +8,8 @@ use geminga_broker_dispatch::work::{self, Claim, NEVER, Policy, Priorities, Rece
 use tokio::sync::mpsc;
 
 pub(super) type Engine = work::Queue<Outlet>;
-/// A batch of dead letters, or `None` when the engine has ended. At most one of each is in transit.
-pub(super) type Event = Option<Vec<(Bytes, DeathReason)>>;
+/// A batch of dead letters, or `None` when the engine has ended. The engine limits the bytes in transit.
+pub(super) type Event = Option<Vec<(u64, Bytes, DeathReason)>>;
 
 pub(super) fn new(settings: &Settings, events: mpsc::Sender<Event>) -> Engine {
     let policy = Policy {

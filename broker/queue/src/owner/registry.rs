@@ -134,7 +134,7 @@ impl Owners {
         if !protocol.is_declared(spec).await.ok_or(QueueError::Unavailable)? {
             return Err(QueueError::Deleted);
         }
-        let (sender, events) = tokio::sync::mpsc::channel(2);
+        let (sender, events) = tokio::sync::mpsc::channel(tokio::sync::Semaphore::MAX_PERMITS);
         let engine = engine::new(&spec.settings, sender.clone());
         let (log, store) = if spec.durable {
             let (log, store) =
@@ -149,8 +149,8 @@ impl Owners {
             (None, Store::Transient(Box::new(Transient::new(engine, protocol.clone(), memory, spill, rate))))
         };
         let writer = Writer::start(core, spec, protocol.kind(), log);
-        let task = Task::new(core, spec, &*protocol, store, &writer, links);
-        let result = task.run(inputs, events, earlier.map(|it| it.delete_at)).boxed().await;
+        let task = Task::new(core, spec, &*protocol, (store, events), &writer, links);
+        let result = task.run(inputs, earlier.map(|it| it.delete_at)).boxed().await;
         // Handles send unconfirmed messages again, so they must first get the confirms that are still to come.
         writer.close().await;
         result

@@ -58,6 +58,7 @@ pub(super) struct Task<'a> {
     protocol: &'a dyn Protocol,
     store: Store,
     dead_letters: DeadLetters<'a>,
+    events: mpsc::Receiver<Event>,
     writer: &'a Writer,
     links: &'a mut Links,
     /// Each with whether it is exclusive.
@@ -84,7 +85,7 @@ impl<'a> Task<'a> {
         core: &'a Arc<Core>,
         spec: &'a QueueSpec,
         protocol: &'a dyn Protocol,
-        store: Store,
+        (store, events): (Store, mpsc::Receiver<Event>),
         writer: &'a Writer,
         links: &'a mut Links,
     ) -> Self {
@@ -96,6 +97,7 @@ impl<'a> Task<'a> {
             end: store.durable().map_or(0, |it| it.reader.peek_bounds().stable),
             store,
             dead_letters: DeadLetters::new(protocol, spec),
+            events,
             writer,
             links,
             consumers: BTreeMap::new(),
@@ -115,7 +117,7 @@ impl<'a> Task<'a> {
 
     async fn stats(&mut self) -> Result<Stats, QueueError> {
         let stats = Box::pin(self.store.stats(&**self.core.clock())).await?;
-        Ok(Stats { dying: stats.dying + u64::from(self.dead_letters.is_busy()), ..stats })
+        Ok(Stats { dying: stats.dying.max(self.dead_letters.is_busy().into()), ..stats })
     }
 
     fn restart_expiry(&mut self, grace: Duration) {
@@ -130,7 +132,7 @@ impl<'a> Task<'a> {
     pub(super) async fn run(
         mut self,
         inputs: &Mailbox<Input>,
-        mut events: mpsc::Receiver<Event>,
+
         delete_at: Option<Mono>,
     ) -> Result<Idle, QueueError> {
         self.restart_expiry(RECONNECT_GRACE);
@@ -160,11 +162,9 @@ impl<'a> Task<'a> {
                         self.handle(input).await?;
                     }
                 }
-                Some(event) = events.recv() => self.dead_letters.add(event.ok_or(QueueError::Unavailable)?),
-                is_from_engine = self.dead_letters.stored() => {
-                    if is_from_engine {
-                        self.store.run(|engine| engine.dead_letters_stored());
-                    }
+                Some(event) = self.events.recv() => self.dead_letters.add(event.ok_or(QueueError::Unavailable)?),
+                indexes = self.dead_letters.stored() => {
+                    self.store.run(|engine| indexes.into_iter().for_each(|it| engine.dead_letter_stored(it)));
                 }
                 () = self.writer.ended.cancelled() => return Err(QueueError::Unavailable),
                 () = tokio::time::sleep(wait) => is_used = false,
@@ -306,11 +306,12 @@ impl<'a> Task<'a> {
     /// Whether a message fits. Near the limit it waits for the appends in progress, so that the count is exact.
     async fn admit(&mut self, payload: &Bytes) -> Result<bool, QueueError> {
         let (size, limits) = (u64::from(self.protocol.attributes(payload).size), self.spec.settings);
+        let length = |it: &Stats| it.ready + if limits.keeps_dead_letters { it.dying } else { 0 };
         let fits = |count, max: Option<u64>| max.is_none_or(|max| count <= max);
         while limits.max_length.or(limits.max_bytes).is_some() {
             let ready = match self.counted {
                 Some(ready) => ready,
-                None => self.stats().await.map(|it| *self.counted.insert((it.ready, it.ready_bytes)))?,
+                None => self.stats().await.map(|it| *self.counted.insert((length(&it), it.ready_bytes)))?,
             };
             let with_it = (self.admitted.0 + 1, self.admitted.1 + size);
             if fits(ready.0 + with_it.0, limits.max_length) && fits(ready.1 + with_it.1, limits.max_bytes) {
@@ -351,6 +352,13 @@ impl<'a> Task<'a> {
             }
             Call::Purge => {
                 let before = self.stats().await?;
+                if self.spec.settings.keeps_dead_letters {
+                    self.dead_letters = DeadLetters::new(self.protocol, self.spec);
+                    while let Ok(event) = self.events.try_recv() {
+                        event.ok_or(QueueError::Unavailable)?;
+                    }
+                    self.store.run(|engine| engine.purge_with_dead_letters());
+                }
                 self.store.purge().await?;
                 answer(Ok(before));
             }

@@ -32,6 +32,7 @@ pub(super) struct Transient {
     last_index: u64,
     rate: QueueRate,
     paused_until: Mono,
+    has_warned: bool,
 }
 
 impl Transient {
@@ -43,7 +44,18 @@ impl Transient {
         rate: QueueRate,
     ) -> Self {
         let (in_memory, memory_bytes, last_index, paused_until) = Default::default();
-        Self { engine, protocol, budgets, in_memory, memory_bytes, spill, last_index, rate, paused_until }
+        Self {
+            engine,
+            protocol,
+            budgets,
+            in_memory,
+            memory_bytes,
+            spill,
+            last_index,
+            rate,
+            paused_until,
+            has_warned: false,
+        }
     }
 
     pub(super) async fn push(&mut self, payload: Bytes) -> Result<(), QueueError> {
@@ -55,8 +67,12 @@ impl Transient {
             self.memory_bytes += memory[0].bytes();
             self.in_memory.insert(self.last_index, (payload.clone(), memory));
         } else {
-            let refused =
-                |reason: &str| QueueError::Refused(format!("a non-durable queue cannot grow: {reason}"));
+            let mut refused = |reason: &str| {
+                if !std::mem::replace(&mut self.has_warned, true) {
+                    tracing::warn!(reason, "a non-durable queue refuses messages");
+                }
+                QueueError::Refused(format!("a non-durable queue cannot grow: {reason}"))
+            };
             let space = self
                 .budgets
                 .take_disk(in_file)

@@ -1,6 +1,6 @@
 //! A protocol for tests. A message is `arrival ttl priority body`, and commas separate the messages of a batch.
 
-use crate::{Attributes, DeathReason, Protocol, QueueSpec};
+use crate::{Attributes, DeadLetter, DeathReason, Protocol, QueueSpec};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
@@ -56,21 +56,14 @@ impl Protocol for TextProtocol {
         Box::pin(async { Some(!self.deleted.lock().contains(&queue.id)) })
     }
 
-    fn dead_letter<'a>(
-        &'a self,
-        _: &'a QueueSpec,
-        messages: Vec<(Bytes, DeathReason)>,
-    ) -> BoxFuture<'a, bool> {
+    fn dead_letter<'a>(&'a self, _: &'a QueueSpec, letters: &'a mut Vec<DeadLetter>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let _open = self.dead_letter_gate.lock().await;
             if let failures @ 1.. = &mut *self.dead_letter_failures.lock() {
                 *failures -= 1;
-                return false;
+                return;
             }
-            self.dead_letters
-                .lock()
-                .extend(messages.iter().map(|(message, reason)| (body(message), *reason)));
-            true
+            self.dead_letters.lock().extend(letters.drain(..).map(|it| (body(&it.payload), it.reason)));
         })
     }
 

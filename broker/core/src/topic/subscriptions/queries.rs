@@ -164,6 +164,7 @@ pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> Subs
         connected: sub.consumers.len() as u64 + sub.work.as_ref().map_or(0, |it| it.further_clients()),
         floor,
         mark_delete: mark_delete(sub, topic),
+        dead_letters: sub.work.as_ref().map_or(0, |it| it.stats().dying),
         holes: sub.acks.individually_deleted(HOLES_SHOWN),
         hole_ranges: sub.acks.deleted_ranges_count(),
         hole_bytes: sub.acks.size() as u64,

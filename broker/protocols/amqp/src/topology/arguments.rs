@@ -44,8 +44,6 @@ pub(crate) struct QueueArguments<'a> {
     pub(crate) dead_letter_exchange: Option<&'a str>,
     pub(crate) dead_letter_routing_key: Option<&'a str>,
     pub(crate) is_quorum: bool,
-    /// Whether dead letters wait for a route, and for room in their targets.
-    pub(crate) keeps_dead_letters: bool,
 }
 
 fn get<'a, T>(
@@ -101,8 +99,9 @@ impl<'a> QueueArguments<'a> {
             single_active: get(table, "x-single-active-consumer", "a boolean", Value::boolean)? == Some(true),
             dead_letters: dead_letter_exchange.is_some(),
             high_priority: is_quorum.then_some(QUORUM_HIGH_PRIORITY),
+            keeps_dead_letters,
         };
-        Ok(Self { settings, dead_letter_exchange, dead_letter_routing_key, is_quorum, keeps_dead_letters })
+        Ok(Self { settings, dead_letter_exchange, dead_letter_routing_key, is_quorum })
     }
 }
 

@@ -56,7 +56,6 @@ impl Coordinator for Mailbox {
 
 /// Loads topology shards, and serves the streams of their followers.
 pub(super) struct Coordinators {
-    pub(super) core: Arc<Core>,
     pub(super) table: Arc<StateTable<Mailbox>>,
 }
 
@@ -66,7 +65,7 @@ impl Coordinators {
         let table = StateTable::register(core, Table::AmqpTopology, move |shard, rows| {
             Task::start(&shared, shard, &rows)
         });
-        Self { core: core.clone(), table }
+        Self { table }
     }
 
     pub(super) async fn forward(

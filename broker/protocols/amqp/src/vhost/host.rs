@@ -6,19 +6,22 @@ use crate::format::{Death, Message, cycle_queues};
 use crate::names::{SUBSCRIPTION, topic_of};
 use crate::topology::{Owner, Queue, QueueArguments, QueueEntry, Request, route};
 use crate::wire::{Table, Value};
-use bytes::Bytes;
 use futures::future::join_all;
 use geminga_broker_core::Core;
-use geminga_broker_queue::{DeathReason, DeleteIf, QueueError, QueueHandle, QueueSpec, Queues, Stats};
+use geminga_broker_queue::{
+    DeadLetter, DeathReason, DeleteIf, QueueError, QueueHandle, QueueSpec, Queues, Stats,
+};
+use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::NamespaceName;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 pub(super) const WAKE_INTERVAL: Duration = Duration::from_secs(2);
-const DEAD_LETTER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Longer than a queue waits for its dead letters.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(12);
+
+static DEAD_LETTER_WARNINGS: LazyLock<LogLimiter> = LazyLock::new(LogLimiter::default);
 
 pub(crate) struct Vhost {
     pub(crate) namespace: NamespaceName,
@@ -117,88 +120,89 @@ impl Vhost {
         self.topology.request(Request::CloseConnection(owner)).await
     }
 
-    /// Completes when each message is durable in its target queues. Unless the source keeps its dead letters, one
-    /// is dropped if it has no route or a length limit rejects it.
+    /// Removes the letters that are durable in their target queues. Unless the source keeps its dead letters, it also
+    /// drops those that have no route or that a length limit rejects.
     pub(super) async fn dead_letter(
         &self,
         queue: &str,
-        messages: Vec<(Bytes, DeathReason)>,
+        letters: &mut Vec<DeadLetter>,
         now_ms: u64,
     ) -> Result<(), Exception> {
-        let Some(source) = self.find(queue).await? else { return Ok(()) };
-        let arguments = QueueArguments::parse(source.declared.arguments.table())?;
-        let Some(exchange) = arguments.dead_letter_exchange else { return Ok(()) };
-        let mut letters = Vec::new();
-        for (payload, reason) in messages {
+        let source = self.find(queue).await?;
+        let arguments = source
+            .as_ref()
+            .map(|it| QueueArguments::parse(it.declared.arguments.table()))
+            .transpose()?
+            .unwrap_or_default();
+        let Some(exchange) = arguments.dead_letter_exchange else {
+            letters.clear();
+            return Ok(());
+        };
+        let (must_arrive, mut sent) = (arguments.settings.keeps_dead_letters, Vec::new());
+        for DeadLetter { payload, reason, taken_by, .. } in letters.iter() {
             let death = Death {
                 queue,
-                reason: reason_name(reason),
+                reason: reason_name(*reason),
                 now_ms,
                 exchange,
                 routing_key: arguments.dead_letter_routing_key,
             };
             let payload = death.apply(
-                &Message::decode(&payload).ok_or_else(|| ReplyCode::InternalError.with("corrupt message"))?,
+                &Message::decode(payload).ok_or_else(|| ReplyCode::InternalError.with("corrupt message"))?,
             );
-            letters.push((payload, Vec::new()));
-        }
-        let mut is_logged = false;
-        while let Some(reason) = self.store_dead_letters(&mut letters, arguments.keeps_dead_letters).await? {
-            if !std::mem::replace(&mut is_logged, true) {
-                tracing::warn!(namespace = %self.namespace, from = ?queue, reason, "a dead letter was refused; retrying");
+            let message = Message::decode(&payload).unwrap_or_default();
+            let (targets, mut copies) = (self.route_dead_letter(&message).await?, Vec::new());
+            let is_unroutable = must_arrive && targets.is_none() && taken_by.is_empty();
+            for target in targets.into_iter().flatten().filter(|it| !taken_by.contains(&it.declared.id)) {
+                copies.push((self.handle(&target).publish(payload.clone()).await, target));
             }
-            tokio::time::sleep(DEAD_LETTER_RETRY_INTERVAL).await;
+            sent.push((
+                copies,
+                is_unroutable.then(|| format!("no route for the key {:?}", message.routing_key)),
+            ));
+        }
+        let mut new_failure = None;
+        for (mut letter, (copies, mut failure)) in std::mem::take(letters).into_iter().zip(sent) {
+            for (receipt, target) in copies {
+                match receipt.await {
+                    Ok(()) => letter.taken_by.push(target.declared.id),
+                    Err(QueueError::Full | QueueError::Deleted) if !must_arrive => {}
+                    Err(error) => failure = Some(format!("queue {:?}: {error}", target.declared.name)),
+                }
+            }
+            if failure.is_some() {
+                new_failure = new_failure.or(failure.filter(|_| !letter.is_retry));
+                letters.push(letter);
+            }
+        }
+        if let Some(reason) = new_failure
+            && let Some(suppressed) = DEAD_LETTER_WARNINGS.admit(self.core.clock().mono())
+        {
+            tracing::warn!(namespace = %self.namespace, from = ?queue, ?exchange, reason, suppressed, "a dead letter was refused; retrying");
         }
         Ok(())
     }
 
-    /// Each letter has the ids of the queues that have taken it. Leaves those to repeat, and returns why.
-    async fn store_dead_letters(
+    /// The targets of a dead letter that do not close a cycle; `None` if it has no route.
+    async fn route_dead_letter(
         &self,
-        letters: &mut Vec<(Bytes, Vec<u64>)>,
-        must_arrive: bool,
-    ) -> Result<Option<String>, Exception> {
-        let (mut sent, mut targets, mut reason) = (Vec::new(), Vec::new(), None);
-        for (payload, taken) in letters.drain(..) {
-            let message = Message::decode(&payload).unwrap_or_default();
-            let (mut headers, mut with_bcc) = (message.parsed_properties().headers(), Vec::new());
-            if let Some(bytes) = message.bcc {
-                with_bcc.extend_from_slice(headers.0);
-                Value { tag: b'A', bytes }.put_named(&mut with_bcc, "BCC");
-                headers = Table(&with_bcc);
-            }
-            let routed = self.topology.read(|topology| {
-                route(topology, message.exchange, message.routing_key, headers, &mut targets);
-                Ok(())
-            });
-            routed.await?;
-            let failure =
-                (must_arrive && targets.is_empty() && taken.is_empty()).then(|| "it has no route".to_owned());
-            targets.retain(|it| {
-                !taken.contains(&it.declared.id) && cycle_queues(headers).all(|name| name != it.declared.name)
-            });
-            let mut copies = Vec::new();
-            for target in targets.drain(..) {
-                copies.push((self.handle(&target).publish(payload.clone()).await, target));
-            }
-            sent.push((payload, taken, copies, failure));
+        message: &Message<'_>,
+    ) -> Result<Option<Vec<Arc<QueueEntry>>>, Exception> {
+        let mut targets = Vec::new();
+        let (mut headers, mut with_bcc) = (message.parsed_properties().headers(), Vec::new());
+        if let Some(bytes) = message.bcc {
+            with_bcc.extend_from_slice(headers.0);
+            Value { tag: b'A', bytes }.put_named(&mut with_bcc, "BCC");
+            headers = Table(&with_bcc);
         }
-        for (payload, mut taken, copies, mut failure) in sent {
-            for (receipt, target) in copies {
-                match receipt.await {
-                    Err(error)
-                        if must_arrive
-                            || matches!(error, QueueError::Refused(_) | QueueError::Unavailable) =>
-                    {
-                        failure = Some(format!("queue {:?}: {error}", target.declared.name));
-                    }
-                    _ => taken.push(target.declared.id),
-                }
-            }
-            letters.extend(failure.is_some().then_some((payload, taken)));
-            reason = reason.or(failure);
-        }
-        Ok(reason)
+        let routed = self.topology.read(|topology| {
+            route(topology, message.exchange, message.routing_key, headers, &mut targets);
+            Ok(())
+        });
+        routed.await?;
+        let has_route = !targets.is_empty();
+        targets.retain(|it| cycle_queues(headers).all(|name| name != it.declared.name));
+        Ok(has_route.then_some(targets))
     }
 
     /// Whether this broker runs a queue that cannot be loaded again.

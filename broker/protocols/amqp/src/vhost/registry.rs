@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::Core;
 use geminga_broker_core::idle::{Held, Users};
-use geminga_broker_queue::{Attributes, DeathReason, Protocol, QueueSpec, Queues};
+use geminga_broker_queue::{Attributes, DeadLetter, Protocol, QueueSpec, Queues};
 use geminga_common::metrics::{self, Labels, Registration};
 use geminga_common::names::NamespaceName;
 use geminga_common::tasks::OnFailure;
@@ -157,12 +157,14 @@ impl Protocol for Vhosts {
     fn dead_letter<'a>(
         &'a self,
         queue: &'a QueueSpec,
-        messages: Vec<(Bytes, DeathReason)>,
-    ) -> BoxFuture<'a, bool> {
+        letters: &'a mut Vec<DeadLetter>,
+    ) -> BoxFuture<'a, ()> {
         self.register_metrics();
-        messages.iter().for_each(|_| self.metrics.dead_lettered.increment());
+        letters.iter().filter(|it| !it.is_retry).for_each(|_| self.metrics.dead_lettered.increment());
         let (vhost, now_ms) = (self.open(queue.topic.namespace()), self.core.clock().wall_ms());
-        Box::pin(async move { vhost.dead_letter(&queue.name, messages, now_ms).await.is_ok() })
+        Box::pin(async move {
+            let _repeated_after_an_error = vhost.dead_letter(&queue.name, letters, now_ms).await;
+        })
     }
 
     fn interrupted(&self, queue: &QueueSpec) {
