@@ -11,6 +11,8 @@ use geminga_common::metadata::memory::MemoryStore;
 use geminga_common::metadata::{MetadataStore, list_all};
 use geminga_common::tasks::TaskGroup;
 
+const PING: &[u8] = b"\"Ping\"";
+
 async fn link_with_secret_of(store: &dyn MetadataStore) -> Result<Link> {
     let secret = Secret::load(store, &Keys::new("local")).await?;
     Ok(Link::new(Identity { cluster: "local".to_owned(), address: String::new(), secret, tls: None }))
@@ -26,9 +28,9 @@ async fn a_broker_registers_its_link_and_answers_only_with_the_clusters_secret()
     ensure!(peer.member.pulsar_url == broker.url, "{peer:?}");
 
     let member = link_with_secret_of(&store).await?;
-    member.request(Service::Control, &peer.link, b"", PATIENCE).await?;
+    member.request(Service::Control, &peer.link, PING, PATIENCE).await?;
     let outsider = link_with_secret_of(&MemoryStore::new(SystemClock::shared())).await?;
-    let result = outsider.request(Service::Control, &peer.link, b"", PATIENCE).await;
+    let result = outsider.request(Service::Control, &peer.link, PING, PATIENCE).await;
     ensure!(matches!(result, Err(CallError::NotSent(_))), "{result:?}");
     tasks.stop();
     Ok(())
