@@ -146,6 +146,15 @@ class Workload:
         if recreate:
             self.consumer.tell("recreate", "recreated")
 
+    def match_rate_to_consumers(self) -> dict[str, str]:
+        """Slows the writer while the consumers lag, and returns their status."""
+        status = self.consumer.status()
+        # A consumer awaits each acknowledgement's receipt before it sends the next. On a busy machine the consumers fall
+        # behind, and would need minutes to close or to catch up at the end.
+        lag = max(int(seen) - int(receipted) for receipted, seen in (counts.split("/") for counts in status.values()))
+        self.writer.rate = self.args.rate / (10 if lag > 10 * self.args.rate else 1)
+        return status
+
     def audit(self, wait, *more):
         done = subprocess.run([self.args.audit, self.etcd_url(), str(wait), *more], capture_output=True, text=True)
         if done.returncode:
@@ -266,7 +275,7 @@ class Round(Workload):
         row = [name + (" (a new store)" if renewed else ""), injury.target, meanwhile, f"{stall:.1f}", f"{up:.1f}", f"{again:.1f}", f"{total:.1f}" if whole is not None else "never"]
         self.rows.append(row)
         self.say(f"{name} of {injury.target}{' (' + injury.what + ')' if hasattr(injury, 'what') else ''}: stall {stall:.1f} s, "
-                 f"up {up:.1f} s, writing {again:.1f} s, whole {row[-1]} s; {self.consumer.status()}")
+                 f"up {up:.1f} s, writing {again:.1f} s, whole {row[-1]} s; {self.match_rate_to_consumers()}")
 
     def end(self):
         try:
@@ -288,6 +297,10 @@ class Round(Workload):
             for number, name in enumerate(names):
                 self.suffer(number, name)
             self.close()
+        except Exception as error:
+            # The directory is then kept, with the logs that the error refers to.
+            self.bad.append(str(error))
+            raise
         finally:
             self.end()
         heads = ("fault", "of", "acked during it", "longest stall, s", "started again, s", "writing after, s", "whole after, s")

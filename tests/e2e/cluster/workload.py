@@ -73,9 +73,4 @@ class NodesWorkload(Workload):
         log(name)
         yield
         self.await_receipts()
-        status = self.consumer.status()
-        log(f"  done: {len(self.writer.acked)} acknowledged, {status}")
-        # A consumer awaits each acknowledgement's receipt before it sends the next. On a busy machine the consumers fall
-        # behind, and would need minutes to catch up at the end.
-        lag = max(int(seen) - int(receipted) for receipted, seen in (counts.split("/") for counts in status.values()))
-        self.writer.rate = self.args.rate / (10 if lag > 10 * self.args.rate else 1)
+        log(f"  done: {len(self.writer.acked)} acknowledged, {self.match_rate_to_consumers()}")
