@@ -84,12 +84,13 @@ def test_a_waiting_dead_letter_counts_and_lets_others_pass(server: Server) -> No
 
 
 def test_a_non_durable_queue_keeps_more_than_its_memory(amqp: Amqp) -> None:
+    """100 MiB, in messages that fit the size limit of the test cluster."""
     channel = amqp.channel(confirms=False)
     queue = channel.queue(durable=False)
-    for number in range(400):
-        channel.publish(queue, number.to_bytes(4, "big") * (64 << 10))
-    channel.await_depth(queue, 400)
-    assert all(channel.get(queue, auto_ack=True).body == number.to_bytes(4, "big") * (64 << 10) for number in range(400))
+    for number in range(800):
+        channel.publish(queue, number.to_bytes(4, "big") * (32 << 10))
+    channel.await_depth(queue, 800)
+    assert all(channel.get(queue, auto_ack=True).body == number.to_bytes(4, "big") * (32 << 10) for number in range(800))
 
 
 def test_a_refusal_disconnects_a_publisher_without_confirms(server: Server) -> None:
