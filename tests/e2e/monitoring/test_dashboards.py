@@ -208,9 +208,13 @@ def test_a_cluster_under_load(binary: str, etcd: str, tmp_path: pathlib.Path) ->
         prometheus.require_data(["sum(up) == 6"])
         check_counts(prometheus, cluster)
         cluster.send("PUT", f"{NAMESPACE}/offloadThreshold", b"0")
+        # Without a backlog, each ledger can be trimmed before its upload ends.
+        backlog = "/admin/v2/persistent/public/default/perf-0/subscription/backlog"
+        cluster.send("PUT", backlog)
         perf = ["--url", cluster.url, "--topics", "4"]
         with running(binary, "perf", "consume", *perf), running(binary, "perf", "produce", *perf, "--no-batch", "--rate", "400"):
             prometheus.require_data(["sum(geminga_offload_ledgers_written_total) > 0", "count(pulsar_rate_out > 0) >= 4"])
+            cluster.send("DELETE", backlog)
             check_dashboards(prometheus)
         check_alerts(prometheus)
         check_pages(targets)
