@@ -64,6 +64,8 @@ pub struct ConnectionLimiter {
     /// The eviction signals of the connections that wait for their client, oldest first.
     idle: Mutex<BTreeMap<u64, CancellationToken>>,
     next_idle_key: AtomicU64,
+    /// The parent of all eviction signals. It is cancelled while the port is suspended.
+    suspended: Mutex<CancellationToken>,
     refusal_log: LogLimiter,
     failure_log: LogLimiter,
 }
@@ -79,7 +81,8 @@ pub struct ConnectionPermit {
 
 impl ConnectionPermit {
     fn new(limiter: Arc<ConnectionLimiter>) -> Self {
-        let permit = Self { limiter, evicted: CancellationToken::new(), idle_key: AtomicU64::new(0) };
+        let evicted = limiter.suspended.lock().child_token();
+        let permit = Self { limiter, evicted, idle_key: AtomicU64::new(0) };
         permit.set_idle();
         permit
     }
@@ -97,7 +100,12 @@ impl ConnectionPermit {
         self.limiter.idle.lock().remove(&self.idle_key.load(Ordering::Relaxed));
     }
 
-    /// Completes when a new connection has replaced this one. The holder must then close it at once.
+    /// Tells the holder to close the connection.
+    pub fn evict(&self) {
+        self.evicted.cancel();
+    }
+
+    /// Completes when the holder must close the connection at once, such as when a new one has replaced it.
     pub async fn evicted(&self) {
         self.evicted.cancelled().await;
     }
@@ -134,9 +142,23 @@ impl ConnectionLimiter {
             refused: AtomicU64::new(0),
             idle: Mutex::default(),
             next_idle_key: AtomicU64::new(1),
+            suspended: Mutex::default(),
             refusal_log: LogLimiter::default(),
             failure_log: LogLimiter::default(),
         })
+    }
+
+    /// Evicts all connections, and admits none until [`Self::resume`].
+    pub fn suspend(&self) {
+        self.suspended.lock().cancel();
+    }
+
+    /// Admits connections again.
+    pub fn resume(&self) {
+        let mut suspended = self.suspended.lock();
+        if suspended.is_cancelled() {
+            *suspended = CancellationToken::new();
+        }
     }
 
     /// Accepts the next connection within the limit. Closes those over the limit and retries after errors.
@@ -168,8 +190,12 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Counts a connection that [`Self::accept`] did not open, such as a relayed one. `None` at the limit.
+    /// Counts a connection that [`Self::accept`] did not open, such as a relayed one. `None` at the limit,
+    /// and while the port is suspended.
     pub fn admit(self: &Arc<Self>, address: SocketAddr, now: Mono) -> Option<ConnectionPermit> {
+        if self.suspended.lock().is_cancelled() {
+            return None;
+        }
         if self.open.fetch_add(1, Ordering::Relaxed) < self.max {
             return Some(ConnectionPermit::new(self.clone()));
         }
@@ -242,6 +268,18 @@ mod tests {
         }
         let unlimited = ConnectionLimits::of_open_files(u64::MAX);
         assert!(unlimited.pulsar > 1 << 40 && unlimited.http == 256, "{unlimited:?}");
+    }
+
+    #[test]
+    fn a_suspended_port_evicts_active_connections_and_admits_none() {
+        let (limiter, address) = (ConnectionLimiter::new("pulsar", 9), SocketAddr::from(([127, 0, 0, 1], 1)));
+        let admit = || limiter.admit(address, Mono::ZERO).inspect(ConnectionPermit::set_active);
+        let before = admit().unwrap();
+        limiter.resume();
+        limiter.suspend();
+        assert!(before.evicted.is_cancelled() && admit().is_none());
+        limiter.resume();
+        assert!(!admit().unwrap().evicted.is_cancelled());
     }
 
     #[test]

@@ -325,6 +325,12 @@ pub trait BookieRpc: Send + Sync + 'static {
     /// Returns the bookie's state for a ledger. The listed entries are durable, so repair may count them as
     /// copies.
     fn stat(&self, to: &BookieRef, ledger: LedgerId) -> BoxFuture<'static, Result<LedgerStat, ControlError>>;
+    /// Returns whether the bookie's process answers. A transport should not let this wait for the bookie's disk
+    /// or for other calls, so that load does not look like a broken link.
+    fn ping(&self, to: &BookieRef) -> BoxFuture<'static, bool> {
+        let answer = self.stat(to, LedgerId(0));
+        Box::pin(async { !matches!(answer.await, Err(ControlError::Unknown(_))) })
+    }
     /// Makes the bookie copy the entries of a closed ledger that it lacks. The bookie stores them regardless
     /// of its term for the ledger, and leaves the term unchanged. May take seconds.
     fn replicate(

@@ -12,6 +12,7 @@
 //! | `kafka/{id}` | the addresses of a broker's Kafka ports; leased |
 //! | `kafka_ids` | the node id that Kafka clients see for each broker |
 //! | `evicted` | the broker whose lease a peer revoked last; expires after one lease period |
+//! | `reach/{id}` | the nodes that a broker cannot reach, only during a fault; under a lease of its own |
 //! | `drain/{id}` | an operator's request to empty a bookie |
 //! | `rebalance/{id}` | the progress of moving ledgers off a full bookie; leased |
 //! | `surplus/{id}/{bookie}` | a copy of a ledger that has moved off a full bookie, until it is deleted there |
@@ -246,6 +247,12 @@ impl Keys {
     #[must_use]
     pub fn eviction(&self) -> String {
         self.at(format_args!("evicted"))
+    }
+
+    /// The leased key with a broker's report on broken links. An empty `broker` gives the prefix of all.
+    #[must_use]
+    pub fn reachability(&self, broker: &str) -> String {
+        self.at(format_args!("reach/{}", percent_encode(broker)))
     }
 
     /// The key of an operator's request to empty a bookie.

@@ -164,6 +164,13 @@ impl Control {
         }
     }
 
+    /// Takes no permit, and names an incarnation that no bookie has: the bookie refuses that before any work.
+    pub(super) async fn ping(mut self) -> Outcome<()> {
+        let request = wire::StatRequest { target: self.target(Incarnation(0), LedgerId(0)) };
+        let answer = tokio::time::timeout(self.deadline, self.client.stat(request)).await;
+        answer.map_err(|_| ControlError::Unknown("timed out"))?.map(drop).map_err(|status| failed(&status))
+    }
+
     pub(super) fn replicate(
         &self,
         to: Incarnation,

@@ -349,6 +349,10 @@ impl BookieRpc for GrpcBookies {
         self.control(to, move |control| control.stat(incarnation, ledger))
     }
 
+    fn ping(&self, to: &BookieRef) -> BoxFuture<'static, bool> {
+        self.control(to, Control::ping).map(|answer| answer.is_ok()).boxed()
+    }
+
     fn replicate(
         &self,
         to: &BookieRef,

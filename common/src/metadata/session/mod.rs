@@ -19,6 +19,7 @@ use crate::tasks::{OnFailure, TaskGroup};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -39,6 +40,7 @@ struct Shared {
     state: Mutex<State>,
     generation: watch::Sender<u64>,
     ended: CancellationToken,
+    is_suspended: AtomicBool,
 }
 
 /// A handle to the process's lease in the metadata store, which a background thread renews. Cheap to clone.
@@ -66,8 +68,8 @@ impl Session {
     ) -> Result<Self, MetaError> {
         let state = Mutex::new(State::new(settings.ttl));
         let (generation, _) = watch::channel(0);
-        let shared =
-            Arc::new(Shared { store, clock, settings, state, generation, ended: CancellationToken::new() });
+        let (ended, is_suspended) = Default::default();
+        let shared = Arc::new(Shared { store, clock, settings, state, generation, ended, is_suspended });
         shared.begin().await?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let runtime = runtime.map_err(|error| {
@@ -111,17 +113,30 @@ impl Session {
     /// releasing everything that the process owns.
     pub async fn end(&self) {
         self.shared.ended.cancel();
-        let lease = self.shared.state.lock().lease();
-        if let Some(lease) = lease {
-            self.shared.lost(lease);
-            if let Err(error) = self.shared.store.lease_revoke(lease).await {
-                tracing::debug!(%error, "cannot revoke the lease; it will expire");
-            }
-        }
+        self.shared.revoke().await;
+    }
+
+    /// Revokes the lease, and takes no new one until [`Self::resume`].
+    pub async fn suspend(&self) {
+        self.shared.is_suspended.store(true, SeqCst);
+        self.shared.revoke().await;
+    }
+
+    /// Lets a suspended session take a new lease.
+    pub fn resume(&self) {
+        self.shared.is_suspended.store(false, SeqCst);
     }
 }
 
 impl Shared {
+    async fn revoke(&self) {
+        let Some(lease) = self.state.lock().lease() else { return };
+        self.lost(lease);
+        if let Err(error) = self.store.lease_revoke(lease).await {
+            tracing::debug!(%error, "cannot revoke the lease; it will expire");
+        }
+    }
+
     /// Gets a new lease and writes the session's keys.
     async fn begin(&self) -> Result<(), MetaError> {
         let asked = self.clock.mono();
@@ -184,6 +199,11 @@ impl Shared {
 
     /// Renews the lease, or gets a new one if there is none.
     async fn renew(&self, lease: Option<LeaseId>, asked: Mono) -> Result<(), MetaError> {
+        if self.is_suspended.load(SeqCst) {
+            // A lease may have been granted while the session was being suspended.
+            self.revoke().await;
+            return Ok(());
+        }
         let Some(lease) = lease else {
             self.begin().await?;
             tracing::warn!("acquired a new metadata lease after losing the previous one");

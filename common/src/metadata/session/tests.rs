@@ -43,3 +43,17 @@ async fn a_lost_lease_is_reported_and_a_new_generation_begins() {
     assert!(store.get("live/r/me").await.unwrap().is_some(), "the keys come back with it");
     tasks.stop();
 }
+
+#[tokio::test]
+async fn a_suspended_session_takes_no_lease_until_it_is_resumed() {
+    let (clock, tasks) = (Arc::new(ManualClock::default()), TaskGroup::new());
+    let store = Arc::new(MemoryStore::new(clock.clone()));
+    let session = Session::start(store.clone(), clock, settings(SECOND), &tasks).await.unwrap();
+    session.suspend().await;
+    session.shared.renew(None, Mono::ZERO).await.unwrap();
+    assert_eq!((session.held(), store.get("live/r/me").await.unwrap()), (None, None));
+    session.resume();
+    session.generations().wait_for(|generation| *generation == 2).await.unwrap();
+    assert!(store.get("live/r/me").await.unwrap().is_some());
+    tasks.stop();
+}
