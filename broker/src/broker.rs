@@ -31,6 +31,7 @@ use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// A running broker: the protocol-neutral core, which serves topics, with the ports of all protocols on top.
 pub struct Broker {
@@ -105,6 +106,10 @@ impl Broker {
         for ports in std::mem::take(&mut listeners.optional) {
             self.serve_optional(ports, &tls, &limiters.pulsar, &http);
         }
+        let (isolation, limiter, stop) = (core.isolation(), limiters.pulsar.clone(), tasks.token());
+        tasks.spawn("isolation", OnFailure::StopProcess, async move {
+            stop.run_until_cancelled(refuse_while_isolated(isolation, &limiter)).await;
+        });
         core.start_maintenance();
         let (pulsar_ports, http_ports) = listeners.by_protocol();
         tasks.spawn("pulsar listener", OnFailure::StopProcess, pulsar.serve(pulsar_ports));
@@ -168,5 +173,13 @@ impl Broker {
     /// Hands the bundles over, then unloads the remaining topics for at most `limit`. See [`Core::drain`].
     pub async fn drain(&self, limit: Duration) -> bool {
         self.core.drain(limit).await
+    }
+}
+
+/// Closes the clients of all protocols while the broker is isolated, so that they try another. HTTP has its own
+/// limiter, and keeps serving health checks and metrics.
+async fn refuse_while_isolated(mut isolation: watch::Receiver<bool>, limiter: &ConnectionLimiter) {
+    while isolation.changed().await.is_ok() {
+        if *isolation.borrow_and_update() { limiter.suspend() } else { limiter.resume() }
     }
 }

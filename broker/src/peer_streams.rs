@@ -21,7 +21,7 @@ pub(crate) struct LinkStreams {
 }
 
 impl LinkStreams {
-    /// `None` if the broker is at its connection limit.
+    /// `None` if the broker is isolated or at its connection limit.
     pub(crate) fn admit(&self, stream: Stream) -> Option<PeerStream> {
         Some(Box::new(CountedStream { stream, _permit: self.permit()? }))
     }
@@ -35,7 +35,9 @@ impl LinkStreams {
 impl StreamTransport for LinkStreams {
     fn open<'a>(&'a self, service: Service, address: &'a str, header: Bytes) -> Transfer<'a, PeerStream> {
         Box::pin(async move {
-            let full = || format!("{}: the broker is at its connection limit", Code::TOO_MANY_CONNECTIONS);
+            let full = || {
+                format!("{}: the broker is isolated or at its connection limit", Code::TOO_MANY_CONNECTIONS)
+            };
             let _permit = self.permit().ok_or_else(|| CallError::NotSent(full()))?;
             let stream = self.link.open_stream(service, address, &header).await?;
             Ok(Box::new(CountedStream { stream, _permit }) as PeerStream)

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`ownership`] | bundle ownership: epochs, guards, lost leases, orphaned bundles |
 //! | [`placement`] | the choice of a broker for a bundle, and the balancer's plan |
+//! | [`reachability`] | which brokers must leave when links break |
 //! | [`bookies`] | drains, racks and affinity groups |
 //! | `addresses`, `advertised_listeners` | the URLs under which clients reach a broker |
 //! | `directory` | the running brokers |
@@ -15,6 +16,7 @@ pub mod bookies;
 mod directory;
 pub mod ownership;
 pub mod placement;
+pub mod reachability;
 
 pub use addresses::{Addresses, TlsUrls, authority};
 pub use advertised_listeners::{AdvertisedListeners, ListenerUrls, UnknownListener};

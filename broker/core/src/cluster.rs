@@ -30,7 +30,7 @@ pub struct Cluster {
     boot: u64,
     /// The bookie names to report if no bookie is registered, as in a standalone server.
     default_bookies: Vec<String>,
-    repair: Option<repair::BookieAccess>,
+    pub(crate) repair: Option<repair::BookieAccess>,
     repair_status: Arc<repair::Status>,
     bookie_admin: Option<BookieAdmin>,
 }

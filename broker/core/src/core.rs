@@ -235,6 +235,12 @@ impl Core {
         self.topics.context.draining.is_cancelled()
     }
 
+    /// Whether this broker is outside the cluster because its links are broken. It can serve no client then.
+    #[must_use]
+    pub fn isolation(&self) -> watch::Receiver<bool> {
+        self.balancing.isolated.subscribe()
+    }
+
     /// A receiver that is notified when grants may have changed. Its value changes when keys or passwords do.
     /// `None` if authentication is off.
     #[must_use]

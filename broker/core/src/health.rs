@@ -40,6 +40,12 @@ pub struct Unhealthy {
 }
 
 impl Unhealthy {
+    pub(crate) fn isolated() -> Self {
+        let reason =
+            "the broker is cut off from bookies or brokers, and has left the cluster until that heals";
+        Self::new(Code::SERVICE_NOT_READY, reason)
+    }
+
     fn new(code: Code, reason: impl ToString) -> Self {
         Self { code, reason: reason.to_string() }
     }

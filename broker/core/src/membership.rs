@@ -2,12 +2,20 @@
 
 use crate::level::LevelWatch;
 use futures::future::BoxFuture;
-use geminga_broker_cluster::Directory;
+use geminga_broker_cluster::{Directory, Peer};
 use geminga_broker_rpc::Membership;
 use geminga_common::metadata::cluster_level::Level;
 use std::sync::Arc;
 
 pub(crate) struct Members(pub(crate) Directory, pub(crate) Arc<LevelWatch>);
+
+impl Members {
+    fn until_none<'a>(&'a self, matches: impl Fn(&Peer) -> bool + Send + Sync + 'a) -> BoxFuture<'a, ()> {
+        let has_left = move || !self.0.all().iter().any(|peer| matches(peer));
+        let mut changes = self.0.changes();
+        Box::pin(async move { while !has_left() && changes.changed().await.is_ok() {} })
+    }
+}
 
 impl Membership for Members {
     fn find(&self, broker: &str) -> Option<(String, u64)> {
@@ -15,9 +23,11 @@ impl Membership for Members {
     }
 
     fn departed(&self, process: u64) -> BoxFuture<'_, ()> {
-        let has_left = move || self.0.all().iter().all(|peer| peer.process != process);
-        let mut changes = self.0.changes();
-        Box::pin(async move { while !has_left() && changes.changed().await.is_ok() {} })
+        self.until_none(move |peer| peer.process == process)
+    }
+
+    fn vacated<'a>(&'a self, address: &'a str) -> BoxFuture<'a, ()> {
+        self.until_none(move |peer| peer.link == address)
     }
 
     fn has_legacy_brokers(&self) -> bool {

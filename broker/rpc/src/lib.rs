@@ -6,6 +6,7 @@
 //! | `router`, `retry` | streams to the current owner of a key; the backoff after a move |
 //! | `node` | a broker's handlers, calls and streams |
 //! | `stream`, [`mailbox`], `remote` | the ends of a stream and their credit; a stream across connections |
+//! | `departure` | ends calls, streams and relays when their peer leaves the cluster |
 //! | `header`, `message`, `protobuf` | the contents of frames |
 //! | `legacy` | the formats of release 0.2 |
 //! | `transport` | the traits of the network and of the membership |
@@ -14,6 +15,7 @@
 
 mod channel;
 mod client;
+mod departure;
 mod frame;
 mod handshake;
 mod header;

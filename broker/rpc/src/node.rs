@@ -1,5 +1,6 @@
 //! A broker's handlers, and its calls and streams to named brokers.
 
+use crate::departure::{GRACE, Relayed, departure, until};
 use crate::handshake::Service;
 use crate::header::{Caller, Header, Kind};
 use crate::legacy::{self, Layout};
@@ -7,7 +8,7 @@ use crate::message::{Format, HEADER};
 use crate::protobuf::{decode, encode};
 use crate::remote::{self, Outbox, Remote};
 use crate::stream::{Opening, Sender, Stream};
-use crate::transport::{CallError, Membership, PeerLink, PeerStream, StreamTransport};
+use crate::transport::{CallError, Membership, PeerLink, PeerStream, StreamTransport, Transfer};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -33,6 +34,11 @@ pub trait Call: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The connections on which it is sent.
     fn service(&self) -> Service {
         Service::Control
+    }
+
+    /// Whether the answer is awaited even from a broker that has left the cluster.
+    fn is_for_any_broker(&self) -> bool {
+        false
     }
 }
 
@@ -111,7 +117,7 @@ pub struct Rpc {
     /// Carries streams, once the broker serves clients.
     pub transport: OnceLock<Box<dyn StreamTransport>>,
     pub(crate) tasks: TaskGroup,
-    members: Box<dyn Membership>,
+    members: Arc<dyn Membership>,
     process: u64,
     streams_opened: AtomicU64,
     handlers: RwLock<HashMap<Kind, Handler>>,
@@ -123,6 +129,7 @@ impl Rpc {
     /// `process` is the id under which this broker is among the `members`.
     pub fn new(process: u64, members: Box<dyn Membership>, tasks: TaskGroup) -> Arc<Self> {
         let (link, transport, streams_opened, handlers, accepted) = Default::default();
+        let members = members.into();
         Arc::new(Self { link, transport, tasks, members, process, streams_opened, handlers, accepted })
     }
 
@@ -224,12 +231,35 @@ impl Rpc {
         }
         let remote = match self.handler(kind)? {
             Handler::Stream(accept, _) => accept(arrival)?.await,
-            Handler::Bytes(serve) => return serve(stream)?.map(Some).await,
+            Handler::Bytes(serve) => {
+                return serve(Relayed::wrap(stream, self.departure(id.0)))?.map(Some).await;
+            }
             Handler::Call(_) => return None,
         };
         self.accepted.lock().extend((!is_legacy).then_some((id, connections)));
-        Box::pin(remote.run_owner(stream, (&*self.members, id.0), later)).await;
+        until(self.departure(id.0), Box::pin(remote.run_owner(stream, (&*self.members, id.0), later))).await;
         self.accepted.lock().remove(&id).map(drop)
+    }
+
+    /// Completes shortly after a broker's process has left the cluster, and never for the id 0.
+    pub fn departure(&self, process: u64) -> BoxFuture<'static, ()> {
+        departure(self.members.clone(), process)
+    }
+
+    /// Fails a transfer shortly after its peer has left the cluster.
+    fn while_registered<'a, T: Send + 'a>(
+        &'a self,
+        address: &'a str,
+        transfer: Transfer<'a, T>,
+    ) -> Transfer<'a, T> {
+        let vacated = async move {
+            // Most transfers end within this time, and never read the membership.
+            tokio::time::sleep(GRACE).await;
+            self.members.vacated(address).await;
+            tokio::time::sleep(GRACE).await;
+        };
+        let left = || Err(CallError::NoAnswer("the broker has left the cluster".to_owned()));
+        until(vacated, transfer).map(move |result| result.unwrap_or_else(left)).boxed()
     }
 
     /// The address of a broker's link.
@@ -263,7 +293,9 @@ impl Rpc {
             opening(&header, request, body)
         };
         let link = self.link.get().ok_or_else(unregistered)?;
-        let answer = link.call(request.service(), address, frame, timeout).await?;
+        let call = link.call(request.service(), address, frame, timeout);
+        let answer =
+            if request.is_for_any_broker() { call } else { self.while_registered(address, call) }.await?;
         let malformed = || CallError::NoAnswer("the response is malformed".to_owned());
         formats(Q::KIND, is_legacy)[1].decode(answer).ok_or_else(malformed)
     }
@@ -284,13 +316,16 @@ impl Rpc {
         if is_legacy {
             return legacy::open(&**transport, address, header, serde_json::json!(open)).await;
         }
-        transport.open(Service::Protocol, address, opening(header, open, &[])).await
+        let connect = transport.open(Service::Protocol, address, opening(header, open, &[]));
+        self.while_registered(address, connect).await
     }
 
-    /// Opens a connection for a client's bytes. It is not resumed.
+    /// Opens a connection for a client's bytes. It is not resumed, and fails when the peer leaves the cluster.
     pub async fn relay(&self, kind: Kind, broker: &str) -> Result<PeerStream, CallError> {
-        self.dial(&self.address_of(broker)?, &Header::new(kind, None), &(), self.members.has_legacy_brokers())
-            .await
+        let (address, process) = self.members.find(broker).ok_or_else(unregistered)?;
+        let header = Header { stream: (self.process, 0), ..Header::new(kind, None) };
+        let stream = self.dial(&address, &header, &(), self.members.has_legacy_brokers()).await?;
+        Ok(Relayed::wrap(stream, self.departure(process)))
     }
 
     /// Opens a stream to a broker, or with `None` within this one.
@@ -333,7 +368,8 @@ impl Rpc {
         let (tasks, header) = (self.tasks.clone(), Header { resumes: true, ..header });
         let run = async move {
             let reconnect = || self.dial(&peer.0, &header, &(), false).boxed();
-            remote.run_caller(first, (&*self.members, peer.1), reconnect).await;
+            let carry = Box::pin(remote.run_caller(first, (&*self.members, peer.1), reconnect));
+            until(self.departure(peer.1), carry).await;
         };
         spawn(&tasks, run.boxed());
     }

@@ -64,6 +64,11 @@ pub trait Membership: Send + Sync + 'static {
     /// Completes when a process is not registered.
     fn departed(&self, process: u64) -> BoxFuture<'_, ()>;
 
+    /// Completes when no registered broker has its link at this address.
+    fn vacated<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(std::future::pending())
+    }
+
     /// Whether the cluster level still admits brokers of release 0.2.
     fn has_legacy_brokers(&self) -> bool;
 }

@@ -150,25 +150,28 @@ fn metadata_size(StoreSize { used, file, quota }: StoreSize) -> Option<Finding> 
     Some(finding("metadata_nearly_full", severity, text, None))
 }
 
-/// Combines the brokers' findings with the state of the bookies. A standalone server reports no bookies.
+/// Adds the brokers' answers and the state of the bookies to `findings`. A standalone server reports no bookies.
 pub(crate) fn cluster(
     brokers: RestResult<Vec<(Member, Result<Diagnosis, String>)>>,
     bookies: RestResult<Vec<BookieStatus>>,
     leader: RestResult<Option<Member>>,
     store: RestResult<Option<StoreSize>>,
+    mut findings: Vec<Finding>,
 ) -> Diagnosis {
     let (brokers, bookies, leader) = match (brokers, bookies, leader) {
         (Ok(brokers), Ok(bookies), Ok(leader)) => (brokers, bookies, leader),
         (Err(error), ..) | (_, Err(error), _) | (.., Err(error)) => {
             let text = format!("The metadata store cannot be read: {}.", error.reason.trim_end_matches('.'));
-            return Diagnosis { findings: vec![finding("metadata_unavailable", Critical, text, None)] };
+            findings.insert(0, finding("metadata_unavailable", Critical, text, None));
+            super::sort_by_severity(&mut findings);
+            return Diagnosis { findings };
         }
     };
     let checked = match bookies.len() as u64 {
         0 => "The server writes a message and reads it back.".to_owned(),
         n => format!("Checked {} and {}.", count(brokers.len() as u64, "broker"), count(n, "bookie")),
     };
-    let mut findings: Vec<_> = bookies.iter().filter_map(bookie).collect();
+    findings.extend(bookies.iter().filter_map(bookie));
     findings.extend(bookies.iter().filter_map(rebalance));
     findings.extend(match store {
         Ok(None) if bookies.is_empty() => None,

@@ -5,6 +5,7 @@
 //! | `facts` | collects the state of one topic |
 //! | `subscription`, `replication`, `producers`, `storage` | pure rules from that state to findings |
 //! | `groups` | the consumer groups of a topic |
+//! | `links` | the broken links between nodes |
 //! | `doctor`, `topic_checks` | the checks of the cluster, and of a broker's topics |
 //!
 //! `docs/operations/troubleshooting.md` lists the causes. Their names are part of the REST API.
@@ -12,6 +13,7 @@
 pub(crate) mod doctor;
 mod facts;
 pub(crate) mod groups;
+pub(crate) mod links;
 mod producers;
 mod replication;
 mod storage;

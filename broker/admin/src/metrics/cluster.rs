@@ -63,7 +63,23 @@ const BALANCING: &[Metric<BalancingStats>] = &[
     Metric::gauge("geminga_load_score", "The load that the balancer evens out.", |s| s.score),
     Metric::counter("geminga_bundle_handovers_total", "Bundles handed over.", |s| s.handovers as f64),
     Metric::counter("geminga_bundle_splits_total", "Bundles split.", |s| s.splits as f64),
-    Metric::counter("geminga_broker_evictions_total", "Dead brokers evicted.", |s| s.evictions as f64),
+    Metric::counter("geminga_broker_evictions_total", "Dead or frozen brokers evicted.", |s| {
+        s.evictions as f64
+    }),
+    Metric::gauge(
+        "geminga_broker_isolated",
+        "1 while broken links keep this broker out of the cluster.",
+        |s| f64::from(s.is_isolated),
+    ),
+    Metric::counter("geminga_broker_isolations_total", "Times that this broker isolated itself.", |s| {
+        s.isolations as f64
+    }),
+    Metric::gauge("geminga_broker_unreachable_brokers", "Brokers that miss this broker's pings.", |s| {
+        s.links.unreachable_brokers.len() as f64
+    }),
+    Metric::gauge("geminga_broker_unreachable_bookies", "Bookies that miss this broker's pings.", |s| {
+        s.links.unreachable_bookies.len() as f64
+    }),
 ];
 
 pub(super) fn add_repair(page: &mut Page, cluster: &Labels, stats: &RepairStats) {

@@ -81,6 +81,7 @@ async fn health(rest: &Rest, _: &Request, _: &()) -> RestResult<Text> {
 }
 
 async fn ready(rest: &Rest, _: &Request, _: &()) -> RestResult<Text> {
+    rest.balancing.check_connected().map_err(|error| ApiError::Unavailable(error.to_string()))?;
     if rest.balancing.is_leaving() {
         return Err(
             ApiError::Unavailable(format!("{}: the broker is shutting down", Code::SHUTTING_DOWN)).into()

@@ -83,7 +83,9 @@ async fn check_cluster(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<Di
     };
     let (brokers, bookies, leader, size) =
         tokio::join!(in_time(brokers), in_time(bookies), in_time(leader), in_time(size));
-    Ok(Json(doctor::cluster(brokers, bookies, leader, size)))
+    let members = rest.forwarder.core.peers().all().iter().map(|peer| peer.as_ref().into()).collect();
+    let links = explain::links::explain(&rest.balancing.link_reports(), &members);
+    Ok(Json(doctor::cluster(brokers, bookies, leader, size, links)))
 }
 
 async fn in_time<T>(read: impl Future<Output = RestResult<T>>) -> RestResult<T> {

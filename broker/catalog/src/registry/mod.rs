@@ -39,6 +39,7 @@ use crate::keyed_lock::KeyedLock;
 use crate::policies::{Policies, Tenant};
 use crate::policy_values::BundlesData;
 use futures::future::BoxFuture;
+use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::registry::settings::Affinity;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetadataStore, Op, Txn};
@@ -295,6 +296,26 @@ impl Namespaces {
     #[must_use]
     pub fn policies(&self, namespace: &NamespaceName) -> Option<Arc<Policies>> {
         self.caches().namespaces.get(&self.keys().namespace(namespace))
+    }
+
+    /// The quorum of each persistence policy of a namespace or topic, with its `tenant/namespace`.
+    #[must_use]
+    pub fn quorums(&self) -> Vec<(String, QuorumSpec)> {
+        let entry = |path: &str, policy: Option<&crate::Persistence>| {
+            let quorum = policy?.quorum()?;
+            Some((path.split('/').take(2).collect::<Vec<_>>().join("/"), quorum))
+        };
+        let (caches, prefix) = (self.caches(), self.keys().all_namespaces_prefix());
+        let mut all = caches
+            .namespaces
+            .collect_under(&prefix, |key, it| entry(&key[prefix.len()..], it.persistence.as_ref()));
+        let prefix = self.keys().all_topic_settings_prefix();
+        all.extend(
+            caches.topics.collect_under(&prefix, |key, it| {
+                entry(&key[prefix.len()..], it.policies.persistence.as_ref())
+            }),
+        );
+        all
     }
 
     /// The policies of a namespace that exists and is not being deleted.

@@ -4,6 +4,7 @@
 //! guard key and is conditional on it, so that two changes cannot both count on the same spare bookie.
 
 mod quorums;
+pub mod reachable;
 #[cfg(test)]
 mod tests;
 

@@ -3,6 +3,7 @@
 use super::error::BundleError;
 use super::split_points::SplitAt;
 use crate::Peer;
+use crate::reachability::PING_TIMEOUT;
 use geminga_broker_rpc::{Call, CallError, Kind, Rpc};
 use geminga_common::error::Code;
 use geminga_common::names::Bundle;
@@ -76,7 +77,7 @@ pub type ClusterLoad = BTreeMap<String, LoadSummary>;
 impl Request {
     fn timeout(&self) -> Duration {
         Duration::from_secs(match self {
-            Self::Ping => 1,
+            Self::Ping => return PING_TIMEOUT,
             Self::Load(_) | Self::Take { from: None, .. } => 2,
             Self::Take { .. } => 5,
             Self::Move { .. } | Self::Split { .. } => 60,
@@ -103,6 +104,10 @@ impl Request {
 
 impl Call for Request {
     const KIND: Kind = Kind::Control;
+
+    fn is_for_any_broker(&self) -> bool {
+        *self == Self::Ping
+    }
 }
 
 /// Serializes a bundle as its name.

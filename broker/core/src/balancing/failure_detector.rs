@@ -1,103 +1,167 @@
-//! Revokes the lease of a broker whose process has died, so that its bundles need not wait for it to expire.
+//! Takes dead, frozen and cut-off brokers out of the cluster, by ending their lease before it expires.
 //!
-//! Each broker pings the next two in the directory. A refused connection to a port that answered before means
-//! that the host runs but the process does not. A timeout means nothing: a silent host is left to its lease.
+//! A refused connection to a port that answered before means that the host runs but the process does not, and
+//! evicts that broker at once. Any other broken link is reported in the metadata store, and the [`Verdict`] on all
+//! reports says which broker is evicted or isolates itself. Below cluster level 7 there are no reports.
 //!
-//! A wrong verdict loses no data, because fencing gives safety. It only moves the broker's bundles. At most one
-//! broker is evicted per lease period, so that a faulty firewall cannot empty the cluster.
+//! A wrong verdict loses no data, because fencing gives safety. It only moves the broker's bundles.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `brokers`, `bookies` | choose the nodes to ping, and fill in the report |
+//! | `probes` | the tasks that ping |
+//! | `eviction` | revokes another broker's lease |
+
+mod bookies;
+mod brokers;
+mod eviction;
+mod probes;
 
 use super::service::Balancing;
-use futures::future::join_all;
-use geminga_broker_cluster::Peer;
-use geminga_broker_cluster::placement::Assigner;
-use geminga_broker_cluster::placement::requests::{Request, Status};
-use geminga_broker_rpc::CallError;
-use geminga_common::metadata::{Compare, LeaseId, MetaError, Op, Txn, TxnOutcome};
+use bookies::Bookies;
+use brokers::Brokers;
+use geminga_broker_cluster::reachability::{Action, Cause, Node, Quorums, Report, Schedule, Verdict};
+use geminga_common::clock::Mono;
+use geminga_common::metadata::cluster_level::Level;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
-/// The number of brokers that each broker watches.
-const WATCHED: usize = 2;
-const PING_INTERVAL: Duration = Duration::from_millis(200);
-/// The number of consecutive refusals that evict a broker, and the pause between them.
-const REFUSALS: u32 = 3;
-const RECHECK_PAUSE: Duration = Duration::from_millis(50);
+const STEP_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause before an eviction that failed or was not yet allowed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// A broker that is being watched.
-struct Watched {
-    peer: Arc<Peer>,
-    /// The lease that it reported last. Without one, it has not been reached and cannot be evicted.
-    lease: Option<LeaseId>,
-}
-
-/// Watches other brokers. It never returns in a cluster.
+/// Watches this broker's links. It never returns in a cluster.
 pub(crate) async fn run(balancing: Arc<Balancing>) {
     let Some(assigner) = balancing.assigner() else { return };
-    let (mut changes, mut watched) = (assigner.peers.changes(), Vec::<Watched>::new());
-    loop {
-        changes.mark_unchanged();
-        let (mut peers, own_id) = (assigner.peers.all(), &balancing.cluster.member().id);
-        let own_index = peers.iter().position(|peer| peer.member.id == *own_id);
-        peers.rotate_left(own_index.unwrap_or(0));
-        let lease_of = |peer: &Arc<Peer>| watched.iter().find(|known| known.peer == *peer)?.lease;
-        let next = peers.into_iter().filter(|peer| peer.member.id != *own_id).take(WATCHED);
-        watched = next.map(|peer| Watched { lease: lease_of(&peer), peer }).collect();
-        tokio::select! {
-            biased;
-            changed = changes.changed() => if changed.is_err() { return },
-            _ = join_all(watched.iter_mut().map(|one| watch(&balancing, assigner, one))), if !watched.is_empty() => {}
-        }
-    }
-}
-
-/// Pings one broker, and evicts it if it has died. It never returns.
-async fn watch(balancing: &Balancing, assigner: &Assigner, watched: &mut Watched) {
-    let mut refusals = 0;
-    loop {
-        match Request::Ping.try_send::<Status>(&assigner.link, &watched.peer).await {
-            Ok(Ok(status)) if status.process == watched.peer.process => {
-                (refusals, watched.lease) = (0, status.lease.map(LeaseId).or(watched.lease));
-            }
-            // A new process on the same port shows as well that the old one has died.
-            Err(CallError::Refused) | Ok(Ok(_)) if watched.lease.is_some() => refusals += 1,
-            _ => refusals = 0,
-        }
-        let pause = match watched.lease {
-            Some(lease) if refusals >= REFUSALS => {
-                if let Err(error) = evict(balancing, &watched.peer, lease).await {
-                    tracing::debug!(broker = watched.peer.member.id, %error, "cannot revoke the lease of a dead broker");
+    let (topics, changed) = (&balancing.topics, Arc::<Notify>::default());
+    let own = Node { name: balancing.cluster.member().name().to_owned(), process: topics.context.boot };
+    let mut detector = Detector {
+        balancing: &balancing,
+        brokers: Brokers::new(assigner, own.clone(), &topics.context.tasks, changed.clone()),
+        bookies: Bookies::new(&balancing, changed.clone()),
+        own,
+        schedule: Schedule::new(topics.storage.lease.ttl()),
+        verdict: None,
+        next_eviction: Mono::ZERO,
+    };
+    let watch = async {
+        let mut members = assigner.peers.changes();
+        members.mark_changed();
+        loop {
+            tokio::select! {
+                biased;
+                Ok(()) = members.changed() => {
+                    detector.brokers.read_members(topics.context.level.allows(Level::EXTENDED_STATE));
+                    detector.verdict = None;
                 }
-                RETRY_PAUSE
+                () = changed.notified() => {}
+                () = sleep(STEP_INTERVAL) => {}
             }
-            _ if refusals > 0 => RECHECK_PAUSE,
-            _ => PING_INTERVAL,
-        };
-        sleep(pause).await;
-    }
+            detector.step().await;
+        }
+    };
+    futures::future::join(watch, balancing.reports.exchange()).await;
 }
 
-/// Revokes a broker's lease, unless another broker was evicted within the last lease period.
-async fn evict(balancing: &Balancing, peer: &Peer, lease: LeaseId) -> Result<(), MetaError> {
-    let storage = &balancing.topics.storage;
-    let (key, value) = (storage.keys.eviction(), format!("{} {:016x}", peer.member.id, peer.process));
-    match storage.metadata.get(&key).await? {
-        Some(last) if last.value != value.as_bytes() => return Ok(()),
-        // Another broker has begun this eviction, and may have failed to finish it.
-        Some(_) => {}
-        None => {
-            let period = Some(storage.metadata.lease_grant(storage.lease.ttl()).await?);
-            let put = Op::Put { key: key.clone(), value: value.into(), lease: period };
-            let txn = Txn { compares: vec![Compare::Absent(key)], ops: vec![put] };
-            if storage.gated.txn(txn).await? == TxnOutcome::CompareFailed {
-                return Ok(());
+struct Detector<'a> {
+    balancing: &'a Balancing,
+    own: Node,
+    brokers: Brokers<'a>,
+    bookies: Option<Bookies<'a>>,
+    schedule: Schedule,
+    /// The last verdict, with the version of the reports that it is about.
+    verdict: Option<(u64, Verdict)>,
+    next_eviction: Mono,
+}
+
+impl Detector<'_> {
+    async fn step(&mut self) {
+        let Balancing { topics, reports, isolated, .. } = self.balancing;
+        let (now, stored) = (topics.context.clock.mono(), reports.stored());
+        let is_isolated = self.schedule.is_isolated();
+        let mut report = Report { broker: self.own.clone(), is_isolated, ..Report::default() };
+        if topics.context.level.allows(Level::EXTENDED_STATE) {
+            self.brokers.check(&stored, &mut report, now);
+            if let Some(bookies) = &mut self.bookies {
+                bookies.check(&stored, &mut report, now);
             }
-            tracing::warn!(broker = peer.member.id, "a broker refuses connections; revoking its lease");
-            balancing.evictions.fetch_add(1, Relaxed);
+        }
+        reports.publish(&report);
+        let (verdict, is_needed) = (self.verdict(&report), self.brokers.members().is_empty());
+        let mut evicted: Vec<_> = self.brokers.dead().map(|node| (node, "refuses connections")).collect();
+        for action in self.schedule.step(&verdict, &self.own, is_needed, now) {
+            match action {
+                Action::Evict(node)
+                    if now >= self.next_eviction && self.brokers.lease_of(&node).is_some() =>
+                {
+                    if reports.reload().await && self.verdict(&report).unresponsive.contains(&node) {
+                        evicted.push((node, "misses the pings of its peers"));
+                    }
+                }
+                Action::Evict(_) => {}
+                Action::Isolate => self.isolate(&report, verdict.cut_off[&self.own]).await,
+                Action::Rejoin => {
+                    tracing::info!("this broker ends its isolation and rejoins the cluster");
+                    self.schedule.set_isolated(false, now);
+                    topics.storage.lease.resume();
+                }
+            }
+        }
+        if topics.storage.lease.held().is_some() && !self.schedule.is_isolated() {
+            isolated.send_if_modified(std::mem::take);
+            if !evicted.is_empty() && now >= self.next_eviction {
+                self.next_eviction = now + RETRY_PAUSE;
+                self.evict(evicted).await;
+            }
         }
     }
-    storage.metadata.lease_revoke(lease).await
+
+    fn verdict(&mut self, report: &Report) -> Verdict {
+        let (Balancing { topics, reports, .. }, members) = (self.balancing, self.brokers.members());
+        let version = reports.version();
+        self.verdict.take_if(|(known, _)| *known != version);
+        let decide = || (version, Verdict::of(members, &reports.stored()));
+        let mut verdict = self.verdict.get_or_insert_with(decide).1.clone();
+        // The others have probably evicted this broker, and it cannot learn that. With only one other broker, it is as
+        // likely that a single host has failed together with the metadata store.
+        let others = || members.iter().filter(|node| **node != self.own);
+        if topics.storage.lease.held().is_none()
+            && !reports.is_published()
+            && others().all(|node| report.unreachable_brokers.contains(node))
+            && others().count() + usize::from(report.quorums == Quorums::Unreachable) >= 2
+        {
+            verdict.cut_off.insert(self.own.clone(), Cause::Alone);
+        }
+        verdict
+    }
+
+    async fn isolate(&mut self, report: &Report, cause: Cause) {
+        let Balancing { topics, reports, isolated, isolations, .. } = self.balancing;
+        let is_current = cause == Cause::Alone || (reports.reload().await && reports.is_published());
+        if !is_current || !self.verdict(report).cut_off.contains_key(&self.own) {
+            return;
+        }
+        tracing::warn!(
+            "this broker releases its bundles and closes its clients, because {cause}. `geminga admin doctor` names \
+             the broken links"
+        );
+        self.schedule.set_isolated(true, topics.context.clock.mono());
+        reports.publish(&Report { is_isolated: true, ..report.clone() });
+        isolations.fetch_add(1, Relaxed);
+        isolated.send_replace(true);
+        topics.storage.lease.suspend().await;
+    }
+
+    async fn evict(&self, brokers: Vec<(Node, &str)>) {
+        for (node, reason) in brokers {
+            if let Some((peer, lease)) = self.brokers.lease_of(&node)
+                && let Err(error) = eviction::evict(self.balancing, peer, lease, reason).await
+            {
+                tracing::debug!(broker = peer.member.id, %error, "cannot revoke the lease of a broker");
+            }
+        }
+    }
 }

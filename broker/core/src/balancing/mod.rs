@@ -7,11 +7,13 @@
 //! | `split` | replaces a bundle with smaller ones |
 //! | `suspension` | the first step of both: closes a bundle's topics and cursor log |
 //! | `leader` | collects load reports and runs the balancer |
-//! | `failure_detector` | revokes the lease of a broker whose process has died |
+//! | `failure_detector` | takes dead, frozen and cut-off brokers out of the cluster |
+//! | `link_reports` | exchanges the brokers' reports on broken links |
 
 pub(crate) mod failure_detector;
 mod handover;
 pub(crate) mod leader;
+mod link_reports;
 mod service;
 #[cfg(test)]
 mod simulation;

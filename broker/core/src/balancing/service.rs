@@ -1,8 +1,10 @@
 //! The entry point of moves and splits, for operators, other brokers and this broker's shutdown.
 
 use super::handover::Handover;
+use super::link_reports::LinkReports;
 use super::split;
 use crate::cluster::Cluster;
+use crate::health::Unhealthy;
 use crate::topic::NewOwner;
 use crate::topics::Topics;
 use bytes::Bytes;
@@ -12,6 +14,7 @@ use geminga_broker_cluster::Peer;
 use geminga_broker_cluster::ownership::{BundleOwner, Member, Owner};
 use geminga_broker_cluster::placement::requests::{Request, Status};
 use geminga_broker_cluster::placement::{Assigner, BrokerLoad, BundleError, SplitAt, split_points};
+use geminga_broker_cluster::reachability::Report;
 use geminga_broker_rpc::Format;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::list_all;
@@ -22,7 +25,7 @@ use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 /// A shutdown hands over one bundle at a time, which keeps each pause short. With many bundles it takes more
 /// at once, so that it needs about this many steps.
@@ -45,8 +48,14 @@ pub struct BalancingStats {
     pub handovers: u64,
     /// The bundles that it has split.
     pub splits: u64,
-    /// The leases of dead brokers that it has revoked.
+    /// The leases of dead or frozen brokers that it has revoked.
     pub evictions: u64,
+    /// How often it has isolated itself.
+    pub isolations: u64,
+    /// Whether it is isolated now.
+    pub is_isolated: bool,
+    /// Its broken links.
+    pub links: Arc<Report>,
 }
 
 /// Moves and splits bundles, and reports their load. A request for another broker's bundle is passed on to it.
@@ -56,12 +65,17 @@ pub struct Balancing {
     handovers: AtomicU64,
     splits: AtomicU64,
     pub(super) evictions: AtomicU64,
+    pub(super) isolations: AtomicU64,
+    /// True from the start of an isolation until the broker has a lease again.
+    pub(crate) isolated: watch::Sender<bool>,
+    pub(super) reports: LinkReports,
 }
 
 impl Balancing {
     pub(crate) fn new(topics: Arc<Topics>, cluster: Arc<Cluster>) -> Arc<Self> {
-        let [handovers, splits, evictions] = Default::default();
-        Arc::new(Self { topics, cluster, handovers, splits, evictions })
+        let (handovers, splits, evictions, isolations, isolated) = Default::default();
+        let reports = LinkReports::new(topics.storage.clone(), &cluster.member().id);
+        Arc::new(Self { topics, cluster, handovers, splits, evictions, isolations, isolated, reports })
     }
 
     /// Whether this is a broker of a cluster, and not a standalone server.
@@ -74,6 +88,17 @@ impl Balancing {
     #[must_use]
     pub fn is_leaving(&self) -> bool {
         self.topics.bundles.leaving.is_cancelled()
+    }
+
+    /// Fails while this broker is outside the cluster because its links are broken.
+    pub fn check_connected(&self) -> Result<(), Unhealthy> {
+        if *self.isolated.borrow() { Err(Unhealthy::isolated()) } else { Ok(()) }
+    }
+
+    /// The reports of all brokers that are involved in a fault.
+    #[must_use]
+    pub fn link_reports(&self) -> Vec<Arc<Report>> {
+        self.reports.current()
     }
 
     /// Counts of this broker's moves, splits and evictions.
@@ -90,6 +115,9 @@ impl Balancing {
             handovers,
             splits,
             evictions,
+            isolations: self.isolations.load(Relaxed),
+            is_isolated: *self.isolated.borrow(),
+            links: self.reports.own().unwrap_or_default(),
         }
     }
 

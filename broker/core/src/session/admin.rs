@@ -150,6 +150,7 @@ impl Admin {
 
     /// Reads metadata, writes a message to the bookies and reads it back.
     pub async fn health(&self) -> Result<(), Unhealthy> {
+        self.core.balancing.check_connected()?;
         self.core.health.run(self.core.is_draining()).await
     }
 

@@ -130,7 +130,11 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin, p
         relay: shared.relay.as_ref(),
         auth_responses: None,
     };
-    let end = connection.run(&mut read_half).await;
+    let end = tokio::select! {
+        biased;
+        end = connection.run(&mut read_half) => end,
+        never = close_when_evicted(permit, &peer) => match never {},
+    };
     shared.log_end(&peer, address, &end);
     match &end {
         End::Unauthenticated(error) => access::refuse(&connection.cx, *error),
@@ -157,6 +161,13 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin, p
         let relay = Box::pin(upstream.run(read_half, write_half, keep_alive));
         core.tasks().token().run_until_cancelled(relay).await;
     }
+}
+
+/// Lets the reader end between two commands, instead of cancelling it.
+async fn close_when_evicted(permit: &ConnectionPermit, peer: &Peer) -> std::convert::Infallible {
+    permit.evicted().await;
+    peer.close();
+    std::future::pending().await
 }
 
 /// The state of the task that reads and handles one client's frames.

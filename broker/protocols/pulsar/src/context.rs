@@ -65,7 +65,7 @@ pub(crate) enum End {
     Violation(&'static str),
     #[error("the client did not send CONNECT within the handshake timeout")]
     NoConnect,
-    #[error("replaced by a new connection before it completed its handshake, because the port is full")]
+    #[error("closed before it completed its handshake, because the port is full or the broker is isolated")]
     Evicted,
     #[error(transparent)]
     Unauthenticated(AuthError),

@@ -7,7 +7,7 @@
 use bytes::BufMut as _;
 use geminga_broker_cluster::{Peer, authority};
 use geminga_broker_core::Core;
-use geminga_broker_rpc::{Link, Service};
+use geminga_broker_rpc::{Link, Rpc, Service};
 use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};
 use geminga_common::error::Code;
 use geminga_common::tls::{PeerCertificate, ReadHalf, Stream, WriteHalf};
@@ -40,19 +40,24 @@ struct Header {
     address: SocketAddr,
     /// The common name and the expiry time.
     certificate: Option<(Option<String>, u64)>,
+    /// The relaying broker's process. Release 0.2 neither sends nor reads it.
+    #[serde(default)]
+    process: u64,
 }
 
 impl Origin {
-    fn encode(&self) -> Vec<u8> {
+    fn encode(&self, process: u64) -> Vec<u8> {
         let certificate = self.certificate.clone().map(|it| (it.common_name, it.expires_ms));
-        serde_json::to_vec(&Header { address: self.address, certificate }).expect("the header has no maps")
+        serde_json::to_vec(&Header { address: self.address, certificate, process })
+            .expect("the header has no maps")
     }
 
-    pub(crate) fn decode(header: &[u8]) -> Option<Self> {
-        let Header { address, certificate } = serde_json::from_slice(header).ok()?;
+    /// Also returns the relaying broker's process.
+    pub(crate) fn decode(header: &[u8]) -> Option<(Self, u64)> {
+        let Header { address, certificate, process } = serde_json::from_slice(header).ok()?;
         let certificate =
             certificate.map(|(common_name, expires_ms)| PeerCertificate { common_name, expires_ms });
-        Some(Self { address, certificate, is_relayed: true })
+        Some((Self { address, certificate, is_relayed: true }, process))
     }
 }
 
@@ -109,19 +114,21 @@ impl Relay {
             is_named(&peer.member.pulsar_url, target)
                 || peer.tls.as_ref().is_some_and(|tls| is_named(&tls.pulsar, target))
         };
-        let stream = match self.core.peers().all().into_iter().find(is_target) {
-            Some(peer) => self
-                .link
-                .open_stream(Service::Relay, &peer.link, &origin.encode())
-                .await
-                .map_err(unreachable)?,
+        let peer = self.core.peers().all().into_iter().find(is_target);
+        let (process, header) =
+            (peer.as_ref().map_or(0, |it| it.process), origin.encode(self.core.process()));
+        let stream = match peer {
+            Some(peer) => tokio::select! {
+                stream = self.link.open_stream(Service::Relay, &peer.link, &header) => stream.map_err(unreachable)?,
+                () = self.core.rpc().departure(process) => return Err(RelayError::UnknownBroker),
+            },
             None => self.open_without_link(target).await?,
         };
         let mut frame = Vec::with_capacity(connect.len() + 8);
         frame.put_u32(connect.len() as u32 + 4);
         frame.put_u32(connect.len() as u32);
         frame.put_slice(connect);
-        Ok(Upstream { stream, pending: frame, _permit: permit })
+        Ok(Upstream { stream, pending: frame, permit, rpc: self.core.rpc().clone(), process })
     }
 
     /// Connects to the Pulsar port of a broker of release 0.1. That release would not authorize the client.
@@ -149,7 +156,10 @@ pub(crate) struct Upstream {
     stream: Stream,
     /// The bytes that were read from the client before it was relayed.
     pub(crate) pending: Vec<u8>,
-    _permit: ConnectionPermit,
+    permit: ConnectionPermit,
+    rpc: Arc<Rpc>,
+    /// The other broker's process, or 0 if it has no link.
+    process: u64,
 }
 
 impl std::fmt::Debug for Upstream {
@@ -160,7 +170,8 @@ impl std::fmt::Debug for Upstream {
 
 impl Upstream {
     /// Copies bytes in both directions. The other broker and the client check each other's liveness. When one
-    /// direction has ended, the other gets one keep-alive interval to finish.
+    /// direction has ended, the other gets one keep-alive interval to finish. The relay ends at once when either
+    /// broker leaves the cluster.
     pub(crate) async fn run(self, from_client: ReadHalf, to_client: WriteHalf, keep_alive: Duration) {
         let (from_broker, to_broker) = self.stream.into_split();
         // The broker may stop reading for long, to apply back-pressure.
@@ -170,6 +181,8 @@ impl Upstream {
         let _closed_either_way = tokio::select! {
             _ = &mut up => timeout(keep_alive, down).await,
             _ = &mut down => timeout(keep_alive, up).await,
+            () = self.rpc.departure(self.process) => return,
+            () = self.permit.evicted() => return,
         };
     }
 }

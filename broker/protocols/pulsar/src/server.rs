@@ -46,10 +46,17 @@ impl PulsarServer {
     /// believed.
     pub fn serve_relayed<'a>(&'a self, header: &'a [u8], stream: Stream) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            if let Some(origin) = Origin::decode(header)
+            if let Some((origin, process)) = Origin::decode(header)
                 && let Some(permit) = self.limiter.admit(origin.address, self.core.clock().mono())
             {
-                connection::serve(self.shared.clone(), stream, origin, &permit).await;
+                let mut serve =
+                    std::pin::pin!(connection::serve(self.shared.clone(), stream, origin, &permit));
+                tokio::select! {
+                    () = &mut serve => return,
+                    // The client's exclusive producers and consumers must be free when it returns through another broker.
+                    () = self.core.rpc().departure(process) => permit.evict(),
+                }
+                serve.await;
             }
         })
     }

@@ -133,6 +133,7 @@ impl Checked {
                 close = connection.run(&mut socket) => close,
                 Some(reason) = OptionFuture::from(monitor.map(AccessMonitor::lost)) => Close::new(CloseCode::Policy, reason),
                 () = stop.cancelled() => Close::new(CloseCode::Away, "the broker is stopping"),
+                () = permit.evicted() => Close::new(CloseCode::Away, "the broker is cut off from its cluster"),
             };
             // Detach first, so that a client that reconnects after the close finds its subscription free.
             stop.run_until_cancelled(connection.close()).await;

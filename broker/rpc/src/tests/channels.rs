@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, copy, duplex, split};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -53,6 +53,8 @@ enum Path {
     Remote,
     Legacy,
     Breaking,
+    /// The peer leaves the cluster at this time.
+    Leaving(Instant),
 }
 
 impl Membership for Path {
@@ -61,7 +63,11 @@ impl Membership for Path {
     }
 
     fn departed(&self, _: u64) -> BoxFuture<'_, ()> {
-        pending().boxed()
+        self.vacated("")
+    }
+
+    fn vacated<'a>(&'a self, _: &'a str) -> BoxFuture<'a, ()> {
+        if let Self::Leaving(at) = self { sleep_until(*at).boxed() } else { pending().boxed() }
     }
 
     fn has_legacy_brokers(&self) -> bool {
@@ -176,4 +182,30 @@ async fn a_reader_that_pauses_stops_the_sender_and_keeps_the_stream() {
         drop(reader);
         assert!(timeout(Duration::from_millis(1), end.receive()).await.unwrap().is_none());
     }
+}
+
+struct Frozen;
+
+impl PeerLink for Frozen {
+    fn call<'a>(&'a self, _: Service, _: &'a str, _: Bytes, _: Duration) -> Transfer<'a, Bytes> {
+        pending().boxed()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_relays_and_calls_end_when_the_peer_leaves_with_open_connections() {
+    let leaves = Instant::now() + HOUR / 60;
+    let (front, key, mut ends) = start(Path::Leaving(leaves), 0);
+    front.0.link.get_or_init(|| Arc::new(Frozen));
+    front.0.serve_relays(Kind::MqttClient, &front.0, |_, stream| pending().map(|()| drop(stream)).boxed());
+    let (mut near, mut far) = (front.stream(&key, Echo).await.unwrap(), ends.recv().await.unwrap());
+    let mut relay = front.0.relay(Kind::MqttClient, "").await.unwrap();
+    let waits = [
+        near.receive().map(|it| it.is_none()).boxed(),
+        far.receive().map(|it| it.is_none()).boxed(),
+        relay.read_u8().map(|it| it.is_err()).boxed(),
+        front.0.call("", Bytes::new(), HOUR).map(|it| it.is_err()).boxed(),
+    ];
+    let ended = futures::future::join_all(waits.map(|wait| wait.map(|failed| (failed, leaves.elapsed()))));
+    assert_eq!(timeout(HOUR, ended).await.unwrap(), [(true, crate::departure::GRACE); 4]);
 }

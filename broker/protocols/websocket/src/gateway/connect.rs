@@ -67,7 +67,8 @@ impl Gateway {
     /// Counts one more connection of this client against the limit of the Pulsar ports.
     pub(crate) fn admit(&self) -> Result<ConnectionPermit, Failure> {
         let address = self.address.parse().unwrap_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
-        let full = || format!("{}: the broker is at its connection limit", Code::TOO_MANY_CONNECTIONS);
+        let full =
+            || format!("{}: the broker is isolated or at its connection limit", Code::TOO_MANY_CONNECTIONS);
         let permit = self.limiter.admit(address, self.core.clock().mono());
         permit.inspect(ConnectionPermit::set_active).ok_or_else(|| Failure::temporary(full()))
     }

@@ -1,0 +1,53 @@
+//! Names the broken links between nodes, from the brokers' reports.
+
+use super::facts::finding;
+use geminga_broker_cluster::reachability::{Node, Quorums, Report};
+use geminga_proto::admin::Finding;
+use geminga_proto::admin::Severity::{Critical, Warning};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// `members` are the registered brokers.
+pub(crate) fn explain(reports: &[Arc<Report>], members: &BTreeSet<Node>) -> Vec<Finding> {
+    let (mut findings, mut silent) = (Vec::new(), BTreeSet::new());
+    let mut add = |cause, severity, text, list| {
+        findings.push(finding(cause, severity, text, Some(format!("geminga admin {list} list"))));
+    };
+    for report in reports {
+        let name = &report.broker.name;
+        if report.is_isolated {
+            let text = format!(
+                "Broker {name} has released its topics and refuses clients. It rejoins when its links have worked for \
+                 up to a minute."
+            );
+            add("broker_isolated", Warning, text, "brokers");
+        }
+        if let Some(brokers) = names("broker", report.unreachable_brokers.iter().map(|it| &it.name)) {
+            add("broker_link_broken", Warning, format!("Broker {name} cannot reach {brokers}."), "brokers");
+        }
+        if let Some(bookies) = names("bookie", report.unreachable_bookies.iter()) {
+            let lacks = report.quorums == Quorums::Unreachable;
+            let severity = if lacks && !report.is_isolated { Critical } else { Warning };
+            let effect = if lacks { ", which leaves too few for its quorums" } else { "" };
+            let text = format!("Broker {name} cannot reach {bookies}{effect}.");
+            add("bookie_link_broken", severity, text, "bookies");
+        }
+        silent.extend(report.unreachable_brokers.difference(members));
+    }
+    for node in silent.into_iter().filter(|node| reports.iter().all(|it| it.broker != **node)) {
+        let text = format!(
+            "Broker {} has lost its lease and does not answer. Its process is frozen, or its host is down or cut off.",
+            node.name
+        );
+        add("broker_evicted", Warning, text, "brokers");
+    }
+    findings
+}
+
+fn names<'a>(kind: &str, names: impl Iterator<Item = &'a String>) -> Option<String> {
+    let names: Vec<_> = names.map(String::as_str).collect();
+    Some(match names.split_last()? {
+        (only, []) => format!("{kind} {only}"),
+        (last, others) => format!("{kind}s {} and {last}", others.join(", ")),
+    })
+}
