@@ -15,6 +15,33 @@ tests:
             exp_annotations:
               summary: i cannot be scraped.
               description: Run `geminga admin doctor`, and see "A process does not start" in docs/operations/recovery.md.
+  - name: GemingaBrokerIsolated
+    interval: 1m
+    input_series:
+      - {series: 'geminga_broker_isolated{instance="i"}', values: 0+0x5 1+0x7}
+    alert_rule_test:
+      - {alertname: GemingaBrokerIsolated, eval_time: 7m}
+      - alertname: GemingaBrokerIsolated
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: i}
+            exp_annotations:
+              summary: i has left the cluster because its links are broken.
+              description: Run `geminga admin doctor`, and see "Find the broken link" in docs/operations/network-faults.md.
+  - name: GemingaLinkBroken
+    interval: 1m
+    input_series:
+      - {series: 'geminga_broker_unreachable_brokers{instance="i"}', values: 0+0x5 1+0x7}
+      - {series: 'geminga_broker_unreachable_bookies{instance="i"}', values: 0+0x5 1+0x7}
+    alert_rule_test:
+      - {alertname: GemingaLinkBroken, eval_time: 7m}
+      - alertname: GemingaLinkBroken
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: i}
+            exp_annotations:
+              summary: i cannot reach some brokers or bookies.
+              description: Run `geminga admin doctor`, and see "Find the broken link" in docs/operations/network-faults.md.
   - name: GemingaConnectionsNearLimit
     interval: 1m
     input_series:

@@ -9,6 +9,20 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot be scraped.'
           description: Run `geminga admin doctor`, and see "A process does not start" in docs/operations/recovery.md.
+      - alert: GemingaBrokerIsolated
+        expr: geminga_broker_isolated == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has left the cluster because its links are broken.'
+          description: Run `geminga admin doctor`, and see "Find the broken link" in docs/operations/network-faults.md.
+      - alert: GemingaLinkBroken
+        expr: geminga_broker_unreachable_brokers + geminga_broker_unreachable_bookies > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} cannot reach some brokers or bookies.'
+          description: Run `geminga admin doctor`, and see "Find the broken link" in docs/operations/network-faults.md.
       - alert: GemingaConnectionsNearLimit
         expr: geminga_connections / geminga_connections_max > 0.9
         for: 5m

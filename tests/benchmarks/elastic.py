@@ -40,10 +40,9 @@ from harness.rest import request
 
 from . import bulk_client
 
-LEASE_S = 10  # the default of `broker.lease_ms`
 GAPS = {
     "kill": ("after kill -9 of a broker", 3),
-    "freeze": ("after SIGSTOP of a broker", LEASE_S + 3),
+    "freeze": ("after SIGSTOP of a broker", 5),
     "stop": ("at SIGTERM", 0.3),
     "move": ("at a planned move", 0.3),
 }

@@ -148,8 +148,11 @@ class Cluster:
             pass
         return port
 
+    def host(self, name: str) -> str:
+        return "127.0.0.1"
+
     def address(self, name: str, protocol: str) -> str:
-        return f"127.0.0.1:{self.ports[name, protocol]}"
+        return f"{self.host(name)}:{self.ports[name, protocol]}"
 
     def http_url(self, name: str) -> str:
         return f"http://{self.address(name, 'http')}"

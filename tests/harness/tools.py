@@ -26,10 +26,12 @@ ROCKETMQ_CLIENT_VERSION = "5.2.2"
 DEBIAN_PACKAGES = {
     "bwrap": "bubblewrap",
     "dpkg-shlibdeps": "dpkg-dev",
+    "ip": "iproute2",
     "java": "default-jdk-headless",
     "javac": "default-jdk-headless",
     "mkfs.ext4": "e2fsprogs",
     "mvn": "maven",
+    "nft": "nftables",
     "pgrep": "procps",
     "protoc": "protobuf-compiler",
     "systemd-analyze": "systemd",

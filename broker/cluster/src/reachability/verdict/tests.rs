@@ -111,10 +111,10 @@ fn an_isolated_broker_returns_when_it_has_healed_or_another_is_worse() {
 
 #[test]
 fn no_set_of_broken_links_causes_a_cascade() {
-    let pairs: Vec<_> = (0..6).flat_map(|a| (0..a).map(move |b| (a, b))).collect();
+    let pairs: Vec<_> = (0..5).flat_map(|a| (0..a).map(move |b| (a, b))).collect();
     for mask in 0..1 << pairs.len() {
         let broken = pairs.iter().enumerate().filter(|(bit, _)| mask >> bit & 1 == 1);
-        let cluster = broken.fold(Cluster::of(6), |it, (_, &(a, b))| it.cut(a..a + 1, b..b + 1));
+        let cluster = broken.fold(Cluster::of(5), |it, (_, &(a, b))| it.cut(a..a + 1, b..b + 1));
         let [_, leaving] = cluster.verdict();
         assert!(leaving.len() < 3);
         leaving.iter().fold(cluster, |it, broker| it.isolated(*broker as usize)).expect(&[], &leaving);

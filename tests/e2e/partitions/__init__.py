@@ -1,0 +1,1 @@
+"""Brokers that are frozen, or cut off from other nodes."""
