@@ -66,8 +66,15 @@ pub enum Event {
 }
 
 pub(super) enum Pending {
-    Publish { client: u64, payload: Bytes, reply: Reply<()>, _room: [Room; 2] },
+    Publish {
+        client: u64,
+        payload: Bytes,
+        reply: Reply<()>,
+        _room: [Room; 2],
+    },
     Call(Call, Reply<(Stats, Option<Delivery>)>),
+    /// Answered once an auto-delete queue has seen the cancellation of a consumer with these options.
+    Cancellation(ConsumerOptions),
 }
 
 pub(super) struct Attached {
@@ -123,9 +130,14 @@ impl State {
 
     pub(super) fn cancel(&mut self, requests: &mut Requests<Self>, consumer: u64) {
         requests.send(Command::Cancel(consumer).into());
-        requests.remove(consumer);
-        self.held.retain(|(_, id), _| *id != consumer);
-        self.consumers.remove(&consumer);
+        let was_held = self.held.extract_if(.., |(_, id), _| *id == consumer).count() > 0;
+        let had_started = requests.remove(consumer).is_none() && !was_held;
+        if let Some(it) = self.consumers.remove(&consumer).filter(|_| had_started && self.spec.auto_delete) {
+            requests.push(
+                self,
+                Pending::Cancellation(ConsumerOptions { credit: 0, exclusive: false, ..it.options }),
+            );
+        }
     }
 }
 
@@ -145,6 +157,7 @@ impl Client for State {
         Ok(match request {
             Pending::Publish { payload, .. } => WithBody(Command::Publish(id), payload.clone()),
             Pending::Call(call, _) => Command::Call(id, *call).into(),
+            Pending::Cancellation(_) => Command::Call(id, Call::Stats).into(),
         })
     }
 
@@ -152,6 +165,7 @@ impl Client for State {
         match request {
             Pending::Publish { reply, .. } => drop(reply.send(Err(error))),
             Pending::Call(_, reply) => drop(reply.send(Err(error))),
+            Pending::Cancellation(_) => {}
         }
     }
 
@@ -163,6 +177,13 @@ impl Client for State {
         let is_new = |id: u64| requests.contains(id) || self.held.keys().any(|it| it.1 == id);
         for (id, it) in self.consumers.iter().filter(|(id, _)| !is_new(**id)) {
             requests.send(Command::Call(*id, Call::Consume(it.options, it.bytes)).into());
+        }
+        // A new owner does not know that the queue has had a consumer.
+        for (id, it) in requests.iter() {
+            if let Pending::Cancellation(options) = it {
+                requests.send(Command::Call(id, Call::Consume(*options, 0)).into());
+                requests.send(Command::Cancel(id).into());
+            }
         }
         let is_wanted = |it: &Pending| !matches!(it, Pending::Call(_, reply) if reply.is_closed());
         self.held.retain(|_, it| is_wanted(it));

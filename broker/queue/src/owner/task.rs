@@ -132,7 +132,6 @@ impl<'a> Task<'a> {
     pub(super) async fn run(
         mut self,
         inputs: &Mailbox<Input>,
-
         delete_at: Option<Mono>,
     ) -> Result<Idle, QueueError> {
         self.restart_expiry(RECONNECT_GRACE);

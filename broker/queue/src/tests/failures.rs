@@ -29,6 +29,7 @@ conformance!(durable:
     only_possible_deliveries_are_marked,
     a_lost_cursor_restarts_before_its_backlog,
     auto_delete_waits_for_consumers_after_a_move,
+    auto_delete_follows_a_cancellation_during_a_move,
 );
 
 const ROUNDS: usize = 48;
@@ -227,6 +228,15 @@ async fn auto_delete_waits_for_consumers_after_a_move(mut it: Fixture) {
     let queue = it.handle();
     drop(Worker::start(&queue, credit(0)).await.unwrap());
     assert!(!it.is_deleted_after(20_000).await);
+}
+
+async fn auto_delete_follows_a_cancellation_during_a_move(mut it: Fixture) {
+    it.spec.auto_delete = true;
+    let queue = it.handle();
+    let worker = Worker::start(&queue, credit(0)).await.unwrap();
+    it.move_bundle().await;
+    drop(worker);
+    assert!(it.is_deleted_after(20_000).await);
 }
 
 async fn auto_delete_follows_a_crashed_consumer(mut it: Fixture) {
