@@ -60,17 +60,24 @@ fn group(message: &Message) -> Option<&str> {
     message.system_properties.as_ref().map(SystemProperties::message_group)
 }
 
-fn decode_message(encoded: Bytes, body_max: usize, now_ms: u64) -> Result<(MessageType, Message), Status> {
-    let size = decode::<Body>(encoded.clone())?.bytes.len();
-    Code::MessageBodyEmpty.unless(size > 0, "the body is empty")?;
-    if size > body_max {
+fn check_sizes(total: usize, body: usize, body_max: usize) -> Result<(), Status> {
+    Code::MessageBodyEmpty.unless(body > 0, "the body is empty")?;
+    if body > body_max {
         return Err(
-            Code::MessageBodyTooLarge.with(format!("the body has {size} bytes; the limit is {body_max}"))
+            Code::MessageBodyTooLarge.with(format!("the body has {body} bytes; the limit is {body_max}"))
         );
     }
     Code::MessagePropertiesTooLarge
-        .unless(encoded.len() - size <= HEAD_BYTES_MAX, "the message has over 24 KiB besides its body")?;
+        .unless(total - body <= HEAD_BYTES_MAX, "the message has over 24 KiB besides its body")
+}
+
+fn decode_message(encoded: Bytes, body_max: usize, now_ms: u64) -> Result<(MessageType, Message), Status> {
+    let total = encoded.len();
+    if total > HEAD_BYTES_MAX {
+        check_sizes(total, decode::<Body>(encoded.clone())?.bytes.len(), body_max)?;
+    }
     let message: Message = decode(encoded)?;
+    check_sizes(total, message.body.len(), body_max)?;
     let has_id =
         |it: &&SystemProperties| is_word(&it.message_id) && (1..=ID_BYTES_MAX).contains(&it.message_id.len());
     let Some(system) = message.system_properties.as_ref().filter(has_id) else {

@@ -13,7 +13,7 @@ use hyper::{Request, Uri};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 const SERVICE: &str = "/apache.rocketmq.v2.MessagingService/";
 /// The time in which a request must arrive.
@@ -86,16 +86,16 @@ impl<'a> Call<'a> {
                 }
             }
         }
-        let _drained_or_reset = timeout(READ_TIMEOUT, self.requests.drain()).await;
+        let _drained_or_reset = read(self.requests.drain()).await;
     }
 
     async fn answer(&mut self, client: &Client, check_back: &CheckBack) -> Result<Output, Status> {
         let method = &self.uri.path()[SERVICE.len()..];
         let limit = REQUEST_BYTES_MAX
             + if method == "SendMessage" { client.deps.core.config().max_message() } else { 0 };
-        let request = timeout(READ_TIMEOUT, self.requests.next(limit)).await;
+        let request = read(self.requests.next(limit)).await;
         let request =
-            request.map_err(|_| Code::RequestTimeout.with("the request did not arrive within 30 s"))??;
+            request.ok_or_else(|| Code::RequestTimeout.with("the request did not arrive within 30 s"))??;
         let request = request.ok_or_else(|| Code::BadRequest.with("the request is incomplete"))?;
         let done = |()| Output::of(&StatusResponse { status: ok() });
         // Boxing keeps each call from taking the memory of the largest handler.
@@ -129,6 +129,11 @@ impl<'a> Call<'a> {
         };
         if output.len() <= SMALL_BYTES { Ok(output) } else { output.charged(self.budgets) }
     }
+}
+
+/// Limits a read to [`READ_TIMEOUT`]. Most requests have already arrived, and need no timer.
+async fn read<T>(reading: impl Future<Output = T>) -> Option<T> {
+    tokio::select! { biased; result = reading => Some(result), () = async { sleep(READ_TIMEOUT).boxed().await } => None }
 }
 
 /// Parses a `grpc-timeout` header: a number and a unit.
