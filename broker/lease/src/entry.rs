@@ -2,15 +2,17 @@
 
 use crate::error::{LeaseError, Result};
 use crate::types::{BATCH_MAX, Message, PublishOptions};
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{BufMut as _, Bytes};
 use geminga_broker_core::format::NATIVE;
 use geminga_broker_core::topic::{BatchSequence, NewBatch};
+use geminga_common::checksum::crc32c;
 use geminga_proto::compression::decompress;
 use geminga_proto::member_view::{MemberView, PropertiesView};
 use geminga_proto::metadata_view::MetadataView;
-use geminga_proto::payload::{encode_payload, parse_payload};
+use geminga_proto::payload::{MAGIC_CHECKSUM, parse_payload};
 use geminga_proto::pulsar::{KeyValue, MessageMetadata, SingleMessageMetadata};
 use prost::Message as _;
+use prost::encoding::{WireType, encode_key, encode_varint, string};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -35,10 +37,6 @@ fn batch_sequence((producer, first): (u64, u32)) -> BatchSequence {
     BatchSequence { producer, epoch: 0, first }
 }
 
-fn key_values(message: &Message) -> Vec<KeyValue> {
-    message.properties.iter().cloned().map(|(key, value)| KeyValue { key, value }).collect()
-}
-
 impl Entry {
     pub(crate) fn new(messages: &[Message], options: PublishOptions, publish_ms: u64) -> Result<Self> {
         let first = check(messages)?;
@@ -46,7 +44,7 @@ impl Entry {
             Some(sequence) => (sequence.producer_name(), sequence.first.into()),
             None => (PRODUCER_NAME.to_owned(), SEQUENCE_ID.fetch_add(messages.len() as u64, Relaxed)),
         };
-        let mut metadata = MessageMetadata {
+        let metadata = MessageMetadata {
             producer_name,
             sequence_id,
             publish_time: publish_ms,
@@ -55,22 +53,9 @@ impl Entry {
             replicate_to: options.is_local.then(|| "__local__".to_owned()).into_iter().collect(),
             ..Default::default()
         };
-        let body: &[u8] = if messages.len() == 1 {
-            (metadata.properties, metadata.event_time) = (key_values(first), first.event_ms);
-            &first.payload
-        } else {
-            metadata.num_messages_in_batch = Some(messages.len() as i32);
-            &pack(messages)
-        };
-        metadata.uncompressed_size = Some(body.len() as u32);
-        let mut out = BytesMut::new();
-        encode_payload(&metadata, body, &mut out);
-        Ok(Self {
-            bytes: out.freeze(),
-            messages: messages.len() as u32,
-            publish_ms,
-            sequence: options.sequence,
-        })
+        let bytes =
+            if messages.len() == 1 { encode_one(metadata, first) } else { encode_batch(metadata, messages) };
+        Ok(Self { bytes, messages: messages.len() as u32, publish_ms, sequence: options.sequence })
     }
 
     pub(crate) fn into_batch(self) -> NewBatch {
@@ -100,21 +85,60 @@ fn check(messages: &[Message]) -> Result<&Message> {
     })
 }
 
-fn pack(messages: &[Message]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(messages.iter().map(|it| it.payload.len() + 8).sum());
-    for message in messages {
-        let single = SingleMessageMetadata {
-            properties: key_values(message),
-            partition_key: message.key.clone(),
-            payload_size: message.payload.len() as i32,
-            event_time: message.event_ms,
-            ..Default::default()
-        };
-        out.put_u32(single.encoded_len() as u32);
-        single.encode_raw(&mut out);
-        out.put_slice(&message.payload);
+/// Builds an entry in one buffer, so that properties and bodies are copied only once.
+fn frame(
+    mut metadata: MessageMetadata,
+    properties: &[(String, String)],
+    body_bytes: usize,
+    put_body: impl FnOnce(&mut Vec<u8>),
+) -> Bytes {
+    const PROPERTIES_FIELD: u32 = 4;
+    const CHECKSUM: std::ops::Range<usize> = 2..6;
+    metadata.uncompressed_size = Some(body_bytes as u32);
+    let length =
+        |(name, value): &(String, String)| string::encoded_len(1, name) + string::encoded_len(2, value);
+    let fields = properties.iter().map(length).map(|it| 1 + prost::length_delimiter_len(it) + it);
+    let metadata_bytes = metadata.encoded_len() + fields.sum::<usize>();
+    let mut out = Vec::with_capacity(CHECKSUM.end + size_of::<u32>() + metadata_bytes + body_bytes);
+    out.put_u16(MAGIC_CHECKSUM);
+    out.put_u32(0);
+    out.put_u32(metadata_bytes as u32);
+    metadata.encode_raw(&mut out);
+    for property in properties {
+        encode_key(PROPERTIES_FIELD, WireType::LengthDelimited, &mut out);
+        encode_varint(length(property) as u64, &mut out);
+        string::encode(1, &property.0, &mut out);
+        string::encode(2, &property.1, &mut out);
     }
-    out
+    put_body(&mut out);
+    let checksum = crc32c(&out[CHECKSUM.end..]);
+    out[CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
+    out.into()
+}
+
+fn encode_one(metadata: MessageMetadata, message: &Message) -> Bytes {
+    let metadata = MessageMetadata { event_time: message.event_ms, ..metadata };
+    frame(metadata, &message.properties, message.payload.len(), |out| out.put_slice(&message.payload))
+}
+
+fn encode_batch(metadata: MessageMetadata, messages: &[Message]) -> Bytes {
+    let head = |message: &Message| SingleMessageMetadata {
+        properties: message.properties.iter().cloned().map(|(key, value)| KeyValue { key, value }).collect(),
+        partition_key: message.key.clone(),
+        payload_size: message.payload.len() as i32,
+        event_time: message.event_ms,
+        ..Default::default()
+    };
+    let heads: Vec<_> = messages.iter().map(head).collect();
+    let bytes = heads.iter().map(|it| size_of::<u32>() + it.encoded_len() + it.payload_size as usize).sum();
+    let metadata = MessageMetadata { num_messages_in_batch: Some(messages.len() as i32), ..metadata };
+    frame(metadata, &[], bytes, |out| {
+        for (head, message) in heads.iter().zip(messages) {
+            out.put_u32(head.encoded_len() as u32);
+            head.encode_raw(out);
+            out.put_slice(&message.payload);
+        }
+    })
 }
 
 /// Builds one entry of the messages. It does not check the limit on message size.
@@ -187,5 +211,7 @@ pub fn decode(payload: &Bytes) -> Result<Vec<Message>> {
         let time = EventTime::decode(&metadata[size_of::<u32>()..]).map_err(unreadable)?;
         message(member.key, member.properties, time.ms, body.slice_ref(value))
     };
-    (0..count).map(member).collect()
+    // Collecting results would not reserve. A member has at least its size.
+    let mut messages = Vec::with_capacity((count as usize).min(body.len() / size_of::<u32>()));
+    (0..count).map(member).try_for_each(|it| it.map(|it| messages.push(it))).map(|()| messages)
 }

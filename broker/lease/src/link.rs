@@ -104,6 +104,8 @@ pub(crate) enum LeaseRequest {
     /// Ends leases that no client has seen, without counting an attempt.
     Return(Vec<Receipt>),
     Fetch(Receipt),
+    /// Acknowledges without waiting for a write. Needs cluster level 7.
+    AckAll(Vec<Receipt>),
 }
 
 #[derive(Clone, Serialize, Deserialize)]

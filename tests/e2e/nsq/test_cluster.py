@@ -8,6 +8,7 @@ import pytest
 from benchmarks import nsqd
 from harness.cluster import BROKERS, Cluster
 from harness.names import TOPICS, payloads
+from harness.server import Server
 from harness.waiting import TIMEOUT_S
 
 from .client import Connections, Http, NsqError
@@ -68,3 +69,17 @@ def test_nsq_tools(addresses: list[str], topic: str, lookup: bool) -> None:
     run("to_nsq", f"--nsqd-tcp-address={addresses[2]}", lines=b"\n".join(payloads(37)) + b"\n")
     source = f"--{'lookupd' if lookup else 'nsqd'}-http-address={addresses[0]}"
     assert b" 37 " in run("nsq_stat", source, "--channel=main", "--count=1", "--interval=1s")
+
+
+@pytest.mark.parametrize("size_limit", [0, 200])
+def test_a_burst_shares_entries_unless_their_size_is_limited(server: Server, topic: str, size_limit: int) -> None:
+    with Connections(server.address) as connect:
+        consumer = connect().subscribe(topic, ready=0)
+        if size_limit:
+            server.rest("POST", f"{TOPICS}/{topic}/maxMessageSize", size_limit)
+        connect().publish(topic, *payloads(500))
+        entries = server.rest("GET", f"{TOPICS}/{topic}/internalStats")["entriesAddedCounter"]
+        assert entries == 500 if size_limit else entries < 100
+        assert Http(server.address_of("nsq-http")).channels(topic)["main"]["depth"] == 500
+        consumer.send("RDY 100")
+        assert consumer.take(500) == payloads(500)

@@ -1,7 +1,8 @@
 //! The messages that were delivered at least once, indexed by deadline.
 
 use super::types::{Changes, NEVER, PAGE_INDEXES, Record, State};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 /// The lane and the size with which a message returns to the backlog.
 pub(super) type Rank = (u8, u32);
@@ -28,8 +29,8 @@ impl Tracked {
 #[derive(Default)]
 pub(super) struct Attempts {
     pub(super) all: BTreeMap<u64, Tracked>,
-    /// Times and indexes.
-    pub(super) timers: BTreeSet<(u64, u64)>,
+    /// The number of timers by time and page. Messages that are delivered together thus share a key.
+    timers: BTreeMap<(u64, u64), u16>,
     pub(super) held: u64,
     pub(super) deferred: u64,
     pub(super) uninserted: u64,
@@ -45,12 +46,32 @@ impl Attempts {
         if old.map(|it| it.record) != new.map(|it| it.record) {
             changes.pages.insert(index / PAGE_INDEXES);
         }
-        if let Some(at) = old.and_then(|old| self.count(&old, -1)) {
-            self.timers.remove(&(at, index));
+        if let Some(at) = old.and_then(|old| self.count(&old, -1))
+            && let Entry::Occupied(mut count) = self.timers.entry((at, index / PAGE_INDEXES))
+        {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
         }
         if let Some(at) = new.and_then(|new| self.count(&new, 1)) {
-            self.timers.insert((at, index));
+            *self.timers.entry((at, index / PAGE_INDEXES)).or_default() += 1;
         }
+    }
+
+    /// The earliest deadline or time of a retry.
+    pub(super) fn next_timer(&self) -> u64 {
+        self.timers.keys().next().map_or(NEVER, |(at, _)| *at)
+    }
+
+    /// Some of the messages whose timer is due, if there are any.
+    pub(super) fn due(&self, now_ms: u64) -> Option<Vec<(u64, Tracked)>> {
+        let (_, page) = self.timers.keys().next().filter(|(at, _)| *at <= now_ms)?;
+        let all = self.all.range(page * PAGE_INDEXES..=page * PAGE_INDEXES + (PAGE_INDEXES - 1));
+        let due = all.filter(
+            |(_, it)| matches!(it.record.state, State::Held(at) | State::Deferred(at) if at <= now_ms),
+        );
+        Some(due.map(|(index, it)| (*index, *it)).collect())
     }
 
     /// Returns the message's timer.

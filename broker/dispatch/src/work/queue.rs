@@ -308,7 +308,7 @@ impl<S: Sink> Queue<S> {
     #[must_use]
     pub fn stats(&self) -> Stats {
         let dying = self.backlog.lanes.iter().filter(|(lane, _)| matches!(lane, Lane::Dying(_)));
-        let timer = self.attempts.timers.first().map_or(NEVER, |(at, _)| *at);
+        let timer = self.attempts.next_timer();
         let poll = if self.consumers.polls.is_empty() { NEVER } else { self.consumers.polls_until_ms };
         Stats {
             ready: self.backlog.ready + self.supply.unscanned,
@@ -327,10 +327,11 @@ impl<S: Sink> Queue<S> {
     /// Delivers, expires and drops what it can. `charge` gets the size of each delivery, and returns whether the rate
     /// limits allow another.
     pub fn advance(&mut self, now_ms: u64, charge: &mut dyn FnMut(usize) -> bool) -> Need {
-        while let Some(&(_, index)) = self.attempts.timers.first().filter(|(at, _)| *at <= now_ms) {
-            let it = self.attempts.all[&index];
-            self.timed_out += u64::from(it.is_held());
-            if it.is_held() { self.fail(index, it, None) } else { self.put(index, it.with(State::Ready)) }
+        while let Some(due) = self.attempts.due(now_ms) {
+            for (index, it) in due {
+                self.timed_out += u64::from(it.is_held() && it.holder != EARLIER_HOLDER);
+                if it.is_held() { self.fail(index, it, None) } else { self.put(index, it.with(State::Ready)) }
+            }
         }
         (self.expiry_ms, self.run) = (NEVER, None);
         let need = (0..STEPS_MAX).find_map(|_| self.step(now_ms, charge).err()).unwrap_or(Need::Turn);

@@ -244,7 +244,7 @@ pub struct Stats {
     pub polls: u64,
     /// Deliveries that were released.
     pub released: u64,
-    /// Deliveries that have passed their deadline.
+    /// Deliveries that have passed their deadline, except restored ones that no client has claimed.
     pub timed_out: u64,
     /// The next deadline, retry, expiry or end of a poll.
     pub wake_ms: Option<u64>,

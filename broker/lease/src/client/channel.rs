@@ -31,7 +31,11 @@ struct State {
 
 impl State {
     fn send(&mut self, requests: &mut Requests<Self>, request: Request, reply: Reply) -> u64 {
-        let payload = if let Request::Publish(entry) = &request { entry.bytes.len() } else { 0 };
+        let payload = match &request {
+            Request::Publish(entry) => entry.bytes.len(),
+            Request::Lease(LeaseRequest::AckAll(receipts)) => size_of_val(&receipts[..]),
+            _ => 0,
+        };
         let pending = (request, reply, self.window.try_reserve(2 * size_of::<Pending>() + payload));
         if pending.2.is_some() {
             return requests.push(self, pending);

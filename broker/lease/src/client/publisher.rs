@@ -1,12 +1,14 @@
 //! Publishes to all partitions of a topic.
 
 use super::channel::Call;
-use super::partitions::Handle;
+use super::partitions::{Access, Handle};
 use crate::entry::Entry;
 use crate::error::{LeaseError, Result};
 use crate::link::{Request, Response};
 use crate::types::{Message, PublishOptions, Published};
+use geminga_broker_auth::Resource;
 use geminga_common::error::Code;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_proto::murmur::key_hash;
 
 /// An entry may exceed `max_message_size` by this much, so that a body of exactly that size fits.
@@ -30,6 +32,15 @@ impl Publisher {
             let Response::Published(published) = call?.await? else { return Err(LeaseError::not_ready()) };
             Ok(published)
         }
+    }
+
+    /// Whether independent messages may share an entry. They must keep separate attempt counts, and a topic's own
+    /// size limit applies to the whole entry.
+    #[must_use]
+    pub fn may_combine(&self) -> bool {
+        let Access { session, resource, .. } = &self.0.access;
+        self.0.owners.core.has_level(Level::EXTENDED_STATE)
+            && matches!(resource, Resource::Topic(topic) if session.message_size_max(topic).is_none())
     }
 
     fn queue(&self, messages: &[Message], options: PublishOptions) -> Result<Call> {

@@ -5,7 +5,9 @@ use crate::error::Result;
 use crate::link::LeaseRequest;
 use crate::types::{Delivery, MessageId, Poll, Receipt};
 use geminga_common::clock::Mono;
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use geminga_common::metadata::cluster_level::Level;
+use rustc_hash::FxHashMap;
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +20,8 @@ const POLL_WAIT: Duration = Duration::from_secs(10);
 /// How often a receiver that cannot take messages checks that its subscription exists.
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 const LEASE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// The shortest time between two scans for expired leases.
+const SCAN_INTERVAL: Duration = Duration::from_millis(10);
 
 type OpenPoll = Pin<Box<dyn Future<Output = Result<Vec<Delivery>>> + Send + Sync>>;
 
@@ -26,8 +30,8 @@ type OpenPoll = Pin<Box<dyn Future<Output = Result<Vec<Delivery>>> + Send + Sync
 pub enum Event {
     /// A message is now in flight.
     Delivery(Delivery),
-    /// A lease has ended, so its message is no longer in flight.
-    Expired(Receipt),
+    /// A lease has ended, so the message with this receipt and index is no longer in flight.
+    Expired(Receipt, u64),
 }
 
 struct InFlight {
@@ -35,6 +39,7 @@ struct InFlight {
     given: Receipt,
     /// The owner's latest receipt. It can differ after a move.
     current: Receipt,
+    index: u64,
     until: Mono,
 }
 
@@ -49,9 +54,12 @@ pub struct Receiver {
     /// The rest of the last poll's messages, and when they arrived.
     arrived: (VecDeque<Delivery>, Mono),
     /// Ledger ids are unique, so message ids of different partitions differ.
-    in_flight: HashMap<MessageId, InFlight>,
-    deadlines: BTreeSet<(Mono, MessageId)>,
-    /// Fires at the given time, which is not after the first deadline.
+    in_flight: FxHashMap<MessageId, InFlight>,
+    /// When to scan `in_flight`. Few leases expire, so they are not kept in the order of their deadlines.
+    scan_at: Mono,
+    expired: Vec<Event>,
+    unsent_acks: Vec<Receipt>,
+    /// Fires at the given time.
     timer: (Mono, Pin<Box<Sleep>>),
 }
 
@@ -65,8 +73,10 @@ impl Receiver {
             lease: lease.min(LEASE_MAX),
             ceiling: 0,
             arrived: Default::default(),
-            in_flight: HashMap::new(),
-            deadlines: BTreeSet::new(),
+            in_flight: FxHashMap::default(),
+            scan_at: Mono::MAX,
+            expired: Vec::new(),
+            unsent_acks: Vec::new(),
             timer: (Mono::MAX, Box::pin(tokio::time::sleep(LEASE_MAX))),
         }
     }
@@ -97,26 +107,49 @@ impl Receiver {
 
     /// The next event, if it needs no waiting. Only [`Self::recv`] asks for more messages.
     pub fn try_recv(&mut self) -> Option<Event> {
-        let now = self.subscription.0.now();
-        loop {
-            let next = self.arrived.0.front().map(|delivery| delivery.receipt);
-            // The owner's lease starts earlier, so its next attempt can arrive before the deadline here.
-            let superseded =
-                next.and_then(|next| self.in_flight.get(&next.id).filter(|it| it.current < next));
-            let due = || self.in_flight.get(&self.deadlines.first().filter(|(at, _)| *at <= now)?.1);
-            if let Some(given) = superseded.or_else(due).map(|it| it.given) {
-                self.remove(given);
-                return Some(Event::Expired(given));
-            }
-            let delivery = self.arrived.0.pop_front()?;
-            let current = delivery.receipt;
-            let Some(held) = self.in_flight.get_mut(&current.id) else {
-                self.insert(InFlight { given: current, current, until: self.arrived.1 + self.lease });
-                return Some(Event::Delivery(delivery));
+        while self.expired.is_empty() {
+            let Some(delivery) = self.arrived.0.pop_front() else {
+                self.find_expired();
+                break;
             };
-            // A new owner has delivered a message that the client still has.
-            held.current = current;
-            self.subscription.send(current, LeaseRequest::Extend(current, held.until.saturating_sub(now)));
+            let (current, index) = (delivery.receipt, delivery.index);
+            match self.in_flight.get_mut(&current.id) {
+                None => {
+                    self.insert(InFlight {
+                        given: current,
+                        current,
+                        index,
+                        until: self.arrived.1 + self.lease,
+                    });
+                    return Some(Event::Delivery(delivery));
+                }
+                // The owner's lease starts earlier, so its next attempt can arrive before the deadline here.
+                Some(held) if held.current < current => {
+                    self.arrived.0.push_front(delivery);
+                    return self.in_flight.remove(&current.id).map(|it| Event::Expired(it.given, index));
+                }
+                // A new owner has delivered a message that the client still has.
+                Some(held) => {
+                    held.current = current;
+                    let left = held.until.saturating_sub(self.subscription.0.now());
+                    self.subscription.send(current, LeaseRequest::Extend(current, left));
+                }
+            }
+        }
+        self.expired.pop()
+    }
+
+    fn find_expired(&mut self) {
+        let now = self.subscription.0.now();
+        if now >= self.scan_at {
+            let expired = self.in_flight.extract_if(|_, it| it.until <= now);
+            self.expired.extend(expired.map(|(_, it)| Event::Expired(it.given, it.index)));
+            self.scan_at = self
+                .in_flight
+                .values()
+                .map(|it| it.until)
+                .fold(Mono::MAX, Mono::min)
+                .max(now + SCAN_INTERVAL);
         }
     }
 
@@ -126,9 +159,12 @@ impl Receiver {
             if let Some(event) = self.try_recv() {
                 return Ok(event);
             }
-            if let Some(&(at, _)) = self.deadlines.first().filter(|(at, _)| *at < self.timer.0) {
-                self.timer.0 = at;
-                self.timer.1.as_mut().reset(Instant::now() + at.saturating_sub(self.subscription.0.now()));
+            if self.scan_at < self.timer.0 {
+                self.timer.0 = self.scan_at;
+                self.timer
+                    .1
+                    .as_mut()
+                    .reset(Instant::now() + self.scan_at.saturating_sub(self.subscription.0.now()));
             }
             let room = self.room();
             self.poll.take_if(|(asked, _)| *asked == 0 && room > 0);
@@ -155,19 +191,35 @@ impl Receiver {
     }
 
     fn insert(&mut self, message: InFlight) {
-        self.deadlines.insert((message.until, message.given.id));
+        self.scan_at = self.scan_at.min(message.until);
         self.in_flight.insert(message.given.id, message);
     }
 
-    /// Returns the owner's receipt if the message was in flight.
-    fn remove(&mut self, receipt: Receipt) -> Option<Receipt> {
-        let message = self.in_flight.remove(&receipt.id)?;
-        self.deadlines.remove(&(message.until, receipt.id));
-        Some(message.current)
+    /// `request` gets the owner's receipt, if the message was in flight.
+    fn settle(
+        &mut self,
+        receipt: Receipt,
+        request: impl FnOnce(Receipt) -> LeaseRequest,
+    ) -> Option<InFlight> {
+        self.in_flight
+            .remove(&receipt.id)
+            .inspect(|it| self.subscription.send(it.current, request(it.current)))
     }
 
-    fn settle(&mut self, receipt: Receipt, request: impl FnOnce(Receipt) -> LeaseRequest) -> Option<Receipt> {
-        self.remove(receipt).inspect(|current| self.subscription.send(*current, request(*current)))
+    /// Like [`Self::ack`], but may take effect only with the next [`Self::flush`].
+    pub fn queue_ack(&mut self, receipt: Receipt) -> bool {
+        if !self.subscription.0.owners.core.has_level(Level::EXTENDED_STATE) {
+            return self.ack(receipt);
+        }
+        self.in_flight.remove(&receipt.id).map(|it| self.unsent_acks.push(it.current)).is_some()
+    }
+
+    /// Sends the queued acknowledgements.
+    pub fn flush(&mut self) {
+        for run in self.unsent_acks.chunk_by(|a, b| a.partition == b.partition) {
+            self.subscription.send(run[0], LeaseRequest::AckAll(run.to_vec()));
+        }
+        self.unsent_acks.clear();
     }
 
     /// Acknowledges a message. A crash within `cursor_write_ms` undoes that. Returns whether it was in flight.
@@ -183,10 +235,10 @@ impl Receiver {
     /// Makes a message's lease end after `lease` from now. Returns whether it is in flight.
     pub fn extend(&mut self, receipt: Receipt, lease: Duration) -> bool {
         let lease = lease.min(LEASE_MAX);
-        let Some(current) = self.settle(receipt, |receipt| LeaseRequest::Extend(receipt, lease)) else {
+        let Some(held) = self.settle(receipt, |receipt| LeaseRequest::Extend(receipt, lease)) else {
             return false;
         };
-        self.insert(InFlight { given: receipt, current, until: self.subscription.0.now() + lease });
+        self.insert(InFlight { until: self.subscription.0.now() + lease, ..held });
         true
     }
 }
@@ -214,6 +266,7 @@ async fn poll(subscription: Arc<Subscription>, messages: usize, lease: Duration)
 
 impl Drop for Receiver {
     fn drop(&mut self) {
+        self.flush();
         self.set_ceiling(0);
         for InFlight { current, .. } in self.in_flight.values() {
             self.subscription.send(*current, LeaseRequest::Release(*current, Duration::ZERO));

@@ -148,6 +148,10 @@ pub(super) fn apply(work: &mut Work<Leasing>, link: u64, request: LeaseRequest, 
             }
             true
         }
+        LeaseRequest::AckAll(receipts) => {
+            receipts.into_iter().for_each(|receipt| work.ack(place(receipt)));
+            true
+        }
         LeaseRequest::Extend(receipt, lease) => work.index_of(place(receipt)).is_some_and(|index| {
             work.queue.extend(index, Claim::Attempt(receipt.attempt), link, now_ms + ms(lease))
         }),

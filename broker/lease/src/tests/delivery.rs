@@ -65,7 +65,7 @@ async fn a_receiver_reports_expiry_before_the_next_attempt(it: Fixture) {
     let receipt = receive(&mut receiver).await[0].receipt;
     assert!(receiver.extend(receipt, 2 * LEASE));
     assert!(tokio::time::timeout(2 * LEASE - SECOND, receiver.recv()).await.is_err());
-    assert!(matches!(receiver.recv().await, Ok(Event::Expired(expired)) if expired == receipt));
+    assert!(matches!(receiver.recv().await, Ok(Event::Expired(expired, _)) if expired == receipt));
     assert_eq!(words(&receive(&mut receiver).await), "a#2");
 }
 

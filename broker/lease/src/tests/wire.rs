@@ -18,6 +18,8 @@ fn golden_frames_are_understood() {
     assert!(
         matches!(fetch.1, Request::Lease(LeaseRequest::Fetch(it)) if (it.partition, it.attempt) == (2, 3))
     );
+    let acks: Command = parse(b"\x12\x08\x08\x01\x12\x04\x1a\x02\x42\0");
+    assert!(matches!(acks.1, Request::Lease(LeaseRequest::AckAll(_))));
     let answer = parse(b"\x12\x0a\x0a\x08\x08\x01\x12\x04\x0a\x02\x30\x01");
     assert!(matches!(answer, Notice::Answer(1, Ok(Response::Cancelled(true)))));
     assert!(matches!(parse(b"\x12\x04\x1a\x02\x5a\0"), Notice::Closed(LeaseError::Unavailable(_))));

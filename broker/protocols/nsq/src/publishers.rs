@@ -32,6 +32,11 @@ impl<'a> Publishers<'a> {
         self.open.len() >= OPEN_MAX && !self.open.contains_key(topic)
     }
 
+    /// See [`Publisher::may_combine`].
+    pub(crate) fn may_combine(&self, topic: &Name) -> bool {
+        self.open.get(topic).is_some_and(Publisher::may_combine)
+    }
+
     pub(crate) fn close(&mut self, topic: &Name) {
         self.open.remove(topic);
     }

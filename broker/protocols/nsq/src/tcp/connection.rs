@@ -21,6 +21,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 const SHRINK_INTERVAL: Duration = Duration::from_secs(30);
 /// A client is disconnected when it has left this many heartbeats unanswered.
 const MISSED_HEARTBEATS_MAX: u8 = 2;
+/// With this many unanswered publishes, the `PUB`s that arrive together are stored as one entry.
+const COMBINE_FROM: usize = 16;
 
 fn log_tls_failure(cx: Context<'_>, error: &io::Error) {
     if let Some(suppressed) = cx.shared.tls_failure_log.admit(cx.core().clock().mono()) {
@@ -96,8 +98,7 @@ impl<'a> Connection<'a> {
                     _ => missed = 0,
                 },
                 stored = self.window.next() => {
-                    stored?;
-                    transport.out.ok();
+                    (0..stored?).for_each(|_| transport.out.ok());
                     self.window.answer_stored(&mut transport.out)?;
                 }
                 event = Consumer::next(self.consumer.as_deref_mut()), if may_deliver => {
@@ -135,16 +136,25 @@ impl<'a> Connection<'a> {
     ) -> Result<ControlFlow<()>, ProtocolError> {
         let mut commands = 0;
         while self.may_read(transport)
-            && let Some(command) = self.decoder.next(&mut transport.input)?
+            && let Some(mut command) = self.decoder.next(&mut transport.input)?
         {
             commands += 1;
+            if let Command::Publish(publish) = &mut command
+                && self.window.commands() >= COMBINE_FROM
+            {
+                commands += self
+                    .decoder
+                    .combine(publish, &mut transport.input, |topic| self.publishers.may_combine(topic));
+            }
             let is_identify = matches!(command, Command::Identify(_));
             self.execute(command, &mut transport.out).await?;
             if is_identify {
                 return Ok(ControlFlow::Break(()));
             }
         }
-        coalescing::record_answers(commands, self.consumer.as_ref().map_or(0, |it| it.in_flight()));
+        self.consumer.iter_mut().for_each(|it| it.flush());
+        let outstanding = self.consumer.as_ref().map_or(self.window.commands(), |it| it.in_flight());
+        coalescing::record_answers(commands, outstanding);
         // Only an authenticated client may have a large body buffered.
         if let Some(command @ Command::Publish(_)) = self.decoder.partial() {
             self.handshake.check_tls(command)?;
@@ -155,6 +165,9 @@ impl<'a> Connection<'a> {
 
     async fn execute(&mut self, command: Command, out: &mut Frames) -> Result<(), ProtocolError> {
         self.handshake.check_tls(&command)?;
+        if !matches!(command, Command::Answer(..)) {
+            self.consumer.iter_mut().for_each(|it| it.flush());
+        }
         if matches!(
             command,
             Command::Identify(_) | Command::Auth(_) | Command::Subscribe { .. } | Command::Close
@@ -197,10 +210,11 @@ impl<'a> Connection<'a> {
             self.window.answer_all(out).await?;
         }
         let (code, delay) = (publish.failure_code(), publish.delay.unwrap_or_default());
+        let commands = if publish.is_batch { 1 } else { publish.bodies.len() };
         // A small message costs more than its body.
         let bytes = publish.bodies.iter().map(|body| size_of_val(body) + body.len()).sum();
         let stored = self.publishers.publish(session, client, &publish.topic, publish.bodies, delay).await;
-        self.window.push(stored.map_err(|error| code.because(error))?, bytes, code);
+        self.window.push(stored.map_err(|error| code.because(error))?, commands, bytes, code);
         Ok(())
     }
 }

@@ -8,7 +8,7 @@ use crate::wire::{Frames, MESSAGE_TIMEOUT_MAX, MessageId, Verdict};
 use geminga_broker_lease::{Delivery, Event, LeaseError, Receipt, Receiver, Start, SubscribeOptions};
 use geminga_common::clock::Mono;
 use geminga_common::rng::Rng;
-use std::collections::HashMap;
+use rustc_hash::FxHashMap;
 use std::time::Duration;
 
 /// No more messages are encoded while this many bytes wait to be written.
@@ -17,9 +17,8 @@ pub(super) const OUTPUT_FULL: usize = 128 << 10;
 pub(super) struct Consumer<'a> {
     cx: Context<'a>,
     receiver: Receiver,
-    /// With the time of each delivery. `RDY` bounds both maps.
-    in_flight: HashMap<MessageId, (Receipt, Mono)>,
-    ids: HashMap<Receipt, MessageId>,
+    /// With the time of each delivery. `RDY` bounds the map.
+    in_flight: FxHashMap<MessageId, (Receipt, Mono)>,
     timeout: Duration,
     /// The percentage of messages to deliver.
     sample: Option<(u64, Rng)>,
@@ -50,15 +49,7 @@ impl<'a> Consumer<'a> {
             topic.make_ephemeral().await.map_err(failed)?;
         }
         let sample = handshake.settings.sample_rate.map(|percent| (percent, Rng::from_system()));
-        Ok(Self {
-            cx,
-            receiver,
-            in_flight: HashMap::new(),
-            ids: HashMap::new(),
-            timeout,
-            sample,
-            is_closing: false,
-        })
+        Ok(Self { cx, receiver, in_flight: FxHashMap::default(), timeout, sample, is_closing: false })
     }
 
     pub(super) fn check_permission(&mut self) -> Result<(), ProtocolError> {
@@ -96,9 +87,9 @@ impl<'a> Consumer<'a> {
         while let Some(event) = next {
             match event {
                 Event::Delivery(delivery) => self.deliver(&delivery, now, out),
-                Event::Expired(receipt) => {
+                Event::Expired(receipt, index) => {
                     self.cx.shared.metrics.timed_out.increment();
-                    self.forget(receipt);
+                    self.in_flight.remove(&MessageId::new(receipt.partition, index));
                 }
             }
             next = if out.0.len() < OUTPUT_FULL { self.receiver.try_recv() } else { None };
@@ -113,18 +104,14 @@ impl<'a> Consumer<'a> {
             return;
         }
         let id = MessageId::new(receipt.partition, delivery.index);
-        if let Some((replaced, _)) = self.in_flight.insert(id, (receipt, now)) {
-            self.ids.remove(&replaced);
-        }
-        self.ids.insert(receipt, id);
+        self.in_flight.insert(id, (receipt, now));
         self.cx.shared.metrics.sent.increment();
         out.message(id, delivery.publish_ms, receipt.attempt, &delivery.message.payload);
     }
 
-    fn forget(&mut self, receipt: Receipt) {
-        if let Some(id) = self.ids.remove(&receipt) {
-            self.in_flight.remove(&id);
-        }
+    /// Sends the `FIN`s so far to the channel.
+    pub(super) fn flush(&mut self) {
+        self.receiver.flush();
     }
 
     /// Applies `FIN`, `REQ` or `TOUCH`. Their failures are the only errors that leave the connection open.
@@ -142,18 +129,15 @@ impl<'a> Consumer<'a> {
     }
 
     fn apply(&mut self, id: MessageId, verdict: Verdict) -> bool {
-        let Some(&(receipt, delivered)) = self.in_flight.get(&id) else { return false };
+        let Some((receipt, delivered)) = self.in_flight.remove(&id) else { return false };
         match verdict {
-            Verdict::Finish => {
-                self.forget(receipt);
-                self.receiver.ack(receipt)
-            }
+            Verdict::Finish => self.receiver.queue_ack(receipt),
             Verdict::Requeue(delay) => {
-                self.forget(receipt);
                 self.cx.shared.metrics.requeued.increment();
                 self.receiver.release(receipt, delay)
             }
             Verdict::Touch => {
+                self.in_flight.insert(id, (receipt, delivered));
                 let left = (delivered + MESSAGE_TIMEOUT_MAX).saturating_sub(self.cx.core().clock().mono());
                 self.receiver.extend(receipt, self.timeout.min(left))
             }

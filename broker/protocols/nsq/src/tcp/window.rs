@@ -11,6 +11,8 @@ const BYTES_MAX: usize = 4 << 20;
 
 struct Pending {
     stored: Stored,
+    /// The number of commands that were stored together.
+    commands: usize,
     bytes: usize,
     failure_code: Code,
 }
@@ -18,34 +20,41 @@ struct Pending {
 #[derive(Default)]
 pub(super) struct Window {
     pending: VecDeque<Pending>,
+    commands: usize,
     bytes: usize,
 }
 
 impl Window {
     pub(super) fn is_full(&self) -> bool {
-        self.pending.len() >= PUBLISHES_MAX || self.bytes >= BYTES_MAX
+        self.commands >= PUBLISHES_MAX || self.bytes >= BYTES_MAX
     }
 
-    pub(super) fn push(&mut self, stored: Stored, bytes: usize, failure_code: Code) {
-        self.bytes += bytes;
-        self.pending.push_back(Pending { stored, bytes, failure_code });
+    /// The number of unanswered commands.
+    pub(super) fn commands(&self) -> usize {
+        self.commands
     }
 
-    /// Waits for the oldest publish, or forever if there is none. Cancel-safe.
+    pub(super) fn push(&mut self, stored: Stored, commands: usize, bytes: usize, failure_code: Code) {
+        (self.commands, self.bytes) = (self.commands + commands, self.bytes + bytes);
+        self.pending.push_back(Pending { stored, commands, bytes, failure_code });
+    }
+
+    /// Waits for the oldest publish, or forever if there is none. Returns its number of commands. Cancel-safe.
     ///
     /// A failure forgets the later publishes, because the client would take their `OK` for the failed one's.
-    pub(super) async fn next(&mut self) -> Result<(), ProtocolError> {
+    pub(super) async fn next(&mut self) -> Result<usize, ProtocolError> {
         let Some(oldest) = self.pending.front_mut() else { return std::future::pending().await };
         let result = (&mut oldest.stored).await.map_err(|error| oldest.failure_code.because(error));
-        self.bytes -= oldest.bytes;
+        let commands = oldest.commands;
+        (self.commands, self.bytes) = (self.commands - commands, self.bytes - oldest.bytes);
         self.pending.pop_front();
-        result.map(drop).inspect_err(|_| *self = Self::default())
+        result.map(|_| commands).inspect_err(|_| *self = Self::default())
     }
 
     /// Answers the publishes that are already durable.
     pub(super) fn answer_stored(&mut self, out: &mut Frames) -> Result<(), ProtocolError> {
-        while self.next().now_or_never().transpose()?.is_some() {
-            out.ok();
+        while let Some(commands) = self.next().now_or_never().transpose()? {
+            (0..commands).for_each(|_| out.ok());
         }
         Ok(())
     }
@@ -53,8 +62,7 @@ impl Window {
     /// Waits for all publishes and answers them.
     pub(super) async fn answer_all(&mut self, out: &mut Frames) -> Result<(), ProtocolError> {
         while !self.pending.is_empty() {
-            self.next().await?;
-            out.ok();
+            (0..self.next().await?).for_each(|_| out.ok());
         }
         Ok(())
     }
@@ -75,7 +83,7 @@ mod tests {
         let failed = ready(Err(LeaseError::Quota(String::new()))).boxed();
         for (second, outcome) in [(pending().boxed(), Ok(())), (failed, Err(Code::PUB_FAILED.with("")))] {
             let (mut window, mut out) = (Window::default(), Frames::default());
-            [stored(), second, stored()].into_iter().for_each(|it| window.push(it, 1, Code::PUB_FAILED));
+            [stored(), second, stored()].into_iter().for_each(|it| window.push(it, 1, 1, Code::PUB_FAILED));
             assert_eq!((window.answer_stored(&mut out), window.answer_stored(&mut out)), (outcome, Ok(())));
             assert_eq!(out.0, b"\0\0\0\x06\0\0\0\0OK");
         }

@@ -30,7 +30,7 @@ pub(crate) enum Verdict {
     Touch,
 }
 
-/// `PUB`, `MPUB` or `DPUB`.
+/// `MPUB`, `DPUB`, or one `PUB` for each body.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Publish {
     pub(crate) topic: Name,
