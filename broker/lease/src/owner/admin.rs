@@ -12,11 +12,13 @@ use geminga_broker_core::topic::{AdminRequest, LeasedTopic, UNCLAIMED_SUBSCRIPTI
 use geminga_common::ids::Position;
 use geminga_common::low_priority::LowPriorityPool;
 
+/// Counting more delayed entries than this again is not worth the reads.
+const RECOUNT_MAX: u64 = 100_000;
+
 /// Answers the link's only request. After a temporary error, the handle repeats it.
 pub(super) async fn serve(
     (session, open): (&Session, &Open),
     topic: &LeasedTopic,
-
     background: &LowPriorityPool,
     inbox: Inbox<Option<Command>>,
     outlet: &Outlet,
@@ -94,10 +96,15 @@ async fn stats(topic: &LeasedTopic) -> Result<TopicStats> {
             Err(TopicError::SubscriptionNotFound(_)) => continue,
             counted => counted?,
         };
+        let mut delayed = sub.delayed;
+        // A dispatcher counts the stored part of the delay index, and only those other entries that it has read.
+        if of_queue.ready > delayed && (sub.consumers.is_empty() || delayed < RECOUNT_MAX) {
+            delayed = delayed.max(topic.count_delayed(sub.name.clone()).await?);
+        }
         let counts = SubscriptionStats {
-            depth: of_queue.ready.saturating_sub(sub.delayed),
+            depth: of_queue.ready.saturating_sub(delayed),
             in_flight: of_queue.held,
-            deferred: of_queue.deferred + sub.delayed,
+            deferred: of_queue.deferred + delayed,
             messages: sub.messages_out,
             released: of_queue.released,
             expired: of_queue.timed_out,

@@ -11,6 +11,7 @@ conformance!(any:
     only_the_first_subscription_gets_earlier_messages,
     pausing_and_emptying_apply_to_prefetched_messages,
     a_deletion_ends_receivers,
+    delayed_messages_are_counted_without_a_consumer,
     a_cancelled_message_is_not_delivered,
 );
 conformance!(plain: an_idle_subscription_has_no_consumer, policies_limit_publishing, a_publisher_outlives_deletions);
@@ -126,4 +127,11 @@ async fn policies_limit_publishing(it: Fixture) {
         it.publish(&["m"; 100].join("+")).await;
     }
     assert!(it.cluster.clock.mono() - started > 5 * SECOND, "new publishers are limited too");
+}
+
+async fn delayed_messages_are_counted_without_a_consumer(it: Fixture) {
+    it.publish("now").await;
+    it.topic().create_subscription(&name("s"), Start::Unclaimed).await.unwrap();
+    it.publisher().await.publish(&delayed(&it, "later"), PublishOptions::default()).await.unwrap();
+    assert_eq!(it.counts().await, (1, 0, 1));
 }

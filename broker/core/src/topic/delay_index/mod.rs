@@ -70,6 +70,11 @@ impl DelayIndex {
         &self.runs
     }
 
+    /// The entries that no run lists yet.
+    pub(super) fn buffer(&self) -> &[Delayed] {
+        &self.buffer
+    }
+
     pub(super) fn version(&self) -> u64 {
         self.version
     }

@@ -118,6 +118,32 @@ pub(in crate::topic) fn list(
     topic.spawn(format!("delayed messages of {name}"), async move { reply.send(collect.await) });
 }
 
+/// Like [`list`], but counts only the entries that the delay index knows, and so reads no message.
+pub(super) fn count_indexed(
+    subs: &Subscriptions,
+    topic: &mut TopicState,
+    name: &SubscriptionName,
+    reply: Reply<u64>,
+) {
+    let Some(sub) = subs.get(name).filter(|_| topic.policies.dispatch.delayed_delivery) else {
+        return reply.send(Ok(0));
+    };
+    let mut listing = Listing { now_ms: topic.wall_ms(), limit: 0, total: 0, first: BinaryHeap::new() };
+    let buffered = topic.delay_index.buffer().iter().filter(|it| !sub.acks.is_acked(it.position));
+    buffered.for_each(|it| listing.add(it.due_ms, it.position));
+    let runs = topic.delay_index.runs().to_vec();
+    let scans: Vec<_> =
+        runs.into_iter().filter_map(|run| Some(RunScan::new((topic.side_reader(run.id)?, run)))).collect();
+    let acks = sub.acks.clone();
+    let count = async move {
+        for scan in scans {
+            listing.add_run(scan, &acks).await?;
+        }
+        Ok(listing.total)
+    };
+    topic.spawn(format!("delayed messages of {name}"), async move { reply.send(count.await) });
+}
+
 /// Acknowledges an entry if its delivery time has not come. Answers whether it did, once that is durable.
 pub(in crate::topic) fn cancel(
     subs: &Subscriptions,

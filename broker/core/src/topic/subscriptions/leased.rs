@@ -5,7 +5,7 @@ use super::subscription::Subscription;
 use super::table::Subscriptions;
 use super::unclaimed::UNCLAIMED_SUBSCRIPTION;
 use super::work::{self, WorkProtocol, WorkQueue};
-use super::{attach, replication};
+use super::{attach, delayed_admin, replication};
 use crate::error::TopicError;
 use crate::reply::Reply;
 use crate::topic::indexed::bounds;
@@ -166,6 +166,11 @@ impl LeasedTopic {
             None => reply.send(Err(not_found(&name))),
         });
         counts.await
+    }
+
+    /// Counts a subscription's delayed entries, including those that its dispatcher has not read.
+    pub async fn count_delayed(&self, name: SubscriptionName) -> Result<u64, TopicError> {
+        self.ask(move |subs, topic, reply| delayed_admin::count_indexed(subs, topic, &name, reply)).await
     }
 
     /// The index of the first stored message at or after a position.
