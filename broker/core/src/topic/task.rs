@@ -478,7 +478,7 @@ impl TopicTask {
             self.tick_at = self.topic.log.ledgers().map_or(now, |it| it.next_tick()).max(now + TICK);
         }
         self.subscriptions.activate_due(now);
-        self.subscriptions.drop_absent_readers(now);
+        self.subscriptions.drop_absent_readers(&self.topic, now);
         if !replication::holds_appends(&self.subscriptions) {
             self.append();
         }

@@ -69,6 +69,11 @@ async fn deadlines_and_delays_survive_a_crash(mut it: Fixture) {
     assert_eq!(it.counts().await, (1, 1, 1));
     for expected in ["unread", "leased#2", "deferred#2"] {
         assert_eq!(drain(&it.subscription(shared()).await).await, expected);
+        assert_eq!(
+            it.topic().stats().await.unwrap().subscriptions["s"].expired,
+            0,
+            "no client has timed out"
+        );
         elapse(60_000).await;
     }
 }
@@ -87,15 +92,16 @@ async fn a_receiver_gets_nothing_twice_after_a_move(mut it: Fixture) {
 }
 
 async fn a_non_durable_subscription_follows_a_move(mut it: Fixture) {
-    it.topic().create().await.unwrap();
-    it.topic().create_subscription(&name("other"), crate::Start::Unclaimed).await.unwrap();
     let mut receiver = it.receiver(SubscribeOptions { durable: false, ..shared() }, 1).await;
     it.publish("k:a k:b").await;
     let first = receive(&mut receiver).await;
     receiver.ack(first[0].receipt);
     elapse(1).await;
     it.move_bundles().await;
-    assert_eq!(words(&receive(&mut receiver).await), "k:b");
+    it.publish("k:c").await;
+    elapse(60_000).await;
+    receiver.set_ceiling(2);
+    assert_eq!(words(&receive(&mut receiver).await), "k:b k:c");
     drop(receiver);
     elapse(1000).await;
     assert!(!it.topic().stats().await.unwrap().subscriptions.contains_key("s"));
@@ -145,7 +151,8 @@ async fn faults_under_load_lose_nothing(mut it: Fixture) {
             let (next, number) = (&mut next[key.parse::<usize>().unwrap()], number.parse::<u32>().unwrap());
             assert!(number <= *next, "{key}:{number} overtook {next}");
             *next += u32::from(number == *next);
-            receiver.ack(delivery.receipt);
+            receiver.queue_ack(delivery.receipt);
+            receiver.flush();
         }
     };
     let disturb = async {

@@ -123,6 +123,8 @@ pub enum AttachmentKey {
     Attempts(CursorId, u64),
     /// The entries that readers could not decode.
     SetAside,
+    /// The byte 1, while a work queue runs on a non-durable subscription.
+    EphemeralHold,
 }
 
 impl AttachmentKey {
@@ -202,6 +204,7 @@ impl Record {
                     AttachmentKey::LogStart => out.push(7),
                     AttachmentKey::Attempts(id, page) => transactions::put_varints(out, &[8, id.0, *page]),
                     AttachmentKey::SetAside => out.push(9),
+                    AttachmentKey::EphemeralHold => out.push(10),
                     AttachmentKey::RecordTimes(ledger) => transactions::put_varints(out, &[5, ledger.0]),
                     AttachmentKey::Row(slot) => transactions::put_varints(out, &[6, *slot]),
                     AttachmentKey::RedeliveryCounts(id) => {
@@ -245,6 +248,7 @@ impl Record {
                     7 => AttachmentKey::LogStart,
                     8 => AttachmentKey::Attempts(CursorId(r.varint()?), r.varint()?),
                     9 => AttachmentKey::SetAside,
+                    10 => AttachmentKey::EphemeralHold,
                     _ => return Err(DecodeError::Damaged("unknown attachment")),
                 };
                 Record::Attach(topic, key, Bytes::copy_from_slice(r.bytes()?))

@@ -73,7 +73,7 @@ pub(super) struct StartMover {
 /// The first entry that must stay readable whatever its age.
 fn limit(topic: &TopicState, subs: &Subscriptions) -> Position {
     let uncompacted = topic.compaction_hold().filter(|_| topic.policies.view_retention().is_none());
-    uncompacted.into_iter().fold(first_needed(topic, subs), Position::min)
+    uncompacted.into_iter().chain(subs.ephemeral_floor(topic)).fold(first_needed(topic, subs), Position::min)
 }
 
 /// The first entry that not even a truncation may hide.

@@ -248,9 +248,10 @@ impl Retention {
             None if self.adoption_ms.is_some() && adoption::is_needed(topic) => {
                 (floor, ml::Retention::FOREVER)
             }
-            None => {
-                (floor.into_iter().chain(topic.compaction_hold()).min(), topic.policies.backlog.retention)
-            }
+            None => (
+                floor.into_iter().chain(topic.compaction_hold()).chain(subs.ephemeral_floor(topic)).min(),
+                topic.policies.backlog.retention,
+            ),
         }
     }
 

@@ -20,6 +20,7 @@
 //! | `expiry` | deleting subscriptions that have had no consumer for too long |
 //! | `replication` | replicators and replicated subscriptions |
 //! | `unclaimed` | the placeholder that keeps messages for the first subscription |
+//! | `ephemeral_hold` | keeping the backlog of work queues that have no cursor |
 //! | `seek` | moving a subscription |
 //! | `leased` | operations for protocols that lease single messages |
 //! | `work`, `queue_cursor` | the work-queue engine on a subscription; a subscription that a protocol reads itself |
@@ -37,6 +38,7 @@ mod delay_reader;
 pub(super) mod delayed_admin;
 mod delivery;
 mod drops;
+mod ephemeral_hold;
 mod expiry;
 mod filtering;
 pub(super) mod leased;

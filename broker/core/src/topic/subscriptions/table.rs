@@ -1,5 +1,6 @@
 //! The subscriptions of a topic, by name and by consumer.
 
+use super::ephemeral_hold::EphemeralHold;
 use super::expiry::IdleTime;
 use super::redelivery_counts;
 use super::replication::{self, Replication};
@@ -43,6 +44,7 @@ pub(in crate::topic) struct Subscriptions {
     /// Space that connections have reserved for consumers since the task last woke.
     pub(super) grants: Vec<(ConsumerKey, Box<dyn WriteGrant>)>,
     pub(super) subscribe_counts: SubscribeCounts,
+    pub(super) ephemeral: Option<Box<EphemeralHold>>,
     /// `None` unless the topic is replicated.
     pub(super) replication: Option<Box<Replication>>,
     /// A producer other than a replicator has connected since the topic was loaded.
@@ -71,6 +73,7 @@ impl Subscriptions {
             durable: DurableFloor::default(),
             grants: Vec::new(),
             subscribe_counts: SubscribeCounts::default(),
+            ephemeral: EphemeralHold::load(topic, attachments),
             replication: None,
             has_had_producer: false,
             cursors,
@@ -165,6 +168,11 @@ impl Subscriptions {
         self.durable.minimum().into_iter().chain(self.creating.values().map(|new| new.start)).min()
     }
 
+    /// The first entry that the work queues of non-durable subscriptions need.
+    pub(in crate::topic) fn ephemeral_floor(&self, topic: &TopicState) -> Option<Position> {
+        self.ephemeral.as_ref()?.floor(&self.by_name, topic)
+    }
+
     pub(in crate::topic) fn policies_changed(&mut self, topic: &TopicState) {
         let limits = &topic.policies.dispatch;
         for sub in self.by_name.values_mut() {
@@ -194,8 +202,9 @@ impl Subscriptions {
         self.by_name = TrackedMap::default();
     }
 
-    /// Removes non-durable subscriptions whose readers did not return after a seek.
-    pub(in crate::topic) fn drop_absent_readers(&mut self, now: Mono) {
+    /// Removes non-durable subscriptions whose readers did not return after a seek, and ends their hold.
+    pub(in crate::topic) fn drop_absent_readers(&mut self, topic: &TopicState, now: Mono) {
+        self.ephemeral.take_if(|hold| !hold.update(&self.by_name, topic, &self.cursors));
         for (name, _) in self.awaiting_readers.extract_if(.., |_, until| *until <= now) {
             if self.by_name.get(&name).is_some_and(Subscription::is_abandoned) {
                 self.by_name.remove(&name);
@@ -207,7 +216,14 @@ impl Subscriptions {
     /// empty.
     pub(in crate::topic) fn deadline(&self) -> Option<Mono> {
         let snapshot = self.replication.as_ref().and_then(|replication| replication.wake);
-        self.awaiting_readers.values().copied().chain(snapshot).chain(self.by_name.next_timer()).min()
+        let hold = self.ephemeral.as_ref().and_then(|hold| hold.until);
+        self.awaiting_readers
+            .values()
+            .copied()
+            .chain(snapshot)
+            .chain(hold)
+            .chain(self.by_name.next_timer())
+            .min()
     }
 
     /// Makes this turn visit every subscription, because something that they share may have changed.

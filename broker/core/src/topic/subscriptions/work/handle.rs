@@ -107,6 +107,9 @@ impl<P: WorkProtocol> WorkQueue<P> {
                 Arc::new(Decoder { protocol, assembler: Assembler::new(&handle, topic.context.clone()) });
             let loader = Loader { decoder, address, job: None, progress: None };
             sub.work = Some(Box::new(Work::new(sub, topic, consumer, (queue, loader))));
+            if !sub.is_durable() {
+                subs.ephemeral.get_or_insert_default().queues.insert(sub.name.clone());
+            }
             reply.send(Ok(()));
         });
         opened.await.map(|()| this)
