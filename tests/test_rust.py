@@ -24,12 +24,15 @@ GROUPS = {
     "google": (r"::real_google_", [mark.long, mark.feature("clouds")]),
     "s3": (r"::real_s3_", [mark.full, mark.feature("tiering")]),
     "etcd": (r"^(e2e::)?cluster::|::etcd::(tests|differential)::", [mark.full, mark.slow(6)]),
+    "brokers": (r"^broker_sim::", [mark.full, mark.slow(60)]),
     "simulation": (r"^(\w+::)?(crash|protocol_sim|network_sim)::", [mark.full, mark.slow(2)]),
     "": (r"", [mark.slow(1.5)]),
 }
 # With --long these tests run once more, and freeze each etcd member for 30 s.
 FROZEN_ETCD = r"^(e2e::)?cluster::.*frozen"
-INJECTED_BUGS, MIN_INJECTED_BUGS = r"museum|injected_bugs", 23
+# With --long this test runs once more, with further seeds.
+MORE_SEEDS = r"^broker_sim::no_schedule"
+INJECTED_BUGS, MIN_INJECTED_BUGS = r"museum|injected_bugs", 28
 BINARIES = cargo.built_binaries()
 # pytest alone builds nothing, and so collects nothing here.
 __test__ = bool(BINARIES)
@@ -54,10 +57,14 @@ def parts() -> Iterator[Any]:
             yield pytest.param(binary, group, tests, marks=marks, id=f"{binary.name}/{group}".rstrip("/"))
         if tests := matching(binary, FROZEN_ETCD):
             yield pytest.param(binary, "frozen", tests, marks=[mark.long, mark.feature("cluster")], id=f"{binary.name}/frozen")
+        if tests := matching(binary, MORE_SEEDS):
+            yield pytest.param(binary, "seeds", tests, marks=[mark.long, mark.slow(600)], id=f"{binary.name}/seeds")
 
 
 def prepare(group: str) -> list[object]:
     """Installs the servers that a group needs, and returns the words that precede its command."""
+    if group == "seeds":
+        return ["env", "GEMINGA_BROKER_SIM=100..700"]
     if group == "s3":
         tools.install_s3_server()
         return [tools.TESTS / "s3", "with"]
@@ -98,5 +105,6 @@ def test_the_patterns_find_their_tests() -> None:
     """`test_binary` fails unless every listed test runs, so the injected bugs that are listed here do run."""
     assert {group_of(binary, test) for binary in BINARIES for test in binary.tests} == set(GROUPS)
     assert any(matching(binary, FROZEN_ETCD) for binary in BINARIES)
+    assert any(matching(binary, MORE_SEEDS) for binary in BINARIES)
     groups = [group_of(binary, test) for binary in BINARIES for test in matching(binary, INJECTED_BUGS)]
     assert sum(mark.long not in GROUPS[group][1] for group in groups) >= MIN_INJECTED_BUGS, "injected bugs were left out"

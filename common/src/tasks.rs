@@ -24,6 +24,12 @@ pub enum OnFailure {
     StopProcess,
 }
 
+/// Runs the tasks of a simulated process, so that a simulation can pause them or drop them all.
+pub trait Scheduler: std::fmt::Debug + Send + Sync {
+    /// Returns the future that the runtime polls in place of `task`.
+    fn wrap(self: Arc<Self>, name: &str, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()>;
+}
+
 /// A group of tasks and threads that stop together. Cloning shares the group.
 #[derive(Clone, Debug)]
 pub struct TaskGroup {
@@ -36,6 +42,7 @@ struct Inner {
     next: AtomicU64,
     running: Mutex<BTreeMap<u64, Cow<'static, str>>>,
     finished: Notify,
+    scheduler: Option<Arc<dyn Scheduler>>,
 }
 
 struct Registration {
@@ -67,11 +74,18 @@ impl TaskGroup {
     /// An empty group.
     #[must_use]
     pub fn new() -> Self {
+        Self::with_scheduler(None)
+    }
+
+    /// An empty group. Only simulations pass a scheduler.
+    #[must_use]
+    pub fn with_scheduler(scheduler: Option<Arc<dyn Scheduler>>) -> Self {
         let inner = Inner {
             stop: CancellationToken::new(),
             next: AtomicU64::new(0),
             running: Mutex::default(),
             finished: Notify::new(),
+            scheduler,
         };
         Self { inner: Arc::new(inner) }
     }
@@ -95,8 +109,32 @@ impl TaskGroup {
     /// Not generic, because the runtime generates about a hundred functions for each type of task.
     #[allow(clippy::disallowed_methods)] // all tasks are spawned here
     fn spawn_boxed(&self, name: Cow<'static, str>, on_failure: OnFailure, task: BoxFuture<'static, ()>) {
+        let task = match &self.inner.scheduler {
+            Some(scheduler) => scheduler.clone().wrap(&name, task),
+            None => task,
+        };
         let registration = self.register(name, on_failure);
         let _detached = tokio::spawn(task.map(move |()| drop(registration)));
+    }
+
+    /// Runs a future on a thread of its own, which has timers but no I/O driver, so that a busy runtime cannot delay
+    /// it. With a [`Scheduler`] it is an ordinary task.
+    ///
+    /// # Errors
+    /// The thread's runtime cannot be created.
+    pub fn spawn_isolated(
+        &self,
+        name: &'static str,
+        on_failure: OnFailure,
+        task: BoxFuture<'static, ()>,
+    ) -> std::io::Result<()> {
+        if self.inner.scheduler.is_some() {
+            self.spawn_boxed(name.into(), on_failure, task);
+        } else {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+            self.thread(name, on_failure, move || runtime.block_on(task));
+        }
+        Ok(())
     }
 
     /// Runs a closure on a named thread of its own.

@@ -14,8 +14,6 @@ from .tools import REPOSITORY, output
 # One selection for all calls, so that everything is built once. Only build scripts need the code generator.
 # The feature adds injected bugs, which stay off until a test turns one on.
 SELECTION = ["--workspace", "--exclude", "tonic-prost-build", "--locked", "--features", "museum"]
-# The tests of the binaries with `harness = false`, which cannot list them. Such a binary always runs all its tests.
-UNLISTED = {"network_sim": ["no_schedule_breaks_a_promise", "injected_bugs::every_mutant_is_caught"]}
 LIST_VARIABLE = "GEMINGA_TEST_BINARIES"
 PROGRESS_INTERVAL_S = 30
 
@@ -60,7 +58,7 @@ def build(title: str, *arguments: str) -> list[Any]:
 
 def describe(artifact: Any) -> Binary:
     name, executable = artifact["target"]["name"], artifact["executable"]
-    tests = UNLISTED.get(name) or re.findall(r"^(.+): test$", output(executable, "--list"), re.MULTILINE)
+    tests = re.findall(r"^(.+): test$", output(executable, "--list"), re.MULTILINE)
     return Binary(name, executable, os.path.dirname(artifact["manifest_path"]), artifact["target"]["kind"] != ["test"], tests)
 
 

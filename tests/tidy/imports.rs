@@ -35,7 +35,11 @@ const MAY: &[(&str, &str)] = &[
          broker-amqp broker-nsq broker-rocketmq broker-admin",
     ),
     ("geminga-recovery", "common bookie-client offload broker-storage broker-catalog"),
-    ("geminga-sim", "common proto bookie-client bookie"),
+    (
+        "geminga-sim",
+        "BASE proto bookie broker-storage broker-core broker-queue broker-lease broker-pulsar broker-kafka \
+         broker-mqtt",
+    ),
     ("geminga-allocator", ""),
     ("geminga-admin", "common proto"),
     ("geminga-perf", "common proto admin"),

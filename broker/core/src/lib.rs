@@ -42,6 +42,7 @@ pub mod format;
 pub mod groups;
 mod health;
 pub mod idle;
+pub mod injected_bugs;
 pub mod inventory;
 pub mod iso_time;
 mod level;

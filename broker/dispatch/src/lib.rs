@@ -22,6 +22,7 @@ mod delayed;
 mod dispatcher;
 mod hash_states;
 pub mod hashing;
+pub mod injected_bugs;
 mod key_shared;
 mod members;
 mod multi_consumer;

@@ -19,6 +19,7 @@ mod departure;
 mod frame;
 mod handshake;
 mod header;
+pub mod injected_bugs;
 mod legacy;
 pub mod mailbox;
 mod message;

@@ -4,6 +4,7 @@
 //! that they have received, and the other continues from there. So no message is lost, repeated or reordered.
 
 use crate::frame;
+use crate::injected_bugs::{InjectedBug, active};
 use crate::message::{Format, SIGNAL, Wire};
 use crate::protobuf::{decode, encode};
 use crate::retry::retry;
@@ -221,7 +222,7 @@ impl Remote {
 
     async fn write(&self, mut writer: WriteHalf<PeerStream>) -> io::Result<()> {
         let (legacy, repeated) = (self.format.0, self.progress.lock().unconfirmed.clone());
-        for frames in repeated {
+        for frames in repeated.into_iter().filter(|_| !active(InjectedBug::FramesNotRepeated)) {
             writer.write_all(&frames).await?;
         }
         let mut is_quiet = false;

@@ -1,9 +1,8 @@
-//! A faulty metadata store: calls are delayed, and can fail before or after they take effect.
+//! A faulty route to the metadata store: calls are delayed, and can fail before or after they take effect.
 
+use crate::shared::remote_store::{Call, Route};
 use futures::FutureExt;
-use futures::future::BoxFuture;
-use geminga_common::metadata::memory::MemoryStore;
-use geminga_common::metadata::{LeaseId, MetaError, MetadataStore, Record, Txn, TxnOutcome, WatchStream};
+use geminga_common::metadata::{MetaError, MetaFuture};
 use geminga_common::rng::Rng;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -21,7 +20,6 @@ pub(crate) struct Trouble {
 
 #[derive(Clone)]
 pub(crate) struct Flaky {
-    pub(crate) store: Arc<MemoryStore>,
     pub(crate) trouble: Arc<Trouble>,
     pub(crate) rng: Arc<Mutex<Rng>>,
 }
@@ -52,57 +50,30 @@ impl Flaky {
         Ok(if rng.below(2) == 0 { Fate::Before } else { Fate::After })
     }
 
-    async fn plainly<T>(&self, call: impl Future<Output = Result<T, MetaError>>) -> Result<T, MetaError> {
+    async fn plainly<T>(&self, answer: Result<T, MetaError>) -> Result<T, MetaError> {
         match self.arrive().await? {
             Fate::Good => {}
             Fate::Before | Fate::After => return Err(MetaError::Unavailable("no answer".into())),
         }
-        let answer = call.await;
         self.pause().await;
         answer
     }
 }
 
-impl MetadataStore for Flaky {
-    fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Record>, MetaError>> {
-        self.plainly(self.store.get(key)).boxed()
-    }
-
-    fn list<'a>(
-        &'a self,
-        prefix: &'a str,
-        after: Option<&'a str>,
-        limit: usize,
-    ) -> BoxFuture<'a, Result<Vec<Record>, MetaError>> {
-        self.plainly(self.store.list(prefix, after, limit)).boxed()
-    }
-
-    fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> {
+impl Route for Flaky {
+    fn carry<T: Send + 'static>(&self, is_txn: bool, call: Call<T>) -> MetaFuture<'_, T> {
+        if !is_txn {
+            return self.plainly(call()).boxed();
+        }
         async move {
             let fate = self.arrive().await?;
             if matches!(fate, Fate::Before) {
                 return Err(MetaError::Unknown("no answer".into()));
             }
-            let outcome = self.store.txn(txn).await;
+            let outcome = call();
             self.pause().await;
             if matches!(fate, Fate::After) { Err(MetaError::Unknown("no answer".into())) } else { outcome }
         }
         .boxed()
-    }
-
-    fn watch<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<WatchStream, MetaError>> {
-        self.plainly(self.store.watch(prefix)).boxed()
-    }
-
-    fn lease_grant(&self, ttl: Duration) -> BoxFuture<'_, Result<LeaseId, MetaError>> {
-        self.plainly(self.store.lease_grant(ttl)).boxed()
-    }
-
-    fn lease_keep_alive(&self, lease: LeaseId) -> BoxFuture<'_, Result<(), MetaError>> {
-        self.plainly(self.store.lease_keep_alive(lease)).boxed()
-    }
-
-    fn lease_revoke(&self, lease: LeaseId) -> BoxFuture<'_, Result<(), MetaError>> {
-        self.plainly(self.store.lease_revoke(lease)).boxed()
     }
 }

@@ -17,7 +17,7 @@
 //! | `faults` | fault injection |
 //! | `injected_bugs` | injected bugs that must be detected |
 //! | `run` | one seed from start to end |
-//! | `seed_runner` | statistics over many seeds |
+//! | `shared` | the seed runner, the trace and the metadata store |
 //!
 //! Each seed runs in its own process, with the C library's clock and randomness replaced to make it
 //! deterministic. `GEMINGA_NETWORK_SIM=first..end` selects the seeds, `GEMINGA_NETWORK_SIM_CHECKPOINT=file` stores the next
@@ -26,8 +26,6 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)] // a test
 
 mod check;
-#[path = "../checkpoint/mod.rs"]
-mod checkpoint;
 mod client;
 mod fake_metadata;
 mod faults;
@@ -40,13 +38,14 @@ mod plan;
 mod reader;
 mod repair;
 mod run;
-mod seed_runner;
+#[path = "../shared/mod.rs"]
+mod shared;
 mod sim;
 mod store;
 mod topic;
 mod topic_owner;
 
-use seed_runner::Totals;
+use shared::seed_runner;
 use std::process::ExitCode;
 
 #[global_allocator]
@@ -55,58 +54,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Number of seeds to run if `GEMINGA_NETWORK_SIM` is not set.
 const SHORT: u64 = 60;
 
-fn asked(name: &str) -> Option<u64> {
-    std::env::var(name).ok()?.parse().ok()
-}
-
-/// Runs the tests in place of the standard test harness, which needs a real clock. The output has the
-/// harness's format.
 fn main() -> ExitCode {
-    if let Some(seed) = asked("GEMINGA_NETWORK_SIM_SEED") {
-        println!("{}", run::alone(seed, false).line());
-        return ExitCode::SUCCESS;
-    }
-    if let Some(seed) = asked("GEMINGA_NETWORK_SIM_REPLAY") {
-        println!("{}", run::alone(seed, true).line());
-        return ExitCode::SUCCESS;
-    }
-    let mut tests: Vec<(&str, fn() -> Vec<String>)> =
-        vec![("no_schedule_breaks_a_promise", no_schedule_breaks_a_promise)];
-    #[cfg(feature = "museum")]
-    tests.push(("injected_bugs::every_mutant_is_caught", injected_bugs::every_mutant_is_caught));
-    let filters: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
-    let all = tests.len();
-    tests.retain(|(name, _)| {
-        filters.is_empty() || filters.iter().any(|filter| name.contains(filter.as_str()))
-    });
-    let (mut passed, mut failed, left) = (0, 0, all - tests.len());
-    for (name, test) in tests {
-        let broken = test();
-        println!(
-            "test {name} ... {}\n{}",
-            if broken.is_empty() { "ok" } else { "FAILED" },
-            broken.join("\n")
-        );
-        if broken.is_empty() { passed += 1 } else { failed += 1 }
-    }
-    let word = if failed == 0 { "ok" } else { "FAILED" };
-    println!(
-        "test result: {word}. {passed} passed; {failed} failed; 0 ignored; 0 measured; {left} filtered out"
-    );
-    ExitCode::from(u8::from(failed > 0))
-}
-
-/// Runs the selected seeds and returns the violations.
-fn no_schedule_breaks_a_promise() -> Vec<String> {
-    let range = std::env::var("GEMINGA_NETWORK_SIM").ok();
-    let (first, end) = range.as_deref().map_or((0, SHORT), |text| {
-        let (first, end) = text.split_once("..").expect("GEMINGA_NETWORK_SIM=first..end");
-        (first.parse().expect("a number before .."), end.parse().expect("a number after .."))
-    });
-    let mut totals = Totals::run(first, end);
-    totals.print();
-    if totals.seeds >= SHORT {
-        totals.reached();
-    }
-    totals.broken
+    let tests = vec![
+        seed_runner::test("no_schedule_breaks_a_promise", || seed_runner::explore(SHORT, 100)),
+        #[cfg(feature = "museum")]
+        seed_runner::test("injected_bugs::every_mutant_is_caught", injected_bugs::every_mutant_is_caught),
+    ];
+    seed_runner::main(run::run, tests)
 }

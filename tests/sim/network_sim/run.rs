@@ -1,15 +1,12 @@
 //! Runs one seed: load with faults, the end of all faults (healing), more load, and the final check.
 
-use crate::check::Seen;
 use crate::faults::Faults;
 use crate::plan::Plan;
+use crate::shared::child::{Case, Report, Trace};
 use crate::sim::Sim;
 use crate::{final_check, node, reader, repair, topic_owner};
 use geminga_common::clock::Clock;
 use geminga_common::rng::Rng;
-use mad_turmoil::time::SimClocksGuard;
-use rand::SeedableRng;
-use rand::rngs::StdRng;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,51 +18,12 @@ const AFTER: Duration = Duration::from_secs(15);
 /// A run that takes more simulated time than this counts as hung.
 const END: Duration = Duration::from_secs(600);
 
-/// The result of one seed.
-pub(crate) struct Report {
-    pub(crate) seed: u64,
-    pub(crate) hash: u64,
-    pub(crate) events: u64,
-    /// The simulated duration of the run, in milliseconds.
-    pub(crate) ms: u64,
-    pub(crate) seen: Seen,
-    pub(crate) broken: Option<String>,
-}
-
-impl Report {
-    /// Formats the report as one line for the parent process.
-    pub(crate) fn line(&self) -> String {
-        let Self { seed, hash, events, ms, seen, broken } = self;
-        let mut seen = *seen;
-        let seen: Vec<String> =
-            seen.fields().iter().map(|(name, number)| format!("{name}={number}")).collect();
-        let broken = broken.as_deref().unwrap_or("nothing");
-        format!(
-            "network_sim seed={seed} hash={hash:016x} events={events} ms={ms} {} broken={broken}",
-            seen.join(" ")
-        )
-    }
-}
-
-/// Runs a seed with deterministic C library clocks and randomness. A process may run only one seed.
-#[allow(clippy::disallowed_methods)] // a new thread, whose hash map keys are not seeded yet
-pub(crate) fn alone(seed: u64, told: bool) -> Report {
-    mad_turmoil::rand::set_rng(StdRng::seed_from_u64(seed));
-    let run = move || {
-        let _clocks = SimClocksGuard::init();
-        #[cfg(feature = "museum")]
-        let _back = crate::injected_bugs::asked();
-        seeded(seed, told)
-    };
-    std::thread::spawn(run).join().expect("a seed does not panic")
-}
-
-fn seeded(seed: u64, told: bool) -> Report {
-    let plan = Plan::new(&mut Rng::seeded(seed));
-    if told {
-        println!("{plan:#?}");
-    }
-    let sim = Sim::new(seed, plan, told);
+pub(crate) fn run(case: Case, trace: Trace) -> Report {
+    #[cfg(feature = "museum")]
+    let _bug = crate::injected_bugs::inject(&case.variant);
+    let seed = case.seed;
+    let sim = Sim::new(seed, Plan::new(&mut Rng::seeded(seed)), trace);
+    sim.note(|| format!("{:#?}", sim.plan));
     let mut turmoil = turmoil::Builder::new()
         .rng_seed(seed)
         .tick_duration(TICK)
@@ -116,10 +74,9 @@ fn seeded(seed: u64, told: bool) -> Report {
             break;
         }
     }
-    let (hash, events) = sim.story();
-    let ms = sim.clock.mono().as_millis() as u64;
-    let check = sim.check.lock();
-    Report { seed, hash, events, ms, seen: check.seen, broken: check.is_broken().cloned() }
+    let mut check = sim.check.lock();
+    let counts = check.seen.fields().map(|(name, count)| (name.to_owned(), *count)).into();
+    sim.trace.lock().report(sim.clock.mono(), counts, check.is_broken().cloned())
 }
 
 fn hosts(turmoil: &mut turmoil::Sim<'_>, sim: &Arc<Sim>) {

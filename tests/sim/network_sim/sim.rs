@@ -3,6 +3,8 @@
 use crate::check::Check;
 use crate::fake_metadata::{Flaky, Trouble};
 use crate::plan::Plan;
+use crate::shared::child::Trace;
+use crate::shared::remote_store::RemoteStore;
 use geminga_bookie::Config;
 use geminga_bookie_client::ledgers::LedgerView;
 use geminga_common::clock::{Clock, ManualClock};
@@ -12,7 +14,6 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
 use geminga_common::rng::Rng;
 use parking_lot::Mutex;
-use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -47,18 +48,11 @@ pub(crate) struct Sim {
     pub(crate) healed: AtomicBool,
     metadata: Arc<MemoryStore>,
     salts: AtomicU64,
-    story: Mutex<Story>,
-}
-
-#[derive(Default)]
-struct Story {
-    told: bool,
-    hash: u64,
-    events: u64,
+    pub(crate) trace: Mutex<Trace>,
 }
 
 impl Sim {
-    pub(crate) fn new(seed: u64, plan: Plan, told: bool) -> Arc<Self> {
+    pub(crate) fn new(seed: u64, plan: Plan, trace: Trace) -> Arc<Self> {
         let clock = Arc::new(ManualClock::at_wall_ms(1_700_000_000_000));
         let machine =
             || Machine { disk: SimDisk::new(), disks: 0, failed: false, garbles: false, slow: false };
@@ -74,7 +68,7 @@ impl Sim {
             metadata: Arc::new(MemoryStore::new(clock.clone())),
             clock,
             salts: AtomicU64::new(1),
-            story: Mutex::new(Story { told, ..Story::default() }),
+            trace: Mutex::new(trace),
         })
     }
 
@@ -85,12 +79,9 @@ impl Sim {
     }
 
     /// Returns a client of the faulty metadata store, with its own random number generator for the faults.
-    pub(crate) fn meta(&self) -> Flaky {
-        Flaky {
-            store: self.metadata.clone(),
-            trouble: self.trouble.clone(),
-            rng: Arc::new(Mutex::new(self.rng())),
-        }
+    pub(crate) fn meta(&self) -> RemoteStore<Flaky> {
+        let route = Flaky { trouble: self.trouble.clone(), rng: Arc::new(Mutex::new(self.rng())) };
+        RemoteStore { store: self.metadata.clone(), route }
     }
 
     pub(crate) fn metadata(&self) -> &MemoryStore {
@@ -122,23 +113,7 @@ impl Sim {
     /// Adds an event to the simulation's trace, which must be identical in two runs of a seed.
     pub(crate) fn note(&self, text: impl FnOnce() -> String) {
         let text = text();
-        let now = self.clock.mono();
-        let mut story = self.story.lock();
-        story.events += 1;
-        let mut line = String::new();
-        let _infallible = write!(line, "{:>9.3} {text}", now.as_secs_f64());
-        for byte in line.bytes() {
-            story.hash = (story.hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01B3);
-        }
-        if story.told {
-            println!("{line}");
-        }
-    }
-
-    /// Returns the hash and the length of the event trace, for comparing two runs of a seed.
-    pub(crate) fn story(&self) -> (u64, u64) {
-        let story = self.story.lock();
-        (story.hash, story.events)
+        self.trace.lock().note(self.clock.mono(), &text);
     }
 }
 

@@ -11,6 +11,7 @@
 //! such a log and calls [`delete_unused_log`].
 
 use super::suspension::Suspension;
+use crate::injected_bugs::{InjectedBug, active};
 use crate::table::{ShardId, Table};
 use crate::topic::{AdminRequest, NewOwner};
 use crate::topics::Topics;
@@ -130,6 +131,7 @@ async fn install(topics: &Topics, parent: &Grant, children: &[Bundle]) -> Result
     let cursors = rewrite::read(&deps, &parent.bundle).await.map_err(BundleError::unavailable)?;
     let mut hashes = hashes_by_id(topics, &parent.bundle).await?;
     let shards = Table::ALL.into_iter().flat_map(|table| ShardId::all(&parent.bundle.namespace, table));
+    let shards = shards.filter(|_| !active(InjectedBug::SplitDropsTables));
     hashes.extend(shards.map(|shard| (shard.topic_id(), topic_hash(&shard.placement()))));
     let write = async |child: &Bundle| {
         let is_inside = |topic| hashes.get(&topic).is_some_and(|hash| child.range.contains(*hash));

@@ -206,11 +206,16 @@ impl Recorder {
 
     /// Waits for the next event, and panics if none comes.
     pub async fn next(&self) -> Event {
+        tokio::time::timeout(Duration::from_secs(20), self.wait()).await.expect("an event")
+    }
+
+    /// Waits for the next event without a time limit.
+    pub async fn wait(&self) -> Event {
         loop {
             if let Some(event) = self.events.lock().pop_front() {
                 return event;
             }
-            tokio::time::timeout(Duration::from_secs(20), self.recorded.notified()).await.expect("an event");
+            self.recorded.notified().await;
         }
     }
 

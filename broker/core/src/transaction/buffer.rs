@@ -11,6 +11,7 @@ use super::messages::{
 };
 use super::pending_acks::{Claims, Cursor, PendingAcks};
 use super::producer::ProducerTransaction;
+use crate::injected_bugs::{InjectedBug, active};
 use geminga_broker_storage::cursor::transactions::{Key, Value};
 use geminga_broker_storage::cursor::{AckState, Batch, Holes};
 use geminga_common::ids::{LedgerId, Position, TransactionId};
@@ -84,6 +85,7 @@ impl<R> Buffer<R> {
                         (this.insert(id, owner, enrolled_ms), writes_from.filter(|from| *from < end));
                     (open.writes_from, open.may_write, open.needs_scan) =
                         (writes_from, writes_from.is_some(), first.is_some());
+                    open.needs_scan &= !active(InjectedBug::AbortWithoutScan);
                     open.info.first = first;
                     this.holds.extend(first.map(|first| (first, id)));
                 }

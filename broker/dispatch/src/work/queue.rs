@@ -6,6 +6,7 @@ use super::backlog::{Backlog, Lane, OVERHEAD};
 use super::consumers::Consumers;
 use super::keys::Keys;
 use super::types::*;
+use crate::injected_bugs::{InjectedBug, active};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -264,6 +265,7 @@ impl<S: Sink> Queue<S> {
     fn fail(&mut self, index: u64, it: Tracked, retry_ms: Option<u64>) {
         self.changes.failed.push((index, it.record.attempts));
         let state = match self.policy.max_deliveries {
+            Some(max) if active(InjectedBug::OneDeliveryTooMany) && it.record.attempts == max => State::Ready,
             Some(max) if it.record.attempts >= max => State::Dying(DeathReason::DeliveryLimit),
             _ => retry_ms.map_or(State::Ready, State::Deferred),
         };

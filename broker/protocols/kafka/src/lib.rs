@@ -23,6 +23,8 @@ mod produce;
 mod refusal;
 mod request;
 mod server;
+#[cfg(any(test, feature = "test-util"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod topic_changes;

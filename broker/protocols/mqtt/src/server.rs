@@ -9,7 +9,7 @@ use crate::shard::{Access, Coordinator, Shards, group_link, shard_of};
 use crate::wire::Wire;
 use futures::future::BoxFuture;
 use geminga_broker_core::idle::Held;
-use geminga_broker_core::rpc::Kind;
+use geminga_broker_core::rpc::{Kind, PeerStream};
 use geminga_broker_core::topic::Client;
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::connections::ConnectionPermit;
@@ -97,12 +97,23 @@ impl MqttServer {
         permit: &'a ConnectionPermit,
         default_namespace: &'a NamespaceName,
     ) -> BoxFuture<'a, ()> {
+        self.serve_duplex(stream.peer_certificate(), Box::new(stream), address, permit, default_namespace)
+    }
+
+    /// Like [`Self::serve`], for any byte stream.
+    pub fn serve_duplex<'a>(
+        &'a self,
+        certificate: Option<PeerCertificate>,
+        stream: PeerStream,
+        address: SocketAddr,
+        permit: &'a ConnectionPermit,
+        default_namespace: &'a NamespaceName,
+    ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let (deps, mut version) = (&self.shards.deps, Version::V3);
             let _open = deps.metrics.connections.enter();
-            let arrival =
-                Arrival { address, certificate: stream.peer_certificate(), permit, default_namespace };
-            let mut wire = Wire::new(Box::new(stream));
+            let arrival = Arrival { address, certificate, permit, default_namespace };
+            let mut wire = Wire::new(stream);
             match Box::pin(self.admit(&mut wire, &mut version, arrival)).await {
                 Ok(Admitted { mut login, applicant, route: Route::Local(shard), _quota }) => {
                     Box::pin(connection::serve(&self.shards, &shard, &mut wire, applicant, login.lost()))

@@ -71,12 +71,10 @@ impl Session {
         let (ended, is_suspended) = Default::default();
         let shared = Arc::new(Shared { store, clock, settings, state, generation, ended, is_suspended });
         shared.begin().await?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-        let runtime = runtime.map_err(|error| {
+        let keep = Box::pin(shared.clone().keep(tasks.token()));
+        tasks.spawn_isolated("session", OnFailure::StopProcess, keep).map_err(|error| {
             MetaError::Unavailable(format!("cannot create the async runtime for etcd: {error}"))
         })?;
-        let (keeper, stop) = (shared.clone(), tasks.token());
-        tasks.thread("session", OnFailure::StopProcess, move || runtime.block_on(keeper.keep(stop)));
         Ok(Self { shared })
     }
 

@@ -6,6 +6,7 @@ use super::producers::Producers;
 use super::sequences::{Progress, Sequences};
 use crate::error::TopicError;
 use crate::format::EntryFormats;
+use crate::injected_bugs::{InjectedBug, active};
 use crate::reply::Reply;
 use crate::topic::continuation::Resume;
 use crate::topic::scan::LogScan;
@@ -217,7 +218,7 @@ async fn replay(
     let mut count = 0;
     loop {
         let entries = scan.next().await?;
-        if entries.is_empty() {
+        if entries.is_empty() || active(InjectedBug::SequencesNotReplayed) {
             sequences.roll_back();
             return Ok((sequences, count));
         }

@@ -8,72 +8,18 @@ mod requests;
 mod topics;
 
 use crate::context::Context;
-use crate::{ChangeResult, KafkaFormat, KafkaServer, TopicChanges, admin};
-use futures::future::BoxFuture;
-use geminga_broker_auth::{Credentials, Permission, Resource};
+use crate::testing::context;
+use crate::{KafkaFormat, admin};
+use geminga_broker_auth::Credentials;
+use geminga_broker_core::Plugins;
 use geminga_broker_core::format::EntryFormats;
 use geminga_broker_core::session::LoginRequest;
+use geminga_broker_core::testing::TestCluster;
 use geminga_broker_core::testing::auth::secure_core;
-use geminga_broker_core::testing::{Recorder, TestCluster};
-use geminga_broker_core::topology::{Endpoint, Endpoints};
-use geminga_broker_core::{Core, Plugins, Session};
-use geminga_common::low_priority::LowPriorityPool;
-use geminga_common::names::{NamespaceName, TopicName};
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::messages::{self, CreateTopicsRequest};
 use std::sync::Arc;
-
-/// Changes only the record of a partitioned topic.
-struct RecordChanges;
-
-impl TopicChanges for RecordChanges {
-    fn delete<'a>(
-        &'a self,
-        session: &'a Session,
-        topic: &'a TopicName,
-        _: bool,
-    ) -> BoxFuture<'a, ChangeResult> {
-        Box::pin(async move {
-            let admin = session.admin(Permission::Public, &Resource::Cluster).unwrap();
-            let deletion = admin.namespaces().begin_deletion(topic).await.unwrap();
-            admin
-                .namespaces()
-                .delete_partitioned(topic, deletion)
-                .await
-                .map_err(|error| (500, error.to_string()))
-        })
-    }
-
-    fn grow<'a>(
-        &'a self,
-        session: &'a Session,
-        topic: &'a TopicName,
-        count: u32,
-    ) -> BoxFuture<'a, ChangeResult> {
-        Box::pin(async move {
-            let admin = session.admin(Permission::Public, &Resource::Cluster).unwrap();
-            admin.namespaces().grow_partitioned(topic, count).await.map_err(|error| (500, error.to_string()))
-        })
-    }
-}
-
-/// The context of an unauthenticated client.
-async fn context(core: Arc<Core>, namespace: &str) -> Context {
-    let (server, namespace) =
-        (KafkaServer::start(&core, LowPriorityPool::inline()), NamespaceName::parse(namespace).unwrap());
-    let endpoints = Endpoints { plain: Some(Endpoint { host: "localhost".into(), port: 1 }), tls: None };
-    Context {
-        ports: server.ports(endpoints, namespace.clone(), Box::new(RecordChanges)).await,
-        shared: server.shared,
-        session: Session::unauthenticated(core, "test".into()),
-        namespace,
-        client: Recorder::new(),
-        client_id: "test".into(),
-        is_tls: false,
-        version: 12,
-    }
-}
 
 /// The context of the tenant admin of `own/ns`, on a core with the roles of [`secure_core`].
 async fn start(cluster: &TestCluster) -> Context {
