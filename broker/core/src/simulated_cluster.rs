@@ -1,4 +1,5 @@
-//! Brokers on one thread in simulated time, which a test can crash and disconnect.
+//! Brokers on one thread in simulated time, which a unit test can crash and disconnect. Calls take no time.
+//! `tests/sim/broker_sim` runs brokers under random faults.
 #![allow(clippy::unwrap_used, missing_docs)] // test support
 
 use crate::config::Config;
@@ -143,8 +144,8 @@ pub struct Cluster {
     pub formats: EntryFormats,
     /// The number of records that the brokers have listed.
     pub listed: Arc<AtomicUsize>,
-    store: Arc<MemoryStore>,
-    keys: Keys,
+    pub(crate) store: Arc<MemoryStore>,
+    pub(crate) keys: Keys,
     bookies: MemoryBookies,
     last_process: u64,
 }
@@ -206,10 +207,15 @@ impl Cluster {
         Broker { id, process, server: TestCore::new(core), lease }
     }
 
-    /// Stops a broker, and revokes its lease as the failure detector would.
-    pub async fn crash(&self, broker: &Broker) {
+    /// Stops a broker, which keeps its lease.
+    pub fn kill(&self, broker: &Broker) {
         broker.server.core.tasks().stop();
         self.network.cores.lock().remove(&broker.id);
+    }
+
+    /// Stops a broker, and revokes its lease as the failure detector would.
+    pub async fn crash(&self, broker: &Broker) {
+        self.kill(broker);
         self.store.lease_revoke(broker.lease).await.unwrap();
     }
 }

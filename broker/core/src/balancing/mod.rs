@@ -15,9 +15,9 @@ mod handover;
 pub(crate) mod leader;
 mod link_reports;
 mod service;
-#[cfg(test)]
-mod simulation;
 pub(crate) mod split;
 mod suspension;
+#[cfg(test)]
+mod tests;
 
 pub use service::{Balancing, BalancingStats};

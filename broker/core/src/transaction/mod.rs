@@ -17,7 +17,7 @@ mod messages;
 pub(crate) mod pending_acks;
 pub(crate) mod producer;
 #[cfg(test)]
-mod simulation;
+mod tests;
 
 pub use messages::*;
 pub use producer::ProducerTransaction;

@@ -1,17 +1,15 @@
-//! Runs hand-over, split, shutdown and the balancer in simulated time, with a fault at every step.
-//!
-//! After each run, every subscription must get exactly the messages that it has not acknowledged, in order.
-
-mod world;
+//! Hand-over, split, the balancer and eviction on whole cores. `tests/sim/broker_sim` adds faults at every step.
 
 use crate::maintenance::orphans::delete_unused_cursor_logs;
+use crate::maintenance::start_balancing;
 use crate::reply::Reply;
 use crate::session::{Producer, SubscribeOptions};
+use crate::simulated_cluster::{Broker, Cluster};
 use crate::testing::{Event, Recorder, TestCore};
 use crate::topic::{Ack, AckedId, ConsumerSpec, InitialPosition};
 use bytes::Bytes;
 use futures::future::join_all;
-use geminga_broker_catalog::{BundlesData, IsolationPolicy};
+use geminga_broker_catalog::BundlesData;
 use geminga_broker_cluster::ownership::orphans::unused_cursor_logs;
 use geminga_broker_cluster::placement::{BundleError, SplitAt};
 use geminga_common::ids::Position;
@@ -20,8 +18,37 @@ use geminga_common::names::{Bundle, NamespaceName, TopicName};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
-use world::{Broker, Fault, World};
+use tokio::time::sleep;
+
+struct World {
+    cluster: Cluster,
+    brokers: Vec<Broker>,
+}
+
+impl World {
+    async fn new(brokers: usize) -> Self {
+        let mut world = Self { cluster: Cluster::new().await, brokers: Vec::new() };
+        for _ in 0..brokers {
+            world.add_broker().await;
+        }
+        world
+    }
+
+    async fn add_broker(&mut self) {
+        let broker = self.cluster.add_broker().await;
+        let (core, id) = (&broker.server.core, broker.id.clone());
+        let peers = core.peers().clone();
+        let is_leader = move || peers.all().first().is_some_and(|first| first.member.id == id);
+        start_balancing(&core.topics, &core.balancing, is_leader);
+        self.brokers.push(broker);
+        // Let the others see and ping it.
+        sleep(Duration::from_millis(300)).await;
+    }
+
+    fn running(&self) -> impl Iterator<Item = &Broker> {
+        self.brokers.iter().filter(|broker| !broker.server.core.tasks().token().is_cancelled())
+    }
+}
 
 fn namespace() -> NamespaceName {
     NamespaceName::parse("public/simulated").unwrap()
@@ -98,18 +125,19 @@ async fn verify(world: &World, traffic: Vec<Traffic>, run: &str) {
         server.session.subscribe(&name, spec, &options).await.unwrap().flow(100);
         let mut read = Vec::new();
         while read.last() != last.last() {
-            let Event::Entry(at, payload, _) = reader.next().await else {
-                panic!("{run}: {name} was closed")
-            };
-            // A send without a receipt may have been stored.
-            read.extend(Some(at).filter(|at| payload != "during" || unread.contains(at)));
+            let Event::Entry(at, ..) = reader.next().await else { panic!("{run}: {name} was closed") };
+            read.push(at);
         }
         assert_eq!(read, unread, "{run}: {name}");
     }
     for broker in world.running() {
         delete_unused_cursor_logs(broker.server.core.topics.clone(), false).await;
     }
-    assert_eq!(unused_cursor_logs(&*world.store, &world.keys, None).await.unwrap(), [], "{run}");
+    assert_eq!(
+        unused_cursor_logs(&*world.cluster.store, &world.cluster.keys, None).await.unwrap(),
+        [],
+        "{run}"
+    );
     let owned: Vec<Bundle> =
         world.running().flat_map(|broker| broker.server.core.topics.bundles.ownership.bundles()).collect();
     let boundaries = world.running().last().unwrap().server.admin.namespaces().boundaries();
@@ -118,73 +146,6 @@ async fn verify(world: &World, traffic: Vec<Traffic>, run: &str) {
         "{run}: a retired bundle is among {owned:?}"
     );
     assert_eq!(owned.iter().collect::<BTreeSet<_>>().len(), owned.len(), "{run}: a bundle has two owners");
-}
-
-/// Runs `operation` on three brokers once for each fault at each step of the broker `victim`. Broker 2 owns
-/// the only bundle. Returns the number of steps.
-fn with_every_fault(victim: usize, operation: impl AsyncFn(&World)) -> usize {
-    let run = async |fault: Fault, step: usize| {
-        let world = World::new(3).await;
-        let traffic = start_traffic(&world, 1, 4).await;
-        world.brokers[victim].process.plan(fault, step);
-        for one in &traffic {
-            world.brokers[2].server.send(&one.producer, [Bytes::from_static(b"during")]).await;
-        }
-        // The operation never ends if its broker crashes.
-        let _ended = timeout(Duration::from_secs(15), operation(&world)).await;
-        sleep(Duration::from_secs(1)).await;
-        let happened = world.brokers[victim].process.disarm();
-        verify(&world, traffic, &format!("{fault:?} at step {step} of broker {victim}")).await;
-        happened
-    };
-    let faults = [Fault::CrashBefore, Fault::CrashAfter, Fault::RequestLost, Fault::ResponseLost];
-    let runtime =
-        || tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-    (0..).take_while(|step| faults.map(|fault| runtime().block_on(run(fault, *step))).contains(&true)).count()
-}
-
-#[test]
-fn a_hand_over_survives_a_fault_at_every_step() {
-    let hand_over = async |world: &World| {
-        drop(world.brokers[0].server.admin.balancing().unload(&whole(), Some(&world.brokers[1].id)).await);
-    };
-    // The owner closes four topics and the cursor log, and asks the successor, which swaps the key.
-    assert_eq!([0, 1, 2].map(|victim| with_every_fault(victim, hand_over)), [1, 1, 6]);
-}
-
-#[test]
-fn a_split_survives_a_fault_at_every_step() {
-    let split = async |world: &World| {
-        drop(world.brokers[0].server.admin.balancing().split(&whole(), SplitAt::EqualTopics).await)
-    };
-    assert!(with_every_fault(2, split) >= 12);
-}
-
-#[test]
-fn a_shutdown_survives_a_fault_at_every_step() {
-    let shut_down = async |world: &World| {
-        world.brokers[2].server.core.drain(Duration::from_secs(3)).await;
-        world.brokers[2].process.crash();
-    };
-    assert!(with_every_fault(2, shut_down) >= 6);
-}
-
-#[test]
-fn a_move_by_the_balancer_survives_a_fault_at_every_step() {
-    let isolate = async |world: &World| {
-        let (namespaces, primary, secondary) =
-            (vec![namespace().to_string()], vec!["broker-1".into()], vec![".*".into()]);
-        let policy =
-            IsolationPolicy { namespaces, primary, secondary, min_available: 1, usage_threshold: 100 };
-        let policies = geminga_broker_catalog::PlacementPolicies {
-            isolation: [("p".into(), policy)].into(),
-            ..Default::default()
-        };
-        let put = Op::put(world.keys.cfg("placement"), geminga_broker_catalog::encode(&policies));
-        world.store.txn(Txn { compares: Vec::new(), ops: vec![put] }).await.unwrap();
-        sleep(Duration::from_secs(10)).await;
-    };
-    assert_eq!([0, 1, 2].map(|victim| with_every_fault(victim, isolate)), [1, 1, 6]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -211,8 +172,9 @@ async fn a_broker_with_old_boundaries_cannot_acquire_a_split_bundle() {
     let split = async || world.brokers[0].server.admin.balancing().split(&whole(), SplitAt::Middle).await;
     let set_level = async |level: &'static str| {
         world
+            .cluster
             .store
-            .txn(Txn { compares: Vec::new(), ops: vec![Op::put(world.keys.cluster_level(), level)] })
+            .txn(Txn { compares: Vec::new(), ops: vec![Op::put(world.cluster.keys.cluster_level(), level)] })
             .await
             .unwrap();
     };
@@ -243,7 +205,7 @@ async fn bundles_spread_over_a_new_broker_and_over_the_survivors_of_a_crash() {
     sleep(Duration::from_secs(12)).await;
     let before = counts(&world).await;
     assert!(before[2] >= 24, "{before:?}");
-    world.brokers[0].process.crash();
+    world.cluster.kill(&world.brokers[0]);
     let after = counts(&world).await;
     assert!(after[0] == 0 && after[2] > before[2], "{before:?} became {after:?}");
     verify(&world, traffic, "after balancing").await;
@@ -268,7 +230,7 @@ async fn unloaded_topics_still_count_for_their_tenant_after_a_split() {
 #[tokio::test(start_paused = true)]
 async fn only_one_broker_is_evicted_per_lease_period() {
     let world = World::new(4).await;
-    world.brokers[1..3].iter().for_each(|broker| broker.process.crash());
+    world.brokers[1..3].iter().for_each(|broker| world.cluster.kill(broker));
     sleep(Duration::from_secs(30)).await;
     assert_eq!(world.brokers[0].server.core.peers().all().len(), 3);
 }
