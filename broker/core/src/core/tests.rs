@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::error::TopicError;
-use crate::testing::{TestCluster, TestCore, topic};
+use crate::testing::{Event, Recorder, TestCluster, TestCore, topic};
 use crate::topic::{AdminRequest, SeekTarget};
 use futures::future::join_all;
 use geminga_bookie_client::quorum::QuorumSpec;
@@ -14,6 +14,7 @@ use geminga_common::ids::{EntryId, LedgerId, Term, TopicId};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore, Op, Record, Txn};
 use geminga_common::names::{SubscriptionName, TopicName};
+use geminga_common::tasks::Scheduler;
 use parking_lot::Mutex;
 
 async fn start(cluster: &TestCluster) -> TestCore {
@@ -272,4 +273,45 @@ async fn concurrent_creations_and_deletions_of_subscriptions_leave_the_topic_loa
     let terminated = join_all((0..3).map(|_| handle.admin(AdminRequest::Terminate))).await;
     assert!(terminated.iter().all(Result::is_ok), "{terminated:?}");
     handle.admin(AdminRequest::Terminate).await.unwrap();
+}
+
+/// Counts the polls of all tasks.
+#[derive(Debug, Default)]
+struct Polls(Mutex<u64>);
+
+impl Scheduler for Polls {
+    fn wrap(self: Arc<Self>, _: &str, mut task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::poll_fn(move |cx| {
+            *self.0.lock() += 1;
+            task.as_mut().poll(cx)
+        }))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_topic_sleeps_while_a_new_consumer_waits_for_an_earlier_read() {
+    let (polls, name) = (Arc::<Polls>::default(), topic("t"));
+    let cluster =
+        TestCluster { tasks: TaskGroup::with_scheduler(Some(polls.clone())), ..TestCluster::new(1) };
+    let server =
+        cluster.start(Config { cache: geminga_common::config::ByteSize(0), ..Config::default() }).await;
+    let options = crate::session::SubscribeOptions { create_topic: true, schema: None };
+    let (client, bookie) = (Recorder::new(), cluster.bookies.refs().remove(0).id);
+    let subscribe =
+        async || server.session.subscribe(&name, client.consumer_spec("s"), &options).await.unwrap();
+    let first = subscribe().await;
+    server.publish(&name, vec!["m".into()]).await;
+    cluster.bookies.faults(&bookie, |faults| faults.hold_answers = true);
+    first.flow(1);
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    first.close(None);
+    subscribe().await.flow(1);
+    *polls.0.lock() = 0;
+    for _ in 0..50 {
+        tokio::time::advance(Duration::from_millis(1)).await;
+    }
+    assert!(*polls.0.lock() < 10);
+    assert_eq!(client.take_events(), []);
+    cluster.bookies.release(&bookie);
+    assert!(matches!(client.next().await, Event::Entry(..)));
 }

@@ -299,7 +299,9 @@ impl Dispatch<'_> {
         self.skip_hidden();
         // Wait out the backoff after a failed read. The first condition avoids reading the clock if there is
         // none.
-        if self.sub.read_backoff.retry_at().is_some() && !self.sub.read_backoff.may_read(self.topic.mono()) {
+        self.sub.awaits_read =
+            self.sub.read_backoff.retry_at().is_some() && !self.sub.read_backoff.may_read(self.topic.mono());
+        if self.sub.awaits_read {
             return;
         }
         let end = self.readable_end();
@@ -307,6 +309,7 @@ impl Dispatch<'_> {
             let is_reading =
                 self.sub.reading.is_some() || self.sub.compacted.as_ref().is_some_and(|it| it.is_loading());
             if is_reading || !delay_reader::advance(self.sub, self.topic, self.resume) {
+                self.sub.awaits_read = true;
                 return;
             }
             if self.sub.filtering.as_ref().is_some_and(|filtering| filtering.is_exhausted()) {

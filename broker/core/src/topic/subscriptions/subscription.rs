@@ -175,6 +175,8 @@ pub(in crate::topic) struct Subscription {
     pub(super) consumers: BTreeMap<ConsumerKey, Consumer>,
     pub(in crate::topic) reading: Option<Reading>,
     pub(super) read_backoff: ReadBackoff,
+    /// The last dispatch stopped at a read or its backoff, whose end wakes the subscription.
+    pub(super) awaits_read: bool,
     /// Whether the active consumer, or else the last one, reads the compacted view.
     pub(super) reads_compacted: bool,
     pub(super) compacted: Option<Block>,
@@ -236,6 +238,7 @@ impl Subscription {
             consumers: BTreeMap::new(),
             reading: None,
             read_backoff: ReadBackoff::default(),
+            awaits_read: false,
             reads_compacted: false,
             compacted: None,
             renumbered: BTreeMap::new(),

@@ -241,14 +241,16 @@ impl Subscriptions {
         let write_interval = topic.policies.cursor_write_interval;
         self.by_name.end_turn(|sub| {
             let work = sub.work.as_ref().filter(|_| !topic.closing);
-            let has_consumers = !sub.consumers.is_empty() || work.is_some();
+            // A deadline that the turn cannot act on would stay due, and wake the topic again and again.
+            let is_dispatched = !sub.consumers.is_empty() && !topic.closing;
+            let has_consumers = is_dispatched || work.is_some();
             let due = [sub.dispatcher.next_wakeup_ms(), sub.delays.wake_ms].into_iter().flatten().min();
-            let dispatch = due.filter(|_| !sub.consumers.is_empty());
+            let dispatch = due.filter(|_| is_dispatched && !sub.awaits_read);
             [
                 sub.writes.dirty_since.map(|since| since + write_interval),
                 dispatch.map(|at_ms| now.mono + Duration::from_millis(at_ms.saturating_sub(now.wall_ms))),
                 sub.read_backoff.retry_at().filter(|_| has_consumers),
-                sub.throttle.delay().map(|(_, until)| until).filter(|_| has_consumers && !topic.closing),
+                sub.throttle.delay().map(|(_, until)| until).filter(|_| has_consumers),
                 work.and_then(|work| work.deadline()),
                 sub.reading.as_ref().and_then(|reading| reading.grants_until),
             ]
