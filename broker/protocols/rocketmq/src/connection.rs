@@ -82,8 +82,13 @@ impl Connection<'_> {
                 continue;
             }
             let identity = identity(request.headers());
+            // Comparing empty strings calls `memcmp` with dangling pointers, which is slow on some processors.
             let is_same = |(known, client): &&([String; 5], Arc<Client>)| {
-                *known == identity && !client.ended.is_cancelled()
+                known
+                    .iter()
+                    .zip(identity)
+                    .all(|(old, new)| if new.is_empty() { old.is_empty() } else { old == new })
+                    && !client.ended.is_cancelled()
             };
             let client = match clients.iter().rfind(is_same) {
                 Some((_, client)) => Ok(client.clone()),
@@ -166,18 +171,27 @@ async fn beside<T>(tasks: &mut Tasks<'_>, mut work: BoxFuture<'_, T>) -> T {
 
 /// The client id, the access key, the security token, the namespace and the language of a call. Missing ones are empty.
 fn identity(headers: &HeaderMap) -> [&str; 5] {
-    let header =
-        |name| headers.get(name).and_then(|value| str::from_utf8(value.as_bytes()).ok()).unwrap_or_default();
-    let credential = header("authorization").split_once("Credential=").map_or("", |(_, rest)| rest);
-    // Some clients append `/region/service` to the access key.
-    let access_key = credential.split([',', '/']).next().unwrap_or_default();
-    [
-        header("x-mq-client-id"),
-        access_key,
-        header("x-mq-session-token"),
-        header("x-mq-namespace"),
-        header("x-mq-language"),
-    ]
+    let mut fields = [""; 5];
+    // One pass is cheaper than parsing and hashing five names.
+    for (name, value) in headers {
+        let field = match name.as_str() {
+            "x-mq-client-id" => 0,
+            "authorization" => 1,
+            "x-mq-session-token" => 2,
+            "x-mq-namespace" => 3,
+            "x-mq-language" => 4,
+            _ => continue,
+        };
+        if fields[field].is_empty() {
+            fields[field] = str::from_utf8(value.as_bytes()).unwrap_or_default();
+        }
+    }
+    if !fields[1].is_empty() {
+        let credential = fields[1].split_once("Credential=").map_or("", |(_, rest)| rest);
+        // Some clients append `/region/service` to the access key.
+        fields[1] = credential.split([',', '/']).next().unwrap_or_default();
+    }
+    fields
 }
 
 #[cfg(test)]

@@ -151,6 +151,10 @@ impl Output {
         message.encode_raw(&mut self.bytes);
     }
 
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes);
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }

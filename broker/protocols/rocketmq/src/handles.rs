@@ -18,8 +18,9 @@ pub(crate) fn receipt_handle(receipt: Receipt, scope: u32, deadline_ms: u64) -> 
 
 pub(crate) fn parse_receipt(handle: &str, scope: u32, now_ms: u64) -> Result<Receipt, Status> {
     let parse = || {
-        let bytes = BASE64_URL_SAFE_NO_PAD.decode(handle).ok()?;
-        let (deadline, receipt) = bytes.strip_prefix(&scope.to_be_bytes())?.split_first_chunk()?;
+        let mut buffer = [0; 2 * Receipt::BYTES];
+        let length = BASE64_URL_SAFE_NO_PAD.decode_slice(handle, &mut buffer).ok()?;
+        let (deadline, receipt) = buffer[..length].strip_prefix(&scope.to_be_bytes())?.split_first_chunk()?;
         Some((u64::from_be_bytes(*deadline), Receipt::from_bytes(receipt)?))
     };
     let (deadline_ms, receipt) = parse()

@@ -25,6 +25,8 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 /// A poll ends this long before the client's deadline, so that the response arrives in time.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(500);
 const RESPONSE_BYTES_MAX: usize = 2 << 20;
+/// About the encoded size of a message without its body and user properties.
+const USUAL_HEAD_BYTES: usize = 320;
 
 fn invisible_ms(time: Option<Time>, min_ms: u64) -> Result<u64, Status> {
     let valid = time.unwrap_or_default().ms().filter(|ms| (min_ms..=INVISIBLE_MS_MAX).contains(ms));
@@ -72,6 +74,7 @@ pub(super) async fn receive(
     let status =
         if deliveries.is_empty() { Some(Code::MessageNotFound.with("no new message")) } else { ok() };
     let mut output = Output::of(&ReceiveMessageResponse { status, ..Default::default() });
+    output.reserve(deliveries.iter().map(|it| it.message.payload.len() + USUAL_HEAD_BYTES).sum());
     let (mut receipts, mut refusal) = (Vec::with_capacity(deliveries.len()), None);
     for delivery in deliveries {
         let system = SystemProperties {

@@ -18,7 +18,7 @@ pub(super) async fn send(client: &Client, check_back: &CheckBack, request: Bytes
     let (kind, mut messages) =
         decode_batch(request, client.deps.core.config().max_message(), client.now_ms())?;
     let topic = client.topic(messages[0].topic.as_ref())?;
-    let settings = topic.settings()?;
+    let settings = topic.send_settings()?;
     if !settings.accepted_types().contains(&kind) {
         let text = format!("topic {} does not accept {} messages", topic.name, kind.as_str_name());
         return Err(Code::MessagePropertyConflictWithType.with(text));

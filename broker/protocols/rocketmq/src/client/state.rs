@@ -89,7 +89,9 @@ impl Client {
         Code::TooManyRequests.unless(topics.len() < TOPICS_MAX, "a client may use 4096 topics at a time")?;
         let name = names::topic(resource, &self.default_namespace)?;
         let handle = self.deps.leases.topic(&self.session, &name);
-        let topic = Arc::new(OpenTopic::new(resource.clone(), name, handle, self.connection.clone()));
+        let changes = self.deps.core.catalog().changes();
+        let topic =
+            Arc::new(OpenTopic::new(resource.clone(), name, handle, self.connection.clone(), changes));
         topics.insert(resource.clone(), (topic.clone(), true));
         Ok(topic)
     }

@@ -12,7 +12,7 @@ use geminga_common::names::{SubscriptionName, TopicName};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::{Mutex, OnceCell};
+use tokio::sync::{Mutex, OnceCell, watch};
 use tokio::time::{Instant, timeout};
 
 /// How long a group's settings are cached.
@@ -41,6 +41,8 @@ pub(crate) struct OpenTopic {
     /// Most recently refreshed first.
     groups: Mutex<Vec<Arc<Group>>>,
     is_stale: AtomicBool,
+    /// Valid until the catalog changes.
+    send_settings: parking_lot::Mutex<(Option<Arc<TopicSettings>>, watch::Receiver<u64>)>,
 }
 
 impl OpenTopic {
@@ -49,9 +51,19 @@ impl OpenTopic {
         name: TopicName,
         handle: Topic,
         connection: Arc<dyn Client>,
+        catalog_changes: watch::Receiver<u64>,
     ) -> Self {
         let (publisher, groups, is_stale) = Default::default();
-        Self { resource, name, handle, connection, publisher, groups, is_stale }
+        Self {
+            resource,
+            name,
+            handle,
+            connection,
+            publisher,
+            groups,
+            is_stale,
+            send_settings: (None, catalog_changes).into(),
+        }
     }
 
     pub(super) fn is_stale(&self) -> bool {
@@ -69,6 +81,19 @@ impl OpenTopic {
 
     pub(crate) fn settings(&self) -> Result<TopicSettings, Status> {
         TopicSettings::parse(self.handle.properties()?)
+    }
+
+    /// Like [`Self::settings`], but cached. The caller must check the client's permission.
+    pub(crate) fn send_settings(&self) -> Result<Arc<TopicSettings>, Status> {
+        let (cached, changes) = &mut *self.send_settings.lock();
+        if changes.has_changed().unwrap_or(true) {
+            changes.mark_unchanged();
+            *cached = None;
+        }
+        match cached {
+            Some(settings) => Ok(settings.clone()),
+            None => Ok(cached.insert(Arc::new(self.settings()?)).clone()),
+        }
     }
 
     pub(crate) async fn publisher(&self) -> Result<&Publisher, LeaseError> {
