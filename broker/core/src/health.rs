@@ -41,8 +41,7 @@ pub struct Unhealthy {
 
 impl Unhealthy {
     pub(crate) fn isolated() -> Self {
-        let reason =
-            "the broker is cut off from bookies or brokers, and has left the cluster until that heals";
+        let reason = "the broker is cut off from other nodes, and has left the cluster until that heals";
         Self::new(Code::SERVICE_NOT_READY, reason)
     }
 

@@ -48,6 +48,7 @@ FAULTS = {
     "brokers-one-way": Fault(OTHERS, [VICTIM], is_one_way=True),
     "brokers-rejected": Fault(OTHERS, [VICTIM], is_one_way=True, rule="tcp dport 6000 reject with tcp reset"),
     "one-link": Fault(OTHERS[:1], [VICTIM]),
+    "etcd": Fault(["etcd-0"], [VICTIM]),
     "all-nodes": Fault([*OTHERS, *BOOKIES, "etcd-0"], [VICTIM]),
 }
 # No broker may leave because of these.
@@ -150,7 +151,10 @@ class Scenario:
             times = {"left": left} | await_progress(self.clients("new", OTHERS), left)
             # A frozen broker closes no connection. Only AMQP and MQTT clients of other brokers have none to it.
             waiting = self.indirect[2:] if is_frozen and not awaits_all else self.direct + self.indirect
-            self.await_doctor(fault, "broker_evicted" if is_frozen or "etcd-0" in fault.near else "broker_isolated")
+            if name == "etcd":
+                wait_until(lambda: self.readiness() == 503, "the broker isolates itself")
+            else:
+                self.await_doctor(fault, "broker_evicted" if is_frozen or "etcd-0" in fault.near else "broker_isolated")
             times |= await_progress(waiting, left, NOTICE_TIMEOUT_S if awaits_all else TIMEOUT_S)
             consumers = self.clients("consumer", OTHERS, consumes=True)
             self.await_delivery(consumers)

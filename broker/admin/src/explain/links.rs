@@ -18,12 +18,17 @@ pub(crate) fn explain(reports: &[Arc<Report>], members: &BTreeSet<Node>) -> Vec<
         if report.is_isolated {
             let text = format!(
                 "Broker {name} has released its topics and refuses clients. It rejoins when its links have worked for \
-                 up to a minute."
+                 3 to 60 s."
             );
             add("broker_isolated", Warning, text, "brokers");
         }
         if let Some(brokers) = names("broker", report.unreachable_brokers.iter().map(|it| &it.name)) {
-            add("broker_link_broken", Warning, format!("Broker {name} cannot reach {brokers}."), "brokers");
+            add(
+                "broker_link_broken",
+                Warning,
+                format!("Broker {name} cannot reach {brokers} on the link port."),
+                "brokers",
+            );
         }
         if let Some(bookies) = names("bookie", report.unreachable_bookies.iter()) {
             let lacks = report.quorums == Quorums::Unreachable;

@@ -34,6 +34,8 @@ pub struct Probe {
     pub is_watched: bool,
     /// The lease that the broker reported last. Without one, it has not been reached and cannot be evicted.
     pub lease: Option<LeaseId>,
+    /// Whether the last ping found the broker in contact with the metadata store.
+    pub holds_lease: bool,
     answers: bool,
     failing_for: Duration,
     refusals: u32,
@@ -44,6 +46,7 @@ impl Probe {
     pub fn record(&mut self, ping: Ping, took: Duration) -> Duration {
         self.refusals = if matches!(ping, Ping::Refused) { self.refusals.saturating_add(1) } else { 0 };
         self.answers = matches!(ping, Ping::Answered(_));
+        self.holds_lease = matches!(ping, Ping::Answered(Some(_)));
         let interval = match self.refusals {
             1..REFUSALS => RECHECK_PAUSE,
             _ if self.answers && !self.is_watched => SLOW_INTERVAL,

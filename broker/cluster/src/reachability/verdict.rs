@@ -21,6 +21,9 @@ pub enum Cause {
     /// Only the broker itself can find this.
     #[error("it reaches neither the metadata store nor any other broker")]
     Alone,
+    /// Only the broker itself can find this.
+    #[error("it cannot reach the metadata store, and another broker can")]
+    Metadata,
 }
 
 /// The brokers that must be outside the cluster.

@@ -46,6 +46,7 @@ pub(crate) async fn run(balancing: Arc<Balancing>) {
         schedule: Schedule::new(topics.storage.lease.ttl()),
         verdict: None,
         next_eviction: Mono::ZERO,
+        lacks_metadata_since: None,
     };
     let watch = async {
         let mut members = assigner.peers.changes();
@@ -75,6 +76,8 @@ struct Detector<'a> {
     /// The last verdict, with the version of the reports that it is about.
     verdict: Option<(u64, Verdict)>,
     next_eviction: Mono,
+    /// Since when this broker has been without the metadata store while another has not.
+    lacks_metadata_since: Option<Mono>,
 }
 
 impl Detector<'_> {
@@ -84,6 +87,11 @@ impl Detector<'_> {
         let is_isolated = self.schedule.is_isolated();
         let mut report = Report { broker: self.own.clone(), is_isolated, ..Report::default() };
         if topics.context.level.allows(Level::EXTENDED_STATE) {
+            // An isolated broker asks for no lease, so its report shows whether it reaches the store.
+            let is_cut =
+                if is_isolated { !reports.is_published() } else { topics.storage.lease.held().is_none() };
+            self.lacks_metadata_since =
+                self.lacks_metadata_since.or(Some(now)).filter(|_| is_cut && self.brokers.any_holds_lease());
             self.brokers.check(&stored, &mut report, now);
             if let Some(bookies) = &mut self.bookies {
                 bookies.check(&stored, &mut report, now);
@@ -125,6 +133,13 @@ impl Detector<'_> {
         self.verdict.take_if(|(known, _)| *known != version);
         let decide = || (version, Verdict::of(members, &reports.stored()));
         let mut verdict = self.verdict.get_or_insert_with(decide).1.clone();
+        // Brokers notice a general outage up to a third of the lease period apart.
+        if self
+            .lacks_metadata_since
+            .is_some_and(|at| topics.context.clock.mono() >= at + topics.storage.lease.ttl() / 2)
+        {
+            verdict.cut_off.insert(self.own.clone(), Cause::Metadata);
+        }
         // The others have probably evicted this broker, and it cannot learn that. With only one other broker, it is as
         // likely that a single host has failed together with the metadata store.
         let others = || members.iter().filter(|node| **node != self.own);
@@ -140,7 +155,8 @@ impl Detector<'_> {
 
     async fn isolate(&mut self, report: &Report, cause: Cause) {
         let Balancing { topics, reports, isolated, isolations, .. } = self.balancing;
-        let is_current = cause == Cause::Alone || (reports.reload().await && reports.is_published());
+        let is_current = matches!(cause, Cause::Alone | Cause::Metadata)
+            || (reports.reload().await && reports.is_published());
         if !is_current || !self.verdict(report).cut_off.contains_key(&self.own) {
             return;
         }

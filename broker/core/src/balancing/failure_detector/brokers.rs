@@ -91,6 +91,11 @@ impl<'a> Brokers<'a> {
             pings_all && self.probes.select(|it| !it.answers() && !it.is_unreachable()).next().is_some();
     }
 
+    /// Whether another broker is in contact with the metadata store.
+    pub(super) fn any_holds_lease(&self) -> bool {
+        self.probes.select(|it| it.holds_lease).next().is_some()
+    }
+
     /// The watched brokers whose process has died.
     pub(super) fn dead(&self) -> impl Iterator<Item = Node> {
         self.probes.select(|it| it.is_watched && it.is_refused() && it.lease.is_some()).cloned()

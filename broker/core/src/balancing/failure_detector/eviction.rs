@@ -26,7 +26,7 @@ pub(super) async fn evict(
             if storage.gated.txn(txn).await? == TxnOutcome::CompareFailed {
                 return Ok(());
             }
-            tracing::warn!(broker = peer.member.id, "a broker {reason}; revoking its lease");
+            tracing::warn!(broker = peer.member.name(), "a broker {reason}; revoking its lease");
             balancing.evictions.fetch_add(1, Relaxed);
         }
     }
