@@ -184,6 +184,11 @@ impl UntypedCache {
         self.records.read().version
     }
 
+    /// The revision of a cached record.
+    pub fn revision(&self, key: &str) -> Option<Revision> {
+        self.records.read().live.get(key).map(|(revision, _)| *revision)
+    }
+
     /// Applies a write made by this process.
     pub(crate) fn apply(&self, key: &str, applied: WriteResult) {
         match applied {

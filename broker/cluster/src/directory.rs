@@ -73,6 +73,18 @@ impl Directory {
         self.peers.get(&self.keys.broker_link(id))
     }
 
+    /// Identifies a broker's current registration. It changes with each new lease.
+    #[must_use]
+    pub fn registration(&self, peer: &Peer) -> Option<u64> {
+        Some(peer.process ^ (self.peers.revision(&self.keys.broker_link(&peer.member.id))?.0 << 16))
+    }
+
+    /// Whether the metadata store has a change of this broker's record that the list lacks.
+    pub async fn is_outdated(&self, id: &str) -> Result<bool, MetaError> {
+        let key = self.keys.broker_link(id);
+        Ok(self.store.get(&key).await?.map(|record| record.mod_revision) != self.peers.revision(&key))
+    }
+
     /// Reads the record of a running broker from the metadata store. This also finds brokers without a link.
     pub async fn live_broker(&self, id: &str) -> Result<Option<Member>, MetaError> {
         let record = self.store.get(&self.keys.live_broker(id)).await?;

@@ -11,7 +11,7 @@
 //! | `maintenance`, [`balancing`], [`usage`] | background tasks; hand-over, split and failure detection; tenants' usage |
 //! | `transaction_router` | the delivery of requests about transactions |
 //! | `topics`, `bundles`, `cursor_logs`, `storage` | loading a topic, and the things that a load needs |
-//! | `cluster`, `health`, `level`, `size_limits` | the state of the cluster as this broker sees it |
+//! | `cluster`, `health`, `home`, `level`, `size_limits` | the state of the cluster as this broker sees it |
 //! | [`topic`] | the task that owns a loaded topic; the sink traits that protocols implement |
 //! | [`unloaded_stats`] | the size and backlog of topics that are not loaded |
 //! | [`coalescing`] | fewer wake-ups under a flood of small commands |
@@ -41,6 +41,7 @@ pub mod filter;
 pub mod format;
 pub mod groups;
 mod health;
+pub mod home;
 pub mod idle;
 pub mod injected_bugs;
 pub mod inventory;

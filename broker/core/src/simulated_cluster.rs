@@ -213,6 +213,14 @@ impl Cluster {
         self.network.cores.lock().remove(&broker.id);
     }
 
+    /// Registers a running broker again, as it does after an eviction.
+    pub async fn register_again(&self, broker: &Broker) {
+        let Record { key, value, .. } =
+            self.store.get(&self.keys.broker_link(&broker.id)).await.unwrap().unwrap();
+        let ops = vec![Op::Put { key, value, lease: Some(broker.lease) }];
+        self.store.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
+    }
+
     /// Stops a broker, and revokes its lease as the failure detector would.
     pub async fn crash(&self, broker: &Broker) {
         self.kill(broker);

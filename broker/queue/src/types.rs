@@ -19,7 +19,7 @@ pub struct QueueSpec {
     pub durable: bool,
     /// Whether the queue is deleted when its last consumer leaves.
     pub auto_delete: bool,
-    /// A queue in memory stays in this broker process for as long as that runs, so bundle moves do not empty it.
+    /// A queue in memory stays at this [home](geminga_broker_core::home) while that lasts, so bundle moves do not empty it.
     pub home: u64,
     /// Limits and options.
     pub settings: Settings,

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from pika import spec
 
-from harness.cluster import Cluster
+from harness.cluster import BROKERS, Cluster
 from harness.names import payloads
 from harness.server import Server
 from harness.waiting import wait_until
@@ -69,6 +69,14 @@ def test_clients_keep_their_queues_when_bundles_move(cluster: Cluster) -> None:
             for _ in range(3):
                 # A move may repeat the previous message.
                 assert payload in (channel.receive(1)[0].body for _ in range(2))
+
+
+def test_an_exclusive_queue_can_be_declared_again_once_its_broker_has_stopped(cluster: Cluster) -> None:
+    with Amqp(cluster.address(BROKERS[0], "amqp")) as stopping, Amqp(cluster.address(BROKERS[1], "amqp")) as staying:
+        queue = stopping.channel().queue(durable=False, exclusive=True)
+        cluster.terminate(BROKERS[0])
+        cluster.start_broker(BROKERS[0])
+        assert staying.channel().queue_declare(queue, exclusive=True).method.queue == queue
 
 
 def test_a_publisher_is_blocked_while_the_bookies_stall(cluster: Cluster) -> None:

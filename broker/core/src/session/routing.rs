@@ -24,8 +24,13 @@ impl Router for Session {
             let unless_own = |id: &String| (*id != self.core.cluster.member().id).then(|| id.clone());
             let topic = match key {
                 Key::Broker(id) => return Ok(unless_own(id)),
-                Key::Home(process, topic) => {
-                    match self.core.peers().all().iter().find(|it| it.process == *process) {
+                Key::Home(id, topic) => {
+                    let peers = self.core.peers();
+                    match peers
+                        .all()
+                        .iter()
+                        .find(|it| it.process == *id || peers.registration(it) == Some(*id))
+                    {
                         Some(home) => return Ok(unless_own(&home.member.id)),
                         None => topic,
                     }

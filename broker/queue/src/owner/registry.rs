@@ -14,6 +14,7 @@ use crate::protocol::Protocol;
 use crate::types::{QueueError, QueueSpec};
 use bytes::Bytes;
 use futures::FutureExt as _;
+use geminga_broker_core::home::Home;
 use geminga_broker_core::rpc::{Sender, WithBody};
 use geminga_broker_core::session::QueueRate;
 use geminga_broker_core::{Core, Session};
@@ -150,7 +151,12 @@ impl Owners {
         };
         let writer = Writer::start(core, spec, protocol.kind(), log);
         let task = Task::new(core, spec, &*protocol, (store, events), &writer, links);
-        let result = task.run(inputs, earlier.map(|it| it.delete_at)).boxed().await;
+        let is_at_home = task.is_at_home;
+        let result = tokio::select! {
+            biased;
+            () = Home(core).ended(spec.home), if is_at_home => Err(QueueError::Unavailable),
+            result = task.run(inputs, earlier.map(|it| it.delete_at)).boxed() => result,
+        };
         // Handles send unconfirmed messages again, so they must first get the confirms that are still to come.
         writer.close().await;
         result

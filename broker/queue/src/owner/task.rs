@@ -12,6 +12,7 @@ use crate::types::{ConsumerOptions, DeleteIf, Overflow, QueueError, QueueSpec};
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use geminga_broker_core::Core;
+use geminga_broker_core::home::Home;
 use geminga_broker_dispatch::work::{ConsumerId, Demand, Stats};
 use geminga_common::clock::Mono;
 use geminga_common::metadata::cluster_level::Level;
@@ -56,6 +57,8 @@ pub(super) struct Task<'a> {
     spec: &'a QueueSpec,
     core: &'a Arc<Core>,
     protocol: &'a dyn Protocol,
+    /// Whether the queue is in memory, on the broker at which it was declared.
+    pub(super) is_at_home: bool,
     store: Store,
     dead_letters: DeadLetters<'a>,
     events: mpsc::Receiver<Event>,
@@ -94,6 +97,7 @@ impl<'a> Task<'a> {
             spec,
             core,
             protocol,
+            is_at_home: !spec.durable && Home(core).is(spec.home),
             end: store.durable().map_or(0, |it| it.reader.peek_bounds().stable),
             store,
             dead_letters: DeadLetters::new(protocol, spec),
@@ -140,8 +144,8 @@ impl<'a> Task<'a> {
         } else if self.store.durable().is_some_and(|store| !store.is_new) {
             self.keep_until = self.now() + RECONNECT_GRACE;
         }
-        // Its broker has stopped, so its consumers are gone unless they reconnect from another one.
-        if self.spec.auto_delete && !self.spec.durable && self.spec.home != self.core.process() {
+        // Its broker has left, so its consumers are gone unless they reconnect from another one.
+        if self.spec.auto_delete && !self.spec.durable && !self.is_at_home {
             self.delete_at = self.now() + RECONNECT_GRACE;
         }
         loop {
@@ -193,7 +197,7 @@ impl<'a> Task<'a> {
     /// A queue that nobody has used since its last maintenance needs the next one only after the idle time.
     fn next_maintenance(&self) -> Mono {
         let (core, last) = (self.core, self.maintain_at - MAINTENANCE_INTERVAL);
-        let may_end = self.links.is_empty() || (!self.spec.durable && self.spec.home != core.process());
+        let may_end = self.links.is_empty() || (!self.spec.durable && !self.is_at_home);
         if may_end || last < self.used_at + MAINTENANCE_INTERVAL {
             return self.maintain_at;
         }
@@ -401,6 +405,10 @@ impl<'a> Task<'a> {
         if self.stats().await?.dying > 0 {
             self.keep_until = self.now() + FLUSH_WAIT;
             return Ok(());
+        }
+        // Otherwise the declaration belongs to a newer copy, which may have consumers.
+        if self.is_at_home && !Box::pin(Home(self.core).is_still(self.spec.home)).await {
+            return Err(QueueError::Unavailable);
         }
         Box::pin(self.delete()).await.and(Err(QueueError::Deleted))
     }

@@ -5,6 +5,7 @@ use super::text_protocol::body;
 use crate::{DeathReason, Outcome, QueueHandle, Receipt};
 use futures::FutureExt as _;
 use futures::future::try_join_all;
+use geminga_broker_core::home::Home;
 use geminga_broker_core::simulated_cluster::elapse;
 use geminga_broker_core::topic::{AdminRequest, SeekTarget};
 use geminga_common::names::SubscriptionName;
@@ -31,6 +32,8 @@ conformance!(durable:
     auto_delete_waits_for_consumers_after_a_move,
     auto_delete_follows_a_cancellation_during_a_move,
 );
+
+conformance!(@ a_broker_that_returns_drops_its_queues_in_memory: direct Direct false);
 
 const ROUNDS: usize = 48;
 const BURST: usize = 10;
@@ -277,4 +280,18 @@ async fn only_possible_deliveries_are_marked(mut it: Fixture) {
     let queue = it.handle();
     let after_crash = [get(&queue).await, get(&queue).await];
     assert!(after_crash.iter().all(|it| it.redelivered));
+}
+
+async fn a_broker_that_returns_drops_its_queues_in_memory(mut it: Fixture) {
+    let home = &it.brokers[1].0;
+    (it.spec.auto_delete, it.spec.home) = (true, Home(&home.server.core).id());
+    let queue = it.handle_on(Route::Forwarded);
+    let mut worker = Worker::start(&queue, credit(0)).await.unwrap();
+    it.publish(&queue, "old").await;
+    it.cluster.register_again(home).await;
+    elapse(1000).await;
+    it.publish(&it.handle(), "new").await;
+    worker.consumer.credit(2, 0);
+    assert_eq!(worker.ack_all().await, "new");
+    assert!(!it.is_deleted_after(20_000).await);
 }

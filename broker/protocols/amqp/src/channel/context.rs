@@ -128,7 +128,7 @@ impl<'a> Context<'a> {
 
     /// Gives the queue a new id, which is used unless the queue exists.
     pub(super) async fn declare(&mut self, mut queue: Queue) -> Result<(Arc<QueueEntry>, Stats), Exception> {
-        (queue.id, queue.home) = (Rng::from_system().next_u64(), self.owner.process);
+        (queue.id, queue.home) = (Rng::from_system().next_u64(), self.vhost.home().id());
         if !self.may_change(&Request::DeclareQueue(queue.clone())).await? {
             return self.declare_passively(&queue.name).await;
         }

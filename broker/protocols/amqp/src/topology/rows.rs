@@ -64,7 +64,7 @@ pub(crate) struct Queue {
     pub(crate) id: u64,
     pub(crate) durable: bool,
     pub(crate) auto_delete: bool,
-    /// The process of the broker at which it was first declared.
+    /// The [home](geminga_broker_core::home) at which it was first declared.
     pub(crate) home: u64,
     /// Set if the queue is exclusive.
     pub(crate) owner: Option<Owner>,

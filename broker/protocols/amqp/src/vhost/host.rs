@@ -8,6 +8,7 @@ use crate::topology::{Owner, Queue, QueueArguments, QueueEntry, Request, route};
 use crate::wire::{Table, Value};
 use futures::future::join_all;
 use geminga_broker_core::Core;
+use geminga_broker_core::home::Home;
 use geminga_broker_queue::{
     DeadLetter, DeathReason, DeleteIf, QueueError, QueueHandle, QueueSpec, Queues, Stats,
 };
@@ -20,6 +21,9 @@ use std::time::Duration;
 pub(super) const WAKE_INTERVAL: Duration = Duration::from_secs(2);
 /// Longer than a queue waits for its dead letters.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(12);
+/// Longer than the coordinator keeps the exclusive queues of a broker that has left.
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
+const UNLOCK_INTERVAL: Duration = Duration::from_millis(100);
 
 static DEAD_LETTER_WARNINGS: LazyLock<LogLimiter> = LazyLock::new(LogLimiter::default);
 
@@ -33,6 +37,10 @@ pub(crate) struct Vhost {
 }
 
 impl Vhost {
+    pub(crate) fn home(&self) -> Home<'_> {
+        Home(&self.core)
+    }
+
     pub(crate) fn handle<'a>(&self, entry: &'a QueueEntry) -> &'a QueueHandle {
         let queue = &entry.declared;
         entry.handle.get_or_init(|| {
@@ -57,12 +65,24 @@ impl Vhost {
         self.topology.request(Request::DeleteQueue { name: name.to_owned(), id }).await
     }
 
+    /// Waits while a queue is locked by a connection to a broker that has left, so that its client can declare it again.
+    async fn await_unlock(&self, name: &str) {
+        let has_left = |owner: Owner| {
+            owner.process != self.process
+                && self.core.peers().all().iter().all(|it| it.process != owner.process)
+        };
+        while self.find(name).await.ok().flatten().and_then(|it| it.declared.owner).is_some_and(has_left) {
+            tokio::time::sleep(UNLOCK_INTERVAL).await;
+        }
+    }
+
     /// Stores the declaration, then creates the queue. After a crash in between, its first use creates it.
     pub(crate) async fn declare(
         &self,
         queue: &Queue,
         client: u64,
     ) -> Result<(Arc<QueueEntry>, Stats), Exception> {
+        let _otherwise_refused = tokio::time::timeout(UNLOCK_TIMEOUT, self.await_unlock(&queue.name)).await;
         loop {
             let declared = self.topology.request(Request::DeclareQueue(queue.clone())).await;
             let Some(entry) = self.find(&queue.name).await? else {
@@ -211,7 +231,7 @@ impl Vhost {
             .latest()
             .queues
             .values()
-            .any(|it| !it.declared.is_stored() && it.declared.home == self.process)
+            .any(|it| !it.declared.is_stored() && self.home().is(it.declared.home))
     }
 
     /// Keeps the queues running that may have timers.
