@@ -8,7 +8,7 @@ use geminga_broker_catalog::{NamespaceError, RecordCache, decode, encode};
 use geminga_broker_core::Core;
 use geminga_broker_core::topology::{Endpoints, Membership};
 use geminga_common::clock::{Clock, Mono};
-use geminga_common::metadata::{Compare, MetaError, Op, Txn, TxnOutcome, list_all};
+use geminga_common::metadata::{Compare, MetaError, Op, Txn, TxnOutcome, list_all, session};
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -161,7 +161,7 @@ async fn register(membership: &Membership, node: &Node) -> Result<u64, MetaError
     let (lease, generation) = membership.lease.held().ok_or_else(not_held)?;
     let put =
         Op::Put { key: membership.keys.broker_kafka(&node.broker), value: encode(node), lease: Some(lease) };
-    membership.metadata.txn(Txn { compares: Vec::new(), ops: vec![put] }).await.map(|_| generation)
+    session::write_keys(&*membership.metadata, vec![put]).await.map(|()| generation)
 }
 
 /// Registers the node again under each new lease.

@@ -12,7 +12,7 @@ mod tests;
 
 pub use state::{LeaseStatus, State};
 
-use super::{LeaseId, MetaError, MetadataStore, Op, Txn};
+use super::{Compare, LeaseId, MetaError, MetadataStore, Op, Txn, TxnOutcome};
 use crate::clock::{Clock, Mono};
 use crate::retry::Reminders;
 use crate::tasks::{OnFailure, TaskGroup};
@@ -126,6 +126,27 @@ impl Session {
     }
 }
 
+/// Writes the leased keys of a node, whatever they hold now. The caller may retry after any error.
+///
+/// A write that has timed out can still arrive after its successor. It would attach the keys to an abandoned lease, and
+/// they would expire while the node runs. The write therefore compares the revision of the first key.
+///
+/// # Errors
+/// The store fails.
+pub async fn write_keys(store: &dyn MetadataStore, ops: Vec<Op>) -> Result<(), MetaError> {
+    let Some(key) = ops.first().map(Op::key) else { return Ok(()) };
+    loop {
+        let unchanged = match store.get(key).await? {
+            Some(stored) => Compare::ModRevision(stored.key, stored.mod_revision),
+            None => Compare::Absent(key.to_owned()),
+        };
+        if store.txn(Txn { compares: vec![unchanged], ops: ops.clone() }).await? != TxnOutcome::CompareFailed
+        {
+            return Ok(());
+        }
+    }
+}
+
 impl Shared {
     async fn revoke(&self) {
         let Some(lease) = self.state.lock().lease() else { return };
@@ -144,11 +165,7 @@ impl Shared {
             value: value.clone(),
             lease: Some(lease),
         };
-        let ops: Vec<Op> = self.settings.keys.iter().map(put).collect();
-        if !ops.is_empty() {
-            // The puts are idempotent, so the caller simply retries after an unknown outcome.
-            self.store.txn(Txn { compares: Vec::new(), ops }).await?;
-        }
+        write_keys(&*self.store, self.settings.keys.iter().map(put).collect()).await?;
         let generation = {
             let mut state = self.state.lock();
             state.granted(lease, asked);

@@ -57,3 +57,32 @@ async fn a_suspended_session_takes_no_lease_until_it_is_resumed() {
     assert!(store.get("live/r/me").await.unwrap().is_some());
     tasks.stop();
 }
+
+/// Keeps each transaction, and reports its outcome as unknown.
+struct Delaying {
+    store: Arc<MemoryStore>,
+    kept: Mutex<Vec<Txn>>,
+}
+
+impl MetadataStore for Delaying {
+    crate::delegate_store!(store: get list watch leases pace);
+
+    fn txn(&self, txn: Txn) -> crate::metadata::MetaFuture<'_, TxnOutcome> {
+        self.kept.lock().push(txn);
+        Box::pin(async { Err(MetaError::Unknown("timed out".into())) })
+    }
+}
+
+#[tokio::test]
+async fn a_late_write_of_an_earlier_attempt_does_not_take_the_keys() {
+    let (clock, tasks) = (Arc::new(ManualClock::default()), TaskGroup::new());
+    let store = Arc::new(MemoryStore::new(clock.clone()));
+    let delaying = Arc::new(Delaying { store: store.clone(), kept: Mutex::default() });
+    Session::start(delaying.clone(), clock.clone(), settings(SECOND), &tasks).await.unwrap_err();
+    Session::start(store.clone(), clock.clone(), settings(SECOND * 60), &tasks).await.unwrap();
+    let late = delaying.kept.lock().remove(0);
+    store.txn(late).await.unwrap();
+    clock.advance(SECOND * 2);
+    assert!(store.get("live/r/me").await.unwrap().is_some(), "the key has expired with the abandoned lease");
+    tasks.stop();
+}
