@@ -25,6 +25,7 @@ def test_bucket_identity(binary: str) -> None:
     run_script("e2e.tiering.offload_identity", binary)
 
 
+@pytest.mark.long
 def test_rebuild_from_the_bucket(binary: str, etcd: str) -> None:
     run_script("e2e.tiering.offload_rebuild", binary, etcd)
 
@@ -33,8 +34,9 @@ def test_disk_cache(binary: str) -> None:
     run_script("e2e.tiering.offload_disk_cache", binary)
 
 
-def test_small_ledgers_in_one_object(binary: str, long: bool) -> None:
-    run_script("e2e.tiering.offload_together", binary, *(["--kills=60"] if long else []))
+@pytest.mark.long
+def test_small_ledgers_in_one_object(binary: str) -> None:
+    run_script("e2e.tiering.offload_together", binary, "--kills=60")
 
 
 @pytest.mark.long
