@@ -77,6 +77,7 @@ listed! {
 
 listed! {
     /// An operation that meets a [`StepFault`].
+    #[allow(clippy::enum_variant_names)] // a variant of a run lists these names together with those of faults
     Operation {
         HandOverSteps,
         SplitSteps,
