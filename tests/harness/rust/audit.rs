@@ -168,13 +168,18 @@ impl Auditor {
         let mut seen = Bytes::default();
         for ledger in self.ledgers().await? {
             seen.ledgers += 1;
-            let mut known = BTreeMap::new();
+            let (mut known, unreadable) = (BTreeMap::new(), seen.unreadable.len());
             for (at, fragment) in ledger.fragments.iter().enumerate() {
                 let Some(ids) = ids_of(&ledger, at) else { continue };
                 for (slot, member) in fragment.ensemble.iter().enumerate() {
                     let Some(member) = member else { continue };
                     self.copies(&ledger, (ids, slot as u32, member), &mut known, &mut seen).await;
                 }
+            }
+            // Brokers keep running, and may have deleted the ledger since it was listed.
+            if seen.unreadable.len() > unreadable && self.ledgers().await?.iter().all(|it| it.id != ledger.id)
+            {
+                seen.unreadable.truncate(unreadable);
             }
         }
         Ok(seen)
