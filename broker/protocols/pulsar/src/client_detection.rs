@@ -52,6 +52,11 @@ impl ClientLibrary {
         matches!(self, Self::Go(_))
     }
 
+    /// Whether a consumer may count as connected after its SUBSCRIBE was refused, and so skips its retry.
+    pub(crate) fn stays_connected_after_refusal(self) -> bool {
+        matches!(self, Self::Cpp(_))
+    }
+
     /// Whether a producer may stop reconnecting after `ProducerBlockedQuotaExceededException`. A Go client that
     /// was built without module information does not know its version.
     pub(crate) fn may_stop_after_quota_exception(self) -> bool {

@@ -26,8 +26,7 @@ use std::time::Duration;
 const METADATA_MAX: usize = 1024;
 /// How long a SEEK waits for a consumer that an earlier SEEK has closed.
 const RESUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a SUBSCRIBE is retried while its topic is being unloaded. After a refusal, the C++ and Python clients do
-/// not ask again until their operation times out.
+/// How long a SUBSCRIBE is retried while its topic is being unloaded.
 const UNLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 const UNLOAD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), UNLOAD_TIMEOUT);
 
@@ -79,7 +78,7 @@ pub(crate) fn register(
         }
         (Err(error), true) => {
             slots.consumers.remove(&id);
-            respond::refusal(peer, request, &error);
+            respond::subscribe_refusal(peer, id, request, &error);
         }
         (Ok(consumer), false) => consumer.close(None),
         (Err(_), false) => {}

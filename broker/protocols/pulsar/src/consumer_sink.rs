@@ -40,9 +40,9 @@ impl PulsarConsumerSink {
             return self.peer.close();
         }
         if slots.is_consumer_pending(self.id, self.request) {
-            // CLOSE_CONSUMER would name a consumer that the client does not have yet, and leave its request open.
+            // CLOSE_CONSUMER alone would name a consumer that the client does not have yet, and leave its request open.
             slots.consumers.remove(&self.id);
-            respond::refusal(&self.peer, self.request, &TopicError::NotReady);
+            respond::subscribe_refusal(&self.peer, self.id, self.request, &TopicError::NotReady);
         } else if !matches!(slots.consumers.get(&self.id), Some(ConsumerSlot::Pending(_))) {
             slots.consumers.remove(&self.id);
             slots.resubscribing.insert(self.id);

@@ -43,6 +43,16 @@ pub(crate) fn refusal(peer: &Peer, request: RequestId, refused: &TopicError) {
     error(peer, request, request_error(refused, peer.library()), refused.to_string());
 }
 
+/// Refuses a SUBSCRIBE. If the topic is moving, a CLOSE_CONSUMER follows for clients that would not look it up again.
+pub(crate) fn subscribe_refusal(peer: &Peer, consumer: ConsumerId, request: RequestId, refused: &TopicError) {
+    refusal(peer, request, refused);
+    if peer.library().stays_connected_after_refusal()
+        && request_error(refused, peer.library()) == wire::ServerError::ServiceNotReady
+    {
+        close_consumer(peer, consumer, None);
+    }
+}
+
 /// Answers a request with SUCCESS or ERROR, according to `result`.
 pub(crate) fn outcome(peer: &Peer, request: RequestId, result: &Result<(), TopicError>) {
     match result {
