@@ -97,6 +97,9 @@ def test_a_start_in_the_archive_is_restored_and_trimming_rarely_copies_it(tiered
         topic.rest("POST", "/subscription/keep/skip/10")
         wait_until(partial(has_entries, tiered, topic.name, left), "the ledgers are trimmed")
         wait_until(lambda: starts(store), "the start is copied")
+        if left == 190:
+            # An unload would interrupt the first copy before it is recorded, and the next load would repeat it.
+            tiered.wait_for_copies(name)
     assert len(starts(store)) <= 3
     tiered.wait_for_copies(name)
     tiered.lose_all_but_the_stores()
