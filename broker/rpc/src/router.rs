@@ -16,7 +16,7 @@ const NOTICE_BYTES_MAX: usize = 512 << 10;
 pub enum Key {
     /// The owner of a topic's bundle.
     Topic(TopicName),
-    /// A broker's process while it runs, and then the owner of the topic.
+    /// A broker's process or registration while it lasts, and then the owner of the topic.
     Home(u64, TopicName),
     /// The broker with this id.
     Broker(String),
