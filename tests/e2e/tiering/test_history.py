@@ -15,6 +15,7 @@ from harness.server import Server
 from harness.waiting import TIMEOUT_S, wait_until
 
 from .history import NAMESPACE, History, fsck, history_cluster, offline, stored
+from .tiered import has_archive
 
 COUNT = 260
 WAIT_MS = TIMEOUT_S * 1000
@@ -33,7 +34,7 @@ def written(binary, tmp_path_factory):
         topic.publish(COUNT)
         topic.rest("PUT", "/offload", position(topic, COUNT // 2))
         wait_until(lambda: topic.rest("GET", "/offload")["status"] == "SUCCESS", "the offload ends")
-        wait_until(lambda: list(root.rglob(NODES)), "there is an archive")
+        wait_until(lambda: has_archive(root), "there is an archive")
         yield server, topic
 
 

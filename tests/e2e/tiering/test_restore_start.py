@@ -14,9 +14,8 @@ from harness.names import TOPICS
 from harness.waiting import wait_until
 
 from .history import History
-from .test_history import NODES
 from .test_restore import partition
-from .tiered import Tiered, starts
+from .tiered import Tiered, has_archive, starts
 
 RECORDS = [it._replace(value=bytes(10_000)) for it in numbered(20)]
 
@@ -91,7 +90,7 @@ def test_a_start_in_the_archive_is_restored_and_trimming_rarely_copies_it(tiered
     topic.rest("PUT", "/subscription/keep")
     topic.publish(200)
     tiered.offload(name := f"persistent://public/default/{topic.name}")
-    wait_until(lambda: list(store.rglob(NODES)), "there is an archive")
+    wait_until(lambda: has_archive(store), "there is an archive")
     for left in range(190, 100, -10):
         topic.rest("PUT", "/unload")
         topic.rest("POST", "/subscription/keep/skip/10")

@@ -1,6 +1,7 @@
 """A standalone server with object stores, and the commands that work on them."""
 
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -26,7 +27,13 @@ sweep_interval_s = 1
 
 def objects(directory: Path) -> set[str]:
     """The names of the objects in a directory, without its identity."""
-    return {path.name for path in directory.rglob("*") if path.is_file()} - {"geminga.id"}
+    # A server removes the directories that it has emptied. `os.walk` skips these, and `Path.rglob` fails.
+    return {name for _, _, names in os.walk(directory) for name in names} - {"geminga.id"}
+
+
+def has_archive(directory: Path) -> bool:
+    """Whether a directory has a node of a topic's archive."""
+    return any(name.startswith(f"{2**64 - 1}-") for name in objects(directory))
 
 
 def starts(directory: Path) -> set[str]:
