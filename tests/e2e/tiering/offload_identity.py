@@ -220,7 +220,7 @@ def fsck(drill):
     stray.unlink()
     identity = drill.s3.root / "objects" / next(name for name in drill.s3.identities() if "/history/" in name)
     kept = identity.read_bytes()
-    identity.write_bytes(kept[:20] + b"\0" + kept[21:])
+    identity.write_bytes(kept[:20] + bytes([kept[20] ^ 1]) + kept[21:])
     drill.fsck("a damaged identity", good, 1, "GM-4005", "geminga.id")
     drill.refused("a damaged identity", good, "GM-4005", "geminga.id")
     identity.write_bytes(kept[:8] + b"\2" + kept[9:])
