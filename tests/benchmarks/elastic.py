@@ -7,13 +7,12 @@ docs/internals/benchmarks.md has the method.
   share     share of the topics on the busier of two brokers, and on a third one after it joins
   steady    bundle moves on three brokers under steady load
   kill      publish gap after kill -9 of a broker; freeze: after SIGSTOP; stop: at SIGTERM; move: at a planned move
-  failover  time from kill -9 until very many topics serve again
+  failover  time from kill -9 until very many topics serve again, and the CPU time of each server meanwhile
   create    topics created per second
   memory    memory per loaded topic, and the size of /metrics
 """
 
 import argparse
-import asyncio
 import contextlib
 import functools
 import json
@@ -29,7 +28,7 @@ import tempfile
 import time
 import traceback
 from collections import Counter
-from collections.abc import Awaitable, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -38,7 +37,7 @@ from harness.cluster import Cluster
 from harness.names import NAMESPACE
 from harness.rest import request
 
-from . import bulk_client
+from . import bulk_client, machine
 
 GAPS = {
     "kill": ("after kill -9 of a broker", 3),
@@ -114,8 +113,6 @@ class SteadyLoad:
 class Benchmark:
     def __init__(self, args: argparse.Namespace, directory: Path) -> None:
         self.args, self.directory = args, directory
-        # One loop for a whole part, so that the bulk client's producers stay connected between its steps.
-        self.loop = asyncio.new_event_loop()
 
     @contextlib.contextmanager
     def cluster(self, part: str, brokers: int) -> Iterator[Cluster]:
@@ -145,21 +142,21 @@ class Benchmark:
             finally:
                 process.kill()
 
-    def owners(self, nodes: Cluster) -> Counter[str]:
-        """Looks up each steady topic on the first broker, and counts the topics of each owner."""
-        return Counter(nodes.owner(topic.rsplit("/", 1)[1], "broker-0") for topic in topic_names(self.args.topics))
+    def owners(self, nodes: Cluster, asked: str = "broker-0") -> list[str]:
+        """Looks up the owner of each steady topic."""
+        return [nodes.owner(topic.rsplit("/", 1)[1], asked) for topic in topic_names(self.args.topics)]
 
     def share(self) -> Iterator[Row]:
         topics, wait = self.args.topics, self.args.join_seconds
         with self.cluster("share", brokers=2) as nodes, self.steady_load(nodes.service_url("broker-0")) as load:
             time.sleep(self.args.warm_up)
             load.measure()
-            owners = self.owners(nodes)
+            owners = Counter(self.owners(nodes))
             what = f"Share of {topics} topics on the busier of two brokers"
             yield at_most(what, 100 * max(owners.values()) / topics, 65, " %", f"topics per broker: {sorted(owners.values())}")
             self.start_broker(nodes, "broker-2")
             time.sleep(wait)
-            owners = self.owners(nodes)
+            owners = Counter(self.owners(nodes))
             notes = f"topics per broker: {sorted(owners.values())}; longest publish gap {max(load.measure()[0]):.2f} s"
             yield at_least(
                 f"Share on a third broker {wait:g} s after it joins", 100 * owners["broker-2"] / topics, 20, " %", notes
@@ -187,10 +184,11 @@ class Benchmark:
 
     def gap(self, event: str) -> Iterator[Row]:
         with self.cluster(event, brokers=2) as nodes:
-            (victim, _), *_ = self.owners(nodes).most_common()
+            (victim, _), *_ = Counter(self.owners(nodes)).most_common()
             (survivor,) = set(nodes.names("broker")) - {victim}
             with self.steady_load(nodes.service_url(survivor), *(FREEZE_CLIENT if event == "freeze" else [])) as load:
                 time.sleep(self.args.warm_up / 2)
+                owners = self.owners(nodes, survivor)
                 load.measure()
                 time.sleep(self.args.warm_up / 2)
                 baseline, _ = load.measure()
@@ -207,26 +205,18 @@ class Benchmark:
                         nodes.move(bundle, victim, survivor)
                         stayed += [bundle] if bundle in nodes.owned_bundles(victim) else []
                 time.sleep(1)
-                gaps, reopened = load.measure()
-                assert reopened, "no topic changed its ledger"
-                notes = f"{reopened} of {len(gaps)} topics affected; longest {max(gaps):.2f} s"
+                gaps, _ = load.measure()
+                affected = sum(old != new for old, new in zip(owners, self.owners(nodes, survivor), strict=True))
+                assert affected, "no topic changed its owner"
+                notes = f"{affected} of {len(gaps)} topics affected; longest {max(gaps):.2f} s"
                 notes += f"; p99 before the event {percentile(baseline, 0.99):.2f} s"
                 row = at_most(f"Publish gap {GAPS[event][0]}, p99", percentile(gaps, 0.99), GAPS[event][1], " s", notes)
                 if stayed:
                     row.met, row.notes = False, f"{notes}; {len(stayed)} bundles did not move"
                 yield row
 
-    def finish(self, work: Awaitable[float]) -> float:
-        return self.loop.run_until_complete(asyncio.wait_for(work, self.args.timeout))
-
-    def publish_once(
-        self, client: bulk_client.Client, topics: list[str], concurrency: int, close: bool = False
-    ) -> tuple[float, str]:
-        """Publishes to each topic. Returns the seconds that this took, and notes on the client."""
-        cpu = time.process_time()
-        seconds = self.finish(client.publish_all(topics, concurrency, close))
-        retries = ", ".join(f"{count} {error}" for error, count in client.retries.most_common()) or "none"
-        return seconds, f"{concurrency} at a time; client CPU {time.process_time() - cpu:.1f} s; retries: {retries}"
+    def client(self, url: str, *flags: str, concurrency: int = 0) -> contextlib.AbstractContextManager[bulk_client.Client]:
+        return bulk_client.started(url, concurrency or self.args.concurrency, self.args.timeout, *flags)
 
     def make_room(self, nodes: Cluster, topics: int) -> None:
         """Recreates the namespace with the bundles that splits would reach. A split unloads topics that have no client."""
@@ -238,33 +228,40 @@ class Benchmark:
 
     def failover(self) -> Iterator[Row]:
         topics = topic_names(self.args.failover_topics)
-        with self.cluster("failover", brokers=1) as nodes:
+        with self.cluster("failover", brokers=1) as nodes, self.client(nodes.service_url("broker-0")) as first_client:
             self.make_room(nodes, len(topics))
-            self.publish_once(bulk_client.Client(nodes.service_url("broker-0")), topics, self.args.concurrency)
+            first_client.run(topics)
             # The second broker starts late, so that the first still has all topics when it is killed.
             self.start_broker(nodes, "broker-1")
             time.sleep(3)
             affected, _ = scrape(nodes, "broker-0")
-            client = bulk_client.Client(nodes.service_url("broker-1"))
-            log("kill: broker-0")
-            killed = time.monotonic()
-            nodes.kill("broker-0")
-            _, notes = self.publish_once(client, topics, self.args.failover_concurrency)
-            what = f"kill -9 until all of {len(topics)} topics serve again"
-            yield at_most(what, time.monotonic() - killed, 10, " s", f"{affected} were on the killed broker; {notes}")
+            with self.client(nodes.service_url("broker-1"), concurrency=self.args.failover_concurrency) as client:
+                log("kill: broker-0")
+                survivors = ["broker-1", *nodes.names("bookie"), *nodes.names("etcd")]
+                before = {name: machine.cpu_seconds(nodes.pid(name)) for name in survivors}
+                killed = time.monotonic()
+                nodes.kill("broker-0")
+                run = client.run(topics)
+                seconds = time.monotonic() - killed
+                cpu = ", ".join(f"{name} {machine.cpu_seconds(nodes.pid(name)) - used:.2f} s" for name, used in before.items())
+            notes = f"{affected} were on the killed broker; server CPU: {cpu}; {client.notes(run)}"
+            yield at_most(f"kill -9 until all of {len(topics)} topics serve again", seconds, 5, " s", notes)
 
     def create(self) -> Iterator[Row]:
-        count, concurrency = self.args.create_topics, self.args.concurrency
-        with self.cluster("create", brokers=1) as nodes:
-            client = bulk_client.Client(nodes.service_url("broker-0"))
-            seconds, notes = self.publish_once(client, topic_names(count), concurrency)
-            what = "Topics created per second by producers, including the first receipt"
-            yield at_least(what, count / seconds, 1000, "", f"{count} topics, {notes}")
-            topics = topic_names(count, "rest")
-            seconds = self.finish(bulk_client.create_over_rest(nodes.address("broker-0", "http"), topics, concurrency))
-            yield at_least(
-                "Topics created per second over REST", count / seconds, 1000, "", f"{count} topics, {concurrency} at a time"
-            )
+        count = self.args.create_topics
+        with (
+            self.cluster("create", brokers=1) as nodes,
+            self.client(nodes.service_url("broker-0")) as producers,
+            self.client(nodes.http_url("broker-0")) as rest,
+        ):
+            for how, client, prefix in (
+                ("by producers, including the first receipt", producers, "topic"),
+                ("over REST", rest, "rest"),
+            ):
+                run = client.run(topic_names(count, prefix))
+                yield at_least(
+                    f"Topics created per second {how}", count / run.seconds, 1000, "", f"{count} topics, {client.notes(run)}"
+                )
 
     def memory(self) -> Iterator[Row]:
         count = self.args.memory_topics
@@ -280,10 +277,10 @@ class Benchmark:
                 self.start_broker(nodes, "broker-0")
             self.make_room(nodes, count)
             before = {name: resident_bytes(nodes, name) for name in ("broker-0", "bookie-0")}
-            client = bulk_client.Client(nodes.service_url("broker-0"))
-            seconds, _ = self.publish_once(client, topic_names(count), self.args.concurrency, close=True)
-            time.sleep(self.args.warm_up)
-            broker, bookie = ((resident_bytes(nodes, name) - size) / count / 1000 for name, size in before.items())
+            with self.client(nodes.service_url("broker-0"), "-close") as client:
+                seconds = client.run(topic_names(count)).seconds
+                time.sleep(self.args.warm_up)
+                broker, bookie = ((resident_bytes(nodes, name) - size) / count / 1000 for name, size in before.items())
             begun = time.monotonic()
             loaded, size = scrape(nodes, "broker-0")
             assert loaded == count, f"{loaded} of {count} topics are loaded"
@@ -294,7 +291,7 @@ class Benchmark:
             )
 
 
-PARTS = {
+PARTS: dict[str, Callable[[Benchmark], Iterator[Row]]] = {
     "share": Benchmark.share,
     **{event: functools.partial(Benchmark.gap, event=event) for event in GAPS},
     "failover": Benchmark.failover,
@@ -305,7 +302,9 @@ PARTS = {
 
 
 def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        "tests/bench elastic", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("binary")
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS), metavar="PART", help="default: all")
     parser.add_argument("--etcd", help="the etcd binary; default: etcd 3.6 from tests/etcd")

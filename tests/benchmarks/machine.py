@@ -23,6 +23,11 @@ def proc_megabytes(file: str, name: str) -> float:
     return int(proc_field(file, name).removesuffix("kB")) * 1024 / 1e6
 
 
+def cpu_seconds(pid: int) -> float:
+    """Includes threads that have exited."""
+    return time.clock_gettime(~pid << 3 | 2)  # The id that clock_getcpuclockid(3) returns.
+
+
 def describe(directory: Path) -> str:
     mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
     file_systems = {mount[1]: mount[2] for mount in mounts if directory.resolve().is_relative_to(mount[1])}

@@ -9,12 +9,11 @@ fails at the end if a figure has missed its target.
 """
 
 import argparse
-import asyncio
 import os
 import sys
 import time
 from collections.abc import Iterator
-from pathlib import Path
+from concurrent.futures import ThreadPoolExecutor
 
 from harness import footprint
 from harness.cluster import BROKERS, Cluster
@@ -23,11 +22,12 @@ from harness.processes import scratch
 from harness.rest import get_text, metric
 from harness.waiting import wait_until
 
-from .bulk_client import Client, timed
+from . import bulk_client, machine
 from .machine import proc_megabytes
 
-CONCURRENCY = 32
+CONCURRENCY = 32  # Tenants that are added at a time.
 PROGRESS_TENANTS = 500
+PUBLISH_TIMEOUT_S = 600
 CONSOLE = ["", "tenants", "topics?namespace=t0/n", "groups?namespace=t0/n", "brokers", "bookies"]
 PAGES = ["/metrics", "/admin/v2/doctor", *(f"/console/{page}" for page in CONSOLE)]
 # Usage reports are written within this time, and the allocator returns freed memory.
@@ -41,32 +41,28 @@ def check(name: str, value: float, target: float, unit: str, detail: str = "") -
     return value <= target
 
 
-async def add_tenants(cluster: Cluster, numbers: range, topics: int) -> None:
-    client, remaining = Client(cluster.url), iter(numbers)
+def add_tenants(cluster: Cluster, numbers: range, topics: int) -> None:
+    def create(number: int) -> list[str]:
+        cluster.rest(BROKERS[1], "PUT", f"/admin/v2/tenants/t{number}", {"allowedClusters": [cluster.name]})
+        cluster.rest(BROKERS[1], "PUT", f"/admin/v2/namespaces/t{number}/n")
+        return [f"t{number}/n/topic-{n}" for n in range(topics)]
 
-    def create(tenant: str) -> None:
-        cluster.rest(BROKERS[1], "PUT", f"/admin/v2/tenants/{tenant}", {"allowedClusters": [cluster.name]})
-        cluster.rest(BROKERS[1], "PUT", f"/admin/v2/namespaces/{tenant}/n")
-
-    async def work() -> None:
-        for number in remaining:
-            await asyncio.to_thread(create, f"t{number}")
-            await asyncio.gather(*(client.publish(f"persistent://t{number}/n/topic-{n}", True, "s") for n in range(topics)))
-            if (number + 1) % PROGRESS_TENANTS == 0:
-                state = f"{broker_memory(cluster, 'VmRSS'):.0f} MB in the brokers, {client.retries.total()} retries"
-                print(f"{time.strftime('%X')} {number + 1} tenants, {state}", flush=True)
-
-    await timed(work, CONCURRENCY)
-    for connection in client.connections.values():
-        connection.result().transport.close()
+    retries = 0
+    with (
+        bulk_client.started(cluster.url, CONCURRENCY * topics, PUBLISH_TIMEOUT_S, "-close", "-subscription=s") as client,
+        ThreadPoolExecutor(CONCURRENCY) as pool,
+    ):
+        for first in range(0, len(numbers), CONCURRENCY):
+            group = numbers[first : first + CONCURRENCY]
+            retries += client.run([topic for names in pool.map(create, group) for topic in names]).retries.total()
+            if group.stop // PROGRESS_TENANTS > group.start // PROGRESS_TENANTS:
+                state = f"{broker_memory(cluster, 'VmRSS'):.0f} MB in the brokers, {retries} retries"
+                print(f"{time.strftime('%X')} {group.stop} tenants, {state}", flush=True)
 
 
 def cpu_seconds(cluster: Cluster) -> dict[str, float]:
-    def of(name: str) -> float:
-        fields = Path(f"/proc/{cluster.pid(name)}/stat").read_text().rsplit(")", 1)[1].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-    return {role: sum(map(of, cluster.names(role))) for role in ("broker", "bookie", "etcd")}
+    roles = ("broker", "bookie", "etcd")
+    return {role: sum(machine.cpu_seconds(cluster.pid(name)) for name in cluster.names(role)) for role in roles}
 
 
 def cpu_since(cluster: Cluster, before: dict[str, float], scale: float) -> tuple[float, str]:
@@ -78,7 +74,7 @@ def cpu_since(cluster: Cluster, before: dict[str, float], scale: float) -> tuple
 def grow(cluster: Cluster, numbers: range, options: argparse.Namespace) -> tuple[float, str]:
     """Adds tenants and waits until they are quiet. Returns the CPU-milliseconds per tenant."""
     before = cpu_seconds(cluster)
-    asyncio.run(add_tenants(cluster, numbers, options.topics))
+    add_tenants(cluster, numbers, options.topics)
 
     def is_closed() -> bool:
         time.sleep(1)

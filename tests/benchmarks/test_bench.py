@@ -1,5 +1,6 @@
 """Checks tests/bench without Pulsar and without judging speed."""
 
+import re
 import shutil
 import subprocess
 import unittest
@@ -8,7 +9,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from harness.processes import run
+from harness.processes import capture, run
 from harness.tools import REPOSITORY
 
 from . import geminga, load, report
@@ -108,6 +109,13 @@ class BenchTest(unittest.TestCase):
         smoke.plan = SMOKE
         for results, status in ((partial, 0), (failed, 1), (baseline, 0), (smoke, 0)):
             self.assertEqual(self.render(results, status), self.original)
+
+
+@pytest.mark.usefixtures("etcd")
+def test_failover_benchmark(binary: str) -> None:
+    status, output = capture(REPOSITORY / "tests/bench", "elastic", binary, "--parts", "failover", "--failover-topics", 20)
+    assert status == 0, output
+    assert re.search(r"all of 20 topics serve again \|.*server CPU: broker-1 .* bookie-2 .* etcd-0 .*client CPU", output), output
 
 
 @pytest.mark.long

@@ -24,7 +24,7 @@ import (
 type measurement struct {
 	// Gap is the longest time between two receipts, in seconds.
 	Gap float64 `json:"gap"`
-	// NewLedgers counts changes of the ledger id in receipts. Every new owner opens a new ledger.
+	// NewLedgers counts changes of the ledger id in receipts. A planned move opens a new ledger; a take-over need not.
 	NewLedgers int `json:"new_ledgers"`
 }
 
