@@ -3,7 +3,8 @@
 A complete run against Pulsar also rewrites the tables and charts of docs/reference/performance.md.
 A missed target does not fail the command; a workload that cannot be measured does.
 Needs Linux, Go, a JDK 17 or newer with Maven, and 25 GB free in TMPDIR.
-`tests/bench kafka|mqtt|amqp BINARY` measures another protocol instead, and has its own --help.
+`tests/bench kafka|mqtt|amqp|nsq|rocketmq BINARY` measures another protocol instead, and `tests/bench elastic BINARY` failover
+and balancing. Each has its own --help.
 """
 
 import argparse
@@ -18,7 +19,7 @@ from harness import tools
 from harness.waiting import WaitTimeout
 
 from . import machine, report
-from .catalog import WORKLOADS, Stage, Workload
+from .catalog import AGAINST_PULSAR, WORKLOADS, Stage, Workload
 from .plan import FULL, SHORT, SMOKE
 from .results import Results
 from .runner import Runner
@@ -42,7 +43,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--only", type=selection, metavar="NAMES", help=f"comma-separated workloads: {', '.join(NAMES)}")
     parser.add_argument("--binary", type=Path, help="the Geminga build to measure (default: build the profile `dist`)")
     parser.add_argument("--baseline", type=Path, metavar="BINARY", help="compare with this Geminga build instead of Pulsar")
-    parser.add_argument("--rounds", type=int, help="runs per workload and server")
+    parser.add_argument("--rounds", type=int, help="rounds of a workload, except for latency")
+    parser.add_argument("--latency-rounds", type=int, metavar="ROUNDS", help="rounds of a latency workload")
     parser.add_argument("--seconds", type=float, help="longest duration of a publish run at full speed")
     parser.add_argument("--latency-seconds", type=float, metavar="SECONDS", help="duration of a run at a fixed rate")
     parser.add_argument("--output", type=Path, metavar="JSON", help="file for the results (default: a new one in target/bench)")
@@ -52,7 +54,8 @@ def parse_arguments() -> argparse.Namespace:
     )
     parser.set_defaults(plan=FULL, only=WORKLOADS, output=tools.TARGET / time.strftime("bench/%Y%m%d-%H%M%S.json"))
     args = parser.parse_args()
-    overrides = {name: vars(args)[name] for name in ("rounds", "seconds", "latency_seconds") if vars(args)[name] is not None}
+    durations = ("rounds", "seconds", "latency_rounds", "latency_seconds")
+    overrides = {name: vars(args)[name] for name in durations if vars(args)[name] is not None}
     if not all(value > 0 for value in overrides.values()):
         parser.error("rounds and seconds must be positive")
     args.plan = replace(args.plan, **overrides)
@@ -66,15 +69,16 @@ def interrupt(*_: object) -> None:
     raise KeyboardInterrupt
 
 
-def install(builds: list[Path], stages: set[Stage]) -> str:
+def install(builds: list[Path], workloads: list[Workload]) -> str:
     """Installs all programs before the first measurement, and returns the servers' versions."""
     versions = [tools.output(binary, "--version") for binary in builds]
     tools.go_program("load")
-    if Stage.CLUSTER in stages:
+    stages = {workload.stage for workload in workloads}
+    if any(workload.bookies > 1 for workload in workloads):
         tools.etcd()
     if Stage.TIERED in stages:
         tools.install_s3_server()
-    if len(builds) == 1 and stages & {Stage.STANDALONE, Stage.CLUSTER}:
+    if len(builds) == 1 and stages.intersection(AGAINST_PULSAR):
         tools.pulsar_jars()
         java = tools.output(tools.java(), "--version").split()[1]
         versions.append(f"Apache Pulsar {tools.PULSAR_VERSION} on Java {java}")
@@ -85,7 +89,7 @@ def measure(args: argparse.Namespace) -> Results:
     disk = Path(tempfile.gettempdir())
     machine.require_space(disk, args.plan.disk_gb)
     builds = [binary.resolve() for binary in (args.binary or tools.dist_binary(), args.baseline) if binary]
-    versions = install(builds, {workload.stage for workload in args.only})
+    versions = install(builds, args.only)
     results = Results(args.plan, machine.describe(disk), versions, "Baseline" if args.baseline else "Pulsar")
     results.save(args.output)
     print(f"Results: {args.output}; server logs: {args.output.with_suffix('.logs')}", file=sys.stderr)

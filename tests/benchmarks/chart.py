@@ -5,10 +5,11 @@ from statistics import median
 
 from .catalog import Stage
 from .figures import Figure, number
+from .interval import median_interval
 
 WIDTH, LEFT, PLOT_WIDTH, TOP, ROW = 900, 440, 340, 62, 26
 BLUE, ORANGE, GREY, BLACK = "#6ba3d6", "#f0a24f", "#888", "#222"
-LEGEND = "Bars are medians, lines span the rounds, and triangles mark the targets."
+LEGEND = "Bars are medians, lines their intervals, and triangles mark the targets."
 
 
 def text(x: float, y: float, content: str, anchor: str = "start", weight: str = "normal") -> str:
@@ -18,7 +19,7 @@ def text(x: float, y: float, content: str, anchor: str = "start", weight: str = 
 def bar(figure: Figure, y: int, scale: float) -> list[str]:
     label = f"{figure.title}: {figure.metric.label.removesuffix(', ms')}"
     ratio = median(figure.ratios)
-    low, high = (LEFT + scale * end(figure.ratios) for end in (min, max))
+    low, high = (LEFT + scale * end for end in median_interval(figure.ratios))
     shapes = [
         text(LEFT - 10, y + 4, label + (" (3 bookies)" if figure.stage is Stage.CLUSTER else ""), "end"),
         f'<rect x="{LEFT}" y="{y - 7}" width="{scale * ratio:.1f}" height="14" fill="{ORANGE if figure.missed else BLUE}"/>',
@@ -31,7 +32,7 @@ def bar(figure: Figure, y: int, scale: float) -> list[str]:
 
 
 def draw(title: str, figures: list[Figure]) -> str:
-    scale = PLOT_WIDTH / max(max(1, figure.target or 0, *figure.ratios) for figure in figures)
+    scale = PLOT_WIDTH / max(max(1, figure.target or 0, *median_interval(figure.ratios)) for figure in figures)
     bottom = TOP + ROW * len(figures)
     shapes = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{bottom + 30}" viewBox="0 0 {WIDTH} {bottom + 30}"',

@@ -233,7 +233,7 @@ class Benchmark:
             first_client.run(topics)
             # The second broker starts late, so that the first still has all topics when it is killed.
             self.start_broker(nodes, "broker-1")
-            time.sleep(3)
+            time.sleep(min(3, self.args.warm_up))
             affected, _ = scrape(nodes, "broker-0")
             with self.client(nodes.service_url("broker-1"), concurrency=self.args.failover_concurrency) as client:
                 log("kill: broker-0")

@@ -1,10 +1,11 @@
-"""Reduces samples to medians and paired ratios, and compares them with the targets."""
+"""Reduces samples to medians and paired ratios, and compares them and their intervals with the targets."""
 
 import math
 from dataclasses import asdict, dataclass
 from statistics import median
 
-from .catalog import WORKLOADS, Metric, Stage
+from .catalog import CASES, WORKLOADS, Metric, Stage
+from .interval import median_interval
 from .results import Outcome, Results
 
 
@@ -28,7 +29,11 @@ class Figure:
 
     @property
     def reference_values(self) -> list[float]:
-        return [sample[self.metric.key] for sample in self.outcome.reference]
+        return [sample[self.metric.key] for sample in self.outcome.reference if self.metric.key in sample]
+
+    @property
+    def floor_values(self) -> list[float]:
+        return [sample[self.metric.key] for sample in self.outcome.floor if self.metric.key in sample]
 
     @property
     def ratios(self) -> list[float]:
@@ -36,11 +41,22 @@ class Figure:
         return [value / reference if reference > 0 else math.inf for value, reference in pairs]
 
     @property
+    def judged(self) -> list[float]:
+        """The figure of each round that the target applies to."""
+        return self.values if self.metric.absolute_target else self.ratios
+
+    def misses(self, value: float) -> bool:
+        return self.target is not None and (value < self.target if self.metric.higher_is_better else value > self.target)
+
+    @property
     def missed(self) -> bool:
-        if self.target is None:
-            return False
-        reached = median(self.values if self.metric.absolute_target else self.ratios)
-        return reached < self.target if self.metric.higher_is_better else reached > self.target
+        return self.target is not None and self.misses(median(self.judged))
+
+    @property
+    def uncertain(self) -> bool:
+        """Whether one end of the median's interval meets the target and the other misses it."""
+        low, high = median_interval(self.judged)
+        return self.misses(low) != self.misses(high)
 
 
 def summarize(results: Results) -> list[Figure]:
@@ -51,6 +67,6 @@ def summarize(results: Results) -> list[Figure]:
         if outcome is None or outcome.error:
             continue
         for metric, target in workload.targets.items():
-            applies = results.reference == "Pulsar" or metric.absolute_target or workload.stage is Stage.SCALING
+            applies = results.reference == "Pulsar" or metric.absolute_target or workload.stage in CASES
             figures.append(Figure(workload.stage, workload.title.format(**sizes), metric, target if applies else None, outcome))
     return figures

@@ -1,15 +1,15 @@
 """Starts and stops Geminga."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 from harness import tools
 from harness.cluster import Cluster
 from harness.ports import free_port
-from harness.server import Server
+from harness.server import TLS_PORTS, Server
 
-from .service import Service
+from .service import Login, Service
 
 
 @contextmanager
@@ -26,11 +26,24 @@ def standalone(binary: Path, directory: Path, config: Path | None = None, protoc
 
 
 @contextmanager
-def cluster(binary: Path, directory: Path, bookies: int) -> Iterator[Service]:
-    nodes = Cluster(str(binary), str(directory), tools.etcd(), bookies)
+def secure_standalone(binary: Path, directory: Path) -> Iterator[Service]:
+    """A server with TLS and tokens."""
+    files = directory / "data/security"
+    with Server(binary, directory / "data", flags=["--secure"], ports=TLS_PORTS) as server:
+        yield Service(server.url, server.http, [server.process.pid], login=Login(files / "ca.crt", files / "admin.token"))
+
+
+@contextmanager
+def cluster(binary: Path, directory: Path, bookies: int, settings: dict[str, str] | None = None) -> Iterator[Service]:
+    nodes = Cluster(str(binary), str(directory), tools.etcd(), bookies, settings)
     try:
         nodes.up()
-        names = ["etcd", "broker", *(f"bookie-{number}" for number in range(bookies))]
-        yield Service(nodes.url, nodes.http, [nodes.pid(name) for name in names], bookies)
+        bookie_pids = [nodes.pid(f"bookie-{number}") for number in range(bookies)]
+        pids = [nodes.pid("etcd"), nodes.pid("broker"), *bookie_pids]
+        yield Service(nodes.url, nodes.http, pids, bookies, bookie_pids=bookie_pids)
     finally:
         nodes.down()
+
+
+def with_bookies(binary: Path, directory: Path, bookies: int) -> AbstractContextManager[Service]:
+    return standalone(binary, directory) if bookies == 1 else cluster(binary, directory, bookies)

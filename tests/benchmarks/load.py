@@ -17,7 +17,11 @@ TIMEOUT_SECONDS = 300
 @contextmanager
 def prepared(service: Service, plan: Plan, **flags: str | float) -> Iterator[Callable[[], Sample]]:
     """Creates the producers and consumers, and yields the function that runs the measured phase."""
-    flags |= {"url": service.url, "pids": ",".join(map(str, service.pids)), "heap-mb": plan.client_heap_mb}
+    flags |= {"url": service.url, "heap-mb": plan.client_heap_mb}
+    if service.pids:
+        flags["pids"] = ",".join(map(str, service.pids))
+    if service.login:
+        flags |= {"ca-file": str(service.login.ca_file), "token-file": str(service.login.token_file)}
     command = [str(tools.go_program("load")), "-wait", *(f"-{name}={value}" for name, value in flags.items())]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, bufsize=0) as process:
 

@@ -5,8 +5,9 @@ from pathlib import Path
 from statistics import median
 
 from . import chart
-from .catalog import BANDWIDTH, P50, P99, P999, PER_CPU, RATE, WORKLOADS, Stage
+from .catalog import AGAINST_PULSAR, BANDWIDTH, CASES, P50, P99, P999, PER_CPU, RATE, WORKLOADS
 from .figures import Figure, number, summarize
+from .interval import confidence, median_interval
 from .plan import SHORT
 from .results import Results, Sample
 
@@ -17,8 +18,11 @@ CHARTS = {
 }
 
 
-def with_range(values: list[float], unit: str = "") -> str:
-    spread = f" ({number(min(values))} to {number(max(values))})" if len(values) > 1 else ""
+def with_interval(values: list[float], unit: str = "") -> str:
+    if not values:
+        return ""
+    low, high = median_interval(values)
+    spread = f" ({number(low)} to {number(high)})" if len(values) > 1 else ""
     return f"{number(median(values))}{unit}{spread}"
 
 
@@ -26,7 +30,13 @@ def verdict(figure: Figure) -> str:
     if figure.target is None:
         return ""
     bound = f"{'≥' if figure.metric.higher_is_better else '≤'} {figure.target:g}{'' if figure.metric.absolute_target else '×'}"
-    return f"{bound}: {'**missed**' if figure.missed else 'met'}"
+    return f"{bound}: {'**missed**' if figure.missed else 'met'}{', uncertain' if figure.uncertain else ''}"
+
+
+def worst_round(figure: Figure) -> str:
+    """Shows stalls that are too rare to move the median, for each side and the floor."""
+    sides = (figure.values, figure.reference_values, figure.floor_values)
+    return " / ".join(number(max(side)) for side in sides if side) if figure.metric == P99 else ""
 
 
 def client_share(figure: Figure) -> str:
@@ -48,11 +58,13 @@ def table(figures: list[Figure], subject: str, reference: str) -> str:
         {
             "Workload": figure.title,
             "Figure": figure.metric.label,
-            subject: number(median(figure.values)) if figure.ratios else with_range(figure.values),
+            subject: number(median(figure.values)) if figure.ratios else with_interval(figure.values),
             reference: number(median(figure.reference_values)) if figure.ratios else "",
-            "Ratio (range)": with_range(figure.ratios, "×") if figure.ratios else "",
+            "Ratio (interval)": with_interval(figure.ratios, "×"),
             "Target": verdict(figure),
             "Client": client_share(figure),
+            "Floor (interval)": with_interval(figure.floor_values),
+            "Worst round": worst_round(figure),
         }
         for figure in figures
     ]
@@ -66,12 +78,15 @@ def method(results: Results) -> str:
     lines = [
         f"Measured with the {plan.form} form on {results.hardware}.",
         f"Versions: {results.versions}.",
-        f"Rounds: {plan.rounds}, of {plan.latency_seconds:g} s at a fixed rate and up to {plan.seconds:g} s at full speed.",
+        f"Rounds: {plan.latency_rounds} of {plan.latency_seconds:g} s for latency, "
+        f"and otherwise {plan.rounds} of up to {plan.seconds:g} s at full speed.",
+        f"An interval holds the true median with a confidence of {100 * confidence(plan.latency_rounds):.0f} % for latency, "
+        f"and otherwise {100 * confidence(plan.rounds):.0f} %.",
     ]
-    if results.reference == "Pulsar":
+    if results.reference == "Pulsar" and any(figure.stage in AGAINST_PULSAR for figure in summarize(results)):
         lines.append(f"Pulsar was warmed up for {plan.pulsar_warm_up_seconds:g} s.")
     samples = [sample for outcome in results.outcomes.values() for sample in outcome.subject + outcome.reference]
-    if busy := sum(not sample["disk_settled"] for sample in samples):
+    if busy := sum(not sample.get("disk_settled", True) for sample in samples):
         lines.append(f"The disk was still busy before {busy} of {len(samples)} runs.")
     return "\n".join(lines)
 
@@ -79,14 +94,14 @@ def method(results: Results) -> str:
 def tables(results: Results) -> str:
     parts = []
     for stage, figures in itertools.groupby(summarize(results), lambda figure: figure.stage):
-        sides = ("Ten times the size", "This size") if stage is Stage.SCALING else ("Geminga", results.reference)
+        sides = CASES.get(stage, ("Geminga", results.reference))
         parts += [f"### {stage.value}", table(list(figures), *sides)]
     return "\n\n".join(parts + [f"FAILED {name}: {error}" for name, error in results.failures().items()])
 
 
 def is_publishable(results: Results) -> bool:
     complete = all(workload.name in results.outcomes for workload in WORKLOADS) and not results.failures()
-    durations = ("rounds", "seconds", "latency_seconds")
+    durations = ("rounds", "seconds", "latency_rounds", "latency_seconds")
     is_long_enough = all(getattr(results.plan, name) >= getattr(SHORT, name) for name in durations)
     return complete and results.reference == "Pulsar" and is_long_enough
 
@@ -99,7 +114,7 @@ def publish(results: Results, docs: Path) -> None:
         raise RuntimeError(f"{page} lacks the lines {BEGIN} and {END}")
     images = []
     for name, (title, metrics) in CHARTS.items():
-        figures = [figure for figure in summarize(results) if figure.metric in metrics and figure.ratios]
+        figures = [figure for figure in summarize(results) if figure.metric in metrics and figure.stage in AGAINST_PULSAR]
         (docs / name).write_text(chart.draw(title, figures))
         images.append(f"![{title}]({name})")
     page.write_text(before + "\n\n".join([BEGIN, method(results), *images, tables(results), END]) + after)

@@ -11,10 +11,11 @@ Sample = dict[str, float]
 
 @dataclass
 class Outcome:
-    """One sample per round and side. The reference is Pulsar, the baseline build, a smaller case, or empty."""
+    """One sample per round and side. The reference is Pulsar, the baseline build, another case of the same build, or empty."""
 
     subject: list[Sample] = field(default_factory=list)
     reference: list[Sample] = field(default_factory=list)
+    floor: list[Sample] = field(default_factory=list)  # Of bare synced writes, in latency workloads.
     error: str = ""
 
 

@@ -1,11 +1,12 @@
 """A running server, as the workloads see it."""
 
 import json
+import ssl
 import subprocess
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -29,12 +30,20 @@ def await_log_line(process: subprocess.Popen[bytes], log: Path, text: str) -> No
 
 
 @dataclass(frozen=True)
+class Login:
+    ca_file: Path
+    token_file: Path
+
+
+@dataclass(frozen=True)
 class Service:
     url: str
     http: str
     pids: list[int]
     bookies: int = 1
     is_pulsar: bool = False
+    bookie_pids: list[int] = field(default_factory=list)  # Only of bookies that are separate processes.
+    login: Login | None = None
 
     @property
     def address(self) -> str:
@@ -43,8 +52,12 @@ class Service:
     def request(self, method: str, path: str, body: object = None) -> str:
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(self.http + path, data, {"Content-Type": "application/json"}, method=method)
+        context = None
+        if self.login:
+            request.add_header("Authorization", f"Bearer {self.login.token_file.read_text().strip()}")
+            context = ssl.create_default_context(cafile=self.login.ca_file)
         try:
-            with urllib.request.urlopen(request, timeout=60) as response:
+            with urllib.request.urlopen(request, timeout=60, context=context) as response:
                 return str(response.read(), "utf-8")
         except urllib.error.HTTPError as error:
             raise OSError(f"{method} {path} returned {error.code}: {error.read(300)!r}") from error

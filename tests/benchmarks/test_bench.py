@@ -4,7 +4,9 @@ import re
 import shutil
 import subprocess
 import unittest
+from dataclasses import replace
 from pathlib import Path
+from unittest import mock
 from xml.etree import ElementTree
 
 import pytest
@@ -13,7 +15,7 @@ from harness.processes import capture, run
 from harness.tools import REPOSITORY
 
 from . import geminga, load, report
-from .catalog import WORKLOADS
+from .catalog import WORKLOADS, Stage
 from .plan import SHORT, SMOKE
 from .results import Outcome, Results, Sample
 from .runner import Runner
@@ -28,7 +30,12 @@ def example_results() -> Results:
         fixed = {"seconds": 2.0, "client_cpu_seconds": 1.0, "lateness_p99_ms": 0.1, "disk_settled": True}
         return [fixed | {metric.key: value for workload in WORKLOADS for metric in workload.targets} for value in values]
 
-    outcomes = {workload.name: Outcome(samples(100.0, 300.0, 250.0), samples(50.0, 100.0, 25.0)) for workload in WORKLOADS}
+    outcomes = {
+        workload.name: Outcome(
+            samples(100.0, 300.0, 250.0), samples(50.0, 100.0, 25.0), samples(1.0, 2.0, 4.0) * workload.is_latency
+        )
+        for workload in WORKLOADS
+    }
     return Results(SHORT, "an example machine", "examples", "Pulsar", outcomes)
 
 
@@ -54,7 +61,10 @@ class BenchTest(unittest.TestCase):
         self.bench("--smoke", "--binary", self.binary, "--baseline", self.binary, "--output", self.saved)
         outcomes = Results.read(self.saved).outcomes
         for workload in WORKLOADS:
-            self.assertEqual((len(outcomes[workload.name].subject), len(outcomes[workload.name].reference)), (1, 1))
+            outcome = outcomes[workload.name]
+            counts = (len(outcome.subject), len(outcome.reference), len(outcome.floor))
+            self.assertEqual(counts, (1, int(workload.stage is not Stage.DISK), int(workload.is_latency)), workload.name)
+        self.assertEqual(outcomes["latency"].floor[0]["published"], outcomes["latency"].subject[0]["published"])
         self.assertEqual(outcomes["fan-out"].subject[0]["delivered"], SMOKE.subscriptions * SMOKE.fan_out_messages)
         for name, count in (("scale-topics", "published"), ("scale-subscriptions", "delivered"), ("scale-backlog", "delivered")):
             self.assertEqual(outcomes[name].subject[0][count], 10 * outcomes[name].reference[0][count])
@@ -72,12 +82,14 @@ class BenchTest(unittest.TestCase):
                 load.run(service, SMOKE, mode="drain", topic="repeated", size=100, messages=10)
 
     def test_sides_alternate_and_a_failure_keeps_other_results(self) -> None:
-        runner = Runner([self.binary], self.directory, Results(SHORT, "", "", "Pulsar"), self.saved)
-        samples = ({metric.key: float(turn) for metric in WORKLOADS[1].targets} for turn in range(6))
-        for workload in WORKLOADS[1:3]:  # The second one fails, because no samples remain.
-            runner.alternate(workload, [samples.__next__] * 2)
+        runner = Runner([self.binary], self.directory, Results(replace(SMOKE, latency_rounds=3), "", "", "Pulsar"), self.saved)
+        samples = ({"p99_ms": float(turn)} for turn in range(9))
+        with mock.patch.object(runner, "floor", samples.__next__):
+            for workload in WORKLOADS[1:3]:  # The second one fails, because no samples remain.
+                runner.alternate(workload, [samples.__next__] * 2)
         good, failed = Results.read(self.saved).outcomes.values()
-        self.assertEqual([sample["p99_ms"] for sample in good.subject], [0, 3, 4])
+        turns = [[sample["p99_ms"] for sample in side] for side in (good.subject, good.reference, good.floor)]
+        self.assertEqual(turns, [[0, 4, 6], [1, 3, 7], [2, 5, 8]])
         self.assertTrue(failed.error)
 
     def test_report_replaces_only_the_marked_text(self) -> None:
@@ -90,9 +102,14 @@ class BenchTest(unittest.TestCase):
         page = self.render(example_results())
         for label, verdict in [
             ("Publish 1 KiB, batched | msg/s", "≥ 2×: met | 0.50 / 0.50 cores"),
-            ("Publish 1 KiB, batched | msg per CPU-second", "≥ 5×: **missed**"),
-            ("1 000 msg/s over 1 000 topics | p99, ms", "≤ 0.5×: **missed** | 0.10 / 0.10 ms late"),
-            ("10 000 idle connections | memory, MB", "≤ 200: **missed**"),
+            ("Publish 1 KiB, batched | msg per CPU-second", "≥ 6×: **missed**, uncertain"),
+            (
+                "1 000 msg/s over 1 000 topics | p99, ms",
+                "≤ 0.5×: **missed** | 0.10 / 0.10 ms late | 2.00 (1.00 to 4.00) | 300 / 100 / 4.00",
+            ),
+            ("Three bookies | p99, ms", "≤ 2×: **missed**, uncertain"),
+            ("Publish 1 KiB, batched | msg per CPU-second", "≥ 0.8×: met"),
+            ("10 000 idle connections | memory, MB", "≤ 200: **missed**, uncertain"),
             ("After the workloads above | memory, MB", "≤ 300: met"),
             ("topics | time, s", "≤ 10×: met"),
         ]:
@@ -113,7 +130,8 @@ class BenchTest(unittest.TestCase):
 
 @pytest.mark.usefixtures("etcd")
 def test_failover_benchmark(binary: str) -> None:
-    status, output = capture(REPOSITORY / "tests/bench", "elastic", binary, "--parts", "failover", "--failover-topics", 20)
+    flags = ("--parts=failover", "--failover-topics=20", "--warm-up=1")
+    status, output = capture(REPOSITORY / "tests/bench", "elastic", binary, *flags)
     assert status == 0, output
     assert re.search(r"all of 20 topics serve again \|.*server CPU: broker-1 .* bookie-2 .* etcd-0 .*client CPU", output), output
 

@@ -2,6 +2,7 @@
 
 import time
 from contextlib import ExitStack
+from pathlib import Path
 from urllib.parse import urlsplit
 
 from clients import wire
@@ -23,7 +24,20 @@ def unbatched(service: Service, plan: Plan) -> Sample:
     return load.run(service, plan, size=100, seconds=plan.seconds)
 
 
+def unbatched_kib(service: Service, plan: Plan) -> Sample:
+    return load.run(service, plan, seconds=plan.seconds)
+
+
 def latency(service: Service, plan: Plan) -> Sample:
+    return load.run(service, plan, rate=FIXED_RATE, seconds=plan.latency_seconds, topic=f"{TOPIC_PREFIX}latency")
+
+
+def latency_floor(directory: Path, plan: Plan) -> Sample:
+    """The messages of `latency`, as synced writes to a file in `directory`."""
+    return load.run(Service(f"file://{directory}", "", []), plan, rate=FIXED_RATE, seconds=plan.latency_seconds)
+
+
+def latency_on_new_topic(service: Service, plan: Plan) -> Sample:
     return load.run(service, plan, rate=FIXED_RATE, seconds=plan.latency_seconds)
 
 
@@ -34,7 +48,7 @@ def latency_after_heavy_run(service: Service, plan: Plan) -> Sample:
 
 
 def latency_over_many_topics(service: Service, plan: Plan) -> Sample:
-    return load.run(service, plan, rate=FIXED_RATE, seconds=plan.latency_seconds, topics=plan.topics)
+    return load.run(service, plan, rate=FIXED_RATE, seconds=plan.latency_seconds, topic=f"{TOPIC_PREFIX}many", topics=plan.topics)
 
 
 def drain(service: Service, plan: Plan) -> Sample:

@@ -37,17 +37,21 @@ func check(err error, action string) {
 	}
 }
 
-func connect(url string) pulsar.Client {
+func connect(o *options) pulsar.Client {
 	logger := logrus.New()
 	logger.SetLevel(logrus.ErrorLevel)
-	client, err := pulsar.NewClient(pulsar.ClientOptions{URL: url, Logger: log.NewLoggerWithLogrus(logger)})
+	settings := pulsar.ClientOptions{URL: o.url, TLSTrustCertsFilePath: o.caFile, Logger: log.NewLoggerWithLogrus(logger)}
+	if o.tokenFile != "" {
+		settings.Authentication = pulsar.NewAuthenticationTokenFromFile(o.tokenFile)
+	}
+	client, err := pulsar.NewClient(settings)
 	check(err, "create the client")
 	return client
 }
 
 func runPulsar(o *options) result {
 	began := time.Now()
-	client := connect(o.url)
+	client := connect(o)
 	var sender *publisher
 	if o.mode != "drain" {
 		sender = newPublisher(client, o)
@@ -122,6 +126,8 @@ func main() {
 		run = runAMQP
 	} else if o.isNSQ() {
 		run = runNSQ
+	} else if o.isFile() {
+		run = runFloor
 	}
 	check(json.NewEncoder(os.Stdout).Encode(run(o)), "print the result")
 }

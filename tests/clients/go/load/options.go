@@ -21,6 +21,7 @@ const help = `Runs one workload through Pulsar's Go client, franz-go, amqp091-go
   load -url kafka://127.0.0.1:9092 -topics 100    Kafka protocol: one topic with 100 partitions
   load -url amqp://127.0.0.1:5672                 AMQP: a quorum queue, deleted at the end unless -mode is fill
   load -url nsq://127.0.0.1:4150 -batch           NSQ: MPUB commands of 100 messages
+  load -url file:///var/tmp -rate 1000            no server: synced writes to a file in this directory
 
 Rates count deliveries, or receipts if there are no consumers. Rates and CPU times exclude the
 creation of producers and consumers. Latency is counted from the intended send time.
@@ -28,7 +29,7 @@ creation of producers and consumers. Latency is counted from the intended send t
 `
 
 type options struct {
-	url, mode, topic                                                        string
+	url, mode, topic, caFile, tokenFile                                     string
 	size, messages, topics, subscriptions, consumers, keys, slowest, heapMB int
 	seconds, rate                                                           float64
 	batch, wait                                                             bool
@@ -38,6 +39,8 @@ type options struct {
 func parseOptions() *options {
 	o := &options{}
 	flag.StringVar(&o.url, "url", "pulsar://127.0.0.1:6650", "service URL")
+	flag.StringVar(&o.caFile, "ca-file", "", "CA certificates for a pulsar+ssl URL")
+	flag.StringVar(&o.tokenFile, "token-file", "", "file with the token for a Pulsar URL")
 	flag.StringVar(&o.mode, "mode", "publish", "publish, fill (publish to subscriptions without consumers) or drain (only consume)")
 	flag.StringVar(&o.topic, "topic", "", "topic name, or the prefix of several (default: a new name)")
 	flag.IntVar(&o.size, "size", 1024, "payload size in bytes, at least 8")
@@ -100,7 +103,13 @@ func (o *options) validate() {
 		fail("an AMQP URL takes no -mode drain, -batch, -topics, -consumers or -keys, and at most one subscription")
 	case o.isNSQ() && (o.mode != "publish" || o.batch && o.rate > 0 || o.topics > 1 || o.subscriptions > 1 || o.consumers > 1 || o.keys > 0):
 		fail("an NSQ URL takes no -mode, -batch with -rate, -topics, -consumers or -keys, and at most one subscription")
+	case o.isFile() && (o.rate <= 0 || o.size > blockSize || o.batch || o.topics > 1 || o.subscriptions > 0):
+		fail("a file URL needs -rate and a -size of at most %d, and takes no -mode, -batch, -topics or -subscriptions", blockSize)
 	}
+}
+
+func (o *options) isFile() bool {
+	return strings.HasPrefix(o.url, fileScheme)
 }
 
 func (o *options) isKafka() bool {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -19,7 +20,7 @@ type sendCallback = func(pulsar.MessageID, *pulsar.ProducerMessage, error)
 type publisher struct {
 	options   *options
 	producers []pulsar.Producer
-	// A ring of payloads. If they are numbered, it is longer than the window, so none changes while it is pending.
+	// A ring of payloads. If they are numbered, it is longer than the window or holds all messages, so none changes while it is pending.
 	payloads [][]byte
 	keys     []string
 	callback sendCallback // onReceipt, bound once so that a send does not allocate it.
@@ -30,7 +31,7 @@ func newPublisher(client pulsar.Client, o *options) *publisher {
 	window := o.window()
 	p := &publisher{options: o, producers: createProducers(client, o, window), payloads: make([][]byte, 1)}
 	if o.subscriptions > 0 {
-		p.payloads = make([][]byte, 2*window)
+		p.payloads = make([][]byte, min(2*window, cmp.Or(o.messages, 2*window)))
 	}
 	for i := range p.payloads {
 		p.payloads[i] = make([]byte, o.size)
