@@ -13,6 +13,7 @@
 //! | [`tasks`] | named tasks and threads, phased shutdown |
 //! | [`low_priority`] | a low-priority thread pool for work that no acknowledgement waits for |
 //! | [`watermark`], [`budget`], [`retry`] | monotonic progress markers, byte budgets, backoff |
+//! | [`batching`] | combining concurrent calls to a server into one request |
 //! | [`checksum`] | CRC32C over several slices |
 //! | [`listener`], [`connections`] | listening ports with optional TLS; their connection limits |
 //! | [`http`] | an HTTP server with a connection limit and a header read timeout |
@@ -24,6 +25,7 @@
 //! | [`ports`] | free ports for processes that must restart on the same port |
 //! | [`copies`] | a counter of copied payload bytes, for tests |
 
+pub mod batching;
 pub mod budget;
 pub mod checksum;
 pub mod clock;

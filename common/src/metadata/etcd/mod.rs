@@ -11,7 +11,7 @@
 //! | `compaction` | compacting history by age and size |
 //! | `pacing` | etcd's size, and the rate of background writes |
 //! | `txn` | translation of transactions |
-//! | `batching`, `read_batch`, `txn_batch` | combining concurrent calls into one request |
+//! | `read_batch`, `txn_batch` | combining concurrent calls into one request |
 //! | `watch` | watches that survive reconnects and compactions |
 //! | `local` | a real etcd for tests |
 //! | `differential` | tests that compare the in-memory store with etcd |
@@ -28,7 +28,6 @@
 //! - A watch starts at the revision of a linearizable read, and sends [`super::WatchEvent::Resync`] after a
 //!   gap.
 
-mod batching;
 mod call;
 pub mod compaction;
 mod config;
@@ -54,8 +53,8 @@ use super::{
     LeaseId, ListedKey, MetaError, MetaFuture, MetadataStore, Record, Revision, StoreSize, Txn, TxnOutcome,
     WatchStream, without_values,
 };
+use crate::batching::Batcher;
 use crate::tasks::{OnFailure, TaskGroup};
-use batching::Batcher;
 use call::Calls;
 use etcd_client::{Client, GetOptions, KeyValue};
 use failover::Members;

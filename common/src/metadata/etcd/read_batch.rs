@@ -1,9 +1,10 @@
 //! Reads several keys in one linearizable request.
 
-use super::batching::{Answer, Batch};
 use super::call::Calls;
 use super::failure::Failure;
-use crate::metadata::Record;
+use super::txn_batch::{BATCH_MAX, TxnBatch};
+use crate::batching::{Answer, Batch};
+use crate::metadata::{MetaError, Record};
 use etcd_client::{Client, Txn, TxnOp, TxnOpResponse};
 
 pub(super) struct ReadBatch(pub(super) Calls);
@@ -11,12 +12,23 @@ pub(super) struct ReadBatch(pub(super) Calls);
 impl Batch for ReadBatch {
     type Call = String;
     type Output = Option<Record>;
+    type Error = MetaError;
+    const NAME: &'static str = "etcd batch";
+    const CALLS_MAX: usize = BATCH_MAX;
+
+    fn overloaded() -> MetaError {
+        TxnBatch::overloaded()
+    }
+
+    fn stopped() -> MetaError {
+        TxnBatch::stopped()
+    }
 
     fn selector() -> impl FnMut(&String) -> bool {
         |_| true
     }
 
-    async fn send(&self, keys: &[String]) -> Vec<Answer<Option<Record>>> {
+    async fn send(&self, keys: &[String]) -> Vec<Answer<Self>> {
         let call = |client: &Client| {
             let reads: Vec<TxnOp> = keys.iter().map(|key| TxnOp::get(key.as_str(), None)).collect();
             let mut kv = client.kv_client();

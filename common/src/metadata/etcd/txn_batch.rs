@@ -3,15 +3,19 @@
 //! Each keeps its own conditions and outcome, and those that commit share a revision. etcd evaluates all
 //! conditions before it applies any write, so no transaction of a batch may write a key that another one uses.
 
-use super::batching::{Answer, BATCH_MAX, Batch};
 use super::call::Calls;
 use super::failure::Failure;
 use super::quota::Quota;
 use super::txn::{Guesses, request};
+use crate::batching::{Answer, Batch};
 use crate::metadata::{Compare, MetaError, Op, Revision, TXN_BYTES_MAX, TXN_OPS_MAX, Txn, TxnOutcome};
 use etcd_client::{self as etcd, TxnOp, TxnOpResponse};
 use std::collections::HashSet;
 use std::sync::Arc;
+
+/// The most calls in a batch. etcd allows 128 operations per request, and counts the calls plus the operations
+/// of the largest one.
+pub(super) const BATCH_MAX: usize = 64;
 
 pub(super) struct TxnBatch {
     pub(super) calls: Calls,
@@ -28,6 +32,17 @@ pub(super) fn is_batchable(txn: &Txn) -> bool {
 impl Batch for TxnBatch {
     type Call = (Txn, Guesses);
     type Output = TxnOutcome;
+    type Error = MetaError;
+    const NAME: &'static str = "etcd batch";
+    const CALLS_MAX: usize = BATCH_MAX;
+
+    fn overloaded() -> MetaError {
+        MetaError::Unavailable("etcd does not keep up with the calls of this process".to_owned())
+    }
+
+    fn stopped() -> MetaError {
+        MetaError::Unknown("shutting down".to_owned())
+    }
 
     fn selector() -> impl FnMut(&Self::Call) -> bool {
         let (mut compared, mut written) = (HashSet::<String>::new(), HashSet::<String>::new());
@@ -43,7 +58,7 @@ impl Batch for TxnBatch {
         }
     }
 
-    async fn send(&self, txns: &[Self::Call]) -> Vec<Answer<TxnOutcome>> {
+    async fn send(&self, txns: &[Self::Call]) -> Vec<Answer<Self>> {
         let call = |client: &etcd::Client| {
             let nested = txns
                 .iter()

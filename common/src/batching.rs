@@ -1,10 +1,9 @@
-//! Combines concurrent reads, and concurrent transactions, into single etcd requests.
+//! Combines concurrent calls to one server into single requests.
 //!
-//! A request costs etcd and this process far more than one more key in it. A few calls are sent directly, so
-//! that a quiet process pays nothing. The others queue, and workers send whatever has queued as one request.
-//! That also bounds the requests in flight, which keeps a burst from delaying the renewal of the lease.
+//! A request costs both sides far more than one more call in it. A few calls are sent directly, so that a quiet
+//! process pays nothing. The others queue, and workers send whatever has queued as one request. That also bounds
+//! the requests in flight, which keeps a burst from delaying other work, such as the renewal of a lease.
 
-use crate::metadata::MetaError;
 use crate::tasks::{OnFailure, TaskGroup};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -16,37 +15,48 @@ use tokio::time::Instant;
 /// The most calls that are in flight alone, and the most batches in flight.
 const DIRECT_MAX: usize = 2;
 const WORKERS_MAX: usize = 2;
-/// The most calls in a batch. etcd allows 128 operations per request, and counts the calls plus the operations
-/// of the largest one.
-pub(super) const BATCH_MAX: usize = 64;
 
 /// A call's result; `None` if the batch did not apply it and it must be sent alone.
-pub(super) type Answer<T> = Option<Result<T, MetaError>>;
+pub type Answer<B> = Option<Result<<B as Batch>::Output, <B as Batch>::Error>>;
 
 /// A kind of call that can be batched.
-pub(super) trait Batch: Send + Sync + 'static {
+pub trait Batch: Send + Sync + Sized + 'static {
+    /// The arguments of a call.
     type Call: Send + Sync;
+    /// The result of a call that succeeds.
     type Output: Send;
+    /// The result of a call that fails.
+    type Error: Send;
+    /// The name of the workers' tasks.
+    const NAME: &'static str;
+    /// The most calls in a batch.
+    const CALLS_MAX: usize;
+
+    /// The error of a call that queued for too long, and was not sent.
+    fn overloaded() -> Self::Error;
+
+    /// The error of a call that the shutdown interrupted. It may have taken effect.
+    fn stopped() -> Self::Error;
 
     /// Returns a filter that is given queued calls in order, and accepts those that may share a request.
     fn selector() -> impl FnMut(&Self::Call) -> bool;
 
     /// Sends the calls as one request, and returns an answer for each.
-    fn send(&self, calls: &[Self::Call]) -> impl Future<Output = Vec<Answer<Self::Output>>> + Send;
+    fn send(&self, calls: &[Self::Call]) -> impl Future<Output = Vec<Answer<Self>>> + Send;
 }
 
 struct Queued<B: Batch> {
     call: B::Call,
     since: Instant,
-    reply: oneshot::Sender<(Answer<B::Output>, B::Call)>,
+    reply: oneshot::Sender<(Answer<B>, B::Call)>,
 }
 
-pub(super) struct Batcher<B: Batch> {
+/// The queue of calls of one kind to one server.
+pub struct Batcher<B: Batch> {
     batch: B,
     tasks: TaskGroup,
-    /// The etcd client's runtime, on which the workers run.
+    /// The runtime on which the workers run.
     runtime: tokio::runtime::Handle,
-    /// A call that has queued for longer fails without being sent.
     queue_timeout: Duration,
     direct: Semaphore,
     /// The queue, and the number of workers.
@@ -54,7 +64,8 @@ pub(super) struct Batcher<B: Batch> {
 }
 
 impl<B: Batch> Batcher<B> {
-    pub(super) fn new(
+    /// A call that has queued for `queue_timeout` fails without being sent.
+    pub fn new(
         batch: B,
         tasks: TaskGroup,
         runtime: tokio::runtime::Handle,
@@ -71,21 +82,21 @@ impl<B: Batch> Batcher<B> {
     }
 
     /// Makes a call in a batch, or with `alone`.
-    pub(super) async fn call<F: Future<Output = Result<B::Output, MetaError>>>(
+    pub async fn call<F: Future<Output = Result<B::Output, B::Error>>>(
         self: &Arc<Self>,
         call: B::Call,
         alone: impl FnOnce(B::Call) -> F,
-    ) -> Result<B::Output, MetaError> {
+    ) -> Result<B::Output, B::Error> {
         if let Ok(_permit) = self.direct.try_acquire() {
             return alone(call).await;
         }
         let (reply, answer) = oneshot::channel();
         self.enqueue(Queued { call, since: Instant::now(), reply });
-        // The workers end with the etcd client's runtime, possibly in the middle of a request.
+        // The workers end with their runtime, possibly in the middle of a request.
         match self.tasks.token().run_until_cancelled(answer).await {
             Some(Ok((Some(result), _))) => result,
             Some(Ok((None, call))) => alone(call).await,
-            _ => Err(MetaError::Unknown("shutting down".to_owned())),
+            _ => Err(B::stopped()),
         }
     }
 
@@ -96,7 +107,7 @@ impl<B: Batch> Batcher<B> {
             queue.1 += 1;
             drop(queue);
             let _here = self.runtime.enter();
-            self.tasks.spawn("etcd batch", OnFailure::StopProcess, self.clone().work());
+            self.tasks.spawn(B::NAME, OnFailure::StopProcess, self.clone().work());
         }
     }
 
@@ -115,13 +126,11 @@ impl<B: Batch> Batcher<B> {
     fn next_batch(&self) -> Option<Vec<Queued<B>>> {
         let (mut queue, mut accepts) = (self.queue.lock(), B::selector());
         let (mut batch, mut skipped) = (Vec::new(), Vec::new());
-        while batch.len() + skipped.len() < BATCH_MAX
+        while batch.len() + skipped.len() < B::CALLS_MAX
             && let Some(one) = queue.0.pop_front()
         {
             if one.since.elapsed() > self.queue_timeout {
-                let overloaded =
-                    MetaError::Unavailable("etcd does not keep up with the calls of this process".to_owned());
-                let _caller_gone = one.reply.send((Some(Err(overloaded)), one.call));
+                let _caller_gone = one.reply.send((Some(Err(B::overloaded())), one.call));
             } else if !one.reply.is_closed() {
                 if accepts(&one.call) { batch.push(one) } else { skipped.push(one) }
             }
