@@ -1,12 +1,13 @@
 //! [`BookieRpc`] for stores in the same process. Used by the standalone server and by tests.
 
 use crate::Bookie;
+use crate::service::Backend as _;
 use futures::future::{BoxFuture, ready};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::repair::pull::{Sink, pull};
 use geminga_bookie_client::rpc::{
-    Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, IdRange, LedgerStat, Presence, Read,
-    ReadAnswer, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
+    Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, IdRange, LedgerEnds, LedgerStat, Presence,
+    Read, ReadAnswer, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
 };
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::collections::BTreeMap;
@@ -106,6 +107,15 @@ impl BookieRpc for InProcess {
             let tail = bookie.fence_tail(ledger, term, from).await?;
             Ok(Tail { loss_accepted: lacks, ..tail })
         })
+    }
+
+    fn fence_many(
+        &self,
+        to: &BookieRef,
+        fences: Vec<(LedgerId, Term)>,
+    ) -> BoxFuture<'static, Result<LedgerEnds, ControlError>> {
+        let found = self.find(to);
+        Box::pin(async move { Ok(found?.fence_many(fences).await) })
     }
 
     fn seal(

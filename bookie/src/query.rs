@@ -6,11 +6,12 @@ use crate::segments::{Lookup, SegmentSet};
 use crate::shard::cache::{join, range, without};
 use crate::shard::{Op, Status, Stored};
 use crate::store::Store;
+use geminga_bookie_client::ownership::is_recovery;
 use geminga_bookie_client::rpc::{
-    AbsenceProof, Add, AddError, ControlError, IdRange, LedgerStat, Presence, Read, ReadAnswer, ReadClass,
-    Tail, UnknownReason,
+    AbsenceProof, Add, AddError, ControlError, IdRange, LastEntry, LedgerEnd, LedgerStat, Presence, Read,
+    ReadAnswer, ReadClass, Tail, UnknownReason,
 };
-use geminga_common::ids::{EntryId, LedgerId, Term};
+use geminga_common::ids::{EntryId, LedgerId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -91,7 +92,7 @@ impl Store {
                 // Repair copies and recovery write-backs come from other replicas, so they may replace
                 // unreadable entries. Rejecting them would block a recovery that needs this store for its
                 // quorum.
-                Lookup::Corrupt if copies || add.term > Term(1) => {}
+                Lookup::Corrupt if copies || is_recovery(add.term) => {}
                 // Reject an ordinary add: it may conflict with the stored entry, which cannot be read to
                 // compare.
                 Lookup::Corrupt => checked = Err(AddError::Unknown("segment is corrupt")),
@@ -174,6 +175,26 @@ impl Store {
             below.map(|run| range(run.first.0, run.last.0.min(ids.last.0))).collect()
         };
         Ok(Presence { present: cut(tail.present), doubtful: cut(tail.doubtful) })
+    }
+
+    /// Returns where a ledger ends; call it after the fence is durable. Blocks on the disk.
+    pub(crate) fn end(&self, ledger: LedgerId) -> Result<LedgerEnd, ControlError> {
+        let (stat, Tail { lac, lafr, mut present, doubtful, .. }) = self.present(ledger, EntryId(0))?;
+        let read = |id| match self.read(Read {
+            ledger,
+            first: id,
+            last: id,
+            bytes_max: 1,
+            class: ReadClass::Tail,
+        }) {
+            ReadAnswer::Found(entries) => entries.first().map(LastEntry::from),
+            _ => None,
+        };
+        let last = present.last().map(|run| read(run.last));
+        let is_intact = stat.sealed.is_none() && doubtful.is_empty() && last != Some(None);
+        // A striped ledger has one range for every few entries.
+        present.retain(|run| is_intact && Some(run.last) > lafr);
+        Ok(LedgerEnd { lac, lafr, present, last: last.flatten(), is_intact })
     }
 
     /// Returns a ledger's tail (its last entries and the id ranges stored here); call it after the fence is

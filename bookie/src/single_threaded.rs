@@ -7,7 +7,7 @@ use crate::store::{Flushed, OpenError, Store, open_all};
 use crate::{Config, DiskSpace, Health};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::{
-    Add, AddDone, ControlError, IdRange, LedgerStat, Presence, Read, ReadAnswer, Tail,
+    Add, AddDone, ControlError, IdRange, LedgerEnd, LedgerStat, Presence, Read, ReadAnswer, Tail,
 };
 use geminga_common::clock::Clock;
 use geminga_common::disk::{AlignedBuf, Disk};
@@ -73,7 +73,12 @@ impl Steps {
 
     /// Submits a request to fence `ledger` at `term`. `done` is called when it is durable or rejected.
     pub fn fence(&mut self, ledger: LedgerId, term: Term, done: ControlDone) {
-        self.admit(ledger, Op::Fence { ledger, term, done });
+        self.admit(ledger, Op::Fence { ledger, term, must_raise: false, done });
+    }
+
+    /// As [`Steps::fence`], but rejects the ledger's current term too.
+    pub fn raise_term(&mut self, ledger: LedgerId, term: Term, done: ControlDone) {
+        self.admit(ledger, Op::Fence { ledger, term, must_raise: true, done });
     }
 
     /// Submits a request to record the last entry of a closed ledger. `done` is called when it is durable or
@@ -260,6 +265,14 @@ impl Steps {
     /// A deleted ledger or a failed store.
     pub fn tail(&self, ledger: LedgerId, from: EntryId) -> Result<Tail, ControlError> {
         self.of(ledger).tail(ledger, from)
+    }
+
+    /// Returns where a ledger ends. Call it once [`Steps::raise_term`] is done.
+    ///
+    /// # Errors
+    /// A deleted ledger or a failed store.
+    pub fn end(&self, ledger: LedgerId) -> Result<LedgerEnd, ControlError> {
+        self.of(ledger).end(ledger)
     }
 
     /// Returns a ledger's state, which may not be durable. Call [`Steps::barrier`] before reporting it.

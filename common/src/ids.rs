@@ -52,7 +52,7 @@ id!(
     "topic"
 );
 id!(
-    /// The fencing term of a ledger: 1 at creation, incremented by every recovery.
+    /// The fencing term of a ledger: 1 at creation, and raised by every recovery and every resumed writer.
     Term,
     "term"
 );

@@ -5,8 +5,8 @@
 use crate::entry::{Entry, Header, Kind};
 use crate::record::{LedgerAttributes, LedgerKind};
 use crate::rpc::{
-    Add, AddError, BookieRef, BookieRpc, ControlError, IdRange, Read, ReadAnswer, ReadClass, Tail,
-    UnknownReason,
+    Add, AddError, BookieRef, BookieRpc, ControlError, FENCES_MAX, IdRange, LastEntry, LedgerEnd, Read,
+    ReadAnswer, ReadClass, Tail, UnknownReason,
 };
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -74,6 +74,10 @@ impl Case {
         self.rpc.fence_tail(&self.me, self.ledger, Term(term), id(from)).await
     }
 
+    async fn fence_end(&self, term: u64) -> Result<LedgerEnd, ControlError> {
+        self.rpc.fence_many(&self.me, vec![(self.ledger, Term(term))]).await?.remove(0)
+    }
+
     fn wrong_incarnation(&self) -> BookieRef {
         BookieRef { incarnation: Incarnation(self.me.incarnation.0 ^ 0x5555), ..self.me.clone() }
     }
@@ -100,6 +104,8 @@ pub async fn bookie_rpc(rpc: Arc<dyn BookieRpc>, me: BookieRef) {
     an_add_without_entries_carries_term_and_bounds(case(12)).await;
     pipelined_adds_arrive_in_call_order(case(13)).await;
     fence_returns_up_to_one_mebibyte_from_the_lac(case(14)).await;
+    a_batched_fence_counts_once_and_reports_the_end(case(15)).await;
+    a_batched_fence_answers_each_ledger_in_order(case(100)).await;
 }
 
 async fn what_was_added_reads_back(c: Case) {
@@ -276,4 +282,36 @@ async fn fence_returns_up_to_one_mebibyte_from_the_lac(c: Case) {
     c.send(&c.me, above).await.expect("an add");
     let tail = c.fence(2, 29).await.expect("a fence");
     assert_eq!((brought(&tail), tail.present), (vec![29], vec![run(29, 30)]), "an answer has a largest size");
+}
+
+async fn a_batched_fence_counts_once_and_reports_the_end(c: Case) {
+    let add = Add { lac: Some(id(1)), lafr: Some(id(0)), ..c.adding(1, c.of(&[0, 1, 3])) };
+    c.send(&c.me, add).await.expect("an add");
+    let (present, last) = (vec![run(0, 1), run(3, 3)], Some(LastEntry::from(&c.of(&[3])[0])));
+    let end = LedgerEnd { lac: Some(id(1)), lafr: Some(id(0)), present, last, is_intact: true };
+    assert_eq!(c.fence_end(1 << 32).await, Ok(end));
+    for term in [2, 1 << 32] {
+        assert_eq!(
+            c.fence_end(term).await,
+            Err(ControlError::StaleTerm(Term(1 << 32))),
+            "the term must rise"
+        );
+    }
+    assert_eq!(c.add(1, &[4]).await, Err(AddError::StaleTerm(Term(1 << 32))), "the old writer is fenced");
+    c.add(1 << 32, &[4]).await.expect("the resumed writer adds at its term");
+    c.rpc.seal(&c.me, c.ledger, Some(id(4))).await.expect("a seal");
+    assert_eq!(c.fence_end(2 << 32).await.map(|end| end.is_intact), Ok(false), "a sealed ledger has ended");
+    let other = c.rpc.fence_many(&c.wrong_incarnation(), vec![(c.ledger, Term(3 << 32))]).await;
+    assert_eq!(other.and_then(|mut ends| ends.remove(0)), Err(ControlError::WrongIncarnation));
+}
+
+async fn a_batched_fence_answers_each_ledger_in_order(c: Case) {
+    let ledger = |n: usize| LedgerId(c.ledger.0 + n as u64);
+    c.add(1, &[0]).await.expect("an add");
+    c.rpc.delete(&c.me, ledger(1)).await.expect("a deletion");
+    let fences = (0..FENCES_MAX).map(|n| (ledger(n), Term(1 << 32))).collect();
+    let ends = c.rpc.fence_many(&c.me, fences).await.expect("a full batch");
+    let ends: Vec<_> = ends.into_iter().map(|end| end.map(|end| end.last.map(|last| last.id))).collect();
+    assert_eq!(ends[..2], [Ok(Some(id(0))), Err(ControlError::Tombstoned)]);
+    assert_eq!(ends[2..], vec![Ok(None); FENCES_MAX - 2], "an unknown ledger is empty");
 }

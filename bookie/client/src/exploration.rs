@@ -1,4 +1,4 @@
-//! The randomized explorer: a test that runs the real writer and recovery state machines against in-memory
+//! The randomized explorer: a test that runs the real state machines of the ledger client against in-memory
 //! bookies, over a simulated network that delays, reorders and drops messages. It inspects the state of all
 //! of them to check invariants I1 to I4, I10, I15 and I20 of `docs/internals/ledger-protocol.md`. A failing
 //! seed is printed and replays identically.
@@ -18,9 +18,12 @@ use world::World;
 const QUORUMS: [(u32, u32, u32); 7] =
     [(1, 1, 1), (2, 2, 1), (2, 2, 2), (3, 3, 2), (3, 2, 2), (4, 3, 2), (5, 3, 2)];
 
+/// Chooses and performs one event.
+type Step = fn(&mut World, &mut Rng) -> Result<(), String>;
+
 /// Simulates one ledger with random events and faults drawn from `seed`. The error names the violated
 /// invariant.
-fn schedule(seed: u64) -> Result<World, String> {
+fn schedule(seed: u64, step: Step) -> Result<World, String> {
     let mut rng = Rng::seeded(seed);
     let (e, w, a) = QUORUMS[(seed % QUORUMS.len() as u64) as usize];
     let spec = QuorumSpec::new(e, w, a).map_err(|e| e.to_string())?;
@@ -51,8 +54,26 @@ fn step(world: &mut World, rng: &mut Rng) -> Result<(), String> {
     world.check()
 }
 
-fn first_failure(seeds: std::ops::Range<u64>) -> Option<(u64, String)> {
-    seeds.into_iter().find_map(|seed| schedule(seed).err().map(|error| (seed, error)))
+/// As [`step`], while the bundle changes owners that try to resume the ledger. Recoveries and closes are rarer, because
+/// they end it.
+fn step_with_owners(world: &mut World, rng: &mut Rng) -> Result<(), String> {
+    let epoch = world.some_epoch(rng);
+    match rng.below(100) {
+        0..3 => world.change_owner(),
+        3..9 => world.start_resuming(epoch),
+        9 => world.start_recovery_at(epoch),
+        10..13 => world.select_writer(rng),
+        13..18 => world.append(1),
+        18..21 => world.drop_adds(),
+        21..28 => world.lose(rng),
+        28..42 => return step(world, rng),
+        _ => world.deliver(rng),
+    }
+    world.check()
+}
+
+fn first_failure(seeds: std::ops::Range<u64>, step: Step) -> Option<(u64, String)> {
+    seeds.into_iter().find_map(|seed| schedule(seed, step).err().map(|error| (seed, error)))
 }
 
 /// Checks the protocol's invariants on random simulations. Set the environment variable
@@ -63,19 +84,25 @@ fn twenty_thousand_schedules_keep_every_invariant() {
     let seeds = asked.as_deref().and_then(|text| text.split_once("..")).map_or(0..20_000, |(first, end)| {
         first.parse().expect("a number before ..")..end.parse().expect("a number after ..")
     });
-    if let Some((seed, error)) = first_failure(seeds) {
-        panic!("seed {seed}: {error}");
-    }
+    assert_eq!(first_failure(seeds.clone(), step), None, "with one owner");
+    assert_eq!(first_failure(seeds, step_with_owners), None, "with several owners");
 }
 
 /// Checks that the random simulations reach the protocol's rare paths. Without that, finding no invariant
 /// violation would prove little.
 #[test]
 fn the_schedules_reach_the_rare_paths() {
-    let mut coverage = world::Coverage::default();
-    for seed in 0..3_000 {
-        coverage.add(&schedule(seed).unwrap_or_else(|e| panic!("seed {seed}: {e}")).coverage);
-    }
+    let [coverage, owners] = [step, step_with_owners].map(|step| {
+        let mut coverage = world::Coverage::default();
+        for seed in 0..3_000 {
+            coverage.add(&schedule(seed, step).unwrap_or_else(|e| panic!("seed {seed}: {e}")).coverage);
+        }
+        coverage
+    });
+    assert!(
+        owners.resumed > 300 && owners.not_resumed > 300 && owners.acked_after_resuming > 300,
+        "{owners:?}"
+    );
     assert!(coverage.acked > 1000, "{coverage:?}");
     assert!(coverage.fenced_writers > 100, "{coverage:?}");
     assert!(coverage.changes > 100 && coverage.probed_out > 20, "{coverage:?}");
@@ -89,7 +116,7 @@ fn the_schedules_reach_the_rare_paths() {
 #[test]
 fn a_seed_replays_identically() {
     for seed in [3, 17, 1234] {
-        let (a, b) = (schedule(seed).unwrap(), schedule(seed).unwrap());
+        let (a, b) = (schedule(seed, step_with_owners).unwrap(), schedule(seed, step_with_owners).unwrap());
         assert_eq!(a.digest(), b.digest());
     }
 }
@@ -204,7 +231,7 @@ mod museum {
         for mutant in [InjectedBug::FenceWithoutTerm, InjectedBug::TrustAmnesiac, InjectedBug::ProgressAsLac]
         {
             let back = inject(mutant);
-            let caught = first_failure(0..20_000);
+            let caught = first_failure(0..20_000, step);
             drop(back);
             let (seed, error) = caught.unwrap_or_else(|| panic!("{mutant:?} was not caught"));
             // Require a safety violation. A liveness failure would not show that acknowledged data is at
@@ -214,6 +241,24 @@ mod museum {
                 "{mutant:?} at seed {seed}: {error}"
             );
             println!("{mutant:?}: caught at seed {seed}: {error}");
+        }
+    }
+
+    #[test]
+    fn every_bug_in_resuming_is_caught() {
+        for bug in [
+            InjectedBug::ResumeWithoutMember,
+            InjectedBug::ResumeAfterChange,
+            InjectedBug::ResumeWithinEpoch,
+            InjectedBug::EqualTermCounts,
+            InjectedBug::ChangeUnguarded,
+            InjectedBug::RecoveryUnguarded,
+        ] {
+            let _injected = inject(bug);
+            let (seed, error) = first_failure(0..100_000, step_with_owners)
+                .unwrap_or_else(|| panic!("{bug:?} was not caught"));
+            println!("{bug:?}: caught at seed {seed}: {error}");
+            assert!(["I1", "I2:", "I4"].iter().any(|label| error.starts_with(label)), "{bug:?}: {error}");
         }
     }
 }

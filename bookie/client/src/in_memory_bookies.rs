@@ -12,8 +12,8 @@ use crate::entry::Entry;
 use crate::grpc::health::Health;
 use crate::repair::pull::{Sink, pull};
 use crate::rpc::{
-    Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, IdRange, LedgerStat, Presence, Read,
-    ReadAnswer, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
+    Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, IdRange, LedgerEnds, LedgerStat, Presence,
+    Read, ReadAnswer, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
 };
 use futures::FutureExt;
 use futures::channel::oneshot;
@@ -260,6 +260,17 @@ impl BookieRpc for MemoryBookies {
         let what = format!("fence ledger {ledger} at term {term}");
         let unknown = || Err(ControlError::Unknown("unreachable"));
         self.ask(to, what, unknown, move |store, me| store.fence_tail(me, ledger, term, from))
+    }
+
+    fn fence_many(
+        &self,
+        to: &BookieRef,
+        fences: Vec<(LedgerId, Term)>,
+    ) -> BoxFuture<'static, Result<LedgerEnds, ControlError>> {
+        let unknown = || Err(ControlError::Unknown("unreachable"));
+        self.ask(to, format!("fence {} ledgers", fences.len()), unknown, move |store, me| {
+            Ok(fences.into_iter().map(|(ledger, term)| store.fence_end(me, ledger, term)).collect())
+        })
     }
 
     fn seal(

@@ -49,6 +49,18 @@ pub enum InjectedBug {
     /// The writer waits for acks from an ensemble position that has no bookie, so no entry becomes fully
     /// replicated and the writer buffers more than its limit.
     WindowFromLafr,
+    /// A ledger is resumed although one member has not answered the fence.
+    ResumeWithoutMember,
+    /// An ensemble change leaves its ledger resumable.
+    ResumeAfterChange,
+    /// A ledger is resumed in the epoch in which it was created.
+    ResumeWithinEpoch,
+    /// A bookie accepts a batched fence that does not raise its term.
+    EqualTermCounts,
+    /// An ensemble change does not check the ownership of the bundle.
+    ChangeUnguarded,
+    /// A recovery closes a ledger without checking the ownership of the bundle.
+    RecoveryUnguarded,
 }
 
 impl Injectable for InjectedBug {}

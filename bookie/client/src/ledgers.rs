@@ -14,10 +14,11 @@ pub use client::{LedgerClient, LedgerClientDeps};
 pub use ids::{ID_LIFETIME, next_unleased, raise as raise_ids};
 
 use crate::entry::{Entry, Header, Payload};
+use crate::ownership::Ownership;
 use crate::quorum::QuorumSpec;
 use crate::record::{ClosedLedger, Fragment, LedgerAttributes};
 use crate::registry::suspects::Suspect;
-use crate::rpc::{IdRange, ReadClass};
+use crate::rpc::{IdRange, LastEntry, ReadClass};
 use futures::future::BoxFuture;
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use geminga_common::metadata::{Compare, MetaError, Op, Revision};
@@ -49,6 +50,8 @@ pub struct CreatePlan {
     pub compares: Vec<Compare>,
     /// Transaction operations: they write the new ledger's metadata record, in the open state.
     pub ops: Vec<Op>,
+    /// The creator's ownership, if a later owner may resume the ledger.
+    pub resumable: Option<Ownership>,
 }
 
 /// The metadata transaction that closes a ledger. Commit `compares` and `ops`, and store `closed` in the same
@@ -142,6 +145,9 @@ pub enum RecoverError {
     /// Other recoveries kept changing the ledger record or fencing this one.
     #[error("recovery of ledger {0} was superseded by another recovery")]
     Superseded(LedgerId),
+    /// The caller's ownership of the bundle has ended.
+    #[error("cannot recover ledger {0}: this broker no longer owns its bundle")]
+    NotOwner(LedgerId),
     /// The metadata store returned an error.
     #[error(transparent)]
     Metadata(#[from] MetaError),
@@ -276,6 +282,14 @@ pub struct Recovered {
     pub lost: Vec<IdRange>,
 }
 
+/// An open ledger that a new owner continues.
+pub struct Resumed {
+    /// The writer. Its LAC is `last`.
+    pub writer: Box<dyn Writer>,
+    /// The last entry of the earlier writers, if any.
+    pub last: Option<LastEntry>,
+}
+
 /// The operations with which topics and cursor logs create, write, read, recover and delete their ledgers.
 pub trait Ledgers: Send + Sync + 'static {
     /// Returns an unused id greater than `above`, from the block of ids that this process has reserved. Use
@@ -287,9 +301,10 @@ pub trait Ledgers: Send + Sync + 'static {
     /// # Errors
     /// Too few writable bookies.
     fn plan_create(&self, id: LedgerId, attributes: LedgerAttributes) -> Result<CreatePlan, CreateError> {
-        self.plan_create_with(id, attributes, self.default_quorum())
+        self.plan_create_with(id, attributes, self.default_quorum(), None)
     }
-    /// As [`Ledgers::plan_create`], with another quorum than the default.
+    /// As [`Ledgers::plan_create`], with another quorum than the default. With `resumable`, the creator's
+    /// ownership, a later owner may [resume](Ledgers::resume) the ledger. Its close must then be committed under the guard.
     ///
     /// # Errors
     /// Too few writable bookies.
@@ -298,13 +313,30 @@ pub trait Ledgers: Send + Sync + 'static {
         id: LedgerId,
         attributes: LedgerAttributes,
         quorum: QuorumSpec,
+        resumable: Option<Ownership>,
     ) -> Result<CreatePlan, CreateError>;
     /// The quorum of new ledgers that no persistence policy applies to.
     fn default_quorum(&self) -> QuorumSpec;
     /// Returns the writer for a new ledger, once the transaction in `plan` has been committed at `revision`.
     fn writer(&self, plan: CreatePlan, revision: Revision, events: WriterEvents) -> Box<dyn Writer>;
+    /// Fences a ledger that a former owner left open, and returns a writer that continues it. Commit its close under the
+    /// guard. Returns `None` if the ledger must be recovered instead.
+    fn resume(
+        &self,
+        id: LedgerId,
+        owner: Ownership,
+        events: WriterEvents,
+    ) -> BoxFuture<'static, Result<Option<Resumed>, MetaError>>;
     /// Fences, recovers and closes a ledger. Idempotent; safe against a live writer and other recoverers.
-    fn recover(&self, id: LedgerId) -> BoxFuture<'static, Result<Recovered, RecoverError>>;
+    fn recover_as(
+        &self,
+        id: LedgerId,
+        owner: Ownership,
+    ) -> BoxFuture<'static, Result<Recovered, RecoverError>>;
+    /// As [`Ledgers::recover_as`], for a ledger that was not created as resumable.
+    fn recover(&self, id: LedgerId) -> BoxFuture<'static, Result<Recovered, RecoverError>> {
+        self.recover_as(id, Ownership::default())
+    }
     /// Reads consecutive entries from `first` up to at most `last` and verifies their checksums. Returns at
     /// least one entry.
     fn read(

@@ -7,11 +7,12 @@
 //! | [`entry`] | an entry, its fixed header and its checksum |
 //! | [`rpc`] | [`rpc::BookieRpc`], the interface to bookies, and its messages |
 //! | [`record`] | the ledger record in metadata: state, term, fragments, repair ranges |
+//! | [`ownership`] | the terms and guards that follow from the ownership of a bundle |
 //! | [`placement`] | choice of bookies for an ensemble |
 //! | [`registry`] | the registered bookies, watched in the metadata store |
 //! | [`quorum`] | quorum sizes, write sets and fencing coverage |
 //! | [`writer`] | the writer state machine and its driver |
-//! | [`recovery`] | the recovery state machine and its driver |
+//! | [`recovery`] | the state machines that recover and resume ledgers, and their drivers |
 //! | [`repair`] | re-replication of closed ledgers |
 //! | [`ledgers`] | [`ledgers::Ledgers`], the interface for managed ledgers, and [`ledgers::LedgerClient`] |
 //! | [`grpc`] | [`grpc::GrpcBookies`], the transport to remote bookies |
@@ -31,6 +32,7 @@ pub mod grpc;
 pub mod in_memory_bookies;
 pub mod injected_bugs;
 pub mod ledgers;
+pub mod ownership;
 pub mod placement;
 pub mod quorum;
 pub mod record;

@@ -25,7 +25,8 @@ pub struct OpId(pub u64);
 pub struct LedgerRecord {
     /// The ledger's id.
     pub id: LedgerId,
-    /// The ledger's current term. Every recovery raises it, which fences the earlier writer.
+    /// The ledger's current term. Every recovery raises it, which fences the earlier writer. A resumed
+    /// writer has a higher term, which is not stored.
     pub term: Term,
     /// Open, recovering or closed.
     pub state: LedgerState,
@@ -40,6 +41,8 @@ pub struct LedgerRecord {
     pub attributes: Arc<LedgerAttributes>,
     /// The random id of the metadata write that produced this version of the record.
     pub op_id: OpId,
+    /// Whether a later owner may resume the ledger. It is set at creation, and every later write clears it.
+    pub resumable: bool,
 }
 
 impl LedgerRecord {

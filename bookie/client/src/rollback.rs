@@ -11,8 +11,8 @@
 
 use crate::grpc::health::Health;
 use crate::rpc::{
-    AbsenceProof, Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, IdRange, LedgerStat, Presence,
-    Read, ReadAnswer, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
+    AbsenceProof, Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, IdRange, LedgerEnds,
+    LedgerStat, Presence, Read, ReadAnswer, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
 };
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -145,6 +145,14 @@ impl BookieRpc for RollbackBookies {
             }
         }
         .boxed()
+    }
+
+    fn fence_many(
+        &self,
+        to: &BookieRef,
+        fences: Vec<(LedgerId, Term)>,
+    ) -> BoxFuture<'static, Result<LedgerEnds, ControlError>> {
+        self.rpc.fence_many(to, fences)
     }
 
     fn seal(

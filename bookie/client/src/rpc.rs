@@ -6,7 +6,7 @@
 //! `WrongIncarnation`, which says nothing about whether an entry existed. Reads answer `Found`, `NotFound` or
 //! `Unknown`. Every error path returns `Unknown`, and only an intact index can prove `NotFound`.
 
-use crate::entry::Entry;
+use crate::entry::{Entry, Header};
 use crate::grpc::health::Health;
 use crate::quorum::QuorumSpec;
 use crate::record::LedgerAttributes;
@@ -204,6 +204,52 @@ pub struct Tail {
     pub loss_accepted: bool,
 }
 
+/// The most ledgers in one [`BookieRpc::fence_many`].
+pub const FENCES_MAX: usize = 1000;
+
+/// The highest entry that a bookie holds of a ledger, without its payload.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct LastEntry {
+    /// The entry's id.
+    pub id: EntryId,
+    /// The entry's header.
+    pub header: Header,
+    /// Header and payload, in bytes.
+    pub size: u64,
+}
+
+impl LastEntry {
+    /// The size of the ledger up to and including this entry.
+    #[must_use]
+    pub fn ledger_bytes(&self) -> u64 {
+        self.header.bytes_before + self.size
+    }
+}
+
+impl From<&Entry> for LastEntry {
+    fn from(entry: &Entry) -> Self {
+        Self { id: entry.id, header: entry.header, size: entry.size() as u64 }
+    }
+}
+
+/// Where a ledger ends on one bookie. The bookie sends it only after it has durably raised the term.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct LedgerEnd {
+    /// Highest LAC that this bookie has received.
+    pub lac: Option<EntryId>,
+    /// Highest LAFR that this bookie has received.
+    pub lafr: Option<EntryId>,
+    /// Ranges of entry ids that the bookie has, ascending. Those up to `lafr` may be left out.
+    pub present: Vec<IdRange>,
+    /// `None` if the bookie has no entry.
+    pub last: Option<LastEntry>,
+    /// False if the ledger is sealed, or any part of it is known to be corrupt. The other fields are then unreliable.
+    pub is_intact: bool,
+}
+
+/// The answers to [`BookieRpc::fence_many`], in the order of its ledgers.
+pub type LedgerEnds = Vec<Result<LedgerEnd, ControlError>>;
+
 /// Why a control call (any call except an add or a read) did not succeed.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 pub enum ControlError {
@@ -312,6 +358,13 @@ pub trait BookieRpc: Send + Sync + 'static {
         term: Term,
         from: EntryId,
     ) -> BoxFuture<'static, Result<Tail, ControlError>>;
+    /// Fences up to [`FENCES_MAX`] ledgers, and reports where each ends. A term that is not above the bookie's is
+    /// stale, so each bookie answers only one fence per ledger and term.
+    fn fence_many(
+        &self,
+        to: &BookieRef,
+        fences: Vec<(LedgerId, Term)>,
+    ) -> BoxFuture<'static, Result<LedgerEnds, ControlError>>;
     /// Informs the bookie that the ledger is closed at `last` (`None` if it is empty). The bookie drops any
     /// later entries. Idempotent.
     fn seal(

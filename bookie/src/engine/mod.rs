@@ -26,7 +26,8 @@ use crate::{DiskSpace, StoreStats};
 use background::Background;
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::{
-    Add, AddDone, AddError, ControlError, IdRange, LedgerStat, Presence, Read, ReadAnswer, ReadClass, Tail,
+    Add, AddDone, AddError, ControlError, IdRange, LedgerEnd, LedgerStat, Presence, Read, ReadAnswer,
+    ReadClass, Tail,
 };
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::disk::Disk;
@@ -334,10 +335,20 @@ impl Bookie {
         term: Term,
         from: EntryId,
     ) -> Result<Tail, ControlError> {
-        let fence = self.control(ledger, |done| Op::Fence { ledger, term, done });
+        let fence = self.control(ledger, |done| Op::Fence { ledger, term, must_raise: false, done });
         traced(span!("bookie.fence", ledger = %ledger, bookie = %self.id()), fence).await?;
         let tail = self.of(ledger).on_reader_thread(move |core| core.store.tail(ledger, from)).await;
         tail.unwrap_or(Err(ControlError::Unknown("shut down")))
+    }
+
+    /// Fences a ledger if that raises its term, and returns where it ends. Concurrent calls share a journal write.
+    ///
+    /// # Errors
+    /// A term that is not higher, a deleted ledger, or a failed store.
+    pub async fn fence_end(&self, ledger: LedgerId, term: Term) -> Result<LedgerEnd, ControlError> {
+        self.control(ledger, |done| Op::Fence { ledger, term, must_raise: true, done }).await?;
+        let end = self.of(ledger).on_reader_thread(move |core| core.store.end(ledger)).await;
+        end.unwrap_or(Err(ControlError::Unknown("shut down")))
     }
 
     /// Records where a closed ledger ends. See [`geminga_bookie_client::rpc::BookieRpc::seal`].

@@ -3,7 +3,9 @@
 
 use crate::Bookie;
 use geminga_bookie_client::repair::pull::Sink;
-use geminga_bookie_client::rpc::{Add, AddDone, ControlError, LedgerStat, Read, ReadAnswer, Tail};
+use geminga_bookie_client::rpc::{
+    Add, AddDone, ControlError, LedgerEnd, LedgerEnds, LedgerStat, Read, ReadAnswer, Tail,
+};
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::future::Future;
 
@@ -22,6 +24,16 @@ pub trait Backend: Sink + 'static {
         term: Term,
         from: EntryId,
     ) -> impl Future<Output = Result<Tail, ControlError>> + Send;
+    /// See [`Bookie::fence_end`].
+    fn fence_end(
+        &self,
+        ledger: LedgerId,
+        term: Term,
+    ) -> impl Future<Output = Result<LedgerEnd, ControlError>> + Send;
+    /// See [`geminga_bookie_client::rpc::BookieRpc::fence_many`].
+    fn fence_many(&self, fences: Vec<(LedgerId, Term)>) -> impl Future<Output = LedgerEnds> + Send {
+        futures::future::join_all(fences.into_iter().map(|(ledger, term)| self.fence_end(ledger, term)))
+    }
     /// See [`geminga_bookie_client::rpc::BookieRpc::seal`].
     fn seal(
         &self,
@@ -58,6 +70,14 @@ impl Backend for Bookie {
         from: EntryId,
     ) -> impl Future<Output = Result<Tail, ControlError>> + Send {
         Bookie::fence_tail(self, ledger, term, from)
+    }
+
+    fn fence_end(
+        &self,
+        ledger: LedgerId,
+        term: Term,
+    ) -> impl Future<Output = Result<LedgerEnd, ControlError>> + Send {
+        Bookie::fence_end(self, ledger, term)
     }
 
     fn seal(

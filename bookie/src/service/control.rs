@@ -5,11 +5,11 @@ use super::handshake::refused;
 use super::{Answered, Backend, Shared};
 use geminga_bookie_client::grpc::batch_encoding::pack_entries;
 use geminga_bookie_client::grpc::convert::{
-    add_refusal, control_refusal, minus_one, plus_one, range_in, ranges_out, replicate_in,
+    add_refusal, control_refusal, end_out, minus_one, plus_one, range_in, ranges_out, replicate_in,
 };
 use geminga_bookie_client::record::LedgerAttributes;
 use geminga_bookie_client::repair::pull::pull;
-use geminga_bookie_client::rpc::{ControlError, LedgerStat, ReplicateError, Tail};
+use geminga_bookie_client::rpc::{ControlError, FENCES_MAX, LedgerStat, ReplicateError, Tail};
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use geminga_common::{span, trace::traced};
@@ -64,6 +64,29 @@ pub(super) async fn fence_tail<S: Backend>(
         Err(error) => fence_tail_answer::Kind::Refusal(control_refusal(&error)),
     };
     Ok(Response::new(wire::FenceTailAnswer { kind: Some(kind) }))
+}
+
+/// Handles the RPC that fences many ledgers and returns where they end. See [`Backend::fence_many`].
+pub(super) async fn fence_many<S: Backend>(
+    shared: Arc<Shared<S>>,
+    request: wire::FenceManyRequest,
+) -> Answered<wire::FenceManyAnswer> {
+    let _call = match admit(&shared, request.target.as_ref())? {
+        Ok(call) => call,
+        Err(error) => {
+            return Ok(Response::new(wire::FenceManyAnswer {
+                refusal: Some(control_refusal(&error)),
+                ends: Vec::new(),
+            }));
+        }
+    };
+    if request.fences.len() > FENCES_MAX {
+        let what = format!("{} fences in one request exceed the limit of {FENCES_MAX}", request.fences.len());
+        return Err(refused(Code::BAD_REQUEST, &what));
+    }
+    let fences = request.fences.iter().map(|fence| (LedgerId(fence.ledger), Term(fence.term))).collect();
+    let ends = shared.bookie.fence_many(fences).await;
+    Ok(Response::new(wire::FenceManyAnswer { refusal: None, ends: ends.iter().map(end_out).collect() }))
 }
 
 /// Handles the RPC that records the last entry of a closed ledger. See [`Backend::seal`].

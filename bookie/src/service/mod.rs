@@ -192,6 +192,10 @@ impl<S: Backend> bookie_server::Bookie for Service<S> {
         control::fence_tail(self.shared.clone(), request.into_inner()).await
     }
 
+    async fn fence_many(&self, request: Request<wire::FenceManyRequest>) -> Answered<wire::FenceManyAnswer> {
+        control::fence_many(self.shared.clone(), request.into_inner()).await
+    }
+
     async fn seal(&self, request: Request<wire::SealRequest>) -> Answered<wire::ControlAnswer> {
         control::seal(self.shared.clone(), request.into_inner()).await
     }

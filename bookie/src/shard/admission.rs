@@ -7,6 +7,7 @@ use crate::format::journal::Record;
 use crate::injected_bugs::{InjectedBug, active};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::injected_bugs::InjectedBug as Protocol;
+use geminga_bookie_client::ownership::is_recovery;
 use geminga_bookie_client::record::LedgerKind;
 use geminga_bookie_client::rpc::{Add, AddError};
 use geminga_common::clock::Mono;
@@ -50,7 +51,12 @@ impl Shard {
                 self.queue(Done::Control(done))
             }
             Op::Fence { done, .. } if active(Protocol::FenceWithoutTerm) => self.queue(Done::Control(done)),
-            Op::Fence { ledger, term, done } => match self.raise(ledger, term, now) {
+            Op::Fence { ledger, term, must_raise: true, done }
+                if self.ledgers.get(&ledger).is_some_and(|it| it.row.term == term) =>
+            {
+                Admitted::Answered((Done::Control(done), Err(AddError::StaleTerm(term))))
+            }
+            Op::Fence { ledger, term, done, .. } => match self.raise(ledger, term, now) {
                 Ok(()) => self.queue(Done::Control(done)),
                 Err(error) => Admitted::Answered((Done::Control(done), Err(error))),
             },
@@ -155,7 +161,7 @@ impl Shard {
     }
 
     /// Fails an add with `DiskFull` if the disk is too full for it. From the usage level `RecoveryOnly` on,
-    /// only ledger recovery (term above 1), repair copies and cursor logs may write, each up to its reserve.
+    /// only ledger recovery, repair copies and cursor logs may write, each up to its reserve.
     /// Cursor logs may write at the highest level too, because deletion depends on them.
     fn disk_refusal(&self, add: &Add, copies: bool, bytes: usize) -> Result<(), AddError> {
         if add.entries.is_empty() || self.room < DiskSpace::RecoveryOnly {
@@ -174,7 +180,7 @@ impl Shard {
         let known = self.ledgers.get(&add.ledger).and_then(|ledger| ledger.row.attributes.as_ref());
         match known.or(add.attributes.as_ref()).map(|attributes| &attributes.kind) {
             Some(LedgerKind::CursorLog) => Reserve::Cursors,
-            _ if copies || add.term > Term(1) => Reserve::Recovery,
+            _ if copies || is_recovery(add.term) => Reserve::Recovery,
             _ => Reserve::None,
         }
     }

@@ -104,9 +104,11 @@ pub(crate) enum Op {
     Barrier {
         done: ControlDone,
     },
+    /// With `must_raise`, the ledger's current term is stale too.
     Fence {
         ledger: LedgerId,
         term: Term,
+        must_raise: bool,
         done: ControlDone,
     },
     Seal {

@@ -12,8 +12,9 @@ use crate::injected_bugs::{InjectedBug, active};
 use crate::manifest::{Change, Manifest};
 use crate::segments::{Pause, Segment, SegmentSet, Transient};
 use crate::shard::Ledger;
+use geminga_bookie_client::ownership::READMITTED_TERM;
 use geminga_common::disk::OpenMode;
-use geminga_common::ids::{LedgerId, Term};
+use geminga_common::ids::LedgerId;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -21,8 +22,6 @@ use std::sync::atomic::Ordering;
 
 /// Maximum number of ledgers that garbage collection checks before it releases the shard lock.
 const SLICE: usize = 4096;
-/// The term of a ledger whose tombstone was lifted. It is above that of any writer or recovery.
-const READMITTED_TERM: Term = Term(u64::MAX >> 2);
 
 impl Store {
     /// Which of these ledgers have a committed tombstone.

@@ -101,6 +101,7 @@ async fn story(disk: Arc<dyn Disk>, dir: &Path) {
     // Entries that ledger recovery rewrites, with a higher term, may still use the reserved disk space.
     if *bookie.disk_space().borrow() == DiskSpace::RecoveryOnly {
         assert_eq!(add(&bookie, 3, 2, 0).await, Ok(()), "a write-back within the reserve");
+        assert_eq!(add(&bookie, 6, 2 << 32, 0).await, Err(AddError::DiskFull), "a resumed writer has none");
     }
     for id in 0..3 {
         assert_eq!(acknowledge(&bookie, id).await, Ok(()), "acknowledgements are written down");

@@ -21,7 +21,7 @@ fn recover(error: &RecoverError) -> Code {
     match error {
         RecoverError::Metadata(error) => error.code(),
         RecoverError::NoRecord(_) => Code::LEDGER_NOT_FOUND,
-        RecoverError::Superseded(_) => Code::LEDGER_FENCED,
+        RecoverError::Superseded(_) | RecoverError::NotOwner(_) => Code::LEDGER_FENCED,
         RecoverError::Undecided(..) => Code::NOT_ENOUGH_BOOKIES,
         RecoverError::Damaged(..) => Code::ONLY_COPY_DAMAGED,
     }

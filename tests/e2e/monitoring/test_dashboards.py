@@ -179,7 +179,7 @@ def check_spans(collector: Collector, cluster: Cluster) -> None:
     started, output = cluster.run("up", "broker", "broker-1")
     assert started, output
     produce(1)
-    require("geminga-broker", "ledger.recover")
+    require("geminga-broker", "ledger.resume", "ledger.recover")
     require("geminga-bookie", "bookie.fence")
     print(f"figure: the collector received spans of {len({span.name for span in collector.spans})} names")
 

@@ -220,6 +220,7 @@ fn ledger() -> LedgerRecord {
             first_index: MessageIndex(4),
         }),
         op_id: OpId(9),
+        resumable: false,
     }
 }
 

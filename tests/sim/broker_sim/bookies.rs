@@ -8,6 +8,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_bookie_client::grpc;
 use geminga_bookie_client::in_memory_bookies::MemoryBookies;
+use geminga_bookie_client::ownership::is_recovery;
 use geminga_bookie_client::registry::record::{BookieRecord, Labels, LiveRecord, NodeState};
 use geminga_bookie_client::rpc::*;
 use geminga_common::ids::{EntryId, LedgerId, Term};
@@ -83,6 +84,9 @@ impl RemoteBookies {
 impl BookieRpc for RemoteBookies {
     fn add(&self, to: &BookieRef, add: Add, done: AddDone) {
         let (bookies, bookie, index) = (self.bookies.clone(), to.clone(), self.index(to));
+        if add.term > Term(1) && !is_recovery(add.term) {
+            count(Seen::AddedToResumedLedger);
+        }
         let request = Request {
             from: &self.process,
             to: Node::Bookie(index),
@@ -106,6 +110,10 @@ impl BookieRpc for RemoteBookies {
     fn fence_tail(&self, to: &BookieRef, ledger: LedgerId, term: Term, from: EntryId) -> Control<Tail> {
         count(Seen::LedgerFenced);
         self.call(to, Err(TIMED_OUT), move |it, to| it.fence_tail(to, ledger, term, from))
+    }
+
+    fn fence_many(&self, to: &BookieRef, fences: Vec<(LedgerId, Term)>) -> Control<LedgerEnds> {
+        self.call(to, Err(TIMED_OUT), move |it, to| it.fence_many(to, fences))
     }
 
     fn seal(&self, to: &BookieRef, ledger: LedgerId, last: Option<EntryId>) -> Control<()> {

@@ -37,6 +37,7 @@ listed! {
         Evicted,
         Isolated,
         LedgerFenced,
+        AddedToResumedLedger,
         LedgerDeleted,
         PageWritten,
         PageRead,

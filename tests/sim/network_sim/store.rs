@@ -12,7 +12,8 @@ use geminga_bookie::single_threaded::Steps;
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::repair::pull::Sink;
 use geminga_bookie_client::rpc::{
-    Add, AddDone, AddError, BookieRef, ControlError, IdRange, LedgerStat, Presence, Read, ReadAnswer, Tail,
+    Add, AddDone, AddError, BookieRef, ControlError, IdRange, LedgerEnd, LedgerStat, Presence, Read,
+    ReadAnswer, Tail,
 };
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use geminga_common::rng::Rng;
@@ -244,6 +245,12 @@ impl Backend for Store {
         told(self.control(|steps, done| steps.fence(ledger, term, done))).await?;
         self.disk_pause().await;
         self.with(|steps| steps.tail(ledger, from))
+    }
+
+    async fn fence_end(&self, ledger: LedgerId, term: Term) -> Result<LedgerEnd, ControlError> {
+        told(self.control(|steps, done| steps.raise_term(ledger, term, done))).await?;
+        self.disk_pause().await;
+        self.with(|steps| steps.end(ledger))
     }
 
     async fn seal(&self, ledger: LedgerId, last: Option<EntryId>) -> Result<(), ControlError> {

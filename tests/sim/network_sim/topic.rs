@@ -49,9 +49,18 @@ impl Topic {
             let ClosedLedger { id, last, length, term, quorum, fragments, repair } = closed.clone();
             let state = LedgerState::Closed { last, length };
             let attributes = Arc::new(attributes(0, 0));
-            let record =
-                LedgerRecord { id, term, state, quorum, fragments, repair, attributes, op_id: OpId(0) }
-                    .encode();
+            let record = LedgerRecord {
+                id,
+                term,
+                state,
+                quorum,
+                fragments,
+                repair,
+                attributes,
+                op_id: OpId(0),
+                resumable: false,
+            }
+            .encode();
             out.put_u32(record.len() as u32);
             out.put(record);
         }

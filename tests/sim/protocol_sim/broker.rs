@@ -466,6 +466,7 @@ impl Owner {
                 first_index: MessageIndex(0),
             }),
             op_id: OpId(self.cx.random()),
+            resumable: false,
         };
         Some((record, planned))
     }
@@ -566,6 +567,7 @@ pub(crate) fn view(closed: &ClosedLedger) -> LedgerRecord {
             first_index: MessageIndex(0),
         }),
         op_id: OpId(0),
+        resumable: false,
     }
 }
 

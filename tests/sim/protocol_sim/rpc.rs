@@ -7,8 +7,8 @@ use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::repair::pull::Sink;
 use geminga_bookie_client::rpc::{
-    Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, IdRange, LedgerStat, Presence, Read,
-    ReadAnswer, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
+    Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, IdRange, LedgerEnds, LedgerStat, Presence,
+    Read, ReadAnswer, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
 };
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::future::{Future, poll_fn};
@@ -99,6 +99,16 @@ impl BookieRpc for Calls {
             Outcome::Tail(answer) => answer,
             _ => Err(LOST),
         })
+    }
+
+    fn fence_many(
+        &self,
+        to: &BookieRef,
+        fences: Vec<(LedgerId, Term)>,
+    ) -> BoxFuture<'static, Result<LedgerEnds, ControlError>> {
+        // These brokers resume no ledger, so this is never called.
+        let _never = (to, fences);
+        Box::pin(async { Err(LOST) })
     }
 
     fn seal(

@@ -5,24 +5,26 @@ use crate::in_memory_bookies::store::Store;
 use crate::ledgers::NewEntry;
 use crate::quorum::{QuorumSpec, SlotSet};
 use crate::record::{Fragment, LedgerRecord, LedgerState, OpId, RepairRange};
+use crate::recovery::resume::state as resume;
 use crate::recovery::state as recovery;
-use crate::rpc::{Add, AddError, BookieRef, ControlError, Read, ReadAnswer, ReadClass, Tail, UnknownReason};
-use crate::test_values;
+use crate::rpc::{
+    Add, AddError, BookieRef, ControlError, LedgerEnd, Read, ReadAnswer, ReadClass, Tail, UnknownReason,
+};
+use crate::test_values::{self, holds, owner};
 use crate::writer::state as writer;
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, MessageIndex, Term};
-use geminga_common::metadata::Revision;
+use geminga_common::metadata::{Compare, Revision};
 use geminga_common::rng::Rng;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const LEDGER: LedgerId = LedgerId(1);
 const ENTRIES_MAX: u64 = 8;
 const RECOVERIES_MAX: usize = 4;
 
-/// The sender of a request: the ledger's writer, or one of the recoveries, identified by its index.
+/// The sender of a request: one of the ledger's writers or recoveries, identified by its index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Caller {
-    Writer,
+    Writer(usize),
     Recoverer(usize),
 }
 
@@ -41,17 +43,44 @@ enum Msg {
     Added(AddTag, Result<(), AddError>),
     Fence(usize, u32, BookieRef, Term, EntryId),
     Fenced(usize, u32, Result<Tail, ControlError>),
+    FenceEnd(usize, u32, BookieRef, Term),
+    Ended(usize, u32, Result<LedgerEnd, ControlError>),
     Read(usize, u32, BookieRef, Read),
     HasRead(usize, u32, EntryId, ReadAnswer),
     ReadLast(usize, EntryId),
-    /// A write of the ledger's metadata record, conditional on this revision.
-    Txn(Caller, Box<LedgerRecord>, Revision),
+    /// A write of the ledger's metadata record, conditional on this revision and this guard.
+    Txn(Caller, Box<LedgerRecord>, Revision, Vec<Compare>),
     Settled(Caller, writer::ChangeOutcome),
+}
+
+/// The ledger's creator, or a later owner that has resumed it.
+struct Writer {
+    state: writer::State,
+    epoch: u64,
+    /// Bookies that reported a data loss to the writer while they were in its ensemble.
+    reported_lost: Vec<BookieRef>,
+}
+
+impl Writer {
+    fn record_reported_loss(&mut self, slot: u32, generation: u32) {
+        let reported = self.state.slot(slot);
+        if reported.generation == generation && *self.state.status() == writer::Status::Open {
+            self.reported_lost.extend(reported.bookie.clone());
+        }
+    }
+}
+
+/// An attempt to resume the ledger.
+struct Resumer {
+    state: resume::State,
+    revision: Revision,
+    epoch: u64,
 }
 
 struct Recoverer {
     state: recovery::State,
     revision: Revision,
+    epoch: u64,
     alive: bool,
 }
 
@@ -67,6 +96,9 @@ pub(super) struct Coverage {
     pub(super) superseded: u64,
     pub(super) undecided: u64,
     pub(super) probed_out: u64,
+    pub(super) resumed: u64,
+    pub(super) not_resumed: u64,
+    pub(super) acked_after_resuming: u64,
 }
 
 impl Coverage {
@@ -80,6 +112,9 @@ impl Coverage {
         self.superseded += other.superseded;
         self.undecided += other.undecided;
         self.probed_out += other.probed_out;
+        self.resumed += other.resumed;
+        self.not_resumed += other.not_resumed;
+        self.acked_after_resuming += other.acked_after_resuming;
     }
 }
 
@@ -88,15 +123,18 @@ pub(super) struct World {
     stores: Vec<Store>,
     record: LedgerRecord,
     revision: Revision,
-    writer: writer::State,
+    /// The bundle's current epoch.
+    epoch: u64,
+    writers: Vec<Writer>,
+    /// The writer to which the next events happen.
+    selected: usize,
+    /// `None` once an attempt has ended.
+    resumers: Vec<Option<Resumer>>,
     recoverers: Vec<Recoverer>,
     net: Vec<Msg>,
-    contents: BTreeMap<EntryId, u32>,
     acked: Option<EntryId>,
     closed: Option<(Option<EntryId>, u64)>,
     wiped: u32,
-    /// Bookies that reported a data loss to the writer while they were in its ensemble.
-    reported_lost: Vec<BookieRef>,
     broken: Option<String>,
     pub(super) coverage: Coverage,
 }
@@ -119,20 +157,23 @@ impl World {
             repair: Vec::<RepairRange>::new(),
             attributes: Arc::new(test_values::attributes()),
             op_id: OpId(0),
+            resumable: true,
         };
+        let state = writer::State::new(record.clone(), Revision(1), writer::Limits::default());
         Self {
             spec,
             stores,
-            writer: writer::State::new(record.clone(), Revision(1), writer::Limits::default()),
+            epoch: 1,
+            writers: vec![Writer { state, epoch: 1, reported_lost: Vec::new() }],
+            selected: 0,
+            resumers: Vec::new(),
             record,
             revision: Revision(1),
             recoverers: Vec::new(),
             net: Vec::new(),
-            contents: BTreeMap::new(),
             acked: None,
             closed: None,
             wiped: 0,
-            reported_lost: Vec::new(),
             broken: None,
             coverage: Coverage::default(),
         }
@@ -140,8 +181,35 @@ impl World {
 
     // The methods below are the events from which a random simulation chooses.
 
+    /// Gives the bundle to a new owner. The earlier ones stay alive.
+    pub(super) fn change_owner(&mut self) {
+        self.epoch += 1;
+    }
+
+    /// Drops all adds in flight without an answer, as when their senders crash.
+    pub(super) fn drop_adds(&mut self) {
+        self.net.retain(|message| !matches!(message, Msg::Add(AddTag { caller: Caller::Writer(_), .. }, ..)));
+    }
+
+    /// Returns the current epoch, or sometimes that of an owner that does not know that it has lost the bundle.
+    pub(super) fn some_epoch(&self, rng: &mut Rng) -> u64 {
+        if rng.below(3) == 0 { 1 + rng.below(self.epoch) } else { self.epoch }
+    }
+
+    pub(super) fn select_writer(&mut self, rng: &mut Rng) {
+        self.selected = rng.below(self.writers.len() as u64) as usize;
+    }
+
+    pub(super) fn start_resuming(&mut self, epoch: u64) {
+        let Some(state) = resume::State::start(self.record.clone(), &owner(epoch)) else { return };
+        let n = self.resumers.len();
+        self.net.extend(state.members().map(|(slot, to)| Msg::FenceEnd(n, slot, to.clone(), state.term())));
+        self.resumers.push(Some(Resumer { state, revision: self.revision, epoch }));
+    }
+
     pub(super) fn append(&mut self, count: u64) {
-        let next = self.writer.last_sent().map_or(0, |id| id.0 + 1);
+        let n = self.selected;
+        let next = self.writers[n].state.last_sent().map_or(0, |id| id.0 + 1);
         let entry = |i: u64| NewEntry {
             header: Header {
                 kind: Kind::Messages,
@@ -150,33 +218,38 @@ impl World {
                 timestamp_ms: 0,
                 bytes_before: 0,
             },
-            payload: format!("entry {}", next + i).into_bytes().into(),
+            payload: format!("entry {} of writer {n}", next + i).into_bytes().into(),
         };
         if next + count > ENTRIES_MAX {
             return;
         }
         let mut out = Vec::new();
         // A failed or closing writer rejects the append, which is a valid outcome.
-        let _ = self.writer.append((0..count).map(entry).collect(), &mut out);
-        self.writer_effects(out);
+        let _ = self.writers[n].state.append((0..count).map(entry).collect(), &mut out);
+        self.writer_effects(n, out);
     }
 
     pub(super) fn start_recovery(&mut self) {
+        self.start_recovery_at(self.epoch);
+    }
+
+    pub(super) fn start_recovery_at(&mut self, epoch: u64) {
         if self.recoverers.len() < RECOVERIES_MAX {
-            self.recover();
+            self.recover(epoch);
         }
     }
 
-    fn recover(&mut self) {
-        if self.closed.is_some() {
+    fn recover(&mut self, epoch: u64) {
+        if self.closed.is_some() || !holds(owner(epoch).recovery_guard(), self.epoch) {
             return;
         }
-        let (state, term) = (LedgerState::Recovering, self.record.term.next());
-        self.record = LedgerRecord { state, term, op_id: OpId(u64::MAX), ..self.record.clone() };
+        let (state, term) = (LedgerState::Recovering, owner(epoch).recovery_term(self.record.term));
+        self.record =
+            LedgerRecord { state, term, op_id: OpId(u64::MAX), resumable: false, ..self.record.clone() };
         self.revision = Revision(self.revision.0 + 1);
         let mut out = Vec::new();
         let state = recovery::State::start(self.record.clone(), &mut out);
-        self.recoverers.push(Recoverer { state, revision: self.revision, alive: true });
+        self.recoverers.push(Recoverer { state, revision: self.revision, epoch, alive: true });
         self.recovery_effects(self.recoverers.len() - 1, out);
     }
 
@@ -220,30 +293,33 @@ impl World {
     }
 
     pub(super) fn close(&mut self) {
-        if self.writer.changing() || *self.writer.status() == writer::Status::Closing {
+        let Writer { state, epoch, .. } = &mut self.writers[self.selected];
+        if state.changing() || *state.status() == writer::Status::Closing {
             return;
         }
-        if let Ok(record) = self.writer.close() {
-            self.net.push(Msg::Txn(Caller::Writer, Box::new(record), self.writer.revision()));
+        if let Ok(record) = state.close() {
+            let caller = Caller::Writer(self.selected);
+            self.net.push(Msg::Txn(caller, Box::new(record), state.revision(), owner(*epoch).guard));
         }
     }
 
     pub(super) fn readmit(&mut self) {
         let mut out = Vec::new();
-        self.writer.on_readmit(&mut out);
-        self.writer_effects(out);
+        self.writers[self.selected].state.on_readmit(&mut out);
+        self.writer_effects(self.selected, out);
     }
 
     /// Sends an empty add (a liveness probe) to a random bookie of the ensemble, whether or not it has
     /// failed.
     pub(super) fn probe(&mut self, rng: &mut Rng) {
         let slot = rng.below(u64::from(self.spec.ensemble())) as u32;
-        let Some(to) = self.writer.slot(slot).bookie.clone() else { return };
-        if *self.writer.status() == writer::Status::Open {
-            let generation = self.writer.slot(slot).generation;
-            let (term, lac, lafr) = (self.writer.term(), self.writer.lac(), self.writer.lafr());
+        let (caller, state) = (Caller::Writer(self.selected), &self.writers[self.selected].state);
+        let Some(to) = state.slot(slot).bookie.clone() else { return };
+        if *state.status() == writer::Status::Open {
+            let generation = state.slot(slot).generation;
+            let (term, lac, lafr) = (state.term(), state.lac(), state.lafr());
             let add = Add { ledger: LEDGER, term, lac, lafr, attributes: None, entries: vec![] };
-            self.net.push(Msg::Add(AddTag { caller: Caller::Writer, slot, generation, ids: None }, to, add));
+            self.net.push(Msg::Add(AddTag { caller, slot, generation, ids: None }, to, add));
         }
     }
 
@@ -257,6 +333,9 @@ impl World {
             Msg::Add(tag, ..) | Msg::Added(tag, _) => Msg::Added(tag.clone(), Err(AddError::Unknown("lost"))),
             Msg::Fence(n, slot, ..) | Msg::Fenced(n, slot, _) => {
                 Msg::Fenced(*n, *slot, Err(ControlError::Unknown("lost")))
+            }
+            Msg::FenceEnd(n, slot, ..) | Msg::Ended(n, slot, _) => {
+                Msg::Ended(*n, *slot, Err(ControlError::Unknown("lost")))
             }
             Msg::Read(n, slot, _, read) => {
                 Msg::HasRead(*n, *slot, read.first, ReadAnswer::Unknown(UnknownReason::Unreachable))
@@ -337,7 +416,7 @@ impl World {
                 return self.check();
             }
             if self.net.is_empty() {
-                self.recover();
+                self.recover(self.epoch);
             }
         }
         Err("I20: the ledger does not close although every bookie answers".into())
@@ -355,21 +434,26 @@ impl World {
                 let result = self.store_of(&to).add(&to, add);
                 self.net.push(Msg::Added(tag, result));
             }
-            Msg::Added(AddTag { caller: Caller::Writer, slot, generation, ids, .. }, result) => {
-                let mut out = Vec::new();
+            Msg::Added(AddTag { caller: Caller::Writer(n), slot, generation, ids, .. }, result) => {
+                let (writer, mut out) = (&mut self.writers[n], Vec::new());
                 if result == Err(AddError::WrongIncarnation) && ids.is_some() {
-                    self.record_reported_loss(slot, generation);
+                    writer.record_reported_loss(slot, generation);
                 }
                 match ids {
-                    Some(ids) => self.writer.on_added(slot, generation, ids, result, &mut out),
+                    Some(ids) => writer.state.on_added(slot, generation, ids, result, &mut out),
                     None => {
-                        let before = self.writer.changing();
-                        self.writer.on_probed(slot, generation, result, &mut out);
-                        self.coverage.probed_out += u64::from(!before && self.writer.changing());
+                        let before = writer.state.changing();
+                        writer.state.on_probed(slot, generation, result, &mut out);
+                        self.coverage.probed_out += u64::from(!before && writer.state.changing());
                     }
                 }
-                self.writer_effects(out);
+                self.writer_effects(n, out);
             }
+            Msg::FenceEnd(n, slot, to, term) => {
+                let result = self.store_of(&to).fence_end(&to, LEDGER, term);
+                self.net.push(Msg::Ended(n, slot, result));
+            }
+            Msg::Ended(n, slot, result) => self.on_end(n, slot, result),
             Msg::Added(AddTag { caller: Caller::Recoverer(n), slot, generation, ids }, result) => {
                 let ids = ids.expect("recoverers add entries");
                 self.with_recoverer(n, |state, out| state.on_added(slot, generation, ids, result, out));
@@ -392,18 +476,32 @@ impl World {
                 let entry = self.holders(&self.record.fragments, id).next().cloned();
                 self.with_recoverer(n, |state, out| state.on_last(entry, out));
             }
-            Msg::Txn(caller, record, over) => self.txn(caller, *record, over),
-            Msg::Settled(Caller::Writer, outcome) => {
+            Msg::Txn(caller, record, over, guard) => self.txn(caller, *record, over, &guard),
+            Msg::Settled(Caller::Writer(n), outcome) => {
                 let mut out = Vec::new();
-                self.writer.on_change(outcome, &mut out);
-                self.writer_effects(out);
+                self.writers[n].state.on_change(outcome, &mut out);
+                self.writer_effects(n, out);
             }
             Msg::Settled(Caller::Recoverer(_), _) => {}
         }
     }
 
-    fn txn(&mut self, caller: Caller, record: LedgerRecord, over: Revision) {
-        let outcome = if over == self.revision {
+    fn on_end(&mut self, n: usize, slot: u32, result: Result<LedgerEnd, ControlError>) {
+        let Some(verdict) = self.resumers[n].as_mut().and_then(|it| it.state.on_end(slot, result)) else {
+            return;
+        };
+        let Resumer { state, revision, epoch } = self.resumers[n].take().expect("it has just answered");
+        let resume::Verdict::Resume(last) = verdict else { return self.coverage.not_resumed += 1 };
+        let (record, limits) = (state.record().clone(), writer::Limits::default());
+        let state = writer::State::resumed(record, revision, limits, state.term(), last);
+        self.selected = self.writers.len();
+        self.writers.push(Writer { state, epoch, reported_lost: Vec::new() });
+        self.coverage.resumed += 1;
+        self.observe_acks(self.selected);
+    }
+
+    fn txn(&mut self, caller: Caller, record: LedgerRecord, over: Revision, guard: &[Compare]) {
+        let outcome = if over == self.revision && holds(guard, self.epoch) {
             if self.closed.is_some() {
                 self.broken = Some("I3: a closed ledger was written over".into());
             }
@@ -413,7 +511,7 @@ impl World {
             if let LedgerState::Closed { last, length } = self.record.state {
                 self.closed = Some((last, length));
                 match caller {
-                    Caller::Writer => self.coverage.closed_by_writer += 1,
+                    Caller::Writer(_) => self.coverage.closed_by_writer += 1,
                     Caller::Recoverer(_) => self.coverage.closed_by_recovery += 1,
                 }
                 self.check_closed(caller);
@@ -425,43 +523,37 @@ impl World {
         self.net.push(Msg::Settled(caller, outcome));
     }
 
-    fn writer_effects(&mut self, mut effects: Vec<writer::Effect>) {
+    fn writer_effects(&mut self, n: usize, mut effects: Vec<writer::Effect>) {
         while !effects.is_empty() {
             let mut more = Vec::new();
             for effect in effects {
                 match effect {
-                    writer::Effect::Send(add) => self.send(add),
+                    writer::Effect::Send(add) => self.send(n, add),
                     writer::Effect::Place(slots) => {
-                        let members: Vec<BookieRef> = self.writer.members().cloned().collect();
+                        let members: Vec<BookieRef> = self.writers[n].state.members().cloned().collect();
                         let found = self.place(slots, &members);
-                        self.writer.on_replacements(&found, &mut more);
+                        self.writers[n].state.on_replacements(&found, &mut more);
                     }
                     writer::Effect::Commit(record) => {
-                        self.net.push(Msg::Txn(Caller::Writer, record, self.writer.revision()));
+                        let Writer { state, epoch, .. } = &self.writers[n];
+                        let guard = owner(*epoch).change_guard().to_vec();
+                        self.net.push(Msg::Txn(Caller::Writer(n), record, state.revision(), guard));
                     }
                 }
             }
             effects = more;
         }
-        self.observe_acks();
+        self.observe_acks(n);
     }
 
-    fn send(&mut self, add: writer::SlotAdd) {
+    fn send(&mut self, n: usize, add: writer::SlotAdd) {
         let writer::SlotAdd { slot, generation, first, last, entries } = add;
-        let Some(to) = self.writer.slot(slot).bookie.clone() else { return };
-        for entry in &entries {
-            self.contents.insert(entry.id, entry.crc);
-        }
-        let add = Add {
-            ledger: LEDGER,
-            term: self.writer.term(),
-            lac: self.writer.lac(),
-            lafr: self.writer.lafr(),
-            attributes: None,
-            entries,
-        };
+        let state = &self.writers[n].state;
+        let Some(to) = state.slot(slot).bookie.clone() else { return };
+        let (term, lac, lafr) = (state.term(), state.lac(), state.lafr());
+        let add = Add { ledger: LEDGER, term, lac, lafr, attributes: None, entries };
         self.net.push(Msg::Add(
-            AddTag { caller: Caller::Writer, slot, generation, ids: Some((first, last)) },
+            AddTag { caller: Caller::Writer(n), slot, generation, ids: Some((first, last)) },
             to,
             add,
         ));
@@ -506,8 +598,9 @@ impl World {
                         self.recoverers[n].state.on_replacements(&found, &mut more);
                     }
                     recovery::Effect::Close(record) => {
-                        let over = self.recoverers[n].revision;
-                        self.net.push(Msg::Txn(Caller::Recoverer(n), record, over));
+                        let Recoverer { revision, epoch, .. } = self.recoverers[n];
+                        let guard = owner(epoch).recovery_guard().to_vec();
+                        self.net.push(Msg::Txn(Caller::Recoverer(n), record, revision, guard));
                     }
                     recovery::Effect::Stop(recovery::Verdict::Undecided) => self.coverage.undecided += 1,
                     recovery::Effect::Stop(recovery::Verdict::Superseded) => self.coverage.superseded += 1,
@@ -552,15 +645,16 @@ impl World {
         })
     }
 
-    fn observe_acks(&mut self) {
-        if *self.writer.status() == writer::Status::Failed(crate::ledgers::AppendError::Fenced) {
+    fn observe_acks(&mut self, n: usize) {
+        if *self.writers[n].state.status() == writer::Status::Failed(crate::ledgers::AppendError::Fenced) {
             self.coverage.fenced_writers += 1;
         }
-        while self.acked < self.writer.lac() {
+        while self.acked < self.writers[n].state.lac() {
             let id = self.acked.map_or(EntryId(0), EntryId::next);
             self.acked = Some(id);
             self.coverage.acked += 1;
-            let fragments = &self.writer.record().fragments;
+            self.coverage.acked_after_resuming += u64::from(n > 0);
+            let fragments = &self.writers[n].state.record().fragments;
             let copies = self.holders(fragments, id).count() as u32;
             if copies + self.wiped < self.spec.ack() {
                 self.broken = Some(format!("I1: {id:?} acknowledged with {copies} copies"));
@@ -568,14 +662,6 @@ impl World {
             if self.closed.is_some_and(|(last, _)| Some(id) > last) {
                 self.broken = Some(format!("I2: {id:?} acknowledged beyond the close"));
             }
-        }
-    }
-
-    /// Records that a bookie in the current ensemble has reported a data loss to the writer.
-    fn record_reported_loss(&mut self, slot: u32, generation: u32) {
-        let reported = self.writer.slot(slot);
-        if reported.generation == generation && *self.writer.status() == writer::Status::Open {
-            self.reported_lost.extend(reported.bookie.clone());
         }
     }
 
@@ -611,7 +697,7 @@ impl World {
             || self.spec.write_order(id).all(|slot| {
                 let bookie = fragment.ensemble[slot as usize].as_ref();
                 let store = bookie.and_then(|b| self.stores.iter().find(|s| s.me() == b));
-                let reported = by == Caller::Writer && bookie.is_some_and(|b| self.reported_lost.contains(b));
+                let reported = matches!((by, bookie), (Caller::Writer(n), Some(b)) if self.writers[n].reported_lost.contains(b));
                 let gone = bookie.is_some() && store.is_none() && !reported;
                 let held = store.is_some_and(|s| s.entry(LEDGER, id).is_some());
                 let listed =
@@ -625,11 +711,10 @@ impl World {
         if let Some(broken) = &self.broken {
             return Err(broken.clone());
         }
-        for store in &self.stores {
-            for (id, crc) in &self.contents {
-                if store.entry(LEDGER, *id).is_some_and(|entry| entry.crc != *crc) {
-                    return Err(format!("I4: {id:?} has two contents"));
-                }
+        for id in (0..ENTRIES_MAX).map(EntryId) {
+            let mut contents = self.stores.iter().filter_map(|store| store.entry(LEDGER, id));
+            if contents.next().is_some_and(|first| contents.any(|other| other.crc != first.crc)) {
+                return Err(format!("I4: {id:?} has two contents"));
             }
         }
         if !self.record.fragments.is_sorted_by(|a, b| a.first < b.first) {
@@ -652,6 +737,7 @@ impl World {
 
     /// Returns the state that a replay of the same seed must reproduce.
     pub(super) fn digest(&self) -> String {
-        format!("{:?} {:?} {:?} {:?}", self.record, self.stores, self.writer, self.coverage)
+        let writers: Vec<_> = self.writers.iter().map(|writer| &writer.state).collect();
+        format!("{:?} {:?} {writers:?} {:?}", self.record, self.stores, self.coverage)
     }
 }

@@ -1,10 +1,14 @@
 //! Control calls: all bookie calls except adds and reads. They are unary RPCs on a separate connection, so
 //! that adds and reads cannot delay a fence.
 
-use super::convert::{add_error, control_error, minus_one, plus_one, ranges_in, ranges_out, replicate_out};
+use super::convert::{
+    add_error, control_error, end_in, minus_one, plus_one, ranges_in, ranges_out, replicate_out,
+};
 use super::{BookieConnections, PROTOCOL, Shared};
 use crate::record::LedgerAttributes;
-use crate::rpc::{ControlError, IdRange, LedgerStat, Presence, Replicate, ReplicateError, Replicated, Tail};
+use crate::rpc::{
+    ControlError, IdRange, LedgerEnds, LedgerStat, Presence, Replicate, ReplicateError, Replicated, Tail,
+};
 use bytes::Bytes;
 use geminga_common::ids::{EntryId, Incarnation, LedgerId, Term};
 use geminga_common::retry::Backoff;
@@ -120,6 +124,28 @@ impl Control {
                 Some(fence_tail_answer::Kind::Tail(answer)) => tail(ledger, answer),
                 Some(fence_tail_answer::Kind::Refusal(refusal)) => Err(control_error(&refusal)),
                 None => Err(ControlError::Unknown("the bookie sent an empty response")),
+            }
+        }
+    }
+
+    pub(super) fn fence_many(
+        &self,
+        to: Incarnation,
+        fences: &[(LedgerId, Term)],
+    ) -> impl Future<Output = Outcome<LedgerEnds>> + Send + use<> {
+        let fences: Vec<_> =
+            fences.iter().map(|(ledger, term)| wire::Fence { ledger: ledger.0, term: term.0 }).collect();
+        let (count, request) =
+            (fences.len(), wire::FenceManyRequest { target: self.target(to, LedgerId(0)), fences });
+        let answer = self.call(self.deadline, request, |mut client, request| async move {
+            client.fence_many(request).await
+        });
+        async move {
+            let answer = answer.await?;
+            match answer.refusal {
+                Some(refusal) => Err(control_error(&refusal)),
+                None if answer.ends.len() == count => Ok(answer.ends.iter().map(end_in).collect()),
+                None => Err(ControlError::Unknown("invalid fence response")),
             }
         }
     }

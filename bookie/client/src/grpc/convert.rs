@@ -2,8 +2,11 @@
 //!
 //! An enum value that this version does not know becomes `Unknown`, never a success or "not found".
 
+use crate::entry::Header;
 use crate::quorum::QuorumSpec;
-use crate::rpc::{AddError, BookieRef, ControlError, IdRange, ReadClass, Replicate, UnknownReason};
+use crate::rpc::{
+    AddError, BookieRef, ControlError, IdRange, LastEntry, LedgerEnd, ReadClass, Replicate, UnknownReason,
+};
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term};
 use geminga_proto::bookie as wire;
 use geminga_proto::bookie::Reason;
@@ -153,6 +156,53 @@ pub fn ranges_in(ranges: &[wire::IdRange]) -> Option<Vec<IdRange>> {
 pub fn range_in(range: Option<&wire::IdRange>) -> Option<IdRange> {
     let range = range.filter(|range| range.first <= range.last)?;
     Some(IdRange { first: EntryId(range.first), last: EntryId(range.last) })
+}
+
+/// Encodes one answer to a batched fence.
+#[must_use]
+pub fn end_out(end: &Result<LedgerEnd, ControlError>) -> wire::LedgerEnd {
+    let last_out = |last: LastEntry| wire::LastEntry {
+        id: last.id.0,
+        header: last.header.encode().to_vec().into(),
+        size: last.size,
+    };
+    match end {
+        Ok(end) => wire::LedgerEnd {
+            refusal: None,
+            lac_plus_one: plus_one(end.lac),
+            lafr_plus_one: plus_one(end.lafr),
+            present: ranges_out(&end.present),
+            last: end.last.map(last_out),
+            is_intact: end.is_intact,
+        },
+        Err(error) => wire::LedgerEnd { refusal: Some(control_refusal(error)), ..Default::default() },
+    }
+}
+
+/// Decodes one answer to a batched fence.
+///
+/// # Errors
+/// The bookie refused the fence, or its answer is invalid.
+pub fn end_in(end: &wire::LedgerEnd) -> Result<LedgerEnd, ControlError> {
+    if let Some(refusal) = &end.refusal {
+        return Err(control_error(refusal));
+    }
+    let last_in = |last: &wire::LastEntry| {
+        let header = Header::decode(last.header[..].try_into().ok()?).ok()?;
+        let is_valid = i64::try_from(last.id).is_ok() && u32::try_from(last.size).is_ok();
+        is_valid.then_some(LastEntry { id: EntryId(last.id), header, size: last.size })
+    };
+    let invalid = || ControlError::Unknown("invalid fence response");
+    let last = end.last.as_ref().map(|last| last_in(last).ok_or_else(invalid)).transpose()?;
+    let ends_by_last =
+        |present: &Vec<IdRange>| present.last().map(|run| run.last) <= last.map(|last| last.id);
+    Ok(LedgerEnd {
+        lac: minus_one(end.lac_plus_one),
+        lafr: minus_one(end.lafr_plus_one),
+        present: ranges_in(&end.present).filter(ends_by_last).ok_or_else(invalid)?,
+        last,
+        is_intact: end.is_intact,
+    })
 }
 
 /// Encodes a repair request, which asks a bookie to copy entries from other bookies.

@@ -28,8 +28,8 @@ mod reads;
 mod stream;
 
 use crate::rpc::{
-    Add, AddDone, BookieRef, BookieRpc, ControlError, IdRange, LedgerStat, Presence, Read, ReadAnswer,
-    ReadClass, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
+    Add, AddDone, BookieRef, BookieRpc, ControlError, IdRange, LedgerEnds, LedgerStat, Presence, Read,
+    ReadAnswer, ReadClass, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
 };
 use adds::Adds;
 use connect::Connector;
@@ -327,6 +327,15 @@ impl BookieRpc for GrpcBookies {
     ) -> BoxFuture<'static, Result<Tail, ControlError>> {
         let incarnation = to.incarnation;
         self.control(to, move |control| control.fence_tail(incarnation, ledger, term, from))
+    }
+
+    fn fence_many(
+        &self,
+        to: &BookieRef,
+        fences: Vec<(LedgerId, Term)>,
+    ) -> BoxFuture<'static, Result<LedgerEnds, ControlError>> {
+        let incarnation = to.incarnation;
+        self.control(to, move |control| control.fence_many(incarnation, &fences))
     }
 
     fn seal(

@@ -5,8 +5,8 @@ use crate::entry::Entry;
 use crate::injected_bugs::{InjectedBug, active};
 use crate::record::LedgerAttributes;
 use crate::rpc::{
-    AbsenceProof, Add, AddError, BookieRef, ControlError, IdRange, LedgerStat, Presence, Read, ReadAnswer,
-    Tail, UnknownReason,
+    AbsenceProof, Add, AddError, BookieRef, ControlError, IdRange, LastEntry, LedgerEnd, LedgerStat,
+    Presence, Read, ReadAnswer, Tail, UnknownReason,
 };
 use geminga_common::ids::{EntryId, Incarnation, LedgerId, Term};
 use std::collections::{BTreeMap, BTreeSet};
@@ -217,6 +217,26 @@ impl Store {
             doubtful: runs(damaged.iter().filter(|(l, id)| *l == ledger && *id >= from).map(|(_, id)| *id)),
             attributes: l.attributes.clone(),
         })
+    }
+
+    /// Fences the ledger if that raises its term, and reports where it ends.
+    ///
+    /// # Errors
+    /// Wrong incarnation, a tombstone, or a term that is not higher.
+    pub fn fence_end(
+        &mut self,
+        to: &BookieRef,
+        ledger: LedgerId,
+        term: Term,
+    ) -> Result<LedgerEnd, ControlError> {
+        self.control(to, ledger)?;
+        if term == self.term(ledger) && !active(InjectedBug::EqualTermCounts) {
+            return Err(ControlError::StaleTerm(term));
+        }
+        let Tail { lac, lafr, present, doubtful, .. } = self.fence_tail(to, ledger, term, EntryId(0))?;
+        let last = present.last().and_then(|run| self.entry(ledger, run.last)).map(LastEntry::from);
+        let is_intact = doubtful.is_empty() && self.ledgers[&ledger].sealed.is_none();
+        Ok(LedgerEnd { lac, lafr, present, last, is_intact })
     }
 
     /// Records that the ledger is closed at entry `last`, and drops later entries.

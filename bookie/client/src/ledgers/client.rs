@@ -3,13 +3,15 @@
 
 use super::ids::IdBlocks;
 use super::{
-    CreateError, CreatePlan, LedgerView, Ledgers, ReadError, RecoverError, Recovered, Writer, WriterEvents,
-    read,
+    CreateError, CreatePlan, LedgerView, Ledgers, ReadError, RecoverError, Recovered, Resumed, Writer,
+    WriterEvents, read,
 };
 use crate::entry::Entry;
+use crate::ownership::Ownership;
 use crate::placement::{Placement, Scope, without_full_bookies};
 use crate::quorum::QuorumSpec;
 use crate::record::{Fragment, LedgerAttributes, LedgerRecord, OpId};
+use crate::recovery::resume::{self, fences::Fences};
 use crate::repair::former_holders::{self, members};
 use crate::rpc::{BookieRef, BookieRpc, ControlError, ReadClass};
 use crate::writer::state::{ChangeOutcome, Limits, State};
@@ -18,7 +20,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Revision, TxnOutcome};
+use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Revision, Txn, TxnOutcome};
 use geminga_common::retry::Backoff;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
@@ -67,6 +69,7 @@ pub(crate) struct Inner {
     ids: IdBlocks,
     pub(crate) hedge: super::hedge::Hedge,
     pub(crate) silences: crate::recovery::slow_bookies::Silences,
+    pub(crate) fences: Fences,
 }
 
 impl Inner {
@@ -92,17 +95,18 @@ impl Inner {
         }
     }
 
-    /// Makes one attempt to write `record` if the stored one is at revision `over`. `notes` go into the same
-    /// transaction and update the [`former_holders`]: bookies outside the ensembles that may have copies.
+    /// Makes one attempt to write `record` if the stored one is at revision `over`. `with` joins the
+    /// transaction: the owner's guard, and updates of the [`former_holders`].
     pub(crate) async fn replace_once(
         &self,
         record: &LedgerRecord,
         over: Revision,
-        notes: &[Op],
+        with: &Txn,
     ) -> Result<ChangeOutcome, MetaError> {
         let key = self.keys.ledger(record.id);
         let mut txn = record.replacing(key, over);
-        txn.ops.extend_from_slice(notes);
+        txn.compares.extend_from_slice(&with.compares);
+        txn.ops.extend_from_slice(&with.ops);
         let unknown = match self.meta.txn(txn).await {
             Ok(TxnOutcome::Committed(revision)) => return Ok(ChangeOutcome::Committed(revision)),
             Ok(TxnOutcome::CompareFailed) => None,
@@ -124,11 +128,11 @@ pub(crate) async fn replace_record(
     inner: &Inner,
     record: &LedgerRecord,
     over: Revision,
-    notes: &[Op],
+    with: &Txn,
 ) -> ChangeOutcome {
     let mut retries = RECORD_WRITE_BACKOFF.start();
     loop {
-        match inner.replace_once(record, over, notes).await {
+        match inner.replace_once(record, over, with).await {
             Ok(outcome) => return outcome,
             Err(MetaError::Invalid(_) | MetaError::TooLarge(_) | MetaError::LeaseGone(_)) => {
                 return ChangeOutcome::Lost(None);
@@ -154,8 +158,22 @@ impl LedgerClient {
         let LedgerClientDeps { rpc, meta, keys, placement, quorum, limits, recovery, rng, tasks } = parts;
         let ids = IdBlocks::default();
         let (rng, (hedge, silences)) = (Mutex::new(rng), Default::default());
-        let inner =
-            Inner { rpc, meta, keys, placement, quorum, limits, recovery, tasks, rng, ids, hedge, silences };
+        let fences = Fences::new(rpc.clone(), tasks.clone(), recovery.deadline);
+        let inner = Inner {
+            rpc,
+            meta,
+            keys,
+            placement,
+            quorum,
+            limits,
+            recovery,
+            tasks,
+            rng,
+            ids,
+            hedge,
+            silences,
+            fences,
+        };
         Self { inner: Arc::new(inner) }
     }
 
@@ -225,6 +243,7 @@ impl Ledgers for LedgerClient {
         id: LedgerId,
         attributes: LedgerAttributes,
         quorum: QuorumSpec,
+        resumable: Option<Ownership>,
     ) -> Result<CreatePlan, CreateError> {
         let placement = &*self.inner.placement;
         let ledger = Scope { owner: &attributes.owner, quorum };
@@ -248,6 +267,8 @@ impl Ledgers for LedgerClient {
                 Compare::ValueBelow(self.inner.keys.wm_create(), watermark_value(id)),
             ],
             ops: Vec::new(),
+            // A single copy cannot show that its end is lost, and resuming would then reuse acknowledged ids.
+            resumable: resumable.filter(|_| quorum.write() > 1),
         };
         let record = open_record(&plan, self.inner.op_id());
         plan.ops.push(Op::put(key, record.encode()));
@@ -258,11 +279,25 @@ impl Ledgers for LedgerClient {
         // Any `OpId` will do: it only identifies a metadata write, and this record is already committed.
         let record = open_record(&plan, OpId(0));
         let state = State::new(record, revision, self.inner.limits.clone());
-        Box::new(LedgerWriter::new(state, self.inner.clone(), events))
+        Box::new(LedgerWriter::new(state, self.inner.clone(), plan.resumable.unwrap_or_default(), events))
     }
 
-    fn recover(&self, id: LedgerId) -> BoxFuture<'static, Result<Recovered, RecoverError>> {
-        traced(span!("ledger.recover", ledger = %id), crate::recovery::recover(self.inner.clone(), id))
+    fn resume(
+        &self,
+        id: LedgerId,
+        owner: Ownership,
+        events: WriterEvents,
+    ) -> BoxFuture<'static, Result<Option<Resumed>, MetaError>> {
+        traced(span!("ledger.resume", ledger = %id), resume::resume(self.inner.clone(), id, owner, events))
+            .boxed()
+    }
+
+    fn recover_as(
+        &self,
+        id: LedgerId,
+        owner: Ownership,
+    ) -> BoxFuture<'static, Result<Recovered, RecoverError>> {
+        traced(span!("ledger.recover", ledger = %id), crate::recovery::recover(self.inner.clone(), id, owner))
             .boxed()
     }
 

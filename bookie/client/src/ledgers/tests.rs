@@ -4,6 +4,7 @@ mod diagnostics;
 mod full_bookie;
 mod overload;
 mod restarts;
+mod resume;
 mod rollback;
 mod suspects;
 

@@ -109,6 +109,8 @@ struct PbLedger {
     attributes: Option<PbAttributes>,
     #[prost(fixed64, tag = "10")]
     op_id: u64,
+    #[prost(bool, tag = "11")]
+    resumable: bool,
 }
 
 fn plus_one(id: Option<u64>) -> u64 {
@@ -259,6 +261,7 @@ impl ClosedLedger {
             repair: repair_out(&self.repair),
             attributes: None,
             op_id: 0,
+            resumable: false,
         })
     }
 
@@ -305,6 +308,7 @@ impl LedgerRecord {
             repair: repair_out(&self.repair),
             attributes: Some(attributes_out(&self.attributes)),
             op_id: self.op_id.0,
+            resumable: self.resumable,
         })
     }
 
@@ -336,6 +340,7 @@ impl LedgerRecord {
                 stored.attributes.ok_or(DecodeError::Impossible("attributes"))?,
             )?),
             op_id: OpId(stored.op_id),
+            resumable: stored.resumable,
         })
     }
 }

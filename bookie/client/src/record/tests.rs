@@ -29,6 +29,7 @@ fn sample() -> LedgerRecord {
             first_index: MessageIndex(4),
         }),
         op_id: OpId(0x0102_0304_0506_0708),
+        resumable: false,
     }
 }
 
@@ -51,7 +52,11 @@ fn golden_bytes() {
     assert_eq!(hex(&record.encode()), golden);
     assert_eq!(hex(&record.closed().unwrap().encode()), format!("01{shared}"));
     assert_eq!(hex(&record.attributes.encode()), format!("01{attributes}"));
-    assert_eq!(LedgerRecord::decode(&record.encode()), Ok(record));
+    let resumable = LedgerRecord { resumable: true, ..sample() };
+    assert_eq!(hex(&resumable.encode()), format!("{golden}5801"));
+    for record in [record, resumable] {
+        assert_eq!(LedgerRecord::decode(&record.encode()), Ok(record));
+    }
 }
 
 #[test]
@@ -115,6 +120,7 @@ prop_compose! {
                 first_index: MessageIndex(length),
             }),
             op_id: OpId(op_id),
+            resumable: op_id % 2 == 0,
         }
     }
 }

@@ -7,6 +7,7 @@
 //! entry never closes the ledger.
 
 mod diagnostics;
+pub mod resume;
 pub(crate) mod slow_bookies;
 pub mod state;
 #[cfg(test)]
@@ -14,6 +15,7 @@ mod tests;
 
 use crate::ledgers::client::{Inner, seal};
 use crate::ledgers::{RecoverError, Recovered, read};
+use crate::ownership::{Ownership, READMITTED_TERM};
 use crate::placement::Scope;
 use crate::quorum::SlotSet;
 use crate::record::{ClosedLedger, LedgerRecord, LedgerState};
@@ -25,7 +27,7 @@ use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
 use geminga_common::error::Code;
-use geminga_common::ids::{EntryId, LedgerId};
+use geminga_common::ids::{EntryId, LedgerId, Term};
 use geminga_common::metadata::{Compare, MetaError, Op, Revision, Txn, TxnOutcome};
 use geminga_common::retry::Backoff;
 use geminga_common::tasks::OnFailure;
@@ -80,7 +82,13 @@ enum Attempt {
 }
 
 /// Recovers and closes a ledger (steps R0 to R7 in `docs/internals/ledger-protocol.md`).
-pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered, RecoverError> {
+pub(crate) async fn recover(
+    inner: Arc<Inner>,
+    id: LedgerId,
+    owner: Ownership,
+) -> Result<Recovered, RecoverError> {
+    let guarded = |ops| Txn { compares: owner.recovery_guard().to_vec(), ops };
+    let mut reported = Term(0);
     for round in 0..ROUNDS_MAX {
         if round > 0 {
             tokio::time::sleep(inner.jitter(ROUND_BACKOFF.bound(round - 1))).await;
@@ -91,11 +99,13 @@ pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered
         if record.closed().is_some() {
             return recovered(&inner, record, revision, None).await;
         }
-        let term = record.term.next();
-        let ours = LedgerRecord { state: LedgerState::Recovering, term, op_id: inner.op_id(), ..record };
-        let Some(revision) = write_record(&inner, &ours, revision, &[]).await? else { continue };
+        let (state, term) = (LedgerState::Recovering, owner.recovery_term(record.term.max(reported)));
+        let ours = LedgerRecord { state, term, op_id: inner.op_id(), resumable: false, ..record };
+        let Some(revision) = write_record(&inner, &ours, revision, &guarded(Vec::new())).await? else {
+            continue;
+        };
         let (members, before) = (members(&ours.fragments), ours.fragments.clone());
-        match attempt(&inner, ours, revision).await {
+        match attempt(&inner, ours, revision, &mut reported).await {
             Attempt::Undecided(why) => {
                 let damaged = inner.only_copy_damaged(&members, id);
                 return Err(damaged
@@ -105,7 +115,9 @@ pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered
             Attempt::Close(record, state, bookies) => {
                 let closed = LedgerRecord { op_id: inner.op_id(), ..*record };
                 let notes = former_holders::holder_updates(&inner.keys, id, &before, &closed.fragments);
-                let Some(revision) = write_record(&inner, &closed, revision, &notes).await? else { continue };
+                let Some(revision) = write_record(&inner, &closed, revision, &guarded(notes)).await? else {
+                    continue;
+                };
                 let last = closed.closed().expect("`Effect::Close` carries a closed record").last;
                 let sealing = inner.clone();
                 inner.tasks.spawn(
@@ -126,12 +138,15 @@ async fn write_record(
     inner: &Inner,
     record: &LedgerRecord,
     over: Revision,
-    notes: &[Op],
-) -> Result<Option<Revision>, MetaError> {
+    with: &Txn,
+) -> Result<Option<Revision>, RecoverError> {
     let mut tries = 0;
     loop {
-        match inner.replace_once(record, over, notes).await {
+        match inner.replace_once(record, over, with).await {
             Ok(ChangeOutcome::Committed(revision)) => return Ok(Some(revision)),
+            Ok(ChangeOutcome::Lost(Some((_, now)))) if now == over => {
+                return Err(RecoverError::NotOwner(record.id));
+            }
             Ok(ChangeOutcome::Lost(_)) => return Ok(None),
             Err(error) => back_off_or_fail(inner, error, &mut tries).await?,
         }
@@ -169,7 +184,8 @@ async fn record_holders(
     Ok(true)
 }
 
-async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> Attempt {
+/// Raises `reported` to the terms that bookies report. After a metadata rollback, they can be from higher epochs.
+async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision, reported: &mut Term) -> Attempt {
     let mut effects = Vec::new();
     let mut bookies = members(&record.fragments);
     let mut state = State::start(record, &mut effects);
@@ -206,6 +222,11 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
         match waiting.next().await.inspect(|answer| diagnostics.on_answer(state.record().id, answer)) {
             Some(Event::Tail(slot, result)) => {
                 fences.ended(slot, result.is_ok());
+                if let Err(ControlError::StaleTerm(term)) = result
+                    && term < READMITTED_TERM
+                {
+                    *reported = term.max(*reported);
+                }
                 state.on_tail(slot, result, &mut effects);
             }
             Some(Event::Read(slot, first, answer)) => state.on_read(slot, first, answer, &mut effects),

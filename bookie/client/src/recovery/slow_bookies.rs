@@ -25,6 +25,14 @@ struct Silence {
 pub(crate) struct Silences(Mutex<BTreeMap<BookieId, Silence>>);
 
 impl Silences {
+    /// Whether recent fences have shown that `bookie` hangs or is down.
+    pub(super) fn is_hanging(&self, bookie: &BookieId, timing: &Timing, now: Instant) -> bool {
+        self.0.lock().get(bookie).is_some_and(|silence| {
+            let has_waited = silence.last_checked >= silence.since + timing.slow_bookie_wait * SILENT_WAITS;
+            has_waited && now <= silence.last_checked + timing.deadline
+        })
+    }
+
     /// Records that a fence to `bookie` is unanswered, and returns whether the bookie counts as hanging.
     fn hangs(&self, bookie: &BookieId, timing: &Timing, now: Instant) -> bool {
         let (mut all, new) = (self.0.lock(), Silence { since: now, last_checked: now });

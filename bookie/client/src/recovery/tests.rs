@@ -34,6 +34,7 @@ fn recovering_with(quorum: QuorumSpec) -> LedgerRecord {
         repair: Vec::new(),
         attributes: Arc::new(test_values::attributes()),
         op_id: OpId(0),
+        resumable: false,
     }
 }
 

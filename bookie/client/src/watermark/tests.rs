@@ -29,6 +29,7 @@ fn record(id: u64, state: LedgerState) -> Bytes {
         repair: Vec::new(),
         attributes: Arc::new(test_values::attributes()),
         op_id: OpId(1),
+        resumable: false,
     };
     record.encode()
 }

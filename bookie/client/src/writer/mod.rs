@@ -16,13 +16,14 @@ use crate::ledgers::{
     AppendError, ClosePlan, LedgerView, NewEntry, Progress, ReplicationStatus, Writer, WriterEvent,
     WriterEvents,
 };
+use crate::ownership::Ownership;
 use crate::placement::{Scope, without_full_bookies};
 use crate::record::{LedgerRecord, LedgerState, OpId};
 use crate::registry::suspects::{Suspect, Suspicion};
 use crate::repair::former_holders;
 use crate::rpc::{Add, AddError, BookieRef};
 use geminga_common::ids::{EntryId, LedgerId};
-use geminga_common::metadata::{Compare, Op};
+use geminga_common::metadata::{Compare, Op, Txn};
 use geminga_common::retry::{Backoff, Retries};
 use geminga_common::tasks::OnFailure;
 use state::{ChangeOutcome, Effect, Pace, SlotAdd, State, Status};
@@ -55,6 +56,7 @@ pub(crate) enum EventKind {
 pub struct LedgerWriter {
     state: State,
     client: Arc<Inner>,
+    owner: Ownership,
     events: WriterEvents,
     effects: Vec<Effect>,
     readmit_due: bool,
@@ -71,10 +73,11 @@ pub struct LedgerWriter {
 }
 
 impl LedgerWriter {
-    pub(crate) fn new(state: State, client: Arc<Inner>, events: WriterEvents) -> Self {
+    pub(crate) fn new(state: State, client: Arc<Inner>, owner: Ownership, events: WriterEvents) -> Self {
         let mut writer = Self {
             state,
             client,
+            owner,
             events,
             effects: Vec::new(),
             readmit_due: false,
@@ -249,7 +252,8 @@ impl LedgerWriter {
         let (client, events, ledger) = (self.client.clone(), self.events.clone(), self.state.ledger());
         let over = self.state.revision();
         let before = &self.state.record().fragments;
-        let notes = former_holders::holder_updates(&client.keys, ledger, before, &record.fragments);
+        let ops = former_holders::holder_updates(&client.keys, ledger, before, &record.fragments);
+        let with = Txn { compares: self.owner.change_guard().to_vec(), ops };
         let why = self
             .why
             .take()
@@ -259,7 +263,7 @@ impl LedgerWriter {
             let stop = client.tasks.token();
             let outcome = tokio::select! {
                 () = stop.cancelled() => return,
-                outcome = replace_record(&client, &record, over, &notes) => outcome,
+                outcome = replace_record(&client, &record, over, &with) => outcome,
             };
             events(WriterEvent { ledger, kind: EventKind::Changed(outcome) });
         });
@@ -393,5 +397,6 @@ pub(crate) fn open_record(plan: &crate::ledgers::CreatePlan, op_id: OpId) -> Led
         repair: repair.collect(),
         attributes: plan.attributes.clone(),
         op_id,
+        resumable: plan.resumable.is_some(),
     }
 }

@@ -27,6 +27,7 @@ fn record((e, w, a): (u32, u32, u32)) -> LedgerRecord {
         repair: vec![],
         attributes: Arc::new(test_values::attributes()),
         op_id: OpId(1),
+        resumable: false,
     }
 }
 

@@ -39,10 +39,13 @@ pub struct AssignedBundle {
 }
 
 /// Checks whether a previous owner left ledgers open in a bundle.
+///
+/// A loaded topic does not count: it may have resumed its ledger, which leaves the old epoch in its record.
 pub async fn find(
     store: &dyn MetadataStore,
     keys: &Keys,
     assigned: AssignedBundle,
+    is_loaded: impl Fn(&TopicName) -> bool,
 ) -> Result<Option<Orphan>, MetaError> {
     let AssignedBundle { bundle, epoch, is_own } = assigned;
     // Ledgers that the current owner opened are in use, not orphaned.
@@ -50,7 +53,8 @@ pub async fn find(
     if before <= OwnerEpoch(1) {
         return Ok(None);
     }
-    let topics = topics_of(store, keys, &bundle, |record| open_topic(keys, record, before)).await?;
+    let pick = |record: &Record| open_topic(keys, record, before).filter(|name| !(is_own && is_loaded(name)));
+    let topics = topics_of(store, keys, &bundle, pick).await?;
     // The cursor log of an owned bundle needs no check: the owner opens it when it surveys the bundle.
     let is_clean = topics.is_empty() && (is_own || !cursor_log_is_open(store, keys, &bundle).await?);
     Ok((!is_clean).then_some(Orphan { bundle, topics }))

@@ -124,7 +124,7 @@ async fn orphan(store: &Arc<MemoryStore>, n: u64, tasks: &TaskGroup) -> Option<O
     let ownership = broker(store, SystemClock::shared(), n, tasks).await.ownership;
     let (store, keys): (Arc<dyn MetadataStore>, _) = (store.clone(), Arc::new(Keys::new("test")));
     let assignment = crate::Assignment::start(&store, keys.clone(), ownership, tasks).await.unwrap();
-    orphans::find(&*store, &keys, assignment.get(&bundle())?).await.unwrap()
+    orphans::find(&*store, &keys, assignment.get(&bundle())?, |_| false).await.unwrap()
 }
 
 /// The bundle was acquired to serve one topic, and no client uses the other topic.

@@ -1,4 +1,4 @@
-//! Recovers the topics and cursor logs that a dead broker left open, so that their ledgers are closed and can be
+//! Recovers the topics and cursor logs that a dead broker left open, so that entries that lack copies are
 //! repaired even if no client asks for them.
 
 use crate::balancing::split;
@@ -68,7 +68,9 @@ async fn find(topics: &Topics, changes: &Changes<Bundle>, pause: Duration) -> Ve
         if let Some(assigned) = bundles.assignment.get(bundle)
             && !(assigned.is_own && bundles.is_first_epoch(&bundle.namespace, assigned.epoch))
         {
-            match orphans::find(&*storage.metadata, &storage.keys, assigned).await {
+            match orphans::find(&*storage.metadata, &storage.keys, assigned, |it| topics.get(it).is_some())
+                .await
+            {
                 Ok(orphan) => found.extend(orphan),
                 Err(error) => {
                     tracing::warn!(%error, "cannot scan for bundles without an owner");
@@ -145,7 +147,7 @@ async fn recover_bundle(topics: &Arc<Topics>, orphan: &Orphan, permits: &Semapho
     names.for_each_concurrent(CONCURRENCY, |name| recover_topic(topics, name, permits)).await;
 }
 
-/// Loads a topic, which recovers its open ledger. Storage failures are retried for as long as this broker
+/// Loads a topic, which resumes or recovers its open ledger. Storage failures are retried for as long as this broker
 /// owns the bundle.
 async fn recover_topic(topics: &Arc<Topics>, name: &TopicName, permits: &Semaphore) {
     let mut retries = BACKOFF.start();

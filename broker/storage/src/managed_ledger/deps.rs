@@ -6,6 +6,7 @@ use super::history::{NodeCache, Nodes, Source};
 use super::side::SideWriters;
 use super::topic_ids::TopicIds;
 use geminga_bookie_client::ledgers::Ledgers;
+use geminga_bookie_client::ownership::Ownership;
 use geminga_common::clock::Clock;
 use geminga_common::ids::{OwnerEpoch, TopicId};
 use geminga_common::metadata::keys::Keys;
@@ -47,13 +48,17 @@ pub struct Deps {
     /// Whether a change of the topic record may start now. While it returns false, the open ledger grows
     /// beyond its size limit instead of rolling over.
     pub may_change: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Whether the cluster level allows pages, and the tombstone of a deleted topic.
+    /// Whether the cluster level allows pages, resumable ledgers, and the tombstone of a deleted topic.
     pub may_page: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Archive nodes, shared by all topics of the broker.
     pub node_cache: Arc<NodeCache>,
 }
 
 impl Deps {
+    pub(super) fn ownership(&self) -> Ownership {
+        Ownership { epoch: self.owner_epoch, guard: self.guard.clone() }
+    }
+
     /// The stores that hold a topic's older ledger lists.
     #[must_use]
     pub fn list_source(&self, topic: (TopicId, u64)) -> Source<'_> {

@@ -6,7 +6,7 @@ use super::entry::ReadEntry;
 use super::error::{AppendFailure, ChangeError, PoisonReason, ReadError};
 use super::history::{Link, ListError, Lookup};
 use super::state::{Segment, State};
-use geminga_bookie_client::ledgers::WriterEvent;
+use geminga_bookie_client::ledgers::{WriterEvent, WriterEvents};
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::ids::{LedgerId, Position};
 use geminga_common::metadata::{MetaError, Revision};
@@ -14,6 +14,12 @@ use std::sync::Arc;
 
 /// Queues an event for the topic's task. Called from any thread; must not block.
 pub type Events = Arc<dyn Fn(Event) + Send + Sync>;
+
+/// Returns the callback that queues a ledger writer's events.
+pub(super) fn writer_events(events: &Events) -> WriterEvents {
+    let events = events.clone();
+    Arc::new(move |event| events(Event(EventKind::Writer(event))))
+}
 
 /// The result of background work, to be passed to `ManagedLedger::on_event`. Opaque.
 #[derive(Debug)]

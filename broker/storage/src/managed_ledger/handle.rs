@@ -60,8 +60,8 @@ fn sources<'a>(cx: &'a Context, writes: &'a WritePath, last_refresh: &'a Arc<Las
 }
 
 impl ManagedLedger {
-    /// Opens a topic. If the previous owner left a ledger open, recovers and closes it. No ledger is created
-    /// before the first append or [`Self::expect_appends`].
+    /// Opens a topic. If the previous owner left a ledger open, resumes it, or else recovers and closes it.
+    /// No ledger is created before the first append or [`Self::expect_appends`].
     ///
     /// # Errors
     /// See [`OpenError`].
@@ -71,14 +71,14 @@ impl ManagedLedger {
         create: CreateMode,
         events: Events,
     ) -> Result<Self, OpenError> {
-        let opened = open::open(&deps, &topic, create).await?;
+        let (opened, tail) = open::open(&deps, &topic, create, &events).await?;
         let cache = TopicCache::new(&deps.cache, deps.config.chunk_bytes);
         let meter = deps
             .tier
             .as_ref()
             .map(|tier| tier.meters.for_topic(opened.state.topic_id, topic.tenant().as_str()));
         Ok(Self {
-            writes: WritePath::new(CommittedRecord::new(opened, &deps)),
+            writes: WritePath::new(CommittedRecord::new(opened, &deps), tail),
             cx: Context { deps, topic, events, cache, object_store_first: false },
             reads: ReadAhead::default(),
             list_reads: ListReads::default(),

@@ -1,17 +1,20 @@
-//! Opens a topic: reads its record, recovers the ledger that the previous owner left open, and adds that
-//! ledger to the chain. A topic without an open ledger costs one metadata read.
+//! Opens a topic: reads its record, and resumes the ledger that the previous owner left open, or else
+//! recovers it and adds it to the chain. A topic without an open ledger costs one metadata read.
 
 use super::commit::{self, Outcome};
 use super::deps::Deps;
+use super::event::{Events, writer_events};
 use super::record::{self, RecordError};
-use super::state::{Change, State};
+use super::state::{Change, OpenTail, State};
+use super::tail::Tail;
 use super::topic_ids::RaiseError;
-use geminga_bookie_client::ledgers::{RecoverError, Recovered};
-use geminga_common::ids::{MessageIndex, OwnerEpoch};
+use geminga_bookie_client::ledgers::{RecoverError, Recovered, Resumed};
+use geminga_common::ids::OwnerEpoch;
 use geminga_common::metadata::{Compare, MetaError, Op, Record, Revision, Txn, TxnOutcome};
 use geminga_common::names::TopicName;
 use geminga_common::rng::Rng;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Maximum number of attempts to open a topic when other writers keep changing its metadata record.
 const ATTEMPTS: usize = 8;
@@ -64,7 +67,7 @@ impl From<RaiseError> for OpenError {
     }
 }
 
-/// A loaded topic. It has no open ledger.
+/// A loaded topic's record.
 pub(super) struct Opened {
     pub(super) state: State,
     pub(super) revision: Revision,
@@ -73,7 +76,12 @@ pub(super) struct Opened {
 }
 
 /// Loads the topic, or creates it if `mode` allows that.
-pub(super) async fn open(deps: &Deps, topic: &TopicName, mode: CreateMode) -> Result<Opened, OpenError> {
+pub(super) async fn open(
+    deps: &Deps,
+    topic: &TopicName,
+    mode: CreateMode,
+    events: &Events,
+) -> Result<(Opened, Tail), OpenError> {
     let key = deps.keys.topic(topic);
     let mut rng = Rng::from_system();
     let mut lost: Option<Revision> = None;
@@ -82,7 +90,7 @@ pub(super) async fn open(deps: &Deps, topic: &TopicName, mode: CreateMode) -> Re
             (Some(stored), _) => {
                 let again = lost == Some(stored.mod_revision);
                 lost = Some(stored.mod_revision);
-                load(deps, &key, &stored, &mut rng, again).await?
+                load(deps, &key, &stored, &mut rng, again, events).await?
             }
             (None, CreateMode::MustExist) => return Err(OpenError::NotFound),
             (None, CreateMode::CreateIfMissing(properties, conditions)) => {
@@ -90,7 +98,7 @@ pub(super) async fn open(deps: &Deps, topic: &TopicName, mode: CreateMode) -> Re
                 if created.is_none() && !conditions_hold(deps, conditions).await? {
                     return Err(OpenError::CreationLost);
                 }
-                created
+                created.map(|opened| (opened, Tail::default()))
             }
         };
         if let Some(opened) = done {
@@ -108,31 +116,47 @@ async fn load(
     stored: &Record,
     rng: &mut Rng,
     again: bool,
-) -> Result<Option<Opened>, OpenError> {
+    events: &Events,
+) -> Result<Option<(Opened, Tail)>, OpenError> {
     let (mut state, op_id) = record::decode(&stored.value)?;
     if state.writer_epoch > deps.owner_epoch {
         return Err(OpenError::NotOwner);
     }
     let Some(open) = state.open().cloned() else {
-        return Ok(Some(Opened { state, revision: stored.mod_revision, op_id }));
+        return Ok(Some((Opened { state, revision: stored.mod_revision, op_id }, Tail::default())));
     };
-    let recovered = match deps.ledgers.recover(open.id).await {
+    if let Some(Resumed { writer, last }) = resume(deps, &open, events).await? {
+        state.resume(last, deps.clock.wall_ms(), deps.clock.mono());
+        let opened = Opened { state, revision: stored.mod_revision, op_id };
+        return Ok(Some((opened, Tail::resumed(writer, open.created_ms))));
+    }
+    let recovered = match deps.ledgers.recover_as(open.id, deps.ownership()).await {
         Ok(recovered) => recovered,
         // If someone else had closed the ledger, the topic record would have a new revision by now.
         Err(RecoverError::NoRecord(_)) if again => return Err(OpenError::LedgerLost),
         Err(RecoverError::NoRecord(_) | RecoverError::Superseded(_)) => return Ok(None),
+        Err(RecoverError::NotOwner(_)) => return Err(OpenError::NotOwner),
         Err(RecoverError::Metadata(error)) => return Err(error.into()),
         Err(error) => return Err(OpenError::Recovery(error)),
     };
     let (over, op_id) = ((stored.mod_revision, op_id), rng.next_u64());
     let txn = fold(deps, key, &mut state, over, &recovered, op_id);
     match commit::run(deps, txn).await {
-        Outcome::Committed(done) => Ok(opened(state, op_id, done)),
+        Outcome::Committed(done) => Ok(opened(state, op_id, done).map(|opened| (opened, Tail::default()))),
         // Another owner or the repair task wrote first. Read the record again.
         Outcome::Conflict | Outcome::Repaired(..) => Ok(None),
         Outcome::NotWritten(error) => Err(error.into()),
         Outcome::Unknown => Err(OpenError::OutcomeUnknown),
     }
+}
+
+/// Resumes the open ledger, unless it is due to close anyway.
+async fn resume(deps: &Deps, open: &OpenTail, events: &Events) -> Result<Option<Resumed>, MetaError> {
+    let age = Duration::from_millis(deps.clock.wall_ms().saturating_sub(open.created_ms));
+    if age >= deps.config.roll_age || deps.guard.is_empty() || !(deps.may_page)() {
+        return Ok(None);
+    }
+    deps.ledgers.resume(open.id, deps.ownership(), writer_events(events)).await
 }
 
 /// Builds the opened topic from the `state` just committed, plus any changes that repair has made since.
@@ -155,9 +179,8 @@ fn fold(
     let now = deps.clock.wall_ms();
     let change = Change { close: Some((recovered.closed.clone(), now)), ..Change::default() };
     state.apply(&change);
-    if let Some(last) = recovered.last_header {
-        state.next_index = MessageIndex(last.first_index.0 + u64::from(last.messages));
-        state.last_stamp_ms = state.last_stamp_ms.max(last.timestamp_ms);
+    if let Some(last) = &recovered.last_header {
+        state.continue_after(last);
     }
     state.writer_epoch = deps.owner_epoch;
     let mut compares = deps.guard.clone();

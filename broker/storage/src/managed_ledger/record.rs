@@ -132,7 +132,7 @@ pub fn encode(state: &State, op_id: u64) -> Bytes {
     let open = state.open();
     let (segments, layout) = store_list(&state.list);
     let offloads = state.segments().iter().any(|s| s.offload != OffloadState::Bookies);
-    // The record says nothing about the entries of the open ledger. Recovery determines them.
+    // The record says nothing about the entries of the open ledger. The next owner asks the bookies.
     let last = match (open, state.last) {
         (Some(o), Some(last)) if last.ledger == o.id => {
             state.segments().last().map(|s| Position::new(s.id(), s.last()))
@@ -169,8 +169,8 @@ pub fn encode(state: &State, op_id: u64) -> Bytes {
     .into()
 }
 
-/// Decodes a topic record into its state and op id. If the state has an open ledger, a new owner must recover
-/// it.
+/// Decodes a topic record into its state and op id. If the state has an open ledger, a new owner must resume
+/// or recover it.
 ///
 /// # Errors
 /// The record is corrupt or has a newer version than this build supports.

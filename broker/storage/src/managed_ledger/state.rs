@@ -17,11 +17,14 @@ use super::history::{LayoutChange, LedgerList, Wanted};
 pub use super::segment::{Segment, Start, Totals};
 use super::side::{ObjectChange, SideLedger, SideObject};
 use crate::span::Span;
+use geminga_bookie_client::entry::Header;
 use geminga_bookie_client::record::ClosedLedger;
+use geminga_bookie_client::rpc::LastEntry;
 use geminga_common::clock::Mono;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, Position, TopicId};
 use geminga_offload::state::OffloadState;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The largest backward step of the wall clock that counts as jitter. Timestamps then stand still, so that
 /// they stay sorted for searches. After a larger step, the earlier time is assumed to have been wrong and the
@@ -274,6 +277,26 @@ impl State {
         if let Some(segment) = Segment::new(closed, open.first_index, first_publish, closed_ms) {
             self.list.push(segment);
         }
+    }
+
+    /// Continues the message index and the timestamps after the last entry that a former owner has stored.
+    pub(super) fn continue_after(&mut self, last: &Header) {
+        self.next_index = MessageIndex(last.first_index.0 + u64::from(last.messages));
+        self.last_stamp_ms = self.last_stamp_ms.max(last.timestamp_ms);
+    }
+
+    /// Takes over the progress of a resumed ledger. It keeps its age, so that it closes in time however often it is resumed.
+    pub(super) fn resume(&mut self, last: Option<LastEntry>, wall_ms: u64, now: Mono) {
+        let Some(open) = &mut self.open else { return };
+        open.created = now.saturating_sub(Duration::from_millis(wall_ms.saturating_sub(open.created_ms)));
+        open.last_sent = now;
+        let Some(last) = last else { return };
+        (open.sent, open.sent_bytes) = (last.id.0 + 1, last.ledger_bytes());
+        (open.confirmed, open.confirmed_bytes) = (open.sent, open.sent_bytes);
+        open.first_publish_ms =
+            Some(if last.id == EntryId(0) { last.header.timestamp_ms } else { open.created_ms });
+        self.last = Some(Position::new(open.id, last.id));
+        self.continue_after(&last.header);
     }
 
     // ---- appends ------------------------------------------------------------------------------------------

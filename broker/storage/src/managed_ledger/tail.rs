@@ -2,7 +2,7 @@
 
 use super::commit::BACKOFF;
 use super::context::Context;
-use super::event::{Event, EventKind};
+use super::event::{Event, EventKind, writer_events};
 use super::state::State;
 use crate::early_rollover::RepairRoll;
 use geminga_bookie_client::ledgers::{
@@ -15,7 +15,6 @@ use geminga_common::log_limit::LogLimiter;
 use geminga_common::metadata::{MetaError, Revision};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::OnFailure;
-use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -62,6 +61,12 @@ pub(super) struct Tail {
 }
 
 impl Tail {
+    /// The tail of a topic whose open ledger, created at `created_ms`, was resumed.
+    pub(super) fn resumed(writer: Box<dyn Writer>, created_ms: u64) -> Self {
+        let counters = TailCounters { last_created_ms: created_ms, ..TailCounters::default() };
+        Self { writer: Some(writer), counters, ..Self::default() }
+    }
+
     /// Whether there is an open ledger that is not about to close.
     pub(super) fn is_writable(&self) -> bool {
         self.writer.is_some() && self.sealed.is_none()
@@ -163,7 +168,9 @@ impl Tail {
 
     /// Chooses the ensemble of the next ledger. Returns `None` if too few bookies are writable.
     pub(super) fn plan_create(&mut self, cx: &Context, state: &State, id: LedgerId) -> Option<CreatePlan> {
-        let plan = cx.deps.ledgers.plan_create_with(id, cx.attributes(state), self.next_quorum(cx));
+        let resumable = ((cx.deps.may_page)() && !cx.deps.guard.is_empty()).then(|| cx.deps.ownership());
+        let plan =
+            cx.deps.ledgers.plan_create_with(id, cx.attributes(state), self.next_quorum(cx), resumable);
         if let Err(error) = &plan
             && let Some(suppressed) = self.no_ledger.admit(cx.deps.clock.mono())
         {
@@ -195,9 +202,7 @@ impl Tail {
 
     /// Starts the writer of a new ledger whose creation is committed, with its ledger record at `revision`.
     pub(super) fn opened(&mut self, cx: &Context, plan: CreatePlan, revision: Revision) {
-        let events = cx.events.clone();
-        let queue = Arc::new(move |event| events(Event(EventKind::Writer(event))));
-        self.writer = Some(cx.deps.ledgers.writer(plan, revision, queue));
+        self.writer = Some(cx.deps.ledgers.writer(plan, revision, writer_events(&cx.events)));
         self.next_id = NextId::Unknown;
         self.counters.last_created_ms = cx.deps.clock.wall_ms();
     }

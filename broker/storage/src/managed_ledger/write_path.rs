@@ -67,10 +67,10 @@ pub(super) struct WritePath {
 }
 
 impl WritePath {
-    pub(super) fn new(record: CommittedRecord) -> Self {
+    pub(super) fn new(record: CommittedRecord, tail: Tail) -> Self {
         Self {
             record,
-            tail: Tail::default(),
+            tail,
             appends: Appends::default(),
             life: Life::Alive,
             entries_added: 0,

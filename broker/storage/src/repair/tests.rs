@@ -112,6 +112,7 @@ impl Scene {
                 first_index: MessageIndex(0),
             }),
             op_id: OpId(1),
+            resumable: false,
         }
     }
 

@@ -8,7 +8,7 @@
 use super::intern::{Interned, intern};
 use super::ledger_client::{CALLERS, CallerId};
 use crate::in_memory_bookies::store::Store;
-use crate::rpc::{Add, AddError, BookieRef, ControlError, Tail};
+use crate::rpc::{Add, AddError, BookieRef, ControlError, LedgerEnd, Tail};
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term};
 
 pub(super) const LEDGER: LedgerId = LedgerId(1);
@@ -18,16 +18,23 @@ pub(super) fn a_bookie() -> BookieRef {
     BookieRef { id: BookieId::new("b").expect("a plain name"), incarnation: Incarnation(1) }
 }
 
+/// Returns the identity of the spare bookie, which can only take the first position.
+pub(super) fn the_spare() -> BookieRef {
+    BookieRef { incarnation: Incarnation(2), ..a_bookie() }
+}
+
 #[derive(PartialEq, Eq, Hash, Debug)]
 pub(super) enum Request {
     Add { generation: u32, add: Add },
     Fence { term: Term, from: EntryId },
+    FenceEnd(Term),
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Answer {
     Added { generation: u32, ids: (EntryId, EntryId), result: Result<(), AddError> },
     Fenced(Result<Tail, ControlError>),
+    Ended(Result<LedgerEnd, ControlError>),
 }
 
 impl Answer {
@@ -42,6 +49,7 @@ impl Answer {
                 Self::Added { generation, ids, result: Err(AddError::Unknown("late")) }
             }
             Self::Fenced(_) => Self::Fenced(Err(ControlError::Unknown("late"))),
+            Self::Ended(_) => Self::Ended(Err(ControlError::Unknown("late"))),
         }
     }
 }
@@ -52,6 +60,7 @@ impl Request {
         match self {
             Self::Add { generation, add } => Answer::to_add(*generation, add, Err(AddError::Unknown("late"))),
             Self::Fence { .. } => Answer::Fenced(Err(ControlError::Unknown("late"))),
+            Self::FenceEnd(_) => Answer::Ended(Err(ControlError::Unknown("late"))),
         }
     }
 }
@@ -138,10 +147,11 @@ impl Bookie {
             Request::Fence { term, from } => {
                 Answer::Fenced(store.fence_tail(&a_bookie(), LEDGER, *term, *from))
             }
+            Request::FenceEnd(term) => Answer::Ended(store.fence_end(&a_bookie(), LEDGER, *term)),
         };
         self.live = intern(store);
         match answer {
-            Answer::Added { result: Err(_), .. } | Answer::Fenced(Err(_)) => {
+            Answer::Added { result: Err(_), .. } | Answer::Fenced(Err(_)) | Answer::Ended(Err(_)) => {
                 self.answers.push((caller_id, intern(answer)))
             }
             _ => self.held.push((caller_id, intern(answer))),
@@ -154,12 +164,14 @@ impl Bookie {
         let durable = self.durable.term(LEDGER);
         self.requests.retain(|(caller_id, request)| match &**request {
             Request::Add { add, .. } => hearing[*caller_id] != Relevant::Nothing || add.term >= durable,
-            Request::Fence { term, .. } => hearing[*caller_id] == Relevant::All || *term > durable,
+            Request::Fence { term, .. } | Request::FenceEnd(term) => {
+                hearing[*caller_id] == Relevant::All || *term > durable
+            }
         });
         for answers in [&mut self.held, &mut self.answers] {
             answers.retain(|(caller_id, answer)| match **answer {
                 Answer::Added { .. } => hearing[*caller_id] != Relevant::Nothing,
-                Answer::Fenced(_) => hearing[*caller_id] == Relevant::All,
+                Answer::Fenced(_) | Answer::Ended(_) => hearing[*caller_id] == Relevant::All,
             });
         }
     }

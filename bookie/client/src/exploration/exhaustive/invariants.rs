@@ -1,8 +1,7 @@
 //! The invariant checks of the exhaustive model. They can inspect every bookie's disk.
 
 use super::bookie::LEDGER;
-use super::ledger_client::PAYLOAD;
-use super::world::{SLOTS, State};
+use super::world::{BOOKIES, SLOTS, State, index_of};
 use crate::entry::HEADER_LEN;
 use crate::quorum::SlotSet;
 use crate::record::{LedgerRecord, LedgerState, RepairRange};
@@ -15,16 +14,31 @@ fn up_to(last: Option<EntryId>) -> impl Iterator<Item = EntryId> {
     (0..last.map_or(0, |last| last.0 + 1)).map(EntryId)
 }
 
-/// Returns the slots (ensemble positions) whose bookie holds the entry durably.
+/// Returns the indexes of the bookies that hold the entry durably.
 fn copies(state: &State, id: EntryId) -> SlotSet {
-    (0..SLOTS).filter(|slot| state.bookies[*slot as usize].durable.entry(LEDGER, id).is_some()).collect()
+    (0..BOOKIES).filter(|index| state.bookies[*index as usize].durable.entry(LEDGER, id).is_some()).collect()
 }
 
 /// Returns the slots (ensemble positions) from which a reader could get the entry: the bookie holds it
 /// durably, and the entry's fragment lists that bookie.
 pub(super) fn holders(state: &State, id: EntryId) -> SlotSet {
     let fragment = state.record.fragments.iter().rfind(|f| f.first <= id).expect("the first begins at 0");
-    copies(state, id).iter().filter(|slot| fragment.ensemble[*slot as usize].is_some()).collect()
+    let copies = copies(state, id);
+    let holds = |slot: &u32| {
+        fragment.ensemble[*slot as usize].as_ref().is_some_and(|it| copies.contains(index_of(*slot, it)))
+    };
+    (0..SLOTS).filter(holds).collect()
+}
+
+/// Checks the entries with an id below `entries`, after a bookie has stored one.
+pub(super) fn check_contents(state: &State, entries: u8) -> CheckResult {
+    for id in (0..entries.into()).map(EntryId) {
+        let mut contents = state.bookies.iter().filter_map(|bookie| bookie.durable.entry(LEDGER, id));
+        if contents.next().is_some_and(|first| contents.any(|other| other.crc != first.crc)) {
+            return Err(format!("I4: {id} has two contents"));
+        }
+    }
+    Ok(())
 }
 
 /// Checks the invariants after the LAC has advanced.
@@ -55,7 +69,7 @@ pub(super) fn check_record(before: &LedgerRecord, state: &State) -> CheckResult 
     }
     check_end(state)?;
     let LedgerState::Closed { last, length } = record.state else { return Ok(()) };
-    if length != (up_to(last).count() * (HEADER_LEN + PAYLOAD.len())) as u64 {
+    if length != (up_to(last).count() * (HEADER_LEN + 1)) as u64 {
         return Err(format!("closed at {last:?} with a length of {length}"));
     }
     for id in up_to(last) {

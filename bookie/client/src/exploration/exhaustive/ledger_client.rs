@@ -1,28 +1,28 @@
-//! The writer or a recovery in the exhaustive model: the real state machine and its metadata transaction in
-//! flight.
+//! A writer, a recovery or an attempt to resume in the exhaustive model: the real state machine and its metadata
+//! transaction in flight.
 //!
-//! There is no spare bookie. A failed bookie leaves its slot vacant until the writer tries that bookie again
+//! If the model has a spare bookie, writers use it for the first slot. Otherwise a failed bookie leaves its slot vacant until the writer tries that bookie again
 //! (a readmission).
 
-use super::bookie::{Answer, LEDGER, Relevant, Request, a_bookie};
+use super::bookie::{Answer, LEDGER, Relevant, Request, a_bookie, the_spare};
 use super::intern::{Interned, intern};
+use super::world::{SLOTS, index_of};
 use crate::entry::Entry;
 use crate::ledgers::{AppendError, NewEntry};
 use crate::record::LedgerRecord;
+use crate::recovery::resume::state as resume;
 use crate::recovery::state as recovery;
 use crate::rpc::Add;
-use crate::test_values;
+use crate::test_values::{self, owner};
 use crate::writer::state::{self as writer, ChangeOutcome, Status};
-use bytes::Bytes;
 use geminga_common::ids::EntryId;
-use geminga_common::metadata::Revision;
+use geminga_common::metadata::{Compare, Revision};
 
-/// Identifies a caller of the bookies: 0 is the writer, and the recoveries follow in the order of their
+/// Identifies a caller of the bookies: 0 is the ledger's creator, and the others follow in the order of their
 /// start.
 pub(super) type CallerId = usize;
 pub(super) const WRITER: CallerId = 0;
 pub(super) const CALLERS: usize = 3;
-pub(super) const PAYLOAD: &[u8] = b"x";
 
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
 pub(super) enum Machine {
@@ -32,11 +32,20 @@ pub(super) enum Machine {
     Writer(writer::State),
     /// A recovery, and the revision at which it set the record to `Recovering`.
     Recoverer(recovery::State, Revision),
+    /// An attempt to resume the ledger, and the revision that it has read. It may become a writer.
+    Resumer(resume::State, Revision),
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
 pub(super) struct Caller {
     pub(super) machine: Machine,
+    /// The epoch at which the caller owns or owned the bundle.
+    pub(super) epoch: u64,
+    /// The one byte of each of its entries.
+    pub(super) payload: u8,
+    pub(super) has_spare: bool,
+    /// Whether `txn` requires that the bundle is still at `epoch`.
+    pub(super) is_guarded: bool,
     /// A write of the ledger's metadata record that is in flight, and the revision that it expects.
     pub(super) txn: Option<(Interned<LedgerRecord>, Revision)>,
     /// The outcome of a write of the ledger's metadata record, in flight back to the writer.
@@ -51,10 +60,12 @@ pub(super) enum Event {
     Readmits,
     /// A recovery starts: it has set the ledger's metadata record to `Recovering` at this revision.
     Recovers(Interned<LedgerRecord>, Revision),
+    /// An attempt to resume starts, with the record that it has read.
+    Resumes(Interned<LedgerRecord>, Revision),
     PatienceOver,
     Deadline,
     Answer(u32, Interned<Answer>),
-    /// This request to the bookie at this ensemble position times out, but is still delivered later.
+    /// This request to the bookie with this index times out, but is still delivered later.
     RequestLate(u32, Interned<Request>),
     /// This response times out, but is still delivered later.
     AnswerLate(u32, Interned<Answer>),
@@ -76,6 +87,7 @@ impl Caller {
     pub(super) fn relevant_answers(&self) -> Relevant {
         match &self.machine {
             Machine::Recoverer(state, _) if !state.has_decided() => Relevant::All,
+            Machine::Resumer(..) => Relevant::All,
             Machine::Recoverer(..) => Relevant::Adds,
             Machine::Writer(state) if *state.status() == Status::Open => Relevant::Adds,
             Machine::Writer(_) | Machine::None => Relevant::Nothing,
@@ -86,7 +98,7 @@ impl Caller {
     /// record, which is at `revision`.
     pub(super) fn can_affect_outcome(&self, revision: Revision) -> bool {
         match self.machine {
-            Machine::Writer(_) => true,
+            Machine::Writer(_) | Machine::Resumer(..) => true,
             Machine::Recoverer(_, over) => over == revision,
             Machine::None => self.txn.is_some_and(|(_, over)| over == revision),
         }
@@ -97,12 +109,18 @@ impl Caller {
             Machine::None => Machine::None,
             Machine::Writer(state) => Machine::Writer(state.permuted(to)),
             Machine::Recoverer(state, over) => Machine::Recoverer(state.permuted(to), *over),
+            Machine::Resumer(state, over) => Machine::Resumer(state.permuted(to), *over),
         };
         let mut outcome = self.outcome.clone();
         if let Some(ChangeOutcome::Lost(Some((record, _)))) = &mut outcome {
             **record = record.permuted(to);
         }
-        Self { machine, txn: self.txn.map(|(record, over)| (intern(record.permuted(to)), over)), outcome }
+        Self {
+            machine,
+            txn: self.txn.map(|(record, over)| (intern(record.permuted(to)), over)),
+            outcome,
+            ..*self
+        }
     }
 
     pub(super) fn after(&self, event: Event) -> (Self, Effects) {
@@ -126,6 +144,14 @@ impl Caller {
                 let state = recovery::State::start(LedgerRecord::clone(&record), &mut out);
                 seen = next.recovery_effects(state, over, out);
             }
+            (Event::Resumes(record, over), _) => {
+                let state = resume::State::start(LedgerRecord::clone(&record), &owner(self.epoch));
+                let state = state.expect("the step is enabled only if the record allows it");
+                let fence = intern(Request::FenceEnd(state.term()));
+                seen.requests.extend(state.members().map(|(slot, to)| (index_of(slot, to), fence)));
+                next.machine = Machine::Resumer(state, over);
+            }
+            (_, Machine::Resumer(state, over)) => seen = next.step_resumer(state, over, event),
             (_, Machine::Writer(mut state)) => {
                 let out = next.step_writer(&mut state, event);
                 seen = next.writer_effects(state, out);
@@ -142,10 +168,25 @@ impl Caller {
         (next, seen)
     }
 
+    fn step_resumer(&mut self, mut state: resume::State, over: Revision, event: Event) -> Effects {
+        let Event::Answer(index, answer) = event else { panic!("{event:?} is not for a resumer") };
+        let Answer::Ended(result) = Answer::clone(&answer) else { panic!("a resumer only fences") };
+        self.machine = match state.on_end(index % SLOTS, result) {
+            None => Machine::Resumer(state, over),
+            Some(resume::Verdict::Recover) => Machine::None,
+            Some(resume::Verdict::Resume(last)) => {
+                let (record, limits) = (state.record().clone(), writer::Limits::default());
+                let resumed = writer::State::resumed(record, over, limits, state.term(), last);
+                return self.writer_effects(resumed, Vec::new());
+            }
+        };
+        Effects::default()
+    }
+
     fn step_writer(&mut self, state: &mut writer::State, event: Event) -> Vec<writer::Effect> {
         let mut out = Vec::new();
         match event {
-            Event::Appends => drop(state.append(vec![an_entry()], &mut out).expect("it is open")),
+            Event::Appends => drop(state.append(vec![an_entry(self.payload)], &mut out).expect("it is open")),
             Event::Closes => {
                 out.push(writer::Effect::Commit(Box::new(state.close().expect("it is not fenced"))))
             }
@@ -153,11 +194,11 @@ impl Caller {
             Event::OutcomeArrives => {
                 state.on_change(self.outcome.take().expect("it was on its way"), &mut out)
             }
-            Event::Answer(slot, answer) => match Answer::clone(&answer) {
+            Event::Answer(index, answer) => match Answer::clone(&answer) {
                 Answer::Added { generation, ids, result } => {
-                    state.on_added(slot, generation, ids, result, &mut out)
+                    state.on_added(index % SLOTS, generation, ids, result, &mut out)
                 }
-                Answer::Fenced(_) => panic!("a writer fences nobody"),
+                Answer::Fenced(_) | Answer::Ended(_) => panic!("a writer fences nobody"),
             },
             _ => panic!("{event:?} is not for a writer"),
         }
@@ -171,14 +212,21 @@ impl Caller {
                 writer::Effect::Send(writer::SlotAdd { slot, generation, entries, .. }) => {
                     let (term, lac, lafr) = (state.term(), state.lac(), state.lafr());
                     let add = Add { ledger: LEDGER, term, lac, lafr, attributes: None, entries };
-                    seen.requests.push((slot, intern(Request::Add { generation, add })));
+                    let to = state.slot(slot).bookie.as_ref().expect("a vacant slot gets no entries");
+                    seen.requests.push((index_of(slot, to), intern(Request::Add { generation, add })));
                 }
                 writer::Effect::Place(slots) => {
-                    let found: Vec<_> =
-                        slots.and(state.vacant()).iter().map(|slot| (slot, a_bookie())).collect();
+                    let is_free = self.has_spare && !state.members().any(|member| *member == the_spare());
+                    let spare = (is_free && slots.contains(0)).then(|| (0, the_spare()));
+                    let vacant = slots.and(state.vacant()).iter().map(|slot| (slot, a_bookie()));
+                    let found: Vec<_> = spare.into_iter().chain(vacant).collect();
                     state.on_replacements(&found, &mut out);
                 }
-                writer::Effect::Commit(record) => self.commit(*record, state.revision()),
+                writer::Effect::Commit(record) => {
+                    let owner = owner(self.epoch);
+                    let guard = if record.closed().is_some() { &owner.guard } else { owner.change_guard() };
+                    self.commit(*record, state.revision(), guard);
+                }
             }
         }
         seen.acked = state.lac();
@@ -196,18 +244,18 @@ impl Caller {
         let (term, mut seen) = (state.record().term, Effects::default());
         while !out.is_empty() {
             match out.remove(0) {
-                recovery::Effect::Fence { slot, from, .. } => {
-                    seen.requests.push((slot, intern(Request::Fence { term, from })));
+                recovery::Effect::Fence { slot, from, to } => {
+                    seen.requests.push((index_of(slot, &to), intern(Request::Fence { term, from })));
                 }
-                recovery::Effect::Add(recovery::WriteBack {
-                    slot, generation, lac, lafr, entries, ..
-                }) => {
+                recovery::Effect::Add(recovery::WriteBack { slot, generation, lac, lafr, entries, to }) => {
                     let add = Add { ledger: LEDGER, term, lac, lafr, attributes: None, entries };
-                    seen.requests.push((slot, intern(Request::Add { generation, add })));
+                    seen.requests.push((index_of(slot, &to), intern(Request::Add { generation, add })));
                 }
                 recovery::Effect::Place(_) => state.on_replacements(&[], &mut out),
                 recovery::Effect::ReadLast(id) => seen.read_last = Some(id),
-                recovery::Effect::Close(record) => self.commit(*record, over),
+                recovery::Effect::Close(record) => {
+                    self.commit(*record, over, owner(self.epoch).recovery_guard())
+                }
                 recovery::Effect::Read { .. } => panic!("entries are small: the tail was to bring them"),
                 recovery::Effect::Stop(_) => {}
             }
@@ -221,7 +269,8 @@ impl Caller {
         seen
     }
 
-    fn commit(&mut self, record: LedgerRecord, over: Revision) {
+    fn commit(&mut self, record: LedgerRecord, over: Revision, guard: &[Compare]) {
+        self.is_guarded = !guard.is_empty();
         let before = self.txn.replace((intern(record), over));
         assert!(before.is_none() && self.outcome.is_none(), "one transaction at a time");
     }
@@ -233,17 +282,18 @@ fn step_recoverer(state: &mut recovery::State, event: Event) -> Vec<recovery::Ef
         Event::PatienceOver => state.on_slow_bookie_timeout(&mut out),
         Event::Deadline => state.on_deadline(&mut out),
         Event::LastRead(entry) => state.on_last(entry.as_deref().cloned(), &mut out),
-        Event::Answer(slot, answer) => match Answer::clone(&answer) {
+        Event::Answer(index, answer) => match Answer::clone(&answer) {
             Answer::Added { generation, ids, result } => {
-                state.on_added(slot, generation, ids, result, &mut out)
+                state.on_added(index % SLOTS, generation, ids, result, &mut out)
             }
-            Answer::Fenced(result) => state.on_tail(slot, result, &mut out),
+            Answer::Fenced(result) => state.on_tail(index % SLOTS, result, &mut out),
+            Answer::Ended(_) => panic!("a recoverer asks for tails"),
         },
         _ => panic!("{event:?} is not for a recoverer"),
     }
     out
 }
 
-fn an_entry() -> NewEntry {
-    NewEntry { header: test_values::HEADER, payload: Bytes::from_static(PAYLOAD).into() }
+fn an_entry(payload: u8) -> NewEntry {
+    NewEntry { header: test_values::HEADER, payload: vec![payload].into() }
 }

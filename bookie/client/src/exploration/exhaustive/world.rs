@@ -1,25 +1,38 @@
 //! The model checker's global state, one ledger with a 3/3/2 quorum, and the transitions from each state.
 
-use super::bookie::{self, Bookie, LEDGER, Relevant, Request, a_bookie};
+use super::bookie::{self, Bookie, LEDGER, Relevant, Request, a_bookie, the_spare};
 use super::intern::{Interned, PERMUTATIONS, Table, intern};
 use super::invariants::{self, CheckResult};
 use super::ledger_client::{CALLERS, Caller, CallerId, Effects, Event, Machine, WRITER};
 use crate::quorum::QuorumSpec;
 use crate::record::{Fragment, LedgerRecord, LedgerState, OpId};
-use crate::test_values;
+use crate::recovery::resume::state as resume;
+use crate::rpc::BookieRef;
+use crate::test_values::{self, holds, owner};
 use crate::writer::state as writer;
 use geminga_common::ids::{EntryId, Term};
 use geminga_common::metadata::Revision;
 use std::sync::Arc;
 
 pub(super) const SLOTS: u32 = 3;
+/// One for each slot, and the spare.
+pub(super) const BOOKIES: u32 = SLOTS + 1;
+
+/// Returns the index of the bookie that an ensemble names in `slot`.
+pub(super) fn index_of(slot: u32, bookie: &BookieRef) -> u32 {
+    if *bookie == the_spare() { SLOTS } else { slot }
+}
 
 /// The most events of each kind that may happen in one execution of the model.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Bounds {
     pub(super) entries: u8,
-    /// Number of recoveries that may start; two at most.
+    /// Number of recoveries that may start. With `resumers`, two at most.
     pub(super) recoverers: u8,
+    pub(super) resumers: u8,
+    /// Number of times that the bundle gets a new owner. Earlier owners stay alive.
+    pub(super) takeovers: u8,
+    pub(super) has_spare: bool,
     pub(super) crashes: u8,
     /// Number of bookie calls that may time out. A call that times out may still take effect.
     pub(super) faults: u8,
@@ -29,7 +42,9 @@ pub(super) struct Bounds {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
     Caller(CallerId, Event),
-    RecoveryStarts,
+    OwnerChanges,
+    RecoveryStarts { epoch: u64 },
+    ResumingStarts { epoch: u64 },
     TxnArrives(CallerId),
     Serves { slot: u32, request: (CallerId, Interned<Request>) },
     Syncs(u32),
@@ -39,10 +54,11 @@ pub(super) enum Step {
 #[derive(Clone, Copy)]
 pub(super) struct State {
     left: Bounds,
-    pub(super) bookies: [Interned<Bookie>; SLOTS as usize],
+    pub(super) bookies: [Interned<Bookie>; BOOKIES as usize],
     callers: [Interned<Caller>; CALLERS],
     pub(super) record: Interned<LedgerRecord>,
     revision: Revision,
+    epoch: u64,
     pub(super) acked: Option<EntryId>,
 }
 
@@ -57,18 +73,21 @@ impl State {
             repair: Vec::new(),
             attributes: Arc::new(test_values::attributes()),
             op_id: OpId(0),
+            resumable: left.resumers > 0,
         };
         let revision = Revision(1);
         let machine =
             Machine::Writer(writer::State::new(record.clone(), revision, writer::Limits::default()));
         let mut callers = [intern(Caller::default()); CALLERS];
-        callers[WRITER] = intern(Caller { machine, ..Caller::default() });
+        callers[WRITER] =
+            intern(Caller { machine, epoch: 1, has_spare: left.has_spare, ..Caller::default() });
         Self {
             left,
             bookies: [intern(Bookie::new()); _],
             callers,
             record: intern(record),
             revision,
+            epoch: 1,
             acked: None,
         }
     }
@@ -80,23 +99,29 @@ impl State {
     /// Returns a hash that is equal for all states that differ only in the order of the bookies in the
     /// ensemble.
     pub(super) fn fingerprint(&self) -> u64 {
+        if self.left.has_spare {
+            // Only these two orders keep the first slot in place.
+            return self.fingerprint_under(0).min(self.fingerprint_under(1));
+        }
         let sorting = (0..PERMUTATIONS.len()).filter(|n| self.bookies_under(*n).is_sorted());
         sorting.map(|n| self.fingerprint_under(n)).reduce(u64::min).expect("one order is the sorted one")
     }
 
     /// Returns the hash of this state with the ensemble reordered by the nth of the [`PERMUTATIONS`].
     pub(super) fn fingerprint_under(&self, n: usize) -> u64 {
-        let Bounds { entries, recoverers, crashes, faults, readmissions } = self.left;
+        let Bounds { entries, recoverers, resumers, takeovers, crashes, faults, readmissions, .. } =
+            self.left;
         let (acked, revision) = (self.acked.map_or(0, |id| id.0 as u8 + 1), self.revision.0 as u8);
-        let counts =
-            u64::from_le_bytes([entries, recoverers, crashes, faults, readmissions, acked, revision, 1]);
+        let owners = recoverers | resumers << 2 | takeovers << 4 | (self.epoch as u8) << 6;
+        let counts = u64::from_le_bytes([entries, owners, crashes, faults, readmissions, acked, revision, 1]);
         let record = self.record.numbers(LedgerRecord::permuted)[n];
         let [a, b, c] = self.bookies_under(n);
         let [writer, first, second] = self.callers;
         let pair = |caller: Interned<Caller>, bookie| {
             u64::from(caller.numbers(Caller::permuted)[n]) << 32 | u64::from(bookie)
         };
-        let words = [pair(writer, a), pair(first, b), pair(second, c), record.into()];
+        let spare = u64::from(self.bookies[SLOTS as usize].number());
+        let words = [pair(writer, a), pair(first, b), pair(second, c), spare << 32 | u64::from(record)];
         words.iter().fold(scramble(counts), |print, word| scramble(print ^ word))
     }
 
@@ -112,8 +137,8 @@ impl State {
     /// Calls `may` for each enabled transition. A message in flight may be delayed forever, which models its
     /// loss.
     pub(super) fn steps(&self, mut may: impl FnMut(Step)) {
-        if self.may_recover() {
-            may(Step::RecoveryStarts);
+        if self.may_open() {
+            self.steps_of_owners(&mut may);
         }
         for (caller_id, caller) in self.callers.iter().enumerate() {
             if caller.txn.is_some() {
@@ -148,8 +173,27 @@ impl State {
         }
     }
 
-    fn may_recover(&self) -> bool {
-        self.left.recoverers > 0 && !self.is_closed()
+    fn may_open(&self) -> bool {
+        self.left.recoverers + self.left.resumers > 0 && !self.is_closed()
+    }
+
+    /// The current owner and every earlier one may open the topic.
+    fn steps_of_owners(&self, mut may: impl FnMut(Step)) {
+        if self.left.takeovers > 0 {
+            may(Step::OwnerChanges);
+        }
+        for epoch in 1..=self.epoch {
+            if self.left.recoverers > 0
+                && (epoch == self.epoch || holds(owner(epoch).recovery_guard(), self.epoch))
+            {
+                may(Step::RecoveryStarts { epoch });
+            }
+            if self.left.resumers > 0
+                && resume::State::start(LedgerRecord::clone(&self.record), &owner(epoch)).is_some()
+            {
+                may(Step::ResumingStarts { epoch });
+            }
+        }
     }
 
     fn events_of(&self, caller: &Caller, mut may: impl FnMut(Event)) {
@@ -170,7 +214,7 @@ impl State {
                 when(recoverer.awaits_slow_bookies(), Event::PatienceOver);
                 when(self.left.faults > 0, Event::Deadline);
             }
-            Machine::None => {}
+            Machine::Resumer(..) | Machine::None => {}
         }
     }
 }
@@ -212,7 +256,11 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(bounds: Bounds) -> Self {
-        assert!(usize::from(bounds.recoverers) < CALLERS, "two recoverers at most");
+        assert!(
+            usize::from(bounds.recoverers + bounds.resumers) < CALLERS,
+            "two recoverers and resumers at most"
+        );
+        assert!(bounds.takeovers < 3, "the fingerprint has two bits for the epoch");
         let start = State::new(bounds);
         let compares = !start.record.replacing(String::new(), start.revision).compares.is_empty();
         let (bookies, callers) = Default::default();
@@ -242,11 +290,24 @@ impl World {
                 }
                 self.apply(&mut state, caller_id, event)?;
             }
-            Step::RecoveryStarts => self.start_recovery(&mut state)?,
+            Step::OwnerChanges => {
+                (state.epoch, state.left.takeovers) = (state.epoch + 1, state.left.takeovers - 1)
+            }
+            Step::RecoveryStarts { epoch } => self.start_recovery(&mut state, epoch)?,
+            Step::ResumingStarts { epoch } => {
+                state.left.resumers -= 1;
+                let (caller_id, event) =
+                    (self.new_caller(&mut state, epoch), Event::Resumes(state.record, state.revision));
+                self.apply(&mut state, caller_id, event)?;
+            }
             Step::TxnArrives(caller_id) => self.transact(&mut state, caller_id)?,
         }
         if self.reduces {
             self.reduce(before, &mut state);
+        }
+        // With one writer, each id is sent with one content.
+        if self.start.left.resumers > 0 && matches!(step, Step::Serves { .. } | Step::Syncs(_)) {
+            invariants::check_contents(&state, self.start.left.entries)?;
         }
         Ok(state)
     }
@@ -267,23 +328,34 @@ impl World {
         }
         let Some(id) = effects.read_last else { return Ok(()) };
         let holder = invariants::holders(state, id).iter().next();
-        let entry = holder.and_then(|slot| state.bookies[slot as usize].durable.entry(LEDGER, id).cloned());
+        let entry =
+            holder.and_then(|_| state.bookies.iter().find_map(|it| it.durable.entry(LEDGER, id)).cloned());
         self.apply(state, caller_id, Event::LastRead(entry.map(intern)))
     }
 
-    fn start_recovery(&mut self, state: &mut State) -> CheckResult {
+    /// Adds the recoverer or resumer that has just been taken from the bounds.
+    fn new_caller(&self, state: &mut State, epoch: u64) -> CallerId {
+        let [all, left] = [self.start.left, state.left].map(|it| it.recoverers + it.resumers);
+        let (payload, has_spare) = (all - left, state.left.has_spare);
+        state.callers[usize::from(payload)] =
+            intern(Caller { epoch, payload, has_spare, ..Caller::default() });
+        payload.into()
+    }
+
+    fn start_recovery(&mut self, state: &mut State, epoch: u64) -> CheckResult {
         state.left.recoverers -= 1;
-        let caller_id = usize::from(self.start.left.recoverers - state.left.recoverers);
-        let before = LedgerRecord::clone(&state.record);
+        let (caller_id, before) = (self.new_caller(state, epoch), LedgerRecord::clone(&state.record));
+        let term = owner(epoch).recovery_term(before.term);
         state.record =
-            intern(LedgerRecord { state: LedgerState::Recovering, term: before.term.next(), ..before });
+            intern(LedgerRecord { state: LedgerState::Recovering, term, resumable: false, ..before });
         state.revision.0 += 1;
         self.apply(state, caller_id, Event::Recovers(state.record, state.revision))
     }
 
     fn transact(&mut self, state: &mut State, caller_id: CallerId) -> CheckResult {
-        let (record, over) = state.callers[caller_id].txn.expect("it was on its way");
-        if self.compares && over != state.revision {
+        let caller = state.callers[caller_id];
+        let (record, over) = caller.txn.expect("it was on its way");
+        if (self.compares && over != state.revision) || (caller.is_guarded && caller.epoch != state.epoch) {
             return self.apply(state, caller_id, Event::TxnLost(state.record, state.revision));
         }
         let before = std::mem::replace(&mut state.record, record);
@@ -296,7 +368,7 @@ impl World {
     fn reduce(&mut self, before: &State, state: &mut State) {
         let can_affect_outcome =
             state.callers.map(|caller| !self.compares || caller.can_affect_outcome(state.revision));
-        if !can_affect_outcome.contains(&true) && !state.may_recover() {
+        if !can_affect_outcome.contains(&true) && !state.may_open() {
             (state.left, state.bookies, state.callers) =
                 (Bounds::default(), self.start.bookies, [self.nobody; _]);
             return;
@@ -309,7 +381,12 @@ impl World {
         }
         let [heard, hearing] =
             [before, state].map(|state| state.callers.map(|caller| caller.relevant_answers()));
-        if hearing[WRITER] == Relevant::Nothing {
+        let has_writer =
+            |caller: &Interned<Caller>| matches!(caller.machine, Machine::Writer(_) | Machine::Resumer(..));
+        if hearing[WRITER] == Relevant::Nothing
+            && state.left.resumers == 0
+            && !state.callers[1..].iter().any(has_writer)
+        {
             (state.left.entries, state.left.readmissions) = (0, 0);
         }
         // An unsynced write differs from a synced one only if its bookie crashes. So sync a bookie at once if

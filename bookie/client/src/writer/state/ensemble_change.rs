@@ -61,7 +61,9 @@ impl State {
         }
         match outcome {
             ChangeOutcome::Committed(revision) => self.adopt(fragments, repair, replaced, revision, out),
-            ChangeOutcome::Lost(Some((record, revision))) if self.may_rebase(&record) => {
+            ChangeOutcome::Lost(Some((record, revision)))
+                if revision != self.revision && self.may_rebase(&record) =>
+            {
                 self.record.fragments = record.fragments;
                 self.record.repair = record.repair;
                 self.revision = revision;
@@ -202,7 +204,7 @@ impl State {
     fn may_rebase(&self, other: &LedgerRecord) -> bool {
         let firsts = |r: &LedgerRecord| r.fragments.iter().map(|f| f.first).collect::<Vec<_>>();
         other.state == LedgerState::Open
-            && other.term == self.term
+            && other.term == self.record.term
             && firsts(other) == firsts(&self.record)
             && other.last_fragment() == self.record.last_fragment()
     }

@@ -25,10 +25,11 @@ mod entries;
 mod symmetry;
 
 use crate::entry::Entry;
+use crate::injected_bugs::{InjectedBug, active};
 use crate::ledgers::{AppendError, ReplicationStatus};
 use crate::quorum::{AckSet, QuorumSpec, SlotSet};
 use crate::record::{Fragment, LedgerRecord, LedgerState, RepairRange, close_repair};
-use crate::rpc::BookieRef;
+use crate::rpc::{BookieRef, LastEntry};
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use geminga_common::metadata::Revision;
 use std::collections::VecDeque;
@@ -159,7 +160,8 @@ pub enum Effect {
 pub enum ChangeOutcome {
     /// The write was committed at this revision.
     Committed(Revision),
-    /// The write was not applied. Contains the current record, if it exists and could be read.
+    /// The write was not applied. Contains the current record, if it exists and could be read. If its revision is
+    /// unchanged, the owner's guard has failed.
     Lost(Option<(Box<LedgerRecord>, Revision)>),
 }
 
@@ -204,8 +206,10 @@ impl State {
     /// # Panics
     /// If the record is not open, or its ensemble size does not match its quorum.
     #[must_use]
-    pub fn new(record: LedgerRecord, revision: Revision, limits: Limits) -> Self {
+    pub fn new(mut record: LedgerRecord, revision: Revision, limits: Limits) -> Self {
         assert_eq!(record.state, LedgerState::Open, "only an open ledger has a writer");
+        // An ensemble change must clear the flag: a replaced bookie may hold an entry whose id a resumed writer reuses.
+        record.resumable &= active(InjectedBug::ResumeAfterChange);
         let fragment = record.last_fragment();
         assert_eq!(
             fragment.ensemble.len(),
@@ -241,6 +245,23 @@ impl State {
             status: Status::Open,
             record,
         }
+    }
+
+    /// Creates the state for a ledger whose members are all fenced at `term`, and have all entries up to `last`.
+    ///
+    /// # Panics
+    /// As [`Self::new`].
+    #[must_use]
+    pub fn resumed(
+        record: LedgerRecord,
+        revision: Revision,
+        limits: Limits,
+        term: Term,
+        last: Option<LastEntry>,
+    ) -> Self {
+        let (next, bytes) = last.map_or((EntryId(0), 0), |last| (last.id.next(), last.ledger_bytes()));
+        let new = Self::new(record, revision, limits);
+        Self { term, next, acked_end: next, full_end: next, bytes_sent: bytes, bytes_acked: bytes, ..new }
     }
 
     /// Returns the id of the ledger being written.

@@ -40,7 +40,7 @@ impl SideFactory {
     pub async fn create(&self) -> Result<SideWriter, SideError> {
         let deps = &self.deps;
         let id = deps.ledgers.allocate_id(None).await?;
-        let plan = deps.ledgers.plan_create_with(id, self.attributes.clone(), self.quorum)?;
+        let plan = deps.ledgers.plan_create_with(id, self.attributes.clone(), self.quorum, None)?;
         let (registration, key) = (deps.side_writers.register(id), deps.keys.side_writer(id));
         let mut txn = Txn { compares: [&deps.guard[..], &plan.compares].concat(), ops: plan.ops.clone() };
         txn.ops.push(Op::put(key.clone(), deps.side_writers.broker()));

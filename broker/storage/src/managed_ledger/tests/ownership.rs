@@ -98,3 +98,47 @@ async fn while_changes_are_held_back_a_ledger_grows_instead_of_rolling() {
     let first = owner.ml.first_position();
     assert_entries(&owner.read_all(first).await, 0, 45);
 }
+
+#[tokio::test]
+async fn a_new_owner_continues_the_open_ledger_and_its_message_index() {
+    let rig = Rig::new(small());
+    put_owner(&rig, "A").await;
+    let mut a = rig.owned_by("A", 1).open().await;
+    let before = a.append(0..15).await;
+    let key = rig.deps.keys.topic(a.ml.topic());
+    let stored = rig.meta.get(&key).await.unwrap();
+    put_owner(&rig, "B").await;
+    let mut b = rig.owned_by("B", 2).open().await;
+    let progress =
+        |it: &Owner| (it.ml.end_position(), it.ml.stored_bytes(), it.ml.next_index(), it.ml.last_stamp_ms());
+    assert_eq!(progress(&b), progress(&a));
+    let after = b.append(15..18).await;
+    assert_eq!(after[0], Position::new(before[14].ledger, EntryId(5)));
+    assert_eq!(rig.meta.get(&key).await.unwrap(), stored, "the take-over wrote nothing");
+    let later = b.append(18..22).await;
+    assert_eq!([later[1].entry, later[2].entry], [EntryId(9), EntryId(0)], "it rolls over at its usual size");
+    let first = b.ml.first_position();
+    assert_entries(&b.read_all(first).await, 0, 22);
+}
+
+#[tokio::test]
+async fn an_old_ledger_and_one_below_cluster_level_7_are_recovered() {
+    let roll_age = small().roll_age;
+    for (age, may_page, is_resumed) in
+        [(roll_age / 2, true, true), (roll_age, true, false), (Duration::ZERO, false, false)]
+    {
+        let mut rig = Rig::new(small());
+        rig.deps.may_page = Arc::new(move || may_page);
+        rig.clock.advance(roll_age);
+        put_owner(&rig, "A").await;
+        rig.owned_by("A", 1).open().await.append(0..3).await;
+        rig.clock.advance(age);
+        rig.deps.may_page = Arc::new(|| true);
+        put_owner(&rig, "B").await;
+        let b = rig.owned_by("B", 2).open().await;
+        assert_eq!(b.ml.has_open_ledger(), is_resumed, "{age:?}");
+        if let Some(open) = b.ml.state().open() {
+            assert_eq!(rig.clock.mono() - open.created, age, "it keeps its age");
+        }
+    }
+}

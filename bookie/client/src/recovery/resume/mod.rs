@@ -1,0 +1,64 @@
+//! Continues the ledger that a former owner left open, in place of its recovery. That takes one metadata read and one
+//! batched fence, and no metadata write. See "Resuming" in `docs/internals/ledger-protocol.md`.
+
+pub(crate) mod fences;
+pub mod state;
+
+use super::slow_bookies::FenceWait;
+use crate::ledgers::client::Inner;
+use crate::ledgers::{Resumed, WriterEvents};
+use crate::ownership::Ownership;
+use crate::rpc::BookieRef;
+use crate::writer::{self, LedgerWriter};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use geminga_common::ids::LedgerId;
+use geminga_common::metadata::MetaError;
+use state::{State, Verdict};
+use std::sync::Arc;
+use tokio::time::{Instant, timeout_at};
+
+/// See [`crate::ledgers::Ledgers::resume`].
+pub(crate) async fn resume(
+    inner: Arc<Inner>,
+    id: LedgerId,
+    owner: Ownership,
+    events: WriterEvents,
+) -> Result<Option<Resumed>, MetaError> {
+    let Some((record, revision)) = inner.record(id).await? else { return Ok(None) };
+    let Some(mut state) = State::start(record, &owner) else { return Ok(None) };
+    // After an accepted loss, new messages could get ids that cursors have acknowledged.
+    let is_unusable = |(_, bookie): (u32, &BookieRef)| {
+        inner.rpc.has_accepted_loss(bookie, id)
+            || inner.silences.is_hanging(&bookie.id, &inner.recovery, Instant::now())
+    };
+    if state.members().any(is_unusable) {
+        return Ok(None);
+    }
+    let Verdict::Resume(last) = fence(&inner, &mut state).await else { return Ok(None) };
+    let (record, limits) = (state.record().clone(), inner.limits.clone());
+    let resumed = writer::state::State::resumed(record, revision, limits, state.term(), last);
+    Ok(Some(Resumed { writer: Box::new(LedgerWriter::new(resumed, inner, owner, events)), last }))
+}
+
+/// Fences all members, and waits for them as long as a recovery would.
+async fn fence(inner: &Inner, state: &mut State) -> Verdict {
+    let (fence, mut calls) = ((state.record().id, state.term()), FuturesUnordered::new());
+    let mut wait = FenceWait::new(&inner.silences, &inner.recovery, Instant::now());
+    for (slot, to) in state.members() {
+        wait.sent(slot, &to.id);
+        calls.push(inner.fences.fence(to.clone(), fence).map(move |answer| (slot, answer)));
+    }
+    loop {
+        match timeout_at(wait.until, calls.next()).await {
+            Ok(Some((slot, answer))) => {
+                wait.ended(slot, answer.is_ok());
+                if let Some(verdict) = state.on_end(slot, answer) {
+                    return verdict;
+                }
+            }
+            Err(_) if wait.extend(Instant::now()) => {}
+            Ok(None) | Err(_) => return Verdict::Recover,
+        }
+    }
+}
