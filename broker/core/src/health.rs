@@ -45,6 +45,12 @@ impl Unhealthy {
         Self::new(Code::SERVICE_NOT_READY, reason)
     }
 
+    /// The code and the reason, for the answer to a request other than a health check.
+    #[must_use]
+    pub fn cause(&self) -> String {
+        format!("{}: {}", self.code, self.reason)
+    }
+
     fn new(code: Code, reason: impl ToString) -> Self {
         Self { code, reason: reason.to_string() }
     }

@@ -39,7 +39,9 @@ pub(crate) fn explain(reports: &[Arc<Report>], members: &BTreeSet<Node>) -> Vec<
         }
         silent.extend(report.unreachable_brokers.difference(members));
     }
-    for node in silent.into_iter().filter(|node| reports.iter().all(|it| it.broker != **node)) {
+    // The last report of an evicted broker stays until its own lease expires.
+    let is_isolated = |node: &Node| reports.iter().any(|it| it.broker == *node && it.is_isolated);
+    for node in silent.into_iter().filter(|node| !is_isolated(node)) {
         let text = format!(
             "Broker {} has lost its lease and does not answer. Its process is frozen, or its host is down or cut off.",
             node.name
@@ -55,4 +57,31 @@ fn names<'a>(kind: &str, names: impl Iterator<Item = &'a String>) -> Option<Stri
         (only, []) => format!("{kind} {only}"),
         (last, others) => format!("{kind}s {} and {last}", others.join(", ")),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broker_counts_as_evicted_although_its_last_report_is_stored() {
+        let [observer, gone] = [1, 2].map(|process| Node { name: format!("broker-{process}"), process });
+        for is_isolated in [false, true] {
+            let reports = [
+                Report {
+                    broker: observer.clone(),
+                    unreachable_brokers: [gone.clone()].into(),
+                    ..Report::default()
+                },
+                Report {
+                    broker: gone.clone(),
+                    quorums: Quorums::Reachable,
+                    is_isolated,
+                    ..Report::default()
+                },
+            ];
+            let findings = explain(&reports.map(Arc::new), &[observer.clone()].into());
+            assert_eq!(findings.iter().any(|it| it.cause == "broker_evicted"), !is_isolated);
+        }
+    }
 }

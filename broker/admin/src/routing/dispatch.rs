@@ -159,6 +159,12 @@ async fn run_on_owner(
                 let answer = rest.forwarder.send(&owner, &rest.session, &Call::of(method, req)).await;
                 answer.map(|answer| answer.map(Body::from))
             }
+            Err(error)
+                if error.retry != Retry::Never
+                    && let Err(isolated) = rest.balancing.check_connected() =>
+            {
+                Err(RestError::unavailable(Retry::Never, isolated.cause()))
+            }
             result => result,
         }
     };
