@@ -204,6 +204,9 @@ pub struct Tail {
     pub loss_accepted: bool,
 }
 
+/// Makes a ping larger than an Ethernet frame, so that it fails on a link that drops only large packets.
+pub static PING_PADDING: [u8; 1600] = [0; _];
+
 /// The most ledgers in one [`BookieRpc::fence_many`].
 pub const FENCES_MAX: usize = 1000;
 

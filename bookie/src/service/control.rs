@@ -124,7 +124,7 @@ pub(super) async fn stat<S: Backend>(
         Ok(stat) => stat_answer::Kind::Stat(stat_out(&stat)),
         Err(error) => stat_answer::Kind::Refusal(control_refusal(&error)),
     };
-    Ok(Response::new(wire::StatAnswer { kind: Some(kind) }))
+    Ok(Response::new(wire::StatAnswer { kind: Some(kind), padding: request.padding }))
 }
 
 /// Handles the repair RPC that makes this bookie copy entries from other bookies. See

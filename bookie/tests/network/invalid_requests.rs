@@ -90,9 +90,13 @@ async fn wrong_cluster_bookie_or_protocol_is_rejected_with_its_code() {
     assert!(status.message().starts_with("GM-5023"), "{status:?}");
     let target =
         Target { protocol: 1, cluster: "other".into(), bookie: "b1".into(), incarnation: 0, ledger: 1 };
-    let status = raw(&server).await.stat(StatRequest { target: Some(target) }).await.unwrap_err();
+    let status = raw(&server)
+        .await
+        .stat(StatRequest { target: Some(target), ..Default::default() })
+        .await
+        .unwrap_err();
     assert!(status.message().starts_with("GM-5021"), "{status:?}");
-    let status = raw(&server).await.stat(StatRequest { target: None }).await.unwrap_err();
+    let status = raw(&server).await.stat(StatRequest::default()).await.unwrap_err();
     assert!(status.message().starts_with("GM-1003"), "{status:?}");
     server.stop().await;
 }

@@ -47,6 +47,8 @@ FAULTS = {
     "two-bookies-one-way": Fault([VICTIM], BOOKIES[1:], is_one_way=True),
     "brokers-one-way": Fault(OTHERS, [VICTIM], is_one_way=True),
     "brokers-rejected": Fault(OTHERS, [VICTIM], is_one_way=True, rule="tcp dport 6000 reject with tcp reset"),
+    "bookies-large-packets": Fault([VICTIM], BOOKIES, rule="meta length gt 1400 drop"),
+    "brokers-large-packets": Fault(OTHERS, [VICTIM], rule="meta length gt 1400 drop"),
     "one-link": Fault(OTHERS[:1], [VICTIM]),
     "etcd": Fault(["etcd-0"], [VICTIM]),
     "all-nodes": Fault([*OTHERS, *BOOKIES, "etcd-0"], [VICTIM]),
@@ -163,6 +165,9 @@ class Scenario:
                 assert sum(self.counts("evictions_total", OTHERS)) == 1
             else:
                 assert (self.readiness(), self.counts("isolated")) == (503, [0, 0, 1])
+            if name == "bookies":
+                status, text = request(self.cluster.http_url(VICTIM), "GET", f"/lookup/v2/topic/persistent/{NAMESPACE}/any")
+                assert status == 503 and "cut off" in text, text
         self.await_healing()
         self.move_bundles_to_victim()
         returned = self.clients("returned", [VICTIM])
@@ -187,6 +192,17 @@ class Scenario:
             time.sleep(4)
         self.expect_no_departure(5)
 
+    def avoid_impaired_broker(self) -> None:
+        """A broker that reaches its quorums but misses three of five bookies could not recover the open ledgers."""
+        for name in ("bookie-3", "bookie-4"):
+            self.cluster.start_bookie(name)
+        fault = Fault(OTHERS[:1], BOOKIES)
+        with self.cut(fault):
+            self.await_doctor(fault)
+            self.cluster.kill(VICTIM)
+            await_progress(self.indirect, time.monotonic())
+            assert self.registered() == OTHERS and not self.cluster.owned_bundles(OTHERS[0])
+
     def saturate(self, processes: int) -> None:
         with ExitStack() as busy:
             for _ in range(processes):
@@ -197,7 +213,7 @@ class Scenario:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary")
-    parser.add_argument("fault", choices=[*FAULTS, "tolerated", "full-cpu"])
+    parser.add_argument("fault", choices=[*FAULTS, "tolerated", "impaired", "full-cpu"])
     parser.add_argument("--etcd")
     parser.add_argument("--await-all", action="store_true", help="wait until every client has noticed a frozen broker")
     parser.add_argument("--busy", type=int, default=4 * len(os.sched_getaffinity(0)), help="the busy processes of full-cpu")
@@ -212,7 +228,12 @@ def main() -> None:
         if args.fault in FAULTS:
             print(json.dumps(scenario.fail_over(args.fault, args.await_all)))
             return
-        scenario.tolerate_faults() if args.fault == "tolerated" else scenario.saturate(args.busy)
+        if args.fault == "impaired":
+            scenario.avoid_impaired_broker()
+        elif args.fault == "tolerated":
+            scenario.tolerate_faults()
+        else:
+            scenario.saturate(args.busy)
         await_progress(scenario.direct + scenario.indirect, time.monotonic())
         scenario.await_delivery(scenario.clients("consumer", OTHERS, consumes=True))
 

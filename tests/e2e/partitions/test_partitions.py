@@ -10,7 +10,7 @@ from .scenario import FAULTS
 pytestmark = pytest.mark.slow(1)
 
 FULL = ["frozen", "bookies", "brokers"]
-LONG = [name for name in [*FAULTS, "tolerated", "full-cpu"] if name not in FULL]
+LONG = [name for name in [*FAULTS, "tolerated", "impaired", "full-cpu"] if name not in FULL]
 
 
 @pytest.mark.parametrize("fault", [*FULL, *(pytest.param(name, marks=pytest.mark.long) for name in LONG)])

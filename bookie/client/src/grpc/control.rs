@@ -7,7 +7,8 @@ use super::convert::{
 use super::{BookieConnections, PROTOCOL, Shared};
 use crate::record::LedgerAttributes;
 use crate::rpc::{
-    ControlError, IdRange, LedgerEnds, LedgerStat, Presence, Replicate, ReplicateError, Replicated, Tail,
+    ControlError, IdRange, LedgerEnds, LedgerStat, PING_PADDING, Presence, Replicate, ReplicateError,
+    Replicated, Tail,
 };
 use bytes::Bytes;
 use geminga_common::ids::{EntryId, Incarnation, LedgerId, Term};
@@ -178,7 +179,7 @@ impl Control {
         to: Incarnation,
         ledger: LedgerId,
     ) -> impl Future<Output = Outcome<LedgerStat>> + Send + use<> {
-        let request = wire::StatRequest { target: self.target(to, ledger) };
+        let request = wire::StatRequest { target: self.target(to, ledger), padding: Bytes::new() };
         let answer = self
             .call(self.deadline, request, |mut client, request| async move { client.stat(request).await });
         async move {
@@ -192,7 +193,8 @@ impl Control {
 
     /// Takes no permit, and names an incarnation that no bookie has: the bookie refuses that before any work.
     pub(super) async fn ping(mut self) -> Outcome<()> {
-        let request = wire::StatRequest { target: self.target(Incarnation(0), LedgerId(0)) };
+        let padding = Bytes::from_static(&PING_PADDING);
+        let request = wire::StatRequest { target: self.target(Incarnation(0), LedgerId(0)), padding };
         let answer = tokio::time::timeout(self.deadline, self.client.stat(request)).await;
         answer.map_err(|_| ControlError::Unknown("timed out"))?.map(drop).map_err(|status| failed(&status))
     }

@@ -8,6 +8,7 @@ use super::error::BundleError;
 use super::requests::{ClusterLoad, LoadSummary};
 use super::rules::Rules;
 use crate::ownership::Ownership;
+use crate::reachability::Report;
 use crate::{Assignment, Directory, Peer};
 use geminga_broker_catalog::{Namespaces, PlacementPolicies};
 use geminga_broker_rpc::Rpc;
@@ -30,6 +31,8 @@ struct Estimates {
     reported: ClusterLoad,
     /// Recent choices by owner key: the broker, and when the choice was made.
     chosen: BTreeMap<String, (String, Mono)>,
+    /// The processes that miss several bookies, and so may be unable to recover a ledger.
+    impaired: BTreeSet<u64>,
 }
 
 /// Chooses the broker for a bundle.
@@ -84,6 +87,12 @@ impl Assigner {
         self.estimates.lock().reported = loads;
     }
 
+    /// Stores the brokers' reports on broken links.
+    pub fn set_reports(&self, reports: &[Arc<Report>]) {
+        let impaired = reports.iter().filter(|it| it.unreachable_bookies.len() > 1);
+        self.estimates.lock().impaired = impaired.map(|it| it.broker.process).collect();
+    }
+
     /// The brokers that may serve a namespace if those in `absent` were not running.
     pub fn eligible(&self, namespace: &NamespaceName, absent: &BTreeSet<String>) -> Vec<Arc<Peer>> {
         let mut peers = self.peers.all();
@@ -96,7 +105,8 @@ impl Assigner {
         eligible.into_iter().map(|index| peers[index].clone()).collect()
     }
 
-    /// Chooses the least loaded of the candidates, and this broker if it is one of several equal ones.
+    /// Chooses the least loaded of the candidates, and this broker if it is one of several equal ones. Brokers that
+    /// miss several bookies come last.
     pub fn choose(&self, bundle: &Bundle, candidates: Vec<Arc<Peer>>) -> Result<Arc<Peer>, BundleError> {
         let (key, now) = (self.keys.owner(bundle), self.clock.mono());
         let mut estimates = self.estimates.lock();
@@ -115,7 +125,12 @@ impl Assigner {
             let (count, reported) =
                 (counts.get(peer.member.id.as_str()).copied().unwrap_or(0) as f64, estimates.of(peer));
             let score = (reported.score + (count - reported.bundles as f64) * mean).max(0.0);
-            (score as u64, count as u64, peer.member.id != self.own_id)
+            (
+                estimates.impaired.contains(&peer.process),
+                score as u64,
+                count as u64,
+                peer.member.id != self.own_id,
+            )
         };
         let none = || {
             format!(

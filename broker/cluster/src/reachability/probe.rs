@@ -7,8 +7,10 @@ use std::time::Duration;
 pub const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// A timeout that is noticed later than this shows that the observer itself did not run.
 const LATE: Duration = Duration::from_millis(1500);
-/// A node is unreachable when all pings have failed for this long.
+/// A node is unreachable when pings have failed for this long in total.
 const SILENCE: Duration = Duration::from_secs(2);
+/// This many consecutive answers cancel the earlier failures. Single answers also pass a link that loses many packets.
+const HEALING_ANSWERS: u32 = 5;
 /// The interval for a node that is watched or has missed a ping, and for any other.
 const FAST_INTERVAL: Duration = Duration::from_millis(200);
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,7 +38,8 @@ pub struct Probe {
     pub lease: Option<LeaseId>,
     /// Whether the last ping found the broker in contact with the metadata store.
     pub holds_lease: bool,
-    answers: bool,
+    /// The number of consecutive answers up to now.
+    answers: u32,
     failing_for: Duration,
     refusals: u32,
 }
@@ -45,15 +48,18 @@ impl Probe {
     /// Records a result, and returns the pause before the next ping.
     pub fn record(&mut self, ping: Ping, took: Duration) -> Duration {
         self.refusals = if matches!(ping, Ping::Refused) { self.refusals.saturating_add(1) } else { 0 };
-        self.answers = matches!(ping, Ping::Answered(_));
+        self.answers = if matches!(ping, Ping::Answered(_)) { self.answers.saturating_add(1) } else { 0 };
+        if self.answers >= HEALING_ANSWERS {
+            self.failing_for = Duration::ZERO;
+        }
         self.holds_lease = matches!(ping, Ping::Answered(Some(_)));
         let interval = match self.refusals {
             1..REFUSALS => RECHECK_PAUSE,
-            _ if self.answers && !self.is_watched => SLOW_INTERVAL,
+            _ if self.answers() && !self.is_failing() && !self.is_watched => SLOW_INTERVAL,
             _ => FAST_INTERVAL,
         };
         match ping {
-            Ping::Answered(lease) => (self.failing_for, self.lease) = (Duration::ZERO, lease.or(self.lease)),
+            Ping::Answered(lease) => self.lease = lease.or(self.lease),
             _ if took > LATE && !self.is_unreachable() => self.failing_for = Duration::ZERO,
             _ => self.failing_for += took.max(interval),
         }
@@ -63,10 +69,10 @@ impl Probe {
     /// Whether the last ping was answered.
     #[must_use]
     pub fn answers(&self) -> bool {
-        self.answers
+        self.answers > 0
     }
 
-    /// Whether the last ping failed while the observer ran.
+    /// Whether a ping failed while the observer ran, and too few answers have followed.
     #[must_use]
     pub fn is_failing(&self) -> bool {
         !self.failing_for.is_zero()
@@ -99,9 +105,17 @@ mod tests {
     fn a_link_is_broken_after_two_seconds_without_an_answer() {
         let timeout = (Ping::Missed, 1000);
         assert!(after(&[timeout; 2]).is_unreachable());
-        assert!(!after(&[timeout, (Ping::Answered(None), 900), timeout]).is_unreachable());
         assert!(!after(&[(Ping::Missed, 0); 9]).is_unreachable());
         assert!(after(&[(Ping::Missed, 0); 10]).is_unreachable());
+    }
+
+    #[test]
+    fn only_five_consecutive_answers_heal_a_link() {
+        let (timeout, answer) = ((Ping::Missed, 1000), (Ping::Answered(None), 900));
+        let around = |answers| after(&[vec![timeout], vec![answer; answers], vec![timeout]].concat());
+        assert!(around(4).is_unreachable() && !around(5).is_unreachable());
+        let healing = |answers| after(&[vec![timeout; 2], vec![answer; answers]].concat());
+        assert!(healing(4).is_unreachable() && !healing(5).is_failing());
     }
 
     #[test]

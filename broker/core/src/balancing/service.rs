@@ -10,6 +10,7 @@ use crate::topics::Topics;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::join_all;
+use geminga_bookie_client::rpc::PING_PADDING;
 use geminga_broker_cluster::Peer;
 use geminga_broker_cluster::ownership::{BundleOwner, Member, Owner};
 use geminga_broker_cluster::placement::requests::{Request, Status};
@@ -278,7 +279,9 @@ impl Balancing {
             Request::Ping => {
                 let lease = self.topics.storage.lease.held().map(|(lease, _)| lease.0);
                 let status = Status { process: self.topics.context.boot, lease, leaving: self.is_leaving() };
-                format.encode(&Ok::<_, BundleError>(status), &[])
+                // Brokers ping each other, so large answers check both directions.
+                let is_padded = self.topics.context.level.allows(Level::EXTENDED_STATE);
+                format.encode(&Ok::<_, BundleError>(status), if is_padded { &PING_PADDING } else { &[] })
             }
             Request::Load(totals) => {
                 self.assigner().into_iter().for_each(|assigner| assigner.set_loads(totals.clone()));

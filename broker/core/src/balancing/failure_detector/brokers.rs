@@ -65,6 +65,7 @@ impl<'a> Brokers<'a> {
 
     /// Starts and stops pings, and fills in the part of `report` that is about brokers.
     pub(super) fn check(&mut self, stored: &[Arc<Report>], report: &mut Report, now: Mono) {
+        self.assigner.set_reports(stored);
         let observers = || stored.iter().filter(|it| it.unreachable_brokers.contains(&self.own));
         report.reported_by = observers().map(|it| it.broker.process).collect();
         // One observer is not enough, or a single broker that is cut off would make all ping all.
@@ -73,7 +74,7 @@ impl<'a> Brokers<'a> {
         let mut departed = std::mem::take(&mut self.departed);
         self.probes.retain(|node, probe| {
             if self.members.contains(node) {
-                return pings_all || probe.is_watched || !probe.answers();
+                return pings_all || probe.is_watched || !probe.answers() || probe.is_failing();
             } else if stored.iter().any(|it| it.broker == *node) {
                 return probe.is_unreachable();
             }
@@ -104,7 +105,7 @@ impl<'a> Brokers<'a> {
     /// The record and lease of a registered broker that has answered before, but no longer does.
     pub(super) fn lease_of(&self, node: &Node) -> Option<(&Peer, LeaseId)> {
         let probe = self.probes.get(node);
-        Some((self.peers.get(node)?, probe.lease.filter(|_| probe.is_failing())?))
+        Some((self.peers.get(node)?, probe.lease.filter(|_| probe.is_failing() && !probe.answers())?))
     }
 }
 
