@@ -162,6 +162,27 @@ async fn a_lost_watch_revision_is_a_resync() {
 }
 
 #[tokio::test]
+async fn a_deletion_at_the_compacted_revision_is_not_skipped() {
+    let Some(binary) = find("a watch on an old etcd", Some("3.4")) else { return };
+    let (etcd, tasks) = (LocalEtcd::start(&binary), TaskGroup::new());
+    let store = connect(&etcd, &tasks).await;
+    let run = |op| store.txn(Txn { compares: vec![], ops: vec![op] });
+    let TxnOutcome::Committed(seen) = run(Op::put("w/1", "a")).await.unwrap() else { panic!() };
+    run(Op::delete("w/1")).await.unwrap();
+    let deleted = store.revision().await.unwrap().0 as i64;
+    let physical = etcd_client::CompactionOptions::new().with_physical();
+    store.client().kv_client().compact(deleted, Some(physical)).await.unwrap();
+    let (received, mut stream) = crate::metadata::watches::Watch::new("w/");
+    tasks.spawn(
+        "old watch",
+        OnFailure::Log,
+        watch::run(store.calls.clone(), received, seen, store.stop.clone()),
+    );
+    assert_eq!(next(&mut stream).await, WatchEvent::Resync);
+    tasks.stop();
+}
+
+#[tokio::test]
 async fn reads_and_writes_fail_while_etcd_is_down() {
     let Some(mut w) = world("an etcd outage").await else { return };
     w.put("k", "1").await.unwrap();

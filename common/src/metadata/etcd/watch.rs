@@ -77,7 +77,9 @@ pub(super) async fn run(calls: Calls, sender: Watch, from: Revision, stop: Cance
 }
 
 async fn follow(client: &Client, sender: &Watch, last: &mut Revision) -> End {
-    let options = WatchOptions::new().with_start_revision(last.0 as i64 + 1);
+    // Start one revision early. Some releases of etcd, such as 3.4.23, accept a watch at the compacted revision but
+    // skip its deletions.
+    let options = WatchOptions::new().with_start_revision(last.0.max(1) as i64);
     let (key, options) = match sender.prefix() {
         "" => ("\0", options.with_from_key()),
         prefix => (prefix, options.with_prefix()),
@@ -93,7 +95,8 @@ async fn follow(client: &Client, sender: &Watch, last: &mut Revision) -> End {
             // etcd may cancel a watch, for example because its token has expired.
             Ok(Some(response)) if response.canceled() => return End::Broken,
             Ok(Some(response)) => {
-                let Some(events) = events(&response) else { return End::Gap };
+                let Some(mut events) = events(&response) else { return End::Gap };
+                events.retain(|event| event.revision() > Some(*last));
                 if !sender.notify(&events) {
                     return End::Closed;
                 }
