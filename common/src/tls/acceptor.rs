@@ -64,7 +64,7 @@ impl Acceptor {
             Arc::make_mut(&mut config).alpn_protocols =
                 self.alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
         }
-        let handshake = tokio_rustls::TlsAcceptor::from(config).accept(socket);
+        let handshake = tokio_rustls::TlsAcceptor::from(config).accept(socket.into());
         Ok(Stream::Tls(Box::new(within_handshake_timeout(handshake).await?.into())))
     }
 }

@@ -49,7 +49,7 @@ impl Connector {
     pub async fn connect(&self, host: &str, socket: TcpStream) -> std::io::Result<Stream> {
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
             .map_err(|error| Error::new(ErrorKind::InvalidInput, error))?;
-        let handshake = tokio_rustls::TlsConnector::from(self.0.get()).connect(name, socket);
+        let handshake = tokio_rustls::TlsConnector::from(self.0.get()).connect(name, socket.into());
         Ok(Stream::Tls(Box::new(within_handshake_timeout(handshake).await?.into())))
     }
 }

@@ -6,6 +6,7 @@ mod diagnosis;
 pub mod generate;
 mod pem;
 mod settings;
+mod socket;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,7 @@ pub use acceptor::{Acceptor, ClientAuth};
 pub use connector::{Connector, system_ca_file};
 pub use diagnosis::{explain, starts_like_tls};
 pub use settings::Settings;
+pub use socket::Socket;
 pub use stream::{PeerCertificate, ReadHalf, Stream, WriteHalf};
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};

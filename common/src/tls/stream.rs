@@ -1,5 +1,6 @@
 //! A TCP connection with or without TLS.
 
+use super::Socket;
 use std::io::{ErrorKind, IoSlice, Result};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -35,7 +36,7 @@ pub enum Stream {
     /// Without TLS.
     Plain(TcpStream),
     /// With TLS, after the handshake.
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream<Socket>>),
 }
 
 /// The reading half of a [`Stream`].
@@ -81,7 +82,7 @@ impl Stream {
 /// Reads as many TLS records as have arrived and fit into `buffer`. rustls returns one record of at most
 /// 16 KiB per read, which would split up the batches of callers that process one read at a time.
 fn read_records(
-    stream: &mut TlsStream<TcpStream>,
+    stream: &mut TlsStream<Socket>,
     cx: &mut Context<'_>,
     buffer: &mut ReadBuf<'_>,
 ) -> Poll<Result<()>> {
