@@ -3,6 +3,9 @@
 //! A request costs both sides far more than one more call in it. A few calls are sent directly, so that a quiet
 //! process pays nothing. The others queue, and workers send whatever has queued as one request. That also bounds
 //! the requests in flight, which keeps a burst from delaying other work, such as the renewal of a lease.
+//!
+//! During a burst, nothing is sent directly and only full batches overlap. Otherwise a server that is short of CPU
+//! would spend most of it on requests with one or two calls.
 
 use crate::tasks::{OnFailure, TaskGroup};
 use parking_lot::Mutex;
@@ -15,6 +18,11 @@ use tokio::time::Instant;
 /// The most calls that are in flight alone, and the most batches in flight.
 const DIRECT_MAX: usize = 2;
 const WORKERS_MAX: usize = 2;
+/// A batch of this many calls marks a burst.
+const BURST_FROM: usize = 8;
+/// While calls keep arriving in a burst, a worker waits this long for more, up to [`WAITS_MAX`] times.
+const WAIT: Duration = Duration::from_millis(2);
+const WAITS_MAX: usize = 6;
 
 /// A call's result; `None` if the batch did not apply it and it must be sent alone.
 pub type Answer<B> = Option<Result<<B as Batch>::Output, <B as Batch>::Error>>;
@@ -31,6 +39,8 @@ pub trait Batch: Send + Sync + Sized + 'static {
     const NAME: &'static str;
     /// The most calls in a batch.
     const CALLS_MAX: usize;
+    /// Whether a burst may delay calls by some milliseconds, to make its batches larger.
+    const MAY_WAIT: bool = false;
 
     /// The error of a call that queued for too long, and was not sent.
     fn overloaded() -> Self::Error;
@@ -51,6 +61,18 @@ struct Queued<B: Batch> {
     reply: oneshot::Sender<(Answer<B>, B::Call)>,
 }
 
+struct Queue<B: Batch> {
+    calls: VecDeque<Queued<B>>,
+    workers: usize,
+    is_burst: bool,
+}
+
+impl<B: Batch> Queue<B> {
+    fn workers_wanted(&self) -> usize {
+        if self.is_burst && self.calls.len() < B::CALLS_MAX { 1 } else { WORKERS_MAX }
+    }
+}
+
 /// The queue of calls of one kind to one server.
 pub struct Batcher<B: Batch> {
     batch: B,
@@ -59,8 +81,7 @@ pub struct Batcher<B: Batch> {
     runtime: tokio::runtime::Handle,
     queue_timeout: Duration,
     direct: Semaphore,
-    /// The queue, and the number of workers.
-    queue: Mutex<(VecDeque<Queued<B>>, usize)>,
+    queue: Mutex<Queue<B>>,
 }
 
 impl<B: Batch> Batcher<B> {
@@ -77,7 +98,7 @@ impl<B: Batch> Batcher<B> {
             runtime,
             queue_timeout,
             direct: Semaphore::new(DIRECT_MAX),
-            queue: Mutex::default(),
+            queue: Mutex::new(Queue { calls: VecDeque::new(), workers: 0, is_burst: false }),
         })
     }
 
@@ -87,7 +108,8 @@ impl<B: Batch> Batcher<B> {
         call: B::Call,
         alone: impl FnOnce(B::Call) -> F,
     ) -> Result<B::Output, B::Error> {
-        if let Ok(_permit) = self.direct.try_acquire() {
+        let is_burst = self.queue.lock().is_burst;
+        if !is_burst && let Ok(_permit) = self.direct.try_acquire() {
             return alone(call).await;
         }
         let (reply, answer) = oneshot::channel();
@@ -102,9 +124,9 @@ impl<B: Batch> Batcher<B> {
 
     fn enqueue(self: &Arc<Self>, queued: Queued<B>) {
         let mut queue = self.queue.lock();
-        queue.0.push_back(queued);
-        if queue.1 < WORKERS_MAX {
-            queue.1 += 1;
+        queue.calls.push_back(queued);
+        if queue.workers < queue.workers_wanted() {
+            queue.workers += 1;
             drop(queue);
             let _here = self.runtime.enter();
             self.tasks.spawn(B::NAME, OnFailure::StopProcess, self.clone().work());
@@ -116,18 +138,42 @@ impl<B: Batch> Batcher<B> {
             let (calls, replies): (Vec<_>, Vec<_>) =
                 batch.into_iter().map(|one| (one.call, one.reply)).unzip();
             let answers = self.batch.send(&calls).await;
+            let (count, has_queued) = (calls.len(), !self.queue.lock().calls.is_empty());
             for ((answer, call), reply) in answers.into_iter().zip(calls).zip(replies) {
                 let _caller_gone = reply.send((answer, call));
             }
+            if has_queued && B::MAY_WAIT {
+                self.wait_for_more(count).await;
+            }
+        }
+    }
+
+    /// Waits while calls that do not depend on the last batch's answers keep arriving.
+    async fn wait_for_more(&self, last_batch: usize) {
+        let mut before = 0;
+        for _ in 0..WAITS_MAX {
+            let queued = {
+                let mut queue = self.queue.lock();
+                queue.is_burst |= last_batch + queue.calls.len() >= BURST_FROM;
+                if queue.is_burst { queue.calls.len() } else { 0 }
+            };
+            if queued <= std::mem::replace(&mut before, queued) || queued >= B::CALLS_MAX {
+                return;
+            }
+            tokio::time::sleep(WAIT).await;
         }
     }
 
     /// Takes the next calls from the queue. If it is empty, the worker must end.
     fn next_batch(&self) -> Option<Vec<Queued<B>>> {
         let (mut queue, mut accepts) = (self.queue.lock(), B::selector());
+        if queue.workers > queue.workers_wanted() {
+            queue.workers -= 1;
+            return None;
+        }
         let (mut batch, mut skipped) = (Vec::new(), Vec::new());
         while batch.len() + skipped.len() < B::CALLS_MAX
-            && let Some(one) = queue.0.pop_front()
+            && let Some(one) = queue.calls.pop_front()
         {
             if one.since.elapsed() > self.queue_timeout {
                 let _caller_gone = one.reply.send((Some(Err(B::overloaded())), one.call));
@@ -135,9 +181,10 @@ impl<B: Batch> Batcher<B> {
                 if accepts(&one.call) { batch.push(one) } else { skipped.push(one) }
             }
         }
-        skipped.into_iter().rev().for_each(|one| queue.0.push_front(one));
+        skipped.into_iter().rev().for_each(|one| queue.calls.push_front(one));
+        queue.is_burst = batch.len() >= BURST_FROM;
         if batch.is_empty() {
-            queue.1 -= 1;
+            queue.workers -= 1;
         }
         Some(batch).filter(|batch| !batch.is_empty())
     }

@@ -15,6 +15,7 @@ impl Batch for ReadBatch {
     type Error = MetaError;
     const NAME: &'static str = "etcd batch";
     const CALLS_MAX: usize = BATCH_MAX;
+    const MAY_WAIT: bool = true;
 
     fn overloaded() -> MetaError {
         TxnBatch::overloaded()

@@ -21,6 +21,7 @@ impl Batch for FenceBatch {
     type Error = ControlError;
     const NAME: &'static str = "fence batch";
     const CALLS_MAX: usize = FENCES_MAX;
+    const MAY_WAIT: bool = true;
 
     fn overloaded() -> ControlError {
         ControlError::Unknown("timed out")
