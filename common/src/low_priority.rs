@@ -22,6 +22,8 @@ use tokio_util::task::AbortOnDropHandle;
 /// How much higher the nice value of the pool's threads is than that of the thread that creates the pool. At
 /// 10, a busy pool gets about a tenth of a contended core and all idle time.
 pub const NICE_INCREMENT: i32 = 10;
+/// Work on fewer bytes than this stays on the calling thread, because a change of thread would cost more.
+pub const INLINE_BYTES: usize = 64 << 10;
 /// The highest nice value.
 const NICE_MAX: i32 = 19;
 /// How long the pool's running jobs may continue after shutdown begins.
@@ -142,6 +144,18 @@ impl LowPriorityPool {
     ) -> Result<T, Stopped> {
         let Some(pool) = &self.0 else { return Ok(work()) };
         joined(pool.spawn_blocking(Box::new(move || Box::new(work()) as Output)).await)
+    }
+
+    /// Like [`Self::blocking`], unless the work processes fewer than [`INLINE_BYTES`].
+    ///
+    /// # Errors
+    /// If the pool has stopped.
+    pub async fn blocking_if_large<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
+        if bytes < INLINE_BYTES { Ok(work()) } else { self.blocking(work).await }
     }
 }
 

@@ -12,6 +12,12 @@ use geminga_proto::payload::parse_payload;
 use geminga_proto::pulsar::MessageMetadata;
 use prost::Message as _;
 
+/// Like [`show`], on a thread that no publisher waits for.
+pub(super) async fn show_in_background(rest: &crate::state::Rest, entry: StoredEntry) -> RestResult<Payload> {
+    let shown = rest.backend.0.background().blocking(move || show(&entry)).await;
+    shown.map_err(|stopped| RestError::new(StatusCode::SERVICE_UNAVAILABLE, stopped.to_string()))?
+}
+
 /// Builds the HTTP response that shows a stored entry. An encrypted payload is returned unchanged.
 pub(super) fn show(entry: &StoredEntry) -> RestResult<Payload> {
     let corrupt = |what: &str| {

@@ -297,6 +297,15 @@ impl EntryFormats {
         )
     }
 
+    /// About how many bytes unpacking the entries processes.
+    pub(crate) fn unpacked_bytes(&self, entries: &[ReadEntry]) -> usize {
+        entries
+            .iter()
+            .filter_map(|read| self.inspect(read, false))
+            .map(|info| info.unpacked_bytes as usize)
+            .sum()
+    }
+
     /// The number of messages if the entry is a batch, else 0.
     pub(crate) fn batch_size(&self, read: &ReadEntry) -> u32 {
         self.inspect(read, false).map_or(0, |info| info.batch_size)

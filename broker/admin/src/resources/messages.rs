@@ -87,7 +87,7 @@ async fn examine(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Pa
     let from_start = req.query(INITIAL_POSITION) == Some("earliest");
     let nth = req.query(MESSAGE_POSITION).map_or(Ok(1), number::<i64>)?;
     match rest.backend.examine(topic, from_start, u64::try_from(nth).unwrap_or(1).max(1)).await? {
-        Some(entry) => message::show(&entry),
+        Some(entry) => message::show_in_background(rest, entry).await,
         None => Err(RestError::precondition("Could not examine messages due to the total message is zero")),
     }
 }
@@ -95,7 +95,7 @@ async fn examine(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Pa
 async fn read(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Payload> {
     refuse_partitioned(rest, topic, "GetMessageById is not allowed on partitioned-topic")?;
     let at = Position::new(LedgerId(number(req.param("ledger"))?), EntryId(number(req.param("entry"))?));
-    message::show(&rest.backend.read_entry(topic, at).await?)
+    message::show_in_background(rest, rest.backend.read_entry(topic, at).await?).await
 }
 
 async fn backlog_size(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<u64>> {

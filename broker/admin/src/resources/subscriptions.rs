@@ -321,10 +321,12 @@ async fn peek(
     match rest.backend.peek(topic, name, nth).await {
         Err(ApiError::SubscriptionNotFound { .. }) => {}
         Err(ApiError::TopicNotFound(_)) if is_partition(rest, topic) => {}
-        other => return message::show(&other?),
+        other => return message::show_in_background(rest, other?).await,
     }
     match rest.backend.create_subscription(topic, name, Target::Earliest, Default::default()).await {
-        Ok(()) | Err(ApiError::Conflict(_)) => message::show(&rest.backend.peek(topic, name, nth).await?),
+        Ok(()) | Err(ApiError::Conflict(_)) => {
+            message::show_in_background(rest, rest.backend.peek(topic, name, nth).await?).await
+        }
         Err(error) => Err(error.into()),
     }
 }

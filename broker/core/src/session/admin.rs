@@ -44,6 +44,12 @@ pub struct Admin {
 }
 
 impl Admin {
+    /// See [`Core::background`].
+    #[must_use]
+    pub fn background(&self) -> &geminga_common::low_priority::LowPriorityPool {
+        self.core.background()
+    }
+
     pub(super) fn new(core: Arc<Core>) -> Self {
         Self { core }
     }

@@ -7,14 +7,13 @@ use bytes::Bytes;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError};
 use geminga_common::ids::Position;
+use geminga_common::low_priority::INLINE_BYTES;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 /// A call stops converting when it has processed this many bytes.
 const STEP_BYTES: usize = 4 << 20;
-/// Less than this is converted by the calling task, because a change of thread would cost more.
-const INLINE_BYTES: u64 = 64 << 10;
 /// The size of each of the cache's two generations.
 const GENERATION_BYTES: usize = 4 << 20;
 const CACHE_OVERHEAD: usize = 128;
@@ -97,10 +96,9 @@ pub(super) async fn convert_readable(
     to: Kind,
 ) -> Result<Converted, ReadError> {
     let foreign = entries.iter().filter(|read| read.entry.header.kind != to);
-    let sizes = foreign
-        .filter_map(|read| context.formats.inspect(read, false))
-        .map(|it| u64::from(it.unpacked_bytes));
-    if sizes.sum::<u64>() < INLINE_BYTES {
+    let sizes =
+        foreign.filter_map(|read| context.formats.inspect(read, false)).map(|it| it.unpacked_bytes as usize);
+    if sizes.sum::<usize>() < INLINE_BYTES {
         return Ok(convert_now(context, entries, origin, to));
     }
     let (first, shared) = (entries[0].position, context.clone());

@@ -18,6 +18,7 @@
 //! | `quota_rollover` | early rollover near the tenant's storage quota |
 //! | `inactivity` | when an inactive topic is deleted |
 //! | `non_persistent`, `memory_log` | how a non-persistent topic differs, and its log |
+//! | `unpacking` | which turns run on a low-priority thread |
 //! | `suspended` | clients that wait for the end of a hand-over |
 //! | `state`, `context`, `log`, `scan`, `continuation` | what the parts share |
 //!
@@ -57,6 +58,7 @@ mod subscriptions;
 mod suspended;
 pub(crate) mod task;
 pub(crate) mod transactions;
+mod unpacking;
 
 pub use access_mode::AccessMode;
 pub use geminga_broker_storage::managed_ledger::ReadEntry;

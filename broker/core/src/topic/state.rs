@@ -53,6 +53,7 @@ pub(super) struct TopicState {
     pub(super) trim_due: bool,
     /// A chunked message was published since the topic was loaded.
     pub(super) has_chunks: bool,
+    pub(super) unpacking: super::unpacking::Unpacking,
     pub(super) set_aside: Option<Box<SetAside>>,
     pub(super) compacted: Option<Arc<CompactedView>>,
     pub(super) is_compacting: bool,
@@ -114,6 +115,7 @@ impl TopicState {
             quota_exceeded: None,
             trim_due: false,
             has_chunks: false,
+            unpacking: Default::default(),
             set_aside: None,
             reads: HashMap::new(),
             searches: HashMap::new(),

@@ -40,6 +40,7 @@ use geminga_broker_storage::managed_ledger as ml;
 use geminga_common::clock::Mono;
 use geminga_common::error::Coded as _;
 use geminga_common::ids::Position;
+use geminga_common::low_priority::Stopped;
 use geminga_common::names::TopicName;
 use std::collections::HashMap;
 use std::pin::pin;
@@ -266,10 +267,15 @@ impl TopicTask {
                 () = sleep => {}
             }
             self.refresh_policies();
-            for message in batch.drain(..) {
-                self.handle_message(message);
+            let compressed = self.publisher.bytes_to_unpack(&self.topic, &batch);
+            if self.topic.unpacking.begin_turn(compressed) {
+                let Ok(task) = Box::pin(self.turn_in_background(std::mem::take(&mut batch))).await else {
+                    return;
+                };
+                self = task;
+            } else {
+                self.turn(&mut batch);
             }
-            self.finish_turn();
         }
         // Do this while the topic is still listed as loaded, so that it cannot be created again in between.
         // A non-persistent topic also ends when it is merely unused, and must keep its grants then.
@@ -283,6 +289,24 @@ impl TopicTask {
             clients.producers = self.publisher.take_suspended();
             reply.send(Ok(clients));
         }
+    }
+
+    fn turn(&mut self, batch: &mut Vec<Message>) {
+        for message in batch.drain(..) {
+            self.handle_message(message);
+        }
+        self.finish_turn();
+    }
+
+    async fn turn_in_background(mut self: Box<Self>, mut batch: Vec<Message>) -> Result<Box<Self>, Stopped> {
+        let (pool, runtime) = (self.topic.context.background.clone(), tokio::runtime::Handle::current());
+        let turn = move || {
+            // The tasks and timers that the turn starts belong to the broker's runtime.
+            let _entered = runtime.enter();
+            self.turn(&mut batch);
+            self
+        };
+        pool.blocking(turn).await
     }
 
     fn unload_if_idle(&mut self, now: Now, try_release: impl Fn() -> bool) -> Option<Settled> {

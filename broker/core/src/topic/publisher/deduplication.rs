@@ -8,6 +8,7 @@ use crate::error::TopicError;
 use crate::format::EntryFormats;
 use crate::injected_bugs::{InjectedBug, active};
 use crate::reply::Reply;
+use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::scan::LogScan;
 use crate::topic::state::TopicState;
@@ -16,6 +17,7 @@ use futures::FutureExt as _;
 use futures::future::OptionFuture;
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_storage::cursor::{AttachmentKey, CursorLog, WriteError};
+use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::Position;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -181,8 +183,7 @@ impl Deduplication {
 
     fn recover(&mut self, topic: &TopicState, resume: &Resume<Publisher>) {
         let scan = LogScan::new(topic.resume.clone(), self.position, topic.log.end());
-        let (replay, resume) =
-            (replay(self.sequences.clone(), scan, topic.context.formats.clone()), resume.clone());
+        let (replay, resume) = (replay(self.sequences.clone(), scan, topic.context.clone()), resume.clone());
         self.work = Some(topic.spawn_guarded(format!("deduplication of {}", topic.name), async move {
             let result = replay.await;
             resume.run(|publisher, topic| {
@@ -213,7 +214,7 @@ impl Deduplication {
 async fn replay(
     mut sequences: Sequences,
     mut scan: LogScan,
-    formats: EntryFormats,
+    context: Arc<TopicContext>,
 ) -> Result<(Sequences, u64), TopicError> {
     let mut count = 0;
     loop {
@@ -223,25 +224,33 @@ async fn replay(
             return Ok((sequences, count));
         }
         count += entries.len() as u64;
-        for entry in &entries {
-            if let Some((key, position)) = formats.source(entry.entry.header.kind, &entry.entry.payload) {
-                let cluster = sequences.producer(&key.into());
-                cluster.stored.accept_copy(position);
-                cluster.used_ms = entry.entry.header.timestamp_ms;
-                continue;
-            }
-            // Any producer can write a replicator's name into its metadata.
-            let origin = formats.origin(entry).filter(|(name, _)| !is_replicator(name));
-            let Some(((name, sequence), info)) = origin.zip(formats.inspect(entry, false)) else {
-                continue;
-            };
-            let producer = sequences.producer(&name.into());
-            let (header, payload) = (&entry.entry.header, &entry.entry.payload);
-            let in_batch = formats.undeclared_last_id(header.kind, payload, header.messages);
-            producer.stored.accept(sequence, in_batch, info.publish_ms, info.chunk);
-            producer.used_ms = entry.entry.header.timestamp_ms;
-        }
+        let (bytes, formats) = (context.formats.unpacked_bytes(&entries), context.formats.clone());
+        let applied =
+            context.background.blocking_if_large(bytes, move || apply(sequences, &entries, &formats));
+        sequences = applied.await.map_err(|_| TopicError::NotReady)?;
     }
+}
+
+fn apply(mut sequences: Sequences, entries: &[ReadEntry], formats: &EntryFormats) -> Sequences {
+    for entry in entries {
+        if let Some((key, position)) = formats.source(entry.entry.header.kind, &entry.entry.payload) {
+            let cluster = sequences.producer(&key.into());
+            cluster.stored.accept_copy(position);
+            cluster.used_ms = entry.entry.header.timestamp_ms;
+            continue;
+        }
+        // Any producer can write a replicator's name into its metadata.
+        let origin = formats.origin(entry).filter(|(name, _)| !is_replicator(name));
+        let Some(((name, sequence), info)) = origin.zip(formats.inspect(entry, false)) else {
+            continue;
+        };
+        let producer = sequences.producer(&name.into());
+        let (header, payload) = (&entry.entry.header, &entry.entry.payload);
+        let in_batch = formats.undeclared_last_id(header.kind, payload, header.messages);
+        producer.stored.accept(sequence, in_batch, info.publish_ms, info.chunk);
+        producer.used_ms = entry.entry.header.timestamp_ms;
+    }
+    sequences
 }
 
 /// Where a topic's snapshots go.

@@ -383,6 +383,21 @@ impl Publisher {
     }
 
     /// Counts received messages in the stats and in the tenant's usage.
+    /// The bytes that deduplication must decompress to find the last sequence ids of the sends among `messages`.
+    pub(super) fn bytes_to_unpack(&self, topic: &TopicState, messages: &[super::message::Message]) -> usize {
+        let Some(_) = self.deduplication else { return 0 };
+        let sends = messages.iter().filter_map(|message| match message {
+            super::message::Message::Publish(publish) => Some(&publish.entries),
+            _ => None,
+        });
+        let undeclared = sends.flatten().filter(|entry| entry.messages > 1 && entry.ids.highest.is_none());
+        let expanded = |entry: &NewEntry| {
+            let bytes = topic.context.formats.inspect_new(&entry.payload)?.unpacked_bytes as usize;
+            (bytes > entry.payload.len()).then_some(bytes)
+        };
+        undeclared.filter_map(expanded).sum()
+    }
+
     fn count(&mut self, topic: &TopicState, amount: Amount, now: Mono) {
         self.counters.messages += amount.messages;
         self.counters.bytes += amount.bytes;

@@ -259,12 +259,23 @@ pub(in crate::topic) fn read_backlog(
     let Some(run) = run else { return reply.send(Ok(Vec::new())) };
     let limit = ReadLimit { entries: run.entries as usize, ..BACKLOG_READ };
     let outcome = topic.log.read(run.first, limit, ReadClass::CatchUp);
-    let name = name.clone();
-    let read = subs.resume.reply(move |subs, topic, read: Result<Vec<ReadEntry>, TopicError>| {
+    topic.when_read(outcome, describe_later(subs, name.clone(), reply));
+}
+
+fn describe_later(
+    subs: &Subscriptions,
+    name: SubscriptionName,
+    reply: Reply<Vec<BacklogEntry>>,
+) -> Reply<Vec<ReadEntry>> {
+    subs.resume.reply(move |subs, topic, read: Result<Vec<ReadEntry>, TopicError>| {
         let Some(sub) = subs.get(&name) else { return reply.send(Err(not_found(&name))) };
-        reply.send(read.map(|entries| describe(sub, topic, &entries)));
-    });
-    topic.when_read(outcome, read);
+        match read {
+            Ok(entries) if super::converter::must_wait(sub, topic, &entries) => {
+                describe_later(subs, name, reply).send(Ok(entries));
+            }
+            read => reply.send(read.map(|entries| describe(sub, topic, &entries))),
+        }
+    })
 }
 
 /// Describes at least the first entry. It stops when the filter has unpacked as much as one read returns.

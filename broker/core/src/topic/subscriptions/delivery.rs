@@ -1,13 +1,13 @@
 //! Delivers entries. For each subscription it repeats four steps: the dispatcher decides what to read, the log reads
 //! it, the dispatcher assigns the entries to consumers, and their sinks queue them.
 
-use super::converter::Converter;
+use super::converter::{self, Converter};
 use super::subscription::{Reading, Subscription};
 use super::table::Subscriptions;
 use super::throttle::{OuterLimits, Throttle};
 use super::work::{Prefetched, Turn};
 use super::{acks, backpressure, compacted_reader, delay_reader, filtering, transactional};
-use crate::format::{NATIVE, Removal};
+use crate::format::Removal;
 use crate::mailbox::Mailbox;
 use crate::meter::Meter;
 use crate::quota::{Amount, Direction, RateLimiter};
@@ -16,7 +16,7 @@ use crate::topic::continuation::Resume;
 use crate::topic::message::Message;
 use crate::topic::sink::{DeliveredEntry, DeliveryInfo};
 use crate::topic::state::TopicState;
-use crate::topic::{conversion, delay_index, set_aside};
+use crate::topic::{delay_index, set_aside};
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_dispatch::{
     self as dispatch, Decision, Effect, EntryMeta, LogView, Offered, ReadId, Share, Shares, SubscriptionType,
@@ -250,8 +250,9 @@ impl Delivery {
         token: Token,
         result: Result<Vec<ReadEntry>, ReadError>,
     ) {
+        let sub = self.reads.get(&token).and_then(|(name, _)| subs.get(name));
         let result = match result {
-            Ok(entries) if conversion::is_needed(&entries, NATIVE) => {
+            Ok(entries) if sub.is_some_and(|sub| converter::must_wait(sub, topic, &entries)) => {
                 return self.converter.start(topic, token, entries);
             }
             result => result,
@@ -390,7 +391,7 @@ impl Dispatch<'_> {
             let limit = ReadLimit { entries: (run.entries as usize).min(limit.entries), ..limit };
             self.topic.log.read(run.first, limit, ReadClass::Tail)
         };
-        match self.shared.converter.intercept(self.topic, outcome) {
+        match self.shared.converter.intercept(self.sub, self.topic, outcome) {
             ReadOutcome::Ready(entries) => {
                 self.offer(read, &entries, self.after_forward(&entries, run.first))
             }
@@ -440,7 +441,7 @@ impl Dispatch<'_> {
             return self.offer(read, &[], end);
         }
         let outcome = self.topic.log.read_at(&wanted, bytes);
-        match self.shared.converter.intercept(self.topic, outcome) {
+        match self.shared.converter.intercept(self.sub, self.topic, outcome) {
             ReadOutcome::Ready(entries) => self.offer(read, &entries, after_replay(&entries, end)),
             ReadOutcome::Pending(token) => self.wait_for(token, read, true, end),
             ReadOutcome::AtEnd => self.offer(read, &[], end),

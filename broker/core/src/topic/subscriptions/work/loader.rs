@@ -181,6 +181,15 @@ impl<P: WorkProtocol> Loader<P> {
         while let Some(progress) = self.progress.take() {
             let Turn { sub, topic, durable, .. } = turn;
             match progress {
+                Progress::Read(Ok(entries))
+                    if source.consumer.is_some()
+                        && sub.filtering.as_ref().is_some_and(|it| it.drops_messages())
+                        && !topic.unpacking.admit(&topic.context.formats, &entries) =>
+                {
+                    return self
+                        .address
+                        .run::<P>(|work| work.loader.progress = Some(Progress::Read(Ok(entries))));
+                }
                 Progress::Read(Ok(mut entries)) => {
                     let old_floor = sub.acks.floor();
                     if let Some((selected, _)) =
