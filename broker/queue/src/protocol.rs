@@ -26,8 +26,8 @@ pub trait Protocol: Send + Sync {
     /// The format of messages. Entries of other formats are converted to it.
     fn kind(&self) -> Kind;
 
-    /// The messages of an entry with their indexes in it, or `None` if it is malformed.
-    fn split(&self, entry: &Bytes) -> Option<Vec<(u32, Bytes)>>;
+    /// Passes the messages of an entry to `visit`, with their indexes in it. `None` if it turns out to be malformed.
+    fn split(&self, entry: &Bytes, visit: &mut dyn FnMut(u32, Bytes)) -> Option<()>;
 
     /// Parses one message.
     fn attributes(&self, message: &[u8]) -> Attributes;

@@ -62,13 +62,17 @@ impl<S> Consumers<S> {
 
     fn update(&mut self, id: ConsumerId, change: impl FnOnce(&mut Consumer<S>)) {
         let Some(it) = self.all.get_mut(&id) else { return };
-        self.available.remove(&(Reverse(it.demand.priority), it.served, id));
+        let key = |it: &Consumer<S>| (Reverse(it.demand.priority), it.served, id);
+        let before = key(it);
         change(it);
-        if it.demand.messages > 0
+        let is_available = it.demand.messages > 0
             && it.demand.bytes > 0
-            && (!self.is_single_active || self.oldest == Some(id))
-        {
-            self.available.insert((Reverse(it.demand.priority), it.served, id));
+            && (!self.is_single_active || self.oldest == Some(id));
+        if !is_available || key(it) != before {
+            self.available.remove(&before);
+        }
+        if is_available {
+            self.available.insert(key(it));
         }
     }
 

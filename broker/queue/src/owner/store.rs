@@ -54,14 +54,12 @@ impl WorkProtocol for Format {
     }
 
     fn split(&self, read: &ReadEntry, out: &mut Vec<Message<Bytes>>) -> Result<(), String> {
-        let (messages, first) =
-            (self.protocol.split(&read.entry.payload).ok_or("it is malformed")?, read.indexes().start);
-        out.extend(
-            messages
-                .into_iter()
-                .map(|(nth, it)| engine::message(&*self.protocol, first + u64::from(nth), it)),
-        );
-        Ok(())
+        let (first, before) = (read.indexes().start, out.len());
+        let mut push = |nth, it| out.push(engine::message(&*self.protocol, first + u64::from(nth), it));
+        self.protocol.split(&read.entry.payload, &mut push).ok_or_else(|| {
+            out.truncate(before);
+            "it is malformed".to_owned()
+        })
     }
 
     fn closed(&self) {

@@ -35,12 +35,10 @@ impl Protocol for TextProtocol {
         Kind::Amqp
     }
 
-    fn split(&self, entry: &Bytes) -> Option<Vec<(u32, Bytes)>> {
-        Some(
-            (0..)
-                .zip(str::from_utf8(entry).ok()?.split(',').map(|it| entry.slice_ref(it.as_bytes())))
-                .collect(),
-        )
+    fn split(&self, entry: &Bytes, visit: &mut dyn FnMut(u32, Bytes)) -> Option<()> {
+        let messages = (0..).zip(str::from_utf8(entry).ok()?.split(','));
+        messages.for_each(|(nth, it)| visit(nth, entry.slice_ref(it.as_bytes())));
+        Some(())
     }
 
     fn attributes(&self, message: &[u8]) -> Attributes {

@@ -60,8 +60,9 @@ impl Protocol for Sink {
         Kind::Messages
     }
 
-    fn split(&self, entry: &Bytes) -> Option<Vec<(u32, Bytes)>> {
-        Some(vec![(0, entry.clone())])
+    fn split(&self, entry: &Bytes, visit: &mut dyn FnMut(u32, Bytes)) -> Option<()> {
+        visit(0, entry.clone());
+        Some(())
     }
 
     fn attributes(&self, message: &[u8]) -> Attributes {

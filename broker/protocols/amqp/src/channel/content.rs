@@ -16,6 +16,8 @@ const OVERHEAD: usize = 128;
 pub(super) struct Published {
     pub(super) payload: Bytes,
     pub(super) mandatory: bool,
+    /// Most messages have none, which saves parsing their properties again.
+    pub(super) has_headers: bool,
     _memory: Permit,
 }
 
@@ -37,6 +39,7 @@ pub(super) struct Content {
     exchange: String,
     routing_key: String,
     mandatory: bool,
+    has_headers: bool,
 }
 
 impl Content {
@@ -77,6 +80,7 @@ impl Content {
             parsed.set(Property::ReplyTo, Some(name.as_bytes()));
             rewritten = Some(parsed.encode());
         }
+        self.has_headers = parsed.get(Property::Headers).is_some();
         let head = Message {
             arrival_ms: cx.core.clock().wall_ms(),
             exchange: &self.exchange,
@@ -118,7 +122,12 @@ impl Content {
             self.expected = Expected::Body { payload, size, memory };
             return Ok(None);
         }
-        Ok(Some(Published { payload: payload.into(), mandatory: self.mandatory, _memory: memory }))
+        Ok(Some(Published {
+            payload: payload.into(),
+            mandatory: self.mandatory,
+            has_headers: self.has_headers,
+            _memory: memory,
+        }))
     }
 }
 

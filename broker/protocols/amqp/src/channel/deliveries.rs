@@ -230,15 +230,14 @@ impl Deliveries {
 
     /// Removes the messages that an acknowledgement names. With `multiple`, the tag 0 names all.
     pub(super) fn take(&mut self, tag: u64, multiple: bool) -> Result<Vec<(u64, Unacked)>, Exception> {
-        let tags = match (tag, multiple) {
-            (0, true) => 0..=u64::MAX,
-            _ if !self.unacked.contains_key(&tag) => {
-                return Err(Exception::precondition(format!("unknown delivery tag {tag}")));
-            }
-            (_, true) => 0..=tag,
-            (_, false) => tag..=tag,
+        let unknown = || Exception::precondition(format!("unknown delivery tag {tag}"));
+        let last = match (tag, multiple) {
+            (_, false) => return Ok(vec![self.unacked.remove_entry(&tag).ok_or_else(unknown)?]),
+            (0, true) => u64::MAX,
+            (_, true) if self.unacked.contains_key(&tag) => tag,
+            (_, true) => return Err(unknown()),
         };
-        Ok(self.unacked.extract_if(tags, |_, _| true).collect())
+        Ok(self.unacked.extract_if(..=last, |_, _| true).collect())
     }
 
     /// Credit follows all outcomes, so that no later message overtakes a requeued one.

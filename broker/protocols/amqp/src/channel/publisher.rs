@@ -60,11 +60,11 @@ impl Publisher {
     ) -> Result<(), Exception> {
         self.route(cx, &published).await?;
         cx.metrics.received.increment();
-        let message = Message::decode(&published.payload).unwrap_or_default();
+        let message = || Message::decode(&published.payload).unwrap_or_default();
         if self.targets.is_empty() {
             cx.metrics.unroutable.increment();
             if published.mandatory {
-                let out = &mut cx.writer.out;
+                let (out, message) = (&mut cx.writer.out, message());
                 out.envelope(
                     self.channel,
                     Envelope::Return(ReplyCode::NoRoute),
@@ -74,10 +74,10 @@ impl Publisher {
                 out.content(self.channel, message.properties, message.body);
             }
         }
-        let payload = match message.parsed_properties().headers().get("BCC") {
-            Some(keys) => hide_bcc(cx, &message, keys.bytes),
-            None => published.payload,
-        };
+        let without_bcc = published.has_headers.then(message).and_then(|message| {
+            Some(hide_bcc(cx, &message, message.parsed_properties().headers().get("BCC")?.bytes))
+        });
+        let payload = without_bcc.unwrap_or(published.payload);
         for target in self.targets.drain(..) {
             self.confirms.add_copy(cx.writer.blocked(cx.handle(&target).publish(payload.clone())).await?);
         }

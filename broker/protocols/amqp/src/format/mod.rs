@@ -26,11 +26,10 @@ fn for_each(payload: &[u8], mut visit: impl FnMut(Message<'_>)) -> Result<(), Op
     Ok(())
 }
 
-/// The messages of an entry with their indexes. Each is a valid payload of its own.
-pub(crate) fn split(entry: &Bytes) -> Option<Vec<(u32, Bytes)>> {
-    let (mut rest, mut messages) = (entry.clone(), Vec::new());
-    for_each(entry, |it| messages.push((it.nth, rest.split_to(it.head_size() + it.body.len())))).ok()?;
-    Some(messages)
+/// Passes on the messages of an entry with their indexes. Each is a valid payload of its own.
+pub(crate) fn split(entry: &Bytes, visit: &mut dyn FnMut(u32, Bytes)) -> Option<()> {
+    let mut rest = entry.clone();
+    for_each(entry, |it| visit(it.nth, rest.split_to(it.head_size() + it.body.len()))).ok()
 }
 
 /// Encodes one message of another protocol.

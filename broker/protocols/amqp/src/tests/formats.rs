@@ -30,12 +30,12 @@ fn an_entry_matches_its_golden_bytes() {
     };
     let with_bcc = Message { bcc: Some(b"V"), ..message };
     let golden = b"\x01\x03\0\0\0\x02\0\0\0\0\0\0\0\x03\x01e\x01k\0\0\0\x01V\0\0\0\x02\0\0\0\0\0\x02hi";
-    assert_eq!(split(&with_bcc.encode()).unwrap()[0].1, &golden[..]);
+    assert_eq!(messages_of(&with_bcc.encode()).unwrap()[0].1, &golden[..]);
     assert_eq!(Message::decode(golden), Some(with_bcc));
     let golden = b"\x01\x01\0\0\0\x02\0\0\0\0\0\0\0\x03\x01e\x01k\0\0\0\x02\0\0\0\0\0\x02hi";
     assert_eq!((&message.encode()[..], Message::decode(golden)), (&golden[..], Some(message)));
     assert!((0..golden.len()).all(|length| Message::decode(&golden[..length]).is_none()));
-    assert_eq!(split(&golden.repeat(2).into()), Some(vec![(2, message.encode()); 2]));
+    assert_eq!(messages_of(&golden.repeat(2).into()), Some(vec![(2, message.encode()); 2]));
 }
 
 #[test]
@@ -124,4 +124,9 @@ fn corrupted_input_causes_no_panic() {
             crate::fuzz::run(&bytes);
         }
     }
+}
+
+fn messages_of(entry: &bytes::Bytes) -> Option<Vec<(u32, bytes::Bytes)>> {
+    let mut messages = Vec::new();
+    split(entry, &mut |nth, message| messages.push((nth, message))).map(|()| messages)
 }

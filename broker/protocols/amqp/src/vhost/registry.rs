@@ -132,8 +132,8 @@ impl Protocol for Vhosts {
         Kind::Amqp
     }
 
-    fn split(&self, entry: &Bytes) -> Option<Vec<(u32, Bytes)>> {
-        format::split(entry)
+    fn split(&self, entry: &Bytes, visit: &mut dyn FnMut(u32, Bytes)) -> Option<()> {
+        format::split(entry, visit)
     }
 
     fn attributes(&self, message: &[u8]) -> Attributes {
