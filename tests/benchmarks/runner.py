@@ -77,7 +77,7 @@ class Runner:
             with self.directory(workload.name) as directory, geminga.with_bookies(binary, directory, workload.bookies) as service:
                 isolation.create_tenants(service)
                 self.warm_up([service], [workload])
-                cases = (partial(isolation.beside_flood, binary, workload.measure), workload.measure)
+                cases = (partial(isolation.beside_flood, workload.measure), workload.measure)
                 self.alternate(workload, [partial(self.sample, measure, service) for measure in cases])
 
     def tls_stage(self, workloads: list[Workload]) -> None:
