@@ -39,6 +39,11 @@ pub struct Config {
     /// Group commit delay. With N journal writes in flight, another starts once an add has waited N times
     /// this long.
     pub batch_age: Duration,
+    /// An add of at least this many bytes is large. Small adds overtake it, and it may go to a bulk file.
+    pub large_add_bytes: usize,
+    /// Whether large adds go to bulk files, which become segments without being copied. That also takes
+    /// [`crate::Bookie::allow_bulk_files`], and no `journal_dirs`.
+    pub bulk_files: bool,
     /// Size of the write cache, in bytes. A flush starts when it is half full; adds wait when it is full.
     pub write_cache: usize,
     /// Maximum time from the first unflushed record to the start of a flush.
@@ -135,6 +140,8 @@ impl Config {
             journal_file_size_first: 8 << 20,
             batch_bytes: 512 << 10,
             batch_age: Duration::from_millis(1),
+            large_add_bytes: geminga_bookie_client::lanes::LARGE_ADD_BYTES,
+            bulk_files: true,
             write_cache: 64 << 20,
             flush_interval: Duration::from_secs(60),
             block_bytes: 128 << 10,

@@ -56,6 +56,11 @@ pub fn block(bytes: &[u8]) {
     if let Some(entries) = segment::open_block(&Bytes::copy_from_slice(bytes), SEGMENT, 0) {
         drop(entries.collect::<Vec<_>>());
     }
+    let listed = segment::Block { offset: 0, len: 0, ledger: geminga_common::ids::LedgerId(0), first: 0 };
+    if let Some(mut entries) = segment::open_listed(&Bytes::copy_from_slice(bytes), SEGMENT, &listed) {
+        entries.skip_to((listed.ledger, geminga_common::ids::EntryId(1)));
+        drop(entries.collect::<Vec<_>>());
+    }
     let Some((count, body)) = bytes.split_first_chunk::<4>() else { return };
     let mut sealed = Vec::new();
     let block = OpenBlock::begin(&mut sealed);

@@ -53,9 +53,12 @@ pub(crate) fn holes(footer: &Footer, dead: &[bool], least: u64) -> Vec<(u64, u64
             }
         }
     };
-    for (block, dead) in footer.blocks.iter().zip(dead) {
+    let mut blocks: Vec<_> = footer.blocks.iter().zip(dead).collect();
+    blocks.sort_by_key(|(block, _)| block.offset);
+    for (block, dead) in blocks {
         match &mut open {
-            Some((_, end)) if *dead && *end == block.offset => *end += block.len,
+            // Nothing refers to the bytes between the blocks of a bulk file.
+            Some((_, end)) if *dead => *end = block.offset + block.len,
             _ => {
                 close(&mut open);
                 open = dead.then_some((block.offset, block.offset + block.len));
@@ -110,7 +113,7 @@ pub(crate) fn pick(candidates: &[Candidate], count: usize, (little, bytes_max): 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::segment::{Block, Run};
+    use crate::format::segment::{Block, Layout, Run};
 
     fn footer() -> Footer {
         let run = |ledger, first, count| Run { ledger: LedgerId(ledger), first, count };
@@ -123,6 +126,7 @@ mod tests {
         // Ledger 1: blocks 0, 1 and the start of 2. Ledger 2: the rest of block 2. Ledger 3: blocks 3 and 4,
         // with a gap in its ids.
         Footer {
+            layout: Layout::Sorted,
             runs: vec![run(1, 0, 25), run(2, 0, 5), run(3, 10, 10), run(3, 30, 10)],
             blocks: vec![block(0, 1, 0), block(1, 1, 10), block(2, 1, 20), block(3, 3, 10), block(4, 3, 30)],
         }

@@ -5,7 +5,7 @@
 //! earlier replay discarded, and follows the sequence numbers from the manifest's mark to the first gap. If a
 //! later batch or the manifest shows that the missing batch was durable, data is lost. Otherwise the gap is a
 //! torn tail that was never acknowledged, because acknowledgements follow the contiguous durable prefix. A
-//! corrupt batch is never skipped silently.
+//! corrupt batch is never skipped silently. Some batches may be in [bulk files](bulk_file).
 
 use crate::format::journal::{self as format, Owner, Record};
 use crate::injected_bugs::{InjectedBug, active};
@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub(crate) mod bulk_file;
 mod scan;
 
 pub(crate) use scan::{InvalidBatch, Range, ScannedBatch, Survey, SurveyedFile, survey};
@@ -64,6 +65,10 @@ pub(crate) fn owner(place: &ShardPaths, store: u64) -> Owner {
 /// Path of a journal file. Its name is `made`, the generation number that it had when it was created.
 pub(crate) fn path(dir: &Path, made: u64) -> PathBuf {
     dir.join(format!("{made:016x}.jnl"))
+}
+
+pub(crate) fn bulk_path(place: &ShardPaths, id: u64) -> PathBuf {
+    crate::segments::path(&place.data_dir.join("segments"), id)
 }
 
 /// The manifest row of a journal file.
@@ -157,12 +162,13 @@ pub(crate) fn look(
     disk: &dyn Disk,
     place: &ShardPaths,
     store: u64,
+    bulk_files: &[u64],
     (range, durable): (Range, u64),
 ) -> io::Result<JournalScan> {
     let mark = range.mark;
-    let scanned = interpret(survey(disk, place, store, range)?, mark, durable);
+    let scanned = interpret(survey(disk, place, store, bulk_files, range)?, mark, durable);
     if scanned.damaged() && (range.reach.is_some() || range.mark_at.is_some()) {
-        return Ok(interpret(survey(disk, place, store, Range::whole(mark))?, mark, durable));
+        return Ok(interpret(survey(disk, place, store, bulk_files, Range::whole(mark))?, mark, durable));
     }
     Ok(scanned)
 }
@@ -175,7 +181,12 @@ fn interpret(survey: Survey, mark: u64, durable: u64) -> JournalScan {
     let headers_valid = found.iter().all(|file| file.generation.is_some() || file.blank);
     let unreadable = unreadable.into_iter().find(|(file, at)| {
         let place = (found[*file].generation, *at);
-        chain.range(..stopped).all(|(_, batch)| (Some(batch.found.head.generation), batch.end) <= place)
+        // Journal files and bulk files are written side by side, so only those of one kind are in order.
+        let is_alike = |batch: &ScannedBatch| found[batch.file].bulk.is_some() == found[*file].bulk.is_some();
+        chain
+            .range(..stopped)
+            .filter(|(_, batch)| is_alike(batch))
+            .all(|(_, batch)| (Some(batch.found.head.generation), batch.end) <= place)
     });
     // An unreadable page counts as data loss. A write that a crash interrupted would still be readable, so
     // the page may have held acknowledged entries.
@@ -216,12 +227,12 @@ impl JournalScan {
 
     /// Logs the incomplete writes at the end of the journal, which replay drops. Corruption of durable
     /// batches is reported as a loss instead.
-    pub(crate) fn log_torn_tail(&self, place: &ShardPaths) {
+    pub(crate) fn log_torn_tail(&self) {
         if self.damaged() {
             return;
         }
         for tail in self.invalid.iter().filter(|tail| tail.seq >= self.replay.stopped) {
-            let file = self.found.get(tail.file).map(|file| place.journal_dir.join(&file.name));
+            let file = self.found.get(tail.file).map(|file| file.path.clone());
             tracing::warn!(
                 file = %file.unwrap_or_default().display(),
                 offset = tail.at,
@@ -235,20 +246,20 @@ impl JournalScan {
 
     /// File, offset and sequence number of the journal write at which replay stopped, if it was found
     /// corrupt.
-    pub(crate) fn damaged_batch(&self) -> Option<(&str, u64, u64)> {
+    pub(crate) fn damaged_batch(&self) -> Option<(&Path, u64, u64)> {
         let first = self.invalid.iter().find(|batch| batch.seq == self.replay.stopped)?;
-        Some((&self.found.get(first.file)?.name, first.at, first.seq))
+        Some((&self.found.get(first.file)?.path, first.at, first.seq))
     }
 
     /// File and offset of an unreadable page that may have held the journal write at which replay stopped.
-    pub(crate) fn unreadable(&self) -> Option<(&str, u64)> {
+    pub(crate) fn unreadable(&self) -> Option<(&Path, u64)> {
         let (file, at) = self.unreadable?;
-        Some((&self.found.get(file)?.name, at))
+        Some((&self.found.get(file)?.path, at))
     }
 
     /// Whether no journal file with a valid header was found.
     pub(crate) fn is_empty(&self) -> bool {
-        self.found.iter().all(|file| file.generation.is_none())
+        self.found.iter().all(|file| file.generation.is_none() || file.bulk.is_some())
     }
 
     /// Sequence number of the first journal write that is missing.
@@ -261,13 +272,18 @@ impl JournalScan {
         self.found.iter().any(|file| file.generation == Some(row.generation) && file.len >= row.len)
     }
 
+    /// Whether a bulk file exists and has a valid header.
+    pub(crate) fn has_bulk_file(&self, id: u64) -> bool {
+        self.found.iter().any(|file| file.bulk == Some(id) && file.generation.is_some())
+    }
+
     /// Opens the files for writing and returns the records to replay.
-    pub(crate) fn replay(self, disk: &dyn Disk, place: &ShardPaths) -> io::Result<Replay> {
+    pub(crate) fn replay(self, disk: &dyn Disk) -> io::Result<Replay> {
         let Self { found, chain, mut replay, .. } = self;
         // Maps each index in `found` (all scanned files) to the index in `replay.files` (the usable ones).
         let mut numbers = BTreeMap::new();
         for (number, file) in found.iter().enumerate() {
-            if let Some(taken) = take_over(disk, &place.journal_dir.join(&file.name), file)? {
+            if let Some(taken) = take_over(disk, file)? {
                 numbers.insert(number, replay.files.len());
                 let batches = chain.values().filter(|b| b.file == number);
                 let last = batches.map(|b| b.found.head.seq).max().unwrap_or(0);
@@ -281,16 +297,20 @@ impl JournalScan {
 }
 
 /// Opens an existing journal file for reuse. Returns `None` if it has no valid header: an all-zero file is
-/// then removed, and a corrupt one is left alone.
-fn take_over(disk: &dyn Disk, path: &Path, found: &SurveyedFile) -> io::Result<Option<JournalFile>> {
+/// then removed, and a corrupt one is left alone. A bulk file is synced, but not reused.
+fn take_over(disk: &dyn Disk, found: &SurveyedFile) -> io::Result<Option<JournalFile>> {
+    let path = &found.path;
     let Some(generation) = found.generation else {
-        if found.blank {
+        if found.blank && found.bulk.is_none() {
             disk.remove(path)?;
         }
         return Ok(None);
     };
     // Writes of a killed process may still be in the device's cache. Replayed data must be durable.
     disk.open(path, OpenMode::ReadWrite)?.sync_data()?;
+    if found.bulk.is_some() {
+        return Ok(None);
+    }
     let file = disk.open(path, OpenMode::JournalDirect)?;
     // A journal file is named after its first generation number. If someone renamed the file, use the
     // generation in its header.

@@ -15,7 +15,7 @@
 //! | `store` | opening a store; single steps of flush, garbage collection, merge and scrub |
 //! | `gc` | finds dead blocks and merge candidates (no I/O) |
 //! | `shard` | the state machine: admission, write cache, batches, flush plans (no I/O) |
-//! | `journal` | journal files and replay |
+//! | `journal` | journal files, bulk files and replay |
 //! | `segments` | writing and reading segment files |
 //! | `manifest` | segment list, ledger states and the journal mark, in redb |
 //! | `query` | reads, ledger tails and ledger stats |

@@ -10,6 +10,7 @@
 //! | `let_go` | segment id, offset | length of a corrupt block whose loss was accepted |
 //! | `ledgers` | ledger id | ledger state; see `format::row` |
 //! | `journal` | generation | generation in the file name, file length; for files that replay may need |
+//! | `bulk` | segment id | none; a bulk file that is not yet a segment, and that replay may need |
 //!
 //! The fields of a segment row are u64. Flags: 1 hole punching is due, 2 small runs. Format version 1 has
 //! only the first four fields.
@@ -52,6 +53,7 @@ const BAD: TableDefinition<'_, (u64, u64), u64> = TableDefinition::new("bad");
 const DROPPED: TableDefinition<'_, (u64, u64), u64> = TableDefinition::new("let_go");
 const LEDGERS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("ledgers");
 const JOURNAL: TableDefinition<'_, u64, (u64, u64)> = TableDefinition::new("journal");
+const BULK: TableDefinition<'_, u64, ()> = TableDefinition::new("bulk");
 
 /// A counter read from the manifest is corrupt if it is at or above this limit. The limit also rules out
 /// overflow.
@@ -103,6 +105,8 @@ pub(crate) struct Content {
     /// listed. The list is valid only for that start.
     pub(crate) files_of: u64,
     pub(crate) journal: Vec<JournalRow>,
+    /// The ids of the bulk files that are not yet segments.
+    pub(crate) bulk_files: Vec<u64>,
     /// Number of data losses that an operator has accepted. The `LOSSES` file must list at least as many.
     pub(crate) losses: u64,
     /// Number of committed manifest transactions, excluding those of versions that did not count them.
@@ -146,6 +150,8 @@ pub(crate) struct Change {
     pub(crate) scrub: Option<u64>,
     /// Journal files to add to the manifest's list, before they are first written.
     pub(crate) journal: Vec<JournalRow>,
+    /// Bulk files to list, before they are first written.
+    pub(crate) bulk_files: Vec<u64>,
     /// If set, `journal` replaces the manifest's whole list of journal files instead of adding to it. The
     /// value is the boot count (number of starts of the store) for which the new list is valid.
     pub(crate) files_of: Option<u64>,
@@ -273,6 +279,7 @@ impl Manifest {
             Err(redb::TableError::TableDoesNotExist(_)) => Vec::new(),
             table => journal_files(&table?)?,
         };
+        content.bulk_files = bulk_files(&txn)?;
         match txn.open_table(FORGOTTEN) {
             // A manifest of format version 1 has neither the `forgotten` nor the `bad` table.
             Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Some(content)),
@@ -332,7 +339,11 @@ impl Manifest {
                 journal.remove(generation)?;
             }
             drop(journal);
-            apply(txn, &Change { put: rows.to_vec(), segment_ids, scrub: Some(scrub), ..Change::default() })
+            for file in &plan.bulk_files {
+                txn.open_table(BULK)?.remove(file.id)?;
+            }
+            let (put, forget) = (rows.to_vec(), plan.spent_bulk_files(rows));
+            apply(txn, &Change { put, forget, segment_ids, scrub: Some(scrub), ..Change::default() })
         })
     }
 
@@ -353,6 +364,13 @@ impl Manifest {
         run().map_err(io_error)?;
         self.history.commits.set(commits);
         Ok(())
+    }
+}
+
+fn bulk_files(txn: &redb::ReadTransaction) -> Result<Vec<u64>, redb::Error> {
+    match txn.open_table(BULK) {
+        Err(redb::TableError::TableDoesNotExist(_)) => Ok(Vec::new()),
+        table => table?.iter()?.map(|item| Ok(item?.0.value())).collect(),
     }
 }
 
@@ -393,6 +411,9 @@ fn apply(txn: &WriteTransaction, change: &Change) -> Result<(), redb::Error> {
     let mut journal = txn.open_table(JOURNAL)?;
     for file in &change.journal {
         journal.insert(file.generation, (file.made, file.len))?;
+    }
+    for id in &change.bulk_files {
+        txn.open_table(BULK)?.insert(id, ())?;
     }
     let mut segments = txn.open_table(SEGMENTS)?;
     let mut forgotten = txn.open_table(FORGOTTEN)?;
@@ -474,7 +495,7 @@ mod tests {
                     durable: 4,
                     dead_below: None,
                     ledgers,
-                    spent: Vec::new(),
+                    ..FlushPlan::default()
                 },
                 &[],
                 SegmentNumbers::default(),

@@ -245,12 +245,17 @@ impl Steps {
         good
     }
 
-    /// Creates or recycles a spare journal file in each shard that needs one.
+    /// Creates or recycles a spare journal file, and a bulk file, in each shard that needs one.
     pub fn prepare(&mut self) {
         for store in &self.stores {
             let (_, answers) = store.prepare_once(crate::segments::FULL_SPEED);
-            answers.into_iter().for_each(answer);
+            answers.into_iter().chain(store.prepare_bulk_file()).for_each(answer);
         }
+    }
+
+    /// See [`crate::Bookie::allow_bulk_files`].
+    pub fn allow_bulk_files(&mut self) {
+        self.stores.iter().for_each(Store::allow_bulk_files);
     }
 
     /// Reads entries from the write cache or the segments.

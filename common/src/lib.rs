@@ -51,3 +51,5 @@ pub mod tls;
 pub mod trace;
 pub mod watched_files;
 pub mod watermark;
+
+pub use geminga_buffer_pool as buffer_pool;

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 const MAY: &[(&str, &str)] = &[
     ("geminga-proto", ""),
     ("tonic-prost-build", ""),
-    ("geminga-common", "proto"),
+    ("geminga-common", "proto buffer-pool"),
     ("geminga-bookie-client", "common proto"),
     ("geminga-bookie", "common proto bookie-client"),
     ("geminga-offload", "common proto"),
@@ -40,7 +40,8 @@ const MAY: &[(&str, &str)] = &[
         "BASE proto bookie broker-storage broker-core broker-queue broker-lease broker-pulsar broker-kafka \
          broker-mqtt",
     ),
-    ("geminga-allocator", ""),
+    ("geminga-buffer-pool", ""),
+    ("geminga-allocator", "buffer-pool"),
     ("geminga-admin", "common proto"),
     ("geminga-perf", "common proto admin"),
 ];

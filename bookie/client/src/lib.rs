@@ -16,6 +16,7 @@
 //! | [`repair`] | re-replication of closed ledgers |
 //! | [`ledgers`] | [`ledgers::Ledgers`], the interface for managed ledgers, and [`ledgers::LedgerClient`] |
 //! | [`grpc`] | [`grpc::GrpcBookies`], the transport to remote bookies |
+//! | [`lanes`] | the queue in which small adds overtake large ones |
 //! | [`rollback`] | access to bookies after an accepted metadata rollback |
 //! | [`watermark`] | the dead-id watermark, below which bookies reject adds |
 //! | [`injected_bugs`] | bugs that tests can inject |
@@ -31,6 +32,7 @@ pub mod grpc;
 #[cfg(any(test, feature = "test-util"))]
 pub mod in_memory_bookies;
 pub mod injected_bugs;
+pub mod lanes;
 pub mod ledgers;
 pub mod ownership;
 pub mod placement;

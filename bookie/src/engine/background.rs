@@ -94,7 +94,7 @@ impl Core {
         if shard.can_write() {
             inbox.marker_at = Some(self.store.clock.mono());
         }
-        if !inbox.ops.is_empty() || inbox.marker_at.is_some() {
+        if inbox.queued() > 0 || inbox.marker_at.is_some() {
             self.work.notify_one();
         }
     }
@@ -164,13 +164,17 @@ impl Core {
             MutexGuard::unlocked(&mut background, || {
                 let (made, answers) = self.prepare_paced();
                 self.deliver(answers);
+                if made {
+                    self.unblock();
+                }
+                self.deliver(self.store.prepare_bulk_file());
                 let status = self.store.shard.lock().status;
                 if status == Status::Failed {
                     self.node.fail();
                 }
-                // Retry blocked adds only if there is a new journal file or the shard has stopped serving.
+                // Without a new journal file, retry blocked adds only if the shard has stopped serving.
                 // Otherwise they would be retried in a busy loop until a flush frees the write cache.
-                if made || status != Status::Serving {
+                if status != Status::Serving {
                     self.unblock();
                 }
             });

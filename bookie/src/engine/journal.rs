@@ -4,12 +4,12 @@
 use super::{Core, Inbox};
 use crate::format::journal::Record;
 use crate::shard::{Admitted, Answer, Done, Op, Shard, Status, answer};
+use geminga_bookie_client::lanes::{Lane, Ticket};
 use geminga_bookie_client::rpc::AddError;
 use geminga_common::clock::Mono;
 use geminga_common::disk::{AlignedBuf, IoBuffer};
 use geminga_common::error::Code;
 use parking_lot::MutexGuard;
-use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Delay between the last response and the idle marker: an extra journal write which records that all earlier
@@ -22,7 +22,7 @@ impl Core {
         let mut inbox = self.inbox.lock();
         let refusal = if inbox.stop {
             Some("shut down")
-        } else if inbox.bytes + bytes > self.store.config.inbox_bytes && matches!(op, Op::Add { .. }) {
+        } else if inbox.bytes() + bytes > self.store.config.inbox_bytes && matches!(op, Op::Add { .. }) {
             Some("too many adds are queued")
         } else {
             None
@@ -32,16 +32,12 @@ impl Core {
             return self.refuse(op, why);
         }
         let now = self.store.clock.mono();
-        if inbox.ops.is_empty() {
-            inbox.since = now;
-        }
-        inbox.bytes += bytes;
-        inbox.ops.push_back(op);
+        inbox.push(op, &self.store.config, now);
         self.wake_if_ready(&mut inbox, now);
     }
 
     fn wake_if_ready(&self, inbox: &mut Inbox, now: Mono) {
-        if inbox.sleeping > 0 && !inbox.waking && self.ready(inbox, now) {
+        if inbox.sleeping > 0 && !inbox.waking && inbox.ready(&self.store.config, now).is_some() {
             inbox.waking = self.work.notify_one();
         }
     }
@@ -63,57 +59,40 @@ impl Core {
         }
     }
 
-    /// Whether enough requests are queued, or have waited long enough, to start another journal write. Both
-    /// thresholds grow with the writes in flight, because a small write costs as much as a large one.
-    fn ready(&self, inbox: &Inbox, now: Mono) -> bool {
-        let config = &self.store.config;
-        !inbox.ops.is_empty()
-            && !inbox.blocked
-            && inbox.claimed < config.journal_in_flight
-            && (inbox.bytes >= config.batch_bytes * inbox.claimed
-                || now.saturating_sub(inbox.since) >= config.batch_age * inbox.claimed as u32)
-    }
-
     pub(super) fn journal_loop(&self) {
-        let mut buf = AlignedBuf::zeroed(IoBuffer::SMALL);
+        let (mut buf, mut tickets) = (AlignedBuf::zeroed(IoBuffer::SMALL), Vec::new());
         let mut inbox = self.inbox.lock();
         loop {
-            let marker = loop {
+            // Without a lane, this thread writes the idle marker or records that were left over.
+            let lane = loop {
                 if inbox.stop {
                     drop(inbox);
                     let answers = self.store.shard.lock().abandon();
                     return self.deliver(answers);
                 }
                 let now = self.store.clock.mono();
-                if self.ready(&inbox, now) {
-                    break false;
+                if let Some(lane) = inbox.ready(&self.store.config, now) {
+                    break Some(lane);
                 }
-                if inbox.claimed == 0 && inbox.marker_at.is_some_and(|at| at <= now) {
-                    break true;
+                if inbox.claimed() == 0 && inbox.marker_at.is_some_and(|at| at <= now) {
+                    break None;
                 }
                 self.sleep(&mut inbox, now);
             };
-            inbox.claimed += 1;
-            inbox.marker_at = None;
-            MutexGuard::unlocked(&mut inbox, || self.turn(marker, &mut buf));
-            inbox.claimed -= 1;
+            inbox.claim(lane.unwrap_or(Lane::Small));
+            MutexGuard::unlocked(&mut inbox, || self.turn(lane, &mut buf, &mut tickets));
+            inbox.release(lane.unwrap_or(Lane::Small), &mut tickets);
         }
     }
 
     fn sleep(&self, inbox: &mut MutexGuard<'_, Inbox>, now: Mono) {
-        let aging = !inbox.ops.is_empty() && !inbox.blocked && inbox.claimed > 0;
-        let marker = inbox.marker_at.filter(|_| inbox.claimed == 0 && !inbox.marker_watched);
-        let until = match (aging, marker) {
-            (true, _) => {
-                Some((inbox.since + self.store.config.batch_age * inbox.claimed as u32).saturating_sub(now))
-            }
-            (false, Some(at)) => Some(at.saturating_sub(now)),
-            (false, None) => None,
-        };
+        let due = inbox.next_due(&self.store.config);
+        let marker = inbox.marker_at.filter(|_| inbox.claimed() == 0 && !inbox.marker_watched);
+        let until = due.or(marker).map(|at| at.saturating_sub(now));
         inbox.sleeping += 1;
         match until {
             Some(wait) => {
-                let watching = !aging;
+                let watching = due.is_none();
                 inbox.marker_watched |= watching;
                 self.work.wait_for(inbox, wait.max(Duration::from_micros(20)));
                 inbox.marker_watched &= !watching;
@@ -125,14 +104,13 @@ impl Core {
     }
 
     /// Takes queued requests, writes them to the journal in one write, and acknowledges them.
-    fn turn(&self, marker: bool, buf: &mut AlignedBuf) {
+    fn turn(&self, lane: Option<Lane>, buf: &mut AlignedBuf, tickets: &mut Vec<Ticket>) {
         let mut early = Vec::new();
         let batch = {
             let mut shard = self.store.shard.lock();
-            if marker {
-                shard.mark_idle();
-            } else {
-                self.admit(&mut shard, &mut early);
+            match lane {
+                Some(lane) => self.admit(&mut shard, lane, &mut early, tickets),
+                None => shard.mark_idle(),
             }
             shard.next_batch()
         };
@@ -165,23 +143,15 @@ impl Core {
     }
 
     /// Passes queued requests to the shard, up to the size of one journal write.
-    fn admit(&self, shard: &mut Shard, early: &mut Vec<Answer>) {
+    fn admit(&self, shard: &mut Shard, lane: Lane, early: &mut Vec<Answer>, tickets: &mut Vec<Ticket>) {
         let now = self.store.clock.mono();
-        let mut taken = 0;
-        let mut ops = VecDeque::new();
-        {
+        let mut ops = {
             let mut inbox = self.inbox.lock();
-            while let Some(op) = inbox.ops.front()
-                && (taken == 0 || taken + op.bytes() <= self.store.config.batch_bytes_max())
-            {
-                taken += op.bytes();
-                ops.extend(inbox.ops.pop_front());
-            }
-            inbox.bytes -= taken;
-            inbox.since = now;
+            let ops = inbox.take(lane, &self.store.config, now);
             self.wake_if_ready(&mut inbox, now);
-        }
-        while let Some(op) = ops.pop_front() {
+            ops.into_iter()
+        };
+        while let Some((op, ticket)) = ops.next() {
             let sample = op.sample();
             match shard.admit(op, now) {
                 Admitted::Queued => {
@@ -190,16 +160,12 @@ impl Core {
                 Admitted::Answered(done) => early.push(done),
                 Admitted::Lookup(op) => self.lookup(op),
                 Admitted::Blocked(op) => {
-                    ops.push_front(op);
-                    let mut inbox = self.inbox.lock();
-                    inbox.bytes += ops.iter().map(Op::bytes).sum::<usize>();
-                    ops.into_iter().rev().for_each(|op| inbox.ops.push_front(op));
-                    inbox.blocked = true;
-                    drop(inbox);
+                    self.inbox.lock().block(lane, std::iter::once((op, ticket)).chain(ops));
                     self.signal(shard.cache_is_tight(), true);
                     return;
                 }
             }
+            tickets.extend((lane == Lane::Bulk).then_some(ticket));
         }
     }
 
@@ -231,7 +197,7 @@ impl Core {
         let owes = shard.owes_marker();
         let more = shard.has_pending();
         let flush = shard.flush_due();
-        let prepare = shard.needs_file();
+        let prepare = shard.needs_file() || shard.needs_bulk_file();
         let failed = shard.status == Status::Failed;
         {
             // Keep the shard lock while locking the request queue (`inbox`). Otherwise the shard state read

@@ -9,6 +9,7 @@
 
 mod background;
 mod deletion_pacer;
+mod inbox;
 mod journal;
 mod low_priority;
 mod pacing;
@@ -34,11 +35,11 @@ use geminga_common::disk::Disk;
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term};
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use geminga_common::{span, trace::traced};
+use inbox::Inbox;
 use low_priority::LowPriorityReaders;
 use parking_lot::{Condvar, Mutex};
 use read_throttle::Latency;
 use reads::Jobs;
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::watch;
@@ -53,23 +54,6 @@ pub enum Health {
     DataLoss,
     /// A write or sync failed. All requests fail, and the process should exit.
     Failed,
-}
-
-#[derive(Default)]
-struct Inbox {
-    ops: VecDeque<Op>,
-    bytes: usize,
-    /// Arrival time of the oldest request.
-    since: Mono,
-    claimed: usize,
-    sleeping: usize,
-    /// A journal thread was woken and has not looked at the queue yet, so no other needs to be.
-    waking: bool,
-    /// The write cache or the journal is full: wait for a flush or a new journal file.
-    blocked: bool,
-    marker_at: Option<Mono>,
-    marker_watched: bool,
-    stop: bool,
 }
 
 /// Health, disk usage, corruption counts and metrics of the whole store. All shards update it.
@@ -407,6 +391,11 @@ impl Bookie {
         Ok(stat)
     }
 
+    /// Lets the store write large entries only once. Releases before 0.3 cannot open it afterwards.
+    pub fn allow_bulk_files(&self) {
+        self.shards.iter().for_each(|core| core.store.allow_bulk_files());
+    }
+
     /// Starts flushing the write cache to segments now, whatever its size or age.
     pub fn flush_soon(&self) {
         self.shards.iter().for_each(|core| core.signal(true, false));
@@ -452,9 +441,9 @@ impl Bookie {
             gauges.writable_shards += usize::from(is_serving && !core.store.shard.lock().refuses_messages());
             core.store.blocks.add_to(&mut gauges);
             let inbox = core.inbox.lock();
-            gauges.queued += inbox.ops.len();
-            gauges.blocked += if inbox.blocked { inbox.ops.len() } else { 0 };
-            gauges.writing += inbox.claimed;
+            gauges.queued += inbox.queued();
+            gauges.blocked += if inbox.blocked { inbox.queued() } else { 0 };
+            gauges.writing += inbox.claimed();
         }
         gauges
     }

@@ -56,7 +56,7 @@ impl Core {
             let mut inbox = self.inbox.lock();
             inbox.stop = true;
             self.work.notify_all();
-            std::mem::take(&mut inbox.ops)
+            inbox.take_all()
         };
         waiting.into_iter().for_each(|op| answer(op.refuse(AddError::Unknown("shut down"))));
         self.store.end_merges();

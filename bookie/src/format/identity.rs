@@ -1,8 +1,10 @@
 //! `FORMAT` and `IDENTITY`: the files that identify a store.
 //!
-//! `FORMAT` is written once. Layout: magic `GMBOOKIE` (8 bytes), version u32 = 2, store id u64, cluster name
+//! `FORMAT` changes only in its version. Layout: magic `GMBOOKIE` (8 bytes), version u32,
+//! store id u64, cluster name
 //! (length u32 + UTF-8), shards u16, data directories u16, separate journal directories u16, CRC32C u32 of
-//! all preceding bytes. Version 1 lacks the three counts and means one shard in one directory. Magic and
+//! all preceding bytes. Version 1 lacks the three counts and means one shard in one directory. Version 3
+//! has the layout of version 2, and is set before the first bulk file is created. Magic and
 //! version are decoded first, so that any later layout is recognised as newer.
 //!
 //! `IDENTITY` is replaced at each start, in both directories of each shard. Layout: magic `GMIDENT2` (8
@@ -17,11 +19,15 @@ const FORMAT_MAGIC: &[u8; 8] = b"GMBOOKIE";
 const IDENTITY_MAGIC: &[u8; 8] = b"GMIDENT2";
 const IDENTITY_MAGIC_1: &[u8; 8] = b"GMIDENT1";
 
-/// Version of the formats that this build writes.
-pub(crate) const VERSION: u32 = 2;
+/// The version of a store that has never had a bulk file.
+pub(crate) const PLAIN_VERSION: u32 = 2;
+pub(crate) const BULK_VERSION: u32 = 3;
+/// The newest version that this build reads.
+pub(crate) const VERSION: u32 = BULK_VERSION;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Format {
+    pub(crate) version: u32,
     pub(crate) store: u64,
     pub(crate) cluster: String,
     pub(crate) shards: u16,
@@ -38,7 +44,7 @@ pub(crate) enum FormatError {
 impl Format {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = FORMAT_MAGIC.to_vec();
-        out.extend_from_slice(&VERSION.to_le_bytes());
+        out.extend_from_slice(&self.version.to_le_bytes());
         out.extend_from_slice(&self.store.to_le_bytes());
         out.extend_from_slice(&(self.cluster.len() as u32).to_le_bytes());
         out.extend_from_slice(self.cluster.as_bytes());
@@ -69,6 +75,7 @@ impl Format {
         let crc = f.u32()?;
         f.end()?;
         (crc == crc32c(&bytes[..bytes.len() - 4])).then_some(Self {
+            version: version.max(PLAIN_VERSION),
             store,
             cluster,
             shards,

@@ -22,12 +22,14 @@
 //! | 7 | replay stopped | sequence number |
 //! | 8 | idle marker | |
 //! | 9 | dead-id watermark | ledger |
+//! | 10 | padding, only in bulk files | length u32, zeros |
 
 use super::ledger_state::{decode_attributes, encode_attributes};
 use super::{Fields, Fill, id_word};
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Entry, HEADER_LEN, Header};
 use geminga_bookie_client::record::LedgerAttributes;
+use geminga_common::buffer_pool;
 use geminga_common::checksum::{Crc32c, crc32c};
 use geminga_common::disk::ALIGN;
 use geminga_common::ids::{EntryId, LedgerId, Term};
@@ -44,6 +46,10 @@ pub(crate) const BATCH_HEADER: usize = 40;
 const ADD_HEAD: usize = 1 + 16 + 4 + HEADER_LEN + 4;
 /// The first byte (kind) of the journal record that says at which sequence number a replay stopped.
 const REPLAY_STOPPED: u8 = 7;
+pub(super) const ADD: u8 = 1;
+const PADDING: u8 = 10;
+/// Size of a padding record without its zeros, in bytes.
+const PADDING_HEAD: usize = 5;
 
 /// One journal record.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -57,6 +63,7 @@ pub(crate) enum Record {
     ReplayStopped { seq: u64 },
     Idle,
     Watermark { to: LedgerId },
+    Padding { zeros: u32 },
 }
 
 impl Record {
@@ -68,20 +75,32 @@ impl Record {
             Record::Delete { .. } | Record::ReplayStopped { .. } | Record::Watermark { .. } => 9,
             Record::Attributes { attributes, .. } => 1 + 8 + 4 + 2 + 40 + 4 + attributes.owner.len(),
             Record::Idle => 1,
+            Record::Padding { zeros } => PADDING_HEAD + *zeros as usize,
         }
     }
 
-    fn encode(&self, out: &mut Fill<'_>) {
+    /// The record to put first if this one would follow `before` bytes of records, so that the disk can take its
+    /// payload from where it is in memory.
+    pub(crate) fn padding(&self, before: usize) -> Option<Self> {
+        let Record::Add { entry, .. } = self else { return None };
+        let unpadded = BATCH_HEADER + before + PADDING_HEAD + ADD_HEAD;
+        let zeros = (entry.payload.as_ptr().addr().wrapping_sub(unpadded) % ALIGN) as u32;
+        is_pooled(&entry.payload).then_some(Record::Padding { zeros })
+    }
+
+    fn encode<'a>(&'a self, out: &mut Fill<'_>, gaps: Option<&mut Vec<Gap<'a>>>) {
         match self {
             Record::Add { ledger, entry } => {
-                out.put(&[1]);
+                out.put(&[ADD]);
                 out.u64(ledger.0);
                 out.u64(entry.id.0);
                 out.u32(entry.crc);
                 out.put(&entry.header.encode());
                 out.u32(entry.payload.len() as u32);
-                geminga_common::copies::note(entry.payload.len());
-                out.put(&entry.payload);
+                match gaps {
+                    Some(gaps) => put_around_pages(out, &entry.payload, gaps),
+                    None => put_payload(out, &entry.payload),
+                }
             }
             Record::Term { ledger, term } => {
                 out.put(&[2]);
@@ -119,6 +138,12 @@ impl Record {
                 out.put(&[9]);
                 out.u64(to.0);
             }
+            Record::Padding { zeros } => {
+                out.put(&[PADDING]);
+                out.u32(*zeros);
+                out.buf[out.at..][..*zeros as usize].fill(0);
+                out.at += *zeros as usize;
+            }
         }
     }
 
@@ -128,11 +153,16 @@ impl Record {
             REPLAY_STOPPED => return Some(Record::ReplayStopped { seq: f.u64()? }),
             8 => return Some(Record::Idle),
             9 => return Some(Record::Watermark { to: LedgerId(f.u64()?) }),
+            PADDING => {
+                let zeros = f.u32()?;
+                let is_zeroed = f.take(zeros as usize)?.iter().all(|byte| *byte == 0);
+                return is_zeroed.then_some(Record::Padding { zeros });
+            }
             _ => {}
         }
         let ledger = LedgerId(f.u64()?);
         Some(match kind {
-            1 => Record::Add { ledger, entry: decode_entry(f, whole)? },
+            ADD => Record::Add { ledger, entry: decode_entry(f, whole)? },
             2 => Record::Term { ledger, term: Term(f.u64()?) },
             3 => Record::Hint { ledger, lac: f.id()?, lafr: f.id()? },
             4 => Record::Delete { ledger },
@@ -144,6 +174,43 @@ impl Record {
             _ => return None,
         })
     }
+}
+
+/// Pages that an encoded batch lacks: their offset in it, and their bytes within a payload.
+pub(crate) type Gap<'a> = (usize, &'a [u8]);
+
+fn is_pooled(payload: &[u8]) -> bool {
+    // The checksum of a batch is derived from those of such long payloads, so it does not read the gaps.
+    payload.len() >= 4 * ALIGN && buffer_pool::contains(payload)
+}
+
+fn put_payload(out: &mut Fill<'_>, bytes: &[u8]) {
+    geminga_common::copies::note(bytes.len());
+    out.put(bytes);
+}
+
+/// Leaves a gap for the whole pages of a pooled payload, if they fall on pages of the batch.
+fn put_around_pages<'a>(out: &mut Fill<'_>, payload: &'a [u8], gaps: &mut Vec<Gap<'a>>) {
+    if payload.as_ptr().addr() % ALIGN != out.at % ALIGN || !is_pooled(payload) {
+        return put_payload(out, payload);
+    }
+    let (head, rest) = payload.split_at(out.at.next_multiple_of(ALIGN) - out.at);
+    let (pages, tail) = rest.split_at(rest.len() / ALIGN * ALIGN);
+    put_payload(out, head);
+    gaps.push((out.at, pages));
+    out.at += pages.len();
+    put_payload(out, tail);
+}
+
+/// The pieces to write for an encoded batch with `gaps`.
+pub(crate) fn pieces<'a>(batch: &'a [u8], gaps: &[Gap<'a>]) -> Vec<&'a [u8]> {
+    let (mut pieces, mut from) = (Vec::with_capacity(2 * gaps.len() + 1), 0);
+    for (at, pages) in gaps {
+        pieces.extend([&batch[from..*at], pages]);
+        from = at + pages.len();
+    }
+    pieces.push(&batch[from..]);
+    pieces
 }
 
 /// Decodes one entry of a journal record or segment block from `f`, which reads from `whole`. The payload is
@@ -184,6 +251,11 @@ pub(crate) fn decode_header(page: &[u8], owner: Owner) -> Option<u64> {
     (page.get(..36)? == encode_header(owner, generation)).then_some(generation)
 }
 
+/// The generation that a file's header claims, without verifying it. `None` if it is not a journal file.
+pub(crate) fn claimed_generation(header: &[u8]) -> Option<u64> {
+    Fields(header.strip_prefix(FILE_MAGIC)?.get(16..)?).u64()
+}
+
 /// The header fields of a batch: the records of one journal write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BatchHead {
@@ -197,14 +269,26 @@ pub(crate) fn batch_len(records_len: usize) -> usize {
     (BATCH_HEADER + records_len).next_multiple_of(ALIGN)
 }
 
-/// Encodes one journal write (batch) at the start of `out` and returns its length. The entries' checksums
-/// must already be verified. `out` must hold at least [`batch_len`] bytes and need not be zeroed.
+/// Like [`encode_with_gaps`], without gaps.
+#[cfg(any(test, feature = "test-util"))]
 pub(crate) fn encode_batch(
     out: &mut [u8],
     store: u64,
     head: BatchHead,
     records: &[Record],
     len: usize,
+) -> usize {
+    encode_with_gaps(out, (store, head), (records, len), None)
+}
+
+/// Encodes one journal write (batch) at the start of `out` and returns its length. The entries' checksums
+/// must already be verified. `out` must hold at least [`batch_len`] bytes and need not be zeroed. With `gaps`,
+/// the pages that need no copy are listed there instead.
+pub(crate) fn encode_with_gaps<'a>(
+    out: &mut [u8],
+    (store, head): (u64, BatchHead),
+    (records, len): (&'a [Record], usize),
+    mut gaps: Option<&mut Vec<Gap<'a>>>,
 ) -> usize {
     let total = batch_len(len);
     let end = BATCH_HEADER + len;
@@ -218,7 +302,7 @@ pub(crate) fn encode_batch(
     fill.u32(records.len() as u32);
     let (mut sum, mut summed) = (Crc32c::new().update(&store.to_le_bytes()), 8);
     for record in records {
-        record.encode(&mut fill);
+        record.encode(&mut fill, gaps.as_deref_mut());
         if let Record::Add { ledger, entry } = record {
             super::sum_up_to(fill.buf, fill.at, (*ledger, entry), (&mut sum, &mut summed));
         }
@@ -275,7 +359,7 @@ pub(crate) fn intact_adds(batch: &Bytes) -> Vec<Record> {
                 let Some(end) = rest.get(ADD_HEAD - 4..ADD_HEAD).and_then(|len| Fields(len).u32()) else {
                     return sure;
                 };
-                let Some(next) = rest.get(ADD_HEAD + end as usize..).filter(|_| rest[0] == 1) else {
+                let Some(next) = rest.get(ADD_HEAD + end as usize..).filter(|_| rest[0] == ADD) else {
                     return sure;
                 };
                 (f, doubt) = (Fields(next), true);
@@ -286,6 +370,18 @@ pub(crate) fn intact_adds(batch: &Bytes) -> Vec<Record> {
         sure.extend(likely);
     }
     sure
+}
+
+/// Whether all records of a batch decode and all its entries match their checksums.
+pub(crate) fn has_only_intact_adds(batch: &Bytes) -> bool {
+    let records = || {
+        let mut f = Fields(batch.get(BATCH_HEADER - 8..)?);
+        let (len, count) = (f.u32()?, f.u32()?);
+        decode_records(&batch.slice_ref(f.take(len as usize)?), count)
+    };
+    let is_corrupt =
+        |record: &Record| matches!(record, Record::Add { ledger, entry } if !entry.verify(*ledger));
+    records().is_some_and(|records| !records.iter().any(is_corrupt))
 }
 
 /// Whether a journal write begins with the record that says where an earlier replay stopped.

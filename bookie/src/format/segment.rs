@@ -11,9 +11,14 @@
 //! first id u64}.
 //!
 //! Trailer (the last 32 bytes): magic `GMSEGF01` (8 bytes), segment id u64, run count u32, block count u32,
-//! CRC32C u32 of the footer and the preceding 24 trailer bytes, version u32 = 1.
+//! CRC32C u32 of the footer and the preceding 24 trailer bytes, version u32.
+//!
+//! That is version 1. A segment of version 2 was a bulk file, and has the journal's format before its footer. Each of
+//! its blocks consists of adjacent add records with consecutive entries of one ledger. These blocks have no header,
+//! may lie in any order with gaps between them, and are verified by the checksums and ids of their entries.
 
-use super::{Fields, journal::decode_entry};
+use super::Fields;
+use super::journal::{ADD, decode_entry};
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Entry, HEADER_LEN};
 use geminga_common::checksum::Crc32c;
@@ -23,7 +28,6 @@ use std::ops::Deref;
 
 const BLOCK_MAGIC: &[u8; 4] = b"GMBK";
 const TRAILER_MAGIC: &[u8; 8] = b"GMSEGF01";
-const VERSION: u32 = 1;
 pub(crate) const BLOCK_HEADER: usize = 16;
 pub(crate) const TRAILER: usize = 32;
 const ENTRY_HEAD: usize = 16 + 4 + HEADER_LEN + 4;
@@ -52,10 +56,31 @@ pub(crate) struct Block {
     pub(crate) first: u64,
 }
 
+/// How a segment's blocks are arranged. The number is the version in its trailer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Layout {
+    /// Each block starts where the previous one ends.
+    #[default]
+    Sorted = 1,
+    /// The blocks are records of a bulk file.
+    Bulk = 2,
+}
+
+impl Layout {
+    /// The bytes before a block's first entry, and those before each entry.
+    pub(crate) fn prefixes(self) -> (usize, usize) {
+        match self {
+            Self::Sorted => (BLOCK_HEADER, 0),
+            Self::Bulk => (0, 1),
+        }
+    }
+}
+
 /// The index at the end of a segment file: its entry id ranges (runs) and its blocks. Both lists ascend by
-/// (ledger, entry id), and each block starts where the previous one ends.
+/// (ledger, entry id).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Footer {
+    pub(crate) layout: Layout,
     pub(crate) runs: Vec<Run>,
     pub(crate) blocks: Vec<Block>,
 }
@@ -152,6 +177,7 @@ fn block_crc(segment: u64, offset: u64, rest: &[u8]) -> u32 {
 pub(crate) struct Entries {
     bytes: Bytes,
     left: u32,
+    layout: Layout,
 }
 
 /// Verifies a block and returns its entries, or `None` if it is corrupt.
@@ -159,7 +185,44 @@ pub(crate) fn open_block(block: &Bytes, segment: u64, offset: u64) -> Option<Ent
     let mut f = Fields(block);
     let (magic, crc, len, count) = (f.take(4)?, f.u32()?, f.u32()? as usize, f.u32()?);
     let valid = magic == BLOCK_MAGIC && f.0.len() == len && crc == block_crc(segment, offset, &block[8..]);
-    valid.then(|| Entries { bytes: block.slice(BLOCK_HEADER..), left: count })
+    valid.then(|| Entries { bytes: block.slice(BLOCK_HEADER..), left: count, layout: Layout::Sorted })
+}
+
+/// Like [`open_block`], for the block of a footer in either layout. The first byte tells them apart.
+pub(crate) fn open_listed(bytes: &Bytes, segment: u64, block: &Block) -> Option<Entries> {
+    if bytes.first() != Some(&ADD) {
+        return open_block(bytes, segment, block.offset);
+    }
+    let (mut f, mut count) = (Fields(bytes), 0);
+    while !f.0.is_empty() {
+        let (kind, ledger, entry) = (f.u8()?, LedgerId(f.u64()?), decode_entry(&mut f, bytes)?);
+        let is_in_place = ledger == block.ledger && entry.id.0.checked_sub(block.first) == Some(count.into());
+        if kind != ADD || !is_in_place || !entry.verify(ledger) {
+            return None;
+        }
+        count += 1;
+    }
+    Some(Entries { bytes: bytes.clone(), left: count, layout: Layout::Bulk })
+}
+
+impl Entries {
+    /// Skips the entries before `first` without decoding them. A block can hold those of a thousand ledgers.
+    pub(crate) fn skip_to(&mut self, first: (LedgerId, EntryId)) {
+        let after_earlier = |rest| {
+            let mut f = Fields(rest);
+            f.take(self.layout.prefixes().1)?;
+            let (position, _, len) =
+                ((LedgerId(f.u64()?), EntryId(f.u64()?)), f.take(4 + HEADER_LEN)?, f.u32()?);
+            f.take(len as usize).filter(|_| position < first).map(|_| f.0)
+        };
+        let mut rest = &self.bytes[..];
+        while self.left > 0
+            && let Some(after) = after_earlier(rest)
+        {
+            (rest, self.left) = (after, self.left - 1);
+        }
+        self.bytes = self.bytes.slice(self.bytes.len() - rest.len()..);
+    }
 }
 
 impl Iterator for Entries {
@@ -168,7 +231,7 @@ impl Iterator for Entries {
 
     fn next(&mut self) -> Option<Self::Item> {
         self.left = self.left.checked_sub(1)?;
-        let mut f = Fields(&self.bytes);
+        let mut f = Fields(self.bytes.get(self.layout.prefixes().1..).unwrap_or_default());
         let item = (|| Some((LedgerId(f.u64()?), decode_entry(&mut f, &self.bytes)?)))();
         let used = self.bytes.len() - f.0.len();
         match item {
@@ -206,6 +269,13 @@ pub(crate) fn footer_len(trailer: &[u8; TRAILER]) -> Option<u64> {
 }
 
 impl Footer {
+    /// Finds the run (range of consecutive entry ids) that contains `id`.
+    pub(crate) fn run_of(&self, ledger: LedgerId, id: EntryId) -> Option<Run> {
+        let at = self.runs.partition_point(|run| (run.ledger, run.first) <= (ledger, id.0));
+        let run = at.checked_sub(1).map(|at| self.runs[at]);
+        run.filter(|run| run.ledger == ledger && id.0 - run.first < run.count)
+    }
+
     pub(crate) fn encode(&self, segment: u64) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.runs.len() * 24 + self.blocks.len() * 32 + TRAILER);
         for run in &self.runs {
@@ -224,7 +294,7 @@ impl Footer {
         out.extend_from_slice(&(self.blocks.len() as u32).to_le_bytes());
         let crc = Crc32c::new().update(&out).value();
         out.extend_from_slice(&crc.to_le_bytes());
-        out.extend_from_slice(&VERSION.to_le_bytes());
+        out.extend_from_slice(&(self.layout as u32).to_le_bytes());
         out
     }
 
@@ -235,9 +305,10 @@ impl Footer {
         let (crc, version) = (t.u32()?, t.u32()?);
         let sum = Crc32c::new().update(&bytes[..bytes.len() - 8]).value();
         let len = runs.checked_mul(24)?.checked_add(blocks.checked_mul(32)?)?;
-        if magic != TRAILER_MAGIC || id != segment || version != VERSION || sum != crc || len != tables {
+        if magic != TRAILER_MAGIC || id != segment || sum != crc || len != tables {
             return None;
         }
+        let layout = [Layout::Sorted, Layout::Bulk].into_iter().find(|it| *it as u32 == version)?;
         let mut f = Fields(&bytes[..tables]);
         let runs = (0..runs)
             .map(|_| Some(Run { ledger: LedgerId(f.u64()?), first: f.u64()?, count: f.u64()? }))
@@ -247,20 +318,29 @@ impl Footer {
                 Some(Block { offset: f.u64()?, len: f.u64()?, ledger: LedgerId(f.u64()?), first: f.u64()? })
             })
             .collect::<Option<Vec<_>>>()?;
-        Some(Self { runs, blocks }).filter(Self::is_ordered)
+        Some(Self { layout, runs, blocks }).filter(Self::is_ordered)
     }
 
-    /// Whether the footer's entry id ranges ascend without overlap and its blocks ascend without gaps.
+    /// Whether the footer's entry id ranges ascend without overlap and its blocks fit their layout.
     /// Lookups and reads rely on this, and a matching checksum does not prove it.
     fn is_ordered(&self) -> bool {
         let valid = |run: &Run| run.count > 0 && run.first.checked_add(run.count).is_some();
         let rises =
             |a: &Run, b: &Run| a.ledger < b.ledger || a.ledger == b.ledger && a.first + a.count <= b.first;
         let follows = |a: &Block, b: &Block| {
-            a.offset.checked_add(a.len) == Some(b.offset) && (a.ledger, a.first) < (b.ledger, b.first)
+            (self.layout == Layout::Bulk || a.offset.checked_add(a.len) == Some(b.offset))
+                && (a.ledger, a.first) < (b.ledger, b.first)
+        };
+        let are_disjoint = || {
+            let mut places: Vec<_> = self.blocks.iter().map(|block| (block.offset, block.len)).collect();
+            places.sort_unstable();
+            let after =
+                |end: u64, (offset, len): &(u64, u64)| offset.checked_add(*len).filter(|_| end <= *offset);
+            places.iter().try_fold(0, after).is_some()
         };
         self.runs.iter().all(valid)
             && self.runs.windows(2).all(|pair| rises(&pair[0], &pair[1]))
             && self.blocks.windows(2).all(|pair| follows(&pair[0], &pair[1]))
+            && (self.layout == Layout::Sorted || are_disjoint())
     }
 }

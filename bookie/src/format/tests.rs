@@ -76,6 +76,7 @@ fn block() -> Vec<u8> {
 
 fn footer() -> Footer {
     Footer {
+        layout: segment::Layout::Sorted,
         runs: vec![
             Run { ledger: LedgerId(1), first: 0, count: 1 },
             Run { ledger: LedgerId(2), first: 5, count: 1 },
@@ -94,7 +95,7 @@ fn segment_row() -> SegmentRow {
 fn golden() -> Vec<(&'static str, Vec<u8>)> {
     let (batch, end) = batch();
     let (store, cluster) = (0x1122, "c".to_owned());
-    let format = Format { store, cluster, shards: 3, data_dirs: 2, journal_dirs: 1 };
+    let format = Format { version: 2, store, cluster, shards: 3, data_dirs: 2, journal_dirs: 1 };
     let (incarnation, data_loss, journaled, shard) = (Incarnation(3), true, true, 2);
     let identity = Identity { store, incarnation, boot: 4, data_loss, journaled, shard };
     let row = LedgerRow {
@@ -209,12 +210,55 @@ fn an_unordered_footer_is_rejected_despite_a_valid_checksum() {
 }
 
 #[test]
+fn the_blocks_of_a_bulk_file_may_lie_in_any_order_but_not_overlap() {
+    let decodes = |offset| {
+        let mut footer = Footer { layout: segment::Layout::Bulk, ..footer() };
+        footer.blocks.push(Block { offset, len: 10, ledger: LedgerId(2), first: 5 });
+        let bytes = footer.encode(9);
+        assert!(bytes.ends_with(&[2, 0, 0, 0]));
+        Footer::decode(&bytes, 9) == Some(footer)
+    };
+    assert_eq!(
+        [0, 4086, 4087, 4225, 4226, 9000, u64::MAX].map(decodes),
+        [true, true, false, false, true, true, false]
+    );
+}
+
+#[test]
+fn a_block_of_a_bulk_file_is_verified_by_its_entries() {
+    let entries = [entry(1, 4, b"ab"), entry(1, 5, b"c")];
+    let mut records = vec![Record::Padding { zeros: 2 }];
+    records.extend(entries.clone().map(|entry| Record::Add { ledger: LedgerId(1), entry }));
+    let (mut out, len) = (vec![1; 4096], records.iter().map(Record::len).sum());
+    journal::encode_batch(&mut out, 0x1122, BatchHead { generation: 7, seq: 8, durable: 6 }, &records, len);
+    let body = Bytes::copy_from_slice(&out[journal::BATCH_HEADER..][..len]);
+    assert_eq!((&body[..7], journal::decode_records(&body, 3)), (&[10, 2, 0, 0, 0, 0, 0][..], Some(records)));
+    let open = |bytes: &[u8], ledger, first| {
+        let block = Block { offset: 0, len: bytes.len() as u64, ledger: LedgerId(ledger), first };
+        segment::open_listed(&Bytes::copy_from_slice(bytes), 9, &block)
+    };
+    let block = &body[7..];
+    let mut read = open(block, 1, 4).unwrap();
+    read.skip_to((LedgerId(1), EntryId(5)));
+    assert_eq!(read.collect::<Vec<_>>(), [Some((LedgerId(1), entries[1].clone()))]);
+    assert!(
+        [open(block, 2, 4), open(block, 1, 3), open(&block[..len - 8], 1, 4)].iter().all(Option::is_none)
+    );
+    for at in 0..block.len() * 8 {
+        let mut bad = block.to_vec();
+        bad[at / 8] ^= 1 << (at % 8);
+        assert!(open(&bad, 1, 4).is_none(), "flipped bit {at} passes");
+    }
+}
+
+#[test]
 fn a_newer_format_is_recognised_whatever_follows() {
     let mut newer =
-        Format { store: 1, cluster: "c".to_owned(), shards: 1, data_dirs: 1, journal_dirs: 0 }.encode();
-    newer[8] = 3;
+        Format { version: 2, store: 1, cluster: "c".to_owned(), shards: 1, data_dirs: 1, journal_dirs: 0 }
+            .encode();
+    newer[8] = 4;
     newer.truncate(13);
-    assert_eq!(Format::decode(&newer), Err(FormatError::Newer(3)));
+    assert_eq!(Format::decode(&newer), Err(FormatError::Newer(4)));
 }
 
 /// Format version 1 stays readable.

@@ -10,7 +10,7 @@ use std::io;
 
 impl Report<'_> {
     pub(super) fn journal(&mut self, place: &ShardPaths, id: u64, content: &Content) -> io::Result<()> {
-        let survey = match journal::survey(self.disk, place, id, Range::whole(0)) {
+        let survey = match journal::survey(self.disk, place, id, &content.bulk_files, Range::whole(0)) {
             Ok(survey) => survey,
             Err(error) => {
                 self.findings.push(format!("{}: {error}", place.journal_dir.display()));
@@ -18,6 +18,13 @@ impl Report<'_> {
             }
         };
         let Survey { files, batches, invalid, unreadable } = survey;
+        let label = |file: usize| {
+            let file = &files[file];
+            format!("{}/{}", if file.bulk.is_some() { "segments" } else { "journal" }, file.name)
+        };
+        for id in content.bulk_files.iter().filter(|id| files.iter().all(|file| file.bulk != Some(**id))) {
+            self.findings.push(format!("segments/{id:016x}.seg: the bulk file is missing"));
+        }
         for (number, file) in files.iter().enumerate() {
             let own = batches.iter().filter(|b| b.file == number);
             let seqs = own.clone().map(|b| b.found.head.seq);
@@ -25,24 +32,24 @@ impl Report<'_> {
             match file.generation {
                 Some(generation) => writeln!(
                     self.out,
-                    "  journal/{}: {} B, generation {generation:x}, {count} batches {:?} to {:?}",
-                    file.name,
+                    "  {}: {} B, generation {generation:x}, {count} batches {:?} to {:?}",
+                    label(number),
                     file.len,
                     low.unwrap_or(0),
                     high.unwrap_or(0)
                 )?,
-                None if file.blank => writeln!(self.out, "  journal/{}: never used", file.name)?,
-                None => self.findings.push(format!("journal/{}: corrupt header", file.name)),
+                None if file.blank => writeln!(self.out, "  {}: never used", label(number))?,
+                None => self.findings.push(format!("{}: corrupt header", label(number))),
             }
             for batch in own {
                 self.batch(batch)?;
             }
         }
         for (file, at) in unreadable {
-            let name = files.get(file).map_or("", |file| &file.name);
-            self.findings.push(format!("journal/{name}: unreadable page at offset {at}"));
+            let name = label(file);
+            self.findings.push(format!("{name}: unreadable page at offset {at}"));
         }
-        if files.is_empty() {
+        if files.iter().all(|file| file.bulk.is_some()) {
             self.findings.push(format!("{}: no journal file", place.journal_dir.display()));
         }
         let chain = journal::follow(batches, content.mark, content.durable);
@@ -53,11 +60,11 @@ impl Report<'_> {
             chain.stopped.saturating_sub(1)
         )?;
         for tail in invalid.iter().filter(|tail| tail.seq >= chain.stopped) {
-            let name = files.get(tail.file).map_or("", |file| &file.name);
+            let name = label(tail.file);
             let InvalidBatch { seq, at, len, .. } = tail;
             writeln!(
                 self.out,
-                "  journal/{name}: batch {seq} at {at}, {len} B, checksum mismatch: replay ends before it"
+                "  {name}: batch {seq} at {at}, {len} B, checksum mismatch: replay ends before it"
             )?;
         }
         if chain.known >= chain.stopped {
@@ -108,6 +115,8 @@ fn of(record: &Record) -> Option<LedgerId> {
         | Record::Delete { ledger }
         | Record::Seal { ledger, .. }
         | Record::Attributes { ledger, .. } => Some(*ledger),
-        Record::ReplayStopped { .. } | Record::Idle | Record::Watermark { .. } => None,
+        Record::ReplayStopped { .. } | Record::Idle | Record::Watermark { .. } | Record::Padding { .. } => {
+            None
+        }
     }
 }

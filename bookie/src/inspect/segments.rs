@@ -10,7 +10,8 @@ use std::io;
 impl Report<'_> {
     pub(super) fn segments(&mut self, place: &ShardPaths, content: &Content) -> io::Result<()> {
         let dir = place.data_dir.join("segments");
-        let mut known = Vec::new();
+        // Bulk files are listed with the journal.
+        let mut known: Vec<_> = content.bulk_files.iter().map(|id| format!("{id:016x}.seg")).collect();
         for row in &content.segments {
             known.push(format!("{:016x}.seg", row.id));
             let segment = Segment::open(&self.held, &dir, row.clone());

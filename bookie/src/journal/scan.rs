@@ -3,7 +3,7 @@
 //! Startup time and memory depend on the data to replay, not on the size of the journal. The *mark* is the
 //! first batch (journal write) that is not yet flushed to segments.
 //! - Sequence numbers ascend within and across files. A file is skipped if a later file starts at or below
-//!   the mark, because all its records are in segments.
+//!   the mark, because all its records are in segments. Bulk files are a series of their own, and never skipped.
 //! - The file that contains the mark is read from the mark's offset. Records below the mark are not kept.
 //! - A scan ends when no batch starts within the *reach* (the size of the largest possible batch). It thus
 //!   finds the batch after a corrupt one, but does not read the unwritten rest of the file.
@@ -11,13 +11,14 @@
 //! An unreadable page is treated as zeros, so that the pages around it are still read. It is also reported,
 //! because it may have held a batch.
 
-use super::{PAGE, owner};
+use super::{PAGE, bulk_path, owner};
 use crate::format::journal::{self as format, Found, Record};
 use crate::store::ShardPaths;
 use bytes::Bytes;
 use geminga_common::disk::{AlignedBuf, Disk, DiskFile, OpenMode, unreadable};
 use std::collections::BTreeSet;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Bytes per read of a journal file.
@@ -60,6 +61,9 @@ impl Range {
 /// A journal file found on disk.
 pub(crate) struct SurveyedFile {
     pub(crate) name: String,
+    pub(crate) path: PathBuf,
+    /// The segment id of a bulk file.
+    pub(crate) bulk: Option<u64>,
     pub(crate) len: u64,
     /// The generation number in the file's header, which changes when the file is reused. `None` if the
     /// header is corrupt or belongs to another journal.
@@ -96,32 +100,48 @@ pub(crate) struct Survey {
     pub(crate) unreadable: Vec<(usize, u64)>,
 }
 
-/// Scans all files of a journal.
-pub(crate) fn survey(disk: &dyn Disk, place: &ShardPaths, store: u64, range: Range) -> io::Result<Survey> {
+/// Scans all files of a journal, and those of the bulk files with these ids that exist.
+pub(crate) fn survey(
+    disk: &dyn Disk,
+    place: &ShardPaths,
+    store: u64,
+    bulk_files: &[u64],
+    range: Range,
+) -> io::Result<Survey> {
     let mark = range.mark;
     let mut survey = Survey::default();
     let mut opened = Vec::new();
-    for name in disk.list(&place.journal_dir)? {
-        if name.ends_with(".jnl") {
-            let mut file = Window::open(disk, &place.journal_dir.join(&name))?;
-            let generation = format::decode_header(file.at(0, PAGE)?, owner(place, store));
-            let blank = generation.is_none() && file.blank()?;
-            survey.files.push(SurveyedFile { name, len: file.len as u64, generation, blank, highest: 0 });
-            let first = match generation {
-                Some(generation) => {
-                    batch(&mut file, PAGE, store, generation)?.ok().map(|found| found.head.seq)
-                }
-                None => None,
-            };
-            opened.push((file, generation, first));
-        }
+    let journals = disk.list(&place.journal_dir)?.into_iter().filter(|name| name.ends_with(".jnl"));
+    let journals = journals.map(|name| (place.journal_dir.join(name), None));
+    for (path, bulk) in journals.chain(bulk_files.iter().map(|id| (bulk_path(place, *id), Some(*id)))) {
+        let mut file = match Window::open(disk, &path) {
+            Err(error) if bulk.is_some() && error.kind() == io::ErrorKind::NotFound => continue,
+            other => other?,
+        };
+        let generation = format::decode_header(file.at(0, PAGE)?, owner(place, store));
+        let blank = generation.is_none() && file.blank()?;
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        survey.files.push(SurveyedFile {
+            name,
+            path,
+            bulk,
+            len: file.len as u64,
+            generation,
+            blank,
+            highest: 0,
+        });
+        let first = match generation.filter(|_| bulk.is_none()) {
+            Some(generation) => batch(&mut file, PAGE, store, generation)?.ok().map(|found| found.head.seq),
+            None => None,
+        };
+        opened.push((file, generation, first));
     }
     let firsts: Vec<(u64, u64)> =
         opened.iter().filter_map(|(_, generation, first)| generation.zip(*first)).collect();
     for (number, (file, generation, _)) in opened.iter_mut().enumerate() {
         let Some(generation) = *generation else { continue };
         let next = firsts.iter().filter(|(later, first)| *later > generation && *first <= mark).min();
-        match next {
+        match next.filter(|_| survey.files[number].bulk.is_none()) {
             Some((_, first)) => survey.files[number].highest = first.saturating_sub(1),
             None => scan(file, (number, generation), store, range, &mut survey)?,
         }
@@ -334,7 +354,7 @@ mod tests {
     }
 
     fn found_in(disk: &SimDisk, range: Range) -> (Vec<(u64, bool)>, Vec<u64>) {
-        let survey = survey(disk, &place(), STORE, range).expect("survey");
+        let survey = survey(disk, &place(), STORE, &[], range).expect("survey");
         let batches = survey.batches.iter().map(|b| (b.found.head.seq, !b.records.is_empty())).collect();
         (batches, survey.files.iter().map(|file| file.highest).collect())
     }
@@ -364,7 +384,7 @@ mod tests {
     fn a_corrupt_batch_is_reported() {
         let disk = journal(&[&[(1, None), (2, None)]]);
         let told = || {
-            let survey = survey(&disk, &place(), STORE, Range::whole(0)).expect("survey");
+            let survey = survey(&disk, &place(), STORE, &[], Range::whole(0)).expect("survey");
             survey.invalid.iter().map(|u| (u.seq, u.file, u.at, u.len)).collect::<Vec<_>>()
         };
         assert_eq!(told(), []);
@@ -380,7 +400,7 @@ mod tests {
     #[test]
     fn an_unreadable_page_is_reported_and_the_rest_is_read() {
         let disk = journal(&[&[(1, None), (2, None), (3, None)], &[(4, None)]]);
-        let look = || super::super::look(&disk, &place(), STORE, (Range::whole(1), 0)).expect("look");
+        let look = || super::super::look(&disk, &place(), STORE, &[], (Range::whole(1), 0)).expect("look");
         assert!(!look().damaged());
         let path = |generation| place().journal_dir.join(format!("{generation:016x}.jnl"));
         disk.make_unreadable(&path(1), 9 * PAGE as u64);
@@ -389,7 +409,7 @@ mod tests {
         assert!(!look().damaged(), "nothing was written there");
         disk.make_unreadable(&path(1), 2 * PAGE as u64);
         assert_eq!(look().chain.keys().copied().collect::<Vec<_>>(), [1, 3, 4]);
-        assert_eq!(look().unreadable(), Some(("0000000000000001.jnl", 2 * PAGE as u64)));
+        assert_eq!(look().unreadable(), Some((&*path(1), 2 * PAGE as u64)));
         assert!(look().damaged());
     }
 
@@ -410,7 +430,7 @@ mod tests {
     fn a_corrupt_journal_is_read_in_full() {
         let disk = journal(&[&[(1, None), (2, None), (3, None), (4, None), (5, None)]]);
         let range = Range { mark: 2, mark_at: Some((1, 2 * PAGE as u64)), reach: Some(PAGE as u64) };
-        let look = |durable| super::super::look(&disk, &place(), STORE, (range, durable)).expect("look");
+        let look = |durable| super::super::look(&disk, &place(), STORE, &[], (range, durable)).expect("look");
         let found = |scanned: &super::super::JournalScan| scanned.chain.keys().copied().collect::<Vec<_>>();
         assert_eq!((found(&look(0)), look(0).damaged()), (vec![2, 3, 4, 5], false));
         spoil(&disk, 3);

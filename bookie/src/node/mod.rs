@@ -9,6 +9,7 @@
 //!
 //! | File | Contents |
 //! |---|---|
+//! | `cluster_level` | allows new formats once the cluster does |
 //! | `dead_ids` | applies the dead-id watermark |
 //! | `error` | [`NodeError`] |
 //! | `http` | the HTTP port: metrics, health and readiness |
@@ -21,6 +22,7 @@
 //! | `liveness` | the leased key `live/b/{id}` |
 
 mod clone_detection;
+mod cluster_level;
 mod dead_ids;
 mod error;
 mod free_space;
@@ -31,6 +33,7 @@ pub mod registration;
 pub mod rollback_detection;
 mod status_report;
 
+pub use cluster_level::follow_level;
 pub use dead_ids::follow_watermark;
 pub use error::NodeError;
 pub use http::HttpServer;
@@ -273,6 +276,7 @@ impl Node {
         status_report::spawn_reporter(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         free_space::spawn_reporter(&config.store, &parts, &bookie, &service_tasks);
         follow_watermark(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
+        follow_level(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         let (metadata, key) = (parts.metadata, keys.live_bookie(bookie.id()));
         let liveness =
             liveness::Liveness::start(metadata.clone(), key, live.encode(), config.lease_ttl, &storage_tasks);

@@ -40,6 +40,8 @@ pub(crate) use write::{CHUNK_MAX, CHUNK_MIN, FULL_SPEED, Pause, Writer, finish, 
 
 /// Maximum size of a read that spans several blocks, in bytes.
 const READ: u64 = 1 << 20;
+/// A read spans gaps of up to this many bytes between blocks, such as the padding in a bulk file.
+const GAP_MAX: u64 = 16 << 10;
 
 /// A segment's row in the manifest.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -345,7 +347,7 @@ impl Segment {
         }
         let mut bytes = vec![0; block.len as usize];
         file.read_exact_at(&mut bytes, block.offset)?;
-        let entries = format::open_block(&Bytes::from(bytes), self.row.id, block.offset).ok_or(Corrupt)?;
+        let entries = format::open_listed(&Bytes::from(bytes), self.row.id, block).ok_or(Corrupt)?;
         let sound = |item: Option<(LedgerId, Entry)>| {
             item.filter(|(ledger, entry)| entry.verify(*ledger)).ok_or(Corrupt)
         };
@@ -428,7 +430,7 @@ impl Segment {
             return Ok(None);
         }
         let footer = self.footer()?;
-        let (run, blocks) = (run_in(&footer, ledger, id), &footer.blocks);
+        let (run, blocks) = (footer.run_of(ledger, id), &footer.blocks);
         if run.is_some() && self.has_dropped.load(Ordering::Acquire) {
             let at = blocks.partition_point(|b| (b.ledger, b.first) <= (ledger, id.0));
             return Ok(
@@ -486,18 +488,19 @@ impl Segment {
             };
             for (number, block) in piece.iter().enumerate() {
                 let place = &blocks[at + number];
-                let opened = format::open_block(block, self.row.id, place.offset);
-                let Some(entries) = opened.filter(|_| lock_free || !self.is_bad(place.offset)) else {
+                let opened = format::open_listed(block, self.row.id, place);
+                let Some(mut entries) = opened.filter(|_| lock_free || !self.is_bad(place.offset)) else {
                     report_corrupt(place.offset);
                     return if out.is_empty() { Err(Corrupt) } else { Ok(out) };
                 };
+                entries.skip_to((ledger, first));
                 for item in entries {
                     let (owner, entry) = item.ok_or(Corrupt)?;
-                    if owner != ledger || entry.id < first {
+                    if (owner, entry.id) < (ledger, first) {
                         continue;
                     }
                     let full = bytes + entry.payload.len() > bytes_max && !out.is_empty();
-                    if full || entry.id > last {
+                    if full || (owner, entry.id) > (ledger, last) {
                         cache.put((self.row.id, place.offset), block);
                         return if out.is_empty() { Err(Corrupt) } else { Ok(out) };
                     }
@@ -523,13 +526,16 @@ impl Segment {
         if let Some(block) = cache.get((self.row.id, blocks[0].offset)) {
             return Ok(vec![block]);
         }
-        let (mut len, mut count) = (blocks[0].len, 1);
+        let (start, mut len, mut count) = (blocks[0].offset, blocks[0].len, 1);
         let limit = READ.min(bytes_max as u64);
-        while count < blocks.len() && len.saturating_add(blocks[count].len) <= limit {
-            len += blocks[count].len;
+        while let Some(next) = blocks.get(count)
+            && let Some(gap) =
+                next.offset.checked_sub(start.saturating_add(len)).filter(|gap| *gap <= GAP_MAX)
+            && len.saturating_add(gap).saturating_add(next.len) <= limit
+        {
+            len += gap + next.len;
             count += 1;
         }
-        let start = blocks[0].offset;
         let body = self.row.len - self.row.footer;
         if start.checked_add(len).is_none_or(|end| end > body) {
             return Err(Corrupt);
@@ -540,13 +546,6 @@ impl Segment {
         let cut = |b: &Block| bytes.slice((b.offset - start) as usize..(b.offset - start + b.len) as usize);
         Ok(blocks[..count].iter().map(cut).collect())
     }
-}
-
-/// Finds the run (range of consecutive entry ids) that contains `id`.
-fn run_in(footer: &Footer, ledger: LedgerId, id: EntryId) -> Option<Run> {
-    let at = footer.runs.partition_point(|run| (run.ledger, run.first) <= (ledger, id.0));
-    let run = at.checked_sub(1).map(|at| footer.runs[at]);
-    run.filter(|run| run.ledger == ledger && id.0 - run.first < run.count)
 }
 
 /// The id range of a ledger that a block may hold.

@@ -1,10 +1,11 @@
 //! Rebuilds a lost manifest from the segment footers. The result cannot prove that an entry is absent.
 
 use super::{SegmentRow, id_of, path};
+use crate::format::journal::claimed_generation;
 use crate::format::ledger_state::LedgerRow;
 use crate::format::segment::{Footer, TRAILER, footer_len};
 use crate::manifest::Content;
-use geminga_common::disk::{Disk, OpenMode};
+use geminga_common::disk::{ALIGN, Disk, OpenMode};
 use geminga_common::error::Code;
 use geminga_common::ids::LedgerId;
 use std::collections::BTreeMap;
@@ -20,6 +21,10 @@ pub(crate) fn rebuild(disk: &dyn Disk, dir: &Path) -> io::Result<Content> {
         let Some(id) = id_of(&name) else { continue };
         content.segment_ids.next = content.segment_ids.next.max(id + 2);
         let Some((row, footer)) = read(disk, dir, id) else {
+            if is_bulk_file(disk, dir, id) {
+                content.bulk_files.push(id);
+                continue;
+            }
             tracing::warn!(
                 code = %Code::DATA_LOSS,
                 name,
@@ -36,6 +41,14 @@ pub(crate) fn rebuild(disk: &dyn Disk, dir: &Path) -> io::Result<Content> {
     }
     content.ledgers = ledgers.into_iter().collect();
     Ok(content)
+}
+
+/// Whether a file without a footer is an unfinished bulk file, which has a journal header and ends with a page.
+fn is_bulk_file(disk: &dyn Disk, dir: &Path, id: u64) -> bool {
+    let (Ok(file), mut header) = (disk.open(&path(dir, id), OpenMode::Read), [0; 32]) else { return false };
+    file.len().is_ok_and(|len| len.is_multiple_of(ALIGN as u64))
+        && file.read_exact_at(&mut header, 0).is_ok()
+        && claimed_generation(&header).is_some()
 }
 
 fn read(disk: &dyn Disk, dir: &Path, id: u64) -> Option<(SegmentRow, Footer)> {

@@ -7,11 +7,13 @@
 //! one.
 
 use super::Segment;
+use crate::format::journal::{self, Record};
 use crate::format::segment::{self as format, BLOCK_HEADER, Block, Footer};
 use crate::shard::cache::range;
 use bytes::Bytes;
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::IdRange;
+use geminga_common::disk::ALIGN;
 use geminga_common::ids::{EntryId, LedgerId};
 use std::io;
 
@@ -38,10 +40,10 @@ impl Segment {
         let Some(bytes) = self.bytes(footer.blocks[at].offset, footer.blocks[at].len) else {
             return Vec::new();
         };
-        let (mut out, mut place) = (Vec::new(), BLOCK_HEADER);
+        let (mut out, (mut place, prefix)) = (Vec::new(), footer.layout.prefixes());
         for (ledger, ids) in expected(footer, at) {
             for id in ids.first.0..=ids.last.0 {
-                let Some((found, end)) = format::entry_at(&bytes, place) else { return out };
+                let Some((found, end)) = format::entry_at(&bytes, place + prefix) else { return out };
                 place = end;
                 let sound = |(owner, entry): &(LedgerId, Entry)| {
                     *owner == ledger && entry.id == EntryId(id) && entry.verify(ledger)
@@ -59,6 +61,10 @@ impl Segment {
         take: &mut dyn FnMut(Vec<(LedgerId, Entry)>) -> io::Result<()>,
     ) -> io::Result<bool> {
         let body = self.row.len.saturating_sub(self.row.footer);
+        if let Some(generation) = self.bytes(0, 32).and_then(|head| journal::claimed_generation(&head)) {
+            let (entries, is_whole) = self.salvage_batches(generation, body);
+            return take(entries).map(|()| is_whole);
+        }
         let mut offset = 0;
         while let Some(len) =
             self.bytes(offset, BLOCK_HEADER as u64).and_then(|head| format::block_len(&head))
@@ -75,6 +81,28 @@ impl Segment {
             offset += len;
         }
         Ok(offset == body)
+    }
+
+    /// Returns the intact entries of a former bulk file in ascending order, up to its first corrupt batch, and
+    /// whether that is all of them.
+    fn salvage_batches(&self, generation: u64, body: u64) -> (Vec<(LedgerId, Entry)>, bool) {
+        let (mut entries, mut offset) = (Vec::new(), ALIGN as u64);
+        while let Some(head) = self.bytes(offset, journal::BATCH_HEADER as u64)
+            && let Some((_, len)) = journal::claimed(&head, generation)
+            && let Some(batch) = self.bytes(offset, len as u64)
+        {
+            entries.extend(journal::intact_adds(&batch).into_iter().filter_map(|record| match record {
+                Record::Add { ledger, entry } if self.row.ledgers.contains(&ledger) => Some((ledger, entry)),
+                _ => None,
+            }));
+            if !journal::has_only_intact_adds(&batch) {
+                break;
+            }
+            offset += len as u64;
+        }
+        entries.sort_by_key(|(ledger, entry)| (*ledger, entry.id));
+        entries.dedup_by_key(|(ledger, entry)| (*ledger, entry.id));
+        (entries, offset == body)
     }
 
     /// Returns the leading valid entries of a block, which may be truncated.

@@ -1,6 +1,6 @@
 //! The segments of a store, as readers see them. The newest segment that holds an entry serves it.
 
-use super::{BlockCache, Corrupt, ReadFailure, Segment, Transient, run_in};
+use super::{BlockCache, Corrupt, ReadFailure, Segment, Transient};
 use crate::shard::cache::{join, range, without};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::IdRange;
@@ -76,7 +76,7 @@ impl SegmentSet {
                 }
                 return None;
             };
-            if let Some(run) = run_in(&footer, ledger, *ids.start()) {
+            if let Some(run) = footer.run_of(ledger, *ids.start()) {
                 if segment.is_marked() {
                     return None;
                 }
@@ -153,7 +153,7 @@ impl SegmentSet {
 mod tests {
     use super::super::{HandleCache, SegmentRow};
     use super::*;
-    use crate::format::segment::{Block, Footer, Run};
+    use crate::format::segment::{Block, Footer, Layout, Run};
     use geminga_common::disk::sim::SimDisk;
     use std::path::PathBuf;
 
@@ -162,6 +162,7 @@ mod tests {
         let run = |ledger, first, count| Run { ledger: LedgerId(ledger), first, count };
         let block = |offset, ledger, first| Block { offset, len: 10, ledger: LedgerId(ledger), first };
         let footer = Footer {
+            layout: Layout::Sorted,
             runs: vec![run(1, 0, 10), run(1, 20, 1 << 60), run(2, 0, 5)],
             blocks: vec![block(0, 1, 0), block(10, 1, 4), block(20, 1, 30)],
         };

@@ -8,6 +8,7 @@ use crate::shard::{FlushPlan, cost};
 use geminga_bookie_client::entry::Entry;
 use geminga_common::disk::{DirectAppend, Disk};
 use geminga_common::ids::{EntryId, LedgerId};
+use std::borrow::Cow;
 use std::io;
 use std::path::Path;
 
@@ -117,12 +118,12 @@ impl<'a> Writer<'a> {
 }
 
 /// Durably writes the entries of a flush: ledgers with at least `small_run` bytes to segment `id`, the others
-/// to `id + 1`. Does not update the manifest.
+/// to `id + 1`. Leaves out the entries in the footers `elsewhere`. Does not update the manifest.
 pub(crate) fn flush(
     disk: &dyn Disk,
     dir: &Path,
     id: u64,
-    plan: &FlushPlan,
+    (plan, elsewhere): (&FlushPlan, &[Footer]),
     config: &Config,
     pause: Pause<'_>,
 ) -> io::Result<Vec<SegmentRow>> {
@@ -130,9 +131,14 @@ pub(crate) fn flush(
     let mut short = Writer::new(disk, dir, config, id + 1, true, pause);
     for (ledger, _, entries) in &plan.ledgers {
         let Some(entries) = entries else { continue };
+        let is_left = |entry: &&Entry| elsewhere.iter().all(|it| it.run_of(*ledger, entry.id).is_none());
+        let entries: Cow<'_, [Entry]> = match elsewhere {
+            [] => entries[..].into(),
+            _ => entries.iter().filter(is_left).cloned().collect(),
+        };
         let bytes: usize = entries.iter().map(cost).sum();
         let out = if bytes < config.small_run { &mut short } else { &mut long };
-        out.push(*ledger, entries)?;
+        out.push(*ledger, &entries)?;
     }
     finish(disk, dir, [long, short])
 }

@@ -151,6 +151,10 @@ impl Shard {
         }
         let reserve = self.reserve(&add, copies);
         self.store(&add, reserve, fresh, now);
+        if bytes >= self.config.large_add_bytes {
+            self.last_large = self.admitted;
+            self.bulk.count_large_add(bytes);
+        }
         self.queue(Done::Add(done))
     }
 
@@ -293,7 +297,7 @@ impl Shard {
                 self.dead_below = self.dead_below.max(Some(to));
                 self.dirty_since.get_or_insert(now);
             }
-            Record::ReplayStopped { .. } | Record::Idle => {}
+            Record::ReplayStopped { .. } | Record::Idle | Record::Padding { .. } => {}
         }
     }
 }

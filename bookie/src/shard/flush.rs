@@ -1,11 +1,12 @@
 //! The shard's side of a flush: planning, completion and rollback. During the flush, its entries stay
 //! readable in an immutable (frozen) part of the write cache.
 
+use super::bulk::EndedFile;
 use super::cache::{Frozen, ids_of};
 use super::{Answer, Readmission, Shard, Status};
 use crate::format::ledger_state::LedgerRow;
 use crate::injected_bugs::{InjectedBug, active};
-use crate::segments::SegmentSet;
+use crate::segments::{SegmentRow, SegmentSet};
 use geminga_bookie_client::rpc::{AbsenceProof, IdRange, Read, ReadAnswer};
 use geminga_common::clock::Mono;
 use geminga_common::ids::{EntryId, LedgerId};
@@ -13,6 +14,7 @@ use std::sync::Arc;
 
 /// The entries and ledger states to flush. They cover every journal batch (write) with a sequence number
 /// below `mark`.
+#[derive(Default)]
 pub(crate) struct FlushPlan {
     pub(crate) mark: u64,
     /// The journal file (by generation number) and offset for the first write that this flush does not cover.
@@ -25,6 +27,18 @@ pub(crate) struct FlushPlan {
     pub(crate) ledgers: Vec<(LedgerId, LedgerRow, Option<Frozen>)>,
     /// Generations of the journal files that are not needed once the flush is committed.
     pub(crate) spent: Vec<u64>,
+    pub(crate) bulk_files: Vec<EndedFile>,
+}
+
+impl FlushPlan {
+    /// The ids of the bulk files to delete, because they are not among the flush's segments.
+    pub(crate) fn spent_bulk_files(&self, segments: &[SegmentRow]) -> Vec<u64> {
+        self.bulk_files
+            .iter()
+            .map(|file| file.id)
+            .filter(|id| segments.iter().all(|it| it.id != *id))
+            .collect()
+    }
 }
 
 /// If earlier starts of the bookie left more journal files than this, a flush is forced. Each start adds a
@@ -37,6 +51,14 @@ impl Shard {
         self.too_many_old_files = self.retired.len() > OLD_FILES_MAX;
         if self.too_many_old_files {
             self.dirty_since.get_or_insert(Mono::ZERO);
+        }
+    }
+
+    /// Leaves the replayed bulk files of earlier starts to the next flush, which deletes them.
+    pub(crate) fn adopt_bulk_files(&mut self, ids: &[u64], now: Mono) {
+        for &id in ids {
+            self.bulk.ended.push(EndedFile { id, written: None });
+            self.dirty_since.get_or_insert(now);
         }
     }
 
@@ -54,12 +76,12 @@ impl Shard {
         }
     }
 
-    /// During a flush, returns its size, the bytes added since it began, and the bytes that can be added
+    /// During a flush, returns the bytes that it writes, the bytes added since it began, and the bytes that can be added
     /// before adds block. Returns `None` if the shard is not accepting adds.
     pub(crate) fn flushing(&self) -> Option<(usize, usize, usize)> {
         let room = self.config.write_cache.saturating_sub(self.frozen_bytes);
         let taken = self.cache_bytes.saturating_sub(self.frozen_bytes);
-        (self.status == Status::Serving).then_some((self.frozen_bytes, taken, room))
+        (self.status == Status::Serving).then_some((self.copied_bytes, taken, room))
     }
 
     pub(crate) fn begin_flush(&mut self) -> Option<FlushPlan> {
@@ -103,7 +125,19 @@ impl Shard {
             self.retired.iter().filter(|(_, last)| *last < mark).map(|(file, _)| file.generation).collect();
         let mark_at = self.current.as_ref().filter(|_| mark == self.next_seq);
         let mark_at = mark_at.map(|current| (current.generation, self.used));
-        FlushPlan { mark, mark_at, durable: self.durable, dead_below: self.dead_below, ledgers, spent }
+        let bulk_files = self.bulk.end();
+        let in_place: u64 =
+            bulk_files.iter().filter_map(|it| it.written.as_ref()).map(|(_, used)| used).sum();
+        self.copied_bytes = self.frozen_bytes.saturating_sub(in_place as usize);
+        FlushPlan {
+            mark,
+            mark_at,
+            durable: self.durable,
+            dead_below: self.dead_below,
+            ledgers,
+            spent,
+            bulk_files,
+        }
     }
 
     /// Completes a flush that the manifest has committed: installs the new `segments`, frees the flushed
@@ -148,6 +182,7 @@ impl Shard {
         // Request another flush even if no ledger changed. Without it, the shard would never leave
         // `DiskFull`.
         self.dirty_since.get_or_insert(now);
+        self.bulk.ended.extend(plan.bulk_files);
         for (id, _, entries) in plan.ledgers {
             self.touch(id, now);
             let ledger = self.ledgers.entry(id).or_default();

@@ -8,8 +8,10 @@
 //! - A flush covers every record of every batch below its `mark`.
 
 mod admission;
+mod bulk;
 pub(crate) mod cache;
 mod flush;
+mod op;
 #[cfg(test)]
 mod tests;
 
@@ -17,19 +19,20 @@ use crate::Config;
 use crate::disk_usage::DiskSpace;
 use crate::format::journal::{BatchHead, Record, batch_len};
 use crate::format::ledger_state::LedgerRow;
+use crate::journal::bulk_file::BulkFile;
 use crate::segments::SegmentSet;
+use bulk::BulkFiles;
 use cache::{Cache, ENTRY_COST, Frozen};
 pub(crate) use flush::FlushPlan;
 use geminga_bookie_client::entry::Entry;
-use geminga_bookie_client::rpc::{Add, AddDone, AddError, ControlError};
+use geminga_bookie_client::rpc::AddError;
 use geminga_common::clock::Mono;
 use geminga_common::disk::DiskFile;
-use geminga_common::ids::{EntryId, LedgerId, Term};
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use geminga_common::ids::{EntryId, LedgerId};
+pub(crate) use op::{AddCallback, AddSample, Admitted, Answer, ControlDone, Done, Op, Stored, answer};
+use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
-
-pub(crate) type ControlDone = Box<dyn FnOnce(Result<(), ControlError>) + Send>;
 
 /// Hashes ledger ids. They are counters, so one multiplication spreads them well enough.
 #[derive(Default)]
@@ -48,131 +51,6 @@ impl Hasher for IdHasher {
 }
 
 pub(crate) type IdMap<V> = HashMap<LedgerId, V, BuildHasherDefault<IdHasher>>;
-
-/// The size and arrival time of an add, for metrics.
-#[derive(Clone, Copy)]
-pub(crate) struct AddSample {
-    pub(crate) received: Mono,
-    pub(crate) entries: u64,
-    pub(crate) bytes: u64,
-}
-
-/// The callback of an add. Only a broker's adds have a sample; repair copies have none.
-pub(crate) struct AddCallback {
-    pub(crate) done: AddDone,
-    pub(crate) sample: Option<AddSample>,
-}
-
-impl AddCallback {
-    pub(crate) fn unmeasured(done: AddDone) -> Self {
-        Self { done, sample: None }
-    }
-}
-
-/// The callback that receives the result of an add or of a control operation, such as a fence.
-pub(crate) enum Done {
-    Add(AddCallback),
-    Control(ControlDone),
-}
-
-/// A callback and its result, to be invoked when no lock is held.
-pub(crate) type Answer = (Done, Result<(), AddError>);
-
-pub(crate) fn answer((done, result): Answer) {
-    match done {
-        Done::Add(AddCallback { done, .. }) => done(result),
-        Done::Control(done) => done(result.map_err(|error| match error {
-            AddError::StaleTerm(term) => ControlError::StaleTerm(term),
-            AddError::Tombstoned => ControlError::Tombstoned,
-            AddError::Unknown(why) => ControlError::Unknown(why),
-            _ => ControlError::Failed,
-        })),
-    }
-}
-
-/// A request to a shard. An add with `copies` set holds repair copies of a closed ledger, and the ledger's
-/// term is neither checked nor changed.
-pub(crate) enum Op {
-    Add {
-        add: Add,
-        copies: bool,
-        checked: Result<(), AddError>,
-        stored: Option<Stored>,
-        done: AddCallback,
-    },
-    /// A request that changes nothing and is answered once all earlier requests to the shard are durable.
-    Barrier {
-        done: ControlDone,
-    },
-    /// With `must_raise`, the ledger's current term is stale too.
-    Fence {
-        ledger: LedgerId,
-        term: Term,
-        must_raise: bool,
-        done: ControlDone,
-    },
-    Seal {
-        ledger: LedgerId,
-        last: Option<EntryId>,
-        done: ControlDone,
-    },
-    Delete {
-        ledger: LedgerId,
-        done: ControlDone,
-    },
-    Watermark {
-        to: LedgerId,
-        done: ControlDone,
-    },
-}
-
-impl Op {
-    pub(crate) fn bytes(&self) -> usize {
-        match self {
-            Op::Add { add, .. } => 64 + add.entries.iter().map(cost).sum::<usize>(),
-            _ => 64,
-        }
-    }
-
-    pub(crate) fn sample(&self) -> Option<AddSample> {
-        match self {
-            Op::Add { done, .. } => done.sample,
-            _ => None,
-        }
-    }
-
-    pub(crate) fn refuse(self, error: AddError) -> Answer {
-        match self {
-            Op::Add { done, .. } => (Done::Add(done), Err(error)),
-            Op::Fence { done, .. }
-            | Op::Seal { done, .. }
-            | Op::Delete { done, .. }
-            | Op::Barrier { done }
-            | Op::Watermark { done, .. } => (Done::Control(done), Err(error)),
-        }
-    }
-}
-
-/// The checksums of those entries of an add that segments already hold, for detecting duplicates. Outdated as
-/// soon as the shard's number of completed flushes differs from `flushes`.
-pub(crate) struct Stored {
-    pub(crate) flushes: u64,
-    pub(crate) crcs: BTreeMap<EntryId, u32>,
-}
-
-/// What a shard did with a request: queued it for the journal, answered it, or handed it back.
-pub(crate) enum Admitted {
-    /// The request was accepted. It is answered when its journal write is durable.
-    Queued,
-    /// The request needs no journal write, for example because it was rejected. The caller delivers this
-    /// answer.
-    Answered(Answer),
-    /// The add may repeat entries that are already in segments. The caller must look them up and submit it
-    /// again.
-    Lookup(Op),
-    /// The write cache or the journal is full. Retry after a flush or a new journal file.
-    Blocked(Op),
-}
 
 pub(crate) fn cost(entry: &Entry) -> usize {
     entry.payload.len() + ENTRY_COST
@@ -245,6 +123,8 @@ pub(crate) struct Batch {
     pub(crate) records_len: usize,
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) offset: u64,
+    /// Set if `file` is a bulk file.
+    pub(crate) bulk: Option<Arc<BulkFile>>,
 }
 
 struct InFlight {
@@ -265,6 +145,9 @@ pub(crate) struct Shard {
     pending_answers: VecDeque<(u64, Done)>,
     admitted: u64,
     batched: u64,
+    /// The serial number of the last record of a large add.
+    last_large: u64,
+    pub(crate) bulk: BulkFiles,
     in_flight: VecDeque<InFlight>,
     next_seq: u64,
     durable: u64,
@@ -275,6 +158,8 @@ pub(crate) struct Shard {
     free: Vec<JournalFile>,
     cache_bytes: usize,
     frozen_bytes: usize,
+    /// The part of `frozen_bytes` that is not in a bulk file.
+    copied_bytes: usize,
     flushing: bool,
     pub(crate) flushes: u64,
     dirty_since: Option<Mono>,
@@ -320,6 +205,8 @@ impl Shard {
             pending_answers: VecDeque::new(),
             admitted: 0,
             batched: 0,
+            last_large: 0,
+            bulk: BulkFiles::default(),
             in_flight: VecDeque::new(),
             next_seq: 1,
             durable: 0,
@@ -330,6 +217,7 @@ impl Shard {
             free: Vec::new(),
             cache_bytes: 0,
             frozen_bytes: 0,
+            copied_bytes: 0,
             flushing: false,
             flushes: 0,
             dirty_since: None,
@@ -472,35 +360,56 @@ impl Shard {
         if self.pending.is_empty() || matches!(self.status, Status::Failed | Status::DataLoss) {
             return None;
         }
-        let left = |s: &Self| s.current.as_ref().map_or(0, |c| c.capacity - s.used);
-        if (batch_len(self.pending[0].len()) as u64) > left(self) || self.roll_is_better(left(self)) {
+        let (batch_max, first) = (self.config.batch_bytes_max(), self.pending[0].len());
+        let is_bulk = self.last_large > self.batched
+            && self.pending_bytes >= self.config.large_add_bytes / 2
+            && batch_len(self.pending_bytes.min(batch_max).max(first)) <= self.bulk.space();
+        let left = self.journal_space();
+        if !is_bulk && (batch_len(first) > left || self.roll_is_better(left as u64)) {
             self.roll()?;
         }
-        let limit =
-            (left(self) as usize).min(self.config.batch_bytes_max().max(self.pending[0].len() + 4096));
-        let (mut records, mut len) = (Vec::with_capacity(self.pending.len()), 0);
-        while let Some(record) = self.pending.front() {
-            if !records.is_empty() && batch_len(len + record.len()) > limit {
-                break;
+        let space = if is_bulk { self.bulk.space() } else { self.journal_space() };
+        let (records, records_len) = self.take_records(space.min(batch_max.max(first + 4096)), is_bulk);
+        let len = batch_len(records_len) as u64;
+        let (generation, file, offset, bulk) = match is_bulk.then(|| self.bulk.reserve(len)).flatten() {
+            Some((bulk, offset)) => (bulk.generation, bulk.file.clone(), offset, Some(bulk)),
+            None => {
+                let current = self.current.as_ref()?;
+                self.used += len;
+                (current.generation, current.file.clone(), self.used - len, None)
             }
-            len += record.len();
-            records.extend(self.pending.pop_front());
-        }
-        self.pending_bytes -= len;
-        self.batched += records.len() as u64;
+        };
         let mut answers = Vec::new();
         while self.pending_answers.front().is_some_and(|(at, _)| *at <= self.batched) {
             answers.extend(self.pending_answers.pop_front().map(|(_, done)| done));
         }
-        let current = self.current.as_ref()?;
-        let head = BatchHead { generation: current.generation, seq: self.next_seq, durable: self.durable };
-        let batch = Batch { head, records_len: len, file: current.file.clone(), offset: self.used, records };
-        self.used += batch_len(len) as u64;
-        self.journal_bytes += batch_len(len) as u64;
-        self.idle_marked = matches!(batch.records[..], [Record::Idle]);
+        let head = BatchHead { generation, seq: self.next_seq, durable: self.durable };
+        self.journal_bytes += len;
+        self.idle_marked = matches!(records[..], [Record::Idle]);
         self.next_seq += 1;
         self.in_flight.push_back(InFlight { written: false, answers });
-        Some(batch)
+        Some(Batch { head, records, records_len, file, offset, bulk })
+    }
+
+    /// Takes the first pending record, and further ones up to a batch of `limit` bytes. Returns their length too.
+    fn take_records(&mut self, limit: usize, is_bulk: bool) -> (Vec<Record>, usize) {
+        let (mut records, mut len) = (Vec::with_capacity(self.pending.len()), 0);
+        while let Some(record) = self.pending.front() {
+            let padding = is_bulk.then(|| record.padding(len)).flatten();
+            let padded = padding.as_ref().map_or(0, Record::len) + record.len();
+            if batch_len(len + padded) <= limit {
+                len += padded;
+                records.extend(padding);
+            } else if records.is_empty() {
+                len += record.len();
+            } else {
+                break;
+            }
+            self.pending_bytes -= record.len();
+            self.batched += 1;
+            records.extend(self.pending.pop_front());
+        }
+        (records, len)
     }
 
     /// Whether the next pending record can be written, to the current file or a spare one.
@@ -573,6 +482,13 @@ impl Shard {
     pub(crate) fn needs_file(&self) -> bool {
         let in_use = self.current.as_ref().is_some_and(|current| self.used > current.capacity / 8);
         (in_use || self.starved) && self.spares.is_empty() && self.status != Status::Failed
+    }
+
+    /// Whether a spare bulk file should be created. With less demand, its segment would be merged anyway.
+    pub(crate) fn needs_bulk_file(&self) -> bool {
+        self.bulk.needs_spare(self.config.write_cache / 4)
+            && self.status == Status::Serving
+            && self.room == DiskSpace::Open
     }
 
     /// Returns `Some` if another journal file should be prepared, with a file to recycle if there is one.

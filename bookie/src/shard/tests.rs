@@ -1,8 +1,10 @@
 //! Tests of the shard state machine: operations in, batches and responses out.
 
 use super::*;
+use geminga_bookie_client::rpc::{Add, AddDone, ControlError};
 use geminga_common::disk::sim::SimDisk;
 use geminga_common::disk::{Disk, OpenMode};
+use geminga_common::ids::Term;
 use geminga_common::ids::{BookieId, MessageIndex};
 use std::path::Path;
 use std::sync::Mutex;

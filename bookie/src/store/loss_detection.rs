@@ -136,24 +136,27 @@ pub(super) fn journal(
     start: u64,
 ) -> Vec<Lost> {
     let listed = if content.files_of == start { &content.journal[..] } else { &[] };
-    let missing = listed.iter().filter(|row| !scanned.has(row));
+    let missing =
+        listed.iter().filter(|row| !scanned.has(row)).map(|row| journal::path(&place.journal_dir, row.made));
+    let bulk = content.bulk_files.iter().filter(|id| !scanned.has_bulk_file(**id));
     let lost: Vec<Lost> = missing
-        .map(|row| {
+        .chain(bulk.map(|id| journal::bulk_path(place, *id)))
+        .map(|path| {
             let what = "is missing or truncated: it may have held recently acknowledged entries";
-            Lost::of_all(journal::path(&place.journal_dir, row.made), what)
+            Lost::of_all(path, what)
         })
         .collect();
     if lost.is_empty() && known && scanned.damaged() {
-        if let Some((name, at)) = scanned.unreadable() {
+        if let Some((path, at)) = scanned.unreadable() {
             let what = format!("cannot be read at offset {at}: it may hold recently acknowledged entries");
-            return vec![Lost::of_all(place.journal_dir.join(name), what)];
+            return vec![Lost::of_all(path.to_owned(), what)];
         }
-        if let Some((name, at, seq)) = scanned.damaged_batch() {
+        if let Some((path, at, seq)) = scanned.damaged_batch() {
             let what = format!(
                 "has a checksum mismatch at offset {at}, in synced journal write {seq}: the corrupt \
                  entries of that write are lost"
             );
-            return vec![Lost::of_all(place.journal_dir.join(name), what)];
+            return vec![Lost::of_all(path.to_owned(), what)];
         }
         let what =
             format!("has lost synced journal write {}: a file is missing or corrupt", scanned.stopped());

@@ -139,9 +139,13 @@ impl Store {
 
     /// Whether merging `inputs` leaves enough disk space for flushes and journal files.
     pub(super) fn has_space_for(&self, inputs: &[Arc<Segment>]) -> bool {
-        let live: u64 = inputs.iter().map(|segment| segment.live.load(Ordering::Relaxed)).sum();
+        self.can_spare(inputs.iter().map(|segment| segment.live.load(Ordering::Relaxed)).sum())
+    }
+
+    /// Whether using `bytes` more leaves enough disk space for flushes and journal files.
+    pub(super) fn can_spare(&self, bytes: u64) -> bool {
         let kept = self.config.write_cache as u64 + self.config.ballast + 2 * self.config.journal_file_size;
-        self.disk.space(&self.segment_dir).is_ok_and(|space| space.available >= live + kept)
+        self.disk.space(&self.segment_dir).is_ok_and(|space| space.available >= bytes + kept)
     }
 
     /// Writes the inputs' entries of undeleted ledgers to two new segments: one for ledgers with much data,

@@ -5,6 +5,7 @@
 //! shard. The shard lock is held only for admission and bookkeeping, never across disk I/O.
 
 mod accept_loss;
+mod bulk_files;
 mod corruption;
 mod deferred_deletion;
 mod disk_space;
@@ -21,7 +22,7 @@ mod tests;
 
 use crate::Config;
 use crate::format::accepted_losses::AcceptedLoss;
-use crate::format::journal::{batch_len, encode_batch};
+use crate::format::journal::{batch_len, encode_with_gaps, pieces};
 use crate::injected_bugs::{InjectedBug, active};
 use crate::journal;
 use crate::manifest::{Change, JournalRow, Manifest, ManifestError};
@@ -142,12 +143,18 @@ impl Store {
         let total = batch_len(batch.records_len);
         let mut large = (buf.len() < total).then(|| IoBuffer::for_overwrite(total));
         let bytes = &mut large.as_deref_mut().unwrap_or(buf.as_mut_slice())[..total];
-        encode_batch(bytes, self.id, batch.head, &batch.records, batch.records_len);
-        let written = match batch.file.write_all_at(bytes, batch.offset) {
-            // A failed journal write is fatal. It is retried only when a test injects the bug `SyncRetried`.
-            Err(_) if active(InjectedBug::SyncRetried) => batch.file.write_all_at(bytes, batch.offset),
-            other => other,
+        let mut gaps = Vec::new();
+        let wanted = batch.bulk.as_ref().map(|_| &mut gaps);
+        encode_with_gaps(bytes, (self.id, batch.head), (&batch.records, batch.records_len), wanted);
+        let write = || match &batch.bulk {
+            Some(bulk) => {
+                bulk.track(batch, || batch.file.write_pieces_at(&pieces(bytes, &gaps), batch.offset))
+            }
+            None => batch.file.write_all_at(bytes, batch.offset),
         };
+        // A failed journal write is fatal. It is retried only when a test injects the bug `SyncRetried`.
+        let written =
+            write().or_else(|error| if active(InjectedBug::SyncRetried) { write() } else { Err(error) });
         self.counts.journal_writes.fetch_add(1, Ordering::Relaxed);
         self.counts.journal_bytes.fetch_add(total as u64, Ordering::Relaxed);
         written
@@ -203,13 +210,7 @@ impl Store {
             other => other,
         };
         match result {
-            Ok(segments) => {
-                let mut shard = self.shard.lock();
-                let mut set = (*shard.segments).clone();
-                set.all.extend(segments);
-                shard.end_flush(&plan, Arc::new(set));
-                (Flushed::Done, Vec::new())
-            }
+            Ok(rows) => self.end_flush(&plan, rows),
             Err(error) if is_full(&error) => {
                 tracing::error!(code = %Code::DISK_FULL, %error, "disk full: cannot flush the write cache");
                 self.shard.lock().undo_flush(plan, self.clock.mono());
@@ -222,10 +223,31 @@ impl Store {
         }
     }
 
-    fn flush(&self, plan: &FlushPlan, pause: Pause<'_>) -> io::Result<Vec<Arc<Segment>>> {
+    /// Installs the segments of a committed flush, and starts deleting the bulk files that it did not keep.
+    fn end_flush(&self, plan: &FlushPlan, rows: Vec<SegmentRow>) -> (Flushed, Vec<Answer>) {
+        let (spent, segments) = (plan.spent_bulk_files(&rows), self.open_segments(rows));
+        {
+            let mut shard = self.shard.lock();
+            let mut set = (*shard.segments).clone();
+            set.all.extend(segments);
+            shard.end_flush(plan, Arc::new(set));
+        }
+        match self.start_deletion(&spent, &[]) {
+            Err(error) if !is_full(&error) && !exhausted(&error) => {
+                tracing::error!(code = %Code::DISK_FAILED, %error, "cannot delete a bulk file: the store stops");
+                (Flushed::Failed, self.shard.lock().fail())
+            }
+            // The next start removes the files that are left.
+            _ => (Flushed::Done, Vec::new()),
+        }
+    }
+
+    fn flush(&self, plan: &FlushPlan, pause: Pause<'_>) -> io::Result<Vec<SegmentRow>> {
+        let (mut rows, footers) = self.finish_bulk_files(plan)?;
         let id = self.segment_ids.take();
-        let rows = segments::flush(&*self.disk, &self.segment_dir, id, plan, &self.config, pause)
-            .inspect_err(|error| self.discard_after(error, id))?;
+        let copied =
+            segments::flush(&*self.disk, &self.segment_dir, id, (plan, &footers), &self.config, pause);
+        rows.extend(copied.inspect_err(|error| self.discard_after(error, id))?);
         let ids = self.segment_ids.with(id);
         let progress = (self.boot, self.scrub_position());
         let commit = |manifest: &Manifest| manifest.commit(plan, &rows, ids, progress);
@@ -235,7 +257,7 @@ impl Store {
             }
         })?;
         self.segment_ids.done(id);
-        Ok(self.open_segments(rows))
+        Ok(rows)
     }
 
     fn open_segments(&self, rows: Vec<SegmentRow>) -> Vec<Arc<Segment>> {
@@ -317,8 +339,7 @@ impl Store {
         let shard = self.shard.lock();
         let (mark, durable, dead_below) = (shard.resume_at() - 1, shard.durable(), shard.dead_below_durable);
         drop(shard);
-        let plan =
-            FlushPlan { mark, mark_at: None, durable, dead_below, ledgers: Vec::new(), spent: Vec::new() };
+        let plan = FlushPlan { mark, durable, dead_below, ..FlushPlan::default() };
         let ids = self.segment_ids.at_rest();
         if let Some(manifest) = self.manifest.lock().as_ref() {
             let _defect = manifest.commit(&plan, &[], ids, (self.boot, 0));

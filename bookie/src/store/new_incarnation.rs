@@ -87,10 +87,14 @@ impl Store {
             ledgers.sort_by_key(|(id, ..)| *id);
             // `mark: 1` makes replay start at the beginning of the journal, until a later flush is committed.
             let dead_below = shard.dead_below;
-            (put, FlushPlan { mark: 1, mark_at: None, durable: 0, dead_below, ledgers, spent: Vec::new() })
+            (put, FlushPlan { mark: 1, dead_below, ledgers, ..FlushPlan::default() })
         };
         let ids = self.segment_ids.at_rest();
         manifest.commit(&plan, &put, ids, (self.boot, 0))?;
+        let bulk_files: Vec<u64> = self.shard.lock().bulk.ended.iter().map(|file| file.id).collect();
+        if !bulk_files.is_empty() {
+            manifest.change(&Change { bulk_files, ..Change::default() })?;
+        }
         self.disk.rename(&new, path)?;
         self.disk.sync_dir(&self.place.data_dir)?;
         Ok(manifest)

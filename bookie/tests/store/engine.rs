@@ -1,17 +1,19 @@
 //! Tests of the running store with its threads, mostly on a real disk through the in-process transport.
 
-use geminga_bookie::node::follow_watermark;
+use geminga_bookie::node::{follow_level, follow_watermark};
 use geminga_bookie::test_values::patterned as entry;
 use geminga_bookie::{Bookie, Config, InProcess};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::{Add, AddError, BookieRef, BookieRpc, IdRange, Read, ReadAnswer, ReadClass};
 use geminga_bookie_client::watermark;
 use geminga_common::clock::{ManualClock, SystemClock};
-use geminga_common::disk::RealDisk;
 use geminga_common::disk::sim::SimDisk;
+use geminga_common::disk::{Disk as _, OpenMode, RealDisk};
 use geminga_common::ids::{BookieId, EntryId, LedgerId, Term};
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
+use geminga_common::metadata::{MetadataStore as _, Op, Txn};
 use geminga_common::tasks::TaskGroup;
 use std::path::Path;
 use std::sync::Arc;
@@ -200,6 +202,33 @@ async fn shards_share_the_work_and_remember_their_layout() {
     node.stop().await;
     for shard in ["bookie/shard-0", "second/shard-1", "bookie/shard-2", "journals/shard-1"] {
         assert!(dir.path().join(shard).join("IDENTITY").exists(), "{shard}");
+    }
+}
+
+#[tokio::test]
+async fn the_format_stays_readable_for_the_previous_release_below_the_cluster_level() {
+    for (level, version) in [(Level::QUEUES, 2), (Level::EXTENDED_STATE, 3)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (meta, keys) = (Arc::new(MemoryStore::new(SystemClock::shared())), Keys::new("test"));
+        meta.txn(Txn { compares: vec![], ops: vec![Op::put(keys.cluster_level(), level.encode())] })
+            .await
+            .unwrap();
+        let node = Node::start(Config { write_cache: 1 << 20, ..config(dir.path()) });
+        follow_level(meta, keys, &node.bookie, &node.tasks);
+        let stored = || {
+            let (file, mut head) =
+                (RealDisk.open(&dir.path().join("bookie/FORMAT"), OpenMode::Read).unwrap(), [0; 9]);
+            file.read_exact_at(&mut head, 0).unwrap();
+            head[8]
+        };
+        let mut count = 0;
+        while count < 40 || (count < 3000 && stored() < version) {
+            assert_eq!(node.send(1, 1, vec![entry(1, count, 70_000)]).await.unwrap(), Ok(()));
+            count += 1;
+        }
+        assert!(node.read_all(1, count).await.into_iter().eq((0..count).map(|id| entry(1, id, 70_000))));
+        node.stop().await;
+        assert_eq!(stored(), version);
     }
 }
 

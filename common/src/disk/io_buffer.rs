@@ -1,50 +1,17 @@
 //! A growable buffer for large direct writes, backed by one huge page where the kernel allows it.
-//!
-//! The kernel pins every page of a direct write and passes it to the device as a separate piece, unless the
-//! pages are physically adjacent. Some virtual disks are several times slower with such scattered writes.
 
 use super::AlignedBuf;
-use memmap2::{Advice, MmapMut};
+use geminga_buffer_pool::{HUGE_PAGE, HugePage};
 use parking_lot::Mutex;
-use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use std::ops::{Deref, DerefMut};
-
-const HUGE_PAGE: usize = 2 << 20;
 
 /// Huge pages that are not in use. They are never freed, because allocating one may have to compact memory.
 /// Their number is bounded by the threads that write.
 static UNUSED: Mutex<Vec<HugePage>> = Mutex::new(Vec::new());
 
-#[derive(Debug)]
-struct HugePage {
-    map: MmapMut,
-    start: usize,
-}
-
-impl HugePage {
-    fn take() -> Option<Self> {
-        let unused = UNUSED.lock().pop();
-        unused.or_else(Self::allocate)
-    }
-
-    /// Maps an aligned range. If the kernel grants no huge page for it, it consists of ordinary pages.
-    fn allocate() -> Option<Self> {
-        static PROCESS_SETTING: Mutex<()> = Mutex::new(());
-        let mut map = MmapMut::map_anon(2 * HUGE_PAGE).ok()?;
-        let start = map.as_ptr().addr().next_multiple_of(HUGE_PAGE) - map.as_ptr().addr();
-        if map.advise_range(Advice::HugePage, start, HUGE_PAGE).is_ok() {
-            // The server disables huge pages for the whole process to keep its heap small. Enable them for
-            // this one page fault.
-            let _exclusive = PROCESS_SETTING.lock();
-            let lifted = transparent_huge_pages_are_disabled() == Ok(true)
-                && disable_transparent_huge_pages(false).is_ok();
-            map[start] = 1;
-            if lifted {
-                let _costs_memory_only = disable_transparent_huge_pages(true);
-            }
-        }
-        Some(Self { map, start })
-    }
+fn take_page() -> Option<HugePage> {
+    let unused = UNUSED.lock().pop();
+    unused.or_else(HugePage::allocate)
 }
 
 #[derive(Debug, Default)]
@@ -69,7 +36,7 @@ impl IoBuffer {
     /// A buffer of `len` bytes that may hold data of an earlier write. The caller must overwrite all of it.
     #[must_use]
     pub fn for_overwrite(len: usize) -> Self {
-        let huge = (Self::SMALL < len && len <= HUGE_PAGE).then(HugePage::take).flatten();
+        let huge = (Self::SMALL < len && len <= HUGE_PAGE).then(take_page).flatten();
         Self { memory: huge.map_or_else(|| Memory::Heap(AlignedBuf::zeroed(len)), Memory::Huge), len }
     }
 
@@ -103,7 +70,7 @@ impl IoBuffer {
         match &mut self.memory {
             Memory::None => &mut [],
             Memory::Heap(buf) => buf.as_mut_slice(),
-            Memory::Huge(page) => &mut page.map[page.start..][..HUGE_PAGE],
+            Memory::Huge(page) => page,
         }
     }
 }
@@ -116,7 +83,7 @@ impl Deref for IoBuffer {
         match &self.memory {
             Memory::None => &[],
             Memory::Heap(buf) => &buf.as_slice()[..self.len],
-            Memory::Huge(page) => &page.map[page.start..][..self.len],
+            Memory::Huge(page) => &page[..self.len],
         }
     }
 }

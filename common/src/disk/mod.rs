@@ -110,6 +110,12 @@ pub trait DiskFile: Send + Sync + 'static {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
     /// Writes all of `buf` at `offset`.
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()>;
+    /// Like [`Self::write_all_at`], for consecutive pieces. On a direct file, each of them must be aligned.
+    fn write_pieces_at(&self, pieces: &[&[u8]], offset: u64) -> io::Result<()> {
+        let mut joined = IoBuffer::default();
+        pieces.iter().for_each(|piece| joined.extend_from_slice(piece));
+        self.write_all_at(&joined, offset)
+    }
     /// Makes written data, and the size needed to read it back, durable.
     fn sync_data(&self) -> io::Result<()>;
     /// Length in bytes.

@@ -9,7 +9,7 @@ use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, statvfs};
 use rustix::io::Errno;
 use std::any::Any;
 use std::fs::{File, OpenOptions};
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -172,6 +172,23 @@ impl DiskFile for RealFile {
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
         self.check(buf, offset)?;
         named(&self.path, self.file.write_all_at(buf, offset))
+    }
+
+    fn write_pieces_at(&self, pieces: &[&[u8]], mut offset: u64) -> io::Result<()> {
+        pieces.iter().try_for_each(|piece| self.check(piece, offset))?;
+        let mut slices: Vec<_> =
+            pieces.iter().filter(|it| !it.is_empty()).map(|it| IoSlice::new(it)).collect();
+        let mut left = &mut slices[..];
+        while !left.is_empty() {
+            let written = match rustix::io::retry_on_intr(|| rustix::io::pwritev(&self.file, left, offset)) {
+                Ok(0) => Err(io::ErrorKind::WriteZero.into()),
+                other => other.map_err(io::Error::from),
+            };
+            let written = named(&self.path, written)?;
+            IoSlice::advance_slices(&mut left, written);
+            offset += written as u64;
+        }
+        Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {

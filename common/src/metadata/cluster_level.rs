@@ -13,7 +13,7 @@
 //! | 4 | Cursor logs may hold the state of transactions. Topics may be replicated to other clusters. |
 //! | 5 | Ledgers may hold Kafka batches. Cursor logs may hold their index, and state tables. |
 //! | 6 | Ledgers may hold MQTT and AMQP messages. Cursor logs may hold the tables of these protocols. |
-//! | 7 | Cursor logs may hold split entries and log starts. MQTT has more kinds of rows, and AMQP stores `BCC` keys. Open ledgers may be resumed. |
+//! | 7 | Cursor logs may hold split entries and log starts. MQTT has more kinds of rows, and AMQP stores `BCC` keys. Open ledgers may be resumed, and bookies may write bulk files. |
 //!
 //! Levels are stored as decimal text. Two rules make raising safe:
 //!
@@ -60,8 +60,8 @@ impl Level {
     /// The level from which the messages and state of MQTT and AMQP clients may be stored.
     pub const QUEUES: Self = Self(6);
     /// The level from which state rows may be split, topics may store their log start, ledger lists may be
-    /// paged, object stores may be named, ledgers may move off full bookies or be resumed, and deletions write
-    /// tombstones.
+    /// paged, object stores may be named, ledgers may move off full bookies or be resumed, deletions write
+    /// tombstones, and bookies may write bulk files.
     pub const EXTENDED_STATE: Self = Self(7);
 
     /// Encodes the level as the metadata store holds it: decimal text.

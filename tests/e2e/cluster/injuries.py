@@ -264,11 +264,17 @@ class JournalFlippedAtRest(JournalFlipped):
         self.cluster.kill(self.target)
 
 
+def is_bulk_file(path: str) -> bool:
+    """Until it is flushed, such a file is part of the journal."""
+    with open(path, "rb") as file:
+        return file.read(8) == b"GMJRNL01"
+
+
 class SegmentFlipped(Flipped):
-    """In any segment."""
+    """In any sorted segment."""
 
     def place(self):
-        path = self.dice.choice(self.files("segments/*.seg"))
+        path = self.dice.choice([path for path in self.files("segments/*.seg") if not is_bulk_file(path)])
         return path, self.dice.randrange(os.path.getsize(path))
 
 

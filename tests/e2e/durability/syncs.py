@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 OPEN = re.compile(r'openat\(AT_FDCWD, "([^"]+)", ([A-Z_|]+).*\)\s+= (\d+)$')
-WRITE = re.compile(r"pwrite64\((\d+), .*\)\s+= (\d+)$")
+WRITE = re.compile(r"pwrite(?:64|v)\((\d+), .*\)\s+= (\d+)$")
 
 
 def synced_writes(lines):
@@ -28,7 +28,7 @@ def synced_writes(lines):
             call = begun.pop(thread, "") + call.partition("resumed>")[2]
         if opened := OPEN.search(call):
             path, flags, fd = opened.groups()
-            durable = path.endswith(".jnl") and "O_DSYNC" in flags
+            durable = path.endswith((".jnl", ".seg")) and "O_DSYNC" in flags
             (synced.add if durable else synced.discard)(fd)
         elif (written := WRITE.search(call)) and written[1] in synced:
             writes, size = writes + 1, size + int(written[2])
@@ -39,7 +39,7 @@ def run(binary, *load):
     """Synced writes and their bytes of a server that took this load."""
     with tempfile.TemporaryDirectory() as work:
         trace = Path(work) / "trace"
-        traced = ["strace", "-f", "-qq", "-e", "trace=openat,pwrite64", "-o", str(trace)]
+        traced = ["strace", "-f", "-qq", "-e", "trace=openat,pwrite64,pwritev", "-o", str(trace)]
         server = [binary, "standalone", "--data-dir", f"{work}/data", "--pulsar-port", "0", "--http-port", "0", "--log", "warn"]
         process = subprocess.Popen([*traced, *server], stdout=subprocess.PIPE, text=True)
         try:

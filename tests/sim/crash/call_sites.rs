@@ -17,12 +17,13 @@ pub(crate) type Site = (String, u32);
 
 /// Source fragments that mark a line as modifying the disk, directly or through the manifest or
 /// the segment writer.
-const CALLS: [&str; 14] = [
+const CALLS: [&str; 15] = [
     "disk.remove(",
     "disk.rename(",
     "disk.sync_dir(",
     "disk.create_dir_all(",
     ".write_all_at(",
+    ".write_pieces_at(",
     ".sync_data()",
     ".set_len(",
     ".allocate(",

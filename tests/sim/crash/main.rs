@@ -23,7 +23,7 @@ use damage::{damage, unlisted_files_stay, unparsed_segments_stay};
 use geminga_bookie::{Config, StoreStats};
 use geminga_common::disk::sim::SimDisk;
 use std::collections::BTreeMap;
-use workload::{Asked, Run, What, config, sharded};
+use workload::{Asked, Run, What, bulk, config, sharded};
 
 /// A faster allocator. Each crash state opens a store, and the system allocator takes a fifth of that time.
 #[global_allocator]
@@ -92,7 +92,8 @@ fn record(config: &Config, seed: u64, fault: Fault) -> Recorded {
         Fault::Limited(pages) => disk.limit(Some(pages * 4096)),
         Fault::Lies => disk.lie(true),
     }
-    for _ in 0..STEPS {
+    // A store creates its first bulk file only after several large adds.
+    for _ in 0..if config.bulk_files { 2 * STEPS } else { STEPS } {
         run.step(fault == Fault::None);
     }
     run.settle();
@@ -110,7 +111,7 @@ fn enumerate(config: &Config, target: u64, mut seed: u64, fault: Option<Fault>) 
             3 => Fault::Full(seed / 5 * 7 % 80),
             _ => Fault::None,
         });
-        let config = if seed % 3 == 2 { sharded() } else { config.clone() };
+        let config = if seed % 3 == 2 && !config.bulk_files { sharded() } else { config.clone() };
         let run = record(&config, seed, fault);
         crashes(&run, seed, target, &mut report);
         if fault == Fault::None && report.violations.is_empty() {
@@ -123,13 +124,28 @@ fn enumerate(config: &Config, target: u64, mut seed: u64, fault: Option<Fault>) 
 
 #[test]
 fn no_crash_loses_what_was_acknowledged() {
-    let target = std::env::var("GEMINGA_CRASH_STATES").ok().and_then(|n| n.parse().ok()).unwrap_or(20_000);
-    let kept = std::env::var("GEMINGA_CRASH_CHECKPOINT").ok();
+    explore(&config(), 20_000, "");
+}
+
+#[test]
+fn no_crash_loses_what_is_in_bulk_files() {
+    let is_bulk_segment = |bytes: Vec<u8>| bytes.starts_with(b"GMJRNL01") && bytes.ends_with(&[2, 0, 0, 0]);
+    let has_one = |seed: &u64| {
+        let disk = record(&bulk(), *seed, Fault::None).end;
+        disk.files().iter().any(|(path, _)| disk.bytes(path).is_ok_and(is_bulk_segment))
+    };
+    assert!((1..=20).filter(has_one).count() >= 3, "too few workloads end with a former bulk file");
+    explore(&bulk(), 6000, ".bulk");
+}
+
+fn explore(config: &Config, states: u64, checkpoint_suffix: &str) {
+    let target = std::env::var("GEMINGA_CRASH_STATES").ok().and_then(|n| n.parse().ok()).unwrap_or(states);
+    let kept = std::env::var("GEMINGA_CRASH_CHECKPOINT").ok().map(|file| file + checkpoint_suffix);
     let seed = kept.as_ref().and_then(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok());
     let (mut states, mut seed) = (0, seed.unwrap_or(1));
     let mut kinds: BTreeMap<&'static str, u64> = BTreeMap::new();
     while states < target {
-        let (report, next) = enumerate(&config(), (target - states).min(20_000), seed, None);
+        let (report, next) = enumerate(config, (target - states).min(20_000), seed, None);
         assert!(report.violations.is_empty(), "{:#?}", report.violations);
         (states, seed) = (states + report.states, next);
         report.kinds.iter().for_each(|(kind, n)| *kinds.entry(kind).or_default() += n);
@@ -194,7 +210,7 @@ fn workloads_reach_every_path() {
 fn no_crash_in_a_ceremony_does_harm() {
     let mut report = Report::default();
     rare_operations::large_flush(&mut report);
-    for (config, seed) in [(config(), 3), (sharded(), 2)] {
+    for (config, seed) in [(config(), 3), (sharded(), 2), (bulk(), 1)] {
         rare_operations::ceremonies(&config, seed, &mut report);
         assert!(report.violations.is_empty(), "{:#?}", report.violations);
     }
@@ -212,6 +228,7 @@ fn every_call_of_the_disk_is_enumerated() {
         for (config, seed) in [(config(), 3), (sharded(), 2)] {
             rare_operations::ceremonies(&config, seed, &mut report);
         }
+        (1..=4).for_each(|seed| drop(record(&bulk(), seed, Fault::None)));
         for seed in 1..=60 {
             let fault = match seed % 4 {
                 0 => Fault::Full(seed),

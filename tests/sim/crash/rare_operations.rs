@@ -38,7 +38,7 @@ enum Ceremony {
 /// workload of `seed` produces.
 pub(crate) fn ceremonies(config: &geminga_bookie::Config, seed: u64, report: &mut Report) {
     let run = record(config, seed, Fault::None);
-    let first = (config.shards == 1).then_some(Ceremony::FromFirstFormat);
+    let first = (config.shards == 1 && !config.bulk_files).then_some(Ceremony::FromFirstFormat);
     let all = [Ceremony::Format, Ceremony::StartOnFullDisk].into_iter().chain(first);
     let promotions = (0..5).map(Ceremony::Promotion);
     let acceptances = (0..6).map(Ceremony::Acceptance).chain((0..4).map(Ceremony::AcceptanceOfDamage));

@@ -55,7 +55,13 @@ pub(crate) fn config() -> Config {
     config.merge_count = 2;
     config.merge_bytes = 1 << 20;
     config.seed = Some(42);
+    config.bulk_files = false;
     config
+}
+
+/// Returns a configuration in which most adds are large, and a bulk file holds a few batches.
+pub(crate) fn bulk() -> Config {
+    Config { bulk_files: true, large_add_bytes: 600, write_cache: 28_000, ..config() }
 }
 
 /// Returns the test store's configuration with several shards, each in its own directory.
@@ -126,6 +132,10 @@ impl Run {
 
     pub(crate) fn add(&mut self, ledger: u64, ids: &[u64]) {
         let term = Term(*self.terms.get(&ledger).unwrap_or(&1));
+        if self.config.bulk_files {
+            self.steps.allow_bulk_files();
+            self.steps.prepare();
+        }
         let told: Vec<_> = ids.iter().map(|id| self.acked(self.ask(What::Add(ledger, *id)))).collect();
         let entries = ids.iter().map(|id| entry(ledger, *id)).collect();
         let lac = ids[0].checked_sub(1).map(EntryId);

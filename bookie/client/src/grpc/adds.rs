@@ -1,5 +1,6 @@
 //! The stream of add requests to one bookie: turns queued adds into gRPC messages, under flow control.
 
+use super::add_body::AddChannel;
 use super::batch_encoding::pack_adds;
 use super::convert::add_error;
 use super::flow_control::{Answer, Limits, Violation, Window};
@@ -59,11 +60,9 @@ impl StreamProtocol for Adds {
     type Completion = Answer<AddDone>;
     const NAME: &'static str = "adds";
 
-    async fn open(
-        mut client: BookieClient<Channel>,
-        outgoing: Outgoing<Self>,
-    ) -> Result<Streaming<AddAnswers>, Status> {
-        Ok(client.add_stream(outgoing).await?.into_inner())
+    async fn open(channel: Channel, outgoing: Outgoing<Self>) -> Result<Streaming<AddAnswers>, Status> {
+        let mut client = BookieClient::new(AddChannel::new(channel, outgoing));
+        Ok(client.add_stream(futures::stream::empty()).await?.into_inner())
     }
 
     fn hello(&self, hello: Hello) -> AddRequest {

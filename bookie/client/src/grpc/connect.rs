@@ -17,6 +17,9 @@ use tokio::net::TcpStream;
 use tonic::codegen::Service;
 use tonic::transport::Uri;
 
+/// The kernel takes no more from us while this many bytes are unsent, so that small adds can still overtake the rest.
+const UNSENT_MAX: u32 = 128 << 10;
+
 /// A bidirectional, ordered byte stream.
 pub trait Pipe: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
@@ -49,6 +52,8 @@ impl Connector {
                     Some(cause) => io::Error::other(format!("{error}: {cause}")),
                     None => io::Error::other(error),
                 })?;
+                let _only_delays_small_adds =
+                    socket2::SockRef::from(socket.inner()).set_tcp_notsent_lowat(UNSENT_MAX);
                 let pipe: Box<dyn Pipe> = match tls {
                     None => Box::new(Link::plain(socket.into_inner(), address, log)),
                     Some(tls) => {

@@ -71,7 +71,7 @@ impl Control {
             incarnation: 0,
             ledger: 0,
         };
-        let client = shared.client(channel);
+        let client = super::client(channel);
         Some(Self { client, target, deadline: shared.config.control_deadline, permits })
     }
 

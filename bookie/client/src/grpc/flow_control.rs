@@ -4,7 +4,8 @@
 //!
 //! The add stream calls it under its lock. The tests below check these invariants:
 //! - Every accepted add completes exactly once: with a response, at its deadline, or when its stream ends.
-//! - Adds are sent in the order in which they were queued. An add's number is its position in the stream.
+//! - The adds of a ledger are sent in the order in which they were queued. Small adds may overtake the large ones
+//!   of other ledgers. An add's number is its position in the stream.
 //! - Bytes in flight never exceed the credit, except for a single larger add.
 //! - Bytes queued and in flight never exceed the window, except for a single larger add.
 //! - An add that timed out keeps its credit until the bookie answers or the stream ends, because the bookie
@@ -15,6 +16,7 @@
 
 use super::BACKLOG_BYTES;
 use super::batch_encoding::wire_size;
+use crate::lanes::{LARGE_ADD_BYTES, Lane, Lanes};
 use crate::rpc::{Add, AddError};
 use geminga_common::ids::Incarnation;
 use std::collections::VecDeque;
@@ -66,7 +68,7 @@ pub(crate) struct Limits {
 /// The queued and in-flight adds. `D` is the type of an add's completion callback.
 pub(crate) struct Window<D> {
     limits: Limits,
-    queue: VecDeque<Queued<D>>,
+    queue: Lanes<Queued<D>>,
     queued_bytes: usize,
     flight: VecDeque<InFlight<D>>,
     flight_bytes: usize,
@@ -85,7 +87,7 @@ impl<D> Window<D> {
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
             limits,
-            queue: VecDeque::new(),
+            queue: Lanes::default(),
             queued_bytes: 0,
             flight: VecDeque::new(),
             flight_bytes: 0,
@@ -112,7 +114,11 @@ impl<D> Window<D> {
         }
         self.queued_bytes += bytes;
         let due = now + self.limits.deadline;
-        self.queue.push_back(Queued { incarnation: to, add, done, bytes, due });
+        self.queue.push(
+            Some(add.ledger),
+            bytes >= LARGE_ADD_BYTES,
+            Queued { incarnation: to, add, done, bytes, due },
+        );
         Ok(())
     }
 
@@ -126,17 +132,21 @@ impl<D> Window<D> {
     /// Takes the next batch of adds from the queue. A batch ends at the batch size limit, at the bookie's
     /// limit on unanswered bytes, or before an add for another bookie incarnation.
     pub(crate) fn next_batch(&mut self, now: Instant) -> Option<(Incarnation, Vec<Add>)> {
-        let incarnation = self.queue.front()?.incarnation;
+        let lane = self.queue.in_turn().into_iter().find(|lane| self.queue.front(*lane).is_some())?;
+        let incarnation = self.queue.front(lane)?.incarnation;
+        // A small add that comes now must wait for this batch.
+        let limit = if lane == Lane::Bulk { self.limits.batch / 4 } else { self.limits.batch };
         let mut adds = Vec::new();
         let mut taken = 0;
-        while let Some(front) = self.queue.front() {
+        while let Some(front) = self.queue.front(lane) {
             let fits =
                 self.flight_bytes + front.bytes <= self.credit || (self.flight.is_empty() && self.credit > 0);
-            let full = !adds.is_empty() && taken + front.bytes > self.limits.batch;
+            let full = !adds.is_empty() && taken + front.bytes > limit;
             if !fits || full || front.incarnation != incarnation {
                 break;
             }
-            let Some(Queued { add, done, bytes, due, .. }) = self.queue.pop_front() else { break };
+            let Some((Queued { add, done, bytes, due, .. }, ticket)) = self.queue.pop(lane) else { break };
+            self.queue.release(ticket);
             taken += bytes;
             self.queued_bytes -= bytes;
             self.flight_bytes += bytes;
@@ -183,11 +193,11 @@ impl<D> Window<D> {
         }))
     }
 
-    /// Returns the earliest deadline of any incomplete add.
+    /// Returns when the next add times out. One that was overtaken does not time out before those ahead of it.
     pub(crate) fn due(&self) -> Option<Instant> {
         let in_flight =
             self.flight.iter().find(|in_flight| in_flight.done.is_some()).map(|in_flight| in_flight.due);
-        in_flight.or_else(|| self.queue.front().map(|queued| queued.due)).map(self.extension())
+        in_flight.into_iter().chain(self.queue.oldest().map(|queued| queued.due)).min().map(self.extension())
     }
 
     /// Maps an add's original deadline to its current one.
@@ -213,10 +223,13 @@ impl<D> Window<D> {
         }
         let extended = self.extension();
         let late = || Err(AddError::Unknown("timed out"));
-        for in_flight in self.flight.iter_mut().take_while(|in_flight| extended(in_flight.due) <= now) {
+        for in_flight in self.flight.iter_mut().take_while(|it| it.done.is_none() || extended(it.due) <= now)
+        {
             completions.extend(in_flight.done.take().map(|done| (done, late())));
         }
-        while let Some(queued) = self.queue.pop_front_if(|queued| extended(queued.due) <= now) {
+        while self.queue.oldest().is_some_and(|queued| extended(queued.due) <= now)
+            && let Some(queued) = self.queue.pop_oldest()
+        {
             self.queued_bytes -= queued.bytes;
             completions.push((queued.done, late()));
         }
@@ -225,7 +238,7 @@ impl<D> Window<D> {
     /// Fails all queued and in-flight adds because the stream ended or could not be opened.
     pub(crate) fn broken(&mut self, why: &'static str, completions: &mut Vec<Answer<D>>) {
         let in_flight = self.flight.drain(..).filter_map(|in_flight| in_flight.done);
-        let queued = self.queue.drain(..).map(|queued| queued.done);
+        let queued = std::iter::from_fn(|| self.queue.pop_oldest()).map(|queued| queued.done);
         completions.extend(in_flight.chain(queued).map(|done| (done, Err(AddError::Unknown(why)))));
         (self.queued_bytes, self.flight_bytes, self.first, self.credit) = (0, 0, 0, 0);
         (self.extended_to, self.stall_excused) = (None, false);

@@ -10,12 +10,14 @@
 //! | `flow_control` | flow control and deadlines for adds |
 //! | `stream` | one reconnecting stream to one bookie |
 //! | `adds`, `reads` | the two kinds of stream |
+//! | `add_body` | sends adds without copying large payloads |
 //! | `control` | unary calls |
 //!
 //! Each bookie has three connections: adds, reads (one stream per class) and control. All adds to a bookie
-//! share one stream, so they arrive in call order. Every add completes exactly once: with the bookie's
+//! share one stream, and those of one ledger arrive in call order. Every add completes exactly once: with the bookie's
 //! response, at its deadline, or when its stream ends.
 
+mod add_body;
 mod adds;
 pub mod batch_encoding;
 pub mod connect;
@@ -91,7 +93,7 @@ pub struct Config {
     /// bookie. Default 128 MiB. It must exceed [`BACKLOG_BYTES`] plus the bytes that the broker lets
     /// producers have in flight, or a burst looks like a failed bookie.
     pub window_bytes: usize,
-    /// Maximum size of a batch of adds. Default 512 KiB; useful values are 64 KiB to 4 MiB.
+    /// Maximum size of a batch of adds. Default 512 KiB. A batch of large adds has a quarter of it.
     pub batch_bytes: usize,
     /// Maximum outstanding reads per class and bookie. Further reads return `Unknown`. Default 4096.
     pub reads_waiting_max: usize,
@@ -161,12 +163,10 @@ impl Shared {
         }
         Ok(())
     }
+}
 
-    fn client(&self, channel: Channel) -> BookieClient<Channel> {
-        BookieClient::new(channel)
-            .max_decoding_message_size(MESSAGE_MAX)
-            .max_encoding_message_size(usize::MAX)
-    }
+fn client(channel: Channel) -> BookieClient<Channel> {
+    BookieClient::new(channel).max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(usize::MAX)
 }
 
 /// A connection to one bookie. It is opened on first use, and reopened when it breaks or the bookie's address

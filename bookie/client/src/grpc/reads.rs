@@ -9,7 +9,6 @@ use super::stream::{Outgoing, StreamProtocol};
 use crate::rpc::{AbsenceProof, Read, ReadAnswer, ReadClass, UnknownReason};
 use geminga_common::ids::{Incarnation, LedgerId};
 use geminga_proto::bookie as wire;
-use geminga_proto::bookie::bookie_client::BookieClient;
 use geminga_proto::bookie::{
     Hello, ReadAnswers, ReadRequest, Welcome, read_answer, read_answers, read_request,
 };
@@ -78,11 +77,8 @@ impl StreamProtocol for Reads {
     type Completion = Completion;
     const NAME: &'static str = "reads";
 
-    async fn open(
-        mut client: BookieClient<Channel>,
-        outgoing: Outgoing<Self>,
-    ) -> Result<Streaming<ReadAnswers>, Status> {
-        Ok(client.read_stream(outgoing).await?.into_inner())
+    async fn open(channel: Channel, outgoing: Outgoing<Self>) -> Result<Streaming<ReadAnswers>, Status> {
+        Ok(super::client(channel).read_stream(outgoing).await?.into_inner())
     }
 
     fn hello(&self, mut hello: Hello) -> ReadRequest {

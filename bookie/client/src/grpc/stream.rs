@@ -12,7 +12,6 @@ use super::flow_control::Violation;
 use super::{Endpoint, Shared};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::OnFailure;
-use geminga_proto::bookie::bookie_client::BookieClient;
 use geminga_proto::bookie::{Hello, Welcome};
 use parking_lot::Mutex;
 use std::future::Future;
@@ -40,7 +39,7 @@ pub(super) trait StreamProtocol: Send + Sized + 'static {
     const NAME: &'static str;
 
     fn open(
-        client: BookieClient<Channel>,
+        channel: Channel,
         outgoing: Outgoing<Self>,
     ) -> impl Future<Output = Result<Streaming<Self::Response>, Status>> + Send;
     fn hello(&self, hello: Hello) -> Self::Request;
@@ -220,9 +219,8 @@ impl<T: StreamProtocol> BookieStream<T> {
     ) -> Result<(Streaming<T::Response>, Welcome), String> {
         let opening = async {
             let channel = endpoint.channel(shared)?;
-            let client = shared.client(channel);
             let outgoing = self.outgoing(shared.hello(&endpoint.id));
-            let mut answers = T::open(client, outgoing).await.map_err(|status| describe(&status))?;
+            let mut answers = T::open(channel, outgoing).await.map_err(|status| describe(&status))?;
             let first = answers.message().await.map_err(|status| describe(&status))?;
             let welcome = first.and_then(T::welcome).ok_or("the first response was not a welcome message")?;
             shared.check(&endpoint.id, &welcome)?;

@@ -7,7 +7,7 @@
 
 use super::misplaced_directories::{check_blank, check_directories};
 use super::{OpenError, Opening, ShardPaths};
-use crate::format::identity::{Format, FormatError, Identity};
+use crate::format::identity::{Format, FormatError, Identity, PLAIN_VERSION};
 use crate::injected_bugs::{InjectedBug, active};
 use crate::store::files::{read_file, replace_file};
 use geminga_common::disk::Disk;
@@ -66,7 +66,7 @@ impl Opening<'_> {
     fn fresh(&self, (shards, data_dirs, journal_dirs): (u16, u16, u16)) -> Result<Format, OpenError> {
         let mut rng = self.config.seed.map_or_else(Rng::from_system, Rng::seeded);
         let (store, cluster) = (rng.next_u64(), self.config.cluster.clone());
-        let format = Format { store, cluster, shards, data_dirs, journal_dirs };
+        let format = Format { version: PLAIN_VERSION, store, cluster, shards, data_dirs, journal_dirs };
         let incarnation = Incarnation(rng.next_u64() >> 1 | 1);
         for place in &self.shard_paths {
             let identity = Identity {

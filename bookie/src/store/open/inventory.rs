@@ -37,7 +37,7 @@ impl Opening<'_> {
         let segments: Vec<_> = content.segments.iter().map(open).collect();
         lost.extend(loss_detection::segments(&segments));
         let range = Range { mark: content.mark, mark_at: content.mark_at, reach: content.reach };
-        let scanned = journal::look(self.disk, place, store, (range, content.durable))?;
+        let scanned = journal::look(self.disk, place, store, &content.bulk_files, (range, content.durable))?;
         // If a test injects the bug `IdentityMissingOk`, a directory without an `IDENTITY` file is treated as
         // new.
         let taken_back = active(InjectedBug::IdentityMissingOk) && !identity.journaled;

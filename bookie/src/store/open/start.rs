@@ -41,9 +41,9 @@ impl Store {
         }
         let Found { manifest, content, segments, held, journal } = found;
         if purpose != Purpose::View {
-            journal.log_torn_tail(&place);
+            journal.log_torn_tail();
         }
-        let replay = journal.replay(&*disk, &place)?;
+        let replay = journal.replay(&*disk)?;
         let status = if identity.data_loss { Status::DataLoss } else { Status::Serving };
         let store = Self {
             blocks: BlockCache::new(config.block_cache),
@@ -118,6 +118,7 @@ impl Store {
                 shard.deleted.push(*id);
             }
         }
+        shard.adopt_bulk_files(&content.bulk_files, now);
         records.into_iter().for_each(|record| shard.replay(record, now));
     }
 
@@ -197,9 +198,13 @@ impl Store {
     }
 }
 
-/// Ids of all segments in the manifest, including dropped ones.
+/// Ids of all segments in the manifest, including dropped ones and bulk files.
 fn known(content: &Content) -> impl Iterator<Item = u64> {
-    content.segments.iter().map(|row| row.id).chain(content.forgotten.iter().copied())
+    content
+        .segments
+        .iter()
+        .map(|row| row.id)
+        .chain(content.forgotten.iter().chain(&content.bulk_files).copied())
 }
 
 /// The first segment id above every id that the manifest has allocated or listed.

@@ -30,6 +30,7 @@ pub fn set_up() {
 pub fn purge_periodically() -> ! {
     loop {
         std::thread::park_timeout(PURGE_INTERVAL);
+        geminga_buffer_pool::release_unused();
         // SAFETY: this releases only memory that is not allocated, and may be called from any thread.
         unsafe { libmimalloc_sys::mi_collect(true) };
     }

@@ -318,12 +318,9 @@ async fn start_broker(
     let session = session::Settings { ttl: LEASE, keys: Vec::new() };
     let session = Session::start(metadata.clone(), clock.clone(), session, storage_tasks).await?;
     let one = QuorumSpec::new(1, 1, 1).expect("1/1/1 is a quorum");
-    geminga_bookie::node::follow_watermark(
-        metadata.clone(),
-        Keys::new(&config.broker.cluster),
-        bookie,
-        tasks,
-    );
+    for follow in [geminga_bookie::node::follow_watermark, geminga_bookie::node::follow_level] {
+        follow(metadata.clone(), Keys::new(&config.broker.cluster), bookie, tasks);
+    }
     let rpc = InProcess::new([bookie.clone()]);
     let bookies = rpc.refs();
     let ledgers = LedgerClient::new(LedgerClientDeps {

@@ -7,16 +7,14 @@
 //! The reader handles all frames from one read before it waits again.
 
 use crate::context::{Context, End};
+use crate::input::Input;
 use crate::keepalive::{Keepalive, Verdict};
 use crate::outbox::UNREAD_MAX;
 use crate::partial_frames::{PartialFrame, PartialFrameBudget};
 use crate::peer::Peer;
-use crate::read_ahead::{CHUNK_MIN, ReadAhead};
 use crate::relay::{Origin, Relay};
 use crate::send::SendBuffer;
 use crate::{access, commands, handshake, respond, writer};
-use bytes::buf::Limit;
-use bytes::{BufMut, BytesMut};
 use futures::future::OptionFuture;
 use geminga_broker_auth::AuthError;
 use geminga_broker_core::{Core, Session};
@@ -34,7 +32,6 @@ use geminga_proto::pulsar::{self as wire};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -121,8 +118,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin, p
             session: Session::unauthenticated(core.clone(), address.to_string().into()),
             peer: peer.clone(),
         },
-        buffer: BytesMut::with_capacity(CHUNK_MIN),
-        read_ahead: ReadAhead::new(),
+        input: Input::new(),
         partial_frame: PartialFrame::new(shared.partial_frames.clone()),
         sends: SendBuffer::default(),
         permit,
@@ -155,7 +151,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin, p
     let keep_alive = core.config().keep_alive_interval();
     let written = tokio::time::timeout(keep_alive, writer_ended).await;
     if let (End::Relayed(mut upstream), Ok(Ok(Some(write_half)))) = (end, written) {
-        upstream.pending.extend_from_slice(&connection.buffer);
+        upstream.pending.extend_from_slice(connection.input.unparsed());
         drop(connection);
         // Boxed, so that the relay does not enlarge every connection's task.
         let relay = Box::pin(upstream.run(read_half, write_half, keep_alive));
@@ -179,8 +175,7 @@ struct Connection<'a> {
     /// Passes AUTH_RESPONSE to the connection's access monitor. `None` if authentication is off.
     auth_responses: Option<mpsc::Sender<wire::AuthData>>,
     sends: SendBuffer,
-    buffer: BytesMut,
-    read_ahead: ReadAhead,
+    input: Input,
     partial_frame: PartialFrame,
 }
 
@@ -193,12 +188,12 @@ impl Connection<'_> {
         let mut keepalive = Keepalive::default();
         let mut handshake_timeout = std::pin::pin!(tokio::time::sleep(core.config().handshake_timeout()));
         loop {
-            let (length, now) = (frame::needed(&self.buffer), core.clock().mono());
+            let (length, now) = (frame::needed(self.input.unparsed()), core.clock().mono());
             let backlog = peer.outbox.wait_if_above(UNREAD_MAX);
             let reading = backlog.is_none();
             peer.set_held_back(false);
             let check_again = if reading {
-                let Ok(after) = self.partial_frame.check(self.buffer.len(), length, now) else {
+                let Ok(after) = self.partial_frame.check(self.input.unparsed().len(), length, now) else {
                     return End::TooSlow;
                 };
                 after
@@ -206,7 +201,6 @@ impl Connection<'_> {
                 self.partial_frame.suspend();
                 None
             };
-            let mut space = reserve(&mut self.read_ahead, &mut self.buffer, length);
             tokio::select! {
                 biased;
                 () = peer.closing().cancelled() => return End::ClosedByBroker,
@@ -214,10 +208,9 @@ impl Connection<'_> {
                 () = &mut handshake_timeout, if peer.handshake().is_none() => return End::NoConnect,
                 () = self.permit.evicted(), if peer.handshake().is_none() => return End::Evicted,
                 () = tokio::time::sleep(check_again.unwrap_or_default()), if check_again.is_some() => {}
-                read = socket.read_buf(&mut space), if reading => match read {
+                read = self.input.read(socket), if reading => match read {
                     Ok(0) => return End::ClosedByPeer,
-                    Ok(bytes) => {
-                        self.read_ahead.read(bytes);
+                    Ok(_) => {
                         if let Err(end) = self.handle_read().await {
                             return end;
                         }
@@ -256,9 +249,8 @@ impl Connection<'_> {
             } else {
                 HANDSHAKE_FRAME_MAX
             };
-            let next = frame::next_frame(&mut self.buffer, FrameLimits { max_frame });
+            let next = self.input.next_frame(FrameLimits { max_frame });
             let Some(frame) = next.map_err(|error| self.frame_error(error))? else { return Ok(()) };
-            self.read_ahead.frame_taken(frame.command.len() + frame.rest.len() + 8);
             self.partial_frame.release();
             if !is_connected {
                 // Boxed, so that authentication does not enlarge the future that handles every read.
@@ -336,7 +328,7 @@ impl Connection<'_> {
             result = handshake::authenticate(&mut self.cx, &connect, certificate) => result?,
         };
         self.permit.set_active();
-        self.read_ahead.allow_large_chunks();
+        self.input.allow_large_chunks();
         self.sends.announced_size_limit = self.cx.size_limit();
         handshake::accept(&self.cx, connect, self.sends.announced_size_limit);
         Ok(())
@@ -352,15 +344,4 @@ impl Connection<'_> {
             error => error.into(),
         }
     }
-}
-
-/// Reserves space for the next read, for a frame of `needed` bytes.
-fn reserve<'a>(ahead: &mut ReadAhead, buffer: &'a mut BytesMut, needed: usize) -> Limit<&'a mut BytesMut> {
-    let have = buffer.len();
-    let plan = ahead.plan(have, needed, buffer.capacity());
-    if let Some(room) = plan.room {
-        geminga_common::copies::note(have);
-        buffer.reserve(room);
-    }
-    buffer.limit(plan.limit)
 }

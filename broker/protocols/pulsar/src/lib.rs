@@ -6,6 +6,7 @@
 //! | `connection` | the reader task of a connection: keep-alive and the read loop |
 //! | `handshake`, `access` | CONNECT; expiry of credentials and revoked grants on an open connection |
 //! | `relay` | a connection whose CONNECT names another broker |
+//! | `input` | its read buffers |
 //! | `keepalive`, `partial_frames`, `read_ahead` | pure decisions of that loop |
 //! | `commands`, `context` | routes a command to its handler |
 //! | `send`, `rejection` | SEND, and the answer to a rejected one |
@@ -28,6 +29,7 @@ mod context;
 mod conversion;
 mod format;
 mod handshake;
+mod input;
 mod keepalive;
 mod lookup;
 mod outbox;

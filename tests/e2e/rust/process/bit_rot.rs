@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const SETTINGS: &str = "[standalone.bookie]\njournal_file_size = '1 MiB'\nwrite_cache = '1 MiB'\nflush_ms = 100\n\
-     disk_reserve = '1 MiB'\n[standalone.broker]\nmax_message_size = '64 KiB'\ncache = '1 MiB'\n";
+     bulk_files = false\ndisk_reserve = '1 MiB'\n[standalone.broker]\nmax_message_size = '64 KiB'\ncache = '1 MiB'\n";
 
 fn largest_segment(data: &Path) -> Result<PathBuf> {
     let mut found = Vec::new();

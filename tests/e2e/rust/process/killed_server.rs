@@ -5,7 +5,8 @@ use anyhow::{Context as _, Result};
 use std::path::PathBuf;
 
 /// Store settings with which everything is flushed to segments soon.
-pub(crate) const FLUSHED: &str = "journal_file_size = '1 MiB'\nwrite_cache = '1 MiB'\nflush_ms = 100\n";
+pub(crate) const FLUSHED: &str =
+    "journal_file_size = '1 MiB'\nwrite_cache = '1 MiB'\nflush_ms = 100\nbulk_files = false\n";
 /// Store settings with which nothing is flushed, so all data is in journal files.
 pub(crate) const UNFLUSHED: &str = "journal_file_size = '1 MiB'\nwrite_cache = '64 MiB'\nflush_ms = 600000\n";
 /// Store settings with which nothing is flushed, and all data is in one journal file.

@@ -1,7 +1,8 @@
 //! Tests of flow control and deadlines, with simulated time.
 
 use super::*;
-use geminga_common::ids::{LedgerId, Term};
+use crate::entry::{Entry, Header, Kind};
+use geminga_common::ids::{EntryId, LedgerId, MessageIndex, Term};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -24,6 +25,28 @@ fn filled(limits: Limits, count: u64, now: Instant) -> Window<u64> {
     let mut window = Window::new(limits);
     (0..count).for_each(|n| window.offer(Incarnation(1), add(n), n, now).unwrap());
     window
+}
+
+#[test]
+fn a_small_add_overtakes_queued_large_ones_and_these_still_time_out() {
+    let (start, mut window) = (Instant::now(), Window::new(limits(512 << 10, 1 << 30)));
+    let (kind, first_index, payload) = (Kind::Messages, MessageIndex(0), vec![0; 100_000]);
+    let header = Header { kind, messages: 1, first_index, timestamp_ms: 0, bytes_before: 0 };
+    let entries = vec![Entry::new(LedgerId(1), EntryId(0), header, bytes::Bytes::from(payload))];
+    (0..3).for_each(|n| {
+        window.offer(Incarnation(1), Add { entries: entries.clone(), ..add(1) }, n, start).unwrap()
+    });
+    window.opened(1 << 30);
+    let later = start + Duration::from_secs(1);
+    assert_eq!(sent(window.next_batch(start)), [1]);
+    window.offer(Incarnation(1), add(1), 3, later).unwrap();
+    window.offer(Incarnation(1), add(2), 4, later).unwrap();
+    assert_eq!([(); 2].map(|()| sent(window.next_batch(later))), [[2], [1]]);
+    let mut completions = vec![];
+    while let Some(due) = window.due() {
+        window.expire(due, &mut completions);
+    }
+    assert_eq!(completions.iter().map(|(n, _)| *n).collect::<Vec<_>>(), [0, 2, 4, 1, 3]);
 }
 
 #[test]

@@ -27,6 +27,10 @@ pub(crate) struct Settings {
     /// A new file is zeroed before use. If writes are waiting for it, zeroing stops once the file has 32 MiB
     /// and room for four of the largest entries, and the file keeps that size.
     journal_file_size: ByteSize,
+    /// Whether adds of 64 KiB or more are written only once, to files that become segments without being copied.
+    /// Turn it off if such adds are too slow because the file system commits its own journal for each. It has no
+    /// effect with `journal_dirs`.
+    bulk_files: bool,
     /// Size of the write cache, 4 KiB to 1 TiB. It is flushed to disk when half full. Writes wait while it is
     /// full.
     pub(crate) write_cache: ByteSize,
@@ -69,6 +73,7 @@ impl Default for Settings {
             id: "bookie-0".to_owned(),
             journal_in_flight: 4,
             journal_file_size: ByteSize(32 << 20),
+            bulk_files: true,
             write_cache: ByteSize(64 << 20),
             flush_ms: 60_000,
             block_cache: ByteSize(8 << 20),
@@ -125,6 +130,7 @@ impl Settings {
         }
         let mut config = geminga_bookie::Config::new(id, dir, cluster);
         config.journal_in_flight = self.journal_in_flight;
+        config.bulk_files = self.bulk_files;
         config.journal_file_size = self.journal_file_size.0;
         config.write_cache = usize::try_from(self.write_cache.0).context("write_cache is too large")?;
         config.flush_interval = Duration::from_millis(self.flush_ms);
