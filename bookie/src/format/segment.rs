@@ -15,7 +15,7 @@
 //!
 //! That is version 1. A segment of version 2 was a bulk file, and has the journal's format before its footer. Each of
 //! its blocks consists of adjacent add records with consecutive entries of one ledger. These blocks have no header,
-//! may lie in any order with gaps between them, and are verified by the checksums and ids of their entries.
+//! can be in any order with gaps between them, and are verified by the checksums and ids of their entries.
 
 use super::Fields;
 use super::journal::{ADD, decode_entry};

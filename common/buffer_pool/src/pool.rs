@@ -19,7 +19,7 @@ struct Page {
     _memory: HugePage,
     address: usize,
     slots: usize,
-    /// One bit for each slot that a [`Buffer`] owns. The page is neither unmapped nor split anew unless this is 0.
+    /// One bit for each slot that a [`Buffer`] owns. Unmapping the page or changing `slots` requires 0.
     taken: u32,
     /// Whether a slot was taken since the last call of [`release_unused`].
     was_used: bool,
