@@ -204,7 +204,7 @@ impl<'a> Scan<'a> {
         let encrypted = entry.as_ref().is_ok_and(Entry::is_encrypted).then(|| "it is encrypted".to_owned());
         let bytes = entry.as_ref().map_or(0, |entry| entry.metadata.uncompressed_size() as usize);
         let unpacked = self.backend.0.background().blocking_if_large(bytes, || entry.and_then(Entry::unpack));
-        Ok(match unpacked.await.unwrap_or_else(|stopped| Err(stopped.to_string())) {
+        Ok(match unpacked.await.map_err(|stopped| ApiError::Unavailable(stopped.to_string()))? {
             Ok(messages) => Box::new(messages.map(move |mut message| {
                 message.metadata.producer_name.clone_from(&shared.producer_name);
                 message.metadata.schema_version.clone_from(&shared.schema_version);
