@@ -272,9 +272,9 @@ impl JournalScan {
         self.found.iter().any(|file| file.generation == Some(row.generation) && file.len >= row.len)
     }
 
-    /// Whether a bulk file exists and has a valid header.
+    /// Whether a bulk file exists, has a valid header and is not truncated.
     pub(crate) fn has_bulk_file(&self, id: u64) -> bool {
-        self.found.iter().any(|file| file.bulk == Some(id) && file.generation.is_some())
+        self.found.iter().any(|file| file.bulk == Some(id) && file.generation.is_some() && !file.is_truncated)
     }
 
     /// Opens the files for writing and returns the records to replay.

@@ -3,7 +3,8 @@
 //! or reused, so that stale batches in a reused file are ignored.
 //!
 //! Header: magic `GMJRNL01` (8 bytes), version u32 = 1, shard u16, number of shards u16, store id u64,
-//! generation u64, CRC32C u32 of the preceding 32 bytes. An all-zero file was never used.
+//! generation u64, CRC32C u32 of the preceding 32 bytes. An all-zero file was never used. In a bulk file, a u64 with its
+//! allocated size follows.
 //!
 //! Batch: magic `GMBT` (4 bytes), CRC32C u32, generation u64, sequence number u64, highest durable sequence
 //! number u64, length of the records u32, record count u32, records, zero padding. The CRC covers the store
@@ -250,6 +251,9 @@ pub(crate) fn decode_header(page: &[u8], owner: Owner) -> Option<u64> {
     let generation = u64::from_le_bytes(page.get(24..32)?.try_into().ok()?);
     (page.get(..36)? == encode_header(owner, generation)).then_some(generation)
 }
+
+/// The bytes of a bulk file's header page that hold its allocated size.
+pub(crate) const BULK_CAPACITY: std::ops::Range<usize> = 36..44;
 
 /// The generation that a file's header claims, without verifying it. `None` if it is not a journal file.
 pub(crate) fn claimed_generation(header: &[u8]) -> Option<u64> {

@@ -41,6 +41,10 @@ impl Report<'_> {
                 None if file.blank => writeln!(self.out, "  {}: never used", label(number))?,
                 None => self.findings.push(format!("{}: corrupt header", label(number))),
             }
+            let listed = content.journal.iter().find(|row| Some(row.generation) == file.generation);
+            if file.is_truncated || listed.is_some_and(|row| file.len < row.len) {
+                self.findings.push(format!("{}: the file is truncated", label(number)));
+            }
             for batch in own {
                 self.batch(batch)?;
             }

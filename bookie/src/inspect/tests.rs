@@ -82,6 +82,16 @@ fn every_flipped_bit_that_counts_is_found() {
 }
 
 #[test]
+fn a_truncated_journal_file_is_found() {
+    let disk = store(1);
+    let (journal, _) =
+        disk.files().into_iter().find(|(path, _)| path.extension().is_some_and(|it| it == "jnl")).unwrap();
+    shared(&disk).open(&journal, geminga_common::disk::OpenMode::ReadWrite).unwrap().set_len(8192).unwrap();
+    let (_, findings) = look(&disk, Part::Summary);
+    assert!(findings.iter().any(|it| it.ends_with("the file is truncated")), "{findings:?}");
+}
+
+#[test]
 fn a_lost_manifest_is_rebuilt_from_the_segments() {
     let disk = store(1);
     geminga_common::disk::Disk::remove(&disk, Path::new("/d/manifest.redb")).unwrap();

@@ -57,6 +57,7 @@ impl BulkFile {
         new.allocate(capacity)?;
         let mut page = AlignedBuf::zeroed(ALIGN);
         page.as_mut_slice()[..36].copy_from_slice(&format::encode_header(owner, generation));
+        page.as_mut_slice()[format::BULK_CAPACITY].copy_from_slice(&capacity.to_le_bytes());
         new.write_all_at(page.as_slice(), 0)?;
         new.sync_data()?;
         disk.sync_dir(path.parent().unwrap_or(path))?;
@@ -126,6 +127,8 @@ impl BulkFile {
         let (bytes, file) = (footer.encode(self.id), disk.open(&self.path, OpenMode::ReadWrite)?);
         let len = used + bytes.len() as u64;
         file.write_all_at(&bytes, used)?;
+        // A short file without a footer counts as truncated, so the footer must be durable first.
+        file.sync_data()?;
         file.set_len(len)?;
         file.sync_data()?;
         Ok(Some(SegmentRow {

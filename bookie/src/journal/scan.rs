@@ -13,6 +13,7 @@
 
 use super::{PAGE, bulk_path, owner};
 use crate::format::journal::{self as format, Found, Record};
+use crate::format::segment::{TRAILER, footer_len};
 use crate::store::ShardPaths;
 use bytes::Bytes;
 use geminga_common::disk::{AlignedBuf, Disk, DiskFile, OpenMode, unreadable};
@@ -70,6 +71,8 @@ pub(crate) struct SurveyedFile {
     pub(crate) generation: Option<u64>,
     /// Whether the file holds only zeros, which means that its creation was interrupted.
     pub(crate) blank: bool,
+    /// Whether it is a bulk file that has lost its end.
+    pub(crate) is_truncated: bool,
     /// Upper bound of the sequence numbers of the journal writes that the scan skipped in this file; 0 if it
     /// skipped none.
     pub(super) highest: u64,
@@ -120,6 +123,7 @@ pub(crate) fn survey(
         };
         let generation = format::decode_header(file.at(0, PAGE)?, owner(place, store));
         let blank = generation.is_none() && file.blank()?;
+        let is_truncated = bulk.is_some() && generation.is_some() && is_truncated(&mut file)?;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         survey.files.push(SurveyedFile {
             name,
@@ -128,6 +132,7 @@ pub(crate) fn survey(
             len: file.len as u64,
             generation,
             blank,
+            is_truncated,
             highest: 0,
         });
         let first = match generation.filter(|_| bulk.is_none()) {
@@ -147,6 +152,16 @@ pub(crate) fn survey(
         }
     }
     Ok(survey)
+}
+
+/// A bulk file keeps its allocated size until a flush has ended it with a footer.
+fn is_truncated(file: &mut Window) -> io::Result<bool> {
+    let capacity = file.at(0, PAGE)?.get(format::BULK_CAPACITY).and_then(|it| it.try_into().ok());
+    if capacity.is_some_and(|it| file.len as u64 >= u64::from_le_bytes(it)) {
+        return Ok(false);
+    }
+    let end = file.at(file.len.saturating_sub(TRAILER) / PAGE * PAGE, PAGE + TRAILER)?;
+    Ok(end.last_chunk().and_then(footer_len).is_none())
 }
 
 fn scan(

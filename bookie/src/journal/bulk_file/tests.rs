@@ -10,7 +10,7 @@ use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass};
 use geminga_common::buffer_pool::Buffer;
 use geminga_common::clock::ManualClock;
 use geminga_common::disk::sim::{Crash, SimDisk};
-use geminga_common::disk::{Disk, RealDisk};
+use geminga_common::disk::{Disk, OpenMode, RealDisk};
 use geminga_common::ids::{EntryId, LedgerId};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -113,10 +113,11 @@ fn a_bulk_file_is_replayed_after_a_crash_and_then_deleted() {
 }
 
 #[test]
-fn a_missing_or_corrupt_bulk_file_is_a_data_loss() {
+fn a_missing_truncated_or_corrupt_bulk_file_is_a_data_loss() {
     let disk = SimDisk::new();
     let _crashed = with_bulk_file(&disk);
-    let damages: [fn(&SimDisk); 3] = [
+    let damages: [fn(&SimDisk); 4] = [
+        |disk| disk.open(Path::new(FIRST), OpenMode::ReadWrite).unwrap().set_len(4096).unwrap(),
         |disk| disk.remove(Path::new(FIRST)).unwrap(),
         |disk| disk.flip(Path::new(FIRST), 20, 1),
         |disk| disk.flip(Path::new(FIRST), 10 * SIZE as u64, 1),
