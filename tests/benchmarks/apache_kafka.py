@@ -22,8 +22,8 @@ SETTINGS = """
 process.roles=broker,controller
 node.id=0
 num.partitions=4
-listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller_port}
-advertised.listeners=PLAINTEXT://127.0.0.1:{port}
+listeners={protocol}://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller_port}
+advertised.listeners={protocol}://127.0.0.1:{port}
 controller.listener.names=CONTROLLER
 controller.quorum.voters=0@127.0.0.1:{controller_port}
 log.dirs={directory}/kafka-data
@@ -37,6 +37,20 @@ share.coordinator.state.topic.min.isr=1
 # The default of each topic's flush.messages: sync before every acknowledgement, as Geminga does.
 log.flush.interval.messages=1
 """
+# The name and the password of the super user.
+ADMIN = "admin"
+SECURITY = f"""
+authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+super.users=User:{ADMIN};User:ANONYMOUS
+listener.security.protocol.map=SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT
+inter.broker.listener.name=SASL_PLAINTEXT
+sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512
+sasl.mechanism.inter.broker.protocol=SCRAM-SHA-256
+""" + "".join(
+    f"listener.name.sasl_plaintext.scram-sha-{bits}.sasl.jaas.config="
+    f'org.apache.kafka.common.security.scram.ScramLoginModule required username="{ADMIN}" password="{ADMIN}";\n'
+    for bits in (256, 512)
+)
 
 
 def java(options: list[str] = SHORT_RUN_OPTIONS, classes: str = "") -> list[str]:
@@ -45,10 +59,14 @@ def java(options: list[str] = SHORT_RUN_OPTIONS, classes: str = "") -> list[str]
 
 
 @contextmanager
-def standalone(directory: Path, options: list[str] = SHORT_RUN_OPTIONS) -> Iterator[Service]:
+def standalone(directory: Path, options: list[str] = SHORT_RUN_OPTIONS, secure: bool = False) -> Iterator[Service]:
+    """With `secure`, clients log in with SCRAM, and ACLs apply."""
     port, config, log = free_port(), directory / "server.properties", directory / "kafka.log"
-    config.write_text(SETTINGS.format(port=port, controller_port=free_port(), directory=directory))
-    tools.output(*java(), "kafka.tools.StorageTool", "format", "--cluster-id", "Z2VtaW5nYS10ZXN0cy0wMQ", "--config", config)
+    protocol, security = ("SASL_PLAINTEXT", SECURITY) if secure else ("PLAINTEXT", "")
+    config.write_text(SETTINGS.format(protocol=protocol, port=port, controller_port=free_port(), directory=directory) + security)
+    users = ["--add-scram", f"SCRAM-SHA-256=[name={ADMIN},password={ADMIN}]"] if secure else []
+    storage = ["--cluster-id", "Z2VtaW5nYS10ZXN0cy0wMQ", "--config", str(config), *users]
+    tools.output(*java(), "kafka.tools.StorageTool", "format", *storage)
     command = [*java(options), "kafka.Kafka", str(config)]
     with log.open("wb") as output, subprocess.Popen(command, cwd=directory, stdout=output, stderr=output) as process:
         try:

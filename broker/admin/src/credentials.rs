@@ -1,6 +1,6 @@
 //! Reads a request's credentials from its headers and its connection.
 
-use crate::request::Request;
+use crate::request::{Request, tenant_of};
 use axum::http::{HeaderMap, header};
 use geminga_broker_auth::Credentials;
 use geminga_broker_core::session::LoginRequest;
@@ -37,5 +37,22 @@ pub(crate) fn of_request(req: &Request, connection: &ConnectionInfo) -> LoginReq
             login.credentials = Credentials::Token(token.strip_prefix("Bearer ").unwrap_or(token).into());
         }
     }
+    if let [first, tenant, ..] = &req.segments[..]
+        && first == "registry"
+    {
+        login.credentials = for_registry(login.credentials, tenant);
+    }
     login
+}
+
+/// Many clients of a schema registry can only send a user name and a password. The password may thus be a token, and
+/// the user is looked up in the registry's tenant.
+fn for_registry(credentials: Credentials, tenant: &str) -> Credentials {
+    let Credentials::Password(text) = &credentials else { return credentials };
+    match (str::from_utf8(text).ok().and_then(|it| it.split_once(':')), tenant_of(tenant)) {
+        (Some((user, secret)), Ok(tenant)) => {
+            Credentials::from_secret(user, secret.as_bytes()).in_tenant(&tenant)
+        }
+        _ => credentials,
+    }
 }

@@ -37,6 +37,8 @@ pub(crate) struct RestError {
     pub redirect_to: Option<Box<Member>>,
     /// Whether this broker may run the request again before it answers.
     pub retry: Retry,
+    /// Set for the Schema Registry API, whose errors have this code and another body.
+    pub registry_code: Option<u32>,
 }
 
 /// Whether a request that has failed may be run again.
@@ -54,7 +56,7 @@ impl RestError {
     /// An error with the body `{"reason":…}`.
     #[must_use]
     pub(crate) fn new(status: StatusCode, reason: impl Into<String>) -> Self {
-        Self { status, reason: reason.into(), redirect_to: None, retry: Retry::Never }
+        Self { status, reason: reason.into(), redirect_to: None, retry: Retry::Never, registry_code: None }
     }
 
     pub(super) fn unavailable(retry: Retry, reason: impl Into<String>) -> Self {
@@ -108,7 +110,11 @@ impl RestError {
     }
 
     pub(super) fn into_response(self) -> Response<Body> {
-        with_type(self.status, JSON, json!(ErrorBody { reason: self.reason }).to_string())
+        let body = match self.registry_code {
+            Some(code) => json!({ "error_code": code, "message": self.reason }),
+            None => json!(ErrorBody { reason: self.reason }),
+        };
+        with_type(self.status, JSON, body.to_string())
     }
 }
 

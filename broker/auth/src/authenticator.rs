@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
 use geminga_common::error::Code;
+use geminga_common::names::TenantName;
 use geminga_common::tls::PeerCertificate;
 use std::sync::Arc;
 
@@ -16,6 +17,10 @@ pub enum Credentials {
     Token(Vec<u8>),
     /// A user name and a password, as `user:password`.
     Password(Vec<u8>),
+    /// The same, from a client whose tenant is known, so that the user's name need not include it.
+    TenantPassword(TenantName, Vec<u8>),
+    /// The result of a SCRAM exchange.
+    Scram(crate::scram::Proof),
     /// A certificate that the TLS handshake has verified.
     Certificate(PeerCertificate),
     /// Credentials that the protocol could not decode, with the reason.
@@ -36,6 +41,15 @@ impl Credentials {
         }
         let decoded = STANDARD.decode(data.trim_ascii());
         decoded.map_or(Self::Malformed("the Basic credentials are not valid base64"), Self::Password)
+    }
+
+    /// Looks for the user of a password in this tenant, unless its name includes another.
+    #[must_use]
+    pub fn in_tenant(self, tenant: &TenantName) -> Self {
+        match self {
+            Self::Password(text) => Self::TenantPassword(tenant.clone(), text),
+            other => other,
+        }
     }
 
     /// For protocols that have one field for tokens and passwords. The secret is a token if it has the form of a

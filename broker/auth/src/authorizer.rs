@@ -1,14 +1,14 @@
-//! The authorization rules, which are Pulsar's. Everything that no rule allows is denied.
+//! Maps each permission onto the roles, grants and ACLs that decide it. Everything that none of them allows is denied.
 
-use crate::permission::{NamespaceOperation, Permission, Resource, TopicOperation};
+use crate::namespace_access::NamespaceAccess;
+use crate::permission::{NamespaceOperation, Permission, PolicyOperation, Resource, TopicOperation};
 use crate::principal::Principal;
-use geminga_broker_catalog::clusters::is_replicator;
-use geminga_broker_catalog::reserved::{
-    AMQP_SUBSCRIPTION, COMPACTION_SUBSCRIPTION, COORDINATOR_TOPIC, HOLD_SUBSCRIPTION,
-};
-use geminga_broker_catalog::{AuthAction, Namespaces, Policies, SubscriptionAuthMode};
-use geminga_common::names::{SubscriptionName, TopicName};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::subject::Subject;
+use geminga_broker_catalog::Namespaces;
+use geminga_broker_catalog::acls::{CLUSTER_NAME, Operation, ResourceType, Verdict};
+use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
+use geminga_common::names::TopicName;
+use std::collections::BTreeSet;
 
 /// The roles that the broker's configuration gives special rights.
 #[derive(Clone, Debug, Default)]
@@ -28,21 +28,6 @@ pub(crate) struct Authorizer {
     pub(crate) namespaces: Namespaces,
 }
 
-/// The grant that allows an operation to a role that is not an administrator.
-#[derive(Clone, Copy)]
-enum Grant {
-    ProduceOrConsume,
-    Produce,
-    /// `consume`, and access to the subscription if the resource names one.
-    Consume,
-    /// `consume`, and access to the named subscription, or to all subscriptions if none is named.
-    ChangeCursors,
-    /// `produce` on the namespace or on any of its topics.
-    ProduceAny,
-    /// Like `ChangeCursors`, but `consume` on any topic of the namespace is enough.
-    ConsumeAny,
-}
-
 impl Authorizer {
     pub(crate) fn allows(&self, principal: &Principal, permission: Permission, resource: &Resource) -> bool {
         let allows = |role: &str| self.allows_role(role, permission, resource);
@@ -58,112 +43,110 @@ impl Authorizer {
         if self.roles.super_users.contains(role) {
             return true;
         }
+        let subject = Subject::new(role, resource.tenant());
         let is_tenant_admin = || {
             let tenant = resource.tenant().and_then(|name| self.namespaces.tenant(name));
-            tenant.is_some_and(|tenant| tenant.admin_roles.contains(role))
+            tenant.is_some_and(|tenant| subject.is_in(&tenant.admin_roles))
         };
-        let has = |grant: Option<Grant>| grant.is_some_and(|grant| self.has_grant(role, grant, resource));
         match permission {
             Permission::Public | Permission::Authenticated => true,
             Permission::SuperUser => false,
             Permission::Metrics => self.roles.metrics.contains(role) || is_tenant_admin(),
-            Permission::TenantAdmin | Permission::NamespacePolicy(_) | Permission::TopicPolicy(_) => {
-                is_tenant_admin()
-            }
-            Permission::Namespace(operation) => has(grant_for_namespace(operation)) || is_tenant_admin(),
             // Every role may open transactions, and must find their coordinators.
-            Permission::Topic(TopicOperation::Lookup)
+            Permission::Topic(TopicOperation::Lookup | TopicOperation::AutoCreate)
                 if resource.topic().is_some_and(|it| it.base() == *COORDINATOR_TOPIC) =>
             {
                 true
             }
-            Permission::Topic(operation) => has(grant_for_topic(operation)) || is_tenant_admin(),
-        }
-    }
-
-    fn has_grant(&self, role: &str, grant: Grant, resource: &Resource) -> bool {
-        let Some(policies) = resource.namespace().and_then(|name| self.namespaces.policies(name)) else {
-            return false;
-        };
-        let may = |action| has_action(&policies, role, action, resource.topic());
-        let may_anywhere = |action| policies.auth_policies.grants_anywhere(role, action);
-        match (grant, resource.subscription()) {
-            (Grant::ProduceAny, _) => may_anywhere(AuthAction::Produce),
-            (Grant::ConsumeAny, Some(subscription)) => {
-                may_anywhere(AuthAction::Consume) && may_use_subscription(&policies, role, subscription)
-            }
-            (Grant::ConsumeAny, None) => {
-                may_anywhere(AuthAction::Consume) && may_use_all_subscriptions(&policies, role)
-            }
-            (Grant::ProduceOrConsume, _) => may(AuthAction::Produce) || may(AuthAction::Consume),
-            (Grant::Produce, _) => may(AuthAction::Produce),
-            (Grant::Consume | Grant::ChangeCursors, Some(subscription)) => {
-                may(AuthAction::Consume) && may_use_subscription(&policies, role, subscription)
-            }
-            (Grant::Consume, None) => may(AuthAction::Consume),
-            (Grant::ChangeCursors, None) => {
-                may(AuthAction::Consume) && may_use_all_subscriptions(&policies, role)
+            _ => {
+                let policies = resource.namespace().and_then(|name| self.namespaces.policies(name));
+                let is_granted = policies.is_some_and(|policies| {
+                    is_granted(NamespaceAccess { policies: &policies, subject }, permission, resource)
+                });
+                is_granted || is_tenant_admin()
             }
         }
     }
 }
 
-fn grant_for_namespace(operation: NamespaceOperation) -> Option<Grant> {
+/// Decides for a role that is not an administrator.
+fn is_granted(access: NamespaceAccess<'_>, permission: Permission, resource: &Resource) -> bool {
+    match (permission, resource.topic()) {
+        (Permission::Namespace(operation), _) => on_namespace(access, operation, resource),
+        (Permission::Topic(operation), Some(topic)) => on_topic(access, operation, topic, resource),
+        (Permission::TopicPolicy(PolicyOperation::Write("partitions")), Some(topic)) => {
+            access.topic(Operation::Alter, topic)
+        }
+        (Permission::Acl(Operation::Create), Some(topic)) => {
+            access.cluster(Operation::Create) || access.topic(Operation::Create, topic)
+        }
+        (Permission::Acl(operation), Some(topic)) => access.topic(operation, topic),
+        (Permission::Acl(operation), None) => match resource {
+            Resource::Group(_, name) => access.group(operation, name, || access.any_topic(Operation::Read)),
+            Resource::TransactionalId(_, name) => access.transactional_id(operation, name),
+            _ => access.cluster(operation),
+        },
+        (Permission::ExplicitAcl(operation), _) => {
+            let (kind, name) = match resource {
+                Resource::Topic(topic) => (ResourceType::Topic, topic.base_local()),
+                Resource::Group(_, name) => (ResourceType::Group, name.as_str()),
+                Resource::TransactionalId(_, name) => (ResourceType::TransactionalId, name.as_str()),
+                _ => (ResourceType::Cluster, CLUSTER_NAME),
+            };
+            access.verdict(kind, name, operation) == Verdict::Allowed
+        }
+        _ => false,
+    }
+}
+
+/// Whether the resource's subscription may be used, or all subscriptions if it names none.
+fn on_subscriptions(access: NamespaceAccess<'_>, operation: Operation, resource: &Resource) -> bool {
+    match resource.subscription() {
+        Some(name) => access.group(operation, name.as_str(), || true),
+        None => access.all_groups(operation),
+    }
+}
+
+fn on_namespace(access: NamespaceAccess<'_>, operation: NamespaceOperation, resource: &Resource) -> bool {
     use NamespaceOperation::*;
+    let subscriptions = |operation| on_subscriptions(access, operation, resource);
     match operation {
-        GetTopics | GetBundle => Some(Grant::ProduceOrConsume),
-        ClearBacklog | Unsubscribe => Some(Grant::ChangeCursors),
-        ProduceAny => Some(Grant::ProduceAny),
-        ConsumeAny => Some(Grant::ConsumeAny),
-        CreateTopic | DeleteBundle | GetPermission | GrantPermission | RevokePermission => None,
+        GetTopics | GetBundle => access.all_topics(Operation::Describe),
+        ClearBacklog => access.all_topics(Operation::Read) && subscriptions(Operation::Read),
+        Unsubscribe => access.all_topics(Operation::Read) && subscriptions(Operation::Delete),
+        DescribeAny => access.any_topic(Operation::Describe),
+        ProduceAny => access.any_topic(Operation::Write),
+        ConsumeAny => access.any_topic(Operation::Read) && subscriptions(Operation::Read),
+        CreateTopic => access.cluster(Operation::Create),
+        GetPermission => access.cluster(Operation::Describe),
+        GrantPermission | RevokePermission => access.cluster(Operation::Alter),
+        DeleteBundle => false,
     }
 }
 
-fn grant_for_topic(operation: TopicOperation) -> Option<Grant> {
+fn on_topic(
+    access: NamespaceAccess<'_>,
+    operation: TopicOperation,
+    topic: &TopicName,
+    resource: &Resource,
+) -> bool {
     use TopicOperation::*;
+    let may = |operation| access.topic(operation, topic);
+    let moves = |operation| may(Operation::Read) && on_subscriptions(access, operation, resource);
+    let reads =
+        || if resource.subscription().is_some() { moves(Operation::Read) } else { may(Operation::Read) };
     match operation {
-        Lookup | GetStats | GetMetadata => Some(Grant::ProduceOrConsume),
-        Produce => Some(Grant::Produce),
-        Consume | GetSubscriptions | GetBacklogSize | PeekMessages => Some(Grant::Consume),
-        Subscribe | Unsubscribe | Skip | ExpireMessages | ResetCursor => Some(Grant::ChangeCursors),
-        Delete | Compact | Offload | Terminate | Trim | Unload | UpdateMetadata | DeleteMetadata
-        | GetPermission | GrantPermission | RevokePermission => None,
+        Lookup | GetStats | GetMetadata => may(Operation::Describe),
+        AutoCreate => access.cluster(Operation::Create) || access.auto_creation(topic),
+        Produce => may(Operation::Write),
+        Consume | GetBacklogSize | PeekMessages => reads(),
+        // Adding partitions copies the topic's subscriptions to them.
+        GetSubscriptions => reads() || may(Operation::Alter),
+        Subscribe => moves(Operation::Read) || may(Operation::Alter),
+        Skip | ExpireMessages | ResetCursor => moves(Operation::Read),
+        Unsubscribe => moves(Operation::Delete),
+        Delete | Trim => may(Operation::Delete),
+        Compact | Offload | Terminate | Unload | UpdateMetadata | DeleteMetadata | GetPermission
+        | GrantPermission | RevokePermission => false,
     }
-}
-
-/// Whether a role has an action on the namespace, on the topic, or on the partitioned topic of a partition.
-fn has_action(policies: &Policies, role: &str, action: AuthAction, topic: Option<&TopicName>) -> bool {
-    let grants = &policies.auth_policies;
-    let lists = |roles: &BTreeMap<String, BTreeSet<AuthAction>>| {
-        roles.get(role).is_some_and(|actions| actions.contains(&action))
-    };
-    let on_topic = |topic: &TopicName| grants.destination_auth.get(topic.as_str()).is_some_and(lists);
-    lists(&grants.namespace_auth) || topic.is_some_and(|topic| on_topic(topic) || on_topic(&topic.base()))
-}
-
-/// A subscription without a list of roles is open to every consumer of the topic.
-fn admits(roles: &BTreeSet<String>, role: &str) -> bool {
-    roles.is_empty() || roles.contains(role)
-}
-
-fn may_use_subscription(policies: &Policies, role: &str, subscription: &SubscriptionName) -> bool {
-    let listed = policies.auth_policies.subscription_auth_roles.get(subscription.as_str());
-    // The compacted view may be the only copy of its messages, so only administrators may delete it.
-    subscription.as_str() != COMPACTION_SUBSCRIPTION
-        && subscription.as_str() != HOLD_SUBSCRIPTION
-        && !is_replicator(subscription.as_str())
-        && listed.is_none_or(|roles| admits(roles, role))
-        && match policies.subscription_auth_mode {
-            SubscriptionAuthMode::None => true,
-            // AMQP clients cannot choose the name, so a grant of the subscription replaces the prefix.
-            SubscriptionAuthMode::Prefix if subscription.as_str() == AMQP_SUBSCRIPTION => {
-                listed.is_some_and(|roles| roles.contains(role))
-            }
-            SubscriptionAuthMode::Prefix => subscription.as_str().starts_with(role),
-        }
-}
-
-fn may_use_all_subscriptions(policies: &Policies, role: &str) -> bool {
-    policies.subscription_auth_mode == SubscriptionAuthMode::None
-        && policies.auth_policies.subscription_auth_roles.values().all(|roles| admits(roles, role))
 }

@@ -1,10 +1,12 @@
 //! Combines the authenticator, the authorizer and the audit log of a broker that has authentication on.
 
 use crate::audit::{Audit, RefusalCounts};
-use crate::authenticator::{AuthError, Authenticator, Credentials};
+use crate::authenticator::{AuthError, Authenticator, Credentials, Identity};
 use crate::authorizer::{Authorizer, Roles};
 use crate::permission::{Permission, Resource};
 use crate::principal::{Principal, check_role_name};
+use crate::token;
+use crate::users::Users;
 use geminga_broker_catalog::Namespaces;
 use geminga_common::clock::Clock;
 use geminga_common::error::Code;
@@ -33,6 +35,7 @@ pub struct Forbidden(pub String);
 /// Decides who a client is and what it may do, and logs refusals.
 pub struct Gate {
     authenticator: Arc<dyn Authenticator>,
+    users: Users,
     authorizer: Authorizer,
     audit: Audit,
     clock: Arc<dyn Clock>,
@@ -48,14 +51,17 @@ impl Gate {
         tasks: &TaskGroup,
     ) -> Self {
         let Security { authenticator, roles } = security;
-        let (sender, changes) = watch::channel(authenticator.version());
-        let follow = follow_changes(authenticator.clone(), namespaces.changes(), sender);
+        let (methods, records) = (authenticator.clone(), namespaces.clone());
+        let version = move || methods.version() + records.logins().version();
+        let (sender, changes) = watch::channel(version());
+        let follow = follow_changes(version, namespaces.changes(), sender);
         let stop = tasks.token();
         tasks.spawn("access changes", OnFailure::StopProcess, async move {
             stop.run_until_cancelled(follow).await;
         });
         Self {
             authenticator,
+            users: Users::default(),
             authorizer: Authorizer { roles, namespaces },
             audit: Audit::default(),
             clock,
@@ -71,12 +77,26 @@ impl Gate {
         original: Option<&str>,
         client: &str,
     ) -> Result<(Principal, Option<u64>), AuthError> {
-        let identity = self.authenticator.authenticate(credentials).await;
+        let identity = self.identify(credentials).await;
         let result = identity.and_then(|identity| {
             let principal = self.principal(identity.role, original).map_err(AuthError::Refused)?;
             Ok((principal, identity.expires_ms))
         });
         result.inspect_err(|error| self.audit.authentication_failed(self.clock.mono(), client, *error))
+    }
+
+    async fn identify(&self, credentials: &Credentials) -> Result<Identity, AuthError> {
+        let (records, configured) = (self.authorizer.namespaces.logins(), &*self.authenticator);
+        let password = match credentials {
+            Credentials::Password(text) => (None, &text[..]),
+            Credentials::TenantPassword(tenant, text) => (Some(tenant), &text[..]),
+            Credentials::Scram(proof) => return Users::proof(records, proof),
+            Credentials::Token(text) if records.is_revoked(|| token::id(text)) => {
+                return Err(AuthError::Refused("the token has been revoked"));
+            }
+            other => return configured.authenticate(other).await,
+        };
+        Box::pin(self.users.password(records, configured, password)).await
     }
 
     fn principal(&self, role: Arc<str>, original: Option<&str>) -> Result<Principal, &'static str> {
@@ -117,7 +137,8 @@ impl Gate {
         )))
     }
 
-    /// A receiver that is notified when grants may have changed. Its value is [`Authenticator::version`].
+    /// A receiver that is notified when grants may have changed. Its value rises when credentials
+    /// must be verified again.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.clone()
     }
@@ -130,7 +151,7 @@ impl Gate {
 
 /// Wakes the connections when the metadata changes, but at most once per interval.
 async fn follow_changes(
-    authenticator: Arc<dyn Authenticator>,
+    version: impl Fn() -> u64,
     mut records: watch::Receiver<u64>,
     sender: watch::Sender<u64>,
 ) {
@@ -139,7 +160,7 @@ async fn follow_changes(
             Ok(()) = records.changed() => true,
             () = tokio::time::sleep(RECHECK_INTERVAL) => false,
         };
-        let version = authenticator.version();
+        let version = version();
         if has_changed || version != *sender.borrow() {
             sender.send_replace(version);
             tokio::time::sleep(RECHECK_INTERVAL).await;
@@ -150,21 +171,7 @@ async fn follow_changes(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::authenticator::Identity;
-    use futures::future::BoxFuture;
     use tokio::time::{Instant, sleep};
-
-    struct RefusesAll;
-
-    impl Authenticator for RefusesAll {
-        fn authenticate<'a>(&'a self, _: &'a Credentials) -> BoxFuture<'a, Result<Identity, AuthError>> {
-            Box::pin(async { Err(AuthError::Refused("unknown")) })
-        }
-
-        fn version(&self) -> u64 {
-            0
-        }
-    }
 
     #[tokio::test(start_paused = true)]
     async fn a_change_is_passed_on_at_once_and_the_next_after_an_interval() {
@@ -179,7 +186,7 @@ mod tests {
             }
         };
         tokio::select! {
-            () = follow_changes(Arc::new(RefusesAll), changed, sender) => unreachable!(),
+            () = follow_changes(|| 0, changed, sender) => unreachable!(),
             () = check => {}
         }
     }

@@ -8,28 +8,35 @@
 //! |---|---|
 //! | `gate` | combines the authenticator, the authorizer and the audit log |
 //! | `authenticator`, `principal`, `permission` | the types of its questions and answers |
-//! | `authorizer`, `audit` | the rules of roles and grants; the audit log |
+//! | `authorizer`, `namespace_access`, `subject` | what decides each permission; grants and ACLs; the names of a role |
+//! | `audit` | the audit log |
 //! | `config` | the table `auth` of the configuration |
 //! | `methods` | chooses the method for a client's credentials |
 //! | `token` | verifies a JSON Web Token against pinned keys, and checks its claims |
 //! | `key_files` | the secret and public keys in files |
 //! | `oidc` | OpenID Connect: discovery and the issuer's key set |
-//! | `passwords` | the htpasswd file |
+//! | `passwords`, `users` | the htpasswd file; the users that tenants manage |
+//! | [`scram`], `hashing` | the users' credentials and the SCRAM exchange; runs slow hashes |
 
 mod audit;
 mod authenticator;
 mod authorizer;
 mod config;
 mod gate;
+mod hashing;
 mod key_files;
 mod methods;
+mod namespace_access;
 mod oidc;
 mod passwords;
 mod permission;
 mod principal;
+pub mod scram;
+mod subject;
 #[cfg(test)]
 mod tests;
 mod token;
+mod users;
 
 pub use audit::{AUDIT_TARGET, AuditedChange, RefusalCounts};
 pub use authenticator::{AuthError, Authenticator, Credentials, Identity};
@@ -40,3 +47,5 @@ pub use permission::{
     ALL_POLICIES, NamespaceOperation, Permission, PolicyOperation, Resource, TopicOperation,
 };
 pub use principal::{Principal, check_role_name};
+pub use token::revocation;
+pub use users::{check_user_name, user_of_role, user_role};

@@ -1,6 +1,7 @@
 //! Permissions and resources, in the terms of Pulsar's authorization model.
 #![allow(missing_docs)] // the operations have Pulsar's names
 
+use geminga_broker_catalog::acls::Operation;
 use geminga_common::names::{NamespaceName, SubscriptionName, TenantName, TopicName};
 use serde::Serialize;
 use std::fmt;
@@ -22,6 +23,10 @@ pub enum Permission {
     Topic(TopicOperation),
     NamespacePolicy(PolicyOperation),
     TopicPolicy(PolicyOperation),
+    /// An operation of Kafka's ACLs on a topic, group, transactional id or namespace. Grants allow some of them.
+    Acl(Operation),
+    /// The same, but only an ACL allows it, and no grant.
+    ExplicitAcl(Operation),
 }
 
 impl fmt::Display for Permission {
@@ -29,6 +34,7 @@ impl fmt::Display for Permission {
         match self {
             Self::Namespace(operation) => write!(f, "{operation:?}"),
             Self::Topic(operation) => write!(f, "{operation:?}"),
+            Self::Acl(operation) | Self::ExplicitAcl(operation) => write!(f, "{operation:?}"),
             Self::NamespacePolicy(access) | Self::TopicPolicy(access) => match access {
                 PolicyOperation::Read(policy) => write!(f, "ReadPolicy({policy})"),
                 PolicyOperation::Write(policy) => write!(f, "WritePolicy({policy})"),
@@ -51,6 +57,8 @@ pub enum NamespaceOperation {
     RevokePermission,
     ClearBacklog,
     Unsubscribe,
+    /// Looking up at least one topic of the namespace.
+    DescribeAny,
     /// Producing to at least one topic of the namespace.
     ProduceAny,
     /// Consuming from at least one topic of the namespace, under the resource's subscription name.
@@ -62,6 +70,8 @@ pub enum NamespaceOperation {
 #[serde(rename_all = "snake_case")]
 pub enum TopicOperation {
     Lookup,
+    /// Creating the topic by using it, if its namespace allows that.
+    AutoCreate,
     Produce,
     Consume,
     Delete,
@@ -108,6 +118,9 @@ pub enum Resource {
     /// The subscriptions of this name on all topics of a namespace.
     NamespaceSubscription(NamespaceName, SubscriptionName),
     Subscription(TopicName, SubscriptionName),
+    /// A Kafka consumer group, whose name need not be valid for a subscription.
+    Group(NamespaceName, String),
+    TransactionalId(NamespaceName, String),
 }
 
 impl Resource {
@@ -121,7 +134,10 @@ impl Resource {
     /// The namespace that the resource is or belongs to.
     pub fn namespace(&self) -> Option<&NamespaceName> {
         match self {
-            Self::Namespace(namespace) | Self::NamespaceSubscription(namespace, _) => Some(namespace),
+            Self::Namespace(namespace)
+            | Self::NamespaceSubscription(namespace, _)
+            | Self::Group(namespace, _)
+            | Self::TransactionalId(namespace, _) => Some(namespace),
             other => other.topic().map(TopicName::namespace),
         }
     }
@@ -152,6 +168,10 @@ impl fmt::Display for Resource {
             Self::Topic(name) => write!(f, "topic {name}"),
             Self::NamespaceSubscription(namespace, name) => {
                 write!(f, "subscription {name} of namespace {namespace}")
+            }
+            Self::Group(namespace, name) => write!(f, "group {name:.200} of namespace {namespace}"),
+            Self::TransactionalId(namespace, name) => {
+                write!(f, "transactional id {name:.200} of namespace {namespace}")
             }
             Self::Subscription(topic, name) => write!(f, "subscription {name} of topic {topic}"),
         }

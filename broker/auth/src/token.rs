@@ -5,6 +5,8 @@
 
 use crate::AuthError::{self, Refused};
 use crate::Identity;
+use aws_lc_rs::digest;
+use geminga_broker_catalog::RevokedToken;
 use jsonwebtoken::{Algorithm, DecodingKey, Header};
 use serde::de::{self, Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::{Map, Value};
@@ -120,6 +122,23 @@ impl<'a> Token<'a> {
             other => other.is_some_and(|value| value == audience),
         }
     }
+}
+
+/// A token's id: the SHA-256 of its header and claims, in hex. It leaves out the signature, because anyone can turn an
+/// ECDSA signature into a second valid one.
+pub(crate) fn id(token: &[u8]) -> String {
+    let token = token.trim_ascii();
+    let signed = &token[..token.iter().rposition(|byte| *byte == b'.').unwrap_or(token.len())];
+    digest::digest(&digest::SHA256, signed).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The id and the record with which a token is revoked. Its signature is not verified.
+pub fn revocation(text: &[u8]) -> Result<(String, RevokedToken), AuthError> {
+    const SUBJECT_CHARS_MAX: usize = 512;
+    let token = Token::parse(text)?;
+    let subject = token.claims.get("sub").and_then(Value::as_str);
+    let subject = subject.map(|it| it.chars().take(SUBJECT_CHARS_MAX).collect());
+    Ok((id(text), RevokedToken { subject, expires_ms: token.time_ms("exp")? }))
 }
 
 /// A claim set without repeated names. Parsers disagree on which of two values counts.

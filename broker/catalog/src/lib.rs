@@ -5,6 +5,8 @@
 //! |---|---|
 //! | `registry` | [`Namespaces`]: the cached records, and the operations on each kind of record |
 //! | `policies`, `topic_policies`, `policy_values`, `partitioned` | the record types |
+//! | [`acls`], [`client_quotas`] | the parts of a namespace's record that Kafka's tools manage |
+//! | `acl_grants` | grants as ACLs, and the reverse |
 //! | [`clusters`] | the names, addresses and credentials of other clusters |
 //! | `creation` | rules for loading and auto-creating topics |
 //! | `listing`, [`reserved`] | topic list hash and pattern filter; the broker's own topics, subscriptions and tables |
@@ -20,9 +22,12 @@
 //! cache holds a whole key prefix, so every broker caches all partitioned topics of the cluster, not only
 //! those in its own bundles.
 
+mod acl_grants;
+pub mod acls;
 mod cas;
 mod changes;
 mod cleanup;
+pub mod client_quotas;
 pub mod clusters;
 mod codec;
 mod creation;
@@ -67,6 +72,7 @@ pub use registry::Namespaces;
 pub use registry::boundaries::{Boundaries, has_bundle};
 pub use registry::cluster_records::{ClusterRecords, RemoteClusters};
 pub use registry::incarnations::Incarnations;
+pub use registry::login_records::{LoginRecords, RevokedToken, ScramCredential, ScramMechanism, User};
 pub use registry::non_persistent::NonPersistentRecords;
 pub use registry::placement_records::{
     IsolationPolicy, PlacementPolicies, PlacementRecords, whole_name_pattern,

@@ -3,6 +3,8 @@
 //!
 //! A policy that is `None` is unset, and the broker's default applies.
 
+use crate::acls::Acls;
+use crate::client_quotas::ClientQuotas;
 use crate::lenient_json;
 use crate::policy_values::{
     AutoSubscriptionCreation, AutoTopicCreation, BacklogQuota, BacklogQuotaType, BundlesData,
@@ -55,14 +57,6 @@ pub struct AuthPolicies {
     /// Subscription → roles.
     #[serde(deserialize_with = "lenient_json::or_default")]
     pub subscription_auth_roles: BTreeMap<String, BTreeSet<String>>,
-}
-
-impl AuthPolicies {
-    /// Whether a role has an action on the namespace or on any of its topics.
-    pub fn grants_anywhere(&self, role: &str, action: AuthAction) -> bool {
-        let mut levels = std::iter::once(&self.namespace_auth).chain(self.destination_auth.values());
-        levels.any(|roles| roles.get(role).is_some_and(|actions| actions.contains(&action)))
-    }
 }
 
 macro_rules! policies {
@@ -181,6 +175,12 @@ policies! {
     /// Distinguishes the namespace from earlier ones of its name; see [`crate::Incarnations`]. The admin API hides it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<u64>,
+    /// The access control lists. The admin API shows them under a path of their own.
+    #[serde(skip_serializing_if = "Acls::is_empty")]
+    pub acls: Acls,
+    /// The byte rates of Kafka clients. The admin API hides them.
+    #[serde(skip_serializing_if = "ClientQuotas::is_empty")]
+    pub client_quotas: ClientQuotas,
     /// Whether unencrypted messages are refused.
     pub encryption_required: bool,
     /// Whether subscription names must begin with the role.
@@ -258,6 +258,8 @@ impl Default for Policies {
             namespace_anti_affinity_group: None,
             dispatcher_pause_on_ack_state_persistent: None,
             auth_policies: AuthPolicies::default(),
+            acls: Acls::default(),
+            client_quotas: ClientQuotas::default(),
             replication_clusters: BTreeSet::new(),
             allowed_clusters: BTreeSet::new(),
             bundles: BundlesData::default(),

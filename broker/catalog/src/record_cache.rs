@@ -184,6 +184,11 @@ impl UntypedCache {
         self.records.read().version
     }
 
+    /// Whether there are no records.
+    pub fn is_empty(&self) -> bool {
+        self.records.read().live.is_empty()
+    }
+
     /// The revision of a cached record.
     pub fn revision(&self, key: &str) -> Option<Revision> {
         self.records.read().live.get(key).map(|(revision, _)| *revision)

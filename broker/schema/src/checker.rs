@@ -75,7 +75,9 @@ impl Checker {
     }
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, SchemaError> {
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, SchemaError> {
     #[allow(clippy::disallowed_methods)] // computation, not disk work
     tokio::task::spawn_blocking(work).await.map_err(|_| SchemaError::Interrupted)
 }

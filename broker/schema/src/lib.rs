@@ -9,6 +9,8 @@
 //! | `compatibility` | which schema changes each strategy accepts |
 //! | `definition` | parsed definitions of every schema type |
 //! | `avro`, `protobuf`, `key_value` | the definition formats |
+//! | [`subjects`] | the subjects of Confluent's Schema Registry API |
+//! | `json_schema`, `proto_file` | the formats of subjects, besides `avro` |
 //! | `checker` | runs parsing and comparison outside the async runtime, within a work limit |
 
 mod avro;
@@ -16,10 +18,13 @@ mod checker;
 mod compatibility;
 mod definition;
 mod error;
+mod json_schema;
 mod key_value;
+mod proto_file;
 mod protobuf;
 mod registry;
 mod store;
+pub mod subjects;
 #[cfg(test)]
 mod tests;
 mod types;

@@ -29,11 +29,7 @@ pub(crate) fn root_message(data: &[u8]) -> Result<String, String> {
     let encoded = STANDARD_NO_PAD
         .decode(envelope.file_descriptor_set.trim_end_matches('='))
         .map_err(|error| format!("fileDescriptorSet is not base64: {error}"))?;
-    if count_messages(&encoded, 0) > DESCRIPTORS_MAX {
-        return Err(format!(
-            "fileDescriptorSet has more than {DESCRIPTORS_MAX} descriptors or {DEPTH_MAX} levels of nesting"
-        ));
-    }
+    check_size(&encoded).map_err(|error| format!("fileDescriptorSet {error}"))?;
     let set = FileDescriptorSet::decode(&encoded[..])
         .map_err(|error| format!("fileDescriptorSet is invalid: {}", excerpt(error)))?;
     let mut unvisited: HashMap<&str, _> = set.file.iter().map(|file| (file.name(), Some(file))).collect();
@@ -55,6 +51,14 @@ pub(crate) fn root_message(data: &[u8]) -> Result<String, String> {
         messages = &found.ok_or_else(no_root)?.nested_type;
     }
     Ok(format!("{prefix}{path}"))
+}
+
+/// Checks that decoding descriptors takes bounded memory and stack.
+pub(crate) fn check_size(encoded: &[u8]) -> Result<(), String> {
+    if count_messages(encoded, 0) > DESCRIPTORS_MAX {
+        return Err(format!("has more than {DESCRIPTORS_MAX} descriptors or {DEPTH_MAX} levels of nesting"));
+    }
+    Ok(())
 }
 
 /// An upper bound of the messages nested in `data`, computed without allocating. It counts strings too if they

@@ -5,14 +5,15 @@ use crate::checker::Checker;
 use crate::compatibility::{Incompatibility, Mismatch, Rule};
 use crate::error::{SchemaError, VERSIONS_MAX};
 use crate::store::{Head, Store};
+use crate::subjects::Subjects;
 use crate::types::{SchemaData, SchemaVersion, StoredSchema};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
-use geminga_broker_catalog::SchemaCompatibility;
+use geminga_broker_catalog::{Namespaces, SchemaCompatibility};
 use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::names::TopicName;
+use geminga_common::names::{NamespaceName, TopicName};
 use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -44,6 +45,12 @@ impl SchemaRegistry {
             store: Store::new(store, Keys::new(cluster)),
             check_slots: Arc::new(Semaphore::new(CHECKS_MAX)),
         }
+    }
+
+    /// The subjects of a namespace. Their checks share this registry's limit.
+    #[must_use]
+    pub fn subjects(&self, namespaces: &Namespaces, namespace: &NamespaceName) -> Subjects {
+        Subjects::new(namespaces, namespace, self.check_slots.clone())
     }
 
     /// The newest schema of a topic.

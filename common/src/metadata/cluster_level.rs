@@ -13,7 +13,7 @@
 //! | 4 | Cursor logs may hold the state of transactions. Topics may be replicated to other clusters. |
 //! | 5 | Ledgers may hold Kafka batches. Cursor logs may hold their index, and state tables. |
 //! | 6 | Ledgers may hold MQTT and AMQP messages. Cursor logs may hold the tables of these protocols. |
-//! | 7 | Cursor logs may hold split entries and log starts. MQTT has more kinds of rows, and AMQP stores `BCC` keys. Open ledgers may be resumed, and bookies may write bulk files. |
+//! | 7 | Cursor logs may hold split entries and log starts. MQTT has more kinds of rows, and AMQP stores `BCC` keys. Open ledgers may be resumed, and bookies may write bulk files. Users, revoked tokens, ACLs, client quotas and subjects may be stored. |
 //!
 //! Levels are stored as decimal text. Two rules make raising safe:
 //!
@@ -63,6 +63,9 @@ impl Level {
     /// paged, object stores may be named, ledgers may move off full bookies or be resumed, deletions write
     /// tombstones, and bookies may write bulk files.
     pub const EXTENDED_STATE: Self = Self(7);
+    /// The level from which users, revoked tokens, ACLs and client quotas may be stored. Older brokers would not
+    /// enforce them.
+    pub const ACCESS_CONTROL: Self = Self::EXTENDED_STATE;
 
     /// Encodes the level as the metadata store holds it: decimal text.
     #[must_use]

@@ -23,6 +23,8 @@
 //! | `deleted/{tenant}/{ns}`, `deleted/{tenant}/{ns}/{topic}` | a tombstone, until the state under that name is freed; empty |
 //! | `incarnation` | the incarnation of new namespaces: 8 bytes, big endian |
 //! | `quota/{tenant}`, `rg/{name}` | a tenant's quota; a resource group |
+//! | `usr/{tenant}/{name}` | a user's hashed passwords |
+//! | `revoked/{id}` | a revoked token, by the SHA-256 of its header and claims |
 //! | `usage/{broker}/{tenant}` | a tenant's traffic, connections and stored bytes on one broker; leased |
 //! | `pt/{tenant}/{ns}/{topic}` | partition count |
 //! | `np/{tenant}/{ns}/{topic}` | the existence of a non-persistent topic that is not partitioned |
@@ -47,12 +49,14 @@
 //! | `level/joined` | rewritten by every node that starts, so that a concurrent raise of the level fails |
 //! | `cfg/{name}` | cluster-wide settings |
 //! | `sch/{tenant}/{ns}/{topic}` | schemas, shared by the partitions and domains of a topic, as in Pulsar |
+//! | `reg/{tenant}/{ns}/…` | the subjects and schemas of Confluent's Schema Registry API |
 //!
 //! Numbers have 20 decimal digits, so that keys sort numerically. Hashes have 8 hex digits. `{topic}` is the
 //! percent-encoded local name. Non-persistent topics get the suffix `~np`, which cannot occur in an encoded
 //! name.
 
 mod deletions;
+mod logins;
 mod storage;
 
 use super::Record;
@@ -754,6 +758,12 @@ impl Keys {
     #[must_use]
     pub fn schemas_prefix(&self, namespace: &NamespaceName) -> String {
         self.at(format_args!("sch/{namespace}/"))
+    }
+
+    /// The key prefix of the subjects and schemas in a namespace's schema registry.
+    #[must_use]
+    pub fn subjects_prefix(&self, namespace: &NamespaceName) -> String {
+        self.at(format_args!("reg/{namespace}/"))
     }
 }
 

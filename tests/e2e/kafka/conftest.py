@@ -1,12 +1,15 @@
 """The fixtures that harness/fixtures.py does not provide."""
 
 from collections.abc import Iterator
+from contextlib import ExitStack
 
 import pytest
 
 from benchmarks import apache_kafka
+from harness.security import token
 
-from .clients import Kafka
+from .clients import Kafka, sasl_plain
+from .managed import Managed, scram
 
 
 @pytest.fixture(scope="module")
@@ -28,3 +31,15 @@ def address(request: pytest.FixtureRequest, is_reference: bool, tmp_path_factory
 def kafka(address: str) -> Iterator[Kafka]:
     with Kafka(address) as clients:
         yield clients
+
+
+@pytest.fixture(scope="module")
+def managed(request: pytest.FixtureRequest, is_reference: bool, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Managed]:
+    """The administrator of `secure`, or of Apache Kafka with SCRAM and ACLs."""
+    with ExitStack() as stack:
+        if is_reference:
+            service = stack.enter_context(apache_kafka.standalone(tmp_path_factory.mktemp("apache"), secure=True))
+            admin = Kafka(service.address, **scram(apache_kafka.ADMIN, apache_kafka.ADMIN))
+        else:
+            admin = Kafka(request.getfixturevalue("secure").address, **sasl_plain("public/default", token("admin")))
+        yield Managed(stack.enter_context(admin))

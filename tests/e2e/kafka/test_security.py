@@ -146,14 +146,12 @@ def test_tenants_are_separate(secure: Server) -> None:
             outsider.describe_group("same")
 
 
-def test_acls_are_grants(secure: Server, topic: str) -> None:
+def test_a_simple_acl_is_shown_and_revoked_as_a_grant(secure: Server, topic: str) -> None:
     fields = (ResourceType.TOPIC, topic, ResourcePatternType.LITERAL, "User:guest", "*", AclOperation.WRITE)
     acl, matching = AclBinding(*fields, AclPermissionType.ALLOW), AclBindingFilter(*fields, AclPermissionType.ANY)
     with login(secure, "admin") as admin, login(secure, "guest") as guest:
         with refused("CLUSTER_AUTHORIZATION_FAILED"):
             result(guest.admin.create_acls([acl]))
-        with refused("INVALID_REQUEST"):
-            result(admin.admin.create_acls([AclBinding(*fields, AclPermissionType.DENY)]))
         result(admin.admin.create_acls([acl]))
         assert admin.admin.describe_acls(matching).result(TIMEOUT_S) == [acl]
         assert secure.rest("GET", f"{TOPICS}/{topic}/permissions")["guest"] == ["produce"]
@@ -162,3 +160,6 @@ def test_acls_are_grants(secure: Server, topic: str) -> None:
         assert result(admin.admin.delete_acls([matching])) == [acl]
         assert admin.admin.describe_acls(matching).result(TIMEOUT_S) == []
         wait_until(lambda: guest.topics() == {}, "the grant is revoked")
+        result(admin.admin.create_acls([acl]))
+        secure.rest("DELETE", f"{TOPICS}/{topic}/permissions/guest")
+        assert admin.admin.describe_acls(matching).result(TIMEOUT_S) == []

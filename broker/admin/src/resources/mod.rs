@@ -1,5 +1,6 @@
 //! Routes and handlers, one file per resource. Each `routes` function is one section of the route table.
 
+pub(super) mod acls;
 mod applied_policies;
 pub(super) mod backlog_quotas;
 pub(super) mod bookies;
@@ -36,6 +37,7 @@ pub(super) mod produce;
 mod produce_encoding;
 pub(super) mod properties;
 pub(super) mod redrive;
+pub(super) mod registry;
 pub(super) mod replication;
 pub(super) mod resource_groups;
 pub(super) mod schemas;
@@ -48,8 +50,14 @@ pub(super) mod topic_stats;
 pub(super) mod topics;
 pub(super) mod transactions;
 pub(super) mod unsupported_features;
+pub(super) mod users;
 pub(super) mod websocket;
 
+use crate::api::ApiError;
+use crate::response::{RestError, RestResult};
+use crate::state::Rest;
+use geminga_broker_core::TopicError;
+use geminga_common::metadata::cluster_level::Level;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -60,6 +68,14 @@ type Properties = BTreeMap<String, String>;
 /// Always empty.
 #[derive(Serialize, JsonSchema)]
 struct EmptyObject {}
+
+/// Fails unless the cluster level allows a feature.
+async fn require_level(rest: &Rest, level: Level, feature: &str) -> RestResult<()> {
+    rest.backend.0.require_level(level, feature).await.map_err(|error| match error {
+        TopicError::Precondition(text) => RestError::precondition(text),
+        other => ApiError::Unavailable(other.to_string()).into(),
+    })
+}
 
 /// The pattern of a path below a namespace.
 fn namespace_path(suffix: &str) -> String {

@@ -69,7 +69,8 @@ async fn list(rest: &Rest, _: &Request, tenant: &TenantName) -> RestResult<Json<
 async fn get(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult<Json<Stored<Policies>>> {
     check_tenant(rest, name.tenant())?;
     let mut policies = Policies::clone(&*policies_of(rest, name)?);
-    policies.incarnation = None;
+    policies.auth_policies = policies.all_grants(name);
+    (policies.incarnation, policies.acls, policies.client_quotas) = Default::default();
     policies.is_allow_auto_update_schema.get_or_insert(rest.namespaces.settings().get().schema_auto_update);
     replication::rename_clusters(&mut policies, |name| rest.namespaces.clusters().names().to_public(name));
     Ok(Json(Stored(policies)))

@@ -146,12 +146,13 @@ async fn metadata(
     if let Some(metadata) = stored_metadata(rest, topic) {
         return Ok(Json(metadata));
     }
-    let partitions = if req.flag(AUTO_CREATE) || *topic == *COORDINATOR_TOPIC {
-        rest.namespaces.partition_metadata(topic, true).await?
-    } else {
-        rest.namespaces.check_exists(topic).await?;
-        0
-    };
+    let partitions =
+        if (req.flag(AUTO_CREATE) && rest.session.may_auto_create(topic)) || *topic == *COORDINATOR_TOPIC {
+            rest.namespaces.partition_metadata(topic, true).await?
+        } else {
+            rest.namespaces.check_exists(topic).await?;
+            0
+        };
     Ok(Json(PartitionedTopicMetadata { partitions, ..Default::default() }))
 }
 

@@ -8,6 +8,7 @@ use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{NamespaceOperation, Permission, TopicOperation, check_role_name};
+use geminga_broker_catalog::acls::{Acl, ResourceType, WILDCARD};
 use geminga_broker_catalog::{AuthAction, AuthPolicies, Policies};
 use geminga_common::names::{NamespaceName, TopicName, percent_decode};
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,7 +70,7 @@ fn decoded_role(req: &Request) -> RestResult<String> {
 }
 
 async fn of_namespace(_: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult<Json<Stored<Grants>>> {
-    Ok(Json(Stored(namespace.policies.auth_policies.namespace_auth.clone())))
+    Ok(Json(Stored(namespace.policies.all_grants(&namespace.name).namespace_auth)))
 }
 
 async fn of_subscriptions(
@@ -77,12 +78,13 @@ async fn of_subscriptions(
     _: &Request,
     namespace: &KnownNamespace,
 ) -> RestResult<Json<BTreeMap<String, BTreeSet<String>>>> {
-    Ok(Json(namespace.policies.auth_policies.subscription_auth_roles.clone()))
+    Ok(Json(namespace.policies.all_grants(&namespace.name).subscription_auth_roles))
 }
 
 async fn grant_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let (role, actions) = (decoded_role(req)?, actions(req)?);
     let change = |policies: &mut Policies| {
+        policies.remove_acls_of_grant(ResourceType::Topic, WILDCARD, |it| it == role);
         policies.auth_policies.namespace_auth.insert(role.clone(), actions.clone());
         Ok(())
     };
@@ -97,25 +99,36 @@ async fn revoke_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -
         |grants: &AuthPolicies| grants.destination_auth.values().any(|roles| roles.contains_key(&role));
     let advice =
         "the role has no grant on the namespace, but has grants on its topics. Revoke them on each topic";
-    revoke(rest, name, remove, remains, advice).await
+    revoke(rest, name, (&role, WILDCARD), remove, remains, advice).await
 }
 
 /// Removes grants. If `remove` finds none but the role `remains` granted on another level, fails with `advice`:
-/// success would suggest that the role has lost its access.
+/// success would suggest that the role has lost its access. The same holds if an ACL still allows something.
 async fn revoke(
     rest: &Rest,
     namespace: &NamespaceName,
+    (role, topic): (&str, &str),
     remove: impl Fn(&mut AuthPolicies) -> bool + Sync,
     remains: impl Fn(&AuthPolicies) -> bool + Sync,
     advice: &str,
 ) -> RestResult {
-    let mut is_wrong_level = false;
+    let mut refusal = None;
     let change = |policies: &mut Policies| {
-        is_wrong_level = !remove(&mut policies.auth_policies) && remains(&policies.auth_policies);
+        let had_acls = policies.remove_acls_of_grant(ResourceType::Topic, topic, |it| it == role);
+        let allows = |acl: &Acl| !acl.deny && acl.role == role && (topic == WILDCARD || acl.covers(topic));
+        refusal = if remove(&mut policies.auth_policies) || had_acls {
+            None
+        } else if remains(&policies.all_grants(namespace)) {
+            Some(advice)
+        } else {
+            let has_acls = policies.acls.of(ResourceType::Topic).iter().any(allows);
+            has_acls
+                .then_some("the role has no such grant, but has ACLs. Remove them with `geminga admin acls`")
+        };
         Ok(())
     };
     rest.namespaces.update_policies(namespace, change).await?;
-    if is_wrong_level { Err(RestError::precondition(advice)) } else { Ok(NoContent) }
+    refusal.map_or(Ok(NoContent), |advice| Err(RestError::precondition(advice)))
 }
 
 async fn grant_on_subscription(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
@@ -126,6 +139,7 @@ async fn grant_on_subscription(rest: &Rest, req: &Request, name: &NamespaceName)
     }
     roles.iter().try_for_each(|role| check_role_name(role)).map_err(RestError::precondition)?;
     let change = |policies: &mut Policies| {
+        policies.remove_acls_of_grant(ResourceType::Group, subscription.as_str(), |it| !roles.contains(it));
         policies.auth_policies.subscription_auth_roles.insert(subscription.to_string(), roles.clone());
         Ok(())
     };
@@ -136,6 +150,7 @@ async fn grant_on_subscription(rest: &Rest, req: &Request, name: &NamespaceName)
 async fn revoke_on_subscription(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let (subscription, role) = (req.subscription()?, decoded_role(req)?);
     let change = |policies: &mut Policies| {
+        policies.remove_acls_of_grant(ResourceType::Group, subscription.as_str(), |it| it == role);
         let subscriptions = &mut policies.auth_policies.subscription_auth_roles;
         if let Some(roles) = subscriptions.get_mut(subscription.as_str())
             && roles.remove(&role)
@@ -147,6 +162,11 @@ async fn revoke_on_subscription(rest: &Rest, req: &Request, name: &NamespaceName
     };
     rest.namespaces.update_policies(name, change).await?;
     Ok(NoContent)
+}
+
+/// The name in the ACLs that are shown as grants on a topic. No ACL has the empty name.
+fn acl_name(topic: &TopicName) -> &str {
+    if topic.is_persistent() && topic.local() != WILDCARD { topic.local() } else { "" }
 }
 
 /// Whether `name`, a key of the topic grants, is `topic` or one of its partitions.
@@ -167,7 +187,7 @@ fn effective_grants(grants: &AuthPolicies, topic: &TopicName) -> Grants {
 
 async fn of_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<Stored<Grants>>> {
     Ok(Json(Stored(effective_grants(
-        &rest.namespaces.live_policies(topic.namespace())?.auth_policies,
+        &rest.namespaces.live_policies(topic.namespace())?.all_grants(topic.namespace()),
         topic,
     ))))
 }
@@ -175,6 +195,7 @@ async fn of_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Jso
 async fn grant_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
     let (role, actions) = (decoded_role(req)?, actions(req)?);
     let change = |policies: &mut Policies| {
+        policies.remove_acls_of_grant(ResourceType::Topic, acl_name(topic), |it| it == role);
         let roles = policies.auth_policies.destination_auth.entry(topic.to_string()).or_default();
         roles.insert(role.clone(), actions.clone());
         Ok(())
@@ -196,5 +217,5 @@ async fn revoke_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopi
     };
     let remains = |grants: &AuthPolicies| effective_grants(grants, topic).contains_key(&role);
     let advice = "the role has no grant on this topic itself. Revoke its grant on the namespace or the partitioned topic";
-    revoke(rest, topic.namespace(), remove, remains, advice).await
+    revoke(rest, topic.namespace(), (&role, acl_name(topic)), remove, remains, advice).await
 }

@@ -16,7 +16,6 @@ use crate::{every_broker, paths};
 use axum::http::StatusCode;
 use geminga_broker_auth::{Permission, PolicyOperation};
 use geminga_broker_catalog::{NamespaceError, Policies, TopicRecord};
-use geminga_broker_core::TopicError;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{Domain, NamespaceName, TenantName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,10 +63,7 @@ pub(crate) fn routes() -> Vec<Route> {
 
 /// Fails unless all brokers can replicate. No policy can name another cluster before one is registered.
 pub(super) async fn require_level(rest: &Rest) -> RestResult<()> {
-    rest.backend.0.require_level(Level::REPLICATION, "geo-replication").await.map_err(|error| match error {
-        TopicError::Precondition(text) => RestError::precondition(text),
-        other => ApiError::Unavailable(other.to_string()).into(),
-    })
+    super::require_level(rest, Level::REPLICATION, "geo-replication").await
 }
 
 pub(super) fn to_public(rest: &Rest, stored: &Clusters) -> Clusters {

@@ -62,7 +62,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(POST, at("/analyzeBacklog"), Topic(Consume), analyze)
             .optional_body::<PositionBody>()
             .doc("Count the backlog, optionally from a message on"),
-        Route::new(GET, at("/properties"), Topic(Consume), properties).doc("Get the properties"),
+        Route::new(GET, at("/properties"), Topic(Subscribe), properties).doc("Get the properties"),
         Route::new(PUT, at("/properties"), Topic(Subscribe), set_properties)
             .body::<Properties>()
             .doc("Replace the properties"),
@@ -172,7 +172,7 @@ async fn create(rest: &Rest, req: &Request, Subscription { topic, name }: &Subsc
             other => other?,
         }
         let rule = rest.namespaces.auto_creation(topic.namespace())?;
-        if !rule.allowed {
+        if !rule.allowed || !rest.session.may_auto_create(topic) {
             rest.namespaces.check_exists(topic).await?;
         }
     }

@@ -28,7 +28,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 /// A tenant that exists.
-struct KnownTenant(TenantName);
+pub(super) struct KnownTenant(pub(super) TenantName);
 
 impl Extract for KnownTenant {
     async fn extract(rest: &Rest, req: &Request) -> RestResult<Self> {

@@ -265,7 +265,10 @@ fn resource(permission: Permission, req: &Request) -> Result<Resource, RestError
             Resource::NamespaceSubscription(req.namespace()?, req.subscription()?)
         }
         Permission::Topic(_) if has_subscription => Resource::Subscription(req.topic()?, req.subscription()?),
-        Permission::Namespace(_) | Permission::NamespacePolicy(_) => Resource::Namespace(req.namespace()?),
+        Permission::Namespace(_)
+        | Permission::NamespacePolicy(_)
+        | Permission::Acl(_)
+        | Permission::ExplicitAcl(_) => Resource::Namespace(req.namespace()?),
         Permission::Topic(_) | Permission::TopicPolicy(_) => Resource::Topic(req.topic()?),
     })
 }
@@ -298,7 +301,10 @@ fn allow(served: &[Method], refused: Option<&Method>) -> String {
     names.join(", ")
 }
 
-fn error_response(dispatcher: &Dispatcher, method: &Method, uri: &Uri, error: RestError) -> HttpResponse {
+fn error_response(dispatcher: &Dispatcher, method: &Method, uri: &Uri, mut error: RestError) -> HttpResponse {
+    if uri.path().starts_with("/registry/") {
+        error.registry_code.get_or_insert(error.status.as_u16().into());
+    }
     if error.is_failure()
         && let Some(others) = dispatcher.failure_log.admit(dispatcher.core.clock().mono())
     {

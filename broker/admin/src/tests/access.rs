@@ -17,6 +17,7 @@ fn table() -> BTreeMap<String, Level> {
     let levels = [
         Public,
         AnyRole,
+        AnyClient,
         NamespaceClient,
         NamespaceSubscriber,
         Client,
@@ -40,6 +41,7 @@ fn row_name(route: &Route) -> String {
     let path = route
         .pattern
         .to_string()
+        .replace("/registry/{tenant}/{namespace}", "REGISTRY")
         .replace("/admin/v2/namespaces/{tenant}/{namespace}", "NAMESPACE")
         .replace("/admin/v2/{domain:persistent|non-persistent}/{tenant}/{namespace}/{topic}", "TOPIC");
     let path = path.split_once("{policy:").map_or(path.clone(), |(start, _)| format!("{start}{{policy}}"));

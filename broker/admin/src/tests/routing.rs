@@ -53,7 +53,10 @@ fn every_route_has_a_permission_whose_resource_is_in_its_path() {
                 &[]
             }
             Permission::TenantAdmin => &["tenant"],
-            Permission::Namespace(_) | Permission::NamespacePolicy(_) => &["tenant", "namespace"],
+            Permission::Namespace(_)
+            | Permission::NamespacePolicy(_)
+            | Permission::Acl(_)
+            | Permission::ExplicitAcl(_) => &["tenant", "namespace"],
             Permission::Topic(_) | Permission::TopicPolicy(_) => &["tenant", "namespace", "topic"],
         };
         for name in needed {

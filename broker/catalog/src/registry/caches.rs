@@ -2,6 +2,7 @@
 //! tasks that keep them up to date.
 
 use super::cluster_records::{ClusterRecords, RemoteClusters};
+use super::login_records::{RevokedToken, User};
 use super::placement_records::{PlacementPolicies, PlacementRecords};
 use super::quota_records::{ResourceGroup, TenantQuota};
 use super::settings::{BrokerSettings, SettingRecords};
@@ -18,6 +19,7 @@ use geminga_common::tasks::TaskGroup;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -31,6 +33,10 @@ pub(crate) struct Caches {
     pub(crate) placement: Arc<RecordCache<PlacementPolicies>>,
     pub(crate) settings: Arc<RecordCache<BrokerSettings>>,
     pub(crate) clusters: Arc<RecordCache<RemoteClusters>>,
+    pub(crate) users: Arc<RecordCache<User>>,
+    pub(crate) revoked_tokens: Arc<RecordCache<RevokedToken>>,
+    /// Counts the changes and deletions of users, and the revocations.
+    pub(crate) logins_version: Arc<AtomicU64>,
     pub(crate) scopes: Arc<Feed<Scope>>,
     /// The group of each namespace that is in an anti-affinity group.
     pub(crate) anti_affinity: Arc<Mutex<BTreeMap<NamespaceName, String>>>,
@@ -60,6 +66,9 @@ impl Caches {
             placement: RecordCache::new(PlacementRecords::key(keys)),
             settings: RecordCache::new(SettingRecords::key(keys)),
             clusters: RecordCache::new(ClusterRecords::key(keys)),
+            users: RecordCache::new(keys.all_users_prefix()),
+            revoked_tokens: RecordCache::new(keys.revoked_token("")),
+            logins_version: Arc::default(),
             scopes: Arc::default(),
             anti_affinity: Arc::default(),
             namespace_deletions: watch::Sender::default(),
@@ -71,6 +80,7 @@ impl Caches {
         });
         caches.observe(keys);
         caches.observe_deletions(keys);
+        caches.observe_logins();
         let notify = || {
             let caches = caches.clone();
             move || caches.notify()
@@ -84,6 +94,8 @@ impl Caches {
         caches.placement.start(store, tasks, || ()).await?;
         caches.settings.start(store, tasks, notify()).await?;
         caches.clusters.start(store, tasks, notify()).await?;
+        caches.users.start(store, tasks, notify()).await?;
+        caches.revoked_tokens.start(store, tasks, notify()).await?;
         caches.tombstones.start(store, tasks, || ()).await?;
         Ok(caches)
     }
@@ -111,6 +123,17 @@ impl Caches {
                 Some(group) => groups.lock().insert(name, group),
                 None => groups.lock().remove(&name),
             };
+        });
+    }
+
+    fn observe_logins(&self) {
+        let version = self.logins_version.clone();
+        self.users.observe(move |_, old, _| {
+            version.fetch_add(old.is_some().into(), Ordering::Release);
+        });
+        let version = self.logins_version.clone();
+        self.revoked_tokens.observe(move |_, _, new| {
+            version.fetch_add(new.is_some().into(), Ordering::Release);
         });
     }
 

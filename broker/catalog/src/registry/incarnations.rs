@@ -152,6 +152,7 @@ impl<'a> Incarnations<'a> {
             keys.cursor_logs_prefix(name),
             keys.topic_settings_prefix(name),
             keys.schemas_prefix(name),
+            keys.subjects_prefix(name),
         ];
         let listings: Vec<_> = prefixes.iter().map(|prefix| store.list_keys(prefix, None, 1)).collect();
         Ok(try_join_all(listings).await?.iter().any(|keys| !keys.is_empty())

@@ -14,6 +14,7 @@ pub(crate) mod boundaries;
 mod caches;
 pub(crate) mod cluster_records;
 pub(crate) mod incarnations;
+pub(crate) mod login_records;
 pub(crate) mod non_persistent;
 pub(crate) mod placement_records;
 pub(crate) mod quota_records;
@@ -26,6 +27,7 @@ use self::boundaries::Boundaries;
 use self::caches::Caches;
 use self::cluster_records::ClusterRecords;
 use self::incarnations::Incarnations;
+use self::login_records::LoginRecords;
 use self::placement_records::PlacementRecords;
 use self::quota_records::QuotaRecords;
 use self::settings::SettingRecords;
@@ -149,6 +151,12 @@ impl Namespaces {
         QuotaRecords(self)
     }
 
+    /// Users and revoked tokens.
+    #[must_use]
+    pub fn logins(&self) -> LoginRecords<'_> {
+        LoginRecords(self)
+    }
+
     /// The other clusters.
     #[must_use]
     pub fn clusters(&self) -> ClusterRecords<'_> {
@@ -251,7 +259,7 @@ impl Namespaces {
         Ok(())
     }
 
-    /// Deletes a tenant that has no namespaces, and its quota.
+    /// Deletes a tenant that has no namespaces, with its quota and its users.
     ///
     /// # Errors
     /// The tenant does not exist or has namespaces, or a metadata error.
@@ -266,6 +274,9 @@ impl Namespaces {
                 return Err(NamespaceError::TenantNotEmpty(tenant.clone()));
             }
             let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            if !self.logins().delete_users(tenant, &compares).await? {
+                continue;
+            }
             let quota_key = self.keys().tenant_quota(tenant);
             let txn = Txn { compares, ops: vec![Op::delete(key.clone()), Op::delete(quota_key.clone())] };
             if let Some(applied) = cas::commit(self.store(), &key, txn, None).await? {

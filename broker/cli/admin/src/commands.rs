@@ -1,8 +1,8 @@
 //! The commands of this crate. The doc comments here are the `--help` text.
 
 use crate::admin::{
-    bookies, brokers, clusters, dead_letters, diagnosis, groups, inventory, namespaces, offload, schemas,
-    subscriptions, tenants, topics, transactions,
+    acls, bookies, brokers, clusters, dead_letters, diagnosis, groups, inventory, namespaces, offload,
+    schemas, subscriptions, tenants, topics, transactions, users,
 };
 use crate::output::escape;
 use crate::session::{Connection, Options};
@@ -27,6 +27,14 @@ pub enum AdminCommand {
     /// Manage namespaces, their policies and their grants.
     #[command(alias = "namespace")]
     Namespaces(WithVerb<namespaces::Verb>),
+    /// Manage the users of a tenant, who log in with a password.
+    #[command(alias = "user")]
+    Users(WithVerb<users::Verb>),
+    /// Revoke single tokens.
+    Tokens(WithVerb<users::TokenVerb>),
+    /// Allow or deny operations by name or prefix, for all protocols.
+    #[command(alias = "acl")]
+    Acls(WithVerb<acls::Verb>),
     /// Manage topics, and look at their messages.
     #[command(alias = "topic")]
     Topics(WithVerb<topics::Verb>),
@@ -101,6 +109,9 @@ impl AdminCommand {
             Self::Explain(it) => it.args.run(&it.options.open()?).await,
             Self::Tenants(it) => it.verb.run(&it.options.open()?).await,
             Self::Namespaces(it) => it.verb.run(&it.options.open()?).await,
+            Self::Users(it) => it.verb.run(&it.options.open()?).await,
+            Self::Tokens(it) => it.verb.run(&it.options.open()?).await,
+            Self::Acls(it) => it.verb.run(&it.options.open()?).await,
             Self::Topics(it) => it.verb.run(&it.options.open()?).await,
             Self::Subscriptions(it) => it.verb.run(&it.options.open()?).await,
             Self::Sessions(it) => it.verb.run(&it.options.open()?, &inventory::SESSIONS).await,

@@ -40,6 +40,11 @@ impl Resource {
         Self::of_tenant("tenants", name)
     }
 
+    pub(crate) fn user(tenant: &TenantName, name: &str) -> Self {
+        let path = format!("/admin/v2/tenants/{tenant}/users/{}", percent_encode(name));
+        Self::new(path, format!("user {name} of tenant {tenant}"), Code::NOT_FOUND)
+    }
+
     /// The tenant's part of a collection such as `namespaces`.
     pub(crate) fn of_tenant(collection: &str, name: &TenantName) -> Self {
         Self::new(format!("/admin/v2/{collection}/{name}"), format!("tenant {name}"), Code::TENANT_NOT_FOUND)

@@ -23,7 +23,7 @@ pub use group_admin::GroupAdmin;
 pub use login::{Login, LoginRequest};
 pub use logs::{AppendOptions, Appender, Logs};
 pub use producer_consumer::{Consumer, Producer};
-pub use queue_rates::QueueRate;
+pub use queue_rates::{ByteRate, QueueRate};
 pub use shared_logs::SharedLog;
 pub use transaction_admin::TransactionAdmin;
 pub use transactions::Transactions;
@@ -31,7 +31,7 @@ pub use watched_login::{LoginEnded, WatchedLogin};
 
 use crate::core::Core;
 use crate::error::TopicError;
-use crate::topic::{Attach, Client, ConsumerSpec, InTransaction, ProducerSpec, SeekTarget};
+use crate::topic::{Attach, Client, ConsumerSpec, InTransaction, ProducerSpec, SeekTarget, TopicHandle};
 use geminga_broker_auth::{
     AuditedChange, AuthError, Credentials, NamespaceOperation, Permission, Principal, Resource,
     TopicOperation,
@@ -250,8 +250,26 @@ impl Session {
     /// The number of partitions, or 0 for a non-partitioned topic. With `may_create`, auto-creation applies.
     pub async fn partitions(&self, name: &TopicName, may_create: bool) -> Result<u32, TopicError> {
         self.check_topic(TopicOperation::Lookup, name)?;
+        let may_create = may_create && self.may_auto_create(name);
         let count = self.core.topics.bundles.namespaces.partition_metadata(name, may_create).await;
         count.map_err(|error| TopicError::namespace(name, error))
+    }
+
+    /// Whether the principal may create a topic by using it. The namespace's policy must allow that too.
+    #[must_use]
+    pub fn may_auto_create(&self, name: &TopicName) -> bool {
+        self.allows(Permission::Topic(TopicOperation::AutoCreate), &Resource::Topic(name.clone()))
+    }
+
+    async fn open_or_auto_create(&self, name: &TopicName) -> Result<TopicHandle, TopicError> {
+        // A partition exists before its first use.
+        let is_partition =
+            name.partition_index().is_some() && self.core.catalog().partition_count(&name.base()).is_some();
+        if is_partition || self.may_auto_create(name) {
+            self.core.topics.open_or_auto_create(name).await
+        } else {
+            self.core.topics.open(name, false).await
+        }
     }
 
     /// Lists the topics of a namespace. The outer error is a refused authorization, the inner a failed
@@ -338,7 +356,7 @@ impl Session {
             return Err(TopicError::DiskFull(remaining));
         }
         spec.client = context.quotas.admit(name.namespace().tenant(), &spec.client).await?;
-        let topic = self.core.topics.open_or_auto_create(name).await?;
+        let topic = self.open_or_auto_create(name).await?;
         let schema_version = match schema {
             // A replicator registers the schemas of its messages one by one.
             None if is_replicator => None,
@@ -363,7 +381,7 @@ impl Session {
         spec.client = topics.context.quotas.admit(name.namespace().tenant(), &spec.client).await?;
         // Pattern consumers do not create topics, but a partition exists before its first use.
         let topic = if options.create_topic || name.partition_index().is_some() {
-            topics.open_or_auto_create(name).await?
+            self.open_or_auto_create(name).await?
         } else {
             topics.open(name, false).await?
         };

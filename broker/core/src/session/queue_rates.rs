@@ -1,7 +1,7 @@
-//! Rate limits and usage for traffic of a work queue that does not pass a topic's publisher or dispatcher.
+//! Rate limits and usage for traffic that does not pass a topic's publisher or dispatcher.
 
 use crate::core::Core;
-use crate::quota::{Amount, Direction, RateLimiter, SharedQuotas};
+use crate::quota::{Amount, Direction, Rate, RateLimiter, SharedQuotas};
 use geminga_common::clock::Mono;
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::sync::Arc;
@@ -70,5 +70,23 @@ impl QueueRate {
         self.shared.each_limiter(self.direction, |_, limiter| charge(limiter));
         self.shared.count(self.direction, amount);
         until
+    }
+}
+
+/// A limit on bytes per second that a protocol enforces on this broker alone.
+#[derive(Default)]
+pub struct ByteRate(Option<Box<RateLimiter>>);
+
+impl ByteRate {
+    /// Sets the rate. An unchanged one keeps its debt.
+    pub fn configure(&mut self, bytes_per_second: u64, now: Mono) {
+        RateLimiter::configure(&mut self.0, Rate::per_second(0, bytes_per_second), now);
+    }
+
+    /// Counts bytes, and returns how long the next ones must wait.
+    pub fn charge(&mut self, bytes: usize, now: Mono) -> Duration {
+        let Some(limiter) = &mut self.0 else { return Duration::ZERO };
+        limiter.charge(Amount { messages: 0, bytes: bytes as u64 }, now);
+        limiter.wait_for(0, now).map_or(Duration::ZERO, |wait| wait.time)
     }
 }

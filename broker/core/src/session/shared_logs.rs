@@ -78,7 +78,7 @@ impl Session {
     ) -> Result<(SharedLog, bool), TopicError> {
         self.check_topic(TopicOperation::Lookup, name)?;
         let (topic, is_new) = match self.core.topics.open(name, false).await {
-            Err(TopicError::NotFound(_)) => (self.core.topics.open_or_auto_create(name).await?, true),
+            Err(TopicError::NotFound(_)) => (self.open_or_auto_create(name).await?, true),
             opened => (opened?, false),
         };
         Ok((SharedLog { core: self.core.clone(), session: self.clone(), topic, client }, is_new))

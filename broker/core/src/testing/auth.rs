@@ -15,6 +15,8 @@ use std::sync::Arc;
 pub enum Level {
     Public,
     AnyRole,
+    /// `produce` or `consume` on any topic of the namespace.
+    AnyClient,
     /// `produce` or `consume` on the namespace.
     NamespaceClient,
     /// `consume` on the namespace, and access to the subscription.
@@ -58,7 +60,7 @@ pub const CALLERS: &[Caller] = {
         caller("unlisted-consumer", None, &[NamespaceClient, Client, Consumer]),
         caller("topic-producer", None, &[Client, Producer]),
         caller("topic-consumer", None, &[Client, Consumer, Subscriber]),
-        caller("other-topic-client", None, &[]),
+        caller("other-topic-client", None, &[AnyClient]),
         caller("admin", None, ADMIN),
         caller("admin", Some("root-proxy"), ADMIN),
         caller("nobody", Some("root-proxy"), &[]),
@@ -74,7 +76,8 @@ impl Caller {
     pub fn may(&self, level: Level, tenant: &str) -> bool {
         matches!(level, Level::Public | Level::AnyRole)
             || self.levels.contains(&Level::SuperUser)
-            || (tenant == "own" && self.levels.contains(&level))
+            || (tenant == "own"
+                && (self.levels.contains(&level) || (level == Level::AnyClient && !self.levels.is_empty())))
     }
 }
 

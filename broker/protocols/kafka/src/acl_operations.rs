@@ -1,36 +1,53 @@
-//! Kafka's ACL operation codes, and the sets of them that responses report as authorized.
+//! Kafka's codes of ACL operations, and the sets of them that responses report as authorized.
 
 use crate::context::Context;
-use geminga_broker_auth::{NamespaceOperation, Permission, TopicOperation};
+use geminga_broker_auth::{NamespaceOperation, Permission, Resource};
+use geminga_broker_catalog::acls::Operation::{self, *};
 use geminga_common::names::TopicName;
 
-pub(crate) const ALL: i8 = 2;
-pub(crate) const READ: i8 = 3;
-pub(crate) const WRITE: i8 = 4;
-pub(crate) const CREATE: i8 = 5;
-const DELETE: i8 = 6;
-const ALTER: i8 = 7;
-pub(crate) const DESCRIBE: i8 = 8;
-pub(crate) const DESCRIBE_CONFIGS: i8 = 10;
-const ALTER_CONFIGS: i8 = 11;
-pub(crate) const IDEMPOTENT_WRITE: i8 = 12;
+/// The operations, in the order of their codes.
+const OPERATIONS: [Operation; 11] = [
+    All,
+    Read,
+    Write,
+    Create,
+    Delete,
+    Alter,
+    Describe,
+    ClusterAction,
+    DescribeConfigs,
+    AlterConfigs,
+    IdempotentWrite,
+];
+const FIRST_CODE: i8 = 2;
 
-fn bits(is_allowed: bool, operations: &[i8]) -> i32 {
-    operations.iter().map(|operation| i32::from(is_allowed) << operation).sum()
+pub(crate) fn code(operation: Operation) -> i8 {
+    FIRST_CODE + OPERATIONS.iter().take_while(|it| **it != operation).count() as i8
+}
+
+pub(crate) fn of_code(wanted: i8) -> Option<Operation> {
+    OPERATIONS.into_iter().find(|it| code(*it) == wanted)
+}
+
+fn allowed(cx: &Context, resource: &Resource, operations: &[Operation]) -> i32 {
+    let bit = |it: &Operation| i32::from(cx.session.allows(Permission::Acl(*it), resource)) << code(*it);
+    operations.iter().map(bit).sum()
 }
 
 pub(crate) fn on_topic(cx: &Context, topic: &TopicName) -> i32 {
-    let may = |operation| cx.allows_topic(operation, topic);
-    bits(may(TopicOperation::Lookup), &[DESCRIBE, DESCRIBE_CONFIGS])
-        | bits(may(TopicOperation::Consume), &[READ])
-        | bits(may(TopicOperation::Produce), &[WRITE])
-        | bits(may(TopicOperation::Delete), &[CREATE, DELETE, ALTER, ALTER_CONFIGS])
+    let operations = [Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs];
+    allowed(cx, &Resource::Topic(topic.clone()), &operations)
 }
 
-/// A client's cluster is its namespace.
+pub(crate) fn on_group(cx: &Context, group: &str) -> i32 {
+    allowed(cx, &cx.group_resource(group), &[Read, Delete, Describe])
+}
+
+/// A client's cluster is its namespace. Every client may read the configs of brokers.
 pub(crate) fn on_cluster(cx: &Context) -> i32 {
-    let may = |permission| cx.session.allows(permission, &cx.namespace_resource());
-    bits(true, &[DESCRIBE_CONFIGS])
-        | bits(may(Permission::Namespace(NamespaceOperation::ProduceAny)), &[IDEMPOTENT_WRITE])
-        | bits(may(Permission::TenantAdmin), &[CREATE, ALTER, DESCRIBE])
+    let namespace = cx.namespace_resource();
+    let is_producer = cx.session.allows(Permission::Namespace(NamespaceOperation::ProduceAny), &namespace);
+    allowed(cx, &namespace, &[Create, Alter, Describe, AlterConfigs, IdempotentWrite])
+        | 1 << code(DescribeConfigs)
+        | i32::from(is_producer) << code(IdempotentWrite)
 }

@@ -88,13 +88,26 @@ apis! {
     DeleteAcls 1..=3, DeleteAclsRequest, DELETE_ACLS => Uninterrupted(admin::delete_acls);
     DescribeConfigs 1..=4, DescribeConfigsRequest, DESCRIBE_CONFIGS => Cancellable(admin::describe_configs);
     AlterConfigs 0..=2, AlterConfigsRequest, ALTER_CONFIGS => Uninterrupted(admin::alter_configs);
+    DescribeLogDirs 1..=4, DescribeLogDirsRequest, DESCRIBE_LOG_DIRS => Cancellable(cluster::describe_log_dirs);
     SaslAuthenticate 0..=2, SaslAuthenticateRequest, SASL_AUTHENTICATE => SaslAuthenticate;
     CreatePartitions 0..=3, CreatePartitionsRequest, CREATE_PARTITIONS
         => Uninterrupted(admin::create_partitions);
     DeleteGroups 0..=2, DeleteGroupsRequest, DELETE_GROUPS => Cancellable(group_requests::delete);
+    ElectLeaders 0..=2, ElectLeadersRequest, ELECT_LEADERS => Cancellable(cluster::elect_leaders);
     IncrementalAlterConfigs 0..=1, IncrementalAlterConfigsRequest, INCREMENTAL_ALTER_CONFIGS
         => Uninterrupted(admin::alter_incrementally);
+    AlterPartitionReassignments 0..=1, AlterPartitionReassignmentsRequest, ALTER_PARTITION_REASSIGNMENTS
+        => Cancellable(cluster::reassign);
+    ListPartitionReassignments 0..=0, ListPartitionReassignmentsRequest, LIST_PARTITION_REASSIGNMENTS
+        => Cancellable(cluster::list_reassignments);
     OffsetDelete 0..=0, OffsetDeleteRequest, OFFSET_DELETE => Cancellable(group_requests::offset_delete);
+    DescribeClientQuotas 0..=1, DescribeClientQuotasRequest, DESCRIBE_CLIENT_QUOTAS
+        => Cancellable(admin::describe_quotas);
+    AlterClientQuotas 0..=1, AlterClientQuotasRequest, ALTER_CLIENT_QUOTAS => Uninterrupted(admin::alter_quotas);
+    DescribeUserScramCredentials 0..=0, DescribeUserScramCredentialsRequest, DESCRIBE_USER_SCRAM_CREDENTIALS
+        => Cancellable(admin::describe_users);
+    AlterUserScramCredentials 0..=0, AlterUserScramCredentialsRequest, ALTER_USER_SCRAM_CREDENTIALS
+        => Uninterrupted(admin::alter_users);
     DescribeCluster 0..=2, DescribeClusterRequest, DESCRIBE_CLUSTER
         => Cancellable(cluster::describe_cluster);
     DescribeProducers 0..=0, DescribeProducersRequest, DESCRIBE_PRODUCERS
@@ -107,6 +120,8 @@ apis! {
         => Cancellable(group_requests::consumer_heartbeat);
     ConsumerGroupDescribe 0..=1, ConsumerGroupDescribeRequest, CONSUMER_GROUP_DESCRIBE
         => Cancellable(group_requests::consumer_describe);
+    ListConfigResources 0..=1, ListConfigResourcesRequest, LIST_CONFIG_RESOURCES
+        => Cancellable(admin::list_config_resources);
     DescribeTopicPartitions 0..=0, DescribeTopicPartitionsRequest, DESCRIBE_TOPIC_PARTITIONS
         => Cancellable(cluster::describe_partitions);
 }

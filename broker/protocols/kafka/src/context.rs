@@ -4,20 +4,20 @@ use crate::catalog::{Catalog, TopicInfo, topic_name};
 use crate::groups::Groups;
 use crate::metrics::Metrics;
 use crate::nodes::Nodes;
+use crate::throttle::Rates;
 use crate::topic_changes::TopicChanges;
 use crate::transactions::Transactions;
-use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
+use geminga_broker_auth::{Permission, Resource, TopicOperation};
+use geminga_broker_catalog::acls::Operation;
 use geminga_broker_core::topic::Client;
 use geminga_broker_core::{Core, Session};
 use geminga_common::budget::Budget;
 use geminga_common::low_priority::LowPriorityPool;
-use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
+use geminga_common::names::{NamespaceName, TopicName};
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 use uuid::Uuid;
-
-const USE_GROUP: Permission = Permission::Namespace(NamespaceOperation::ConsumeAny);
 
 /// The parts that run on every broker, even without a Kafka port.
 pub(crate) struct Shared {
@@ -36,6 +36,7 @@ pub(crate) struct Ports {
     pub(crate) topic_changes: Box<dyn TopicChanges>,
     /// The memory of partly received frames, beyond the size of one message each.
     pub(crate) large_frames: Budget,
+    pub(crate) client_rates: Rates,
     pub(crate) metrics: Arc<Metrics>,
 }
 
@@ -54,35 +55,30 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Checks that the client may use a consumer group. The rules for the subscription of that name apply.
-    pub(crate) fn check_group(&self, group: &str) -> Result<(), ResponseError> {
-        self.session
-            .check(USE_GROUP, &self.group_resource(group))
-            .map_err(|_| ResponseError::GroupAuthorizationFailed)
+    pub(crate) fn check_group(&self, operation: Operation, group: &str) -> Result<(), ResponseError> {
+        let checked = self.session.check(Permission::Acl(operation), &self.group_resource(group));
+        checked.map_err(|_| ResponseError::GroupAuthorizationFailed)
     }
 
-    /// Like [`Self::check_group`], for filtering lists. A refusal is not logged.
+    /// Whether the client may describe a group, for filtering lists. A refusal is not logged.
     pub(crate) fn allows_group(&self, group: &str) -> bool {
-        self.session.allows(USE_GROUP, &self.group_resource(group))
+        self.session.allows(Permission::Acl(Operation::Describe), &self.group_resource(group))
     }
 
-    /// A name that no subscription can have needs access to all subscriptions.
-    fn group_resource(&self, group: &str) -> Resource {
-        match SubscriptionName::parse(group) {
-            Ok(name) => Resource::NamespaceSubscription(self.namespace.clone(), name),
-            Err(_) => self.namespace_resource(),
-        }
+    pub(crate) fn group_resource(&self, group: &str) -> Resource {
+        Resource::Group(self.namespace.clone(), group.to_owned())
     }
 
     pub(crate) fn namespace_resource(&self) -> Resource {
         Resource::Namespace(self.namespace.clone())
     }
 
-    /// Checks that the client may produce to at least one topic of the namespace.
-    pub(crate) fn check_producer(&self) -> Result<(), ResponseError> {
-        let checked = self
-            .session
-            .check(Permission::Namespace(NamespaceOperation::ProduceAny), &self.namespace_resource());
+    pub(crate) fn transaction_resource(&self, id: &str) -> Resource {
+        Resource::TransactionalId(self.namespace.clone(), id.to_owned())
+    }
+
+    pub(crate) fn check_transactional_id(&self, operation: Operation, id: &str) -> Result<(), ResponseError> {
+        let checked = self.session.check(Permission::Acl(operation), &self.transaction_resource(id));
         checked.map_err(|_| ResponseError::TransactionalIdAuthorizationFailed)
     }
 

@@ -27,6 +27,7 @@ mod server;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod topic_changes;
 mod transaction_requests;
 mod transactions;

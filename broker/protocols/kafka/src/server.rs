@@ -88,7 +88,14 @@ impl KafkaServer {
         let nodes = Nodes::join(&self.shared.core, endpoints).await;
         let large_frames = Budget::new(2 * frame_max(self.shared.core.config()) as u64);
         let metrics = Metrics::new(APIS.iter().map(|api| api.key).collect());
-        Arc::new(Ports { nodes, namespace, topic_changes, large_frames, metrics })
+        Arc::new(Ports {
+            nodes,
+            namespace,
+            topic_changes,
+            large_frames,
+            client_rates: Default::default(),
+            metrics,
+        })
     }
 
     async fn accept(&self, listener: &Listener, limiter: &Arc<ConnectionLimiter>, ports: &Arc<Ports>) {

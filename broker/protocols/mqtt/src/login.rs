@@ -23,6 +23,7 @@ impl Login {
         info: UserInfo,
         certificate: Option<PeerCertificate>,
         address: &str,
+        default_namespace: &NamespaceName,
     ) -> Result<Self, Reason> {
         let name = info.name.as_deref().unwrap_or_default();
         let (namespace, user) = match name.match_indices('/').nth(1) {
@@ -33,7 +34,8 @@ impl Login {
         let namespace =
             namespace.map(NamespaceName::parse).transpose().map_err(|_| Reason::BadCredentials)?;
         let credentials = match info.password.filter(|password| !password.is_empty()) {
-            Some(password) => Credentials::from_secret(user, &password),
+            Some(password) => Credentials::from_secret(user, &password)
+                .in_tenant(namespace.as_ref().unwrap_or(default_namespace).tenant()),
             None => certificate.map_or(Credentials::None, Credentials::Certificate),
         };
         Ok(Self { watched: WatchedLogin::new(core, credentials, address).await?, namespace })

@@ -144,7 +144,7 @@ impl MqttServer {
         let (deps, core, address) = (&self.shards.deps, &self.shards.deps.core, arrival.address.to_string());
         let handshake = timeout(core.config().handshake_timeout(), read_connect(wire, version));
         let (mut connect, user) = handshake.await.map_err(|_| Reason::Closed)??;
-        let login = Login::new(core, user, arrival.certificate, &address).await?;
+        let login = Login::new(core, user, arrival.certificate, &address, arrival.default_namespace).await?;
         let namespace = login.namespace.as_ref().unwrap_or(arrival.default_namespace);
         let access = Access::new(login.watched.session().clone(), namespace.clone())?;
         arrival.permit.set_active();

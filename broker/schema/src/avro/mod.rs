@@ -17,7 +17,7 @@ pub(crate) use resolution::{Budget, Unreadable, can_read};
 use crate::error::excerpt;
 use apache_avro::Schema;
 use normalize::{Details, normalize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::borrow::Cow;
 
 /// A parsed Avro definition.
@@ -27,16 +27,52 @@ pub(crate) struct AvroSchema {
     /// The normalized JSON from which `root` was parsed.
     structure: String,
     details: Details,
+    /// It is compared by the Avro specification, and not by Pulsar's rules.
+    follows_specification: bool,
+    /// `root` is a record that holds the referenced schemas, and the definition as its last field.
+    has_references: bool,
 }
 
 impl AvroSchema {
     /// Parses a definition. `serde_json` refuses more than 127 levels of nesting, which bounds all recursion.
     pub(crate) fn parse(data: &[u8]) -> Result<Self, String> {
-        let json: Value = serde_json::from_slice(&without_comments(data))
-            .map_err(|error| format!("it is not valid JSON: {}", excerpt(error)))?;
-        let (structure, details) = normalize(&json)?;
-        let text = structure.to_string();
-        Ok(Self { root: Schema::parse(structure).map_err(excerpt)?, structure: text, details })
+        Self::of_json(&json(data)?)
+    }
+
+    fn of_json(definition: &Value) -> Result<Self, String> {
+        let (structure, details) = normalize(definition)?;
+        let (text, root) = (structure.to_string(), Schema::parse(structure).map_err(excerpt)?);
+        Ok(Self { root, structure: text, details, follows_specification: false, has_references: false })
+    }
+
+    /// Parses the definition of a subject. It may use the types of `references`, which each may use earlier ones.
+    pub(crate) fn with_references(text: &str, references: &[(String, String)]) -> Result<Self, String> {
+        let (mut definition, has_references) = (json(text.as_bytes())?, !references.is_empty());
+        if has_references {
+            let mut fields = Vec::new();
+            for (index, (_, text)) in references.iter().enumerate() {
+                fields.push(json!({ "name": format!("reference{index}"), "type": json(text.as_bytes())? }));
+            }
+            fields.push(json!({ "name": "schema", "type": definition }));
+            definition = json!({ "type": "record", "name": "_WithReferences_", "fields": fields });
+        }
+        Ok(Self { follows_specification: true, has_references, ..Self::of_json(&definition)? })
+    }
+
+    /// The type of a message.
+    fn message(&self) -> &Schema {
+        match &self.root {
+            Schema::Record(record) if self.has_references => {
+                record.fields.last().map_or(&self.root, |it| &it.schema)
+            }
+            root => root,
+        }
+    }
+
+    /// A text that is the same for all notations of the definition. Unlike equivalence, it includes documentation
+    /// and aliases.
+    pub(crate) fn identity(&self) -> String {
+        json!([self.structure, self.details.attributes, self.details.notes]).to_string()
     }
 
     pub(crate) fn is_union(&self) -> bool {
@@ -47,6 +83,23 @@ impl AvroSchema {
     pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
         self.structure == other.structure && self.details.attributes == other.details.attributes
     }
+}
+
+fn json(data: &[u8]) -> Result<Value, String> {
+    serde_json::from_slice(&without_comments(data))
+        .map_err(|error| format!("it is not valid JSON: {}", excerpt(error)))
+}
+
+/// Valid JSON without its comments and white space. Keys keep their order, and numbers their digits.
+pub(crate) fn compact(text: &str) -> String {
+    let (mut in_string, mut is_escaped, mut bytes) =
+        (false, false, without_comments(text.as_bytes()).into_owned());
+    bytes.retain(|byte| {
+        in_string ^= *byte == b'"' && !is_escaped;
+        is_escaped = *byte == b'\\' && !is_escaped;
+        in_string || !byte.is_ascii_whitespace()
+    });
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Replaces `//` and `/* */` comments, which Avro's Java parser allows, with spaces.

@@ -26,12 +26,24 @@ pub(super) struct Details {
     pub(super) fields: HashMap<String, Vec<FieldDetails>>,
     /// Defaults, logical types and custom properties, each with the number of its type or field.
     pub(super) attributes: Vec<(usize, String, Value)>,
+    /// Documentation and aliases, in the same form.
+    pub(super) notes: Vec<(usize, String, Value)>,
+    /// The named types, by normalized full name.
+    pub(super) types: HashMap<String, TypeDetails>,
+}
+
+pub(super) struct TypeDetails {
+    /// Its aliases, normalized and without their namespaces.
+    pub(super) aliases: Vec<String>,
+    /// An enum with a default reads the symbols that it lacks.
+    pub(super) has_default: bool,
 }
 
 pub(super) struct FieldDetails {
     /// The name as the client wrote it.
     pub(super) name: String,
     pub(super) default: Option<Value>,
+    pub(super) aliases: Vec<String>,
 }
 
 /// Returns the normalized definition and the parts that it leaves out.
@@ -121,6 +133,8 @@ impl<'a> Normalizer<'a> {
             Some(_) => return Err(format!("the type '{}' is defined twice", excerpt(written))),
             None => self.keep_attributes(object, &TYPE_MEMBERS),
         }
+        let details = TypeDetails { aliases: aliases(object), has_default: object.contains_key("default") };
+        self.details.types.insert(name.trim_start_matches('.').to_owned(), details);
         let mut result = Object::new();
         let (kind, member, value) = match kind {
             "fixed" => (kind, "size", member(object, "size")?.clone()),
@@ -157,7 +171,11 @@ impl<'a> Normalizer<'a> {
             let schema = schema.map_err(|error| format!("field '{}': {error}", excerpt(name)))?;
             let members = [("name".to_owned(), identifier(name)?.into()), ("type".to_owned(), schema)];
             normalized.push(Value::Object(members.into_iter().collect()));
-            details.push(FieldDetails { name: name.to_owned(), default: field.get("default").cloned() });
+            details.push(FieldDetails {
+                name: name.to_owned(),
+                default: field.get("default").cloned(),
+                aliases: aliases(field),
+            });
         }
         self.depth -= 1;
         self.details.fields.insert(record.trim_start_matches('.').to_owned(), details);
@@ -169,6 +187,8 @@ impl<'a> Normalizer<'a> {
         for (key, value) in object {
             if !except.contains(&key.as_str()) && !is_implied(key, value) {
                 self.details.attributes.push((self.count, key.clone(), value.clone()));
+            } else if key == "doc" || key == "aliases" {
+                self.details.notes.push((self.count, key.clone(), value.clone()));
             }
         }
     }
@@ -182,6 +202,12 @@ impl<'a> Normalizer<'a> {
         }
         Ok(())
     }
+}
+
+fn aliases(object: &Object) -> Vec<String> {
+    let written =
+        object.get("aliases").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
+    written.filter_map(|alias| identifier(alias.rsplit('.').next()?).ok()).collect()
 }
 
 fn member<'a>(object: &'a Object, name: &str) -> Result<&'a Value, String> {

@@ -1,13 +1,13 @@
-//! Decides whether one Avro schema can read data that was written with another, as Pulsar does.
+//! Decides whether one Avro schema can read data that was written with another.
 //!
 //! Pulsar's check differs from the Avro specification: it ignores aliases and the names of records, and accepts
-//! an enum that lacks some of the writer's symbols.
+//! an enum that lacks some of the writer's symbols. The schemas of subjects follow the specification.
 //!
 //! The walk uses a queue instead of recursion and visits each pair of types once, so recursive and heavily
 //! shared types need neither stack nor exponential time.
 
 use super::AvroSchema;
-use super::normalize::FieldDetails;
+use super::normalize::{FieldDetails, TypeDetails};
 use crate::error::excerpt;
 use apache_avro::Schema;
 use apache_avro::schema::{Name, RecordSchema, SchemaKind};
@@ -29,13 +29,13 @@ impl Default for Budget {
 }
 
 impl Budget {
-    fn spend(&mut self, steps: usize) -> Result<(), Unreadable> {
+    pub(crate) fn spend(&mut self, steps: usize) -> Result<(), Unreadable> {
         self.0 = self.0.checked_sub(steps).ok_or(Unreadable::TooComplex)?;
         Ok(())
     }
 
     /// Spends one step on a type or field with this name.
-    fn spend_on(&mut self, name: &str) -> Result<(), Unreadable> {
+    pub(crate) fn spend_on(&mut self, name: &str) -> Result<(), Unreadable> {
         self.spend(1 + name.len() / NAME_BYTES_PER_STEP)
     }
 }
@@ -57,7 +57,7 @@ pub(crate) fn can_read(
 ) -> Result<(), Unreadable> {
     let (readers, writers) = (Types::of(reader), Types::of(writer));
     let mut walk = Walk { readers, writers, budget, pairs: Vec::new(), seen: HashSet::new() };
-    walk.enqueue(&reader.root, &writer.root, None, None)?;
+    walk.enqueue(reader.message(), writer.message(), None, None)?;
     let mut next = 0;
     while next < walk.pairs.len() {
         walk.compare(next)?;
@@ -104,6 +104,22 @@ impl<'a> Types<'a> {
             Schema::Union(union) => union.variants().iter().map(|it| self.resolve(it, budget)).collect(),
             other => Ok(vec![self.resolve(other, budget)?]),
         }
+    }
+
+    /// The details of a named type, if the rules of the specification apply.
+    fn type_details(&self, schema: &Schema) -> Option<&'a TypeDetails> {
+        self.definition
+            .details
+            .types
+            .get(schema.name()?.as_ref())
+            .filter(|_| self.definition.follows_specification)
+    }
+
+    /// Whether a type has the simple name of the writer's, or that name as an alias.
+    fn is_named_like(&self, schema: &Schema, writer: &Schema) -> bool {
+        let wanted = writer.name().map(Name::name);
+        let mut aliases = self.type_details(schema).into_iter().flat_map(|it| &it.aliases);
+        schema.name().map(Name::name) == wanted || aliases.any(|alias| Some(alias.as_str()) == wanted)
     }
 
     fn field_details(&self, record: &RecordSchema) -> &'a [FieldDetails] {
@@ -173,13 +189,46 @@ impl<'a> Walk<'a> {
             (Schema::Map(reader), Schema::Map(writer)) => {
                 self.enqueue(&reader.types, &writer.types, parent, None)
             }
+            _ if let Some(problem) = self.specified_problem(reader, writer)? => {
+                Err(self.refusal(index, None, &problem))
+            }
             (Schema::Record(reader), Schema::Record(writer)) => self.compare_fields(index, reader, writer),
+            // An alias may stand for the name.
+            (Schema::Enum(_), Schema::Enum(_)) | (Schema::Fixed(_), Schema::Fixed(_))
+                if self.readers.definition.follows_specification =>
+            {
+                Ok(())
+            }
             _ if is_similar(reader, writer) => Ok(()),
             _ => {
                 let (written, read) = (describe(writer), describe(reader));
                 Err(self.refusal(index, None, &format!("is written as {written} but read as {read}")))
             }
         }
+    }
+
+    /// What the specification refuses about two named types of the same kind, if it applies.
+    fn specified_problem(
+        &mut self,
+        reader: &'a Schema,
+        writer: &'a Schema,
+    ) -> Result<Option<String>, Unreadable> {
+        let Some(details) = self.readers.type_details(reader).filter(|_| kind(reader) == kind(writer)) else {
+            return Ok(None);
+        };
+        self.budget.spend(details.aliases.len())?;
+        let differs = || Some(format!("is written as {} but read as {}", describe(writer), describe(reader)));
+        Ok(match (reader, writer) {
+            _ if !self.readers.is_named_like(reader, writer) => differs(),
+            (Schema::Fixed(read), Schema::Fixed(written)) if read.size != written.size => differs(),
+            (Schema::Enum(read), Schema::Enum(written)) if !details.has_default => {
+                self.budget.spend(read.symbols.len() + written.symbols.len())?;
+                let known: HashSet<_> = read.symbols.iter().collect();
+                let missing = written.symbols.iter().find(|it| !known.contains(it));
+                missing.map(|symbol| format!("lacks the symbol {} and has no default", excerpt(symbol)))
+            }
+            _ => None,
+        })
     }
 
     fn compare_fields(
@@ -215,9 +264,12 @@ impl<'a> Walk<'a> {
         writer: &'a RecordSchema,
     ) -> Result<Vec<FieldPair<'a>>, Unreadable> {
         let fields = reader.fields.iter().zip(self.readers.field_details(reader));
-        let pair = |(field, details): (&'a apache_avro::schema::RecordField, _)| {
-            self.budget.spend_on(&field.name)?;
-            let written = writer.lookup.get(&field.name).and_then(|index| writer.fields.get(*index));
+        let pair = |(field, details): (&'a apache_avro::schema::RecordField, &'a FieldDetails)| {
+            let aliases =
+                if self.readers.definition.follows_specification { &details.aliases[..] } else { &[] };
+            self.budget.spend_on(&field.name).and(self.budget.spend(aliases.len()))?;
+            let index = std::iter::once(&field.name).chain(aliases).find_map(|name| writer.lookup.get(name));
+            let written = index.and_then(|index| writer.fields.get(*index));
             Ok(FieldPair { reader: &field.schema, writer: written.map(|field| &field.schema), details })
         };
         fields.map(pair).collect()
@@ -232,8 +284,7 @@ impl<'a> Walk<'a> {
     ) -> Result<Option<&'a Schema>, Unreadable> {
         let branches = self.readers.branches(union, self.budget)?;
         let of_kind = || branches.iter().copied().filter(|branch| kind(branch) == kind(writer));
-        let by_simple_name =
-            || of_kind().find(|it| it.name().map(Name::name) == writer.name().map(Name::name));
+        let by_simple_name = || of_kind().find(|it| self.readers.is_named_like(it, writer));
         if let Some(branch) = of_kind().find(|branch| branch.name() == writer.name()).or_else(by_simple_name)
         {
             return Ok(Some(branch));

@@ -200,3 +200,38 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn the_schemas_of_subjects_follow_the_specification() {
+    let named =
+        |kind: &str, name: &str, more: &str| format!(r#"{{"type": "{kind}", "name": "{name}", {more}}}"#);
+    let record = |name: &str, field: &str| {
+        named("record", name, &format!(r#""fields": [{{"type": "int", {field}}}]"#))
+    };
+    let (symbols, alias) = (r#""symbols": ["A", "B"]"#, r#""aliases": ["x.Old"]"#);
+    for (reader, writer, expected) in [
+        (record("R", r#""name": "new", "aliases": ["old"]"#), record("x.R", r#""name": "old""#), true),
+        (record("New", r#""name": "a""#), record("Old", r#""name": "a""#), false),
+        (
+            named("record", "New", &format!(r#"{alias}, "fields": []"#)),
+            record("x.Old", r#""name": "a""#),
+            true,
+        ),
+        (named("enum", "E", r#""symbols": ["A"]"#), named("enum", "E", symbols), false),
+        (named("enum", "E", r#""symbols": ["A"], "default": "A""#), named("enum", "E", symbols), true),
+        (
+            format!(r#"["null", {}]"#, named("enum", "New", &format!("{alias}, {symbols}"))),
+            named("enum", "x.Old", symbols),
+            true,
+        ),
+        (named("fixed", "F", r#""size": 1"#), named("fixed", "F", r#""size": 2"#), false),
+    ] {
+        let parse = |text: &str| AvroSchema::with_references(text, &[]).unwrap();
+        assert_eq!(
+            can_read(&parse(&reader), &parse(&writer), &mut Budget::default()).is_ok(),
+            expected,
+            "{reader}"
+        );
+    }
+    assert_eq!(compact("{ \"a b\\\\\": /* c */ [1.50, \"\\\" \"] }"), r#"{"a b\\":[1.50,"\" "]}"#);
+}

@@ -1,5 +1,6 @@
 //! The subcommands of `geminga admin`, one file per noun. Their doc comments are the `--help` text.
 
+pub(crate) mod acls;
 pub(crate) mod bookies;
 pub(crate) mod brokers;
 pub(crate) mod browse;
@@ -22,3 +23,4 @@ pub(crate) mod subscriptions;
 pub(crate) mod tenants;
 pub(crate) mod topics;
 pub(crate) mod transactions;
+pub(crate) mod users;

@@ -108,7 +108,7 @@ impl SecurityDir {
         if !exists(&token_file)? {
             let key =
                 SigningKey::secret(&read(&key_file)?).map_err(|error| failure::coded(error.code(), error))?;
-            let token = key.sign(&Claims { sub: ADMIN_ROLE, aud: None, exp: None }, None)?;
+            let token = key.sign(&Claims::new(ADMIN_ROLE), None)?;
             // No line break: not every Pulsar client removes it.
             self.write(&token_file, token.as_bytes())?;
         }

@@ -94,6 +94,17 @@ pub(crate) struct Claims<'a> {
     /// The expiry time, in seconds since the Unix epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) exp: Option<u64>,
+    /// Makes the token differ from all others, so that it can be revoked alone.
+    pub(crate) jti: String,
+}
+
+impl<'a> Claims<'a> {
+    /// The claims of a new token that never expires.
+    pub(crate) fn new(role: &'a str) -> Self {
+        let mut id = [0; 16];
+        aws_lc_rs::rand::fill(&mut id).expect("the system has a random source");
+        Self { sub: role, aud: None, exp: None, jti: format!("{:032x}", u128::from_be_bytes(id)) }
+    }
 }
 
 /// A secret or private key.

@@ -146,9 +146,9 @@ fn create(args: &CreateArgs, now: u64) -> Result<String> {
         (None, None) => unreachable!("clap requires a key"),
     };
     let claims = Claims {
-        sub: &args.subject,
         aud: args.audience.as_deref(),
         exp: args.expires_in.map(|lifetime| now + lifetime.as_secs()),
+        ..Claims::new(&args.subject)
     };
     key.map_err(unusable)?.sign(&claims, args.algorithm)
 }

@@ -1,12 +1,15 @@
 //! DescribeAcls, CreateAcls and DeleteAcls.
 
-use super::acl_grants::{self, ALLOW, Grant, LITERAL, WILDCARD};
-use super::{audited, check_count};
+use super::acl_bindings::{binding, matches, matches_grant, parse};
+use super::{audited, check_count, cluster_admin, invalid_request};
 use crate::context::Context;
 use crate::refusal::Refusal;
-use geminga_broker_auth::{NamespaceOperation, Permission};
-use geminga_broker_catalog::{AuthPolicies, Policies};
+use geminga_broker_catalog::acls::{Acl, Operation, PatternType, ResourceType, WILDCARD};
+use geminga_broker_catalog::{AuthAction, AuthPolicies, Policies};
+use geminga_broker_core::TopicError;
 use geminga_broker_core::session::Admin;
+use geminga_common::metadata::cluster_level::Level;
+use geminga_common::names::NamespaceName;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_acls_response::AclCreationResult;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
@@ -16,21 +19,20 @@ use kafka_protocol::messages::{
     CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse, DescribeAclsRequest,
     DescribeAclsResponse,
 };
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 
-/// The most ACLs or filters in one request. Each filter is compared with every grant.
+/// The most ACLs or filters in one request. Each filter is compared with every ACL.
 const ACLS_MAX: usize = 1000;
 
-fn authorize(cx: &Context, operation: NamespaceOperation) -> Result<Admin, Refusal> {
+fn authorize(cx: &Context, operation: Operation) -> Result<Admin, Refusal> {
     if cx.shared.core.access_changes().is_none() {
         return Err(Refusal::new(ResponseError::SecurityDisabled, "authentication is off on this broker"));
     }
-    let admin = cx.session.admin(Permission::Namespace(operation), &cx.namespace_resource());
-    admin.map_err(|error| Refusal::new(ResponseError::ClusterAuthorizationFailed, error))
+    cluster_admin(cx, operation)
 }
 
-async fn matching(cx: &Context, request: DescribeAclsRequest) -> Result<Vec<Grant>, Refusal> {
-    let admin = authorize(cx, NamespaceOperation::GetPermission)?;
+async fn matching(cx: &Context, request: DescribeAclsRequest) -> Result<BTreeSet<Acl>, Refusal> {
+    let admin = authorize(cx, Operation::Describe)?;
     cx.shared.catalog.topology.refresh_namespace(&cx.namespace).await?;
     let filter = DeleteAclsFilter::default()
         .with_resource_type_filter(request.resource_type_filter)
@@ -40,56 +42,61 @@ async fn matching(cx: &Context, request: DescribeAclsRequest) -> Result<Vec<Gran
         .with_host_filter(request.host_filter)
         .with_operation(request.operation)
         .with_permission_type(request.permission_type);
-    let grants = Grant::list(&admin.namespaces().live_policies(&cx.namespace)?.auth_policies);
-    Ok(grants.into_iter().filter(|grant| grant.matches(&filter)).collect())
+    let policies = admin.namespaces().live_policies(&cx.namespace)?;
+    let grants = policies.auth_policies.as_acls().into_iter().filter(|it| matches_grant(it, &filter));
+    Ok(policies.acls.all().iter().filter(|it| matches(it, &filter)).cloned().chain(grants).collect())
 }
 
 pub(crate) async fn describe_acls(cx: &Context, request: DescribeAclsRequest) -> DescribeAclsResponse {
-    let (grants, mut response) = (matching(cx, request).await, DescribeAclsResponse::default());
-    (response.error_code, response.error_message) = Refusal::fields(&grants);
-    let describe = |grant: &Grant| {
-        AclDescription::default()
-            .with_principal(grant.principal())
-            .with_host(WILDCARD.into())
-            .with_operation(grant.operation())
-            .with_permission_type(ALLOW)
-    };
-    for grants in grants.unwrap_or_default().chunk_by(|a, b| a.resource() == b.resource()) {
-        let (kind, name) = grants[0].resource();
+    let (found, mut response) = (matching(cx, request).await, DescribeAclsResponse::default());
+    (response.error_code, response.error_message) = Refusal::fields(&found);
+    let found = Vec::from_iter(found.unwrap_or_default());
+    for acls in found.chunk_by(|a, b| (a.resource, a.pattern, &a.name) == (b.resource, b.pattern, &b.name)) {
+        let (first, entries) = (binding(&acls[0]), acls.iter().map(binding));
+        let entries = entries.map(|it| {
+            AclDescription::default()
+                .with_principal(it.principal)
+                .with_host(it.host)
+                .with_operation(it.operation)
+                .with_permission_type(it.permission_type)
+        });
         let resource = DescribeAclsResource::default()
-            .with_resource_type(kind)
-            .with_resource_name(name.to_owned().into());
-        response
-            .resources
-            .push(resource.with_pattern_type(LITERAL).with_acls(grants.iter().map(describe).collect()));
+            .with_resource_type(first.resource_type)
+            .with_resource_name(first.resource_name)
+            .with_pattern_type(first.resource_pattern_type);
+        response.resources.push(resource.with_acls(entries.collect()));
     }
     response
 }
 
-/// Changes the grants in one write, and returns a result for each of the request's `count` items. The audit log
-/// gets a line for each grant that was added or removed.
+/// Changes the namespace in one write, and returns a result for each of the request's `count` items. `edit` learns
+/// whether the cluster level allows ACLs. The audit log gets a line for each ACL that was added or removed.
 async fn change<T: Clone + Send>(
     cx: &Context,
-    operation: NamespaceOperation,
-    count: usize,
-    edit: impl Fn(&mut AuthPolicies) -> Vec<Result<T, Refusal>> + Sync,
+    (api, count): (&str, usize),
+    edit: impl Fn(&mut Policies, bool) -> Vec<Result<T, Refusal>> + Sync,
 ) -> Vec<Result<T, Refusal>> {
-    let admin = match check_count(count, ACLS_MAX).and_then(|()| authorize(cx, operation)) {
+    let admin = match check_count(count, ACLS_MAX).and_then(|()| authorize(cx, Operation::Alter)) {
         Ok(admin) => admin,
         Err(refusal) => return vec![Err(refusal); count],
     };
-    let (mut results, mut changed) = (Vec::new(), Vec::new());
-    let update = |policies: &mut Policies| {
-        let before = HashSet::<Grant>::from_iter(Grant::list(&policies.auth_policies));
-        results = edit(&mut policies.auth_policies);
-        changed = Vec::from_iter(&before ^ &HashSet::from_iter(Grant::list(&policies.auth_policies)));
-        Ok(())
+    let (mut results, mut changed) = (Vec::new(), BTreeSet::new());
+    let store = async {
+        let stores_acls = match admin.require_level(Level::ACCESS_CONTROL, "ACLs").await {
+            Err(TopicError::Precondition(_)) => false,
+            result => result.map(|()| true)?,
+        };
+        let update = |policies: &mut Policies| {
+            let before = policies.all_acls();
+            results = edit(policies, stores_acls);
+            changed = &before ^ &policies.all_acls();
+            Ok(())
+        };
+        Ok(admin.namespaces().update_policies(&cx.namespace, update).await?)
     };
-    let store = async { Ok(admin.namespaces().update_policies(&cx.namespace, update).await?) };
-    let request = format!("{operation:?} in {}", cx.namespace);
+    let request = format!("{api} in {}", cx.namespace);
     let stored = audited(cx, request.clone(), store).await;
-    for mut record in changed.iter().filter_map(|grant| cx.session.audit(format!("Kafka {request}: {grant}")))
-    {
+    for mut record in changed.iter().filter_map(|acl| cx.session.audit(format!("Kafka {request}: {acl}"))) {
         record.status = Some(Refusal::status(&stored));
         drop(record); // writes it to the audit log
     }
@@ -97,34 +104,67 @@ async fn change<T: Clone + Send>(
 }
 
 pub(crate) async fn create_acls(cx: &Context, request: CreateAclsRequest) -> CreateAclsResponse {
-    let edit = |stored: &mut AuthPolicies| {
-        let mut create_all = || -> Vec<_> {
-            request.creations.iter().map(|acl| acl_grants::create(stored, &cx.namespace, acl)).collect()
+    let edit = |stored: &mut Policies, stores_acls: bool| {
+        let parsed = || request.creations.iter().map(parse);
+        if stores_acls {
+            return parsed().map(|acl| stored.acls.insert(&acl?).map_err(invalid_request)).collect();
+        }
+        // All grants come first, because an ACL may be implied by a later one.
+        let grants = &mut stored.auth_policies;
+        let are_grants: Vec<_> =
+            parsed().map(|acl| acl.is_ok_and(|it| grants.add(&cx.namespace, &it))).collect();
+        let outcome = |(acl, is_grant): (Result<Acl, Refusal>, bool)| {
+            let needs_level =
+                || invalid_request("this ACL needs cluster level 7; raise the level after the upgrade");
+            (is_grant || is_implied(grants, &cx.namespace, &acl?)).then_some(()).ok_or_else(needs_level)
         };
-        // Twice, because an ACL may be implied by a later one.
-        create_all();
-        create_all()
+        parsed().zip(are_grants).map(outcome).collect()
     };
     let mut response = CreateAclsResponse::default();
-    for outcome in change(cx, NamespaceOperation::GrantPermission, request.creations.len(), edit).await {
+    for outcome in change(cx, ("GrantPermission", request.creations.len()), edit).await {
         let (code, message) = Refusal::fields(&outcome);
         response.results.push(AclCreationResult::default().with_error_code(code).with_error_message(message));
     }
     response
 }
 
+/// Whether grants on topics decide what an ACL allows. Below cluster level 7, such an ACL succeeds without being stored.
+fn is_implied(grants: &AuthPolicies, namespace: &NamespaceName, acl: &Acl) -> bool {
+    use Operation::*;
+    match (acl.resource, acl.operation) {
+        _ if acl.deny || acl.pattern != PatternType::Literal || acl.role == WILDCARD => false,
+        (ResourceType::Topic, Describe | DescribeConfigs | Create) => {
+            let on_topic = grants.destination_auth.get(&format!("persistent://{namespace}/{}", acl.name));
+            let mut actions = on_topic
+                .into_iter()
+                .chain([&grants.namespace_auth])
+                .filter_map(|it| it.get(&acl.role))
+                .flatten();
+            actions.any(|action| matches!(action, AuthAction::Consume | AuthAction::Produce))
+        }
+        // Tools send these in separate requests, before or after the topic's ACL that implies them.
+        (ResourceType::Group, Read | Describe | All)
+        | (ResourceType::TransactionalId, Write | Describe | All)
+        | (ResourceType::Cluster, IdempotentWrite) => true,
+        _ => false,
+    }
+}
+
 pub(crate) async fn delete_acls(cx: &Context, request: DeleteAclsRequest) -> DeleteAclsResponse {
-    let edit = |stored: &mut AuthPolicies| {
-        let mut grants = Grant::list(stored);
-        let delete = |filter| {
-            let deleted: Vec<_> = grants.extract_if(.., |grant| grant.matches(filter)).collect();
-            deleted.iter().for_each(|grant| grant.remove(stored));
-            Ok(deleted)
+    let edit = |stored: &mut Policies, _| {
+        let delete = |filter: &DeleteAclsFilter| {
+            let grants = stored.auth_policies.remove(|it| matches_grant(it, filter));
+            Ok(stored
+                .acls
+                .remove(|it| matches(it, filter))
+                .into_iter()
+                .chain(grants)
+                .collect::<BTreeSet<_>>())
         };
         request.filters.iter().map(delete).collect()
     };
     let mut response = DeleteAclsResponse::default();
-    for outcome in change(cx, NamespaceOperation::RevokePermission, request.filters.len(), edit).await {
+    for outcome in change(cx, ("RevokePermission", request.filters.len()), edit).await {
         let mut result = DeleteAclsFilterResult::default();
         (result.error_code, result.error_message) = Refusal::fields(&outcome);
         response
@@ -134,15 +174,15 @@ pub(crate) async fn delete_acls(cx: &Context, request: DeleteAclsRequest) -> Del
     response
 }
 
-fn deleted_acl(grant: &Grant) -> DeleteAclsMatchingAcl {
-    let (kind, name) = grant.resource();
+fn deleted_acl(acl: &Acl) -> DeleteAclsMatchingAcl {
+    let binding = binding(acl);
     DeleteAclsMatchingAcl::default()
         .with_error_message(None)
-        .with_resource_type(kind)
-        .with_resource_name(name.to_owned().into())
-        .with_pattern_type(LITERAL)
-        .with_principal(grant.principal())
-        .with_host(WILDCARD.into())
-        .with_operation(grant.operation())
-        .with_permission_type(ALLOW)
+        .with_resource_type(binding.resource_type)
+        .with_resource_name(binding.resource_name)
+        .with_pattern_type(binding.resource_pattern_type)
+        .with_principal(binding.principal)
+        .with_host(binding.host)
+        .with_operation(binding.operation)
+        .with_permission_type(binding.permission_type)
 }

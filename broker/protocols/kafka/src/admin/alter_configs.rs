@@ -4,8 +4,9 @@ use super::{TOPIC_RESOURCE, audited, distinct, inherited, invalid_request, read_
 use crate::configs::{Configs, Inherited, Kind, definition, items};
 use crate::context::Context;
 use crate::refusal::Refusal;
-use geminga_broker_auth::{ALL_POLICIES, Permission, PolicyOperation};
+use geminga_broker_auth::Permission;
 use geminga_broker_catalog::TopicRecord;
+use geminga_broker_catalog::acls::Operation;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::incremental_alter_configs_request::AlterableConfig;
 use kafka_protocol::messages::{
@@ -122,8 +123,7 @@ async fn alter(
     if resource_type != TOPIC_RESOURCE {
         return Err(invalid_request("only the configs of topics can be changed"));
     }
-    let (admin, info) =
-        read_topic(cx, name, Permission::TopicPolicy(PolicyOperation::Write(ALL_POLICIES))).await?;
+    let (admin, info) = read_topic(cx, name, Permission::Acl(Operation::AlterConfigs)).await?;
     let inherited = inherited(cx, &admin);
     let change = |record: &mut TopicRecord| {
         edit(inherited, record).and_then(|configs| inherited.write(record, configs))

@@ -7,7 +7,8 @@ use crate::catalog::{TopicInfo, topic_name};
 use crate::configs::Configs;
 use crate::context::Context;
 use crate::refusal::Refusal;
-use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
+use geminga_broker_auth::{Permission, Resource, TopicOperation};
+use geminga_broker_catalog::acls::Operation;
 use geminga_broker_catalog::{
     NamespaceError, PARTITIONS_MAX, PartitionedTopicMetadata, TopicDescription, TopicRecord,
 };
@@ -41,9 +42,8 @@ async fn create(
     wanted: &CreatableTopic,
     validate_only: bool,
 ) -> Result<CreatableTopicResult, Refusal> {
-    let admin =
-        cx.session.admin(Permission::Namespace(NamespaceOperation::CreateTopic), &cx.namespace_resource())?;
     let topic = topic_name(&cx.namespace, &wanted.name)?;
+    let admin = cx.session.admin(Permission::Acl(Operation::Create), &Resource::Topic(topic.clone()))?;
     if cx.shared.catalog.read(&topic).await?.is_some() {
         return Err(Refusal::new(
             ResponseError::TopicAlreadyExists,
@@ -131,13 +131,14 @@ async fn store(
     ))
 }
 
-/// Creates a missing topic if its namespace allows that. As for Pulsar clients, the permission to look it up suffices.
+/// Creates a missing topic if its namespace allows that.
 pub(crate) async fn auto_create(cx: &Context, topic: &TopicName) -> Result<Arc<TopicInfo>, ResponseError> {
     let create = async {
-        let admin =
-            cx.session.admin(Permission::Topic(TopicOperation::Lookup), &Resource::Topic(topic.clone()))?;
-        let rule = admin.namespaces().auto_creation(&cx.namespace).ok().filter(|rule| rule.allowed);
+        let rule = cx.shared.core.catalog().auto_creation(&cx.namespace).ok().filter(|rule| rule.allowed);
         let partitions = rule.ok_or(ResponseError::UnknownTopicOrPartition)?.partitions.unwrap_or(1);
+        let admin = cx
+            .session
+            .admin(Permission::Topic(TopicOperation::AutoCreate), &Resource::Topic(topic.clone()))?;
         store(&admin, topic, partitions, None, inherited(cx, &admin).new_record(Configs::new(), 1)?).await
     };
     match create.await.map_err(|refusal| refusal.error) {

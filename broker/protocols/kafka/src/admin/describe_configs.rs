@@ -1,12 +1,15 @@
 //! DescribeConfigs, for topics and brokers.
 
-use super::{ITEMS_MAX, TOPIC_RESOURCE, check_count, inherited, invalid_request, read_topic};
+use super::{
+    BROKER_RESOURCE, ITEMS_MAX, TOPIC_RESOURCE, check_count, inherited, invalid_request, read_topic,
+};
 use crate::configs::{Configs, DEFINITIONS, Inherited, Kind};
 use crate::context::Context;
 use crate::limits::{IDLE_TIMEOUT, frame_max};
 use crate::refusal::Refusal;
-use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
+use geminga_broker_auth::{NamespaceOperation, Permission, Resource};
 use geminga_broker_catalog::TopicRecord;
+use geminga_broker_catalog::acls::Operation;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
@@ -14,7 +17,6 @@ use kafka_protocol::messages::describe_configs_response::{
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-const BROKER_RESOURCE: i8 = 4;
 const SOURCE_TOPIC: i8 = 1;
 const SOURCE_STATIC_BROKER: i8 = 4;
 const SOURCE_DEFAULT: i8 = 5;
@@ -88,7 +90,7 @@ async fn describe(cx: &Context, resource: &DescribeConfigsResource) -> Result<Ve
     let own_id = cx.ports.nodes.own().id;
     match (resource.resource_type, resource.resource_name.as_str()) {
         (TOPIC_RESOURCE, name) => {
-            let (admin, info) = read_topic(cx, name, Permission::Topic(TopicOperation::GetMetadata)).await?;
+            let (admin, info) = read_topic(cx, name, Permission::Acl(Operation::DescribeConfigs)).await?;
             Ok(topic_configs(inherited(cx, &admin), &info.record))
         }
         // The empty name stands for the dynamic defaults of all brokers, and there are none.

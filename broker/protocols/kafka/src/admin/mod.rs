@@ -1,23 +1,30 @@
-//! Administration of topics, configs and ACLs, with the permissions and the audit log of the REST API.
+//! Administration of topics, configs, ACLs, users and client quotas, with the permissions and the audit log of the REST API.
 
-mod acl_grants;
+mod acl_bindings;
 mod acls;
 mod alter_configs;
+mod client_quotas;
+mod config_resources;
 mod create_topics;
 mod describe_configs;
 mod topic_changes;
+mod users;
 
 pub(crate) use acls::{create_acls, delete_acls, describe_acls};
 pub(crate) use alter_configs::{alter_configs, alter_incrementally};
+pub(crate) use client_quotas::{alter_quotas, describe_quotas};
+pub(crate) use config_resources::list_config_resources;
 pub(crate) use create_topics::{auto_create, create_topics};
 pub(crate) use describe_configs::describe_configs;
 pub(crate) use topic_changes::{create_partitions, delete_topics};
+pub(crate) use users::{alter_users, describe_users};
 
 use crate::catalog::{TopicInfo, topic_name};
 use crate::configs::Inherited;
 use crate::context::Context;
 use crate::refusal::Refusal;
 use geminga_broker_auth::{Permission, Resource};
+use geminga_broker_catalog::acls::Operation;
 use geminga_broker_core::session::Admin;
 use geminga_common::metadata::cluster_level::Level;
 use kafka_protocol::ResponseError;
@@ -28,6 +35,7 @@ use std::sync::Arc;
 /// The most topics or resources in one request. Each costs metadata calls, and kilobytes in the response.
 const ITEMS_MAX: usize = 10_000;
 const TOPIC_RESOURCE: i8 = 2;
+const BROKER_RESOURCE: i8 = 4;
 
 fn invalid_request(message: impl ToString) -> Refusal {
     Refusal::new(ResponseError::InvalidRequest, message)
@@ -50,6 +58,12 @@ fn distinct<T, K: Eq + Hash>(items: &[T], key: impl Fn(&T) -> K) -> Vec<(&T, Res
         _ => Some((item, Err(invalid_request("the request names it more than once")))),
     };
     items.iter().filter_map(check).collect()
+}
+
+/// Checks an operation on the client's cluster, which is its namespace.
+pub(crate) fn cluster_admin(cx: &Context, operation: Operation) -> Result<Admin, Refusal> {
+    let admin = cx.session.admin(Permission::Acl(operation), &cx.namespace_resource());
+    admin.map_err(|error| Refusal::new(ResponseError::ClusterAuthorizationFailed, error))
 }
 
 /// Checks a permission on a topic, and then reads the topic from the metadata store.

@@ -4,6 +4,7 @@ use crate::acl_operations;
 use crate::context::Context;
 use crate::nodes::Node;
 use crate::refusal::Refusal;
+use geminga_broker_catalog::acls::Operation;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
@@ -118,11 +119,11 @@ async fn coordinator<'a>(
 ) -> Result<&'a Broker, Refusal> {
     let member = match key_type {
         GROUP_KEY => {
-            cx.check_group(key)?;
+            cx.check_group(Operation::Describe, key)?;
             cx.shared.groups.coordinator(&cx.namespace, key).await
         }
         TRANSACTION_KEY => {
-            cx.check_producer()?;
+            cx.check_transactional_id(Operation::Describe, key)?;
             cx.shared.transactions.coordinator(&cx.namespace, key).await
         }
         _ => return Err(Refusal::new(ResponseError::InvalidRequest, "unsupported coordinator type")),

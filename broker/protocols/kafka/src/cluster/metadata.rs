@@ -93,7 +93,7 @@ async fn find_name(cx: &Context, name: &str, is_fresh: bool, creations: &mut Opt
     }
 }
 
-fn partition(
+pub(super) fn partition(
     brokers: &Brokers,
     topic: &TopicInfo,
     index: usize,

@@ -4,7 +4,7 @@
 //! role. Every request checks its grants, and a Fetch watches them while it waits.
 
 use super::End;
-use super::sasl::{MECHANISMS, Mechanism, Presented};
+use super::sasl::{Expected, MECHANISMS, Presented, Step};
 use crate::context::Context;
 use geminga_broker_auth::{AuthError, Credentials, Principal};
 use geminga_broker_core::Core;
@@ -23,9 +23,8 @@ use tokio::sync::watch;
 type Answer<T> = (T, Result<(), End>);
 
 /// A SASL exchange after its handshake.
-#[derive(Clone, Copy)]
 struct Exchange {
-    mechanism: Mechanism,
+    expected: Expected,
     /// After a handshake of version 0, the token comes without a request header.
     is_bare: bool,
 }
@@ -50,7 +49,7 @@ impl<'a> Access<'a> {
     }
 
     pub(super) fn expects_bare_token(&self) -> bool {
-        self.exchange.is_some_and(|exchange| exchange.is_bare)
+        self.exchange.as_ref().is_some_and(|exchange| exchange.is_bare)
     }
 
     /// Fails unless the client may send ordinary requests.
@@ -83,15 +82,16 @@ impl<'a> Access<'a> {
         version: i16,
     ) -> Answer<SaslHandshakeResponse> {
         let response = SaslHandshakeResponse::default()
-            .with_mechanisms(MECHANISMS.iter().map(|(name, _)| (*name).into()).collect());
-        let (error, reason) = match MECHANISMS.iter().find(|(name, _)| *name == request.mechanism.as_str()) {
-            _ if self.exchange.is_some() => (ResponseError::IllegalSaslState, "repeated SASL handshake"),
-            None => (ResponseError::UnsupportedSaslMechanism, "unsupported SASL mechanism"),
-            Some(&(_, mechanism)) => {
-                self.exchange = Some(Exchange { mechanism, is_bare: version == 0 });
-                return (response, Ok(()));
-            }
-        };
+            .with_mechanisms(MECHANISMS.into_iter().map(|(name, _)| name.into()).collect());
+        let (error, reason) =
+            match MECHANISMS.into_iter().find(|(name, _)| *name == request.mechanism.as_str()) {
+                _ if self.exchange.is_some() => (ResponseError::IllegalSaslState, "repeated SASL handshake"),
+                None => (ResponseError::UnsupportedSaslMechanism, "unsupported SASL mechanism"),
+                Some((_, expected)) => {
+                    self.exchange = Some(Exchange { expected, is_bare: version == 0 });
+                    return (response, Ok(()));
+                }
+            };
         (response.with_error_code(error.code()), Err(End::Violation(reason)))
     }
 
@@ -101,12 +101,15 @@ impl<'a> Access<'a> {
         request: SaslAuthenticateRequest,
     ) -> Result<Answer<SaslAuthenticateResponse>, End> {
         let response = SaslAuthenticateResponse::default().with_error_message(None);
-        let (error, end) = match self.finish_exchange(cx, &request.auth_bytes).await {
-            Ok(expires_ms) => {
+        let (error, end) = match self.receive(cx, &request.auth_bytes).await {
+            Ok((answer, expires_ms)) => {
                 let now_ms = cx.shared.core.clock().wall_ms();
                 // Java converts the lifetime to nanoseconds, so a distant expiry must not overflow there.
                 let lifetime = expires_ms.map_or(0, |at| at.saturating_sub(now_ms).clamp(1, i32::MAX as u64));
-                return Ok((response.with_session_lifetime_ms(lifetime as i64), Ok(())));
+                return Ok((
+                    response.with_auth_bytes(answer.into()).with_session_lifetime_ms(lifetime as i64),
+                    Ok(()),
+                ));
             }
             // Clients give up after an authentication error, but retry after a disconnect.
             Err(end @ End::Unauthenticated(AuthError::Unavailable(_))) => return Err(end),
@@ -119,14 +122,19 @@ impl<'a> Access<'a> {
         ))
     }
 
-    pub(super) async fn bare_token(&mut self, cx: &mut Context, message: &[u8]) -> Result<(), End> {
-        self.finish_exchange(cx, message).await.map(drop)
+    pub(super) async fn bare_token(&mut self, cx: &mut Context, message: &[u8]) -> Result<String, End> {
+        Ok(self.receive(cx, message).await?.0)
     }
 
-    async fn finish_exchange(&mut self, cx: &mut Context, message: &[u8]) -> Result<Option<u64>, End> {
+    /// Returns the answer to a SASL message and, after the last one, when the credentials expire.
+    async fn receive(&mut self, cx: &mut Context, message: &[u8]) -> Result<(String, Option<u64>), End> {
         let exchange = self.exchange.take().ok_or(End::Violation("SaslAuthenticate without a handshake"))?;
-        let presented = match exchange.mechanism.parse(message) {
-            Ok(presented) => presented,
+        let (presented, answer) = match exchange.expected.receive(cx, message) {
+            Ok((Step::LogIn(presented), answer)) => (presented, answer),
+            Ok((Step::Continue(expected), answer)) => {
+                self.exchange = Some(Exchange { expected, is_bare: exchange.is_bare });
+                return Ok((answer, None));
+            }
             Err(reason) => {
                 let _audited = verify(cx, Credentials::Malformed(reason)).await;
                 return Err(AuthError::Refused(reason).into());
@@ -134,13 +142,13 @@ impl<'a> Access<'a> {
         };
         let expires_ms = self.log_in(cx, presented).await?;
         self.is_established = true;
-        Ok(expires_ms)
+        Ok((answer, expires_ms))
     }
 
     /// Verifies credentials, sets the connection's session, and returns when they expire.
     async fn log_in(&mut self, cx: &mut Context, presented: Presented) -> Result<Option<u64>, AuthError> {
-        let login = verify(cx, presented.credentials).await?;
         let namespace = presented.namespace.unwrap_or_else(|| cx.ports.namespace.clone());
+        let login = verify(cx, presented.credentials.in_tenant(namespace.tenant())).await?;
         if let (Some(claimed), Principal::Role(role)) = (&presented.role, login.session().principal())
             && claimed.as_str() != &**role
         {

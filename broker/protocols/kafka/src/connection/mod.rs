@@ -14,6 +14,7 @@ use crate::fetch::Readers;
 use crate::limits::frame_max;
 use crate::produce::Producers;
 use crate::request::Request;
+use crate::throttle::{Direction, Throttle, millis};
 use crate::transaction_requests::offsets_overdue;
 use crate::wire::{self, ResponseHeader, WireError};
 use access::Access;
@@ -25,7 +26,9 @@ use geminga_broker_core::Session;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::tls::Stream;
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::{AddOffsetsToTxnRequest, ApiKey, ApiVersionsRequest, ProduceRequest};
+use kafka_protocol::messages::{
+    AddOffsetsToTxnRequest, ApiKey, ApiVersionsRequest, FetchRequest, ProduceRequest,
+};
 use peer::Peer;
 use responses::Responses;
 use std::convert::Infallible;
@@ -69,6 +72,8 @@ struct Connection<'a> {
     access: Access<'a>,
     producers: Producers,
     readers: Readers,
+    produce_quota: Throttle,
+    fetch_quota: Throttle,
     /// Set if the latest request was AddOffsetsToTxn. Closing the connection wakes a client that hangs after it.
     offsets_overdue: Option<BoxFuture<'static, ()>>,
 }
@@ -103,6 +108,8 @@ pub(crate) async fn serve(
         access,
         producers: Producers::default(),
         readers: Readers::default(),
+        produce_quota: Throttle::new(Direction::Produce),
+        fetch_quota: Throttle::new(Direction::Fetch),
         offsets_overdue: None,
     };
     let end = tokio::select! {
@@ -122,6 +129,28 @@ pub(crate) async fn serve(
     let _best_effort = tokio::time::timeout(CLOSE_TIMEOUT, connection.responses.flush()).await;
 }
 
+/// Serves a Fetch after the client's debt is paid, with at most one second's worth of bytes.
+async fn fetch_within_quota(
+    cx: &Context,
+    readers: &mut Readers,
+    quota: &mut Throttle,
+    mut request: FetchRequest,
+) -> Vec<Bytes> {
+    let debt = quota.charge(cx, 0);
+    if !debt.is_zero() {
+        Box::pin(tokio::time::sleep(debt)).await;
+    }
+    request.max_bytes = request.max_bytes.min(quota.burst());
+    let mut body = readers.fetch(cx, request).await;
+    let pause = quota.charge(cx, body.iter().map(Bytes::len).sum());
+    if !pause.is_zero() {
+        // The throttle time is the first field.
+        let rest = body[0].split_off(4);
+        body.splice(..1, [Bytes::copy_from_slice(&millis(pause).to_be_bytes()), rest]);
+    }
+    body
+}
+
 impl Connection<'_> {
     async fn run(&mut self) -> Result<Infallible, End> {
         loop {
@@ -133,8 +162,8 @@ impl Connection<'_> {
                 Some(()) = overdue => return Err(End::Timeout("the offsets of a transaction")),
             };
             if self.access.expects_bare_token() {
-                self.access.bare_token(&mut self.cx, &frame).await?;
-                self.responses.push_empty_frame();
+                let answer = self.access.bare_token(&mut self.cx, &frame).await?;
+                self.responses.push_bare(answer.as_bytes());
                 continue;
             }
             match Request::parse(frame) {
@@ -170,7 +199,9 @@ impl Connection<'_> {
 
     async fn handle(&mut self, request: Request) -> Result<(), End> {
         let Request { api, version, client_id, body, response_header } = request;
-        let Self { cx, peer, frames, responses, access, producers, readers, .. } = self;
+        let Self {
+            cx, peer, frames, responses, access, producers, readers, produce_quota, fetch_quota, ..
+        } = self;
         cx.ports.metrics.count_request(api.key);
         cx.version = version;
         if cx.client_id.as_bytes() != client_id {
@@ -188,6 +219,7 @@ impl Connection<'_> {
         let _busy = peer.begin_request();
         let (response, outcome) = match api.handler {
             Handler::Produce => {
+                let pause = produce_quota.charge(cx, body.len());
                 let request: ProduceRequest = wire::decode(body, version)?;
                 let (expects_answer, queued) = (request.acks != 0, producers.start(cx, request));
                 let produced = tokio::select! {
@@ -195,13 +227,15 @@ impl Connection<'_> {
                     produced = responses.send_during(queued) => produced?,
                     Err(end) = frames.abandoned(), if expects_answer => return Err(end),
                 };
-                responses.push_produce(response_header, version, produced);
+                responses.push_produce(response_header, version, millis(pause), produced);
+                if !pause.is_zero() {
+                    responses.send_during(Box::pin(tokio::time::sleep(pause))).await?;
+                }
                 return Ok(());
             }
             Handler::Fetch => {
-                let request = wire::decode(body, version)?;
-                return responses
-                    .push(response_header, &frames.while_open(readers.fetch(cx, request)).await?);
+                let fetched = fetch_within_quota(cx, readers, fetch_quota, wire::decode(body, version)?);
+                return responses.push(response_header, &frames.while_open(fetched).await?);
             }
             Handler::Cancellable(serve) => (frames.while_open(serve(cx, body)).await?, Ok(())),
             Handler::Uninterrupted(serve) => (serve(cx, body).await, Ok(())),

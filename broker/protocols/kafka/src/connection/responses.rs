@@ -26,6 +26,7 @@ const SLICES_MAX: usize = 1024;
 struct InFlight {
     header: ResponseHeader,
     version: i16,
+    throttle_ms: i32,
     produced: BoxFuture<'static, Produced>,
 }
 
@@ -52,9 +53,10 @@ impl Responses {
         &mut self,
         header: ResponseHeader,
         version: i16,
+        throttle_ms: i32,
         produced: BoxFuture<'static, Produced>,
     ) {
-        self.in_flight.push_back(InFlight { header, version, produced });
+        self.in_flight.push_back(InFlight { header, version, throttle_ms, produced });
     }
 
     /// Queues a response. No earlier produce request may be unanswered.
@@ -65,8 +67,8 @@ impl Responses {
     }
 
     /// Queues the answer to a SASL token that came without a request header.
-    pub(super) fn push_empty_frame(&mut self) {
-        self.push_bytes(Bytes::from_static(&[0; 4]));
+    pub(super) fn push_bare(&mut self, token: &[u8]) {
+        self.push_bytes([&(token.len() as u32).to_be_bytes(), token].concat().into());
     }
 
     fn push_bytes(&mut self, bytes: Bytes) {
@@ -114,10 +116,12 @@ impl Responses {
         while let Some(first) = self.in_flight.front_mut()
             && let Poll::Ready(produced) = first.produced.as_mut().poll(task)
         {
-            let (header, version) = (first.header, first.version);
+            let (header, version, throttle_ms) = (first.header, first.version, first.throttle_ms);
             self.in_flight.pop_front();
             let body = match produced {
-                Produced::Respond(response) => wire::encode(&response, version).map_err(End::from),
+                Produced::Respond(response) => {
+                    wire::encode(&response.with_throttle_time_ms(throttle_ms), version).map_err(End::from)
+                }
                 Produced::Silent => continue,
                 Produced::Disconnect => Err(End::ProduceFailed),
             };

@@ -1,16 +1,32 @@
-//! Parses the client's message of SASL PLAIN (RFC 4616) and OAUTHBEARER (RFC 7628).
+//! The server's side of SASL PLAIN (RFC 4616), OAUTHBEARER (RFC 7628) and SCRAM (RFC 5802).
 
-use geminga_broker_auth::Credentials;
+use crate::context::Context;
+use geminga_broker_auth::{Credentials, scram};
+use geminga_broker_catalog::ScramMechanism;
 use geminga_common::names::NamespaceName;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Mechanism {
+/// The message that the server expects next.
+pub(super) enum Expected {
     Plain,
     OAuthBearer,
+    ScramFirst(ScramMechanism),
+    /// With the namespace and the authorization identity of the first message.
+    ScramFinal(Box<scram::Exchange>, Option<NamespaceName>, Option<String>),
 }
 
-pub(super) const MECHANISMS: [(&str, Mechanism); 2] =
-    [("PLAIN", Mechanism::Plain), ("OAUTHBEARER", Mechanism::OAuthBearer)];
+/// The mechanisms, each with the start of its exchange.
+pub(super) const MECHANISMS: [(&str, Expected); 4] = [
+    ("PLAIN", Expected::Plain),
+    ("OAUTHBEARER", Expected::OAuthBearer),
+    ("SCRAM-SHA-256", Expected::ScramFirst(ScramMechanism::Sha256)),
+    ("SCRAM-SHA-512", Expected::ScramFirst(ScramMechanism::Sha512)),
+];
+
+/// What follows a client's message.
+pub(super) enum Step {
+    Continue(Expected),
+    LogIn(Presented),
+}
 
 /// The contents of a client's message.
 pub(super) struct Presented {
@@ -20,12 +36,30 @@ pub(super) struct Presented {
     pub(super) role: Option<String>,
 }
 
-impl Mechanism {
-    pub(super) fn parse(self, message: &[u8]) -> Result<Presented, &'static str> {
+impl Expected {
+    /// Returns the next step and the server's answer.
+    pub(super) fn receive(self, cx: &Context, message: &[u8]) -> Result<(Step, String), &'static str> {
         let message = str::from_utf8(message).map_err(|_| "the SASL message is not UTF-8")?;
         match self {
-            Self::Plain => plain(message),
-            Self::OAuthBearer => bearer(message),
+            Self::Plain => Ok((Step::LogIn(plain(message)?), String::new())),
+            Self::OAuthBearer => Ok((Step::LogIn(bearer(message)?), String::new())),
+            Self::ScramFirst(mechanism) => {
+                let first = scram::ClientFirst::parse(message)?;
+                let (namespace, user) = split_name(&first.name)?;
+                let tenant = namespace.as_ref().unwrap_or(&cx.ports.namespace).tenant();
+                let user = (tenant, user.ok_or("the user name must be USER or TENANT/NAMESPACE/USER")?);
+                let (exchange, answer) =
+                    scram::Exchange::start(cx.shared.core.catalog().logins(), mechanism, user, &first);
+                let role = first.authorization.filter(|role| *role != first.name);
+                Ok((Step::Continue(Self::ScramFinal(Box::new(exchange), namespace, role)), answer))
+            }
+            Self::ScramFinal(exchange, namespace, role) => {
+                let (proof, answer) = exchange.finish(message)?;
+                Ok((
+                    Step::LogIn(Presented { credentials: Credentials::Scram(proof), namespace, role }),
+                    answer,
+                ))
+            }
         }
     }
 }
@@ -36,15 +70,19 @@ fn namespace(name: &str) -> Result<NamespaceName, &'static str> {
 
 /// The user name is `tenant/namespace` with a token, `tenant/namespace/user` with a password, or any other name
 /// with either.
+fn split_name(name: &str) -> Result<(Option<NamespaceName>, Option<&str>), &'static str> {
+    Ok(match name.match_indices('/').nth(1) {
+        Some((at, _)) => (Some(namespace(&name[..at])?), Some(&name[at + 1..])),
+        None if name.contains('/') => (Some(namespace(name)?), None),
+        None => (None, Some(name)),
+    })
+}
+
 fn plain(message: &str) -> Result<Presented, &'static str> {
     let [role, name, password] = message.splitn(4, '\0').collect::<Vec<_>>()[..] else {
         return Err("a PLAIN message must have three fields");
     };
-    let (namespace, user) = match name.match_indices('/').nth(1) {
-        Some((at, _)) => (Some(namespace(&name[..at])?), Some(&name[at + 1..])),
-        None if name.contains('/') => (Some(namespace(name)?), None),
-        None => (None, Some(name)),
-    };
+    let (namespace, user) = split_name(name)?;
     let token = password.strip_prefix("token:").unwrap_or(password);
     let is_jwt = token.starts_with("ey") && token.matches('.').count() == 2;
     let credentials = match user {

@@ -7,6 +7,7 @@ use crate::groups::state::limits::ID_BYTES_MAX;
 use crate::groups::state::rows::Identity;
 use crate::groups::state::step::GroupResult;
 use geminga_broker_auth::TopicOperation;
+use geminga_broker_catalog::acls::Operation;
 use geminga_broker_core::idle::Held;
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;
@@ -16,12 +17,20 @@ use std::sync::Arc;
 /// Longer client ids are cut, so that a member id with this prefix stays within [`ID_BYTES_MAX`].
 const LABEL_CHARS_MAX: usize = 240;
 
-/// Authorizes the client for a group, and returns the group's coordinator.
+/// Authorizes the client as a member of a group, and returns the group's coordinator.
 pub(super) async fn coordinator(cx: &Context, group: &str) -> GroupResult<Held<GroupCoordinator>> {
+    coordinator_for(cx, Operation::Read, group).await
+}
+
+pub(super) async fn coordinator_for(
+    cx: &Context,
+    operation: Operation,
+    group: &str,
+) -> GroupResult<Held<GroupCoordinator>> {
     if group.is_empty() || group.len() > ID_BYTES_MAX {
         return Err(ResponseError::InvalidGroupId);
     }
-    cx.check_group(group)?;
+    cx.check_group(operation, group)?;
     cx.shared.groups.local_coordinator(&cx.namespace, group).await
 }
 

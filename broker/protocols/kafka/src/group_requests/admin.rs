@@ -1,6 +1,7 @@
 //! ListGroups, DescribeGroups, ConsumerGroupDescribe and DeleteGroups.
 
-use super::access::{code, coordinator, lookup_error, text};
+use super::access::{code, coordinator_for, lookup_error, text};
+use crate::acl_operations;
 use crate::catalog::topic_name;
 use crate::context::Context;
 use crate::groups::state::assignor::{Partitions, by_topic};
@@ -8,7 +9,8 @@ use crate::groups::state::classic::Classic;
 use crate::groups::state::consumer::Consumer;
 use crate::groups::state::group::Membership;
 use crate::groups::state::step::GroupResult;
-use geminga_broker_auth::TopicOperation;
+use geminga_broker_auth::{Permission, TopicOperation};
+use geminga_broker_catalog::acls::Operation;
 use geminga_broker_core::groups::{Deletion, Detail, GroupQuery, GroupState};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::consumer_group_describe_response::{
@@ -24,8 +26,6 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use std::collections::HashSet;
 
-/// The bits of the ACL operations READ, DELETE and DESCRIBE. Access to a group allows all three.
-const GROUP_OPERATIONS: i32 = (1 << 3) | (1 << 6) | (1 << 8);
 /// The member type that stands for the consumer protocol.
 const CONSUMER_MEMBER: i8 = 1;
 
@@ -49,11 +49,14 @@ pub(crate) async fn list(cx: &Context, request: ListGroupsRequest) -> ListGroups
     let passes = |filter: &HashSet<String>, value: &str| {
         filter.is_empty() || filter.contains(&value.to_ascii_lowercase())
     };
+    let sees_all = cx.session.allows(Permission::Acl(Operation::Describe), &cx.namespace_resource());
     let groups = shards
         .into_iter()
         .flatten()
         .filter(|it| {
-            passes(&states, it.state.name()) && passes(&types, &it.group_type) && cx.allows_group(&it.name)
+            passes(&states, it.state.name())
+                && passes(&types, &it.group_type)
+                && (sees_all || cx.allows_group(&it.name))
         })
         .map(|it| {
             ListedGroup::default()
@@ -67,7 +70,7 @@ pub(crate) async fn list(cx: &Context, request: ListGroupsRequest) -> ListGroups
 
 /// Reads a group. `read` returns `None` for a group of the other protocol, which counts as not found.
 async fn read<T>(cx: &Context, name: &str, read: fn(&Membership) -> Option<T>) -> GroupResult<T> {
-    let coordinator = coordinator(cx, name).await?;
+    let coordinator = coordinator_for(cx, Operation::Describe, name).await?;
     let found =
         coordinator.run(name, |group, _| Ok(read(&group.membership).filter(|_| group.exists()))).await?;
     found.ok_or(ResponseError::GroupIdNotFound)
@@ -94,7 +97,7 @@ pub(crate) async fn describe(cx: &Context, request: DescribeGroupsRequest) -> De
             Err(error) => DescribedGroup::default().with_error_code(error.code()),
         };
         if request.include_authorized_operations && group.error_code == 0 {
-            group.authorized_operations = GROUP_OPERATIONS;
+            group.authorized_operations = acl_operations::on_group(cx, &id);
         }
         groups.push(group.with_group_id(id));
     }
@@ -132,7 +135,7 @@ pub(crate) async fn consumer_describe(
     for id in distinct(request.group_ids) {
         let group = match describe_consumer_group(cx, &id).await {
             Ok(group) if request.include_authorized_operations => {
-                group.with_authorized_operations(GROUP_OPERATIONS)
+                group.with_authorized_operations(acl_operations::on_group(cx, &id))
             }
             Ok(group) => group,
             Err(error) => ConsumerGroup::default().with_error_code(error.code()).with_error_message(
@@ -206,11 +209,18 @@ pub(crate) async fn delete(cx: &Context, request: DeleteGroupsRequest) -> Delete
 }
 
 async fn delete_group(cx: &Context, name: &str) -> GroupResult {
-    let coordinator = coordinator(cx, name).await?;
+    let coordinator = coordinator_for(cx, Operation::Delete, name).await?;
+    // Without an ACL for the deletion, the client must be allowed to consume all topics that have offsets.
+    let checks_topics =
+        !cx.session.allows(Permission::ExplicitAcl(Operation::Delete), &cx.group_resource(name));
     let deletion = coordinator.run(name, |group, step| {
         let offsets = group.offsets.pending.values().chain([&group.offsets.committed]);
         let mut seen = HashSet::new();
-        for topic in offsets.flatten().map(|((topic, _), _)| topic.as_str()).filter(|it| seen.insert(*it)) {
+        for topic in offsets
+            .flatten()
+            .map(|((topic, _), _)| topic.as_str())
+            .filter(|it| checks_topics && seen.insert(*it))
+        {
             cx.check_topic(TopicOperation::Consume, &topic_name(&cx.namespace, topic)?)
                 .map_err(|_| ResponseError::GroupAuthorizationFailed)?;
         }

@@ -1,6 +1,6 @@
 //! OffsetCommit, TxnOffsetCommit and OffsetDelete.
 
-use super::access::{code, coordinator, readable_topic};
+use super::access::{code, coordinator, coordinator_for, readable_topic};
 use crate::catalog::TopicInfo;
 use crate::context::Context;
 use crate::groups::coordinator::GroupCoordinator;
@@ -10,6 +10,7 @@ use crate::groups::state::rows::OffsetRow;
 use crate::groups::state::step::{GroupResult, Sender};
 use crate::transaction_requests::verify_offset_commit;
 use bytes::Bytes;
+use geminga_broker_catalog::acls::Operation;
 use geminga_broker_core::idle::Held;
 use geminga_common::ids::TransactionId;
 use kafka_protocol::ResponseError;
@@ -168,7 +169,7 @@ async fn delete_offsets(
     cx: &Context,
     request: &OffsetDeleteRequest,
 ) -> GroupResult<Vec<OffsetDeleteResponseTopic>> {
-    let coordinator = coordinator(cx, &request.group_id).await?;
+    let coordinator = coordinator_for(cx, Operation::Delete, &request.group_id).await?;
     let (mut lookups, mut selected) = (Vec::new(), HashMap::new());
     for topic in &request.topics {
         let found = readable_topic(cx, &topic.name).await;

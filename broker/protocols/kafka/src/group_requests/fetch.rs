@@ -1,11 +1,12 @@
 //! OffsetFetch. A group or partition that a request repeats is answered once, which bounds the response's size.
 
-use super::access::{code, coordinator, lookup_error, text};
+use super::access::{code, coordinator_for, lookup_error, text};
 use crate::context::Context;
 use crate::groups::state::offsets::Offsets;
 use crate::groups::state::rows::OffsetRow;
 use crate::groups::state::step::{GroupResult, Sender};
 use geminga_broker_auth::TopicOperation;
+use geminga_broker_catalog::acls::Operation;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::offset_fetch_response::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
@@ -123,7 +124,7 @@ async fn fetch(
     wanted: Option<Found>,
     require_stable: bool,
 ) -> GroupResult<Found> {
-    let (coordinator, wants_all) = (coordinator(cx, name).await?, wanted.is_none());
+    let (coordinator, wants_all) = (coordinator_for(cx, Operation::Describe, name).await?, wanted.is_none());
     let found = coordinator.run(name, |group, step| {
         group.check_fetch(sender)?;
         if require_stable {

@@ -1,64 +1,128 @@
-//! ACLs as grants.
+//! ACLs beside grants. The end-to-end tests compare their own rules with Apache Kafka's.
 
 use super::{as_role, start};
-use crate::acl_operations::{DESCRIBE, READ};
+use crate::acl_operations::code;
 use crate::admin;
 use crate::catalog::topic_name;
 use crate::context::Context;
 use geminga_broker_auth::TopicOperation::{Consume, Produce};
+use geminga_broker_catalog::acls::Operation;
 use geminga_broker_core::testing::TestCluster;
+use geminga_common::metadata::cluster_level::Level;
+use geminga_common::metadata::{Op, Txn};
 use kafka_protocol::ResponseError::*;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest};
+
+const DENY: i8 = 2;
+const GROUP: i8 = 3;
+const PREFIXED: i8 = 4;
 
 fn read_topic() -> AclCreation {
     let acl = AclCreation::default()
         .with_resource_type(2)
         .with_resource_name("t".into())
         .with_resource_pattern_type(3);
-    acl.with_principal("User:new".into()).with_host("*".into()).with_operation(READ).with_permission_type(3)
+    acl.with_principal("User:new".into())
+        .with_host("*".into())
+        .with_operation(code(Operation::Read))
+        .with_permission_type(3)
 }
 
 async fn create(cx: &Context, acls: Vec<AclCreation>) -> Vec<i16> {
-    admin::create_acls(cx, CreateAclsRequest::default().with_creations(acls))
-        .await
-        .results
-        .iter()
-        .map(|it| it.error_code)
-        .collect()
+    let response = admin::create_acls(cx, CreateAclsRequest::default().with_creations(acls)).await;
+    response.results.iter().map(|it| it.error_code).collect()
+}
+
+async fn delete_all_of(cx: &Context, principal: &'static str) -> usize {
+    let any =
+        DeleteAclsFilter::default().with_resource_type_filter(1).with_operation(1).with_permission_type(1);
+    let any = any.with_pattern_type_filter(1).with_resource_name_filter(None).with_host_filter(None);
+    let filters = vec![any.with_principal_filter(Some(principal.into()))];
+    admin::delete_acls(cx, DeleteAclsRequest::default().with_filters(filters)).await.filter_results[0]
+        .matching_acls
+        .len()
+}
+
+/// Whether a role may consume and produce the topic `t`, and use the group `g`.
+async fn access(cx: &Context, role: &str) -> [bool; 3] {
+    let (client, topic) = (as_role(cx, role).await, topic_name(&cx.namespace, "t").unwrap());
+    [client.allows_topic(Consume, &topic), client.allows_topic(Produce, &topic), client.allows_group("g")]
 }
 
 #[tokio::test]
-async fn acls_grant_and_revoke_access_and_those_without_a_matching_grant_are_refused() {
+async fn grants_open_a_group_until_an_acl_covers_it_and_a_denial_overrides_them() {
     let cluster = TestCluster::new(1);
     let cx = &start(&cluster).await;
-    let (client, topic) = (&as_role(cx, "new").await, topic_name(&cx.namespace, "t").unwrap());
-    let access = || {
-        [client.allows_topic(Consume, &topic), client.allows_topic(Produce, &topic), client.allows_group("s")]
-    };
-    assert_eq!(create(client, vec![read_topic()]).await, [ClusterAuthorizationFailed.code()]);
-    let unsupported = vec![
-        read_topic().with_permission_type(2),
-        read_topic().with_resource_pattern_type(4),
+    assert_eq!(
+        create(&as_role(cx, "new").await, vec![read_topic()]).await,
+        [ClusterAuthorizationFailed.code()]
+    );
+    assert_eq!(create(cx, vec![read_topic()]).await, [0]);
+    assert_eq!([access(cx, "new").await, access(cx, "consumer").await], [[true, false, true]; 2]);
+
+    assert_eq!(
+        create(cx, vec![read_topic().with_resource_type(GROUP).with_resource_name("g".into())]).await,
+        [0]
+    );
+    assert_eq!(
+        [access(cx, "new").await, access(cx, "consumer").await],
+        [[true, false, true], [true, false, false]]
+    );
+    assert_eq!(delete_all_of(cx, "User:new").await, 2);
+    assert_eq!([access(cx, "new").await, access(cx, "consumer").await], [[false; 3], [true, false, true]]);
+
+    let denial = read_topic().with_principal("User:*".into()).with_permission_type(DENY);
+    assert_eq!(create(cx, vec![denial.with_resource_pattern_type(PREFIXED)]).await, [0]);
+    assert_eq!([access(cx, "consumer").await, access(cx, "admin").await], [[false, false, true], [true; 3]]);
+    // The grant on the namespace and the one on the subscription `s`.
+    assert_eq!((delete_all_of(cx, "User:consumer").await, access(cx, "consumer").await), (2, [false; 3]));
+}
+
+#[tokio::test]
+async fn the_wildcard_and_bare_names_leave_out_the_users_of_other_tenants() {
+    let cluster = TestCluster::new(1);
+    let cx = &start(&cluster).await;
+    let write = read_topic().with_operation(code(Operation::Write)).with_principal("User:*".into());
+    assert_eq!(create(cx, vec![read_topic(), write]).await, [0; 2]);
+    assert_eq!(
+        [access(cx, "user:own/new").await, access(cx, "user:other/new").await],
+        [[true; 3], [false; 3]]
+    );
+}
+
+#[tokio::test]
+async fn invalid_acls_are_refused() {
+    let cluster = TestCluster::new(1);
+    let invalid = vec![
         read_topic().with_host("127.0.0.1".into()),
-        read_topic().with_principal("User:*".into()),
-        read_topic().with_operation(DESCRIBE),
+        read_topic().with_principal("Group:a".into()),
+        read_topic().with_resource_name("".into()),
+        read_topic().with_resource_type(4),
+        read_topic().with_resource_pattern_type(2),
+        read_topic().with_operation(1),
     ];
-    assert_eq!(create(cx, unsupported).await, [InvalidRequest.code(); 5]);
-    assert_eq!(access(), [false; 3]);
+    assert_eq!(create(&start(&cluster).await, invalid).await, [InvalidRequest.code(); 6]);
+}
 
-    let group = read_topic().with_resource_type(3).with_resource_name("s".into());
-    assert_eq!(create(cx, vec![read_topic().with_operation(DESCRIBE), read_topic(), group]).await, [0; 3]);
-    assert_eq!(access(), [true, false, true]);
-
-    let any =
-        DeleteAclsFilter::default().with_resource_type_filter(1).with_operation(1).with_permission_type(1);
-    let of_role = any
-        .with_resource_name_filter(None)
-        .with_host_filter(None)
-        .with_principal_filter(Some("User:new".into()));
-    let deleted = admin::delete_acls(cx, DeleteAclsRequest::default().with_filters(vec![of_role])).await;
-    assert_eq!((deleted.filter_results[0].matching_acls.len(), access()), (2, [false; 3]));
-    assert!(as_role(cx, "topic-consumer").await.allows_group("s"));
+#[tokio::test]
+async fn below_the_cluster_level_only_acls_that_match_a_grant_are_stored() {
+    let cluster = TestCluster::new(1);
+    let _raises_the_level = cluster.deps().await;
+    let key = geminga_common::metadata::keys::Keys::new(&geminga_broker_core::Config::default().cluster)
+        .cluster_level();
+    let ops = vec![Op::put(key, Level::QUEUES.encode())];
+    cluster.metadata.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
+    let cx = &start(&cluster).await;
+    let describe = || read_topic().with_operation(code(Operation::Describe));
+    let unsupported = vec![
+        read_topic().with_permission_type(DENY),
+        read_topic().with_resource_pattern_type(PREFIXED),
+        describe(),
+    ];
+    assert_eq!(create(cx, unsupported).await, [InvalidRequest.code(); 3]);
+    assert_eq!(create(cx, vec![describe(), read_topic()]).await, [0; 2]);
+    assert_eq!(access(cx, "new").await, [true, false, true]);
+    assert!(cx.shared.core.catalog().policies(&cx.namespace).unwrap().acls.is_empty());
 }

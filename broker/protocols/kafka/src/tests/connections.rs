@@ -98,7 +98,7 @@ async fn a_bad_frame_closes_only_its_own_connection() {
         sized(&[]),
         sized(&[0, 3, 0]),
         vec![0, 2, 0, 0, 0, ApiKey::ApiVersions as u8],
-        request(ApiKey::ElectLeaders, 0, 0, &[0; 8]),
+        request(ApiKey::WriteTxnMarkers, 1, 0, &[0; 8]),
         request(ApiKey::Produce, 2, 0, &[0; 10]),
         request(ApiKey::Metadata, 1, 0, &[0x7f, 0xff, 0xff, 0xff]),
         request(ApiKey::Metadata, 12, 0, &[0, 0xff, 0xff, 0xff, 0xff, 0x0f]),

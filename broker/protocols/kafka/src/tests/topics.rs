@@ -5,6 +5,7 @@ use crate::catalog::topic_name;
 use crate::context::Context;
 use crate::{admin, cluster};
 use geminga_broker_catalog::AutoTopicCreation;
+use geminga_broker_catalog::acls::Operation;
 use geminga_broker_core::Config;
 use geminga_broker_core::testing::{TestCluster, TestCore};
 use kafka_protocol::ResponseError::*;
@@ -122,7 +123,11 @@ async fn a_client_sees_only_its_topics_and_administers_none() {
     ] {
         let cx = as_role(admin, role).await;
         assert_eq!(
-            [cx.check_producer().is_ok(), cx.allows_group("g"), cx.check_group("s").is_ok()],
+            [
+                cx.check_transactional_id(Operation::Write, "id").is_ok(),
+                cx.allows_group("g"),
+                cx.check_group(Operation::Read, "s").is_ok()
+            ],
             allowed,
             "{role}"
         );

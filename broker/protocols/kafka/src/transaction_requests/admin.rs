@@ -1,8 +1,10 @@
-//! Describes and lists transactional ids. A role sees its own, and an administrator of the tenant sees all.
+//! Describes and lists transactional ids. A role sees its own and those that an ACL shows it. An administrator sees all.
 
-use super::producers::{coordinator, is_admin};
+use super::producers::{coordinator_for, overrides_owner};
 use crate::context::Context;
 use crate::transactions::producer::{Producer, State};
+use geminga_broker_auth::{NamespaceOperation, Permission};
+use geminga_broker_catalog::acls::{Operation, ResourceType};
 use geminga_broker_core::TopicError;
 use geminga_broker_core::session::Logs;
 use geminga_broker_core::table::{ShardId, Table};
@@ -19,8 +21,11 @@ fn name_of(state: State) -> StrBytes {
     StrBytes::from_string(format!("{state:?}"))
 }
 
-fn is_visible(cx: &Context, producer: &Producer) -> bool {
-    producer.belongs_to(&Logs(&cx.session).role()) || is_admin(cx)
+fn is_visible(cx: &Context, name: &str, producer: &Producer) -> bool {
+    let is_allowed =
+        || cx.session.allows(Permission::Acl(Operation::Describe), &cx.transaction_resource(name));
+    (producer.belongs_to(&Logs(&cx.session).role()) && is_allowed())
+        || overrides_owner(cx, Operation::Describe, name)
 }
 
 pub(crate) async fn describe(
@@ -38,9 +43,9 @@ pub(crate) async fn describe(
 }
 
 async fn describe_one(cx: &Context, name: &str) -> Result<TransactionState, ResponseError> {
-    let producer = coordinator(cx, name).await?.producers.lock().get(name).cloned();
+    let producer = coordinator_for(cx, Operation::Describe, name).await?.producers.lock().get(name).cloned();
     let producer = producer.ok_or(ResponseError::TransactionalIdNotFound)?;
-    if !is_visible(cx, &producer) {
+    if !is_visible(cx, name, &producer) {
         return Err(ResponseError::TransactionalIdAuthorizationFailed);
     }
     let topics = producer.topics.iter().map(|(name, partitions)| {
@@ -67,14 +72,18 @@ pub(crate) async fn list(cx: &Context, request: ListTransactionsRequest) -> List
     let ids: HashSet<i64> = request.producer_id_filters.iter().map(|id| id.0).collect();
     let known: Vec<_> = (0..).map_while(|number| State::try_from(number).ok()).map(name_of).collect();
     response.unknown_state_filters = states.iter().filter(|it| !known.contains(it)).cloned().collect();
-    if cx.check_producer().is_err() {
+    let may = |permission| cx.session.allows(permission, &cx.namespace_resource());
+    let policies = cx.shared.core.catalog().policies(&cx.namespace);
+    let has_acls = policies.is_some_and(|it| !it.acls.of(ResourceType::TransactionalId).is_empty());
+    // Other clients must not make the broker load the namespace's coordinators.
+    if !has_acls && !may(Permission::Namespace(NamespaceOperation::ProduceAny)) {
         return response;
     }
-    let is_selected = |it: &Producer| {
+    let is_selected = |name: &str, it: &Producer| {
         (states.is_empty() || states.contains(&name_of(it.state())))
             && (ids.is_empty() || ids.contains(&it.current.id))
             && now_ms.saturating_sub(it.started_ms) as i64 > request.duration_filter
-            && is_visible(cx, it)
+            && is_visible(cx, name, it)
     };
     for shard in ShardId::all(&cx.namespace, Table::KafkaTransactions) {
         let coordinator = match cx.shared.transactions.0.local(&shard).await {
@@ -83,7 +92,7 @@ pub(crate) async fn list(cx: &Context, request: ListTransactionsRequest) -> List
             Err(_) => return response.with_error_code(ResponseError::CoordinatorLoadInProgress.code()),
         };
         let producers = coordinator.producers.lock();
-        response.transaction_states.extend(producers.iter().filter(|it| is_selected(it.1)).map(
+        response.transaction_states.extend(producers.iter().filter(|it| is_selected(it.0, it.1)).map(
             |(name, it)| {
                 list_transactions_response::TransactionState::default()
                     .with_transactional_id(StrBytes::from_string(name.clone()).into())

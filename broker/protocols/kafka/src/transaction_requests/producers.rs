@@ -4,7 +4,8 @@ use crate::context::Context;
 use crate::transactions::coordinator::{Call, Coordinator, new_producer_id};
 use crate::transactions::producer::{Identity, Init, Producer};
 use futures::future::join_all;
-use geminga_broker_auth::{Permission, Resource, TopicOperation};
+use geminga_broker_auth::{Permission, TopicOperation};
+use geminga_broker_catalog::acls::Operation;
 use geminga_broker_core::TopicError;
 use geminga_broker_core::idle::Held;
 use geminga_broker_core::session::Logs;
@@ -42,20 +43,29 @@ fn code<T>(cx: &Context, fenced_since: i16, result: &Result<T, ResponseError>) -
     }
 }
 
-pub(super) fn is_admin(cx: &Context) -> bool {
-    cx.session.allows(Permission::TenantAdmin, &Resource::Namespace(cx.namespace.clone()))
+/// Whether the client may do an operation even on an id that belongs to another role.
+pub(super) fn overrides_owner(cx: &Context, operation: Operation, name: &str) -> bool {
+    cx.session.allows(Permission::ExplicitAcl(operation), &cx.transaction_resource(name))
 }
 
-fn shard_of(cx: &Context, name: &str) -> Result<ShardId, ResponseError> {
-    cx.check_producer()?;
+fn shard_of(cx: &Context, operation: Operation, name: &str) -> Result<ShardId, ResponseError> {
+    cx.check_transactional_id(operation, name)?;
     let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len());
     is_valid
         .then(|| ShardId::of(&cx.namespace, Table::KafkaTransactions, name))
         .ok_or(ResponseError::InvalidRequest)
 }
 
-pub(super) async fn coordinator(cx: &Context, name: &str) -> Result<Held<Coordinator>, ResponseError> {
-    cx.shared.transactions.0.local(&shard_of(cx, name)?).await.map_err(|error| match error {
+async fn coordinator(cx: &Context, name: &str) -> Result<Held<Coordinator>, ResponseError> {
+    coordinator_for(cx, Operation::Write, name).await
+}
+
+pub(super) async fn coordinator_for(
+    cx: &Context,
+    operation: Operation,
+    name: &str,
+) -> Result<Held<Coordinator>, ResponseError> {
+    cx.shared.transactions.0.local(&shard_of(cx, operation, name)?).await.map_err(|error| match error {
         TopicError::NotOwner(_) => ResponseError::NotCoordinator,
         _ => ResponseError::CoordinatorNotAvailable,
     })
@@ -84,7 +94,13 @@ async fn init_transactional(
     }
     let known = Some(identity(request.producer_id, request.producer_epoch)).filter(|known| known.id >= 0);
     let spare_id = new_producer_id(coordinator.shard.id().index);
-    let init = Init { role: &role, is_admin: is_admin(cx), known, timeout_ms, spare_id };
+    let init = Init {
+        role: &role,
+        is_admin: overrides_owner(cx, Operation::Write, name),
+        known,
+        timeout_ms,
+        spare_id,
+    };
     coordinator.settle(name).await?;
     let identity = coordinator.update(name, |producer, now_ms| producer.init(&init, now_ms)).await?;
     // The client relies on the end of its predecessor's transaction.
@@ -156,7 +172,7 @@ pub(crate) async fn add_offsets(cx: &Context, request: AddOffsetsToTxnRequest) -
     let (sender, group) =
         (identity(request.producer_id, request.producer_epoch), request.group_id.to_string());
     let added = async {
-        cx.check_group(&group)?;
+        cx.check_group(Operation::Read, &group)?;
         let store = |producer: &mut Producer| {
             if !producer.groups.contains(&group) {
                 producer.groups.push(group);
@@ -204,7 +220,7 @@ pub(crate) async fn verify_offset_commit(
     epoch: i16,
     group: &str,
 ) -> Result<TransactionId, ResponseError> {
-    let (shard, role) = (shard_of(cx, name)?, Logs(&cx.session).role().to_string());
+    let (shard, role) = (shard_of(cx, Operation::Write, name)?, Logs(&cx.session).role().to_string());
     let call = Call::Verify {
         name: name.into(),
         role,

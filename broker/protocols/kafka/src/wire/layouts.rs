@@ -92,3 +92,16 @@ pub(crate) const CONSUMER_GROUP_HEARTBEAT: Layout =
 pub(crate) const CONSUMER_GROUP_DESCRIBE: Layout = &[Array(&Text), Bool];
 pub(crate) const DESCRIBE_TOPIC_PARTITIONS: Layout =
     &[Structs(&[Text]), I32, Optional(&Struct(&[Text, I32]))];
+pub(crate) const DESCRIBE_LOG_DIRS: Layout = &[Structs(&[Text, Array(&I32)])];
+pub(crate) const ELECT_LEADERS: Layout = &[Since(1, &I8), Structs(&[Text, Array(&I32)]), I32];
+pub(crate) const ALTER_PARTITION_REASSIGNMENTS: Layout =
+    &[I32, Since(1, &Bool), Structs(&[Text, Structs(&[I32, Array(&I32)])])];
+pub(crate) const LIST_PARTITION_REASSIGNMENTS: Layout = &[I32, Structs(&[Text, Array(&I32)])];
+pub(crate) const DESCRIBE_CLIENT_QUOTAS: Layout = &[Structs(&[Text, I8, Text]), Bool];
+// A quota's value is a float of the same width.
+pub(crate) const ALTER_CLIENT_QUOTAS: Layout =
+    &[Structs(&[Structs(&[Text, Text]), Structs(&[Text, I64, Bool])]), Bool];
+pub(crate) const DESCRIBE_USER_SCRAM_CREDENTIALS: Layout = &[Structs(&[Text])];
+pub(crate) const ALTER_USER_SCRAM_CREDENTIALS: Layout =
+    &[Structs(&[Text, I8]), Structs(&[Text, I8, I32, Data, Data])];
+pub(crate) const LIST_CONFIG_RESOURCES: Layout = &[Since(1, &Array(&I8))];

@@ -1,0 +1,131 @@
+//! Subjects and their versions.
+
+use super::access::{Registry, require_level, selector, subject};
+use super::bodies::{self, Answer, DELETED, FORMAT, PAGE, PREFIX, describe_version, page};
+use super::{ADMINISTRATOR, CLIENT, path};
+use crate::query::Query;
+use crate::request::Request;
+use crate::response::{Json, RestResult, Text};
+use crate::route::{DELETE, GET, POST, Route};
+use crate::state::Rest;
+use geminga_broker_schema::subjects::{Selector, Version};
+use serde_json::{Value, json};
+
+const DELETED_ONLY: Query = Query::flag("deletedOnly", "List only what is soft deleted.");
+const PERMANENT: Query = Query::flag("permanent", "Delete what has been soft deleted.");
+const VERBOSE: Query = Query::flag("verbose", "Also list the conflicts.");
+
+pub(super) fn routes() -> Vec<Route> {
+    let (one, versions) = (path("/subjects/{subject}"), path("/subjects/{subject}/versions"));
+    let (version, test) =
+        (format!("{versions}/{{version}}"), path("/compatibility/subjects/{subject}/versions"));
+    vec![
+        Route::new(GET, path("/subjects"), CLIENT, list)
+            .query(&[DELETED, DELETED_ONLY, PREFIX])
+            .query(&PAGE)
+            .doc("List subjects"),
+        Route::new(POST, &one, CLIENT, find)
+            .query(&[DELETED, FORMAT])
+            .body::<Value>()
+            .doc("Find a schema in a subject"),
+        Route::new(DELETE, &one, ADMINISTRATOR, delete).query(&[PERMANENT]).doc("Delete a subject"),
+        Route::new(GET, &versions, CLIENT, numbers)
+            .query(&[DELETED, DELETED_ONLY])
+            .query(&PAGE)
+            .doc("List the versions of a subject"),
+        Route::new(POST, &versions, CLIENT, register)
+            .body::<Value>()
+            .doc("Register a schema; needs the permission to produce"),
+        Route::new(GET, &version, CLIENT, get).query(&[DELETED, FORMAT]).doc("Get a version of a subject"),
+        Route::new(DELETE, &version, ADMINISTRATOR, delete)
+            .query(&[PERMANENT])
+            .doc("Delete a version of a subject"),
+        Route::new(GET, format!("{version}/schema"), CLIENT, text)
+            .query(&[DELETED, FORMAT])
+            .doc("Get the schema text of a version"),
+        Route::new(GET, format!("{version}/referencedby"), CLIENT, referrers)
+            .query(&PAGE)
+            .doc("List the ids of the schemas that refer to a version"),
+        Route::new(POST, &test, CLIENT, compatibility)
+            .query(&[VERBOSE])
+            .body::<Value>()
+            .doc("Test whether a subject would accept a schema"),
+        Route::new(POST, format!("{test}/{{version}}"), CLIENT, compatibility)
+            .query(&[VERBOSE])
+            .body::<Value>()
+            .doc("Test a schema against one version"),
+    ]
+}
+
+/// Whether the query asks for something that is soft deleted, or for something that is not.
+fn is_listed(req: &Request, is_deleted: bool) -> bool {
+    if req.flag(DELETED_ONLY) { is_deleted } else { !is_deleted || req.flag(DELETED) }
+}
+
+async fn list(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
+    let mut all = registry.subjects.list(bodies::prefix(req)).await?;
+    all.retain(|(name, versions)| {
+        is_listed(req, versions.iter().all(|it| it.deleted)) && registry.may_read(rest, name)
+    });
+    Ok(Json(page(req, all.into_iter().map(|(name, _)| name))?.into()))
+}
+
+async fn numbers(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
+    let versions = registry.subjects.versions(&registry.readable(rest, req)?, is_listed(req, true)).await?;
+    Ok(Json(page(req, versions.iter().filter(|it| is_listed(req, it.deleted)).map(|it| it.number))?.into()))
+}
+
+async fn selected(
+    rest: &Rest,
+    req: &Request,
+    registry: &Registry,
+    with_deleted: bool,
+) -> RestResult<(String, Version)> {
+    let (name, selector) = (registry.readable(rest, req)?, selector(req)?.unwrap_or(Selector::Latest));
+    let version = registry.subjects.version(&name, selector, with_deleted).await?;
+    Ok((name, version))
+}
+
+async fn get(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
+    let (name, version) = selected(rest, req, registry, req.flag(DELETED)).await?;
+    Ok(Json(describe_version(req, registry, &name, &version).await?))
+}
+
+async fn text(rest: &Rest, req: &Request, registry: &Registry) -> RestResult<Text> {
+    Ok(Text(get(rest, req, registry).await?.0["schema"].as_str().unwrap_or_default().to_owned()))
+}
+
+async fn referrers(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
+    let (name, version) = selected(rest, req, registry, true).await?;
+    Ok(Json(page(req, registry.subjects.referrers(&name, &version, false).await?)?.into()))
+}
+
+async fn find(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
+    let (name, (schema, _)) = (registry.readable(rest, req)?, bodies::schema(rest, req, registry)?);
+    let version = registry.subjects.find(&name, schema, req.flag(DELETED)).await?;
+    Ok(Json(describe_version(req, registry, &name, &version).await?))
+}
+
+async fn register(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
+    let (name, (schema, imported)) = (subject(req)?, bodies::schema(rest, req, registry)?);
+    registry.check(rest, &name, true)?;
+    require_level(rest).await?;
+    let version = registry.subjects.register(&name, schema, imported).await?;
+    Ok(Json(describe_version(req, registry, &name, &version).await?))
+}
+
+async fn compatibility(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
+    let (name, (schema, _)) = (registry.readable(rest, req)?, bodies::schema(rest, req, registry)?);
+    let conflicts = registry.subjects.test(&name, schema, selector(req)?).await?;
+    let mut body = json!({ "is_compatible": conflicts.is_empty() });
+    if req.flag(VERBOSE) {
+        body["messages"] = conflicts.into();
+    }
+    Ok(Json(body))
+}
+
+async fn delete(_: &Rest, req: &Request, registry: &Registry) -> Answer {
+    let (name, only) = (subject(req)?, selector(req)?);
+    let numbers = registry.subjects.delete(&name, only, req.flag(PERMANENT)).await?;
+    Ok(Json(if only.is_some() { json!(numbers.first()) } else { numbers.into() }))
+}

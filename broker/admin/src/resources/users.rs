@@ -1,0 +1,160 @@
+//! The users of a tenant, and the revoked tokens of the cluster. Pulsar has neither.
+
+use super::tenant_quotas::KnownTenant;
+use crate::extract::Extract;
+use crate::request::{Request, typed};
+use crate::response::{Json, NoContent, RestError, RestResult};
+use crate::route::{DELETE, GET, POST, PUT, Route};
+use crate::state::Rest;
+use geminga_broker_auth::{Permission, check_user_name, revocation, scram, user_role};
+use geminga_broker_catalog::{RevokedToken, ScramMechanism, User};
+use geminga_common::metadata::cluster_level::Level;
+use geminga_common::names::{TenantName, percent_decode};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+const PASSWORD_BYTES_MAX: usize = 512;
+/// A revoked token's record outlives the token by this long, because the clocks of brokers may differ.
+const CLOCK_SKEW_MS: u64 = 24 * 3600 * 1000;
+
+pub(crate) fn routes() -> Vec<Route> {
+    use Permission::{SuperUser, TenantAdmin};
+    let (all, one) = ("/admin/v2/tenants/{tenant}/users", "/admin/v2/tenants/{tenant}/users/{name}");
+    let (tokens, token) = ("/admin/v2/revokedTokens", "/admin/v2/revokedTokens/{id}");
+    vec![
+        Route::new(GET, all, TenantAdmin, list).doc("List the users of a tenant"),
+        Route::other_methods::<()>(all, TenantAdmin),
+        Route::new(PUT, one, TenantAdmin, create).body::<NewPassword>().doc("Create a user"),
+        Route::new(POST, one, TenantAdmin, update)
+            .body::<NewPassword>()
+            .doc("Replace the password of a user"),
+        Route::new(DELETE, one, TenantAdmin, delete).doc("Delete a user, and end its connections"),
+        Route::other_methods::<()>(one, TenantAdmin),
+        Route::new(GET, tokens, SuperUser, list_revoked).doc("List the revoked tokens, by id"),
+        Route::new(POST, tokens, SuperUser, revoke)
+            .body::<Revocation>()
+            .doc("Revoke a token, and end its connections"),
+        Route::other_methods::<()>(tokens, SuperUser),
+        Route::new(DELETE, token, SuperUser, restore).doc("Make a revoked token valid again"),
+        Route::other_methods::<()>(token, SuperUser),
+    ]
+}
+
+/// A user, without its secrets.
+#[derive(Serialize, JsonSchema)]
+struct UserSummary {
+    name: String,
+    /// Its role. Inside the tenant, grants and ACLs may use the name instead.
+    role: String,
+    /// The SCRAM mechanisms for which it has a password, with the rounds of each hash.
+    iterations: BTreeMap<ScramMechanism, u32>,
+}
+
+/// The password of a user.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct NewPassword {
+    /// 1 to 512 bytes, without control characters.
+    password: String,
+}
+
+/// The token to revoke.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Revocation {
+    /// The JSON Web Token. Only a hash of it is stored.
+    token: String,
+}
+
+/// A user of an existing tenant. The user need not exist.
+struct UserName(TenantName, String);
+
+impl Extract for UserName {
+    async fn extract(rest: &Rest, req: &Request) -> RestResult<Self> {
+        let name = percent_decode(req.param("name")).unwrap_or_default();
+        check_user_name(&name).map_err(RestError::precondition)?;
+        Ok(Self(KnownTenant::extract(rest, req).await?.0, name))
+    }
+}
+
+async fn list(
+    rest: &Rest,
+    _: &Request,
+    KnownTenant(tenant): &KnownTenant,
+) -> RestResult<Json<Vec<UserSummary>>> {
+    let users = rest.namespaces.logins().users(tenant).await?.into_iter().map(|(name, user)| UserSummary {
+        role: user_role(tenant, &name),
+        name,
+        iterations: user.credentials.iter().map(|(mechanism, it)| (*mechanism, it.iterations)).collect(),
+    });
+    Ok(Json(users.collect()))
+}
+
+async fn hashed(rest: &Rest, req: &Request) -> RestResult<User> {
+    // The parser's error could quote the password.
+    let given = typed(req.json_required()?)
+        .map_err(|_| RestError::bad_request(r#"the body must be {"password": "…"}"#));
+    let NewPassword { password } = given?;
+    if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) || password.contains(char::is_control) {
+        return Err(RestError::precondition(
+            "a password must have 1 to 512 bytes, without control characters",
+        ));
+    }
+    let hashed =
+        rest.backend.0.background().blocking(move || scram::from_password(password.as_bytes())).await;
+    let credentials = hashed.map_err(|stopped| crate::api::ApiError::Unavailable(stopped.to_string()))?;
+    Ok(User { credentials: credentials.into(), ..User::default() })
+}
+
+/// Replaces a user if it exists, or if it does not, as `must_exist` says.
+async fn replace(rest: &Rest, UserName(tenant, name): &UserName, must_exist: bool, new: User) -> RestResult {
+    super::require_level(rest, Level::ACCESS_CONTROL, "managing users").await?;
+    let mut exists = false;
+    let mut change = |user: &mut User| {
+        exists = !user.credentials.is_empty();
+        if exists == must_exist {
+            user.clone_from(&new);
+        }
+    };
+    rest.namespaces.logins().update_user(tenant, name, &mut change).await?;
+    match (exists, must_exist) {
+        (true, false) => Err(RestError::conflict("User already exists")),
+        (false, true) => Err(RestError::not_found("User does not exist")),
+        _ => Ok(NoContent),
+    }
+}
+
+async fn create(rest: &Rest, req: &Request, user: &UserName) -> RestResult {
+    replace(rest, user, false, hashed(rest, req).await?).await
+}
+
+async fn update(rest: &Rest, req: &Request, user: &UserName) -> RestResult {
+    replace(rest, user, true, hashed(rest, req).await?).await
+}
+
+async fn delete(rest: &Rest, _: &Request, user: &UserName) -> RestResult {
+    replace(rest, user, true, User::default()).await
+}
+
+async fn list_revoked(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<BTreeMap<String, RevokedToken>>> {
+    Ok(Json(rest.namespaces.logins().revoked_tokens()))
+}
+
+async fn revoke(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<String>> {
+    let invalid = || RestError::bad_request(r#"the body must be {"token": "…"}, with a JSON Web Token"#);
+    let Revocation { token } = typed(req.json_required()?).map_err(|_| invalid())?;
+    let (id, record) = revocation(token.as_bytes()).map_err(|_| invalid())?;
+    super::require_level(rest, Level::ACCESS_CONTROL, "revoking a token").await?;
+    rest.namespaces.logins().revoke(&id, &record, rest.clock.wall_ms().saturating_sub(CLOCK_SKEW_MS)).await?;
+    Ok(Json(id))
+}
+
+async fn restore(rest: &Rest, req: &Request, _: &()) -> RestResult {
+    let (logins, id) = (rest.namespaces.logins(), req.param("id"));
+    if !logins.is_revoked(|| id.to_owned()) {
+        return Err(RestError::not_found("No token with this id is revoked"));
+    }
+    logins.restore(id).await?;
+    Ok(NoContent)
+}

@@ -1,0 +1,83 @@
+//! Runs password hashes, which are slow by design, off the broker's threads and one at a time. A keyed digest of
+//! each user's valid password is kept, so that HTTP clients do not pay for every request.
+
+use crate::AuthError::{self, Refused, Unavailable};
+use aws_lc_rs::hmac;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// The longest `user:password`, in bytes.
+const CREDENTIALS_MAX: usize = 1024;
+/// How long a client waits for its turn to have a hash computed.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for an unknown user and a wrong password, so that user names cannot be guessed.
+pub(crate) const WRONG_PASSWORD: &str = "wrong user name or password";
+
+/// The digest of a user's password, once it has been verified.
+pub(crate) type Verified = OnceLock<[u8; 32]>;
+
+/// Splits `user:password`.
+pub(crate) fn split(credentials: &[u8]) -> Result<(&str, &[u8]), AuthError> {
+    let colon =
+        credentials.iter().position(|byte| *byte == b':').filter(|_| credentials.len() <= CREDENTIALS_MAX);
+    let colon = colon.ok_or(Refused("expected user:password, with at most 1024 bytes"))?;
+    Ok((
+        str::from_utf8(&credentials[..colon]).map_err(|_| Refused(WRONG_PASSWORD))?,
+        &credentials[colon + 1..],
+    ))
+}
+
+pub(crate) struct Hashing {
+    digest_key: hmac::Key,
+    turns: Arc<Semaphore>,
+}
+
+impl Default for Hashing {
+    fn default() -> Self {
+        Self {
+            digest_key: hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()),
+            turns: Arc::new(Semaphore::new(1)),
+        }
+    }
+}
+
+pub(crate) fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    aws_lc_rs::rand::fill(&mut bytes).expect("the system has a random source");
+    bytes
+}
+
+impl Hashing {
+    /// Whether this password has been verified before.
+    pub(crate) fn is_verified(&self, password: &[u8], user: Option<&Verified>) -> bool {
+        user.and_then(Verified::get)
+            .is_some_and(|digest| hmac::verify(&self.digest_key, password, digest).is_ok())
+    }
+
+    /// Verifies a password with `matches`, which runs for an unknown user too, so that the refusal takes as long.
+    pub(crate) async fn verify(
+        &self,
+        password: &[u8],
+        user: Option<&Verified>,
+        matches: impl FnOnce(&[u8]) -> bool + Send + 'static,
+    ) -> Result<(), AuthError> {
+        if self.is_verified(password, user) {
+            return Ok(());
+        }
+        let turn = tokio::time::timeout(QUEUE_TIMEOUT, self.turns.clone().acquire_owned()).await;
+        let turn = turn.map_err(|_| Unavailable("too many passwords are being checked"))?;
+        // Another connection of this user may have been verified during the wait.
+        if self.is_verified(password, user) {
+            return Ok(());
+        }
+        let copy = password.to_vec();
+        #[allow(clippy::disallowed_methods)] // computation, not disk work
+        let hashed = tokio::task::spawn_blocking(move || (matches(&copy), turn)).await;
+        let (is_valid, _turn) = hashed.map_err(|_| Unavailable("the broker is stopping"))?;
+        let digest =
+            || hmac::sign(&self.digest_key, password).as_ref().try_into().expect("SHA-256 has 32 bytes");
+        user.filter(|_| is_valid).ok_or(Refused(WRONG_PASSWORD))?.get_or_init(digest);
+        Ok(())
+    }
+}

@@ -1,0 +1,103 @@
+//! The users that tenants manage at run time: their names, their roles and their passwords.
+//!
+//! A tenant's administrators choose the names, so a name must never be a role by itself: it could be that of a super
+//! user. The role is `user:TENANT/NAME`, and the bare name counts only inside the tenant.
+
+use crate::hashing::{self, Hashing, WRONG_PASSWORD};
+use crate::{AuthError, Authenticator, Credentials, Identity, check_role_name, scram};
+use geminga_broker_catalog::{LoginRecords, ScramMechanism};
+use geminga_common::names::{NamespaceName, TenantName};
+
+const ROLE_PREFIX: &str = "user:";
+const NAME_BYTES_MAX: usize = 128;
+
+/// The role of a tenant's user.
+#[must_use]
+pub fn user_role(tenant: &TenantName, name: &str) -> String {
+    format!("{ROLE_PREFIX}{tenant}/{name}")
+}
+
+/// The tenant and the name in a user's role.
+#[must_use]
+pub fn user_of_role(role: &str) -> Option<(&str, &str)> {
+    role.strip_prefix(ROLE_PREFIX)?.split_once('/')
+}
+
+/// Checks that every protocol can carry a user's name.
+pub fn check_user_name(name: &str) -> Result<(), &'static str> {
+    if name.len() > NAME_BYTES_MAX
+        || name.contains(['/', ':'])
+        || name == "*"
+        || check_role_name(name).is_err()
+    {
+        return Err(
+            "a user name must have 1 to 128 bytes, without '/', ':', control characters or surrounding \
+                    white space, and must not be '*'",
+        );
+    }
+    Ok(())
+}
+
+fn identity(tenant: &TenantName, name: &str) -> Identity {
+    Identity { role: user_role(tenant, name).into(), expires_ms: None }
+}
+
+/// Resolves `NAME`, `TENANT/NAME` or `TENANT/NAMESPACE/NAME`.
+fn locate<'a>(login: &'a str, default: Option<&TenantName>) -> Option<(TenantName, &'a str)> {
+    match login.split_once('/') {
+        Some((tenant, rest)) => {
+            Some((TenantName::parse(tenant).ok()?, rest.split_once('/').map_or(rest, |(_, name)| name)))
+        }
+        None => Some((
+            default.cloned().unwrap_or_else(|| NamespaceName::public_default().tenant().clone()),
+            login,
+        )),
+    }
+}
+
+/// Verifies the credentials of users.
+#[derive(Default)]
+pub(crate) struct Users(Hashing);
+
+impl Users {
+    pub(crate) fn proof(records: LoginRecords<'_>, proof: &scram::Proof) -> Result<Identity, AuthError> {
+        let is_current = proof.is_current(records);
+        is_current.then(|| identity(&proof.tenant, &proof.user)).ok_or(AuthError::Refused(WRONG_PASSWORD))
+    }
+
+    /// Verifies `user:password` against the password file in `configured`, and then against the tenant's users.
+    pub(crate) async fn password(
+        &self,
+        records: LoginRecords<'_>,
+        configured: &dyn Authenticator,
+        (default, credentials): (Option<&TenantName>, &[u8]),
+    ) -> Result<Identity, AuthError> {
+        let plain = Credentials::Password(credentials.to_vec());
+        if !records.has_users() {
+            return configured.authenticate(&plain).await;
+        }
+        let (login, password) = hashing::split(credentials)?;
+        let found = locate(login, default).and_then(|(tenant, name)| {
+            records.user(&tenant, name).map(|user| (identity(&tenant, name), user))
+        });
+        let verified = found.as_ref().map(|(_, user)| &user.verified);
+        if !self.0.is_verified(password, verified) {
+            match configured.authenticate(&plain).await {
+                Err(AuthError::Refused(_)) => {}
+                result => return result,
+            }
+            let stored = found.as_ref().map_or_else(
+                || {
+                    [ScramMechanism::Sha256, ScramMechanism::Sha512]
+                        .map(|it| (it, scram::of_unknown_user(it, login)))
+                        .into()
+                },
+                |(_, user)| user.credentials.clone(),
+            );
+            let matches =
+                move |password: &[u8]| stored.iter().any(|(kind, it)| scram::matches(*kind, it, password));
+            self.0.verify(password, verified, matches).await?;
+        }
+        found.map(|(identity, _)| identity).ok_or(AuthError::Refused(WRONG_PASSWORD))
+    }
+}

@@ -1,0 +1,285 @@
+//! The access control lists of a namespace, with the resources, patterns and operations of Kafka's.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize};
+use std::fmt;
+
+/// As a literal name it matches every resource, and as a role every role.
+pub const WILDCARD: &str = "*";
+/// The only name of [`ResourceType::Cluster`].
+pub const CLUSTER_NAME: &str = "kafka-cluster";
+/// The most ACLs of a namespace.
+const ACLS_MAX: usize = 5_000;
+/// The most bytes of their names and roles, so that the namespace's record fits the metadata store.
+const TEXT_BYTES_MAX: usize = 300 << 10;
+const NAME_BYTES_MAX: usize = 1024;
+
+/// The kind of resource that an ACL is about.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum ResourceType {
+    /// A topic with all its partitions, by its name within the namespace.
+    Topic,
+    /// A consumer group, and the subscriptions of that name.
+    Group,
+    /// The namespace itself.
+    Cluster,
+    /// A Kafka producer's transactional id.
+    TransactionalId,
+}
+
+/// How an ACL's name is compared with a resource's.
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum PatternType {
+    /// The names are equal, or the ACL's is `*`.
+    #[default]
+    Literal,
+    /// The resource's name starts with the ACL's.
+    Prefixed,
+}
+
+/// What an ACL allows or denies.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[allow(missing_docs)] // the operations have Kafka's names
+pub enum Operation {
+    All,
+    Read,
+    Write,
+    Create,
+    Delete,
+    Alter,
+    Describe,
+    ClusterAction,
+    DescribeConfigs,
+    AlterConfigs,
+    IdempotentWrite,
+}
+
+/// One rule: a role may, or must not, do an operation on the resources that match a pattern.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Acl {
+    /// The kind of resource.
+    pub resource: ResourceType,
+    /// How `name` is compared.
+    #[serde(default)]
+    pub pattern: PatternType,
+    /// The resource's name or prefix.
+    pub name: String,
+    /// A role, the name of one of the tenant's users, or `*`.
+    pub role: String,
+    /// The operation.
+    pub operation: Operation,
+    /// Whether the operation is denied. A denial overrides every grant and every other ACL.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deny: bool,
+}
+
+impl Acl {
+    /// Whether this ACL decides `operation`. Allowing an operation also allows describing its resource.
+    #[must_use]
+    pub fn applies_to(&self, operation: Operation) -> bool {
+        use Operation::*;
+        match (self.operation, operation) {
+            (All, _) => true,
+            (Read | Write | Delete | Alter, Describe) | (AlterConfigs, DescribeConfigs) => !self.deny,
+            (own, _) => own == operation,
+        }
+    }
+
+    /// Whether the pattern matches a resource's name.
+    #[must_use]
+    pub fn covers(&self, name: &str) -> bool {
+        match self.pattern {
+            PatternType::Literal => self.name == name || self.name == WILDCARD,
+            PatternType::Prefixed => name.starts_with(&self.name),
+        }
+    }
+
+    /// Checks the resource's name.
+    pub fn check_name(&self) -> Result<(), &'static str> {
+        if !(1..=NAME_BYTES_MAX).contains(&self.name.len()) {
+            return Err("the name of a resource must have 1 to 1024 bytes");
+        }
+        if self.resource == ResourceType::Cluster && self.name != CLUSTER_NAME {
+            return Err("the name of the cluster resource must be kafka-cluster");
+        }
+        Ok(())
+    }
+
+    fn key(&self) -> (ResourceType, PatternType, &[u8]) {
+        (self.resource, self.pattern, self.name.as_bytes())
+    }
+}
+
+impl fmt::Display for Acl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { resource, pattern, name, role, operation, deny } = self;
+        let effect = if *deny { "Deny" } else { "Allow" };
+        write!(f, "{effect} {operation:?} on {resource:?} {name:?} ({pattern:?}) for {role:?}")
+    }
+}
+
+/// What the ACLs say about one operation. Of several verdicts, the greatest counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Verdict {
+    /// No ACL covers the resource.
+    Uncovered,
+    /// Some cover the resource, but none is about this role and operation.
+    Unmatched,
+    /// An ACL allows it.
+    Allowed,
+    /// An ACL denies it.
+    Denied,
+}
+
+/// The ACLs of a namespace. They are sorted, so a decision reads only those that cover its resource.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+pub struct Acls(Vec<Acl>);
+
+impl<'de> Deserialize<'de> for Acls {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut all = Vec::<Acl>::deserialize(deserializer)?;
+        all.sort_unstable();
+        Ok(Self(all))
+    }
+}
+
+impl Acls {
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// All ACLs. Those of one resource are adjacent.
+    #[must_use]
+    pub fn all(&self) -> &[Acl] {
+        &self.0
+    }
+
+    /// The ACLs about one kind of resource.
+    #[must_use]
+    pub fn of(&self, resource: ResourceType) -> &[Acl] {
+        let end = self.0.partition_point(|acl| acl.resource <= resource);
+        &self.0[self.0.partition_point(|acl| acl.resource < resource)..end]
+    }
+
+    /// Adds an ACL unless it exists. Fails at the namespace's limit.
+    pub fn insert(&mut self, acl: &Acl) -> Result<(), &'static str> {
+        let Err(at) = self.0.binary_search(acl) else { return Ok(()) };
+        let bytes: usize = self.0.iter().chain([acl]).map(|it| it.name.len() + it.role.len()).sum();
+        if self.0.len() >= ACLS_MAX || bytes > TEXT_BYTES_MAX {
+            return Err("a namespace has at most 5000 ACLs, with 300 KiB of names and roles. Use prefixes");
+        }
+        self.0.insert(at, acl.clone());
+        Ok(())
+    }
+
+    /// Removes the selected ACLs and returns them.
+    pub fn remove(&mut self, is_selected: impl Fn(&Acl) -> bool) -> Vec<Acl> {
+        self.0.extract_if(.., |acl| is_selected(acl)).collect()
+    }
+
+    /// Decides an operation on a resource for the roles that `is_role` accepts.
+    pub fn decide(
+        &self,
+        resource: ResourceType,
+        name: &str,
+        operation: Operation,
+        is_role: &dyn Fn(&Acl) -> bool,
+    ) -> Verdict {
+        let judge = |acl: &Acl| match acl.applies_to(operation) && is_role(acl) {
+            false => Verdict::Unmatched,
+            true if acl.deny => Verdict::Denied,
+            true => Verdict::Allowed,
+        };
+        let mut verdict = Verdict::Uncovered;
+        let mut visit = |pattern, name: &[u8]| {
+            let key = (resource, pattern, name);
+            let first = self.0.partition_point(|acl| acl.key() < key);
+            verdict =
+                self.0[first..].iter().take_while(|it| it.key() == key).map(judge).fold(verdict, Ord::max);
+        };
+        visit(PatternType::Literal, WILDCARD.as_bytes());
+        visit(PatternType::Literal, name.as_bytes());
+        // The longest stored prefix of `rest` is also a prefix of the last name that does not sort after it.
+        let mut rest = name.as_bytes();
+        while let Some(last) = self.last_prefix_up_to(resource, rest).filter(|_| !rest.is_empty()) {
+            let common = last.iter().zip(rest).take_while(|(a, b)| a == b).count();
+            if common == last.len() {
+                visit(PatternType::Prefixed, last);
+            }
+            rest = &rest[..common.min(last.len().saturating_sub(1))];
+        }
+        verdict
+    }
+
+    fn last_prefix_up_to(&self, resource: ResourceType, name: &[u8]) -> Option<&[u8]> {
+        let end = self.0.partition_point(|acl| acl.key() <= (resource, PatternType::Prefixed, name));
+        let (kind, pattern, last) = self.0[..end].last()?.key();
+        (kind == resource && pattern == PatternType::Prefixed).then_some(last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use geminga_common::rng::Rng;
+
+    fn acl(pattern: PatternType, name: &str, operation: Operation, deny: bool) -> Acl {
+        Acl { resource: ResourceType::Topic, pattern, name: name.into(), role: "r".into(), operation, deny }
+    }
+
+    #[test]
+    fn the_search_agrees_with_a_scan_of_all_acls() {
+        let rng = &mut Rng::seeded(1);
+        let name = |rng: &mut Rng| -> String {
+            (0..=rng.below(4)).map(|_| ['a', 'b', 'é', 'è', '*'][rng.below(5) as usize]).collect()
+        };
+        for _ in 0..300 {
+            let mut acls = Acls::default();
+            for _ in 0..rng.below(30) {
+                let pattern = [PatternType::Literal, PatternType::Prefixed][rng.below(2) as usize];
+                let operation = [Operation::Read, Operation::Write][rng.below(2) as usize];
+                let resource = [ResourceType::Topic, ResourceType::Group][rng.below(2) as usize];
+                acls.insert(&Acl { resource, ..acl(pattern, &name(rng), operation, rng.below(4) == 0) })
+                    .unwrap();
+            }
+            for _ in 0..50 {
+                let (resource, name) =
+                    ([ResourceType::Topic, ResourceType::Group][rng.below(2) as usize], name(rng));
+                let covering = acls.all().iter().filter(|it| it.resource == resource && it.covers(&name));
+                let scanned = covering.map(|it| match (it.operation, it.deny) {
+                    (Operation::Write, _) => Verdict::Unmatched,
+                    (_, false) => Verdict::Allowed,
+                    (_, true) => Verdict::Denied,
+                });
+                let found = acls.decide(resource, &name, Operation::Read, &|_| true);
+                assert_eq!(found, scanned.max().unwrap_or(Verdict::Uncovered), "{name} in {acls:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_an_allowed_operation_implies_describing() {
+        let read = |deny| acl(PatternType::Literal, "t", Operation::Read, deny);
+        assert!(read(false).applies_to(Operation::Describe) && !read(true).applies_to(Operation::Describe));
+        assert!(!read(false).applies_to(Operation::DescribeConfigs));
+    }
+
+    #[test]
+    fn the_stored_form_does_not_change_and_its_size_is_limited() {
+        let mut acls = Acls::default();
+        acls.insert(&acl(PatternType::Prefixed, "t", Operation::AlterConfigs, true)).unwrap();
+        let stored = r#"{"resource":"topic","pattern":"prefixed","name":"t","role":"r","operation":"alter-configs","deny":true}"#;
+        assert_eq!(crate::encode(&acls), format!(r#"{{"v":1,"r":[{stored}]}}"#));
+        let long =
+            |number: usize| acl(PatternType::Literal, &format!("{number:01000}"), Operation::All, false);
+        assert_eq!((0..).take_while(|number| acls.insert(&long(*number)).is_ok()).count(), 306);
+    }
+}

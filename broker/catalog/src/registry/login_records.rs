@@ -1,0 +1,220 @@
+//! The records of users and of revoked tokens, and the operations on them.
+//!
+//! Creating a user rewrites the tenant's record, and deleting a tenant compares the revision of that record. So no
+//! user outlives its tenant.
+
+use super::Namespaces;
+use crate::cas::{self, ATTEMPTS, Step};
+use crate::codec::{decode, encode};
+use crate::error::NamespaceError;
+use crate::record_cache::WriteResult;
+use geminga_common::metadata::{Compare, Op, TXN_OPS_MAX, Txn, TxnOutcome};
+use geminga_common::names::{TenantName, percent_decode};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+
+/// The most users of a tenant. Every broker keeps all users in memory.
+const USERS_MAX: usize = 10_000;
+const REVOKED_TOKENS_MAX: usize = 100_000;
+
+/// The hash function of a SCRAM credential.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema)]
+pub enum ScramMechanism {
+    /// RFC 7677.
+    #[serde(rename = "SCRAM-SHA-256")]
+    Sha256,
+    /// The same with SHA-512.
+    #[serde(rename = "SCRAM-SHA-512")]
+    Sha512,
+}
+
+/// A hashed password, as RFC 5802 defines it. The texts are base64.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScramCredential {
+    /// The rounds of PBKDF2.
+    pub iterations: u32,
+    /// Its salt.
+    pub salt: String,
+    /// Verifies the client's proof.
+    pub stored_key: String,
+    /// Signs the server's answer.
+    pub server_key: String,
+}
+
+/// A user of a tenant. It exists while it has a credential.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct User {
+    /// Its hashed passwords.
+    pub credentials: BTreeMap<ScramMechanism, ScramCredential>,
+    /// A keyed digest of a password that has been verified against this version of the record.
+    #[serde(skip)]
+    pub verified: OnceLock<[u8; 32]>,
+}
+
+/// A token that is refused although its signature is valid.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RevokedToken {
+    /// Its claim `sub`.
+    pub subject: Option<String>,
+    /// When it expires, in milliseconds since 1970. The record is dropped afterwards.
+    pub expires_ms: Option<u64>,
+}
+
+/// Access to the users and revoked tokens of a [`Namespaces`]. Reads are served from memory.
+#[derive(Clone, Copy)]
+pub struct LoginRecords<'a>(pub(crate) &'a Namespaces);
+
+impl LoginRecords<'_> {
+    /// A number that rises when credentials that were valid may no longer be.
+    #[must_use]
+    pub fn version(self) -> u64 {
+        self.0.caches().logins_version.load(Ordering::Acquire)
+    }
+
+    /// Whether any tenant has a user.
+    #[must_use]
+    pub fn has_users(self) -> bool {
+        !self.0.caches().users.is_empty()
+    }
+
+    /// A user's record.
+    #[must_use]
+    pub fn user(self, tenant: &TenantName, name: &str) -> Option<Arc<User>> {
+        self.0.caches().users.get(&self.0.keys().user(tenant, name))
+    }
+
+    /// The users of a tenant, including those that another broker has just changed.
+    pub async fn users(self, tenant: &TenantName) -> Result<BTreeMap<String, Arc<User>>, NamespaceError> {
+        let (cache, prefix) = (&self.0.caches().users, self.0.keys().user(tenant, ""));
+        cache.reload(self.0.store(), &prefix).await?;
+        let named = |key: &str, user: &Arc<User>| Some((percent_decode(&key[prefix.len()..])?, user.clone()));
+        Ok(cache.collect_under(&prefix, named).into_iter().collect())
+    }
+
+    /// Changes a user by compare-and-set; `change` may run several times. A missing user has no credentials, and one
+    /// that is left without any is deleted.
+    ///
+    /// # Errors
+    /// The tenant does not exist or has too many users, or a metadata error.
+    pub async fn update_user(
+        self,
+        tenant: &TenantName,
+        name: &str,
+        change: &mut (dyn FnMut(&mut User) + Send),
+    ) -> Result<(), NamespaceError> {
+        let (store, keys, cache) = (self.0.store(), self.0.keys(), &self.0.caches().users);
+        let (key, tenant_key) = (keys.user(tenant, name), keys.tenant(tenant));
+        for _ in 0..ATTEMPTS {
+            let owner = store.get(&tenant_key).await?;
+            let owner = owner.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
+            let found = store.get(&key).await?;
+            let mut user: User = found.as_ref().map(|it| decode(&it.value)).transpose()?.unwrap_or_default();
+            change(&mut user);
+            let value = (!user.credentials.is_empty()).then(|| encode(&user));
+            if value.as_ref() == found.as_ref().map(|it| &it.value) {
+                return Ok(());
+            }
+            let write = value.clone().map_or_else(|| Op::delete(&key), |value| Op::put(&key, value));
+            let txn = match found {
+                Some(found) => Txn {
+                    compares: vec![Compare::ModRevision(key.clone(), found.mod_revision)],
+                    ops: vec![write],
+                },
+                None if cache.collect_under(&keys.user(tenant, ""), |_, _| Some(())).len() >= USERS_MAX => {
+                    return Err(NamespaceError::Refused("a tenant has at most 10000 users"));
+                }
+                None => Txn {
+                    compares: vec![
+                        Compare::ModRevision(tenant_key.clone(), owner.mod_revision),
+                        Compare::Absent(key.clone()),
+                    ],
+                    ops: vec![Op::put(&tenant_key, owner.value), write],
+                },
+            };
+            if let Some(applied) = cas::commit(store, &key, txn, value).await? {
+                cache.apply(&key, applied);
+                self.0.caches().notify();
+                return Ok(());
+            }
+        }
+        Err(NamespaceError::Conflict)
+    }
+
+    /// Deletes the users of a tenant while `guard` holds. Returns whether none is left.
+    pub(super) async fn delete_users(
+        self,
+        tenant: &TenantName,
+        guard: &[Compare],
+    ) -> Result<bool, NamespaceError> {
+        let (store, prefix) = (self.0.store(), self.0.keys().user(tenant, ""));
+        loop {
+            let users = store.list_keys(&prefix, None, TXN_OPS_MAX).await?;
+            if users.is_empty() {
+                return Ok(true);
+            }
+            let ops = users.iter().map(|it| Op::delete(&it.key)).collect();
+            let TxnOutcome::Committed(revision) = store.txn(Txn { compares: guard.to_vec(), ops }).await?
+            else {
+                return Ok(false);
+            };
+            for user in users {
+                self.0.caches().users.apply(&user.key, WriteResult::Written(revision, None));
+            }
+        }
+    }
+
+    /// Whether the token whose id `id` returns is revoked.
+    pub fn is_revoked(self, id: impl FnOnce() -> String) -> bool {
+        let cache = &self.0.caches().revoked_tokens;
+        !cache.is_empty() && cache.get(&self.0.keys().revoked_token(&id())).is_some()
+    }
+
+    /// The revoked tokens, by id.
+    #[must_use]
+    pub fn revoked_tokens(self) -> BTreeMap<String, RevokedToken> {
+        let prefix = self.0.keys().revoked_token("");
+        let named =
+            |key: &str, it: &Arc<RevokedToken>| Some((key[prefix.len()..].to_owned(), (**it).clone()));
+        self.0.caches().revoked_tokens.collect_under(&prefix, named).into_iter().collect()
+    }
+
+    /// Revokes a token, and drops the records of some that expired before `expired_ms`.
+    ///
+    /// # Errors
+    /// Too many tokens are revoked, or a metadata error.
+    pub async fn revoke(self, id: &str, token: &RevokedToken, expired_ms: u64) -> Result<(), NamespaceError> {
+        const DROPPED_MAX: usize = 8;
+        let mut all = self.revoked_tokens();
+        let is_expired = |_: &String, it: &mut RevokedToken| it.expires_ms.is_some_and(|at| at < expired_ms);
+        for (expired, _) in Vec::from_iter(all.extract_if(.., is_expired).take(DROPPED_MAX)) {
+            self.write_token(&expired, None).await?;
+        }
+        if all.len() >= REVOKED_TOKENS_MAX {
+            return Err(NamespaceError::Refused(
+                "at most 100000 tokens can be revoked. Replace the key instead",
+            ));
+        }
+        self.write_token(id, Some(token)).await
+    }
+
+    /// Makes a revoked token valid again.
+    pub async fn restore(self, id: &str) -> Result<(), NamespaceError> {
+        self.write_token(id, None).await
+    }
+
+    async fn write_token(self, id: &str, token: Option<&RevokedToken>) -> Result<(), NamespaceError> {
+        let (key, value) = (self.0.keys().revoked_token(id), token.map(encode));
+        let applied = cas::update(self.0.store(), &key, &mut |_| {
+            let write = value.clone().map_or_else(|| Op::delete(&key), |value| Op::put(&key, value));
+            Ok(Step::Write(Txn { compares: Vec::new(), ops: vec![write] }, value.clone()))
+        })
+        .await?;
+        self.0.caches().revoked_tokens.apply(&key, applied);
+        self.0.caches().notify();
+        Ok(())
+    }
+}

@@ -1,0 +1,119 @@
+//! `geminga admin users` and `geminga admin tokens`.
+
+use super::tenants::Tenant;
+use crate::input;
+use crate::output::{Column, named_items, table};
+use crate::resource::Resource;
+use crate::session::Session;
+use crate::units::{text, time};
+use anyhow::{Context as _, Result};
+use reqwest::Method;
+use serde_json::{Value, json};
+use std::io::{BufRead as _, BufReader, Read as _};
+use std::path::{Path, PathBuf};
+
+/// More than the longest password or token.
+const SECRET_BYTES_MAX: u64 = 32 << 10;
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct User {
+    #[command(flatten)]
+    tenant: Tenant,
+    /// The user's name.
+    name: String,
+}
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct WithPassword {
+    #[command(flatten)]
+    user: User,
+    /// File whose first line is the password, or `-` for standard input.
+    #[arg(long, value_name = "FILE")]
+    password_file: PathBuf,
+}
+
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum Verb {
+    /// List the users of a tenant.
+    #[command(alias = "ls")]
+    List(Tenant),
+    /// Create a user. It may do nothing until it gets a grant or an ACL.
+    Create(WithPassword),
+    /// Replace a user's password, and end its connections.
+    SetPassword(WithPassword),
+    /// Delete a user, and end its connections. Its grants and ACLs stay.
+    #[command(alias = "rm")]
+    Delete(User),
+}
+
+/// Reads the first line of a file. Secrets are not arguments, which other users of the machine can see.
+fn read_secret(path: &Path) -> Result<String> {
+    let mut line = String::new();
+    let read = BufReader::new(input::open(Some(path))?.0.take(SECRET_BYTES_MAX)).read_line(&mut line);
+    read.with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
+}
+
+impl Verb {
+    pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
+        let (method, User { tenant: Tenant { tenant }, name }, password_file, outcome) = match self {
+            Self::List(Tenant { tenant }) => {
+                let columns: &[Column] =
+                    &[("NAME", "name", text), ("ROLE", "role", text), ("ITERATIONS", "iterations", text)];
+                return out.list(&client.get(&Resource::tenant(&tenant).at("users")).await?, columns);
+            }
+            Self::Create(it) => (Method::PUT, it.user, Some(it.password_file), "Created"),
+            Self::SetPassword(it) => {
+                (Method::POST, it.user, Some(it.password_file), "Changed the password of")
+            }
+            Self::Delete(user) => (Method::DELETE, user, None, "Deleted"),
+        };
+        let user = Resource::user(&tenant, &name);
+        match password_file {
+            Some(path) => client.write(method, &user, &json!({ "password": read_secret(&path)? })).await?,
+            None => client.call(method, &user).await?,
+        }
+        out.done(format_args!("{outcome} {}.", user.label))
+    }
+}
+
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum TokenVerb {
+    /// Refuse one token from now on, and end its connections.
+    Revoke {
+        /// File with the token, or `-` for standard input.
+        file: PathBuf,
+    },
+    /// List the revoked tokens.
+    Revoked,
+    /// Make a revoked token valid again.
+    Restore {
+        /// Its id in the list.
+        id: String,
+    },
+}
+
+impl TokenVerb {
+    pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
+        let all = Resource::cluster("revokedTokens");
+        match self {
+            Self::Revoke { file } => {
+                let id: String =
+                    client.exchange(Method::POST, &all, &json!({ "token": read_secret(&file)? })).await?;
+                out.show(&json!({ "id": id }), || {
+                    format!("Revoked the token. Its id is {}.", crate::output::escape(&id))
+                })
+            }
+            Self::Revoked => {
+                let tokens: Value = client.get(&all).await?;
+                let columns: &[Column] =
+                    &[("ID", "name", text), ("SUBJECT", "subject", text), ("EXPIRES", "expiresMs", time)];
+                out.show(&tokens, || table(&named_items(&tokens), columns))
+            }
+            Self::Restore { id } => {
+                client.call(Method::DELETE, &all.named(&id)).await?;
+                out.done("The token is valid again.")
+            }
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! DescribeLogDirs. A broker has no directory of logs, so it reports one named `/bookies`, with the partitions that it
+//! leads. Each partition of the cluster is thus counted once.
+
+use crate::admin::cluster_admin;
+use crate::context::Context;
+use crate::refusal::Refusal;
+use geminga_broker_catalog::acls::Operation;
+use geminga_broker_core::session::Admin;
+use geminga_common::names::TopicName;
+use kafka_protocol::messages::describe_log_dirs_response::{
+    DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
+};
+use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use std::collections::{HashMap, HashSet};
+
+const DIRECTORY: &str = "/bookies";
+
+/// The stored bytes of this broker's partitions, without replicas. No topic is loaded for this.
+async fn sizes(cx: &Context, admin: &Admin) -> HashMap<TopicName, u64> {
+    let (loaded, unloaded) = admin.reported_topics(Some(&cx.namespace)).await;
+    let mut sizes: HashMap<_, _> =
+        unloaded.topics.iter().map(|it| (it.name.clone(), it.storage_bytes)).collect();
+    admin
+        .snapshot_each(loaded, |name, snapshot| {
+            sizes.insert(name.clone(), snapshot.ledger.bytes);
+        })
+        .await;
+    sizes
+}
+
+async fn topics(cx: &Context, request: DescribeLogDirsRequest) -> Result<Vec<DescribeLogDirsTopic>, Refusal> {
+    let (admin, catalog) = (cluster_admin(cx, Operation::Describe)?, &cx.shared.catalog);
+    let wanted = request.topics.as_ref().map(|topics| {
+        let partitions =
+            topics.iter().flat_map(|it| it.partitions.iter().map(|index| (it.topic.as_str(), *index)));
+        partitions.collect::<HashSet<_>>()
+    });
+    catalog.refresh(&cx.namespace, None).await;
+    let all = catalog.list(&cx.namespace).await?;
+    let names: Vec<TopicName> = all.iter().flat_map(|info| info.partition_names()).cloned().collect();
+    let mut leaders = catalog.topology.leaders(&cx.namespace, &names).await.into_iter();
+    let (sizes, own, mut topics) = (sizes(cx, &admin).await, &cx.ports.nodes.own().broker, Vec::new());
+    for info in all {
+        let mut partitions = Vec::new();
+        for ((name, index), leader) in info.partition_names().iter().zip(0..).zip(&mut leaders) {
+            let is_wanted = wanted.as_ref().is_none_or(|it| it.contains(&(info.name.as_str(), index)));
+            if is_wanted && leader.is_some_and(|leader| *leader.broker == **own) {
+                let size = sizes.get(name).map_or(0, |bytes| *bytes as i64);
+                partitions.push(
+                    DescribeLogDirsPartition::default().with_partition_index(index).with_partition_size(size),
+                );
+            }
+        }
+        if !partitions.is_empty() {
+            topics.push(
+                DescribeLogDirsTopic::default()
+                    .with_name(info.name.clone().into())
+                    .with_partitions(partitions),
+            );
+        }
+    }
+    Ok(topics)
+}
+
+pub(crate) async fn describe_log_dirs(
+    cx: &Context,
+    request: DescribeLogDirsRequest,
+) -> DescribeLogDirsResponse {
+    let response = DescribeLogDirsResponse::default();
+    match topics(cx, request).await {
+        Ok(topics) => response.with_results(vec![
+            DescribeLogDirsResult::default().with_log_dir(DIRECTORY.into()).with_topics(topics),
+        ]),
+        // Clients of older versions take an empty list for a refusal.
+        Err(_) if cx.version < 3 => response,
+        Err(refusal) => response.with_error_code(refusal.error.code()),
+    }
+}

@@ -1,0 +1,91 @@
+//! Enforces client quotas as Kafka does: a response tells the client how long to pause, and the connection reads no
+//! request during that time. The clients of a broker that fall under the same quota share its rate.
+
+use crate::context::Context;
+use geminga_broker_auth::user_of_role;
+use geminga_broker_catalog::client_quotas::QuotaEntity;
+use geminga_broker_core::session::ByteRate;
+use geminga_common::clock::Mono;
+use geminga_common::names::NamespaceName;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a connection uses a quota before it looks it up again.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// Kafka's name for a client that has not authenticated.
+const ANONYMOUS: &str = "ANONYMOUS";
+
+/// The index of a rate in a stored quota.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Direction {
+    Produce = 0,
+    Fetch = 1,
+}
+
+type SharedRate = Arc<Mutex<ByteRate>>;
+
+/// The rates of a broker. One stays until its debt is paid, so that reconnecting does not reset it.
+#[derive(Default)]
+pub(crate) struct Rates(Mutex<HashMap<(NamespaceName, QuotaEntity, Direction), SharedRate>>);
+
+impl Rates {
+    fn get(&self, key: (NamespaceName, QuotaEntity, Direction), now: Mono) -> SharedRate {
+        let mut rates = self.0.lock();
+        if rates.len() == rates.capacity() {
+            rates.retain(|_, rate| Arc::strong_count(rate) > 1 || !rate.lock().charge(0, now).is_zero());
+            let remaining = rates.len();
+            rates.reserve(remaining);
+        }
+        rates.entry(key).or_default().clone()
+    }
+}
+
+/// The quota of one connection in one direction.
+pub(crate) struct Throttle {
+    direction: Direction,
+    /// The rate, with its bytes per second.
+    rate: Option<(SharedRate, u64)>,
+    refresh_at: Mono,
+}
+
+impl Throttle {
+    pub(crate) fn new(direction: Direction) -> Self {
+        Self { direction, rate: None, refresh_at: Mono::ZERO }
+    }
+
+    /// Counts bytes, and returns how long the client must pause.
+    pub(crate) fn charge(&mut self, cx: &Context, bytes: usize) -> Duration {
+        let now = cx.shared.core.clock().mono();
+        if now >= self.refresh_at {
+            (self.rate, self.refresh_at) = (self.resolve(cx, now), now + REFRESH_INTERVAL);
+        }
+        self.rate.as_ref().map_or(Duration::ZERO, |(rate, _)| rate.lock().charge(bytes, now))
+    }
+
+    /// The bytes of one second, as of the last [`Self::charge`].
+    pub(crate) fn burst(&self) -> i32 {
+        self.rate.as_ref().and_then(|(_, bytes)| i32::try_from(*bytes).ok()).unwrap_or(i32::MAX)
+    }
+
+    fn resolve(&self, cx: &Context, now: Mono) -> Option<(SharedRate, u64)> {
+        let policies =
+            cx.shared.core.catalog().policies(&cx.namespace).filter(|it| !it.client_quotas.is_empty())?;
+        let role = cx.session.principal().role();
+        let user = match user_of_role(&role) {
+            Some((tenant, name)) if tenant == cx.namespace.tenant().as_str() => name,
+            _ if role.is_empty() => ANONYMOUS,
+            _ => &role,
+        };
+        let (entity, bytes) = policies.client_quotas.resolve(user, &cx.client_id, self.direction as usize)?;
+        let rate = cx.ports.client_rates.get((cx.namespace.clone(), entity, self.direction), now);
+        rate.lock().configure(bytes.get(), now);
+        Some((rate, bytes.get()))
+    }
+}
+
+/// A pause as the field `throttle_time_ms`.
+pub(crate) fn millis(pause: Duration) -> i32 {
+    i32::try_from(pause.as_millis()).unwrap_or(i32::MAX)
+}

@@ -1,0 +1,80 @@
+//! Compares the keywords of two JSON Schemas that hold no other schema: types, values and bounds.
+
+use super::{TYPES, one_or_many};
+use serde_json::Value;
+use std::collections::HashSet;
+
+/// The values that a schema lists, if it does.
+fn values(schema: &Value) -> Option<&[Value]> {
+    schema.get("const").map(std::slice::from_ref).or_else(|| Some(schema.get("enum")?.as_array()?))
+}
+
+fn type_of(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "null",
+        Value::Bool(_) => "boolean",
+        Value::Number(number) if number.is_f64() => "number",
+        Value::Number(_) => "integer",
+        Value::String(_) => "string",
+        Value::Array(_) => "array",
+        Value::Object(_) => "object",
+    }
+}
+
+/// The types of the values that a schema allows. `number` stands for those that are no integers.
+pub(super) fn types(schema: &Value) -> Vec<&'static str> {
+    let is_declared = |name: &str| {
+        let declared = schema.get("type").map(one_or_many);
+        declared.is_none_or(|all| all.iter().any(|it| it == name || (name == "integer" && it == "number")))
+    };
+    let is_listed = |name: &str| values(schema).is_none_or(|all| all.iter().any(|it| type_of(it) == name));
+    TYPES.into_iter().filter(|name| is_declared(name) && is_listed(name)).collect()
+}
+
+/// A lower bound, and whether it is excluded. An upper bound is negated.
+fn bound(schema: &Value, (inclusive, exclusive, sign): (&str, &str, f64)) -> Option<(f64, bool)> {
+    // In draft 4, the exclusive keyword is a flag of the inclusive one.
+    let closed = schema[inclusive].as_f64().map(|it| (it * sign, schema[exclusive] == true));
+    let open = schema[exclusive].as_f64().map(|it| (it * sign, true));
+    if open > closed { open } else { closed }
+}
+
+/// The keywords of the bounds of a type, each with 1 for a lower bound or -1 for an upper one.
+fn bounds(name: &str) -> &'static [(&'static str, &'static str, f64)] {
+    match name {
+        "integer" | "number" => {
+            &[("minimum", "exclusiveMinimum", 1.0), ("maximum", "exclusiveMaximum", -1.0)]
+        }
+        "string" => &[("minLength", "", 1.0), ("maxLength", "", -1.0)],
+        "array" => &[("minItems", "", 1.0), ("maxItems", "", -1.0)],
+        "object" => &[("minProperties", "", 1.0), ("maxProperties", "", -1.0)],
+        _ => &[],
+    }
+}
+
+/// Why the reader refuses some of the writer's values of one type.
+pub(super) fn conflict(reader: &Value, writer: &Value, name: &str) -> Option<String> {
+    if !types(reader).contains(&name) {
+        return Some(format!("does not allow all values of the type {name}"));
+    }
+    if let Some(allowed) = values(reader) {
+        let allowed: HashSet<String> = allowed.iter().map(Value::to_string).collect();
+        let is_allowed = |it: &Value| type_of(it) != name || allowed.contains(&it.to_string());
+        if name != "null" && !values(writer).is_some_and(|written| written.iter().all(is_allowed)) {
+            return Some("allows fewer values".to_owned());
+        }
+    }
+    let narrowed = bounds(name).iter().find(|it| bound(reader, **it) > bound(writer, **it)).map(|it| it.0);
+    let is_multiple = |step: f64| {
+        writer["multipleOf"].as_f64().is_some_and(|it| ((it / step).round() - it / step).abs() < 1e-9)
+    };
+    let other = match name {
+        "integer" | "number" => {
+            reader["multipleOf"].as_f64().filter(|it| !is_multiple(*it)).map(|_| "multipleOf")
+        }
+        "string" => reader.get("pattern").filter(|it| **it != writer["pattern"]).map(|_| "pattern"),
+        "array" => (reader["uniqueItems"] == true && writer["uniqueItems"] != true).then_some("uniqueItems"),
+        _ => None,
+    };
+    narrowed.or(other).map(|keyword| format!("has a stricter {keyword}"))
+}

@@ -1,0 +1,120 @@
+use super::*;
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use serde_json::json;
+
+fn check(reader: &Value, writer: &Value) -> Result<(), Unreadable> {
+    let parse = |schema: &Value| JsonSchema::parse(&schema.to_string(), &[]).unwrap();
+    parse(reader).can_read(&parse(writer), &mut Budget::default())
+}
+
+fn object(properties: Value, more: Value) -> Value {
+    let mut schema = json!({ "type": "object", "properties": properties });
+    schema.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    schema
+}
+
+#[test]
+fn a_wider_schema_reads_a_narrower_one_but_not_the_reverse() {
+    let (string, closed, open) =
+        (json!({ "type": "string" }), json!({ "additionalProperties": false }), json!({}));
+    let (one, two) = (json!({ "a": string }), json!({ "a": string, "b": string }));
+    let list = |value: Value| json!({ "$ref": "#/$defs/n", "$defs": { "n": object(json!({ "next": { "$ref": "#/$defs/n" }, "v": value }), json!({})) } });
+    for (wider, narrower) in [
+        (json!({ "type": "number" }), json!({ "type": "integer" })),
+        (json!({ "type": ["string", "null"] }), string.clone()),
+        (
+            json!({ "oneOf": [{ "type": "null" }, string, { "type": "array" }] }),
+            json!({ "type": ["string", "null"] }),
+        ),
+        (json!({ "type": "string", "maxLength": 5 }), json!({ "type": "string", "maxLength": 4 })),
+        (json!({ "minimum": 1 }), json!({ "exclusiveMinimum": 1 })),
+        (json!({ "multipleOf": 2 }), json!({ "multipleOf": 6 })),
+        (string.clone(), json!({ "type": "string", "pattern": "^a" })),
+        (json!({ "enum": ["a", "b"] }), json!({ "const": "a" })),
+        (json!({ "items": { "type": "number" } }), json!({ "items": { "type": "integer" } })),
+        (
+            json!({ "items": [string, string], "additionalItems": false }),
+            json!({ "items": [string], "additionalItems": false }),
+        ),
+        (json!({ "not": { "type": "integer" } }), json!({ "not": { "type": "number" } })),
+        (json!({ "allOf": [string] }), json!({ "allOf": [string, { "minLength": 1 }] })),
+        (object(one.clone(), open.clone()), object(two.clone(), open.clone())),
+        (object(two.clone(), closed.clone()), object(one.clone(), closed.clone())),
+        (object(one.clone(), open.clone()), object(one.clone(), closed.clone())),
+        (object(one.clone(), open.clone()), object(one.clone(), json!({ "required": ["a"] }))),
+        (
+            object(
+                json!({}),
+                json!({ "patternProperties": { "^a": string }, "additionalProperties": false }),
+            ),
+            object(one.clone(), closed.clone()),
+        ),
+        (list(json!({ "type": "number" })), list(json!({ "type": "integer" }))),
+    ] {
+        assert_eq!(check(&wider, &narrower), Ok(()), "{wider} reading {narrower}");
+        assert!(
+            matches!(check(&narrower, &wider), Err(Unreadable::Because(_))),
+            "{narrower} reading {wider}"
+        );
+    }
+    let with_default = json!({ "a": string, "b": { "type": "string", "default": "" } });
+    assert_eq!(
+        check(
+            &object(with_default, json!({ "required": ["b"], "additionalProperties": false })),
+            &object(one, closed)
+        ),
+        Ok(())
+    );
+}
+
+#[test]
+fn references_are_resolved_and_invalid_schemas_are_refused() {
+    let parse = |of: &str| {
+        let other = json!({ "definitions": { "id": { "$anchor": "id", "type": of } } }).to_string();
+        JsonSchema::parse(
+            r#"{"anyOf": [{"$ref": "./b.json#/definitions/id"}, {"$ref": "b.json#id"}]}"#,
+            &[("b.json".into(), other)],
+        )
+        .unwrap()
+    };
+    assert_eq!(parse("number").can_read(&parse("integer"), &mut Budget::default()), Ok(()));
+    assert!(parse("string").can_read(&parse("integer"), &mut Budget::default()).is_err());
+    for invalid in [
+        "",
+        "1",
+        r#"{"type": "text"}"#,
+        r#"{"properties": {"a": 1}}"#,
+        r#"{"$ref": "https://example.com/a"}"#,
+    ] {
+        assert!(JsonSchema::parse(invalid, &[]).is_err(), "{invalid}");
+    }
+    assert_eq!(check(&json!({ "type": "string" }), &json!({ "$ref": "#" })), Err(Unreadable::TooComplex));
+}
+
+fn schemas() -> impl Strategy<Value = Value> {
+    let leaves = [
+        json!(true),
+        json!(false),
+        json!({ "type": ["integer", "null"], "maximum": 3 }),
+        json!({ "enum": [1, "a", null] }),
+    ];
+    prop::sample::select(leaves.to_vec()).prop_recursive(3, 12, 2, |inner| {
+        (0..6usize, inner.clone(), inner).prop_map(|(kind, a, b)| match kind {
+            0 => json!({ "properties": { "a": a }, "additionalProperties": b, "required": ["a"] }),
+            1 => json!({ "type": "array", "prefixItems": [a], "items": b }),
+            2 => json!({ "not": a, "dependencies": { "a": b, "b": ["a"] } }),
+            _ => json!({ ["allOf", "anyOf", "oneOf"][kind - 3]: [a, b], "minLength": 1 }),
+        })
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_schema_reads_itself_and_a_union_reads_its_branches(a in schemas(), b in schemas()) {
+        prop_assert_eq!(check(&a, &a), Ok(()));
+        prop_assert_eq!(check(&json!({ "anyOf": [b, a] }), &a), Ok(()));
+    }
+}

@@ -1,0 +1,107 @@
+//! Protobuf schemas of subjects: one `.proto` file, as text or as a base64 `FileDescriptorProto`.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `limits` | refuses input that could exhaust the compiler's stack or break its assumptions |
+//! | `builtin` | the files that clients import without a reference |
+//! | `print` | writes a compiled file as text |
+//! | `compatibility` | Confluent's rules for changes |
+
+mod builtin;
+mod compatibility;
+mod limits;
+mod print;
+#[cfg(test)]
+mod tests;
+
+use crate::avro::{Budget, Unreadable};
+use crate::error::excerpt;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost::Message as _;
+use prost_types::FileDescriptorProto;
+use protox::file::{File, FileResolver, GoogleFileResolver};
+use protox::prost_reflect::FileDescriptor;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// The name of the compiled file, as in Confluent's registry.
+const NAME: &str = "default";
+
+/// A valid file.
+pub(crate) struct ProtoFile {
+    descriptor: FileDescriptor,
+    /// The text that was given, if it was no descriptor.
+    source: Option<String>,
+    printed: String,
+}
+
+/// The file to compile, and the texts of the others by import path. Nothing is read from disk.
+struct Sources(File, Arc<HashMap<String, String>>);
+
+fn parse(name: &str, text: &str) -> Result<File, protox::Error> {
+    limits::check_text(text).map_err(protox::Error::new)?;
+    let mut descriptor = FileDescriptorProto::from(File::from_source(name, text)?);
+    limits::check_maps(&descriptor.message_type).map_err(protox::Error::new)?;
+    descriptor.source_code_info = None;
+    Ok(descriptor.into())
+}
+
+impl FileResolver for Sources {
+    fn open_file(&self, name: &str) -> Result<File, protox::Error> {
+        if name == NAME {
+            return Ok(self.0.clone());
+        }
+        match self.1.get(name).cloned().or_else(|| builtin::source(name)) {
+            Some(text) => parse(name, &text),
+            None => GoogleFileResolver::new().open_file(name),
+        }
+    }
+}
+
+fn link(file: File, imports: &Arc<HashMap<String, String>>) -> Result<FileDescriptor, String> {
+    let mut compiler = protox::Compiler::with_file_resolver(Sources(file, imports.clone()));
+    let pool = compiler.open_file(NAME).map_err(excerpt)?.descriptor_pool();
+    pool.get_file_by_name(NAME).ok_or_else(|| "the file is empty".to_owned())
+}
+
+fn decode(mut encoded: Vec<u8>) -> Result<File, String> {
+    crate::protobuf::check_size(&encoded)?;
+    limits::check_maps(&FileDescriptorProto::decode(&encoded[..]).map_err(excerpt)?.message_type)?;
+    // The last value of a field counts. Encoding the descriptor again would lose its custom options.
+    encoded.extend(FileDescriptorProto { name: Some(NAME.into()), ..Default::default() }.encode_to_vec());
+    File::decode_file_descriptor_proto(&encoded[..]).map_err(excerpt)
+}
+
+impl ProtoFile {
+    /// `imports` has the path and the text of each file that it imports, directly or not.
+    pub(crate) fn compile(schema: &str, imports: Vec<(String, String)>) -> Result<Self, String> {
+        let imports = Arc::new(imports.into_iter().collect());
+        let compile =
+            |text: &str| link(parse(NAME, text).map_err(|error| excerpt(format!("{error:?}")))?, &imports);
+        let (descriptor, source) = match STANDARD.decode(schema) {
+            _ if schema.trim().is_empty() => return Err("it is empty".into()),
+            // Only the text is stored, so it is the text that must be valid.
+            Ok(encoded) => (compile(&print::file(&link(decode(encoded)?, &imports)?)?)?, None),
+            Err(_) => (compile(schema)?, Some(schema.to_owned())),
+        };
+        Ok(Self { printed: print::file(&descriptor)?, descriptor, source })
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        self.source.as_ref().unwrap_or(&self.printed)
+    }
+
+    /// A text that is the same for all notations of the file.
+    pub(crate) fn identity(&self) -> &str {
+        &self.printed
+    }
+
+    pub(crate) fn serialized(&self) -> String {
+        STANDARD.encode(self.descriptor.encode_to_vec())
+    }
+
+    pub(crate) fn can_read(&self, writer: &Self, budget: &mut Budget) -> Result<(), Unreadable> {
+        compatibility::can_read(&self.descriptor, &writer.descriptor, budget)
+    }
+}

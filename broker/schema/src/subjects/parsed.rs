@@ -1,0 +1,198 @@
+//! Loads the schemas that a schema refers to, and parses and compares them on blocking threads.
+
+use super::error::SubjectError::{self, Invalid};
+use super::queries::Selector;
+use super::records::{Format, Reference, Schema, Version};
+use super::store::{Result, Subjects};
+use crate::avro::{self, AvroSchema, Budget, Unreadable};
+use crate::compatibility::Rule;
+use crate::error::{DATA_BYTES_MAX, excerpt};
+use crate::json_schema::JsonSchema;
+use crate::proto_file::ProtoFile;
+use aws_lc_rs::digest;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// The most direct references. Each one is a write in the transaction that registers the schema.
+const REFERENCES_MAX: usize = 100;
+/// The most schemas that one refers to, directly or not, and their most bytes.
+const DEPENDENCIES_MAX: usize = 200;
+const DEPENDENCY_BYTES_MAX: usize = 8 << 20;
+/// The most bytes of stored schemas that one request compares a schema with.
+const COMPARED_BYTES_MAX: usize = 32 << 20;
+
+/// The name and text of each schema that one refers to. Each comes after those that it refers to itself.
+type Dependencies = Vec<(String, String)>;
+
+enum Parsed {
+    Avro(Box<AvroSchema>),
+    Protobuf(ProtoFile),
+    Json(JsonSchema),
+}
+
+impl Parsed {
+    fn new(schema: &Schema, dependencies: Dependencies) -> std::result::Result<Self, String> {
+        Ok(match schema.format {
+            Format::Avro => Self::Avro(Box::new(AvroSchema::with_references(&schema.text, &dependencies)?)),
+            Format::Protobuf => Self::Protobuf(ProtoFile::compile(&schema.text, dependencies)?),
+            Format::Json => Self::Json(JsonSchema::parse(&schema.text, &dependencies)?),
+        })
+    }
+
+    /// The form in which a schema is stored, with its hash.
+    fn stored(&self, mut schema: Schema) -> Schema {
+        let (text, identity) = match self {
+            Self::Avro(parsed) => (avro::compact(&schema.text), parsed.identity()),
+            Self::Protobuf(file) => (file.text().to_owned(), file.identity().to_owned()),
+            Self::Json(parsed) => (avro::compact(&schema.text), parsed.identity()),
+        };
+        let mut references: Vec<_> =
+            schema.references.iter().map(|it| (&it.name, &it.subject, it.version)).collect();
+        references.sort_unstable();
+        let hashed = digest::digest(
+            &digest::SHA256,
+            serde_json::json!([schema.format, identity, references]).to_string().as_bytes(),
+        );
+        let hex = |range: std::ops::Range<usize>| {
+            hashed.as_ref()[range].iter().map(|it| format!("{it:02x}")).collect::<String>()
+        };
+        (schema.text, schema.guid) = (text, [0..4, 4..6, 6..8, 8..10, 10..16].map(hex).join("-"));
+        schema
+    }
+
+    fn can_read(&self, writer: &Self, budget: &mut Budget) -> std::result::Result<(), Unreadable> {
+        match (self, writer) {
+            (Self::Avro(reader), Self::Avro(writer)) => avro::can_read(reader, writer, budget),
+            (Self::Protobuf(reader), Self::Protobuf(writer)) => reader.can_read(writer, budget),
+            (Self::Json(reader), Self::Json(writer)) => reader.can_read(writer, budget),
+            _ => Err(Unreadable::Because("the schema type differs".into())),
+        }
+    }
+}
+
+/// A valid schema from a request.
+pub(super) struct Submitted {
+    /// As it would be stored.
+    pub(super) schema: Schema,
+    parsed: Arc<Parsed>,
+}
+
+fn too_complex() -> SubjectError {
+    Invalid(
+        "it is too complex to compare with the stored versions. Simplify it, or set the level NONE".into(),
+    )
+}
+
+impl Subjects {
+    /// The slot stays taken until the job ends, even if its request is cancelled.
+    async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+        let slot = self.check_slots.clone().acquire_owned().await.map_err(|_| SubjectError::Interrupted)?;
+        let done = crate::checker::blocking(move || (work(), slot)).await;
+        done.map(|(output, _)| output).map_err(|_| SubjectError::Interrupted)
+    }
+
+    async fn referenced(&self, reference: &Reference, with_deleted: bool) -> Result<Version> {
+        let Reference { subject, version, .. } = reference;
+        let missing = || {
+            Invalid(format!("it refers to version {version} of '{}', which does not exist", excerpt(subject)))
+        };
+        let (selector, record) =
+            (Selector::of_number(*version).ok_or_else(missing)?, self.subject(subject).await?);
+        selector.find(subject, &record, with_deleted).cloned().map_err(|_| missing())
+    }
+
+    async fn dependencies(&self, schema: &Schema) -> Result<Dependencies> {
+        let (mut all, mut seen, mut bytes) = (Vec::new(), HashSet::new(), 0);
+        // A schema's text is pushed below its own references, and is taken after them.
+        let mut stack: Vec<_> = schema.references.iter().rev().map(|it| (it.clone(), None)).collect();
+        while let Some((reference, text)) = stack.pop() {
+            if let Some(text) = text {
+                all.push((reference.name, text));
+            } else if seen.insert(reference.name.clone()) {
+                let target = self.schema(self.referenced(&reference, true).await?.id).await?;
+                bytes += target.text.len();
+                if seen.len() > DEPENDENCIES_MAX || bytes > DEPENDENCY_BYTES_MAX {
+                    return Err(Invalid("it refers to more than 200 schemas or 8 MiB".into()));
+                }
+                if target.format != schema.format {
+                    return Err(Invalid(format!(
+                        "the reference '{}' has another schema type",
+                        excerpt(&reference.name)
+                    )));
+                }
+                stack.push((reference, Some(target.text)));
+                stack.extend(target.references.into_iter().rev().map(|it| (it, None)));
+            }
+        }
+        Ok(all)
+    }
+
+    /// Validates a schema, and resolves its references to the latest versions.
+    pub(super) async fn submit(&self, mut schema: Schema) -> Result<Submitted> {
+        if schema.text.len() > DATA_BYTES_MAX || schema.references.len() > REFERENCES_MAX {
+            return Err(Invalid(format!(
+                "it has more than {DATA_BYTES_MAX} bytes or {REFERENCES_MAX} references"
+            )));
+        }
+        // Editors on Windows may start a file with a byte-order mark.
+        schema.text = schema.text.trim_start_matches('\u{feff}').to_owned();
+        for reference in &mut schema.references {
+            reference.version = self.referenced(reference, false).await?.number.into();
+        }
+        let dependencies = self.dependencies(&schema).await?;
+        let parse = move || {
+            let parsed = Parsed::new(&schema, dependencies).map_err(Invalid)?;
+            Ok(Submitted { schema: parsed.stored(schema), parsed: Arc::new(parsed) })
+        };
+        self.blocking(parse).await?
+    }
+
+    /// The conflicts with the first of `versions` that has any.
+    pub(super) async fn conflicts(
+        &self,
+        submitted: &Submitted,
+        versions: Vec<&Version>,
+        rule: Rule,
+    ) -> Result<Vec<String>> {
+        let (mut budget, mut bytes) = (Budget::default(), 0);
+        for Version { id, number, .. } in versions {
+            let (stored, new, number) = (self.schema(*id).await?, submitted.parsed.clone(), *number);
+            let dependencies = self.dependencies(&stored).await?;
+            bytes += stored.text.len() + dependencies.iter().map(|(_, text)| text.len()).sum::<usize>();
+            if bytes > COMPARED_BYTES_MAX {
+                return Err(too_complex());
+            }
+            let compare = move || -> Result<(Vec<String>, Budget)> {
+                let (old, mut conflicts) = (Parsed::new(&stored, dependencies).map_err(Invalid)?, Vec::new());
+                let backward =
+                    (rule.backward, &*new, &old, format!("it cannot read the data of version {number}"));
+                let forward = (rule.forward, &old, &*new, format!("version {number} cannot read its data"));
+                for (_, reader, writer, problem) in [backward, forward].into_iter().filter(|it| it.0) {
+                    match reader.can_read(writer, &mut budget) {
+                        Ok(()) => {}
+                        Err(Unreadable::Because(reason)) => conflicts.push(format!("{problem}: {reason}")),
+                        Err(Unreadable::TooComplex) => return Err(too_complex()),
+                    }
+                }
+                Ok((conflicts, budget))
+            };
+            match self.blocking(compare).await?? {
+                (conflicts, left) if conflicts.is_empty() => budget = left,
+                (conflicts, _) => return Ok(conflicts),
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// A Protobuf schema as a base64 `FileDescriptorProto`. Other schemas have only their text.
+    pub async fn serialized(&self, schema: Schema) -> Result<String> {
+        if schema.format != Format::Protobuf {
+            return Ok(schema.text);
+        }
+        let dependencies = self.dependencies(&schema).await?;
+        self.blocking(move || {
+            Ok(ProtoFile::compile(&schema.text, dependencies).map_err(Invalid)?.serialized())
+        })
+        .await?
+    }
+}

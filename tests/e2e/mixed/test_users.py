@@ -1,0 +1,178 @@
+"""A tenant's users, revoked tokens and ACLs bind the clients of every protocol."""
+
+import base64
+import json
+import socket
+import subprocess
+from collections.abc import Callable
+from contextlib import closing
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
+
+import pika
+import pulsar
+import pytest
+from pika.exceptions import AMQPError
+
+from e2e.kafka import wire
+from e2e.kafka.clients import Kafka, numbered, sasl_plain
+from e2e.kafka.managed import PASSWORD, is_allowed, scram
+from e2e.mqtt.clients import Mqtt, Refused
+from harness.names import unique
+from harness.rest import Admin
+from harness.security import token
+from harness.server import Server
+from harness.waiting import TIMEOUT_S, wait_until
+
+
+def cli(server: Server, *arguments: str, stdin: str = "") -> str:
+    (server.root / "admin.token").write_text(token("admin"))
+    connection = ["--http", server.http, "--token-file", str(server.root / "admin.token")]
+    command = [server.binary, "admin", *arguments, *connection]
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def create_user(server: Server, tenant: str, name: str) -> None:
+    cli(server, "users", "create", tenant, name, "--password-file", "-", stdin=f"{PASSWORD}\r\n")
+
+
+def status(call: Callable[[], object]) -> int:
+    try:
+        call()
+    except HTTPError as error:
+        return error.code
+    return 200
+
+
+def get(server: Server, login: str, path: str, password: str = PASSWORD) -> int:
+    headers = {"Authorization": "Basic " + base64.b64encode(f"{login}:{password}".encode()).decode()}
+    return status(lambda: urlopen(Request(f"{server.http}/admin/v2/{path}", headers=headers), timeout=TIMEOUT_S).close())
+
+
+def pulsar_client(server: Server, login: str) -> closing[pulsar.Client]:
+    return closing(pulsar.Client(server.url, authentication=pulsar.AuthenticationBasic(login, PASSWORD)))
+
+
+def is_closed(connection: socket.socket) -> bool:
+    connection.settimeout(TIMEOUT_S)
+    try:
+        return connection.recv(1) == b""
+    except ConnectionError:
+        return True
+
+
+def test_a_user_logs_in_everywhere_until_it_is_deleted(secure: Server) -> None:
+    tenant = unique("shop")
+    namespace = secure.create_tenant(tenant)
+    create_user(secure, tenant, "alice")
+    secure.rest("POST", f"namespaces/{namespace}/permissions/alice", ["produce", "consume"])
+    assert json.loads(cli(secure, "users", "list", tenant, "-o", "json"))[0]["role"] == f"user:{tenant}/alice"
+    secure.restart()
+    for login in (
+        scram(f"{namespace}/alice"),
+        scram(f"{namespace}/alice", mechanism="SCRAM-SHA-512"),
+        sasl_plain(f"{namespace}/alice", PASSWORD),
+    ):
+        with Kafka(secure.address, **login) as kafka:
+            kafka.write("orders", numbered(1))
+    with pulsar_client(secure, f"{tenant}/alice") as client:
+        client.create_producer(f"{namespace}/orders").send(b"from Pulsar")
+    topics = f"persistent/{namespace}"
+    assert [
+        get(secure, f"{tenant}/alice", topics),
+        get(secure, f"{tenant}/alice", topics, "wrong"),
+        get(secure, "alice", topics),
+    ] == [200, 401, 401]
+
+    host, port = secure.address_of("amqp").split(":")
+    amqp = pika.BlockingConnection(
+        pika.ConnectionParameters(host, int(port), namespace, pika.PlainCredentials(f"{tenant}/alice", PASSWORD))
+    )
+    with Mqtt(secure.address_of("mqtt")) as mqtt, wire.Connection(secure.address) as connection:
+        mqtt.client(login=(f"{namespace}/alice", PASSWORD))
+        connection.login(f"{namespace}/alice", PASSWORD)
+        cli(secure, "users", "delete", tenant, "alice")
+        assert is_closed(connection)
+        with pytest.raises(AMQPError):
+            amqp.sleep(TIMEOUT_S)
+        with pytest.raises(Refused):
+            mqtt.client(login=(f"{namespace}/alice", PASSWORD))
+    assert get(secure, f"{tenant}/alice", topics) == 401
+
+
+def test_a_name_counts_only_in_its_tenant_and_ends_with_it(secure: Server) -> None:
+    tenant = unique("shop")
+    namespace = secure.create_tenant(tenant)
+    own_admin = Admin(secure.http, token(f"{tenant}-admin"))
+    assert status(lambda: own_admin("PUT", "tenants/public/users/intruder", {"password": PASSWORD})) == 403
+    # These are the names of a super user, of a role with grants in public/default, and of the tenant's admin.
+    for name in ("admin", "app", f"{tenant}-admin"):
+        own_admin("PUT", f"tenants/{tenant}/users/{name}", {"password": PASSWORD})
+        assert [get(secure, f"{tenant}/{name}", path) for path in ("tenants", "persistent/public/default")] == [403, 403]
+    assert get(secure, f"{tenant}/{tenant}-admin", f"namespaces/{tenant}") == 200
+    for method, name, password, expected in [
+        ("PUT", "app", "x", 409),
+        ("POST", "missing", "x", 404),
+        ("PUT", "a:b", "x", 412),
+        ("PUT", "a", "", 412),
+    ]:
+        assert status(lambda: own_admin(method, f"tenants/{tenant}/users/{name}", {"password": password})) == expected  # noqa: B023
+    own_admin("POST", f"tenants/{tenant}/users/app", {"password": "new"})
+    assert [get(secure, f"{tenant}/app", "tenants", password) for password in (PASSWORD, "new")] == [401, 403]
+    secure.rest("DELETE", f"namespaces/{namespace}")
+    secure.rest("DELETE", f"tenants/{tenant}")
+    secure.create_tenant(tenant)
+    assert (secure.rest("GET", f"tenants/{tenant}/users"), get(secure, f"{tenant}/admin", "tenants")) == ([], 401)
+
+
+def test_one_token_is_revoked_and_the_others_of_its_role_stay_valid(secure: Server) -> None:
+    create = [secure.binary, "token", "create", "--secret-key-file", str(secure.root / "secret.key"), "--subject", "app"]
+    lost, kept = (subprocess.check_output(create, text=True).strip() for _ in range(2))
+
+    def statuses() -> list[int]:
+        return [status(lambda: Admin(secure.http, it)("GET", "persistent/public/default")) for it in (lost, kept)]  # noqa: B023
+
+    with wire.Connection(secure.address) as connection:
+        connection.login("public/default", lost)
+        cli(secure, "tokens", "revoke", "-", stdin=lost)
+        assert is_closed(connection)
+    secure.restart()
+    assert statuses() == [401, 200]
+    ((token_id, record),) = json.loads(cli(secure, "tokens", "revoked", "-o", "json")).items()
+    assert record == {"subject": "app", "expiresMs": None}
+    cli(secure, "tokens", "restore", token_id)
+    assert statuses() == [200, 200]
+
+
+def test_acls_bind_pulsar_clients_and_narrow_grants(secure: Server) -> None:
+    tenant = unique("shop")
+    namespace = secure.create_tenant(tenant)
+    for name in ("alice", "bob"):
+        create_user(secure, tenant, name)
+    secure.rest("POST", f"namespaces/{namespace}/permissions/alice", ["produce", "consume"])
+    cli(secure, "acls", "add", namespace, "alice", "all", "--topic", "secret-", "--prefixed", "--deny")
+    cli(secure, "acls", "add", namespace, "bob", "read", "--topic", "orders", "--group", "bob-", "--prefixed")
+    with pulsar_client(secure, f"{tenant}/alice") as alice, pulsar_client(secure, f"{tenant}/bob") as bob:
+        alice.create_producer(f"{namespace}/orders").send(b"one")
+        alice.subscribe(f"{namespace}/orders", "uncovered")
+        consumer = bob.subscribe(f"{namespace}/orders", "bob-1", initial_position=pulsar.InitialPosition.Earliest)
+        assert consumer.receive(TIMEOUT_S * 1000).data() == b"one"
+        for refused in (
+            lambda: alice.create_producer(f"{namespace}/secret-plans"),
+            lambda: alice.subscribe(f"{namespace}/orders", "bob-2"),
+            lambda: bob.create_producer(f"{namespace}/orders"),
+        ):
+            with pytest.raises(pulsar.AuthorizationError):
+                refused()
+        with pytest.raises(pulsar.TopicNotFound):
+            bob.subscribe(f"{namespace}/orders-missing", "bob-1")
+        assert "bob-" in cli(
+            secure, "acls", "remove", namespace, "bob", "read", "--topic", "orders", "--group", "bob-", "--prefixed"
+        )
+        wait_until(lambda: not consumer.is_connected(), "the consumer is disconnected")
+    with Kafka(secure.address, **scram(f"{namespace}/alice")) as kafka:
+        assert not is_allowed(lambda: kafka.write("secret-plans", numbered(1)))
+    listed = secure.rest("GET", f"namespaces/{namespace}/acls")
+    assert [(it["name"], it["operation"]) for it in listed] == [("*", "read"), ("*", "write"), ("secret-", "all")]

@@ -1,0 +1,1 @@
+"""The Schema Registry API, with the serializers of confluent-kafka."""
