@@ -7,7 +7,6 @@ use crate::subject::Subject;
 use geminga_broker_catalog::Namespaces;
 use geminga_broker_catalog::acls::{CLUSTER_NAME, Operation, ResourceType, Verdict};
 use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
-use geminga_common::names::TopicName;
 use std::collections::BTreeSet;
 
 /// The roles that the broker's configuration gives special rights.
@@ -73,7 +72,7 @@ impl Authorizer {
 fn is_granted(access: NamespaceAccess<'_>, permission: Permission, resource: &Resource) -> bool {
     match (permission, resource.topic()) {
         (Permission::Namespace(operation), _) => on_namespace(access, operation, resource),
-        (Permission::Topic(operation), Some(topic)) => on_topic(access, operation, topic, resource),
+        (Permission::Topic(operation), _) => on_topic(access, operation, resource),
         (Permission::TopicPolicy(PolicyOperation::Write("partitions")), Some(topic)) => {
             access.topic(Operation::Alter, topic)
         }
@@ -124,20 +123,18 @@ fn on_namespace(access: NamespaceAccess<'_>, operation: NamespaceOperation, reso
     }
 }
 
-fn on_topic(
-    access: NamespaceAccess<'_>,
-    operation: TopicOperation,
-    topic: &TopicName,
-    resource: &Resource,
-) -> bool {
+/// Decides on the resource's topic, or on all topics of the namespace if it names none.
+fn on_topic(access: NamespaceAccess<'_>, operation: TopicOperation, resource: &Resource) -> bool {
     use TopicOperation::*;
-    let may = |operation| access.topic(operation, topic);
+    let topic = resource.topic();
+    let may =
+        |operation| topic.map_or_else(|| access.all_topics(operation), |it| access.topic(operation, it));
     let moves = |operation| may(Operation::Read) && on_subscriptions(access, operation, resource);
     let reads =
         || if resource.subscription().is_some() { moves(Operation::Read) } else { may(Operation::Read) };
     match operation {
         Lookup | GetStats | GetMetadata => may(Operation::Describe),
-        AutoCreate => access.cluster(Operation::Create) || access.auto_creation(topic),
+        AutoCreate => access.cluster(Operation::Create) || topic.is_some_and(|it| access.auto_creation(it)),
         Produce => may(Operation::Write),
         Consume | GetBacklogSize | PeekMessages => reads(),
         // Adding partitions copies the topic's subscriptions to them.

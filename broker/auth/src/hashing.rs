@@ -2,6 +2,7 @@
 //! each user's valid password is kept, so that HTTP clients do not pay for every request.
 
 use crate::AuthError::{self, Refused, Unavailable};
+use crate::secrecy::{WRONG_PASSWORD, random};
 use aws_lc_rs::hmac;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -11,8 +12,6 @@ use tokio::sync::Semaphore;
 const CREDENTIALS_MAX: usize = 1024;
 /// How long a client waits for its turn to have a hash computed.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for an unknown user and a wrong password, so that user names cannot be guessed.
-pub(crate) const WRONG_PASSWORD: &str = "wrong user name or password";
 
 /// The digest of a user's password, once it has been verified.
 pub(crate) type Verified = OnceLock<[u8; 32]>;
@@ -40,12 +39,6 @@ impl Default for Hashing {
             turns: Arc::new(Semaphore::new(1)),
         }
     }
-}
-
-pub(crate) fn random<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    aws_lc_rs::rand::fill(&mut bytes).expect("the system has a random source");
-    bytes
 }
 
 impl Hashing {

@@ -16,7 +16,7 @@
 //! | `key_files` | the secret and public keys in files |
 //! | `oidc` | OpenID Connect: discovery and the issuer's key set |
 //! | `passwords`, `users` | the htpasswd file; the users that tenants manage |
-//! | [`scram`], `hashing` | the users' credentials and the SCRAM exchange; runs slow hashes |
+//! | [`scram`], `hashing`, `secrecy` | the users' credentials and the SCRAM exchange; runs slow hashes; random bytes and the one refusal |
 
 mod audit;
 mod authenticator;
@@ -32,6 +32,7 @@ mod passwords;
 mod permission;
 mod principal;
 pub mod scram;
+mod secrecy;
 mod subject;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,8 @@
 
 use crate::AuthError::{self, Refused};
 use crate::check_role_name;
-use crate::hashing::{self, Hashing, Verified, WRONG_PASSWORD};
+use crate::hashing::{self, Hashing, Verified};
+use crate::secrecy::WRONG_PASSWORD;
 use geminga_common::watched_files::{File, FileError, Watched};
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -2,7 +2,7 @@
 //!
 //! As in Kafka, names and passwords are used as they are, without SASLprep.
 
-use crate::hashing::{WRONG_PASSWORD, random};
+use crate::secrecy::{WRONG_PASSWORD, random};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::{digest, hmac, pbkdf2};
 use base64::Engine as _;

@@ -3,7 +3,8 @@
 //! A tenant's administrators choose the names, so a name must never be a role by itself: it could be that of a super
 //! user. The role is `user:TENANT/NAME`, and the bare name counts only inside the tenant.
 
-use crate::hashing::{self, Hashing, WRONG_PASSWORD};
+use crate::hashing::{self, Hashing};
+use crate::secrecy::WRONG_PASSWORD;
 use crate::{AuthError, Authenticator, Credentials, Identity, check_role_name, scram};
 use geminga_broker_catalog::{LoginRecords, ScramMechanism};
 use geminga_common::names::{NamespaceName, TenantName};

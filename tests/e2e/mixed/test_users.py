@@ -90,6 +90,11 @@ def test_a_user_logs_in_everywhere_until_it_is_deleted(secure: Server) -> None:
     amqp = pika.BlockingConnection(
         pika.ConnectionParameters(host, int(port), namespace, pika.PlainCredentials(f"{tenant}/alice", PASSWORD))
     )
+    channel = amqp.channel()
+    channel.confirm_delivery()
+    channel.basic_publish("", "nowhere", b"", pika.BasicProperties(user_id=f"{tenant}/alice"))
+    with pytest.raises(AMQPError, match="406"):
+        channel.basic_publish("", "nowhere", b"", pika.BasicProperties(user_id=f"{tenant}/bob"))
     with Mqtt(secure.address_of("mqtt")) as mqtt, wire.Connection(secure.address) as connection:
         mqtt.client(login=(f"{namespace}/alice", PASSWORD))
         connection.login(f"{namespace}/alice", PASSWORD)

@@ -5,7 +5,7 @@ use crate::names::{REPLY_QUEUE_PREFIX, SUBSCRIPTION, partition_of, topic_of};
 use crate::topology::{Destination, Queue, Request};
 use geminga_broker_auth::NamespaceOperation::{ConsumeAny, ProduceAny};
 use geminga_broker_auth::TopicOperation::{self, Consume, Lookup, Produce};
-use geminga_broker_auth::{Permission, Principal, Resource};
+use geminga_broker_auth::{Permission, Principal, Resource, user_of_role};
 use geminga_broker_core::Session;
 use geminga_common::names::NamespaceName;
 use std::collections::BTreeSet;
@@ -28,8 +28,12 @@ impl Access {
 
     /// The only value that the property `user-id` may have.
     pub(crate) fn user_id(&self) -> &str {
+        // A tenant's user logs in with a name that differs from its role.
+        let is_login =
+            |role| user_of_role(role).is_some_and(|(_, name)| self.user.rsplit('/').next() == Some(name));
         match self.session.principal() {
             Principal::Unauthenticated => &self.user,
+            Principal::Role(role) if is_login(role) => &self.user,
             Principal::Role(role) | Principal::Proxied { original: role, .. } => role,
         }
     }

@@ -1,10 +1,10 @@
 //! What request handlers work with, and their permission checks.
 
 use crate::catalog::{Catalog, TopicInfo, topic_name};
+use crate::client_rates::Rates;
 use crate::groups::Groups;
 use crate::metrics::Metrics;
 use crate::nodes::Nodes;
-use crate::throttle::Rates;
 use crate::topic_changes::TopicChanges;
 use crate::transactions::Transactions;
 use geminga_broker_auth::{Permission, Resource, TopicOperation};

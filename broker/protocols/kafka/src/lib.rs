@@ -5,6 +5,7 @@ mod admin;
 mod apis;
 mod batch;
 mod catalog;
+mod client_rates;
 mod cluster;
 mod configs;
 mod connection;

@@ -1,46 +1,16 @@
 //! Enforces client quotas as Kafka does: a response tells the client how long to pause, and the connection reads no
-//! request during that time. The clients of a broker that fall under the same quota share its rate.
+//! request during that time.
 
+use crate::client_rates::{Direction, SharedRate};
 use crate::context::Context;
 use geminga_broker_auth::user_of_role;
-use geminga_broker_catalog::client_quotas::QuotaEntity;
-use geminga_broker_core::session::ByteRate;
 use geminga_common::clock::Mono;
-use geminga_common::names::NamespaceName;
-use parking_lot::Mutex;
-use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a connection uses a quota before it looks it up again.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// Kafka's name for a client that has not authenticated.
 const ANONYMOUS: &str = "ANONYMOUS";
-
-/// The index of a rate in a stored quota.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Direction {
-    Produce = 0,
-    Fetch = 1,
-}
-
-type SharedRate = Arc<Mutex<ByteRate>>;
-
-/// The rates of a broker. One stays until its debt is paid, so that reconnecting does not reset it.
-#[derive(Default)]
-pub(crate) struct Rates(Mutex<HashMap<(NamespaceName, QuotaEntity, Direction), SharedRate>>);
-
-impl Rates {
-    fn get(&self, key: (NamespaceName, QuotaEntity, Direction), now: Mono) -> SharedRate {
-        let mut rates = self.0.lock();
-        if rates.len() == rates.capacity() {
-            rates.retain(|_, rate| Arc::strong_count(rate) > 1 || !rate.lock().charge(0, now).is_zero());
-            let remaining = rates.len();
-            rates.reserve(remaining);
-        }
-        rates.entry(key).or_default().clone()
-    }
-}
 
 /// The quota of one connection in one direction.
 pub(crate) struct Throttle {

@@ -1,3 +1,5 @@
+//! Tests of the parser and the compatibility rules of JSON Schema.
+
 use super::*;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

@@ -1,3 +1,5 @@
+//! Tests of the parser and the compatibility rules of Protobuf files.
+
 use super::*;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

@@ -22,78 +22,83 @@ fn selected(name: &str, subject: &Subject, only: Option<Selector>, permanent: bo
     }
 }
 
-impl Subjects {
-    /// Deletes one version of a subject, or all. Returns their numbers.
-    pub async fn delete(&self, name: &str, only: Option<Selector>, permanent: bool) -> Result<Vec<u32>> {
-        for _ in 0..ATTEMPTS {
-            let (mut change, mut subject) = (self.begin().await?, self.subject(name).await?);
-            let versions = selected(name, &subject, only, permanent)?;
-            writable(name, subject.settings.within(change.state.settings))?;
-            for version in &versions {
-                self.check_unreferenced(name, version, permanent).await?;
-            }
-            let numbers: Vec<u32> = versions.iter().map(|it| it.number).collect();
-            if permanent {
-                // One transaction could not hold the schemas of all versions.
-                for number in numbers.iter().rev() {
-                    self.purge(name, *number).await?;
-                }
-                return Ok(numbers);
-            }
-            subject
-                .versions
-                .iter_mut()
-                .for_each(|it| it.deleted |= numbers.binary_search(&it.number).is_ok());
-            if subject.visible(false).next().is_none() {
-                subject.settings = Settings::default();
-            }
-            change.put_subject(name, &subject);
-            if self.commit(change).await? {
-                return Ok(numbers);
-            }
+/// Deletes one version of a subject, or all. Returns their numbers.
+pub async fn delete(
+    subjects: &Subjects,
+    name: &str,
+    only: Option<Selector>,
+    permanent: bool,
+) -> Result<Vec<u32>> {
+    for _ in 0..ATTEMPTS {
+        let (mut change, mut subject) = (subjects.begin().await?, subjects.subject(name).await?);
+        let versions = selected(name, &subject, only, permanent)?;
+        writable(name, subject.settings.within(change.state.settings))?;
+        for version in &versions {
+            check_unreferenced(subjects, name, version, permanent).await?;
         }
-        Err(SubjectError::Interrupted)
-    }
-
-    /// A soft deleted schema can still be read by its id, so the versions that it refers to must stay.
-    async fn check_unreferenced(&self, name: &str, version: &Version, permanent: bool) -> Result<()> {
-        let is_free = self.referrers(name, version, permanent).await?.is_empty();
-        is_free.then_some(()).ok_or(SubjectError::Referenced(version.number))
-    }
-
-    /// Removes a soft deleted version, if it still exists.
-    async fn purge(&self, name: &str, number: u32) -> Result<()> {
-        for _ in 0..ATTEMPTS {
-            let (mut change, mut subject) = (self.begin().await?, self.subject(name).await?);
-            let Some(at) = subject.versions.iter().position(|it| it.number == number && it.deleted) else {
-                return Ok(());
-            };
-            let version = subject.versions.remove(at);
-            self.check_unreferenced(name, &version, true).await?;
-            change.state.bytes = change.state.bytes.saturating_sub(version_bytes(name));
-            if subject.versions.iter().all(|it| it.id != version.id) {
-                self.release(&mut change, name, version.id).await?;
+        let numbers: Vec<u32> = versions.iter().map(|it| it.number).collect();
+        if permanent {
+            // One transaction could not hold the schemas of all versions.
+            for number in numbers.iter().rev() {
+                purge(subjects, name, *number).await?;
             }
-            change.put_subject(name, &subject);
-            if self.commit(change).await? {
-                return Ok(());
-            }
+            return Ok(numbers);
         }
-        Err(SubjectError::Interrupted)
-    }
-
-    /// Ends a subject's use of a schema, and deletes the schema if that was the last.
-    async fn release(&self, change: &mut Change, name: &str, id: u32) -> Result<()> {
-        change.writes.insert(usage_key(id, name), None);
-        if self.users_of(id).await? == [name]
-            && let Some(schema) = self.stored_schema(id).await?
-        {
-            change.writes.insert(schema_key(id), None);
-            change.state.bytes = change.state.bytes.saturating_sub(schema_bytes(&schema));
-            if self.read(&guid_key(&schema.guid)).await? == Some(id) {
-                change.writes.insert(guid_key(&schema.guid), None);
-            }
+        subject.versions.iter_mut().for_each(|it| it.deleted |= numbers.binary_search(&it.number).is_ok());
+        if subject.visible(false).next().is_none() {
+            subject.settings = Settings::default();
         }
-        Ok(())
+        change.put_subject(name, &subject);
+        if subjects.commit(change).await? {
+            return Ok(numbers);
+        }
     }
+    Err(SubjectError::Interrupted)
+}
+
+/// A soft deleted schema can still be read by its id, so the versions that it refers to must stay.
+async fn check_unreferenced(
+    subjects: &Subjects,
+    name: &str,
+    version: &Version,
+    permanent: bool,
+) -> Result<()> {
+    let is_free = subjects.referrers(name, version, permanent).await?.is_empty();
+    is_free.then_some(()).ok_or(SubjectError::Referenced(version.number))
+}
+
+/// Removes a soft deleted version, if it still exists.
+async fn purge(subjects: &Subjects, name: &str, number: u32) -> Result<()> {
+    for _ in 0..ATTEMPTS {
+        let (mut change, mut subject) = (subjects.begin().await?, subjects.subject(name).await?);
+        let Some(at) = subject.versions.iter().position(|it| it.number == number && it.deleted) else {
+            return Ok(());
+        };
+        let version = subject.versions.remove(at);
+        check_unreferenced(subjects, name, &version, true).await?;
+        change.state.bytes = change.state.bytes.saturating_sub(version_bytes(name));
+        if subject.versions.iter().all(|it| it.id != version.id) {
+            release(subjects, &mut change, name, version.id).await?;
+        }
+        change.put_subject(name, &subject);
+        if subjects.commit(change).await? {
+            return Ok(());
+        }
+    }
+    Err(SubjectError::Interrupted)
+}
+
+/// Ends a subject's use of a schema, and deletes the schema if that was the last.
+async fn release(subjects: &Subjects, change: &mut Change, name: &str, id: u32) -> Result<()> {
+    change.writes.insert(usage_key(id, name), None);
+    if subjects.users_of(id).await? == [name]
+        && let Some(schema) = subjects.stored_schema(id).await?
+    {
+        change.writes.insert(schema_key(id), None);
+        change.state.bytes = change.state.bytes.saturating_sub(schema_bytes(&schema));
+        if subjects.read(&guid_key(&schema.guid)).await? == Some(id) {
+            change.writes.insert(guid_key(&schema.guid), None);
+        }
+    }
+    Ok(())
 }

@@ -8,16 +8,17 @@
 //! | `registration`, `deletion`, `settings` | the changes |
 //! | `parsed` | loads a schema's references, and parses and compares it outside the async runtime |
 
-mod deletion;
+pub mod deletion;
 mod error;
 mod parsed;
 mod queries;
 mod records;
-mod registration;
-mod settings;
+pub mod registration;
+pub mod settings;
 mod store;
 
 pub use error::SubjectError;
+pub use parsed::serialized;
 pub use queries::Selector;
 pub use records::{Compatibility, Format, Mode, Reference, Schema, Settings, Version};
 pub use registration::Imported;

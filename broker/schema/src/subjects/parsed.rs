@@ -83,116 +83,116 @@ fn too_complex() -> SubjectError {
     )
 }
 
-impl Subjects {
-    /// The slot stays taken until the job ends, even if its request is cancelled.
-    async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
-        let slot = self.check_slots.clone().acquire_owned().await.map_err(|_| SubjectError::Interrupted)?;
-        let done = crate::checker::blocking(move || (work(), slot)).await;
-        done.map(|(output, _)| output).map_err(|_| SubjectError::Interrupted)
-    }
+/// The slot stays taken until the job ends, even if its request is cancelled.
+async fn blocking<T: Send + 'static>(
+    subjects: &Subjects,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T> {
+    let slot = subjects.check_slots.clone().acquire_owned().await.map_err(|_| SubjectError::Interrupted)?;
+    let done = crate::checker::blocking(move || (work(), slot)).await;
+    done.map(|(output, _)| output).map_err(|_| SubjectError::Interrupted)
+}
 
-    async fn referenced(&self, reference: &Reference, with_deleted: bool) -> Result<Version> {
-        let Reference { subject, version, .. } = reference;
-        let missing = || {
-            Invalid(format!("it refers to version {version} of '{}', which does not exist", excerpt(subject)))
+async fn referenced(subjects: &Subjects, reference: &Reference, with_deleted: bool) -> Result<Version> {
+    let Reference { subject, version, .. } = reference;
+    let missing =
+        || Invalid(format!("it refers to version {version} of '{}', which does not exist", excerpt(subject)));
+    let (selector, record) =
+        (Selector::of_number(*version).ok_or_else(missing)?, subjects.subject(subject).await?);
+    selector.find(subject, &record, with_deleted).cloned().map_err(|_| missing())
+}
+
+async fn dependencies(subjects: &Subjects, schema: &Schema) -> Result<Dependencies> {
+    let (mut all, mut seen, mut bytes) = (Vec::new(), HashSet::new(), 0);
+    // A schema's text is pushed below its own references, and is taken after them.
+    let mut stack: Vec<_> = schema.references.iter().rev().map(|it| (it.clone(), None)).collect();
+    while let Some((reference, text)) = stack.pop() {
+        if let Some(text) = text {
+            all.push((reference.name, text));
+        } else if seen.insert(reference.name.clone()) {
+            let target = subjects.schema(referenced(subjects, &reference, true).await?.id).await?;
+            bytes += target.text.len();
+            if seen.len() > DEPENDENCIES_MAX || bytes > DEPENDENCY_BYTES_MAX {
+                return Err(Invalid("it refers to more than 200 schemas or 8 MiB".into()));
+            }
+            if target.format != schema.format {
+                return Err(Invalid(format!(
+                    "the reference '{}' has another schema type",
+                    excerpt(&reference.name)
+                )));
+            }
+            stack.push((reference, Some(target.text)));
+            stack.extend(target.references.into_iter().rev().map(|it| (it, None)));
+        }
+    }
+    Ok(all)
+}
+
+/// Validates a schema, and resolves its references to the latest versions.
+pub(super) async fn submit(subjects: &Subjects, mut schema: Schema) -> Result<Submitted> {
+    if schema.text.len() > DATA_BYTES_MAX || schema.references.len() > REFERENCES_MAX {
+        return Err(Invalid(format!(
+            "it has more than {DATA_BYTES_MAX} bytes or {REFERENCES_MAX} references"
+        )));
+    }
+    // Editors on Windows may start a file with a byte-order mark.
+    schema.text = schema.text.trim_start_matches('\u{feff}').to_owned();
+    for reference in &mut schema.references {
+        reference.version = referenced(subjects, reference, false).await?.number.into();
+    }
+    let dependencies = dependencies(subjects, &schema).await?;
+    let parse = move || {
+        let parsed = Parsed::new(&schema, dependencies).map_err(Invalid)?;
+        Ok(Submitted { schema: parsed.stored(schema), parsed: Arc::new(parsed) })
+    };
+    blocking(subjects, parse).await?
+}
+
+/// The conflicts with the first of `versions` that has any.
+pub(super) async fn conflicts(
+    subjects: &Subjects,
+    submitted: &Submitted,
+    versions: Vec<&Version>,
+    rule: Rule,
+) -> Result<Vec<String>> {
+    let (mut budget, mut bytes) = (Budget::default(), 0);
+    for Version { id, number, .. } in versions {
+        let (stored, new, number) = (subjects.schema(*id).await?, submitted.parsed.clone(), *number);
+        let dependencies = dependencies(subjects, &stored).await?;
+        bytes += stored.text.len() + dependencies.iter().map(|(_, text)| text.len()).sum::<usize>();
+        if bytes > COMPARED_BYTES_MAX {
+            return Err(too_complex());
+        }
+        let compare = move || -> Result<(Vec<String>, Budget)> {
+            let (old, mut conflicts) = (Parsed::new(&stored, dependencies).map_err(Invalid)?, Vec::new());
+            let backward =
+                (rule.backward, &*new, &old, format!("it cannot read the data of version {number}"));
+            let forward = (rule.forward, &old, &*new, format!("version {number} cannot read its data"));
+            for (_, reader, writer, problem) in [backward, forward].into_iter().filter(|it| it.0) {
+                match reader.can_read(writer, &mut budget) {
+                    Ok(()) => {}
+                    Err(Unreadable::Because(reason)) => conflicts.push(format!("{problem}: {reason}")),
+                    Err(Unreadable::TooComplex) => return Err(too_complex()),
+                }
+            }
+            Ok((conflicts, budget))
         };
-        let (selector, record) =
-            (Selector::of_number(*version).ok_or_else(missing)?, self.subject(subject).await?);
-        selector.find(subject, &record, with_deleted).cloned().map_err(|_| missing())
+        match blocking(subjects, compare).await?? {
+            (conflicts, left) if conflicts.is_empty() => budget = left,
+            (conflicts, _) => return Ok(conflicts),
+        }
     }
+    Ok(Vec::new())
+}
 
-    async fn dependencies(&self, schema: &Schema) -> Result<Dependencies> {
-        let (mut all, mut seen, mut bytes) = (Vec::new(), HashSet::new(), 0);
-        // A schema's text is pushed below its own references, and is taken after them.
-        let mut stack: Vec<_> = schema.references.iter().rev().map(|it| (it.clone(), None)).collect();
-        while let Some((reference, text)) = stack.pop() {
-            if let Some(text) = text {
-                all.push((reference.name, text));
-            } else if seen.insert(reference.name.clone()) {
-                let target = self.schema(self.referenced(&reference, true).await?.id).await?;
-                bytes += target.text.len();
-                if seen.len() > DEPENDENCIES_MAX || bytes > DEPENDENCY_BYTES_MAX {
-                    return Err(Invalid("it refers to more than 200 schemas or 8 MiB".into()));
-                }
-                if target.format != schema.format {
-                    return Err(Invalid(format!(
-                        "the reference '{}' has another schema type",
-                        excerpt(&reference.name)
-                    )));
-                }
-                stack.push((reference, Some(target.text)));
-                stack.extend(target.references.into_iter().rev().map(|it| (it, None)));
-            }
-        }
-        Ok(all)
+/// A Protobuf schema as a base64 `FileDescriptorProto`. Other schemas have only their text.
+pub async fn serialized(subjects: &Subjects, schema: Schema) -> Result<String> {
+    if schema.format != Format::Protobuf {
+        return Ok(schema.text);
     }
-
-    /// Validates a schema, and resolves its references to the latest versions.
-    pub(super) async fn submit(&self, mut schema: Schema) -> Result<Submitted> {
-        if schema.text.len() > DATA_BYTES_MAX || schema.references.len() > REFERENCES_MAX {
-            return Err(Invalid(format!(
-                "it has more than {DATA_BYTES_MAX} bytes or {REFERENCES_MAX} references"
-            )));
-        }
-        // Editors on Windows may start a file with a byte-order mark.
-        schema.text = schema.text.trim_start_matches('\u{feff}').to_owned();
-        for reference in &mut schema.references {
-            reference.version = self.referenced(reference, false).await?.number.into();
-        }
-        let dependencies = self.dependencies(&schema).await?;
-        let parse = move || {
-            let parsed = Parsed::new(&schema, dependencies).map_err(Invalid)?;
-            Ok(Submitted { schema: parsed.stored(schema), parsed: Arc::new(parsed) })
-        };
-        self.blocking(parse).await?
-    }
-
-    /// The conflicts with the first of `versions` that has any.
-    pub(super) async fn conflicts(
-        &self,
-        submitted: &Submitted,
-        versions: Vec<&Version>,
-        rule: Rule,
-    ) -> Result<Vec<String>> {
-        let (mut budget, mut bytes) = (Budget::default(), 0);
-        for Version { id, number, .. } in versions {
-            let (stored, new, number) = (self.schema(*id).await?, submitted.parsed.clone(), *number);
-            let dependencies = self.dependencies(&stored).await?;
-            bytes += stored.text.len() + dependencies.iter().map(|(_, text)| text.len()).sum::<usize>();
-            if bytes > COMPARED_BYTES_MAX {
-                return Err(too_complex());
-            }
-            let compare = move || -> Result<(Vec<String>, Budget)> {
-                let (old, mut conflicts) = (Parsed::new(&stored, dependencies).map_err(Invalid)?, Vec::new());
-                let backward =
-                    (rule.backward, &*new, &old, format!("it cannot read the data of version {number}"));
-                let forward = (rule.forward, &old, &*new, format!("version {number} cannot read its data"));
-                for (_, reader, writer, problem) in [backward, forward].into_iter().filter(|it| it.0) {
-                    match reader.can_read(writer, &mut budget) {
-                        Ok(()) => {}
-                        Err(Unreadable::Because(reason)) => conflicts.push(format!("{problem}: {reason}")),
-                        Err(Unreadable::TooComplex) => return Err(too_complex()),
-                    }
-                }
-                Ok((conflicts, budget))
-            };
-            match self.blocking(compare).await?? {
-                (conflicts, left) if conflicts.is_empty() => budget = left,
-                (conflicts, _) => return Ok(conflicts),
-            }
-        }
-        Ok(Vec::new())
-    }
-
-    /// A Protobuf schema as a base64 `FileDescriptorProto`. Other schemas have only their text.
-    pub async fn serialized(&self, schema: Schema) -> Result<String> {
-        if schema.format != Format::Protobuf {
-            return Ok(schema.text);
-        }
-        let dependencies = self.dependencies(&schema).await?;
-        self.blocking(move || {
-            Ok(ProtoFile::compile(&schema.text, dependencies).map_err(Invalid)?.serialized())
-        })
-        .await?
-    }
+    let dependencies = dependencies(subjects, &schema).await?;
+    blocking(subjects, move || {
+        Ok(ProtoFile::compile(&schema.text, dependencies).map_err(Invalid)?.serialized())
+    })
+    .await?
 }

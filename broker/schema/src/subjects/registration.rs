@@ -1,7 +1,7 @@
 //! Adds a schema to a subject, finds it there, or tests whether it could be added.
 
 use super::error::SubjectError::{self, NotPermitted};
-use super::parsed::Submitted;
+use super::parsed::{self, Submitted};
 use super::queries::Selector;
 use super::records::{Mode, Schema, Settings, Subject, Version};
 use super::settings::writable;
@@ -27,144 +27,153 @@ pub struct Imported {
     pub number: Option<u32>,
 }
 
-impl Subjects {
-    /// The newest version of a subject that has this schema.
-    pub async fn find(&self, name: &str, schema: Schema, with_deleted: bool) -> Result<Version> {
-        let subject = self.subject(name).await?;
-        Selector::Latest.find(name, &subject, with_deleted)?;
-        let guid = self.submit(schema).await?.schema.guid;
-        subject.visible(with_deleted).rfind(|it| it.guid == guid).cloned().ok_or(SubjectError::SchemaNotFound)
-    }
+/// The newest version of a subject that has this schema.
+pub async fn find(subjects: &Subjects, name: &str, schema: Schema, with_deleted: bool) -> Result<Version> {
+    let subject = subjects.subject(name).await?;
+    Selector::Latest.find(name, &subject, with_deleted)?;
+    let guid = parsed::submit(subjects, schema).await?.schema.guid;
+    subject.visible(with_deleted).rfind(|it| it.guid == guid).cloned().ok_or(SubjectError::SchemaNotFound)
+}
 
-    /// The conflicts of a schema with one version, or with those that the compatibility level names.
-    pub async fn test(&self, name: &str, schema: Schema, only: Option<Selector>) -> Result<Vec<String>> {
-        let mut subject = self.subject(name).await?;
-        if let Some(selector) = only {
-            subject.versions = vec![selector.find(name, &subject, false)?.clone()];
+/// The conflicts of a schema with one version, or with those that the compatibility level names.
+pub async fn test(
+    subjects: &Subjects,
+    name: &str,
+    schema: Schema,
+    only: Option<Selector>,
+) -> Result<Vec<String>> {
+    let mut subject = subjects.subject(name).await?;
+    if let Some(selector) = only {
+        subject.versions = vec![selector.find(name, &subject, false)?.clone()];
+    }
+    let settings = subject.settings.within(subjects.state().await?.settings);
+    check(subjects, &parsed::submit(subjects, schema).await?, &subject, settings).await
+}
+
+async fn check(
+    subjects: &Subjects,
+    submitted: &Submitted,
+    subject: &Subject,
+    settings: Settings,
+) -> Result<Vec<String>> {
+    let rule = settings.compatibility.unwrap_or_default().rule();
+    let count = if rule.transitive { usize::MAX } else { usize::from(rule.backward || rule.forward) };
+    parsed::conflicts(subjects, submitted, subject.visible(false).rev().take(count).collect(), rule).await
+}
+
+/// Returns the version of a subject that has this schema, after adding one if there is none.
+pub async fn register(
+    subjects: &Subjects,
+    name: &str,
+    schema: Schema,
+    imported: Imported,
+) -> Result<Version> {
+    let submitted = parsed::submit(subjects, schema).await?;
+    let is_same = |it: &&Version| {
+        it.guid == submitted.schema.guid
+            && imported.id.is_none_or(|id| id == it.id)
+            && imported.number.is_none_or(|number| number == it.number)
+    };
+    let mut passed = None;
+    for _ in 0..ATTEMPTS {
+        let (mut change, subject) = (subjects.begin().await?, subjects.subject(name).await?);
+        if let Some(version) = subject.visible(false).rfind(is_same) {
+            return Ok(version.clone());
         }
-        let settings = subject.settings.within(self.state().await?.settings);
-        self.check(&self.submit(schema).await?, &subject, settings).await
-    }
-
-    async fn check(
-        &self,
-        submitted: &Submitted,
-        subject: &Subject,
-        settings: Settings,
-    ) -> Result<Vec<String>> {
-        let rule = settings.compatibility.unwrap_or_default().rule();
-        let count = if rule.transitive { usize::MAX } else { usize::from(rule.backward || rule.forward) };
-        self.conflicts(submitted, subject.visible(false).rev().take(count).collect(), rule).await
-    }
-
-    /// Returns the version of a subject that has this schema, after adding one if there is none.
-    pub async fn register(&self, name: &str, schema: Schema, imported: Imported) -> Result<Version> {
-        let submitted = self.submit(schema).await?;
-        let is_same = |it: &&Version| {
-            it.guid == submitted.schema.guid
-                && imported.id.is_none_or(|id| id == it.id)
-                && imported.number.is_none_or(|number| number == it.number)
-        };
-        let mut passed = None;
-        for _ in 0..ATTEMPTS {
-            let (mut change, subject) = (self.begin().await?, self.subject(name).await?);
-            if let Some(version) = subject.visible(false).rfind(is_same) {
-                return Ok(version.clone());
+        let settings = subject.settings.within(change.state.settings);
+        match (writable(name, settings)?, imported.id) {
+            (Mode::Import, Some(_)) => {}
+            (Mode::Import, None) => {
+                return Err(NotPermitted(format!("Subject {name} is not in read-write mode")));
             }
-            let settings = subject.settings.within(change.state.settings);
-            match (writable(name, settings)?, imported.id) {
-                (Mode::Import, Some(_)) => {}
-                (Mode::Import, None) => {
-                    return Err(NotPermitted(format!("Subject {name} is not in read-write mode")));
+            (_, Some(_)) => return Err(NotPermitted(format!("Subject {name} is not in import mode"))),
+            // A conflict with the change of another subject must not repeat the comparison.
+            _ if passed.as_ref().is_some_and(|it| *it == (subject.clone(), settings)) => {}
+            _ => {
+                let conflicts = check(subjects, &submitted, &subject, settings).await?;
+                if !conflicts.is_empty() {
+                    return Err(SubjectError::Incompatible(conflicts));
                 }
-                (_, Some(_)) => return Err(NotPermitted(format!("Subject {name} is not in import mode"))),
-                // A conflict with the change of another subject must not repeat the comparison.
-                _ if passed.as_ref().is_some_and(|it| *it == (subject.clone(), settings)) => {}
-                _ => {
-                    let conflicts = self.check(&submitted, &subject, settings).await?;
-                    if !conflicts.is_empty() {
-                        return Err(SubjectError::Incompatible(conflicts));
-                    }
-                    passed = Some((subject.clone(), settings));
-                }
-            }
-            let added = self.add(&mut change, (name, subject), &submitted.schema, imported).await;
-            let is_final =
-                if added.is_ok() { self.commit(change).await? } else { self.is_current(change).await? };
-            if is_final {
-                return added;
+                passed = Some((subject.clone(), settings));
             }
         }
-        Err(SubjectError::Interrupted)
-    }
-
-    /// Finds or stores the schema, and returns its id.
-    async fn store(&self, change: &mut Change, schema: &Schema, wanted: Option<u32>) -> Result<u32> {
-        let known: Option<u32> = self.read(&guid_key(&schema.guid)).await?;
-        let id = wanted.or(known).unwrap_or(change.state.last_id + 1);
-        match self.stored_schema(id).await? {
-            Some(stored) if stored.guid == schema.guid => return Ok(id),
-            Some(_) => return Err(NotPermitted(format!("another schema has the id {id}"))),
-            None if id > NUMBER_MAX => return Err(NotPermitted("all schema ids are used up".into())),
-            None => {}
+        let added = add(subjects, &mut change, (name, subject), &submitted.schema, imported).await;
+        let is_final =
+            if added.is_ok() { subjects.commit(change).await? } else { subjects.is_current(change).await? };
+        if is_final {
+            return added;
         }
-        change.writes.insert(schema_key(id), Some(encode(schema)));
-        change.writes.insert(guid_key(&schema.guid), Some(encode(&known.unwrap_or(id))));
-        change.state.last_id = change.state.last_id.max(id);
-        change.state.bytes += schema_bytes(schema);
-        Ok(id)
     }
+    Err(SubjectError::Interrupted)
+}
 
-    async fn add(
-        &self,
-        change: &mut Change,
-        (name, mut subject): (&str, Subject),
-        schema: &Schema,
-        imported: Imported,
-    ) -> Result<Version> {
-        let next = subject.versions.last().map_or(1, |it| it.number + 1);
-        let number = imported.number.unwrap_or(next);
-        if imported.id.is_none() && number != next {
-            return Err(SubjectError::Invalid(format!("the next version is {next}, not {number}")));
-        }
-        let id = self.store(change, schema, imported.id).await?;
-        // The new version takes the place of soft deleted ones with the same schema.
-        let replaced = subject
-            .versions
-            .extract_if(.., |it| it.deleted && it.id == id && it.referrers.is_empty())
-            .count();
-        let Err(at) = subject.versions.binary_search_by_key(&number, |it| it.number) else {
-            return Err(NotPermitted(format!("the subject already has a version {number}")));
+/// Finds or stores the schema, and returns its id.
+async fn store(
+    subjects: &Subjects,
+    change: &mut Change,
+    schema: &Schema,
+    wanted: Option<u32>,
+) -> Result<u32> {
+    let known: Option<u32> = subjects.read(&guid_key(&schema.guid)).await?;
+    let id = wanted.or(known).unwrap_or(change.state.last_id + 1);
+    match subjects.stored_schema(id).await? {
+        Some(stored) if stored.guid == schema.guid => return Ok(id),
+        Some(_) => return Err(NotPermitted(format!("another schema has the id {id}"))),
+        None if id > NUMBER_MAX => return Err(NotPermitted("all schema ids are used up".into())),
+        None => {}
+    }
+    change.writes.insert(schema_key(id), Some(encode(schema)));
+    change.writes.insert(guid_key(&schema.guid), Some(encode(&known.unwrap_or(id))));
+    change.state.last_id = change.state.last_id.max(id);
+    change.state.bytes += schema_bytes(schema);
+    Ok(id)
+}
+
+async fn add(
+    subjects: &Subjects,
+    change: &mut Change,
+    (name, mut subject): (&str, Subject),
+    schema: &Schema,
+    imported: Imported,
+) -> Result<Version> {
+    let next = subject.versions.last().map_or(1, |it| it.number + 1);
+    let number = imported.number.unwrap_or(next);
+    if imported.id.is_none() && number != next {
+        return Err(SubjectError::Invalid(format!("the next version is {next}, not {number}")));
+    }
+    let id = store(subjects, change, schema, imported.id).await?;
+    // The new version takes the place of soft deleted ones with the same schema.
+    let replaced =
+        subject.versions.extract_if(.., |it| it.deleted && it.id == id && it.referrers.is_empty()).count();
+    let Err(at) = subject.versions.binary_search_by_key(&number, |it| it.number) else {
+        return Err(NotPermitted(format!("the subject already has a version {number}")));
+    };
+    let version =
+        Version { number, id, guid: schema.guid.clone(), deleted: false, referrers: BTreeSet::new() };
+    subject.versions.insert(at, version.clone());
+    change.state.bytes =
+        (change.state.bytes + version_bytes(name)).saturating_sub(replaced as u64 * version_bytes(name));
+    if subject.versions.len() > VERSIONS_MAX
+        || number > NUMBER_MAX
+        || change.state.bytes > NAMESPACE_BYTES_MAX
+    {
+        let limits =
+            "a subject has at most 5000 versions, and a namespace 64 MiB of schemas. Delete some permanently";
+        return Err(NotPermitted(limits.into()));
+    }
+    change.writes.insert(usage_key(id, name), Some(Default::default()));
+    let mut changed = BTreeMap::from([(name, subject)]);
+    for reference in &schema.references {
+        let mut target = match changed.remove(reference.subject.as_str()) {
+            Some(target) => target,
+            None => subjects.subject(&reference.subject).await?,
         };
-        let version =
-            Version { number, id, guid: schema.guid.clone(), deleted: false, referrers: BTreeSet::new() };
-        subject.versions.insert(at, version.clone());
-        change.state.bytes =
-            (change.state.bytes + version_bytes(name)).saturating_sub(replaced as u64 * version_bytes(name));
-        if subject.versions.len() > VERSIONS_MAX
-            || number > NUMBER_MAX
-            || change.state.bytes > NAMESPACE_BYTES_MAX
-        {
-            let limits = "a subject has at most 5000 versions, and a namespace 64 MiB of schemas. Delete some permanently";
-            return Err(NotPermitted(limits.into()));
-        }
-        change.writes.insert(usage_key(id, name), Some(Default::default()));
-        let mut subjects = BTreeMap::from([(name, subject)]);
-        for reference in &schema.references {
-            let mut target = match subjects.remove(reference.subject.as_str()) {
-                Some(target) => target,
-                None => self.subject(&reference.subject).await?,
-            };
-            let live = target
-                .versions
-                .iter_mut()
-                .find(|it| i64::from(it.number) == reference.version && !it.deleted);
-            let deleted =
-                || SubjectError::Invalid(format!("the reference {} has been deleted", reference.name));
-            live.ok_or_else(deleted)?.referrers.insert(id);
-            subjects.insert(&reference.subject, target);
-        }
-        subjects.iter().for_each(|(name, subject)| change.put_subject(name, subject));
-        Ok(version)
+        let live =
+            target.versions.iter_mut().find(|it| i64::from(it.number) == reference.version && !it.deleted);
+        let deleted = || SubjectError::Invalid(format!("the reference {} has been deleted", reference.name));
+        live.ok_or_else(deleted)?.referrers.insert(id);
+        changed.insert(&reference.subject, target);
     }
+    changed.iter().for_each(|(name, subject)| change.put_subject(name, subject));
+    Ok(version)
 }

@@ -6,7 +6,7 @@ use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
 use crate::state::Rest;
-use geminga_broker_schema::subjects::{Format, Imported, Reference, Schema, Version};
+use geminga_broker_schema::subjects::{Format, Imported, Reference, Schema, Version, serialized};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -85,7 +85,7 @@ pub(super) async fn describe(req: &Request, registry: &Registry, id: u32) -> Res
     }
     body["schema"] = match req.query(FORMAT) {
         None | Some("") => schema.text.into(),
-        Some("serialized") => registry.subjects.serialized(schema).await?.into(),
+        Some("serialized") => serialized(&registry.subjects, schema).await?.into(),
         Some(_) => return Err(RestError::bad_request("the only format is serialized")),
     };
     Ok(body)

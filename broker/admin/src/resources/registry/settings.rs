@@ -9,7 +9,7 @@ use crate::request::Request;
 use crate::response::{Json, RestResult};
 use crate::route::{DELETE, GET, PUT, Route};
 use crate::state::Rest;
-use geminga_broker_schema::subjects::{Compatibility, Mode, Settings};
+use geminga_broker_schema::subjects::{Compatibility, Mode, Settings, settings};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -46,11 +46,11 @@ pub(super) fn routes() -> Vec<Route> {
 
 /// The settings of the path's subject or namespace, and whether a missing one is answered with its default.
 async fn read(rest: &Rest, req: &Request, registry: &Registry) -> RestResult<(Settings, bool)> {
-    let shared = registry.subjects.settings(None).await?;
+    let shared = settings::settings(&registry.subjects, None).await?;
     if !req.has_param("subject") {
         return Ok((shared, true));
     }
-    let own = registry.subjects.settings(Some(&registry.readable(rest, req)?)).await?;
+    let own = settings::settings(&registry.subjects, Some(&registry.readable(rest, req)?)).await?;
     Ok(if req.flag(INHERITED) { (own.within(shared), true) } else { (own, false) })
 }
 
@@ -63,7 +63,7 @@ async fn change(
 ) -> RestResult<Settings> {
     let name = req.has_param("subject").then(|| subject(req)).transpose()?;
     require_level(rest).await?;
-    Ok(registry.subjects.configure(name.as_deref(), req.flag(FORCE), edit).await?)
+    Ok(settings::configure(&registry.subjects, name.as_deref(), req.flag(FORCE), edit).await?)
 }
 
 fn config(settings: Settings, has_default: bool) -> Answer {

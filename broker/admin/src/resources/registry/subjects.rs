@@ -8,7 +8,7 @@ use crate::request::Request;
 use crate::response::{Json, RestResult, Text};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
-use geminga_broker_schema::subjects::{Selector, Version};
+use geminga_broker_schema::subjects::{Selector, Version, deletion, registration};
 use serde_json::{Value, json};
 
 const DELETED_ONLY: Query = Query::flag("deletedOnly", "List only what is soft deleted.");
@@ -102,7 +102,7 @@ async fn referrers(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
 
 async fn find(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
     let (name, (schema, _)) = (registry.readable(rest, req)?, bodies::schema(rest, req, registry)?);
-    let version = registry.subjects.find(&name, schema, req.flag(DELETED)).await?;
+    let version = registration::find(&registry.subjects, &name, schema, req.flag(DELETED)).await?;
     Ok(Json(describe_version(req, registry, &name, &version).await?))
 }
 
@@ -110,13 +110,13 @@ async fn register(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
     let (name, (schema, imported)) = (subject(req)?, bodies::schema(rest, req, registry)?);
     registry.check(rest, &name, true)?;
     require_level(rest).await?;
-    let version = registry.subjects.register(&name, schema, imported).await?;
+    let version = registration::register(&registry.subjects, &name, schema, imported).await?;
     Ok(Json(describe_version(req, registry, &name, &version).await?))
 }
 
 async fn compatibility(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
     let (name, (schema, _)) = (registry.readable(rest, req)?, bodies::schema(rest, req, registry)?);
-    let conflicts = registry.subjects.test(&name, schema, selector(req)?).await?;
+    let conflicts = registration::test(&registry.subjects, &name, schema, selector(req)?).await?;
     let mut body = json!({ "is_compatible": conflicts.is_empty() });
     if req.flag(VERBOSE) {
         body["messages"] = conflicts.into();
@@ -126,6 +126,6 @@ async fn compatibility(rest: &Rest, req: &Request, registry: &Registry) -> Answe
 
 async fn delete(_: &Rest, req: &Request, registry: &Registry) -> Answer {
     let (name, only) = (subject(req)?, selector(req)?);
-    let numbers = registry.subjects.delete(&name, only, req.flag(PERMANENT)).await?;
+    let numbers = deletion::delete(&registry.subjects, &name, only, req.flag(PERMANENT)).await?;
     Ok(Json(if only.is_some() { json!(numbers.first()) } else { numbers.into() }))
 }

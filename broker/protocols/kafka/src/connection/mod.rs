@@ -9,12 +9,13 @@ mod responses;
 mod sasl;
 
 use crate::apis::{self, Handler};
+use crate::client_rates::Direction;
 use crate::context::{Context, Ports, Shared};
 use crate::fetch::Readers;
 use crate::limits::frame_max;
 use crate::produce::Producers;
 use crate::request::Request;
-use crate::throttle::{Direction, Throttle, millis};
+use crate::throttle::{Throttle, millis};
 use crate::transaction_requests::offsets_overdue;
 use crate::wire::{self, ResponseHeader, WireError};
 use access::Access;
