@@ -123,7 +123,7 @@ pub(crate) fn survey(
         };
         let generation = format::decode_header(file.at(0, PAGE)?, owner(place, store));
         let blank = generation.is_none() && file.blank()?;
-        let is_truncated = bulk.is_some() && generation.is_some() && is_truncated(&mut file)?;
+        let is_truncated = bulk.is_some() && generation.is_some() && is_truncated(disk, &path, &mut file)?;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         survey.files.push(SurveyedFile {
             name,
@@ -155,13 +155,17 @@ pub(crate) fn survey(
 }
 
 /// A bulk file keeps its allocated size until a flush has ended it with a footer.
-fn is_truncated(file: &mut Window) -> io::Result<bool> {
+fn is_truncated(disk: &dyn Disk, path: &std::path::Path, file: &mut Window) -> io::Result<bool> {
     let capacity = file.at(0, PAGE)?.get(format::BULK_CAPACITY).and_then(|it| it.try_into().ok());
     if capacity.is_some_and(|it| file.len as u64 >= u64::from_le_bytes(it)) {
         return Ok(false);
     }
-    let end = file.at(file.len.saturating_sub(TRAILER) / PAGE * PAGE, PAGE + TRAILER)?;
-    Ok(end.last_chunk().and_then(footer_len).is_none())
+    // The footer ends within a page, and the window shows only whole pages.
+    let (whole, mut trailer) = (disk.open(path, OpenMode::Read)?, [0; TRAILER]);
+    match whole.read_exact_at(&mut trailer, whole.len()?.saturating_sub(TRAILER as u64)) {
+        Err(error) if unreadable(&error) => Ok(true),
+        read => read.map(|()| footer_len(&trailer).is_none()),
+    }
 }
 
 fn scan(
