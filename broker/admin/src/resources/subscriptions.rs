@@ -62,7 +62,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(POST, at("/analyzeBacklog"), Topic(Consume), analyze)
             .optional_body::<PositionBody>()
             .doc("Count the backlog, optionally from a message on"),
-        Route::new(GET, at("/properties"), Topic(Subscribe), properties).doc("Get the properties"),
+        Route::new(GET, at("/properties"), Topic(Consume), properties).doc("Get the properties"),
         Route::new(PUT, at("/properties"), Topic(Subscribe), set_properties)
             .body::<Properties>()
             .doc("Replace the properties"),
