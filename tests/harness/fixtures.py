@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from . import tools
+from . import disk, tools
 from .cluster import Cluster
 from .presets import standalone, two_brokers
 from .server import Server
@@ -81,6 +81,17 @@ def s3() -> None:
 @pytest.fixture(scope="session")
 def mounts() -> None:
     tools.require_mounts()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def free_disk_space(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Deletes the data of a file's servers if its tests have passed. Otherwise a run would need more than 10 GB."""
+    root = tmp_path_factory.getbasetemp()
+    earlier, failures = set(root.iterdir()), request.session.testsfailed
+    yield
+    if request.session.testsfailed == failures:
+        for directory in set(root.iterdir()) - earlier:
+            disk.delete_all_but_logs(directory)
 
 
 @pytest.fixture(scope="module")

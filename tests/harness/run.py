@@ -19,7 +19,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from . import cargo
+from . import cargo, disk
 from .tools import REPOSITORY, TARGET, TESTS
 
 ALIASES = {"bench": ["benchmarks"], "clients": ["pulsar", "topics", "guides"]}
@@ -73,6 +73,8 @@ def main() -> int:
     work = Path(tempfile.mkdtemp(prefix="geminga-tests."))
     try:
         build(args, needs_server, work)
+        if needs_server:
+            disk.require_space(work)
     except (RuntimeError, OSError) as error:
         print(f"FAIL  build: {error}\n0 passed, 1 failed, 0 skipped")
         shutil.rmtree(work)

@@ -2,10 +2,12 @@
 
 import os
 import random
+import shutil
 from pathlib import Path
 
 import pytest
 
+from . import disk
 from .cargo import Binary, problem
 from .ports import free_port
 from .server import Server
@@ -49,3 +51,20 @@ def test_a_binary_has_passed_until_it_is_rebuilt(tmp_path: Path) -> None:
     for built, has_passed in (1, True), (3, False):
         os.utime(binary.executable, (built, built))
         assert binary.has_passed() == has_passed
+
+
+def test_a_nearly_full_disk_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The total includes space that is reserved for others.
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: (250, 84, 16))
+    disk.require_space(tmp_path)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: (250, 86, 14))
+    with pytest.raises(RuntimeError, match="86 % full"):
+        disk.require_space(tmp_path)
+
+
+def test_only_the_logs_of_a_server_are_kept(tmp_path: Path) -> None:
+    (tmp_path / "data").mkdir()
+    for name in ("data/BALLAST", "data.log"):
+        (tmp_path / name).touch()
+    disk.delete_all_but_logs(tmp_path)
+    assert [path.name for path in tmp_path.rglob("*") if path.is_file()] == ["data.log"]

@@ -1,6 +1,8 @@
 """The fixtures that harness/fixtures.py does not provide."""
 
+import tempfile
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -10,8 +12,9 @@ from .program import compile_into
 
 
 @pytest.fixture(scope="session")
-def classpath(tmp_path_factory: pytest.TempPathFactory) -> str:
-    return compile_into(tmp_path_factory.mktemp("classes"))
+def classpath() -> Iterator[str]:
+    with tempfile.TemporaryDirectory(prefix="geminga-classes.") as directory:
+        yield compile_into(Path(directory))
 
 
 @pytest.fixture(scope="session")
