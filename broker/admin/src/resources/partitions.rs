@@ -114,13 +114,9 @@ async fn subscriptions(
             if stats.is_none() {
                 stats = Some(owners.topic_stats(&partition, Default::default()).await?);
             }
-            let is_replicated =
-                stats.as_ref().and_then(|it| it.subscriptions.get(&name)).is_some_and(|it| it.replicated);
-            match owners.subscription_properties(&partition, new.key()).await {
-                Ok(properties) => drop(new.insert((PositionBody::earliest(properties), is_replicated))),
-                // The subscription was deleted after it was listed.
-                Err(ApiError::SubscriptionNotFound { .. }) => {}
-                Err(error) => return Err(error.into()),
+            // The stats need only the right to describe the topic. They lack a subscription that was just deleted.
+            if let Some(it) = stats.as_ref().and_then(|it| it.subscriptions.get(&name)) {
+                new.insert((PositionBody::earliest(it.subscription_properties.clone()), it.replicated));
             }
         }
     }
