@@ -123,12 +123,13 @@ impl Broker {
         limiter: &Arc<ConnectionLimiter>,
         http: &HttpServer,
     ) {
-        let sockets = ports.take_listeners(tls.acceptor.as_ref());
+        let (sockets, named) =
+            (ports.take_listeners(tls.acceptor.as_ref()), ports.take_named(tls.acceptor.as_ref()));
         let ProtocolPorts { protocol, endpoints, namespace, .. } = ports;
         let server = match protocol {
             Protocol::Kafka => {
                 let changes = Box::new(RestTopicChanges(http.topic_calls()));
-                let listeners = KafkaListeners { sockets, endpoints, namespace };
+                let listeners = KafkaListeners { sockets, endpoints, named, namespace };
                 let serve = self.kafka.clone().serve(listeners, limiter.clone(), changes);
                 self.core.tasks().spawn("kafka listener", OnFailure::StopProcess, serve);
                 return;

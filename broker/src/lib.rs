@@ -23,6 +23,7 @@ pub use geminga_broker_cluster::ownership::{GatedStore, Member};
 pub use geminga_broker_cluster::{Addresses, AdvertisedListeners};
 pub use geminga_broker_core::coalescing::coalesce_wakeups;
 pub use geminga_broker_core::{Config, Deps, ENTRY_OVERHEAD_MAX, IsDiskFull, LowestEntryLimit, OutOfRange};
+pub use geminga_broker_kafka::NamedListener;
 pub use geminga_broker_rpc as link;
 pub use geminga_broker_storage::{cursor, managed_ledger, repair};
 pub use listeners::{Listeners, PortPair, link_address};

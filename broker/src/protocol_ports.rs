@@ -2,6 +2,7 @@
 
 use crate::protocol::Protocol;
 use geminga_broker_core::topology::{Endpoint, Endpoints};
+use geminga_broker_kafka::NamedListener;
 use geminga_common::listener::Listener;
 use geminga_common::names::NamespaceName;
 use geminga_common::tls::Acceptor;
@@ -14,6 +15,7 @@ pub struct ProtocolPorts {
     /// Also serves TLS if the protocol has one port.
     plain: Option<TcpListener>,
     tls: Option<TcpListener>,
+    named: Vec<(TcpListener, NamedListener)>,
     pub(crate) endpoints: Endpoints,
     pub(crate) namespace: NamespaceName,
 }
@@ -39,7 +41,21 @@ impl ProtocolPorts {
             plain: plain.as_ref().map(endpoint).transpose()?,
             tls: tls.as_ref().map(endpoint).transpose()?,
         };
-        Ok(Self { protocol, plain, tls, endpoints, namespace })
+        Ok(Self { protocol, plain, tls, named: Vec::new(), endpoints, namespace })
+    }
+
+    /// Adds the port of a named Kafka listener.
+    pub fn add_named(&mut self, socket: TcpListener, listener: NamedListener) {
+        self.named.push((socket, listener));
+    }
+
+    /// Takes the sockets of the named listeners. Those for TLS use `acceptor`.
+    pub(crate) fn take_named(&mut self, acceptor: Option<&Acceptor>) -> Vec<(NamedListener, Listener)> {
+        let open = |(socket, named): (TcpListener, NamedListener)| {
+            let tls = if named.has_tls { Some(acceptor?.clone()) } else { None };
+            Some((named, Listener::new(socket, tls)))
+        };
+        self.named.drain(..).filter_map(open).collect()
     }
 
     /// Takes the sockets. The one for TLS uses `acceptor`.

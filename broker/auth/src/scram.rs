@@ -1,4 +1,4 @@
-//! SCRAM (RFC 5802) without channel binding: the stored credentials, and the server's side of the exchange.
+//! SCRAM (RFC 5802) without channel binding: the stored credentials, and both sides of the exchange.
 //!
 //! As in Kafka, names and passwords are used as they are, without SASLprep.
 
@@ -61,14 +61,18 @@ pub fn from_salted(
     }
 }
 
-fn hash(mechanism: ScramMechanism, password: &[u8], salt: &[u8], iterations: u32) -> ScramCredential {
+fn salted(mechanism: ScramMechanism, password: &[u8], salt: &[u8], iterations: u32) -> Vec<u8> {
     let (algorithm, mut salted) = match mechanism {
         ScramMechanism::Sha256 => (pbkdf2::PBKDF2_HMAC_SHA256, vec![0; 32]),
         ScramMechanism::Sha512 => (pbkdf2::PBKDF2_HMAC_SHA512, vec![0; 64]),
     };
     let rounds = NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN);
     pbkdf2::derive(algorithm, rounds, salt, password, &mut salted);
-    from_salted(mechanism, &salted, salt, iterations)
+    salted
+}
+
+fn hash(mechanism: ScramMechanism, password: &[u8], salt: &[u8], iterations: u32) -> ScramCredential {
+    from_salted(mechanism, &salted(mechanism, password, salt, iterations), salt, iterations)
 }
 
 /// Hashes a password for both mechanisms, each with a new salt. It takes milliseconds.
@@ -206,6 +210,47 @@ impl Exchange {
         let verifier =
             STANDARD.encode(mac(mechanism, &decoded(&credential.server_key), transcript.as_bytes()));
         Ok((Proof { tenant, user, mechanism, stored_key }, format!("v={verifier}")))
+    }
+}
+
+/// The client's side of an exchange.
+pub struct Login {
+    mechanism: ScramMechanism,
+    nonce: String,
+    /// The first message without its GS2 header.
+    bare: String,
+}
+
+impl Login {
+    /// Returns the exchange and the client's first message.
+    #[must_use]
+    pub fn start(mechanism: ScramMechanism, user: &str) -> (Self, String) {
+        let nonce = STANDARD.encode(random::<24>());
+        let bare = format!("n={},r={nonce}", user.replace('=', "=3D").replace(',', "=2C"));
+        let first = format!("n,,{bare}");
+        (Self { mechanism, nonce, bare }, first)
+    }
+
+    /// Returns the client's final message, and the answer that proves the server. It takes milliseconds.
+    pub fn finish(self, password: &str, challenge: &str) -> Result<(String, String), &'static str> {
+        let Self { mechanism, nonce, bare } = self;
+        let mut fields = challenge.split(',');
+        let mut field = |prefix| fields.next().and_then(|it| it.strip_prefix(prefix)).ok_or(MALFORMED);
+        let (combined, salt, iterations) = (field("r=")?, decoded(field("s=")?), field("i=")?.parse().ok());
+        let iterations = iterations
+            .filter(|it| ITERATIONS.contains(it) && combined.starts_with(&nonce))
+            .ok_or(MALFORMED)?;
+        let (salted, signed) =
+            (salted(mechanism, password.as_bytes(), &salt, iterations), format!("c=biws,r={combined}"));
+        let (credential, transcript) =
+            (from_salted(mechanism, &salted, &salt, iterations), format!("{bare},{challenge},{signed}"));
+        let sign = |key: &str| mac(mechanism, &decoded(key), transcript.as_bytes());
+        let (client_key, signature) = (mac(mechanism, &salted, b"Client Key"), sign(&credential.stored_key));
+        let proof: Vec<u8> = client_key.as_ref().iter().zip(signature.as_ref()).map(|(a, b)| a ^ b).collect();
+        Ok((
+            format!("{signed},p={}", STANDARD.encode(proof)),
+            format!("v={}", STANDARD.encode(sign(&credential.server_key))),
+        ))
     }
 }
 

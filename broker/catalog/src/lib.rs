@@ -37,6 +37,7 @@ pub mod kafka_configs;
 mod keyed_lock;
 pub mod lenient_json;
 mod listing;
+pub mod mirrors;
 mod partitioned;
 mod policies;
 mod policy_values;

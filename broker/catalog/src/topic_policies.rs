@@ -119,6 +119,9 @@ pub struct TopicRecord {
     /// The topic configs that Kafka clients have set. It is not empty once they use the topic.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka_configs: BTreeMap<String, String>,
+    /// Set if a mirror has created the topic. It needs cluster level 7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<crate::mirrors::TopicMirror>,
 }
 
 impl TopicRecord {

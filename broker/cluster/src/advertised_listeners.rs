@@ -52,8 +52,8 @@ impl AdvertisedListeners {
         let mut listeners = BTreeMap::<String, ListenerUrls>::new();
         for entry in entries.iter().map(|entry| entry.trim()) {
             let invalid = |reason: &str| format!("`{entry}` {reason}");
-            let (name, url, scheme) =
-                split(entry).ok_or_else(|| invalid("does not have the form name:scheme://host:port"))?;
+            let (name, scheme, ..) = split_listener(entry)
+                .ok_or_else(|| invalid("does not have the form name:scheme://host:port"))?;
             let urls = listeners.entry(name.to_owned()).or_default();
             let slot = match scheme {
                 "pulsar" => &mut urls.pulsar,
@@ -62,7 +62,7 @@ impl AdvertisedListeners {
                 "https" => &mut urls.https,
                 _ => return Err(invalid("must use the scheme pulsar, pulsar+ssl, http or https")),
             };
-            if slot.replace(url.to_owned()).is_some() {
+            if slot.replace(entry[name.len() + 1..].to_owned()).is_some() {
                 return Err(invalid("repeats a name and scheme"));
             }
         }
@@ -85,8 +85,9 @@ impl AdvertisedListeners {
     }
 }
 
-/// Returns the name, the URL and its scheme.
-fn split(entry: &str) -> Option<(&str, &str, &str)> {
+/// Splits `name:scheme://host:port`. The host has no brackets.
+#[must_use]
+pub fn split_listener(entry: &str) -> Option<(&str, &str, &str, u16)> {
     let is_word = |text: &str, extra: &str| {
         !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || extra.contains(c))
     };
@@ -95,8 +96,8 @@ fn split(entry: &str) -> Option<(&str, &str, &str)> {
     let (host, port) = authority.rsplit_once(':')?;
     let ipv6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let is_host = ipv6.map_or_else(|| is_word(host, "-_."), |host| is_word(host, ":."));
-    let is_port = is_word(port, "") && port.parse::<u16>().is_ok_and(|port| port > 0);
-    (is_word(name, "-_.") && is_host && is_port).then_some((name, url, scheme))
+    let number = port.parse().ok().filter(|number| *number > 0 && is_word(port, ""))?;
+    (is_word(name, "-_.") && is_host).then_some((name, scheme, ipv6.unwrap_or(host), number))
 }
 
 #[cfg(test)]

@@ -19,6 +19,6 @@ pub mod placement;
 pub mod reachability;
 
 pub use addresses::{Addresses, TlsUrls, authority};
-pub use advertised_listeners::{AdvertisedListeners, ListenerUrls, UnknownListener};
+pub use advertised_listeners::{AdvertisedListeners, ListenerUrls, UnknownListener, split_listener};
 pub use assignment::Assignment;
 pub use directory::{Directory, Peer};

@@ -11,6 +11,7 @@ use crate::health::HealthCheck;
 use crate::inventory::Inventory;
 use crate::maintenance;
 use crate::membership::Members;
+use crate::mirrors::MirrorControl;
 use crate::policies::PolicyResolver;
 use crate::quota::Quotas;
 use crate::size_limits::SizeLimits;
@@ -35,7 +36,7 @@ use geminga_common::names::NamespaceName;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
@@ -59,6 +60,7 @@ pub struct Core {
     pub(crate) balancing: Arc<Balancing>,
     pub(crate) health: HealthCheck,
     pub(crate) groups: crate::groups::Registry,
+    pub(crate) mirrors: OnceLock<Weak<dyn MirrorControl>>,
     /// `None` if authentication is off.
     pub(crate) gate: Option<Gate>,
     pub(crate) usage: Arc<UsageTracker>,
@@ -158,6 +160,7 @@ impl Core {
             cluster,
             health: HealthCheck::new(storage),
             groups: Default::default(),
+            mirrors: OnceLock::new(),
             gate,
             shutdown_request: CancellationToken::new(),
             rpc,
@@ -288,6 +291,11 @@ impl Core {
     #[must_use]
     pub fn inventory(&self) -> &Inventory {
         &self.inventory
+    }
+
+    /// Installs the broker's control of mirrors. Only the first call has an effect.
+    pub fn register_mirrors(&self, control: Weak<dyn MirrorControl>) {
+        self.mirrors.get_or_init(|| control);
     }
 
     /// Installs the broker's source of consumer groups. Only the first call has an effect.

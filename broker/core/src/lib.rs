@@ -53,6 +53,7 @@ mod membership;
 mod message_estimate;
 mod meter;
 mod metrics;
+pub mod mirrors;
 mod policies;
 pub mod quota;
 pub mod quota_exchange;

@@ -21,6 +21,8 @@ pub enum Kind {
     MqttRequests,
     NsqNode,
     HalfMessages,
+    KafkaShare,
+    KafkaClient,
 }
 
 /// A client that a broker has authenticated. It is believed without proof, so accept it only from the link.

@@ -38,6 +38,16 @@ impl Connector {
         Ok(Self(Arc::new(Watched::load(paths, move |files| client_config(files, alpn))?)))
     }
 
+    /// Like [`Self::load`], for PEM texts. `own` is a certificate with its key.
+    pub fn of_texts(ca: String, own: Option<(String, String)>) -> Result<Self, FileError> {
+        let own = own
+            .into_iter()
+            .flat_map(|(cert, key)| [("the client certificate", cert), ("the client key", key)]);
+        let files: Vec<_> =
+            [("the CA", ca)].into_iter().chain(own).map(|(name, text)| File::generated(name, text)).collect();
+        Ok(Self(Arc::new(Watched::load(Vec::new(), move |_| client_config(&files, &[]))?)))
+    }
+
     /// The current configuration, for an HTTP client that performs its own handshakes.
     #[must_use]
     pub fn config(&self) -> ClientConfig {

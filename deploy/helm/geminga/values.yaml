@@ -46,9 +46,13 @@ auth:
   superUsers: [admin]
   metricsRoles: [prometheus]
 
-# The Kafka protocol, for clients inside Kubernetes: port 9092, or 9093 with TLS.
+# The Kafka protocol: port 9092, or 9093 with TLS.
 kafka:
   enabled: false
+  # HOST:PORT under which outside clients reach port 9094 of the external service, such as geminga.example.com:9094.
+  externalAddress: ""
+  # Named listeners, as in the key kafka_listeners. $POD_IP stands for the broker's address.
+  listeners: []
   # The namespace of clients that name none.
   namespace: public/default
 

@@ -236,6 +236,7 @@ def run(suite: Suite, binary: str) -> dict[str, str]:
     with server as service, (suite.root / "suite.log").open("w") as log:
         if binary != REFERENCE and suite.protocol == "kafka":
             service.request("POST", "/admin/v2/namespaces/public/default/autoTopicCreation", AUTO_CREATION)
+            service.request("PUT", "/admin/v2/namespaces/public/default/properties", {"kafka.list-internal-topics": "true"})
         environment = os.environ | suite.environment(service.address)
         subprocess.run(suite.command, cwd=suite.directory, env=environment, stdout=log, stderr=log, timeout=TIMEOUT_S)
     return suite.outcomes()

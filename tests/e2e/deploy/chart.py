@@ -48,7 +48,7 @@ REFUSED = {
 # The optional fields that the running releases do not use, for the API server to validate.
 OPTIONS = {
     "imagePullSecrets": [{"name": "registry"}],
-    "kafka": {"enabled": True},
+    "kafka": {"enabled": True, "externalAddress": "geminga.example.com:9094", "listeners": ["pod:kafka+ssl://$POD_IP:9095"]},
     "mqtt": {"enabled": True},
     "amqp": {"enabled": True},
     "nsq": {"enabled": True},

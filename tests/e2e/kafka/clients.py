@@ -10,8 +10,8 @@ from typing import Any, NamedTuple, TypeVar
 
 import pulsar
 import pytest
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, ShareConsumer, TopicPartition
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 from confluent_kafka.cimpl import NewTopic
 
 from harness.names import unique
@@ -112,6 +112,19 @@ def receive(consumer: Consumer, count: int) -> list[Record]:
     return [record_of(poll(consumer)) for _ in range(count)]
 
 
+def acquire(member: Any, count: int) -> list[Any]:
+    """Polls a share consumer until it has returned at least `count` messages."""
+    messages: list[Any] = []
+
+    def has_enough() -> bool:
+        messages.extend(member.poll(0.1))
+        return len(messages) >= count
+
+    wait_until(has_enough, f"{count} records are acquired")
+    assert not any(message.error() for message in messages)
+    return messages
+
+
 def checked(partitions: list[TopicPartition]) -> list[TopicPartition]:
     for partition in partitions:
         if partition.error:
@@ -177,6 +190,19 @@ class Kafka(ExitStack):
         consumer = self.consumer(group, group_protocol=protocol, **settings)
         consumer.subscribe([topic])
         return consumer
+
+    def share_member(self, group: str, topic: str, **settings: Any) -> Any:
+        consumer = self.enter_context(ShareConsumer(self.config({"group_id": group, "fetch_wait_max_ms": 50} | settings)))
+        consumer.subscribe([topic])
+        return consumer
+
+    def configure_group(self, group: str, **configs: object) -> str:
+        entries = [
+            ConfigEntry(key.replace("_", "."), str(value), incremental_operation=AlterConfigOpType.SET)
+            for key, value in configs.items()
+        ]
+        result(self.admin.incremental_alter_configs([ConfigResource(ResourceType.GROUP, group, incremental_configs=entries)]))
+        return group
 
     def topic(self, partitions: int = 1, name: str = "", **configs: object) -> str:
         name, config = name or unique("topic"), {key.replace("_", "."): str(value) for key, value in configs.items()}

@@ -1,4 +1,4 @@
-"""Kafka Streams and Kafka Connect, with the programs of tests/clients/java-kafka."""
+"""Kafka Streams, Kafka Connect and the share consumer, with the programs of tests/clients/java-kafka."""
 
 import subprocess
 from collections import Counter
@@ -136,3 +136,26 @@ def test_connect_copies_a_file(kafka: Kafka, classes: str, tmp_path: Path) -> No
 
     copy(1000, configure=True)
     copy(2000, configure=False)
+
+
+def test_the_share_consumer_and_its_tool(kafka: Kafka, classes: str) -> None:
+    """With `--reference`, this runs against Apache Kafka."""
+    topic, group = kafka.topic(), kafka.configure_group("workers", share_auto_offset_reset="earliest")
+    kafka.write(topic, [Record(None, b"job")] * 10, linger_ms=200)
+
+    def work(count: int) -> list[str]:
+        return sorted(tools.output(*java(classes=classes), "ShareWorker", kafka.address, group, topic, str(count)).split())
+
+    def tool(arguments: str) -> list[str]:
+        main = "org.apache.kafka.tools.consumer.group.ShareGroupCommand"
+        return tools.output(*java(), main, "--bootstrap-server", kafka.address, *arguments.split()).split()
+
+    assert work(10) == [f"{offset}:{2 if offset == 2 else 1}" for offset in range(10)]
+    assert tool("--list --state") == ["GROUP", "STATE", group, "Empty"]
+    assert tool(f"--describe --group {group}")[-5:] == [group, topic, "0", "10", "0"]
+    kafka.write(topic, [Record(None, b"job")] * 2)
+    assert tool(f"--reset-offsets --group {group} --topic {topic} --to-offset 7 --execute")[-1] == "7"
+    assert tool(f"--describe --group {group}")[-2:] == ["7", "5"]
+    assert work(5) == sorted(f"{offset}:1" for offset in range(7, 12))
+    assert tool(f"--delete-offsets --group {group} --topic {topic}")[-1] == "Successful"
+    assert "successful" in " ".join(tool(f"--delete --group {group}")) and tool("--list") == []

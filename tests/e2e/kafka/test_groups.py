@@ -78,3 +78,30 @@ def test_offsets_move_backwards_and_end_with_their_group(kafka: Kafka) -> None:
     assert group in kafka.groups()
     result(kafka.admin.delete_consumer_groups([group]))
     assert group not in kafka.groups() and kafka.committed(group, topic) is None
+
+
+@pytest.mark.parametrize("assignor", ["range", "cooperative-sticky"])
+def test_a_running_group_changes_its_protocol_and_back(kafka: Kafka, assignor: str) -> None:
+    topic, group = kafka.topic(2), unique("group")
+    classic = {"partition_assignment_strategy": assignor}
+    members, offset = [kafka.member(group, topic, **classic) for _ in range(2)], 0
+    for successor, kind in [("consumer", "CLASSIC"), ("consumer", "CONSUMER"), ("classic", "CONSUMER"), ("classic", "CONSUMER")]:
+        await_shares(members, 1)
+        wait_until(lambda: kafka.describe_group(group).state.name == "STABLE", "the group is stable")
+        assert kafka.describe_group(group).type.name == kind
+        for member in members:
+            (owned,) = member.assignment()
+            kafka.write(topic, numbered(2, offset), owned.partition)
+            assert receive(member, 2) == numbered(2, offset)
+            commit(member, TopicPartition(topic, owned.partition, offset + 2))
+        members.pop(0).close()
+        members.append(kafka.member(group, topic, successor, **(classic if successor == "classic" else {})))
+        offset += 2
+
+    def is_classic_again() -> bool:
+        assert all(member.poll(0.01) is None for member in members)
+        described = kafka.describe_group(group)
+        return (described.type.name, described.state.name, len(described.members)) == ("CLASSIC", "STABLE", 2)
+
+    wait_until(is_classic_again, "the group is classic again")
+    await_shares(members, 1)

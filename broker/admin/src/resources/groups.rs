@@ -42,7 +42,7 @@ pub(crate) fn routes() -> Vec<Route> {
 #[serde(rename_all = "camelCase")]
 struct GroupSummary {
     name: String,
-    /// The rebalance protocol: `classic` or `consumer`.
+    /// The rebalance protocol: `classic`, `consumer` or `share`.
     group_type: String,
     state: GroupState,
     members: usize,

@@ -22,6 +22,7 @@ pub(super) mod load_report;
 pub(super) mod lookup;
 pub(super) mod message_counts;
 pub(super) mod messages;
+pub(super) mod mirrors;
 pub(super) mod namespace_subscriptions;
 pub(super) mod namespaces;
 pub(super) mod offline_backlog;

@@ -1,8 +1,8 @@
 //! The commands of this crate. The doc comments here are the `--help` text.
 
 use crate::admin::{
-    acls, bookies, brokers, clusters, dead_letters, diagnosis, groups, inventory, namespaces, offload,
-    schemas, subscriptions, tenants, topics, transactions, users,
+    acls, bookies, brokers, clusters, dead_letters, diagnosis, groups, inventory, mirror, namespaces,
+    offload, schemas, subscriptions, tenants, topics, transactions, users,
 };
 use crate::output::escape;
 use crate::session::{Connection, Options};
@@ -27,6 +27,8 @@ pub enum AdminCommand {
     /// Manage namespaces, their policies and their grants.
     #[command(alias = "namespace")]
     Namespaces(WithVerb<namespaces::Verb>),
+    /// Copy a Kafka cluster into a namespace with the same offsets, and move its clients.
+    Mirror(WithVerb<mirror::Verb>),
     /// Manage the users of a tenant, who log in with a password.
     #[command(alias = "user")]
     Users(WithVerb<users::Verb>),
@@ -109,6 +111,7 @@ impl AdminCommand {
             Self::Explain(it) => it.args.run(&it.options.open()?).await,
             Self::Tenants(it) => it.verb.run(&it.options.open()?).await,
             Self::Namespaces(it) => it.verb.run(&it.options.open()?).await,
+            Self::Mirror(it) => it.verb.run(&it.options.open()?).await,
             Self::Users(it) => it.verb.run(&it.options.open()?).await,
             Self::Tokens(it) => it.verb.run(&it.options.open()?).await,
             Self::Acls(it) => it.verb.run(&it.options.open()?).await,

@@ -80,7 +80,7 @@ impl GroupState {
 pub struct GroupStatus {
     /// The group id.
     pub name: String,
-    /// The rebalance protocol: `classic` or `consumer`.
+    /// The rebalance protocol: `classic`, `consumer` or `share`.
     pub group_type: String,
     /// The kind of its members, such as `consumer` or `connect`. Empty if it never had any.
     pub protocol_type: String,

@@ -167,6 +167,10 @@ impl SubscriptionTypes {
 pub(crate) struct TopicPolicies {
     pub(crate) limits: Limits,
     pub(crate) encryption_required: bool,
+    /// Only a mirror may write.
+    pub(crate) is_mirror: bool,
+    /// The lowest index of a new message: where the source of a promoted mirror has ended.
+    pub(crate) promoted_at: u64,
     /// The maximum size of an entry, in bytes.
     pub(crate) message_size_max: Option<u64>,
     /// The longest time from a message's publish time to its delivery time.

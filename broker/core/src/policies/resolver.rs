@@ -63,7 +63,10 @@ impl PolicyResolver {
         let replication_targets = self.namespaces.clusters().targets(name);
         let compaction_threshold =
             positive(levels.first(|t| t.compaction_threshold, |n| n.compaction_threshold));
+        let mirror = records.topic.as_ref().and_then(|it| it.mirror.as_ref());
         let mut policies = TopicPolicies {
+            is_mirror: mirror.is_some_and(|it| !it.is_promoted()),
+            promoted_at: mirror.and_then(|it| it.end_of(name.partition_index()?)).unwrap_or(0),
             limits: levels.limits(),
             encryption_required: levels.namespace.is_some_and(|n| n.encryption_required),
             message_size_max: positive(levels.topic.and_then(|t| t.max_message_size)),

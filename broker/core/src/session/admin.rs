@@ -78,6 +78,12 @@ impl Admin {
         self.core.inventory().local_consumers()
     }
 
+    /// The mirrors, if this broker has a Kafka port.
+    #[must_use]
+    pub fn mirrors(&self) -> Option<Arc<dyn crate::mirrors::MirrorControl>> {
+        self.core.mirrors.get()?.upgrade()
+    }
+
     /// Consumer groups and their lag.
     #[must_use]
     pub fn groups(&self) -> GroupAdmin<'_> {

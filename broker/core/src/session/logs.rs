@@ -5,14 +5,14 @@ use crate::error::TopicError;
 use crate::quota::Amount;
 use crate::reply::Reply;
 use crate::topic::{
-    Activation, Appended, BatchRefusal, Client, LogReader, NewBatch, NewOwner, ProducerSink, ProducerSpec,
-    SequenceIds, TopicHandle,
+    Activation, Appended, BatchRefusal, Client, CopiedAt, IndexedCursor, LogReader, NewBatch, NewOwner,
+    ProducerSink, ProducerSpec, SequenceIds, TopicHandle,
 };
 use futures::FutureExt as _;
 use geminga_broker_auth::TopicOperation;
 use geminga_common::ids::Position;
 use geminga_common::metadata::cluster_level::Level;
-use geminga_common::names::TopicName;
+use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -37,9 +37,28 @@ impl Logs<'_> {
 
     /// Adds a producer. It counts for limits and stats like any other.
     pub async fn appender(&self, name: &TopicName, client: Arc<dyn Client>) -> Result<Appender, TopicError> {
+        self.add_appender(name, client, false).await
+    }
+
+    /// Adds the only kind of producer that a mirror topic admits.
+    pub async fn mirror_appender(
+        &self,
+        name: &TopicName,
+        client: Arc<dyn Client>,
+    ) -> Result<Appender, TopicError> {
+        self.add_appender(name, client, true).await
+    }
+
+    async fn add_appender(
+        &self,
+        name: &TopicName,
+        client: Arc<dyn Client>,
+        is_mirror: bool,
+    ) -> Result<Appender, TopicError> {
         self.open(TopicOperation::Produce, name).await?;
         let (session, name) = (self.0.clone(), name.clone());
-        let add = |spec| async move { session.producer(&name, spec, None).await };
+        let add =
+            |spec| async move { session.producer(&name, ProducerSpec { is_mirror, ..spec }, None).await };
         let appender = Appender::open(self.0.core.tasks(), client, self.role(), add).await?;
         appender.index_batches().await.map(|()| appender)
     }
@@ -49,6 +68,16 @@ impl Logs<'_> {
         let topic = self.open(TopicOperation::Consume, name).await?;
         let client = self.0.core.topics.context.quotas.admit(name.namespace().tenant(), client).await?;
         LogReader::open(topic, Some(client)).await
+    }
+
+    /// Gives access to a subscription, which need not exist.
+    pub async fn cursor(
+        &self,
+        name: &TopicName,
+        subscription: SubscriptionName,
+    ) -> Result<IndexedCursor, TopicError> {
+        self.0.check_subscription(TopicOperation::Consume, name, &subscription)?;
+        IndexedCursor::new(self.open(TopicOperation::Lookup, name).await?, subscription)
     }
 
     /// Opens a reader that finds indexes, but cannot read entries.
@@ -73,6 +102,8 @@ pub struct AppendOptions {
     /// An earlier batch of the same request has waited for the rates of the tenant and of the resource group. This
     /// one is only charged to them, because a request that takes too long is repeated as a whole.
     pub continues_request: bool,
+    /// Set exactly if the producer is that of a mirror.
+    pub copied_at: Option<CopiedAt>,
 }
 
 /// A producer whose batches are answered with their message index. Dropping it closes the producer.
@@ -143,7 +174,13 @@ impl Appender {
         let has_overtaken =
             rates.is_set() && !self.is_closed() && rates.admit(amount, options.continues_request).await;
         let permit = budget.take(amount.bytes).await;
-        topic.append((*key, self.role.clone()), batch, options.may_be_first, permit, reply);
+        topic.append(
+            (*key, self.role.clone()),
+            batch,
+            (options.may_be_first, options.copied_at),
+            permit,
+            reply,
+        );
         !has_overtaken
     }
 }

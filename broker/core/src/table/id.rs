@@ -37,7 +37,8 @@ impl ShardId {
     }
 
     /// The name whose hash selects the shard's bundle. No topic of this name is created.
-    pub(crate) fn placement(&self) -> TopicName {
+    #[must_use]
+    pub fn placement(&self) -> TopicName {
         let local = format!("__table-{}-{}", self.table as u8, self.index);
         TopicName::new(Domain::Persistent, self.namespace.clone(), &local).expect("a valid topic name")
     }

@@ -2,7 +2,7 @@
 
 use super::continuation::{Continuation, Resume};
 use super::idle::Usage;
-use super::indexed::{Appended, BatchRefusal, NewBatch, batch_index};
+use super::indexed::{Appended, BatchRefusal, CopiedAt, NewBatch, batch_index};
 use super::message::Message;
 use super::publisher::{Append, Publish};
 use super::request::{
@@ -122,7 +122,7 @@ impl TopicHandle {
         &self,
         (producer, role): (ProducerKey, Arc<str>),
         batch: NewBatch,
-        may_be_first: Option<bool>,
+        (may_be_first, copied_at): (Option<bool>, Option<CopiedAt>),
         permit: PublishPermit,
         reply: Reply<Result<Appended, BatchRefusal>>,
     ) {
@@ -131,6 +131,7 @@ impl TopicHandle {
             role,
             batch,
             may_be_first,
+            copied_at,
             permit,
             reply,
         })));

@@ -208,7 +208,7 @@ impl TopicLog for MemoryLog {
     fn append(&mut self, entries: Vec<Append>) -> Result<(), AppendRefused> {
         let appended = Output::Appended { first: self.end(), count: entries.len() as u32 };
         self.entries.reserve(entries.len());
-        for Append { kind, payload, messages, publish_ms } in entries {
+        for Append { kind, payload, messages, publish_ms, .. } in entries {
             let header = Header {
                 kind,
                 messages,

@@ -65,13 +65,14 @@ pub use geminga_broker_storage::managed_ledger::ReadEntry;
 pub use handle::TopicHandle;
 pub(crate) use indexed::batch_index::BatchIndex;
 pub use indexed::{
-    Appended, BatchRefusal, BatchSequence, Bounds, DerivedState, LogEntries, LogQuery, LogReader, NewBatch,
-    ProducerProgress, TimedIndex,
+    Appended, BatchRefusal, BatchSequence, Bounds, CopiedAt, DerivedState, LogEntries, LogQuery, LogReader,
+    NewBatch, ProducerProgress, TimedIndex,
 };
 pub(crate) use offloader::restore;
 pub use request::*;
 pub use sink::*;
 pub(crate) use subscriptions::expiry_ms;
+pub use subscriptions::indexed_cursor::{CursorProgress, IndexedCursor};
 pub use subscriptions::leased::{LeasedTopic, Start};
 pub(crate) use subscriptions::queue_cursor::is_reserved;
 pub use subscriptions::queue_cursor::{CursorStatus, QueueCursor, QueueEntry};

@@ -44,6 +44,8 @@ pub struct ProducerSpec {
     pub encrypted: bool,
     /// The client uses one name on all partitions and may connect to only some of them.
     pub supports_partial_producer: bool,
+    /// It copies the records of a mirror's source.
+    pub is_mirror: bool,
 }
 
 impl ProducerSpec {
@@ -62,6 +64,7 @@ impl ProducerSpec {
             initial_subscription: None,
             encrypted: false,
             supports_partial_producer: false,
+            is_mirror: false,
         }
     }
 }

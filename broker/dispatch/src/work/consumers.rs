@@ -1,7 +1,7 @@
 //! The consumers and polls of a queue. Consumers take turns within their credit. Polls come after them, in order of
 //! arrival, and each takes as much as it can.
 
-use super::types::{ConsumerId, Demand, NEVER};
+use super::types::{ConsumerId, Demand, NEVER, Sink};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -141,9 +141,15 @@ impl<S> Consumers<S> {
         !self.has_credit() && self.polls.front().is_some_and(|it| it.has_messages)
     }
 
-    /// Removes the first poll if it cannot take another message of this size.
-    pub(super) fn take_full(&mut self, bytes: i64) -> Option<Poll<S>> {
-        self.polls.pop_front_if(|it| it.has_messages && (it.demand.messages == 0 || it.demand.bytes < bytes))
+    /// Removes the first poll if it has messages, and cannot take the one with this index and size.
+    pub(super) fn take_full(&mut self, next: Option<(u64, i64)>) -> Option<Poll<S>>
+    where
+        S: Sink,
+    {
+        let takes = |it: &Poll<S>, (index, bytes)| {
+            it.sink.takes(index).unwrap_or(it.demand.messages > 0 && it.demand.bytes >= bytes)
+        };
+        self.polls.pop_front_if(|it| it.has_messages && !next.is_some_and(|next| takes(it, next)))
     }
 
     /// Removes the polls whose wait is over.

@@ -81,6 +81,11 @@ impl<S: Sink> Queue<S> {
         }
     }
 
+    /// Changes [`Policy::max_deliveries`] and [`Policy::max_held`].
+    pub fn set_limits(&mut self, max_deliveries: Option<u32>, max_held: Option<u64>) {
+        self.policy = Policy { max_deliveries, max_held, ..self.policy };
+    }
+
     /// Adds a stored record, before its message is inserted. A delivery without a deadline has ended with its holder.
     /// It counts, but never as the last attempt, because no client may have seen it.
     pub fn restore(&mut self, index: u64, record: Record) {
@@ -280,6 +285,12 @@ impl<S: Sink> Queue<S> {
         true
     }
 
+    /// How many of these messages a holder has.
+    #[must_use]
+    pub fn count_held(&self, indexes: Range<u64>, holder: u64) -> u64 {
+        self.attempts.all.range(indexes).filter(|(_, it)| it.is_held() && it.holder == holder).count() as u64
+    }
+
     /// The messages that a holder has, with their deadlines.
     #[must_use]
     pub fn held_by(&self, holder: u64) -> Vec<(u64, u64)> {
@@ -395,7 +406,9 @@ impl<S: Sink> Queue<S> {
         }
         let (lane, index) = self.next_ready().ok_or(Need::Nothing)?;
         self.wanted = Some(lane);
-        let (expiry_ms, has_demand) = (self.expiry_of(index)?, self.consumers.has_demand());
+        let may_hold =
+            self.policy.max_held.is_none_or(|max| self.attempts.held < max || self.consumers.is_filling());
+        let (expiry_ms, has_demand) = (self.expiry_of(index)?, self.consumers.has_demand() && may_hold);
         // A consumer can take a message before it overflows, but a poll finds only the remaining ones.
         let is_taken = self.consumers.has_credit() && !self.supply.is_paused;
         let overflows = self.policy.drops_head && !is_taken && self.exceeds_limit();
@@ -448,14 +461,14 @@ impl<S: Sink> Queue<S> {
             return Err(Need::Horizon);
         }
         let bytes = self.backlog.cached(index).ok_or(Need::Load)?.bytes;
-        if self.end_full_poll(bytes as i64) {
+        if self.end_full_poll(Some((index, bytes as i64))) {
             return Ok(());
         }
         let Message { attributes, content, .. } = self.backlog.take(index).ok_or(Need::Load)?;
         lane.into_iter().for_each(|lane| self.backlog.remove(lane, index, Some(attributes.size)));
         let rank = Some(self.rank(attributes));
         let (holder, lease_ms, sink) = self.consumers.next().expect("the caller has checked the demand");
-        if !sink.accepts(&content) {
+        if !sink.accepts(index, &content) {
             self.finish(index);
             return Ok(());
         }
@@ -470,12 +483,12 @@ impl<S: Sink> Queue<S> {
         self.deliveries += 1;
         self.consumers.charge(bytes);
         self.supply.is_paused = !charge(bytes);
-        self.end_full_poll(0);
+        self.end_full_poll(Some((index + 1, 0)));
         Ok(())
     }
 
-    fn end_full_poll(&mut self, next_bytes: i64) -> bool {
-        self.consumers.take_full(next_bytes).map(|mut it| it.sink.end(&self.stats(), None)).is_some()
+    fn end_full_poll(&mut self, next: Option<(u64, i64)>) -> bool {
+        self.consumers.take_full(next).map(|mut it| it.sink.end(&self.stats(), None)).is_some()
     }
 
     fn send_dead_letters(&mut self) -> Option<Need> {
@@ -499,7 +512,7 @@ impl<S: Sink> Queue<S> {
     /// Ends the poll that has messages. With a time, it also ends those whose wait is over. Pass none while messages
     /// may be on their way, so that a poll without a wait does not miss them.
     pub fn end_polls(&mut self, now_ms: Option<u64>, read_error: Option<&str>) {
-        self.end_full_poll(i64::MAX);
+        self.end_full_poll(None);
         for mut poll in now_ms.map(|now_ms| self.consumers.take_due(now_ms)).unwrap_or_default() {
             poll.sink.end(&self.stats(), read_error);
         }

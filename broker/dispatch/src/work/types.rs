@@ -24,6 +24,8 @@ pub struct Policy {
     pub drops_head: bool,
     /// A message is dead-lettered when this attempt or a later one fails.
     pub max_deliveries: Option<u32>,
+    /// While clients hold this many messages, no further consumer or poll gets any.
+    pub max_held: Option<u64>,
     /// Whether only the oldest consumer gets messages.
     pub single_active: bool,
 }
@@ -84,8 +86,13 @@ pub trait Sink {
     type Content;
 
     /// Whether the client wants the message. If not, it is acknowledged.
-    fn accepts(&self, _content: &Self::Content) -> bool {
+    fn accepts(&self, _index: u64, _content: &Self::Content) -> bool {
         true
+    }
+
+    /// Overrides the credit of a poll that has messages: whether it takes this one too.
+    fn takes(&self, _index: u64) -> Option<bool> {
+        None
     }
 
     /// Queues a message for the client.

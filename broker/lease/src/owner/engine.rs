@@ -99,7 +99,7 @@ impl Answer {
 impl Sink for Answer {
     type Content = Delivery;
 
-    fn accepts(&self, it: &Delivery) -> bool {
+    fn accepts(&self, _: u64, it: &Delivery) -> bool {
         self.filter.as_ref().is_none_or(|filter| filter.matches(&it.message))
     }
 

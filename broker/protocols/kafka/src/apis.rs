@@ -1,12 +1,12 @@
 //! The table of served APIs. It drives ApiVersions, the length check and dispatch.
 
 use crate::context::Context;
-use crate::wire::{self, Layout, WireError, layouts};
+use crate::wire::{self, Layout, WireError, layouts, messages};
 use crate::{admin, cluster, group_requests, offsets, transaction_requests};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
-use kafka_protocol::messages::{self, ApiKey, ApiVersionsResponse};
+use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
 use kafka_protocol::protocol::Decodable as _;
 use std::ops::RangeInclusive;
 
@@ -18,6 +18,8 @@ pub(crate) type Serve = for<'a> fn(&'a Context, Bytes) -> BoxFuture<'a, Result<B
 pub(crate) enum Handler {
     Produce,
     Fetch,
+    ShareFetch,
+    ShareAcknowledge,
     ApiVersions,
     SaslHandshake,
     SaslAuthenticate,
@@ -124,6 +126,13 @@ apis! {
         => Cancellable(admin::list_config_resources);
     DescribeTopicPartitions 0..=0, DescribeTopicPartitionsRequest, DESCRIBE_TOPIC_PARTITIONS
         => Cancellable(cluster::describe_partitions);
+    ShareGroupHeartbeat 1..=1, ShareGroupHeartbeatRequest, SHARE_GROUP_HEARTBEAT => Cancellable(group_requests::share_heartbeat);
+    ShareGroupDescribe 1..=1, ShareGroupDescribeRequest, SHARE_GROUP_DESCRIBE => Cancellable(group_requests::share_describe);
+    ShareFetch 1..=2, ShareFetchRequest, SHARE_FETCH => ShareFetch;
+    ShareAcknowledge 1..=2, ShareAcknowledgeRequest, SHARE_ACKNOWLEDGE => ShareAcknowledge;
+    DescribeShareGroupOffsets 0..=1, DescribeShareGroupOffsetsRequest, DESCRIBE_SHARE_GROUP_OFFSETS => Cancellable(group_requests::describe_share_offsets);
+    AlterShareGroupOffsets 0..=0, AlterShareGroupOffsetsRequest, ALTER_SHARE_GROUP_OFFSETS => Uninterrupted(group_requests::alter_share_offsets);
+    DeleteShareGroupOffsets 0..=0, DeleteShareGroupOffsetsRequest, DELETE_SHARE_GROUP_OFFSETS => Uninterrupted(group_requests::delete_share_offsets);
 }
 
 pub(crate) fn find(key: i16) -> Option<&'static Api> {

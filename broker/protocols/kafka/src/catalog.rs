@@ -6,6 +6,7 @@ pub(crate) use crate::configs::TopicSettings;
 use crate::refusal::UNAVAILABLE;
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_broker_catalog::{NamespaceError, TopicDescription, TopicDirectory, TopicRecord, kafka_configs};
+use geminga_broker_core::table::{SHARDS, ShardId, Table};
 use geminga_broker_core::topology::Topology;
 use geminga_broker_core::{Core, Session, TopicError};
 use geminga_common::metadata::cluster_level::Level;
@@ -21,6 +22,9 @@ use std::time::Duration;
 use uuid::Uuid;
 
 const NAME_MAX: usize = 249;
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+/// If this property of a namespace is `true`, lists of its topics include [`OFFSETS_TOPIC`].
+const LISTING_PROPERTY: &str = "kafka.list-internal-topics";
 /// How long a refresh may take before the cached records are used instead.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// For more topics than this, a refresh reads the list instead of each topic.
@@ -51,6 +55,8 @@ pub(crate) struct TopicInfo {
     /// 1 for a non-partitioned topic.
     pub(crate) partitions: u32,
     pub(crate) is_partitioned: bool,
+    /// It is [`OFFSETS_TOPIC`], whose partitions are the shards of the consumer groups.
+    pub(crate) is_internal: bool,
     pub(crate) settings: TopicSettings,
     pub(crate) record: Arc<TopicRecord>,
     partition_names: OnceLock<Vec<TopicName>>,
@@ -64,10 +70,23 @@ impl TopicInfo {
             topic,
             partitions: description.partitions.unwrap_or(1),
             is_partitioned: description.partitions.is_some(),
+            is_internal: false,
             settings: TopicSettings::of(&description.record),
             record: description.record,
             partition_names: OnceLock::new(),
         }
+    }
+
+    fn of_offsets(namespace: &NamespaceName) -> Self {
+        let topic = topic_name(namespace, OFFSETS_TOPIC).expect("a valid topic name");
+        let mut record = TopicRecord::default();
+        record.kafka_configs.insert(kafka_configs::CLEANUP_POLICY.name.to_owned(), "compact".to_owned());
+        record.policies.compaction_threshold = Some(1);
+        let description =
+            TopicDescription { incarnation: 1, partitions: Some(SHARDS), record: Arc::new(record) };
+        let placements: Vec<_> =
+            ShardId::all(namespace, Table::KafkaGroups).map(|it| it.placement()).collect();
+        Self { is_internal: true, partition_names: placements.into(), ..Self::new(topic, description) }
     }
 
     /// Gives a topic that another protocol has created the retention of a Kafka topic. Call it before a client
@@ -84,7 +103,7 @@ impl TopicInfo {
             .map_err(|error| TopicError::namespace(&self.topic, error))
     }
 
-    /// The core's topic for each partition.
+    /// For each partition, the name whose owner leads it.
     pub(crate) fn partition_names(&self) -> &[TopicName] {
         if !self.is_partitioned {
             return std::slice::from_ref(&self.topic);
@@ -93,7 +112,11 @@ impl TopicInfo {
             .get_or_init(|| (0..self.partitions).map(|index| self.topic.partition(index)).collect())
     }
 
+    /// The core's topic for a partition.
     pub(crate) fn partition(&self, index: i32) -> Result<TopicName, ResponseError> {
+        if self.is_internal {
+            return Err(ResponseError::InvalidTopicException);
+        }
         let name = usize::try_from(index).ok().and_then(|index| self.partition_names().get(index));
         name.cloned().ok_or(ResponseError::UnknownTopicOrPartition)
     }
@@ -103,6 +126,9 @@ impl TopicInfo {
 struct Topics {
     namespace: NamespaceName,
     directory: TopicDirectory,
+    core: Arc<Core>,
+    /// A real topic of the same name hides it.
+    offsets_topic: Arc<TopicInfo>,
     /// Each topic, with the directory's version at which it was last checked.
     by_name: RwLock<HashMap<Box<str>, (u64, Arc<TopicInfo>)>>,
     /// The names of all ids, with the directory's version at which they were listed.
@@ -128,7 +154,8 @@ impl Topics {
         let topic = topic_name(&self.namespace, name).ok()?;
         let Some(description) = self.directory.describe(&topic) else {
             self.by_name.write().remove(name);
-            return None;
+            return (name == OFFSETS_TOPIC && self.core.has_level(Level::EXTENDED_STATE))
+                .then(|| self.offsets_topic.clone());
         };
         let new = TopicInfo::new(topic, description);
         let unchanged = known
@@ -145,10 +172,21 @@ impl Topics {
     }
 
     fn list(&self) -> Vec<Arc<TopicInfo>> {
-        self.directory.names().iter().filter_map(|topic| self.get(topic.local())).collect()
+        let mut all: Vec<_> =
+            self.directory.names().iter().filter_map(|topic| self.get(topic.local())).collect();
+        let policies = self.core.catalog().policies(&self.namespace);
+        if policies.is_some_and(|it| it.properties.get(LISTING_PROPERTY).is_some_and(|value| value == "true"))
+            && let Some(offsets) = self.get(OFFSETS_TOPIC).filter(|it| it.is_internal)
+        {
+            all.insert(all.partition_point(|it| it.name < offsets.name), offsets);
+        }
+        all
     }
 
     fn by_id(&self, id: Uuid) -> Option<Arc<TopicInfo>> {
+        if id == self.offsets_topic.id {
+            return self.get(OFFSETS_TOPIC).filter(|it| it.id == id);
+        }
         let mut guard = self.by_id.lock();
         let (listed, names) = &mut *guard;
         if !names.contains_key(&id) && *listed != self.directory.version() {
@@ -162,7 +200,7 @@ impl Topics {
 /// Looks up topics. It checks no permissions.
 pub(crate) struct Catalog {
     pub(crate) topology: Topology,
-    core: Arc<Core>,
+    pub(crate) core: Arc<Core>,
     namespaces: Arc<RwLock<HashMap<NamespaceName, Arc<Topics>>>>,
     opening: tokio::sync::Mutex<()>,
 }
@@ -193,7 +231,17 @@ impl Catalog {
         }
         let directory = Box::pin(self.topology.directory(namespace)).await.map_err(|_| UNAVAILABLE)?;
         let (by_name, by_id, is_used) = Default::default();
-        let topics = Arc::new(Topics { namespace: namespace.clone(), directory, by_name, by_id, is_used });
+        let _learned = self.core.require_level(Level::EXTENDED_STATE, OFFSETS_TOPIC).await;
+        let (core, offsets_topic) = (self.core.clone(), Arc::new(TopicInfo::of_offsets(namespace)));
+        let topics = Arc::new(Topics {
+            namespace: namespace.clone(),
+            directory,
+            core,
+            offsets_topic,
+            by_name,
+            by_id,
+            is_used,
+        });
         self.namespaces.write().insert(namespace.clone(), topics.clone());
         self.close_when_idle(namespace.clone());
         Ok(Some(topics))

@@ -3,8 +3,10 @@
 use crate::catalog::{Catalog, TopicInfo, topic_name};
 use crate::client_rates::Rates;
 use crate::groups::Groups;
+use crate::listeners::{Entrance, NamedListener};
 use crate::metrics::Metrics;
 use crate::nodes::Nodes;
+use crate::share::registry::ShareGroups;
 use crate::topic_changes::TopicChanges;
 use crate::transactions::Transactions;
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
@@ -37,6 +39,7 @@ pub(crate) struct Ports {
     /// The memory of partly received frames, beyond the size of one message each.
     pub(crate) large_frames: Budget,
     pub(crate) client_rates: Rates,
+    pub(crate) share_groups: ShareGroups,
     pub(crate) metrics: Arc<Metrics>,
 }
 
@@ -49,12 +52,40 @@ pub(crate) struct Context {
     pub(crate) namespace: NamespaceName,
     pub(crate) client: Arc<dyn Client>,
     pub(crate) client_id: StrBytes,
-    pub(crate) is_tls: bool,
+    pub(crate) entrance: Entrance,
     /// The request's API version.
     pub(crate) version: i16,
 }
 
 impl Context {
+    /// The client's listener, if that presents the cluster as one broker.
+    pub(crate) fn relay(&self) -> Option<&NamedListener> {
+        let Entrance::Named(listener) = &self.entrance else { return None };
+        listener.relays.then_some(listener)
+    }
+
+    /// The id under which the client knows this broker.
+    pub(crate) fn node_id(&self) -> i32 {
+        if self.relay().is_some() { 0 } else { self.ports.nodes.own().id }
+    }
+
+    pub(crate) fn is_relayed(&self) -> bool {
+        matches!(self.entrance, Entrance::Relayed(_))
+    }
+
+    /// Whether a request must stop waiting for records.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        matches!(&self.entrance, Entrance::Relayed(token) if token.is_cancelled())
+    }
+
+    /// Waits until [`Self::is_interrupted`].
+    pub(crate) async fn interrupted(&self) {
+        match &self.entrance {
+            Entrance::Relayed(token) => token.cancelled().await,
+            _ => std::future::pending().await,
+        }
+    }
+
     pub(crate) fn check_group(&self, operation: Operation, group: &str) -> Result<(), ResponseError> {
         let checked = self.session.check(Permission::Acl(operation), &self.group_resource(group));
         checked.map_err(|_| ResponseError::GroupAuthorizationFailed)

@@ -5,6 +5,7 @@ mod admin;
 mod apis;
 mod batch;
 mod catalog;
+mod client;
 mod client_rates;
 mod cluster;
 mod configs;
@@ -16,7 +17,9 @@ pub mod fuzz;
 mod group_requests;
 mod groups;
 mod limits;
+mod listeners;
 mod metrics;
+mod mirror;
 mod nodes;
 mod offsets;
 mod partition_error;
@@ -24,6 +27,8 @@ mod produce;
 mod refusal;
 mod request;
 mod server;
+mod share;
+mod share_requests;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
 #[cfg(test)]
@@ -36,5 +41,6 @@ mod unconfirmed;
 mod wire;
 
 pub use format::KafkaFormat;
+pub use listeners::NamedListener;
 pub use server::{KafkaListeners, KafkaServer};
 pub use topic_changes::{ChangeResult, TopicChanges};

@@ -6,7 +6,7 @@
 
 use geminga_broker_catalog::{NamespaceError, RecordCache, decode, encode};
 use geminga_broker_core::Core;
-use geminga_broker_core::topology::{Endpoints, Membership};
+use geminga_broker_core::topology::{Endpoint, Endpoints, Membership};
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::metadata::{Compare, MetaError, Op, Txn, TxnOutcome, list_all, session};
 use geminga_common::tasks::OnFailure;
@@ -33,6 +33,9 @@ pub(crate) struct Node {
     pub(crate) broker: String,
     /// Its ports.
     pub(crate) endpoints: Endpoints,
+    /// The addresses of its named listeners.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) listeners: BTreeMap<String, Endpoint>,
     /// The broker is shutting down, so the end of its record is no failure.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_stopping: bool,
@@ -68,10 +71,15 @@ pub(crate) struct Nodes {
 
 impl Nodes {
     /// Gets this broker's node id and announces its ports. Retries until the metadata store answers.
-    pub(crate) async fn join(core: &Core, endpoints: Endpoints) -> Self {
+    pub(crate) async fn join(
+        core: &Core,
+        endpoints: Endpoints,
+        listeners: BTreeMap<String, Endpoint>,
+    ) -> Self {
         let membership = Membership::of(core);
         let registered = RecordCache::<Node>::new(membership.keys.broker_kafka(""));
-        let mut own = Node { id: 0, broker: core.addresses().member().id, endpoints, is_stopping: false };
+        let mut own =
+            Node { id: 0, broker: core.addresses().member().id, endpoints, listeners, is_stopping: false };
         let history = Arc::<Mutex<History>>::default();
         if membership.in_cluster {
             own.id = retry(|| node_id(&membership, &own.broker)).await;
@@ -177,13 +185,18 @@ mod tests {
     use super::*;
     use geminga_broker_core::Config;
     use geminga_broker_core::testing::TestCluster;
-    use geminga_broker_core::topology::Endpoint;
 
     #[test]
     fn the_stored_form_of_a_node_does_not_change() {
         let endpoints = Endpoints { plain: Some(Endpoint { host: "a".into(), port: 2 }), tls: None };
         assert_eq!(
-            encode(&Node { id: 3, broker: "a:1".into(), endpoints, is_stopping: false }),
+            encode(&Node {
+                id: 3,
+                broker: "a:1".into(),
+                endpoints,
+                listeners: [].into(),
+                is_stopping: false
+            }),
             r#"{"v":1,"r":{"id":3,"broker":"a:1","endpoints":{"plain":{"host":"a","port":2},"tls":null}}}"#
         );
     }
@@ -192,7 +205,13 @@ mod tests {
     fn a_failed_node_is_listed_for_a_while_and_a_stopped_one_is_not() {
         let endpoints = Endpoints { plain: None, tls: None };
         let node = |id, is_stopping| {
-            Arc::new(Node { id, broker: String::new(), endpoints: endpoints.clone(), is_stopping })
+            Arc::new(Node {
+                id,
+                broker: String::new(),
+                endpoints: endpoints.clone(),
+                listeners: [].into(),
+                is_stopping,
+            })
         };
         let (mut history, at) = (History::default(), Duration::from_secs);
         history.update(vec![node(0, false), node(1, true)], at(0));

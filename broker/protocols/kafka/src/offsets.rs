@@ -1,12 +1,13 @@
 //! The requests about a partition's offsets and producers.
 
 use crate::context::Context;
-use crate::partition_error::{self, check_leader_epoch, leader_epoch};
+use crate::fetch::Source;
+use crate::partition_error;
 use futures::StreamExt as _;
 use geminga_broker_auth::TopicOperation;
 use geminga_broker_core::TopicError;
 use geminga_broker_core::session::Logs;
-use geminga_broker_core::topic::{Bounds, LogReader, ProducerProgress};
+use geminga_broker_core::topic::{Bounds, ProducerProgress};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
@@ -42,12 +43,10 @@ async fn open(
     topic: &str,
     index: i32,
     known_epoch: i32,
-) -> Result<(LogReader, Bounds), ResponseError> {
-    let name = cx.topic(topic).await?.partition(index)?;
-    let failed = |error| partition_error::of_read(cx, &name, &error);
-    let reader = Logs(&cx.session).describe(&name).await.map_err(failed)?;
-    check_leader_epoch(&reader, known_epoch)?;
-    let bounds = reader.bounds().await.map_err(failed)?;
+) -> Result<(Source, Bounds), ResponseError> {
+    let reader = Source::open(cx, &*cx.topic(topic).await?, index, false).await?;
+    reader.check_leader_epoch(known_epoch)?;
+    let bounds = reader.bounds(cx).await?;
     Ok((reader, bounds))
 }
 
@@ -80,17 +79,14 @@ async fn find_offset(
     let (limit, response) = (bounds.limit(committed_only), ListOffsetsPartitionResponse::default());
     let (index, time) = match asked.timestamp {
         LATEST => (limit, -1),
-        EARLIEST => {
-            (reader.first_index().await.map_err(|it| partition_error::of_read(cx, reader.topic(), &it))?, -1)
-        }
-        time @ (HIGHEST_TIME | 0..) => match reader.index_at(time.try_into().ok()).await {
-            Ok(Some(found)) if found.index < limit => (found.index, found.time_ms as i64),
-            Ok(_) => return Ok(response),
-            Err(error) => return Err(partition_error::of_read(cx, reader.topic(), &error)),
+        EARLIEST => (reader.first_offset(cx).await?, -1),
+        time @ (HIGHEST_TIME | 0..) => match reader.offset_at(cx, time.try_into().ok()).await? {
+            Some(found) if found.index < limit => (found.index, found.time_ms as i64),
+            _ => return Ok(response),
         },
         _ => return Err(ResponseError::UnsupportedVersion),
     };
-    let epoch = if cx.version >= 4 { leader_epoch(&reader) } else { -1 };
+    let epoch = if cx.version >= 4 { reader.leader_epoch() } else { -1 };
     Ok(response.with_offset(index as i64).with_timestamp(time).with_leader_epoch(epoch))
 }
 
@@ -106,7 +102,7 @@ pub(crate) async fn offset_for_leader_epoch(
             let answer = EpochEndOffset::default().with_partition(asked.partition);
             match open(cx, name, asked.partition, asked.current_leader_epoch).await {
                 Ok((reader, bounds)) => answer
-                    .with_leader_epoch(asked.leader_epoch.min(leader_epoch(&reader)))
+                    .with_leader_epoch(asked.leader_epoch.min(reader.leader_epoch()))
                     .with_end_offset(bounds.end as i64),
                 Err(code) => answer.with_error_code(code.code()),
             }
@@ -138,7 +134,9 @@ pub(crate) async fn delete_records(cx: &Context, request: DeleteRecordsRequest) 
 
 /// Returns the new first offset.
 async fn truncate(cx: &Context, topic: &str, partition: i32, offset: i64) -> Result<u64, ResponseError> {
-    let (reader, bounds) = open(cx, topic, partition, -1).await?;
+    let (Source::Log(reader), bounds) = open(cx, topic, partition, -1).await? else {
+        return Err(ResponseError::InvalidTopicException);
+    };
     let index = if offset == LATEST { bounds.end } else { offset as u64 };
     if index > bounds.end {
         return Err(ResponseError::OffsetOutOfRange);
@@ -174,7 +172,7 @@ pub(crate) async fn describe_producers(
 }
 
 async fn producers(cx: &Context, topic: &str, partition: i32) -> Result<Vec<ProducerState>, ResponseError> {
-    let (reader, _) = open(cx, topic, partition, -1).await?;
+    let (Source::Log(reader), _) = open(cx, topic, partition, -1).await? else { return Ok(Vec::new()) };
     cx.check_topic(TopicOperation::Consume, reader.topic())?;
     let describe = |it: ProducerProgress| {
         ProducerState::default()

@@ -4,11 +4,11 @@ use crate::batch::BatchError;
 use crate::context::Context;
 use geminga_broker_catalog::QuotaPolicy;
 use geminga_broker_core::TopicError;
-use geminga_broker_core::topic::{BatchRefusal, LogReader};
+use geminga_broker_core::topic::BatchRefusal;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::TopicName;
 use kafka_protocol::ResponseError;
-use std::cmp::Ordering;
+
 use std::sync::LazyLock;
 
 static READ_WARNINGS: LazyLock<LogLimiter> = LazyLock::new(LogLimiter::default);
@@ -62,18 +62,5 @@ pub(crate) fn of_refusal(refusal: &BatchRefusal) -> ResponseError {
         BatchRefusal::StaleEpoch | BatchRefusal::NoTransaction => ResponseError::InvalidProducerEpoch,
         BatchRefusal::DelayTooLong(_) => ResponseError::PolicyViolation,
         BatchRefusal::TooLarge(_) => ResponseError::MessageTooLarge,
-    }
-}
-
-pub(crate) fn leader_epoch(reader: &LogReader) -> i32 {
-    i32::try_from(reader.owner_epoch()).unwrap_or(i32::MAX)
-}
-
-/// Keeps a replaced owner from answering a client that knows its successor.
-pub(crate) fn check_leader_epoch(reader: &LogReader, known: i32) -> Result<(), ResponseError> {
-    match known.cmp(&leader_epoch(reader)) {
-        Ordering::Less if known >= 0 => Err(ResponseError::FencedLeaderEpoch),
-        Ordering::Greater => Err(ResponseError::UnknownLeaderEpoch),
-        _ => Ok(()),
     }
 }

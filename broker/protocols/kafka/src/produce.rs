@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use geminga_broker_auth::TopicOperation;
+use geminga_broker_catalog::mirrors::MIRROR_REFUSAL;
 use geminga_broker_core::session::{AppendOptions, Appender, Logs};
 use geminga_broker_core::topic::{Appended, BatchRefusal, NewBatch};
 use geminga_broker_core::{Reply, TopicError};
@@ -78,7 +79,8 @@ impl Producers {
             for partition in data.partition_data {
                 let (index, (reply, stored)) = (partition.index, Reply::channel());
                 let (end, may_be_first) = unconfirmed.insert(&data.name, &partition);
-                let options = AppendOptions { may_be_first: Some(may_be_first), continues_request };
+                let options =
+                    AppendOptions { may_be_first: Some(may_be_first), continues_request, copied_at: None };
                 let queued = match &target {
                     Ok(target) => self.append(cx, target, partition, options, reply).await,
                     Err(code) => Err((*code).into()),
@@ -149,6 +151,9 @@ impl Producers {
         topic: &TopicInfo,
         partitions: BTreeSet<i32>,
     ) -> BTreeMap<i32, Failure> {
+        if let Some(failure) = mirror_refusal(cx, topic).await {
+            return partitions.into_iter().map(|index| (index, failure.clone())).collect();
+        }
         if let Err(error) = topic.adopt(&cx.session).await {
             return partitions.into_iter().map(|index| (index, error.clone().into())).collect();
         }
@@ -189,6 +194,18 @@ impl Producers {
         let batch = check(cx, data.records.unwrap_or_default(), target.rules).await?;
         Ok(appender.append_with(batch, options, reply).await)
     }
+}
+
+/// Producers give up after this refusal, so it is not based on a cached record.
+async fn mirror_refusal(cx: &Context, topic: &TopicInfo) -> Option<Failure> {
+    let is_mirror = |it: &TopicInfo| it.record.mirror.as_ref().is_some_and(|mirror| !mirror.is_promoted());
+    is_mirror(topic).then_some(())?;
+    Some(match cx.shared.catalog.read(&topic.topic).await {
+        Ok(Some(now)) if is_mirror(&now) => {
+            Failure(ResponseError::PolicyViolation, Some(MIRROR_REFUSAL.to_owned()))
+        }
+        _ => TopicError::NotReady.into(),
+    })
 }
 
 async fn check(cx: &Context, bytes: Bytes, rules: Rules) -> Result<NewBatch, Failure> {

@@ -6,8 +6,11 @@ use crate::connection;
 use crate::context::{Ports, Shared};
 use crate::groups::Groups;
 use crate::limits::frame_max;
+use crate::listeners::{Entrance, NamedListener};
 use crate::metrics::Metrics;
+use crate::mirror::Mirrors;
 use crate::nodes::Nodes;
+use crate::share;
 use crate::topic_changes::TopicChanges;
 use crate::transactions::Transactions;
 use futures::FutureExt as _;
@@ -20,6 +23,7 @@ use geminga_common::listener::Listener;
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::names::NamespaceName;
 use geminga_common::tasks::OnFailure;
+use geminga_common::tls::Stream;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -29,6 +33,8 @@ pub struct KafkaListeners {
     pub sockets: Vec<Listener>,
     /// The addresses under which clients reach them.
     pub endpoints: Endpoints,
+    /// Further ports, with their own addresses.
+    pub named: Vec<(NamedListener, Listener)>,
     /// The namespace of clients that name none.
     pub namespace: NamespaceName,
 }
@@ -44,6 +50,7 @@ impl KafkaServer {
     /// Installs the group and transaction coordinators, which every broker needs even without a Kafka port.
     #[must_use]
     pub fn start(core: &Arc<Core>, background: LowPriorityPool) -> Self {
+        share::offsets::serve(core);
         let catalog = Arc::new(Catalog::new(core.clone()));
         let groups = Groups::start(core, catalog.clone());
         let transactions = Transactions::start(core, groups.clone());
@@ -66,13 +73,18 @@ impl KafkaServer {
         topic_changes: Box<dyn TopicChanges>,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (core, KafkaListeners { sockets, endpoints, namespace }) = (&self.shared.core, listeners);
+            let (core, KafkaListeners { sockets, endpoints, named, namespace }) =
+                (&self.shared.core, listeners);
             let serve = async {
-                let ports = self.ports(endpoints, namespace, topic_changes).await;
+                let (named, named_sockets): (Vec<_>, Vec<_>) = named.into_iter().unzip();
+                let ports = self.ports((endpoints, &named), namespace, topic_changes).await;
+                let _relayed = connection::serve_relays(self.shared.clone(), ports.clone());
                 let _registration = ports.metrics.register(&core.config().cluster);
+                let _mirrors = Mirrors::start(self.shared.clone(), ports.clone());
                 self.announced.cancel();
-                let accepting: Vec<_> =
-                    sockets.iter().map(|socket| self.accept(socket, &limiter, &ports).boxed()).collect();
+                let named = named.into_iter().map(|it| Some(Arc::new(it))).zip(&named_sockets);
+                let all = sockets.iter().map(|socket| (None, socket)).chain(named);
+                let accepting: Vec<_> = all.map(|it| self.accept(it, &limiter, &ports).boxed()).collect();
                 futures::future::join_all(accepting).await;
             };
             core.tasks().token().run_until_cancelled(serve).await;
@@ -81,11 +93,12 @@ impl KafkaServer {
 
     pub(crate) async fn ports(
         &self,
-        endpoints: Endpoints,
+        (endpoints, named): (Endpoints, &[NamedListener]),
         namespace: NamespaceName,
         topic_changes: Box<dyn TopicChanges>,
     ) -> Arc<Ports> {
-        let nodes = Nodes::join(&self.shared.core, endpoints).await;
+        let listeners = named.iter().map(|it| (it.name.clone(), it.advertised.clone())).collect();
+        let nodes = Nodes::join(&self.shared.core, endpoints, listeners).await;
         let large_frames = Budget::new(2 * frame_max(self.shared.core.config()) as u64);
         let metrics = Metrics::new(APIS.iter().map(|api| api.key).collect());
         Arc::new(Ports {
@@ -94,15 +107,22 @@ impl KafkaServer {
             topic_changes,
             large_frames,
             client_rates: Default::default(),
+            share_groups: Default::default(),
             metrics,
         })
     }
 
-    async fn accept(&self, listener: &Listener, limiter: &Arc<ConnectionLimiter>, ports: &Arc<Ports>) {
+    async fn accept(
+        &self,
+        (named, listener): (Option<Arc<NamedListener>>, &Listener),
+        limiter: &Arc<ConnectionLimiter>,
+        ports: &Arc<Ports>,
+    ) {
         let core = &self.shared.core;
         loop {
             let (socket, address, permit) = limiter.accept(&listener.socket, &**core.clock()).await;
             let (shared, ports, transport) = (self.shared.clone(), ports.clone(), listener.transport.clone());
+            let named = named.clone();
             // A child token has its own lock, so connections do not contend when they poll it.
             let stop = core.tasks().token().child_token();
             core.tasks().spawn(format!("kafka connection {address}"), OnFailure::Log, async move {
@@ -110,7 +130,11 @@ impl KafkaServer {
                     // Boxed, so that the state of a TLS handshake does not enlarge every connection's task.
                     let opened = Box::pin(transport.open(socket, address, &**shared.core.clock())).await;
                     if let Some(stream) = opened {
-                        Box::pin(connection::serve(shared, ports, stream, address, &permit)).await;
+                        let unnamed =
+                            if matches!(stream, Stream::Tls(_)) { Entrance::Tls } else { Entrance::Plain };
+                        let entrance = named.map_or(unnamed, Entrance::Named);
+                        Box::pin(connection::serve((shared, ports), stream, (entrance, address), &permit))
+                            .await;
                     }
                 };
                 tokio::select! {

@@ -3,6 +3,7 @@
 
 use crate::context::Context;
 use crate::group_requests;
+use crate::listeners::Entrance;
 use crate::server::KafkaServer;
 use crate::topic_changes::{ChangeResult, TopicChanges};
 use futures::future::BoxFuture;
@@ -58,13 +59,13 @@ pub(crate) async fn context(core: Arc<Core>, namespace: &str) -> Context {
         (KafkaServer::start(&core, LowPriorityPool::inline()), NamespaceName::parse(namespace).unwrap());
     let endpoints = Endpoints { plain: Some(Endpoint { host: "localhost".into(), port: 1 }), tls: None };
     Context {
-        ports: server.ports(endpoints, namespace.clone(), Box::new(RecordChanges)).await,
+        ports: server.ports((endpoints, &[]), namespace.clone(), Box::new(RecordChanges)).await,
         shared: server.shared,
         session: Session::unauthenticated(core, "test".into()),
         namespace,
         client: Recorder::new(),
         client_id: "test".into(),
-        is_tls: false,
+        entrance: Entrance::Plain,
         version: 12,
     }
 }

@@ -65,6 +65,7 @@ async fn create(cx: &Context, command: wire::CommandProducer) -> Result<(), Topi
     let initial_subscription = command.initial_subscription_name.as_deref().filter(|name| !name.is_empty());
     let sink = PulsarProducerSink::new(&cx.core, cx.peer.clone(), id, request);
     let spec = ProducerSpec {
+        is_mirror: false,
         client: cx.peer.clone(),
         sink: sink.clone(),
         id: id.0,

@@ -22,6 +22,7 @@ pub(super) fn new(settings: &Settings, events: mpsc::Sender<Event>) -> Engine {
         max_bytes: settings.max_bytes,
         drops_head: settings.overflow == Overflow::DropHead,
         max_deliveries: settings.delivery_limit.map(|requeues| requeues.saturating_add(1)),
+        max_held: None,
         single_active: settings.single_active,
     };
     let dead_letters = Box::new(move |letters| drop(events.try_send(Some(letters))));

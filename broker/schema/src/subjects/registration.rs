@@ -25,6 +25,8 @@ pub struct Imported {
     pub id: Option<u32>,
     /// Its version in the subject.
     pub number: Option<u32>,
+    /// A mirror copies it, which needs no import mode.
+    pub is_mirrored: bool,
 }
 
 /// The newest version of a subject that has this schema.
@@ -83,6 +85,7 @@ pub async fn register(
         let settings = subject.settings.within(change.state.settings);
         match (writable(name, settings)?, imported.id) {
             (Mode::Import, Some(_)) => {}
+            _ if imported.is_mirrored => {}
             (Mode::Import, None) => {
                 return Err(NotPermitted(format!("Subject {name} is not in read-write mode")));
             }

@@ -18,6 +18,7 @@ struct Queued {
     payload: Payload,
     messages: u32,
     stamp_ms: u64,
+    gap: u64,
 }
 
 /// Entries that were accepted and are not yet durable.
@@ -25,8 +26,8 @@ struct Queued {
 pub(super) struct Appends {
     /// Accepted entries that are not yet given to a ledger writer.
     queue: VecDeque<Queued>,
-    /// Entries that were given to the ledger writer and are waiting for the ack quorum.
-    sent: VecDeque<Entry>,
+    /// Entries that were given to the ledger writer and are waiting for the ack quorum, each with the gap before it.
+    sent: VecDeque<(Entry, u64)>,
     /// Total header and payload bytes of the entries in `queue` and `sent`.
     bytes: usize,
     queued_messages: u64,
@@ -47,7 +48,7 @@ impl Appends {
 
     /// The index of the first message that is sent and not yet durable.
     pub(super) fn first_in_flight(&self) -> Option<u64> {
-        self.sent.front().map(|entry| entry.header.first_index.0).or(self.first_dropped)
+        self.sent.front().map(|(entry, gap)| entry.header.first_index.0 - gap).or(self.first_dropped)
     }
 
     pub(super) fn queued_messages(&self) -> u64 {
@@ -82,11 +83,13 @@ impl Appends {
     /// Timestamps and queues `entries`. `bytes` is the size that [`Self::check`] returned.
     pub(super) fn push(&mut self, entries: Vec<Append>, bytes: usize, state: &mut State, now_ms: u64) {
         self.bytes += bytes;
-        self.queued_messages += entries.iter().map(|entry| u64::from(entry.messages)).sum::<u64>();
+        self.queued_messages +=
+            entries.iter().map(|entry| entry.gap + u64::from(entry.messages)).sum::<u64>();
         self.queue.extend(entries.into_iter().map(|e| Queued {
             kind: e.kind,
             payload: e.payload,
             messages: e.messages,
+            gap: e.gap,
             stamp_ms: state.stamp(e.publish_ms, now_ms),
         }));
     }
@@ -94,7 +97,8 @@ impl Appends {
     /// Assigns the message index to the oldest queued entry, marks it as sent, and returns it for the writer.
     pub(super) fn send_next(&mut self, state: &mut State, now: Mono) -> Option<NewEntry> {
         let queued = self.queue.pop_front()?;
-        self.queued_messages -= u64::from(queued.messages);
+        self.queued_messages -= queued.gap + u64::from(queued.messages);
+        state.next_index.0 += queued.gap;
         let bytes = (HEADER_LEN + queued.payload.len()) as u64;
         let header = Header {
             kind: queued.kind,
@@ -103,7 +107,7 @@ impl Appends {
             timestamp_ms: queued.stamp_ms,
             bytes_before: 0,
         };
-        self.sent.push_back(Entry { header, payload: (*queued.payload).clone() });
+        self.sent.push_back((Entry { header, payload: (*queued.payload).clone() }, queued.gap));
         Some(NewEntry { header, payload: queued.payload })
     }
 
@@ -111,7 +115,7 @@ impl Appends {
     pub(super) fn confirm(&mut self, count: usize, state: &mut State) -> Vec<ReadEntry> {
         assert!(count <= self.sent.len(), "the LAC cannot pass the last entry sent");
         let mut bytes = 0;
-        let done = self.sent.drain(..count).map(|entry| {
+        let done = self.sent.drain(..count).map(|(entry, _)| {
             bytes += entry.size();
             ReadEntry { position: state.confirmed(entry.size() as u64), entry }
         });

@@ -15,6 +15,8 @@ pub struct Append {
     pub messages: u32,
     /// Publish time by the producer's clock, in ms since 1970. Ignored if it is far from the broker's clock.
     pub publish_ms: u64,
+    /// The number of message indexes that are left out before the entry.
+    pub gap: u64,
 }
 
 /// A stored entry. Cloning shares the payload.

@@ -173,6 +173,15 @@ impl ManagedLedger {
         self.request(|token| Job::Epoch(token, epoch))
     }
 
+    /// Leaves out the message indexes below `index`, unless appends are pending. That is stored only with the next entry,
+    /// so the caller must repeat it after each load.
+    pub fn skip_to_index(&mut self, index: u64) {
+        if self.writes.appends.bytes() == 0 {
+            let next = &mut self.writes.record.state.next_index.0;
+            *next = index.max(*next);
+        }
+    }
+
     /// Closes the open ledger now. The next append opens a new one.
     pub fn roll_now(&mut self) -> Token {
         self.request(|token| Job::Roll(Some(token)))

@@ -1,8 +1,8 @@
 //! The pure part of a managed ledger: the chain of ledgers, position arithmetic, message indexes, and the
 //! decisions to roll over and to trim. It has no I/O and no locks, and takes the time as an argument.
 //!
-//! Invariants: ledger ids increase along the chain, and the open ledger comes last. Message indexes continue
-//! across segments (closed ledgers). A segment is never empty, because an empty ledger is deleted; position
+//! Invariants: ledger ids increase along the chain, and the open ledger comes last. Message indexes increase
+//! across segments (closed ledgers), and only a mirror leaves gaps. A segment is never empty, because an empty ledger is deleted; position
 //! arithmetic relies on this.
 //!
 //! Older ledgers may be missing from memory. In such a gap, every ledger id counts as a ledger of unknown length, so

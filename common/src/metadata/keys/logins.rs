@@ -1,9 +1,15 @@
-//! The keys of users and of revoked tokens.
+//! The keys that hold credentials: users, revoked tokens, and mirrors with their logins at the source.
 
 use super::Keys;
-use crate::names::{TenantName, percent_encode};
+use crate::names::{NamespaceName, TenantName, percent_encode};
 
 impl Keys {
+    /// The key of a namespace's mirror, or without a namespace the prefix of all.
+    #[must_use]
+    pub fn mirror(&self, namespace: Option<&NamespaceName>) -> String {
+        self.at(format_args!("mirror/{}", namespace.map(ToString::to_string).unwrap_or_default()))
+    }
+
     /// The key prefix of the users of all tenants.
     #[must_use]
     pub fn all_users_prefix(&self) -> String {

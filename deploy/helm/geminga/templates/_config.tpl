@@ -80,6 +80,7 @@ metadata.password_file: {{ if $v.externalEtcd.user }}/run/geminga/etcd-password/
 {{- $ports := include "geminga.clientPorts" . | fromYaml }}
 advertised_host:
 advertised_listeners:
+kafka_listeners:
 pulsar_port: {{ get $ports "pulsar" }}
 http_port: {{ get $ports "http" }}
 pulsar_tls_port: {{ get $ports "pulsar-tls" }}

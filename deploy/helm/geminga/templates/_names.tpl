@@ -77,6 +77,9 @@ kafka-tls: 9093
 
 {{/* The ports on which any broker serves any client, as a YAML map from name to number. */}}
 {{- define "geminga.forwardingPorts" -}}
+{{- if and .Values.kafka.enabled .Values.kafka.externalAddress }}
+kafka-external: 9094
+{{- end }}
 {{- range $name, $ports := dict "mqtt" (list 1883 8883) "amqp" (list 5672 5671) }}
 {{- $enabled := (get $.Values $name).enabled }}
 {{- if and $enabled (or (not $.Values.tls.secretName) $.Values.tls.plainPorts) }}

@@ -65,6 +65,15 @@ spec:
               # Clients that ask for this listener are not relayed.
               export GEMINGA_BROKER_ADVERTISED_LISTENERS="{{ join "," $listeners }}"
               {{- end }}
+              {{- if .Values.kafka.enabled }}
+              {{- $kafka := .Values.kafka.listeners | default list }}
+              {{- with .Values.kafka.externalAddress }}
+              {{- $kafka = append $kafka (printf "external:%s://%s?bind=9094&relay" (empty $.Values.tls.secretName | ternary "kafka" "kafka+ssl") .) }}
+              {{- end }}
+              {{- with $kafka }}
+              export GEMINGA_BROKER_KAFKA_LISTENERS="{{ join "," . }}"
+              {{- end }}
+              {{- end }}
               exec /usr/bin/geminga broker --config=/etc/geminga/broker.toml "--advertised-host=$host"
           env:
             # Large non-durable AMQP queues use temporary files.

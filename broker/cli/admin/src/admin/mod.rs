@@ -12,6 +12,7 @@ pub(crate) mod diagnosis;
 mod grants;
 pub(crate) mod groups;
 pub(crate) mod inventory;
+pub(crate) mod mirror;
 pub(crate) mod namespaces;
 pub(crate) mod offload;
 pub(crate) mod policies;

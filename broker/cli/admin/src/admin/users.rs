@@ -47,7 +47,7 @@ pub enum Verb {
 }
 
 /// Reads the first line of a file. Secrets are not arguments, which other users of the machine can see.
-fn read_secret(path: &Path) -> Result<String> {
+pub(super) fn read_secret(path: &Path) -> Result<String> {
     let mut line = String::new();
     let read = BufReader::new(input::open(Some(path))?.0.take(SECRET_BYTES_MAX)).read_line(&mut line);
     read.with_context(|| format!("cannot read {}", path.display()))?;

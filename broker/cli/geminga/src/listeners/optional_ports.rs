@@ -1,7 +1,7 @@
 //! Checks and binds the ports of a protocol that is off by default.
 
 use crate::process;
-use geminga_broker::{Protocol, ProtocolPorts};
+use geminga_broker::{NamedListener, Protocol, ProtocolPorts};
 use geminga_common::names::NamespaceName;
 use std::net::IpAddr;
 
@@ -14,9 +14,32 @@ pub(super) struct OptionalPorts<'a> {
     pub(super) plain: i32,
     pub(super) tls: i32,
     pub(super) namespace: &'a str,
+    pub(super) named: &'a [String],
 }
 
 impl OptionalPorts<'_> {
+    fn named(&self) -> Result<Vec<NamedListener>, String> {
+        self.named
+            .iter()
+            .map(|entry| entry.parse().map_err(|reason| format!("kafka_listeners: {reason}")))
+            .collect()
+    }
+
+    fn validate_named(&self, allows_plain: bool, has_certificate: bool) -> Result<(), String> {
+        let all = self.named()?;
+        for (nth, NamedListener { name, has_tls, .. }) in all.iter().enumerate() {
+            let problem = match has_tls {
+                _ if all[..nth].iter().any(|it| it.name == *name) => "is given more than once",
+                _ if [self.plain, self.tls] == [PORT_OFF; 2] => "also needs kafka_port or kafka_tls_port",
+                true if !has_certificate => "needs a certificate. Set tls.cert_file and tls.key_file",
+                false if !allows_plain => "has no TLS, but the ports without TLS are off. Use kafka+ssl",
+                _ => continue,
+            };
+            return Err(format!("kafka_listeners: `{name}` {problem}"));
+        }
+        Ok(())
+    }
+
     pub(super) fn validate(&self, allows_plain: bool, has_certificate: bool) -> Result<(), String> {
         let key = self.protocol.namespace_key();
         NamespaceName::parse(self.namespace).map_err(|error| format!("{key}: {error}"))?;
@@ -33,7 +56,7 @@ impl OptionalPorts<'_> {
         if self.tls != PORT_OFF && !has_certificate {
             return Err(format!("{tls_key} needs a certificate. Set tls.cert_file and tls.key_file"));
         }
-        Ok(())
+        self.validate_named(allows_plain, has_certificate)
     }
 
     /// Binds the ports. `None` if both are off.
@@ -51,6 +74,10 @@ impl OptionalPorts<'_> {
         };
         let (plain, tls) = (bind(self.plain).await?, bind(self.tls).await?);
         let namespace = NamespaceName::parse(self.namespace)?;
-        Ok(Some(ProtocolPorts::new(self.protocol, plain, tls, advertised_host, namespace)?))
+        let mut ports = ProtocolPorts::new(self.protocol, plain, tls, advertised_host, namespace)?;
+        for listener in self.named().map_err(anyhow::Error::msg)? {
+            ports.add_named(process::listen(ip, listener.bind_port).await?, listener);
+        }
+        Ok(Some(ports))
     }
 }

@@ -29,6 +29,10 @@ pub(crate) struct PortSettings {
     https_port: u16,
     /// Open `pulsar_port` and `http_port`, which do not use TLS.
     pub(crate) plain_ports: bool,
+    /// Further Kafka ports, each as `NAME:kafka://HOST:PORT` or `NAME:kafka+ssl://HOST:PORT`. Their clients are given
+    /// the addresses that all brokers have under that name. `?bind=PORT` opens another port than the advertised one.
+    /// With `?relay`, the address may lead to any broker, such as a load balancer does.
+    kafka_listeners: Vec<String>,
     #[serde(flatten)]
     protocols: ProtocolSettings,
 }
@@ -41,6 +45,7 @@ impl Default for PortSettings {
             pulsar_tls_port: PULSAR_TLS_PORT,
             https_port: HTTPS_PORT,
             plain_ports: true,
+            kafka_listeners: Vec::new(),
             protocols: ProtocolSettings::default(),
         }
     }
@@ -69,6 +74,7 @@ impl PortSettings {
             plain: ports[protocol.port_key(false)],
             tls: if protocol.has_one_port() { PORT_OFF } else { ports[protocol.port_key(true)] },
             namespace: &namespaces[&*protocol.namespace_key()],
+            named: if protocol == Protocol::Kafka { &self.kafka_listeners } else { &[] },
         })
     }
 }

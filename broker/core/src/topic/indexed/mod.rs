@@ -16,7 +16,7 @@ pub(super) mod batch_index;
 pub(super) mod bounds;
 mod derived;
 mod producers;
-mod read;
+pub(super) mod read;
 mod reader;
 pub(super) mod record_times;
 mod search;

@@ -50,7 +50,7 @@ enum Step {
 }
 
 /// Finds the entry that holds a message index, or else the next entry.
-pub(super) async fn locate(topic: &Resume<()>, index: u64) -> Result<Position, TopicError> {
+pub(in crate::topic) async fn locate(topic: &Resume<()>, index: u64) -> Result<Position, TopicError> {
     let in_log = topic.ask(move |topic, reply| {
         let stored = topic.log.ledgers().map_or(0..0, |ledgers| ledgers.stored_indexes());
         let end = topic.log.end();

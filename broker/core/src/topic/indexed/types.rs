@@ -45,6 +45,15 @@ pub struct NewBatch {
     pub is_transactional: bool,
 }
 
+/// The place of a batch that a mirror has copied.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CopiedAt {
+    /// The end that the topic must have, so that no batch is skipped or repeated.
+    pub after: u64,
+    /// The index of the first message, which is at least `after`.
+    pub index: u64,
+}
+
 /// Why a batch was not stored. Repeating it at once cannot succeed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BatchRefusal {

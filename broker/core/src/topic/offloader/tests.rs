@@ -100,6 +100,7 @@ impl Fixture {
             payload: vec![*size; 7].into(),
             messages: 1,
             publish_ms: 0,
+            gap: 0,
         };
         ledger.append(batch_sizes.iter().map(entry).collect()).unwrap();
         let (closed, mut outputs) = (ledger.close(), Vec::new());

@@ -6,7 +6,7 @@ use crate::error::TopicError;
 use crate::format::NATIVE;
 use crate::quota::{Amount, PublishPermit};
 use crate::reply::Reply;
-use crate::topic::indexed::{Appended, BatchRefusal, BatchSequence, NewBatch, bounds};
+use crate::topic::indexed::{Appended, BatchRefusal, BatchSequence, CopiedAt, NewBatch, bounds};
 use crate::topic::request::ProducerKey;
 use crate::topic::sink::SequenceIds;
 use crate::topic::state::TopicState;
@@ -24,6 +24,7 @@ pub(in crate::topic) struct Append {
     pub(in crate::topic) batch: NewBatch,
     /// Whether an unknown producer may start with this batch, as in `AppendOptions`.
     pub(in crate::topic) may_be_first: Option<bool>,
+    pub(in crate::topic) copied_at: Option<CopiedAt>,
     pub(in crate::topic) permit: PublishPermit,
     pub(in crate::topic) reply: Answer,
 }
@@ -51,9 +52,12 @@ impl PendingBatch {
 }
 
 pub(in crate::topic) fn append_batch(publisher: &mut Publisher, topic: &mut TopicState, append: Append) {
-    let Append { producer: key, role, batch, may_be_first, permit, reply } = append;
+    let Append { producer: key, role, batch, may_be_first, copied_at, permit, reply } = append;
     let Some(producer) = publisher.producers.get_mut(key).filter(|it| it.may_send()) else { return };
-    if topic.log.is_terminated() || topic.policies.encryption_required {
+    if topic.log.is_terminated()
+        || topic.policies.encryption_required
+        || topic.policies.is_mirror != copied_at.is_some()
+    {
         // The client learns the reason when it is added again.
         return publisher.close(key, &TopicError::NotReady);
     }
@@ -67,8 +71,13 @@ pub(in crate::topic) fn append_batch(publisher: &mut Publisher, topic: &mut Topi
         return reply.send(Err(TopicError::NotReady));
     }
     let Some(next_index) = topic.log.ledgers().map(|it| it.next_append_index()) else { return };
+    let next_index = next_index + publisher.appends_messages;
+    if copied_at.is_some_and(|it| it.after != next_index || it.index < it.after) {
+        return reply.send(Err(TopicError::NotReady));
+    }
+    let gap = copied_at.map_or(0, |it| it.index - it.after);
     let NewBatch { kind, payload, messages, max_time_ms, sequence, .. } = batch;
-    let (index, now) = (original.unwrap_or(next_index + publisher.appends_messages), topic.mono());
+    let (index, now) = (original.unwrap_or(next_index + gap), topic.mono());
     let amount = Amount { messages: messages.into(), bytes: payload.len() as u64 };
     producer.traffic.add([amount.messages, amount.bytes, 0], now);
     let (mut run, sequence) =
@@ -78,8 +87,8 @@ pub(in crate::topic) fn append_batch(publisher: &mut Publisher, topic: &mut Topi
         run.sends.push(SequenceIds { first: index, highest: None });
         run.transaction = transaction;
         run.delayed.extend(delayed);
-        publisher.appends_messages += amount.messages;
-        publisher.appends.push(ml::Append { kind, payload, messages, publish_ms: max_time_ms });
+        publisher.appends_messages += gap + amount.messages;
+        publisher.appends.push(ml::Append { kind, payload, messages, publish_ms: max_time_ms, gap });
     }
     if let Some((batches, sequence)) = topic.batches.as_mut().zip(sequence) {
         batches.producers.accept(sequence, messages, index);
@@ -110,7 +119,9 @@ fn check(
     role: &str,
     delayed: Option<&DelayedSend>,
 ) -> Result<(Option<TransactionId>, Option<u64>), BatchRefusal> {
-    if let Some(max) = topic.policies.message_size_max.filter(|max| batch.payload.len() as u64 > *max) {
+    // A mirror's source may have lowered the limit since it took the batch.
+    let size_max = topic.policies.message_size_max.filter(|_| !topic.policies.is_mirror);
+    if let Some(max) = size_max.filter(|max| batch.payload.len() as u64 > *max) {
         return Err(BatchRefusal::TooLarge(max));
     }
     if let Some((delayed, max_ms)) = delayed.zip(topic.policies.delay_max_ms)

@@ -28,6 +28,7 @@ use bytes::Bytes;
 use deduplication::Deduplication;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_catalog::mirrors::MIRROR_REFUSAL;
 use geminga_broker_storage::delay_run::Delayed;
 use geminga_broker_storage::error_codes;
 use geminga_broker_storage::managed_ledger::{self as ml, AppendFailure};
@@ -115,6 +116,9 @@ impl Publisher {
 
     pub(super) fn policies_changed(&mut self, topic: &mut TopicState) {
         self.rates.configure(topic.policies.rates.publish, Some(topic.quotas.clone()));
+        if let Some(ledgers) = topic.log.ledgers().filter(|_| self.appends.is_empty()) {
+            ledgers.skip_to_index(topic.policies.promoted_at);
+        }
         if topic.policies.deduplication.is_none() {
             let Some(mut deduplication) = self.deduplication.take() else { return };
             deduplication.release_producers(&Ok(()));
@@ -186,6 +190,10 @@ impl Publisher {
     /// Checks the topic's state and policies for a new producer.
     pub(super) fn check_new(&self, topic: &TopicState, spec: &ProducerSpec) -> Result<(), TopicError> {
         check_writable(topic)?;
+        if topic.policies.is_mirror != spec.is_mirror {
+            let text = if spec.is_mirror { "the topic is not a mirror" } else { MIRROR_REFUSAL };
+            return Err(TopicError::Precondition(text.to_owned()));
+        }
         if topic.policies.encryption_required && !spec.encrypted {
             return Err(TopicError::Precondition("the namespace requires encrypted messages".to_owned()));
         }
@@ -458,7 +466,7 @@ impl Publisher {
             }
             run.sends.push(ids);
             self.appends_messages += u64::from(messages);
-            self.appends.push(ml::Append { kind: Kind::Messages, payload, messages, publish_ms });
+            self.appends.push(ml::Append { kind: Kind::Messages, payload, messages, publish_ms, gap: 0 });
         }
         run
     }

@@ -60,6 +60,10 @@ pub(in crate::topic) fn subscribe(
     if subs.get(name).is_some_and(awaits_another) {
         subs.by_name.remove(name);
     }
+    // A queue without a consumer reads the log itself, so both would get every message.
+    if subs.get(name).is_some_and(|sub| sub.work.as_ref().is_some_and(|it| it.scans())) {
+        return reply.send(Err(TopicError::ConsumerBusy("A share group uses the subscription")));
+    }
     if subs.get(name).is_some() {
         return reply.send(join(subs, topic, spec));
     }

@@ -22,6 +22,7 @@
 //! | `unclaimed` | the placeholder that keeps messages for the first subscription |
 //! | `ephemeral_hold` | keeping the backlog of work queues that have no cursor |
 //! | `seek` | moving a subscription |
+//! | `indexed_cursor` | a subscription that is created, moved and measured by message index |
 //! | `leased` | operations for protocols that lease single messages |
 //! | `work`, `queue_cursor` | the work-queue engine on a subscription; a subscription that a protocol reads itself |
 //! | `browse` | reading and acknowledging without a consumer |
@@ -41,6 +42,7 @@ mod drops;
 mod ephemeral_hold;
 mod expiry;
 mod filtering;
+pub(super) mod indexed_cursor;
 pub(super) mod leased;
 pub(super) mod listing;
 mod persist;

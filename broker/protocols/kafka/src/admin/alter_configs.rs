@@ -1,8 +1,12 @@
-//! AlterConfigs, which replaces all configs of a topic, and IncrementalAlterConfigs.
+//! AlterConfigs, which replaces all configs of a topic or group, and IncrementalAlterConfigs.
 
-use super::{TOPIC_RESOURCE, audited, distinct, inherited, invalid_request, read_topic, require_level};
+use super::{
+    GROUP_RESOURCE, TOPIC_RESOURCE, audited, distinct, group_configs, inherited, invalid_request, read_topic,
+    require_level,
+};
 use crate::configs::{Configs, Inherited, Kind, definition, items};
 use crate::context::Context;
+use crate::groups::ConfigChange;
 use crate::refusal::Refusal;
 use geminga_broker_auth::Permission;
 use geminga_broker_catalog::TopicRecord;
@@ -27,7 +31,16 @@ pub(crate) async fn alter_configs(cx: &Context, request: AlterConfigsRequest) ->
         distinct(&request.resources, |it| (it.resource_type, it.resource_name.clone()))
     {
         let (kind, name) = (resource.resource_type, resource.resource_name.clone());
-        if outcome.is_ok() {
+        if outcome.is_ok() && kind == GROUP_RESOURCE {
+            let edits =
+                resource.configs.iter().map(|it| Ok((it.name.as_str(), Some(it.value.as_deref())))).collect();
+            let change = ConfigChange {
+                values: Vec::new(),
+                resets_others: true,
+                validate_only: request.validate_only,
+            };
+            outcome = group_configs::alter(cx, &name, edits, change).await;
+        } else if outcome.is_ok() {
             let configs = parse_configs(resource.configs.iter().map(|config| (&config.name, &config.value)));
             outcome = alter(cx, kind, &name, request.validate_only, |_, _| configs.clone()).await;
         }
@@ -47,10 +60,19 @@ pub(crate) async fn alter_incrementally(
         distinct(&request.resources, |it| (it.resource_type, it.resource_name.clone()))
     {
         let (kind, name) = (resource.resource_type, resource.resource_name.clone());
-        // Only topics have configs that can be set, so there is nothing else to reset.
+        // Only topics and groups have configs that can be set, so there is nothing else to reset.
         let is_no_change =
             kind != TOPIC_RESOURCE && resource.configs.iter().all(|it| it.config_operation == DELETE);
-        if outcome.is_ok() && !is_no_change {
+        if outcome.is_ok() && kind == GROUP_RESOURCE {
+            let change = ConfigChange {
+                values: Vec::new(),
+                resets_others: false,
+                validate_only: request.validate_only,
+            };
+            outcome =
+                group_configs::alter(cx, &name, resource.configs.iter().map(group_edit).collect(), change)
+                    .await;
+        } else if outcome.is_ok() && !is_no_change {
             let edit = |inherited, record: &TopicRecord| apply(inherited, record, &resource.configs);
             outcome = alter(cx, kind, &name, request.validate_only, edit).await;
         }
@@ -59,6 +81,14 @@ pub(crate) async fn alter_incrementally(
         response.responses.push(result.with_resource_type(kind).with_resource_name(name));
     }
     response
+}
+
+fn group_edit(change: &AlterableConfig) -> group_configs::Edit<'_> {
+    match change.config_operation {
+        SET => Ok((&change.name, Some(change.value.as_deref()))),
+        DELETE => Ok((&change.name, None)),
+        _ => Err(Refusal::new(ResponseError::InvalidConfig, format!("{} is not a list", change.name))),
+    }
 }
 
 /// Checks a complete list of configs.
@@ -121,7 +151,7 @@ async fn alter(
     edit: impl Fn(Inherited, &TopicRecord) -> Result<Configs, Refusal> + Sync,
 ) -> Result<(), Refusal> {
     if resource_type != TOPIC_RESOURCE {
-        return Err(invalid_request("only the configs of topics can be changed"));
+        return Err(invalid_request("only the configs of topics and groups can be changed"));
     }
     let (admin, info) = read_topic(cx, name, Permission::Acl(Operation::AlterConfigs)).await?;
     let inherited = inherited(cx, &admin);

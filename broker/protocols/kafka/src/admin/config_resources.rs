@@ -1,20 +1,22 @@
 //! ListConfigResources.
 
-use super::{BROKER_RESOURCE, TOPIC_RESOURCE, cluster_admin};
+use super::{BROKER_RESOURCE, GROUP_RESOURCE, TOPIC_RESOURCE, cluster_admin};
 use crate::context::Context;
 use crate::refusal::Refusal;
 use geminga_broker_catalog::acls::Operation;
+use geminga_common::metadata::cluster_level::Level;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{ListConfigResourcesRequest, ListConfigResourcesResponse};
 
-/// The types of broker loggers, client metrics and groups. None of these has configs.
-const WITHOUT_CONFIGS: [i8; 3] = [8, 16, 32];
+/// The types of broker loggers and client metrics, which have no configs.
+const WITHOUT_CONFIGS: [i8; 2] = [8, 16];
 
 async fn resources(cx: &Context, types: &[i8]) -> Result<Vec<ConfigResource>, Refusal> {
     cluster_admin(cx, Operation::DescribeConfigs)?;
-    if types.iter().any(|it| ![TOPIC_RESOURCE, BROKER_RESOURCE].contains(it) && !WITHOUT_CONFIGS.contains(it))
-    {
+    if types.iter().any(|it| {
+        ![TOPIC_RESOURCE, BROKER_RESOURCE, GROUP_RESOURCE].contains(it) && !WITHOUT_CONFIGS.contains(it)
+    }) {
         return Err(ResponseError::UnsupportedVersion.into());
     }
     // Version 0 asks for client metrics.
@@ -22,14 +24,18 @@ async fn resources(cx: &Context, types: &[i8]) -> Result<Vec<ConfigResource>, Re
     let resource = |kind, name| ConfigResource::default().with_resource_type(kind).with_resource_name(name);
     let mut all = Vec::new();
     if is_wanted(BROKER_RESOURCE) {
-        all.extend(
-            cx.ports.nodes.all().iter().map(|node| resource(BROKER_RESOURCE, node.id.to_string().into())),
-        );
+        let ids = cx.ports.nodes.all().iter().map(|node| node.id).collect();
+        let ids: Vec<_> = if cx.relay().is_some() { vec![cx.node_id()] } else { ids };
+        all.extend(ids.iter().map(|id| resource(BROKER_RESOURCE, id.to_string().into())));
     }
     if is_wanted(TOPIC_RESOURCE) {
         cx.shared.catalog.refresh(&cx.namespace, None).await;
         let topics = cx.shared.catalog.list(&cx.namespace).await?;
         all.extend(topics.iter().map(|info| resource(TOPIC_RESOURCE, info.name.clone())));
+    }
+    if is_wanted(GROUP_RESOURCE) && cx.shared.core.has_level(Level::EXTENDED_STATE) {
+        let groups = cx.shared.groups.configured(&cx.namespace).await?;
+        all.extend(groups.into_iter().map(|name| resource(GROUP_RESOURCE, name.into())));
     }
     Ok(all)
 }

@@ -1,9 +1,10 @@
-//! DescribeConfigs, for topics and brokers.
+//! DescribeConfigs, for topics, groups and brokers.
 
 use super::{
-    BROKER_RESOURCE, ITEMS_MAX, TOPIC_RESOURCE, check_count, inherited, invalid_request, read_topic,
+    BROKER_RESOURCE, GROUP_RESOURCE, ITEMS_MAX, TOPIC_RESOURCE, check_count, group_configs, inherited,
+    invalid_request, read_topic,
 };
-use crate::configs::{Configs, DEFINITIONS, Inherited, Kind};
+use crate::configs::{Configs, DEFINITIONS, Definition, Inherited, Kind, groups};
 use crate::context::Context;
 use crate::limits::{IDLE_TIMEOUT, frame_max};
 use crate::refusal::Refusal;
@@ -20,6 +21,7 @@ use kafka_protocol::protocol::StrBytes;
 const SOURCE_TOPIC: i8 = 1;
 const SOURCE_STATIC_BROKER: i8 = 4;
 const SOURCE_DEFAULT: i8 = 5;
+const SOURCE_GROUP: i8 = 8;
 
 /// Topic configs, and the broker configs that show their defaults.
 const TOPIC_DEFAULTS: &[(&str, &str)] = &[
@@ -62,7 +64,7 @@ pub(crate) async fn describe_configs(
             .flatten()
             .filter(|it| keys.is_empty() || keys.iter().any(|key| key == it.name));
         result.configs = wanted
-            .map(|it| encode(it, &request).with_read_only(resource.resource_type != TOPIC_RESOURCE))
+            .map(|it| encode(it, &request).with_read_only(resource.resource_type == BROKER_RESOURCE))
             .collect();
         response.results.push(result);
     }
@@ -87,17 +89,26 @@ fn encode(config: Described, request: &DescribeConfigsRequest) -> DescribeConfig
 }
 
 async fn describe(cx: &Context, resource: &DescribeConfigsResource) -> Result<Vec<Described>, Refusal> {
-    let own_id = cx.ports.nodes.own().id;
+    let own_id = cx.node_id();
     match (resource.resource_type, resource.resource_name.as_str()) {
         (TOPIC_RESOURCE, name) => {
             let (admin, info) = read_topic(cx, name, Permission::Acl(Operation::DescribeConfigs)).await?;
             Ok(topic_configs(inherited(cx, &admin), &info.record))
         }
+        (GROUP_RESOURCE, name) => {
+            let mut set = group_configs::read(cx, name).await?;
+            let describe = |&Definition { name, kind, default, .. }: &Definition| {
+                let (value, source) =
+                    set.remove(name).map_or((default.to_owned(), SOURCE_DEFAULT), |it| (it, SOURCE_GROUP));
+                Described { name, value, source, kind, documentation: None }
+            };
+            Ok(groups::DEFINITIONS.iter().map(describe).collect())
+        }
         // The empty name stands for the dynamic defaults of all brokers, and there are none.
         (BROKER_RESOURCE, "") => Ok(Vec::new()),
         (BROKER_RESOURCE, id) if id.parse() == Ok(own_id) => broker_configs(cx),
         (BROKER_RESOURCE, id) => Err(invalid_request(format!("this is broker {own_id}, not {id}"))),
-        _ => Err(invalid_request("only topics and brokers have configs")),
+        _ => Err(invalid_request("only topics, groups and brokers have configs")),
     }
 }
 
@@ -124,15 +135,16 @@ fn broker_configs(cx: &Context) -> Result<Vec<Described>, Refusal> {
     let admin = cx.session.admin(Permission::Authenticated, &Resource::Cluster)?;
     let (config, node) = (cx.shared.core.config(), cx.ports.nodes.own());
     let ports = [("PLAINTEXT", &node.endpoints.plain), ("SSL", &node.endpoints.tls)];
-    let listeners: Vec<_> =
+    let mut listeners: Vec<_> =
         ports.iter().filter_map(|(name, port)| Some(format!("{name}://{}", port.as_ref()?))).collect();
+    listeners.extend(node.listeners.iter().map(|(name, address)| format!("{name}://{address}")));
     let mut values = vec![
         ("advertised.listeners", Kind::List(&[]), listeners.join(",")),
-        ("broker.id", Kind::Int(0), node.id.to_string()),
+        ("broker.id", Kind::Int(0), cx.node_id().to_string()),
         ("connections.max.idle.ms", Kind::Long(0), IDLE_TIMEOUT.as_millis().to_string()),
         ("default.replication.factor", Kind::Int(1), "1".to_owned()),
         ("delete.topic.enable", Kind::Boolean, "true".to_owned()),
-        ("node.id", Kind::Int(0), node.id.to_string()),
+        ("node.id", Kind::Int(0), cx.node_id().to_string()),
         ("socket.request.max.bytes", Kind::Int(1), frame_max(config).to_string()),
         ("transaction.max.timeout.ms", Kind::Int(1), config.transaction_timeout_max_ms.to_string()),
     ];

@@ -7,6 +7,7 @@ mod client_quotas;
 mod config_resources;
 mod create_topics;
 mod describe_configs;
+mod group_configs;
 mod topic_changes;
 mod users;
 
@@ -36,6 +37,7 @@ use std::sync::Arc;
 const ITEMS_MAX: usize = 10_000;
 const TOPIC_RESOURCE: i8 = 2;
 const BROKER_RESOURCE: i8 = 4;
+const GROUP_RESOURCE: i8 = 32;
 
 fn invalid_request(message: impl ToString) -> Refusal {
     Refusal::new(ResponseError::InvalidRequest, message)
@@ -74,7 +76,11 @@ async fn read_topic(
 ) -> Result<(Admin, Arc<TopicInfo>), Refusal> {
     let topic = topic_name(&cx.namespace, name)?;
     let admin = cx.session.admin(permission, &Resource::Topic(topic.clone()))?;
-    Ok((admin, cx.shared.catalog.read(&topic).await?.ok_or(ResponseError::UnknownTopicOrPartition)?))
+    let info = cx.shared.catalog.read(&topic).await?.ok_or(ResponseError::UnknownTopicOrPartition)?;
+    if info.is_internal && permission != Permission::Acl(Operation::DescribeConfigs) {
+        return Err(invalid_request(format!("{name} is read-only")));
+    }
+    Ok((admin, info))
 }
 
 fn inherited(cx: &Context, admin: &Admin) -> Inherited {

@@ -53,6 +53,9 @@ async fn delete(cx: &Context, result: &mut DeletableTopicResult) -> Result<(), R
     // The catalog hides a topic whose deletion was interrupted.
     let is_partitioned = admin.namespaces().partitioned(&topic).is_some();
     match found {
+        Some(info) if info.is_internal => {
+            return Err(invalid_request(format!("{} is read-only", info.name.as_str())));
+        }
         Some(info) => (result.name, result.topic_id) = (Some(info.name.clone().into()), info.id),
         None if is_partitioned => {}
         None => return Err(ResponseError::UnknownTopicOrPartition.into()),

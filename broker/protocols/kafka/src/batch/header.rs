@@ -18,7 +18,7 @@ pub(crate) const HEADER_LEN: usize = 61;
 /// The length of the fields that Fetch replaces.
 pub(crate) const PREFIX_LEN: usize = 16;
 /// The offset of the first byte that the checksum covers.
-pub(super) const CHECKED_FROM: usize = 21;
+pub(crate) const CHECKED_FROM: usize = 21;
 /// The offset of the first byte that the length counts.
 const COUNTED_FROM: usize = 12;
 const FORMAT_VERSION: u8 = 2;

@@ -10,7 +10,7 @@ use geminga_broker_core::topic::NewBatch;
 use geminga_common::checksum::{Crc32c, crc32c};
 
 /// A subscription cannot track the messages of a larger batch.
-const RECORDS_MAX: u32 = 1 << 20;
+pub(crate) const RECORDS_MAX: u32 = 1 << 20;
 
 /// The settings of the batch's topic.
 #[derive(Clone, Copy, Default)]

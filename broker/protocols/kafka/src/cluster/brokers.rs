@@ -2,6 +2,7 @@
 
 use crate::acl_operations;
 use crate::context::Context;
+use crate::listeners::Entrance;
 use crate::nodes::Node;
 use crate::refusal::Refusal;
 use geminga_broker_catalog::acls::Operation;
@@ -24,24 +25,38 @@ pub(super) struct Broker {
     pub(super) id: BrokerId,
     pub(super) host: StrBytes,
     pub(super) port: i32,
-    node: Arc<Node>,
+    /// `None` if it stands for all brokers.
+    node: Option<Arc<Node>>,
     is_running: bool,
 }
 
-/// The brokers that have the kind of port, plain or TLS, by which the client came. Those that have just failed
+/// The brokers that have the listener by which the client came. Those that have just failed
 /// come last, and are never a leader, a coordinator or the controller.
 pub(super) struct Brokers(pub(super) Vec<Broker>);
 
 impl Brokers {
     pub(super) fn of(cx: &Context) -> Self {
+        if let Some(listener) = cx.relay() {
+            let (host, port) = (listener.advertised.host.clone().into(), listener.advertised.port.into());
+            return Self(vec![Broker {
+                id: BrokerId(cx.node_id()),
+                host,
+                port,
+                node: None,
+                is_running: true,
+            }]);
+        }
         let reachable = |(node, is_running): (Arc<Node>, bool)| {
-            let endpoint =
-                if cx.is_tls { node.endpoints.tls.clone()? } else { node.endpoints.plain.clone()? };
+            let endpoint = match &cx.entrance {
+                Entrance::Named(listener) => node.listeners.get(&listener.name).cloned()?,
+                Entrance::Tls => node.endpoints.tls.clone()?,
+                Entrance::Plain | Entrance::Relayed(_) => node.endpoints.plain.clone()?,
+            };
             Some(Broker {
                 id: BrokerId(node.id),
                 host: endpoint.host.into(),
                 port: endpoint.port.into(),
-                node,
+                node: Some(node),
                 is_running,
             })
         };
@@ -51,7 +66,9 @@ impl Brokers {
     }
 
     pub(super) fn find(&self, member_id: &str) -> Option<&Broker> {
-        self.0.iter().find(|broker| broker.is_running && broker.node.broker == member_id)
+        self.0
+            .iter()
+            .find(|broker| broker.is_running && broker.node.as_ref().is_none_or(|it| it.broker == member_id))
     }
 
     /// Every broker serves admin requests, but clients expect all brokers to name the same controller.

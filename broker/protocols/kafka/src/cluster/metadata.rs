@@ -146,7 +146,10 @@ pub(crate) async fn metadata(cx: &Context, request: MetadataRequest) -> Metadata
                 if request.include_topic_authorized_operations {
                     topic.topic_authorized_operations = acl_operations::on_topic(cx, &info.topic);
                 }
-                topic.with_name(Some(info.name.clone().into())).with_topic_id(info.id)
+                topic
+                    .with_name(Some(info.name.clone().into()))
+                    .with_topic_id(info.id)
+                    .with_is_internal(info.is_internal)
             }
             (Err(_), Wanted::Name(name)) => topic.with_name(Some(name.into())),
             (Err(_), Wanted::Id(id)) => {
@@ -195,6 +198,7 @@ pub(crate) async fn describe_partitions(
                 };
                 let end = count.min(first + left);
                 if left > 0 {
+                    let topic = topic.with_is_internal(info.is_internal);
                     let topic =
                         topic.with_topic_id(info.id).with_partitions(page(cx, &info, first, end).await);
                     response.topics.push(

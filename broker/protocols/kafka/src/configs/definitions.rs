@@ -1,5 +1,6 @@
-//! The known topic configs, their defaults and their valid values.
+//! The valid values of configs, and the known topic configs with their defaults.
 
+use super::reset::Reset;
 use crate::refusal::Refusal;
 use geminga_broker_catalog::kafka_configs::{self as configs, Config, LONG_MAX};
 use kafka_protocol::ResponseError;
@@ -26,6 +27,8 @@ pub(crate) enum Kind {
     Ratio,
     /// `*`, or a list of `PARTITION:BROKER`.
     Replicas,
+    /// `earliest`, `latest` or `by_duration:DURATION`.
+    Reset,
     List(&'static [&'static str]),
 }
 
@@ -34,7 +37,7 @@ impl Kind {
     pub(crate) fn code(self) -> i8 {
         match self {
             Self::Boolean => 1,
-            Self::Word(_) => 2,
+            Self::Word(_) | Self::Reset => 2,
             Self::Int(_) | Self::Within(_) => 3,
             Self::Long(_) => 5,
             Self::Ratio => 6,
@@ -51,6 +54,9 @@ impl Kind {
                 (value.parse().is_ok_and(|n: i32| n >= min), format!("a 32-bit integer from {min}"))
             }
             Self::Long(min) => (value.parse().is_ok_and(|n: i64| n >= min), format!("an integer from {min}")),
+            Self::Reset => {
+                (Reset::parse(value).is_some(), "earliest, latest or by_duration:PnDTnHnMnS".to_owned())
+            }
             Self::Ratio => (value.parse().is_ok_and(|n: f64| (0.0..=1.0).contains(&n)), "0 to 1".to_owned()),
             Self::Within(ranges) => (
                 value.parse().is_ok_and(|n: i32| ranges.iter().any(|it| it.contains(&n))),
@@ -76,12 +82,12 @@ pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
 pub(crate) struct Definition {
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
-    pub(super) default: &'static str,
+    pub(crate) default: &'static str,
     /// It tunes a part of Kafka that does not exist here, such as segment files or follower replicas.
     is_hint: bool,
 }
 
-const fn enforced(config: Config, kind: Kind) -> Definition {
+pub(super) const fn enforced(config: Config, kind: Kind) -> Definition {
     Definition { name: config.name, kind, default: config.default, is_hint: false }
 }
 

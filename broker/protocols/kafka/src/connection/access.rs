@@ -31,7 +31,8 @@ struct Exchange {
 
 pub(super) struct Access<'a> {
     certificate: Option<PeerCertificate>,
-    permit: &'a ConnectionPermit,
+    /// `None` for a relayed client.
+    permit: Option<&'a ConnectionPermit>,
     verified: watch::Sender<Option<WatchedLogin>>,
     exchange: Option<Exchange>,
     /// The role and the namespace can no longer change.
@@ -45,7 +46,21 @@ impl<'a> Access<'a> {
         permit: &'a ConnectionPermit,
     ) -> (Self, watch::Receiver<Option<WatchedLogin>>) {
         let (verified, receiver) = watch::channel(None);
-        (Self { certificate, permit, verified, exchange: None, is_established: false }, receiver)
+        (
+            Self { certificate, permit: Some(permit), verified, exchange: None, is_established: false },
+            receiver,
+        )
+    }
+
+    /// The broker that relays the client has authenticated it, and monitors its credentials.
+    pub(super) fn relayed() -> Self {
+        Self {
+            certificate: None,
+            permit: None,
+            verified: watch::Sender::new(None),
+            exchange: None,
+            is_established: true,
+        }
     }
 
     pub(super) fn expects_bare_token(&self) -> bool {
@@ -160,7 +175,7 @@ impl<'a> Access<'a> {
             return Err(AuthError::Refused("the role and namespace of an open connection cannot change"));
         }
         (cx.session, cx.namespace) = (login.session().clone(), namespace);
-        self.permit.set_active();
+        self.permit.inspect(|it| it.set_active());
         let expires_ms = login.expires_ms();
         self.verified.send_replace(Some(login));
         Ok(expires_ms)

@@ -4,12 +4,13 @@
 //! in proportion to the bytes that have arrived, whatever size the frame announces.
 
 use super::End;
+use crate::client::Input;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use geminga_common::budget::Budget;
-use geminga_common::tls::ReadHalf;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::io::AsyncReadExt as _;
+use tokio_util::sync::CancellationToken;
 
 /// The read buffer starts small, and doubles whenever a read fills it.
 const BUFFER_MIN: usize = 1 << 10;
@@ -24,7 +25,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(5);
 const PROGRESS_BYTES: usize = 512 << 10;
 
 pub(super) struct Frames {
-    socket: ReadHalf,
+    socket: Input,
     buffer: Vec<u8>,
     /// Where the unconsumed bytes of `buffer` start.
     start: usize,
@@ -33,7 +34,7 @@ pub(super) struct Frames {
 }
 
 impl Frames {
-    pub(super) fn new(socket: ReadHalf, uncounted: usize) -> Self {
+    pub(super) fn new(socket: Input, uncounted: usize) -> Self {
         Self { socket, buffer: Vec::with_capacity(BUFFER_MIN), start: 0, uncounted }
     }
 
@@ -103,12 +104,24 @@ impl Frames {
         Ok(())
     }
 
-    /// Runs `work` unless the client disconnects first. A disconnect behind a full buffer is not noticed.
-    pub(super) async fn while_open<T>(&mut self, work: impl Future<Output = T>) -> Result<T, End> {
+    /// Runs `work` unless the client disconnects first. A disconnect behind a full buffer is not noticed. `interrupt` is
+    /// cancelled when the next request begins to arrive.
+    pub(super) async fn while_open<T>(
+        &mut self,
+        interrupt: Option<&CancellationToken>,
+        work: impl Future<Output = T>,
+    ) -> Result<T, End> {
+        let watch = async {
+            if let Some(interrupt) = interrupt {
+                self.fill(1).await?;
+                interrupt.cancel();
+            }
+            self.read_ahead().await
+        };
         tokio::select! {
             biased;
             output = work => Ok(output),
-            Err(end) = self.read_ahead() => Err(end),
+            Err(end) = watch => Err(end),
         }
     }
 

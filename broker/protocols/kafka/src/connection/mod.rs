@@ -5,25 +5,33 @@
 mod access;
 mod frames;
 mod peer;
+mod relay;
 mod responses;
+mod routes;
 mod sasl;
 
 use crate::apis::{self, Handler};
+use crate::client::{Input, Output};
 use crate::client_rates::Direction;
 use crate::context::{Context, Ports, Shared};
 use crate::fetch::Readers;
 use crate::limits::frame_max;
+use crate::listeners::Entrance;
 use crate::produce::Producers;
 use crate::request::Request;
+use crate::share_requests::Sessions;
 use crate::throttle::{Throttle, millis};
 use crate::transaction_requests::offsets_overdue;
+use crate::wire::messages::{ShareAcknowledgeRequest, ShareFetchRequest};
 use crate::wire::{self, ResponseHeader, WireError};
 use access::Access;
 use bytes::Bytes;
 use frames::Frames;
+use futures::FutureExt as _;
 use futures::future::{BoxFuture, OptionFuture};
 use geminga_broker_auth::AuthError;
 use geminga_broker_core::Session;
+use geminga_broker_core::rpc::{Kind, PeerStream};
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::tls::Stream;
 use kafka_protocol::ResponseError;
@@ -31,11 +39,13 @@ use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, ApiKey, ApiVersionsRequest, FetchRequest, ProduceRequest,
 };
 use peer::Peer;
+use relay::{Hello, Relay};
 use responses::Responses;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 /// The largest frame of the requests that need no authentication.
 const HANDSHAKE_FRAME_MAX: usize = 64 << 10;
@@ -63,6 +73,8 @@ enum End {
     Timeout(&'static str),
     #[error("a produce request without acknowledgements failed")]
     ProduceFailed,
+    #[error("cannot relay: {0}")]
+    Relay(String),
 }
 
 struct Connection<'a> {
@@ -73,46 +85,31 @@ struct Connection<'a> {
     access: Access<'a>,
     producers: Producers,
     readers: Readers,
+    share_sessions: Sessions,
+    /// Set if the client's listener presents the cluster as one broker.
+    relay: Option<Box<Relay>>,
     produce_quota: Throttle,
     fetch_quota: Throttle,
     /// Set if the latest request was AddOffsetsToTxn. Closing the connection wakes a client that hangs after it.
     offsets_overdue: Option<BoxFuture<'static, ()>>,
 }
 
+/// The state that a broker's connections share.
+type Server = (Arc<Shared>, Arc<Ports>);
+
 /// Serves a client until the connection ends.
 pub(crate) async fn serve(
-    shared: Arc<Shared>,
-    ports: Arc<Ports>,
+    server: Server,
     stream: Stream,
-    address: SocketAddr,
+    origin: (Entrance, SocketAddr),
     permit: &ConnectionPermit,
 ) {
-    let (core, _open) = (shared.core.clone(), ports.metrics.count_connection());
-    let peer = Arc::new(Peer::new(core.next_id(), address));
-    let cx = Context {
-        shared,
-        ports: ports.clone(),
-        session: Session::unauthenticated(core.clone(), address.to_string().into()),
-        namespace: ports.namespace.clone(),
-        client: peer.clone(),
-        client_id: Default::default(),
-        is_tls: matches!(stream, Stream::Tls(_)),
-        version: 0,
-    };
-    let (access, logins) = Access::new(stream.peer_certificate(), permit);
+    let (core, ports, address) = (server.0.core.clone(), server.1.clone(), origin.1);
+    let (_open, (access, logins)) =
+        (ports.metrics.count_connection(), Access::new(stream.peer_certificate(), permit));
     let (read, write) = stream.into_split();
-    let mut connection = Connection {
-        cx,
-        peer: peer.clone(),
-        frames: Frames::new(read, core.config().max_entry()),
-        responses: Responses::new(write),
-        access,
-        producers: Producers::default(),
-        readers: Readers::default(),
-        produce_quota: Throttle::new(Direction::Produce),
-        fetch_quota: Throttle::new(Direction::Fetch),
-        offsets_overdue: None,
-    };
+    let mut connection = Connection::new(server, (Box::new(read), Box::new(write)), origin, access);
+    let peer = connection.peer.clone();
     let end = tokio::select! {
         biased;
         Err(end) = access::monitor(&core, logins) => end,
@@ -120,7 +117,7 @@ pub(crate) async fn serve(
         Err(end) = connection.run() => end,
     };
     match &end {
-        End::Wire(WireError::Encode(_)) | End::Memory => {
+        End::Wire(WireError::Encode(_)) | End::Memory | End::Relay(_) => {
             tracing::warn!(%address, %end, "closing a Kafka connection")
         }
         End::Wire(_) | End::FrameSize { .. } | End::Violation(_) => ports.metrics.count_invalid_request(),
@@ -130,19 +127,49 @@ pub(crate) async fn serve(
     let _best_effort = tokio::time::timeout(CLOSE_TIMEOUT, connection.responses.flush()).await;
 }
 
-/// Serves a Fetch after the client's debt is paid, with at most one second's worth of bytes.
-async fn fetch_within_quota(
+/// Serves the clients that other brokers relay, for as long as the result exists.
+pub(crate) fn serve_relays(shared: Arc<Shared>, ports: Arc<Ports>) -> Arc<Server> {
+    let server = Arc::new((shared, ports));
+    server
+        .0
+        .core
+        .rpc()
+        .serve_relays(Kind::KafkaClient, &server, |it, stream| serve_relayed(Server::clone(&it), stream));
+    server
+}
+
+fn serve_relayed(server: Server, mut stream: PeerStream) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let core = server.0.core.clone();
+        let hello = tokio::time::timeout(core.config().handshake_timeout(), Hello::read(&mut stream)).await;
+        let Ok(Some(Hello { caller, namespace, address, software })) = hello else { return };
+        let Ok(session) = Session::of_caller(&core, caller).await else { return };
+        let ((read, write), entrance) =
+            (tokio::io::split(stream), Entrance::Relayed(CancellationToken::new()));
+        let mut connection = Connection::new(
+            server,
+            (Box::new(read), Box::new(write)),
+            (entrance, address),
+            Access::relayed(),
+        );
+        (connection.cx.session, connection.cx.namespace) = (session, namespace);
+        connection.peer.copy_software(software);
+        let end = core.tasks().token().child_token().run_until_cancelled(connection.run()).await;
+        tracing::debug!(%address, ?end, "relayed Kafka connection ended");
+    })
+}
+
+/// Serves a request for records after the client's debt is paid. `fetch` gets one second's worth of bytes as its limit.
+async fn within_quota<F: Future<Output = Vec<Bytes>>>(
     cx: &Context,
-    readers: &mut Readers,
     quota: &mut Throttle,
-    mut request: FetchRequest,
+    fetch: impl FnOnce(i32) -> F,
 ) -> Vec<Bytes> {
     let debt = quota.charge(cx, 0);
     if !debt.is_zero() {
         Box::pin(tokio::time::sleep(debt)).await;
     }
-    request.max_bytes = request.max_bytes.min(quota.burst());
-    let mut body = readers.fetch(cx, request).await;
+    let mut body = fetch(quota.burst()).await;
     let pause = quota.charge(cx, body.iter().map(Bytes::len).sum());
     if !pause.is_zero() {
         // The throttle time is the first field.
@@ -152,7 +179,41 @@ async fn fetch_within_quota(
     body
 }
 
-impl Connection<'_> {
+impl<'a> Connection<'a> {
+    fn new(
+        (shared, ports): Server,
+        (input, output): (Input, Output),
+        (entrance, address): (Entrance, SocketAddr),
+        access: Access<'a>,
+    ) -> Self {
+        let core = shared.core.clone();
+        let peer = Arc::new(Peer::new(core.next_id(), address));
+        let cx = Context {
+            shared,
+            session: Session::unauthenticated(core.clone(), address.to_string().into()),
+            namespace: ports.namespace.clone(),
+            ports,
+            client: peer.clone(),
+            client_id: Default::default(),
+            entrance,
+            version: 0,
+        };
+        Self {
+            relay: cx.relay().map(|_| Box::new(Relay::new(address, serve_relayed))),
+            cx,
+            peer,
+            frames: Frames::new(input, core.config().max_entry()),
+            responses: Responses::new(output),
+            access,
+            producers: Producers::default(),
+            readers: Readers::default(),
+            share_sessions: Sessions::default(),
+            produce_quota: Throttle::new(Direction::Produce),
+            fetch_quota: Throttle::new(Direction::Fetch),
+            offsets_overdue: None,
+        }
+    }
+
     async fn run(&mut self) -> Result<Infallible, End> {
         loop {
             self.responses.wait_for_capacity().await?;
@@ -199,46 +260,92 @@ impl Connection<'_> {
     }
 
     async fn handle(&mut self, request: Request) -> Result<(), End> {
-        let Request { api, version, client_id, body, response_header } = request;
-        let Self {
-            cx, peer, frames, responses, access, producers, readers, produce_quota, fetch_quota, ..
-        } = self;
-        cx.ports.metrics.count_request(api.key);
-        cx.version = version;
-        if cx.client_id.as_bytes() != client_id {
+        let (cx, peer) = (&mut self.cx, self.peer.clone());
+        // The broker that relays a client counts its requests.
+        if !cx.is_relayed() {
+            cx.ports.metrics.count_request(request.api.key);
+        }
+        cx.version = request.version;
+        if cx.client_id.as_bytes() != request.client_id {
             // A copy, so that the id does not keep the frame in memory.
-            cx.client_id = String::from_utf8_lossy(&client_id).into_owned().into();
+            cx.client_id = String::from_utf8_lossy(&request.client_id).into_owned().into();
         }
-        if !matches!(api.handler, Handler::Produce) {
-            responses.flush().await?;
+        if matches!(request.api.handler, Handler::Produce) {
+            let _busy = peer.begin_request();
+            return self.produce(request).await;
         }
-        if api.key == ApiKey::AddOffsetsToTxn && peer.is_librdkafka() {
-            let request: AddOffsetsToTxnRequest = wire::decode(body.clone(), version)?;
+        self.responses.flush().await?;
+        let _busy = peer.begin_request();
+        if let Some(relay) = &mut self.relay {
+            let relayed = Box::pin(routes::serve(relay, cx, request.api.key, request.body.clone()));
+            if let Some(body) = self.frames.while_open(None, relayed).await?? {
+                return self.responses.push(request.response_header, &body);
+            }
+        }
+        if request.api.key == ApiKey::AddOffsetsToTxn && peer.is_librdkafka() {
+            let request: AddOffsetsToTxnRequest = wire::decode(request.body.clone(), cx.version)?;
             self.offsets_overdue =
                 Some(Box::pin(offsets_overdue(cx.clone(), request.transactional_id.to_string())));
         }
-        let _busy = peer.begin_request();
+        self.answer(request).await
+    }
+
+    async fn produce(&mut self, Request { version, body, response_header, .. }: Request) -> Result<(), End> {
+        let Self { cx, frames, responses, producers, produce_quota, relay, .. } = self;
+        if let Some(relay) = relay {
+            let produced = responses.send_during(Box::pin(routes::produce(relay, cx, body))).await??;
+            responses.push_produce(response_header, version, 0, produced);
+            return Ok(());
+        }
+        let pause = produce_quota.charge(cx, body.len());
+        let request: ProduceRequest = wire::decode(body, version)?;
+        let (expects_answer, queued) = (request.acks != 0, producers.start(cx, request));
+        let produced = tokio::select! {
+            biased;
+            produced = responses.send_during(queued) => produced?,
+            Err(end) = frames.abandoned(), if expects_answer => return Err(end),
+        };
+        responses.push_produce(response_header, version, millis(pause), produced);
+        if !pause.is_zero() {
+            responses.send_during(Box::pin(tokio::time::sleep(pause))).await?;
+        }
+        Ok(())
+    }
+
+    /// Serves any request but Produce.
+    async fn answer(
+        &mut self,
+        Request { api, version, body, response_header, .. }: Request,
+    ) -> Result<(), End> {
+        let Self { cx, peer, frames, responses, access, readers, share_sessions, fetch_quota, .. } = self;
+        let interrupt = cx.is_relayed().then(CancellationToken::new);
+        interrupt.iter().for_each(|token| cx.entrance = Entrance::Relayed(token.clone()));
         let (response, outcome) = match api.handler {
-            Handler::Produce => {
-                let pause = produce_quota.charge(cx, body.len());
-                let request: ProduceRequest = wire::decode(body, version)?;
-                let (expects_answer, queued) = (request.acks != 0, producers.start(cx, request));
-                let produced = tokio::select! {
-                    biased;
-                    produced = responses.send_during(queued) => produced?,
-                    Err(end) = frames.abandoned(), if expects_answer => return Err(end),
-                };
-                responses.push_produce(response_header, version, millis(pause), produced);
-                if !pause.is_zero() {
-                    responses.send_during(Box::pin(tokio::time::sleep(pause))).await?;
-                }
-                return Ok(());
-            }
+            Handler::Produce => return Err(End::Violation("a produce request is out of place")),
             Handler::Fetch => {
-                let fetched = fetch_within_quota(cx, readers, fetch_quota, wire::decode(body, version)?);
-                return responses.push(response_header, &frames.while_open(fetched).await?);
+                let mut request: FetchRequest = wire::decode(body, version)?;
+                let fetched = within_quota(cx, fetch_quota, |bytes_max| {
+                    request.max_bytes = request.max_bytes.min(bytes_max);
+                    readers.fetch(cx, request)
+                });
+                return responses
+                    .push(response_header, &frames.while_open(interrupt.as_ref(), fetched).await?);
             }
-            Handler::Cancellable(serve) => (frames.while_open(serve(cx, body)).await?, Ok(())),
+            Handler::ShareFetch => {
+                let mut request: ShareFetchRequest = wire::decode(body, version)?;
+                let fetched = Box::pin(within_quota(cx, fetch_quota, |bytes_max| {
+                    request.base.max_bytes = request.base.max_bytes.min(bytes_max);
+                    share_sessions.serve(cx, request).map(|it| it.encode_fetch())
+                }));
+                return responses
+                    .push(response_header, &frames.while_open(interrupt.as_ref(), fetched).await?);
+            }
+            Handler::ShareAcknowledge => {
+                let ShareAcknowledgeRequest(request) = wire::decode(body, version)?;
+                let answer = Box::pin(share_sessions.serve(cx, request)).await;
+                return responses.push(response_header, &answer.encode_acknowledge(version));
+            }
+            Handler::Cancellable(serve) => (frames.while_open(None, serve(cx, body)).await?, Ok(())),
             Handler::Uninterrupted(serve) => (serve(cx, body).await, Ok(())),
             Handler::ApiVersions => {
                 let request: ApiVersionsRequest = wire::decode(body, version)?;

@@ -42,6 +42,11 @@ impl Peer {
         }
     }
 
+    /// Takes the result of [`Client::version`] from the broker that relays the client.
+    pub(super) fn copy_software(&self, software: String) {
+        self.software.get_or_init(|| software);
+    }
+
     pub(super) fn is_librdkafka(&self) -> bool {
         self.software
             .get()

@@ -4,11 +4,12 @@
 //! become ready together leave in one vectored write.
 
 use super::End;
+use crate::client::Output;
 use crate::produce::Produced;
 use crate::wire::{self, ResponseHeader};
 use bytes::{Buf as _, Bytes};
 use futures::future::BoxFuture;
-use geminga_common::tls::WriteHalf;
+
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io::IoSlice;
@@ -31,7 +32,7 @@ struct InFlight {
 }
 
 pub(super) struct Responses {
-    socket: WriteHalf,
+    socket: Output,
     in_flight: VecDeque<InFlight>,
     unwritten: VecDeque<Bytes>,
     unwritten_bytes: usize,
@@ -39,7 +40,7 @@ pub(super) struct Responses {
 }
 
 impl Responses {
-    pub(super) fn new(socket: WriteHalf) -> Self {
+    pub(super) fn new(socket: Output) -> Self {
         Self {
             socket,
             in_flight: VecDeque::new(),
@@ -120,6 +121,7 @@ impl Responses {
             self.in_flight.pop_front();
             let body = match produced {
                 Produced::Respond(response) => {
+                    let throttle_ms = throttle_ms.max(response.throttle_time_ms);
                     wire::encode(&response.with_throttle_time_ms(throttle_ms), version).map_err(End::from)
                 }
                 Produced::Silent => continue,

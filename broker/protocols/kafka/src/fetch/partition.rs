@@ -1,13 +1,14 @@
 //! One partition of a Fetch request: its reader, and the batches that have been collected for it.
 
+use super::source::{Batches, Source};
 use crate::batch::header::{BatchHeader, CONTROL, TRANSACTIONAL};
 use crate::batch::records;
 use crate::context::Context;
-use crate::partition_error;
+
 use bytes::Bytes;
-use geminga_bookie_client::entry::Kind;
+
 use geminga_broker_core::format::Record;
-use geminga_broker_core::topic::{Bounds, LogEntries, LogQuery, LogReader};
+use geminga_broker_core::topic::{Bounds, LogQuery};
 use geminga_common::clock::Mono;
 use kafka_protocol::ResponseError;
 use std::sync::LazyLock;
@@ -33,7 +34,7 @@ static FILLER: LazyLock<Bytes> = LazyLock::new(|| {
 pub(super) struct Partition {
     /// The topic id and the partition's index.
     pub(super) key: (Uuid, i32),
-    pub(super) reader: Option<Box<LogReader>>,
+    pub(super) reader: Option<Source>,
     pub(super) error: Option<ResponseError>,
     /// What remains to be read.
     pub(super) query: LogQuery,
@@ -45,8 +46,8 @@ pub(super) struct Partition {
 }
 
 impl Partition {
-    pub(super) fn live_reader(&mut self) -> Option<&mut LogReader> {
-        self.reader.as_deref_mut().filter(|_| self.error.is_none())
+    pub(super) fn live_reader(&mut self) -> Option<&mut Source> {
+        self.reader.as_mut().filter(|_| self.error.is_none())
     }
 
     /// Discards everything that has been read.
@@ -61,9 +62,7 @@ impl Partition {
         let Some(reader) = self.live_reader() else { return };
         let bounds = match reader.recent_bounds() {
             // A producer may have learned of this offset before the topic has published it.
-            Some(recent) if from > recent.end => Box::pin(reader.bounds())
-                .await
-                .map_err(|error| partition_error::of_read(cx, reader.topic(), &error)),
+            Some(recent) if from > recent.end => Box::pin(reader.bounds(cx)).await,
             recent => recent.ok_or(ResponseError::NotLeaderOrFollower),
         };
         self.bounds = bounds.ok().or(self.bounds);
@@ -79,30 +78,25 @@ impl Partition {
         Some(reader.paused_until().unwrap_or(Mono::ZERO))
     }
 
-    pub(super) async fn read(&mut self, cx: &Context, bytes_max: usize) -> Result<LogEntries, ResponseError> {
+    pub(super) async fn read(&mut self, cx: &Context, bytes_max: usize) -> Result<Batches, ResponseError> {
         let query = LogQuery { bytes_max, ..self.query };
         let reader = self.live_reader().ok_or(ResponseError::NotLeaderOrFollower)?;
-        let read = tokio::time::timeout(READ_TIMEOUT, reader.read(query, Kind::KafkaBatch)).await;
+        let read = tokio::time::timeout(READ_TIMEOUT, reader.read(cx, query)).await;
         read.map_err(|_| ResponseError::KafkaStorageError)?
-            .map_err(|error| partition_error::of_read(cx, reader.topic(), &error))
     }
 
     /// Adds the entries that fit. `total` is the size of the response's batches, whose first may exceed all limits.
-    pub(super) fn add(
-        &mut self,
-        LogEntries { entries, next }: LogEntries,
-        total: &mut usize,
-        total_max: usize,
-    ) {
-        for read in entries {
-            let (indexes, size) = (read.indexes(), read.entry.payload.len());
+    pub(super) fn add(&mut self, read: Batches, total: &mut usize, total_max: usize) {
+        let next = read.next;
+        for (indexes, batch) in read.into_batches() {
+            let size = batch.len();
             if *total > 0 && (size > self.query.bytes_max || *total + size > total_max) {
                 self.is_full = true;
                 return;
             }
             (self.query.from, self.query.bytes_max) =
                 (indexes.end, self.query.bytes_max.saturating_sub(size));
-            self.batches.push((indexes.start, read.entry.payload));
+            self.batches.push((indexes.start, batch));
             *total += size;
         }
         if next > std::mem::replace(&mut self.query.from, next) {

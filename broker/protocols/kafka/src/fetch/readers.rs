@@ -2,14 +2,15 @@
 
 use super::partition::Partition;
 use super::response;
+use super::source::Source;
 use crate::catalog::TopicInfo;
 use crate::context::Context;
-use crate::partition_error;
+
 use bytes::Bytes;
 use futures::future::{join_all, select_all};
 use geminga_broker_auth::TopicOperation;
-use geminga_broker_core::session::Logs;
-use geminga_broker_core::topic::{LogQuery, LogReader};
+
+use geminga_broker_core::topic::LogQuery;
 use geminga_common::clock::Mono;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::FetchRequest;
@@ -20,17 +21,17 @@ use std::time::Duration;
 use uuid::Uuid;
 
 /// The most bytes of batches in a response, unless its first batch is larger.
-const RESPONSE_BYTES_MAX: usize = 16 << 20;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// The most partitions that one request loads or reads at a time.
 const CONCURRENCY: usize = 16;
 /// The longest wait, during which the connection's later requests are not served.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
 /// A reader is dropped when no request has named it for this long.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// Readers by topic id and partition, with the time of their last use.
 #[derive(Default)]
-pub(crate) struct Readers(HashMap<(Uuid, i32), (Box<LogReader>, Mono)>);
+pub(crate) struct Readers(HashMap<(Uuid, i32), (Source, Mono)>);
 
 impl Readers {
     /// Returns the body of the response.
@@ -93,8 +94,7 @@ impl Readers {
         }
         for (partition, asked) in all[start..].iter_mut().zip(&asked.partitions) {
             if let Some(reader) = &partition.reader {
-                partition.error =
-                    partition_error::check_leader_epoch(reader, asked.current_leader_epoch).err();
+                partition.error = reader.check_leader_epoch(asked.current_leader_epoch).err();
             }
         }
     }
@@ -109,16 +109,8 @@ async fn authorize(cx: &Context, asked: &FetchTopic) -> Result<Arc<TopicInfo>, R
 }
 
 async fn open(cx: &Context, topic: &TopicInfo, partition: &mut Partition) {
-    let reader = async {
-        let name = topic.partition(partition.key.1)?;
-        topic.adopt(&cx.session).await.map_err(|error| partition_error::of_read(cx, &name, &error))?;
-        Logs(&cx.session)
-            .reader(&name, &cx.client)
-            .await
-            .map_err(|error| partition_error::of_read(cx, &name, &error))
-    };
-    match reader.await {
-        Ok(reader) => partition.reader = Some(Box::new(reader)),
+    match Source::open(cx, topic, partition.key.1, true).await {
+        Ok(reader) => partition.reader = Some(reader),
         Err(code) => partition.error = Some(code),
     }
 }
@@ -135,14 +127,22 @@ async fn collect(cx: &Context, request: &FetchRequest, partitions: &mut [Partiti
         let now = clock.mono();
         read_once(cx, partitions, now, &mut total, total_max).await;
         let is_done = partitions.is_empty() || partitions.iter().any(|it| it.is_full || it.error.is_some());
-        if is_done || total >= (request.min_bytes.max(0) as usize).min(total_max) || now >= deadline {
+        if is_done
+            || total >= (request.min_bytes.max(0) as usize).min(total_max)
+            || now >= deadline
+            || cx.is_interrupted()
+        {
             return;
         }
         let wake = partitions.iter().filter_map(Partition::readable_at).fold(deadline, Mono::min);
         let changed = select_all(
             partitions.iter_mut().filter_map(Partition::live_reader).map(|it| Box::pin(it.changed())),
         );
-        let _changed_or_due = tokio::time::timeout(wake.saturating_sub(now), changed).await;
+        tokio::select! {
+            biased;
+            _changed_or_due = tokio::time::timeout(wake.saturating_sub(now), changed) => {}
+            () = cx.interrupted() => {}
+        }
     }
 }
 

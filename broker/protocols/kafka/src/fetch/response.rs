@@ -1,9 +1,9 @@
 //! Encodes a Fetch response. The codec would copy every batch, so this is done by hand.
 
 use super::partition::Partition;
-use crate::batch::header::{PREFIX_LEN, put_prefix};
-use crate::partition_error;
-use bytes::{BufMut as _, Bytes, BytesMut};
+use super::source::Source;
+use crate::wire::Writer;
+use bytes::{BufMut as _, Bytes};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::FetchTopic;
 
@@ -11,14 +11,6 @@ use kafka_protocol::messages::fetch_request::FetchTopic;
 const FLEXIBLE: i16 = 12;
 /// The first version that names topics by id.
 pub(super) const TOPIC_IDS: i16 = 13;
-/// A smaller batch is copied, because that is cheaper than a scattered write.
-const SHARED_BYTES_MIN: usize = 4096;
-
-struct Writer {
-    version: i16,
-    chunks: Vec<Bytes>,
-    out: BytesMut,
-}
 
 /// `partitions` has the partitions of all `topics`, in order.
 pub(super) fn encode(
@@ -27,8 +19,7 @@ pub(super) fn encode(
     topics: &[FetchTopic],
     partitions: &[Partition],
 ) -> Vec<Bytes> {
-    let mut writer =
-        Writer { version, chunks: Vec::new(), out: BytesMut::with_capacity(512 + 64 * partitions.len()) };
+    let mut writer = Writer::new(version >= FLEXIBLE, 512 + 64 * partitions.len());
     writer.out.put_i32(0); // throttle time
     if version >= 7 {
         writer.out.put_i16(error.map_or(0, |error| error.code()));
@@ -37,70 +28,42 @@ pub(super) fn encode(
     writer.length(topics.len());
     let mut rest = partitions.iter();
     for topic in topics {
-        writer.topic_name(topic);
+        match version {
+            TOPIC_IDS.. => writer.out.put_slice(topic.topic_id.as_bytes()),
+            _ => writer.nullable_text(Some(&topic.topic)),
+        }
         writer.length(topic.partitions.len());
-        rest.by_ref().take(topic.partitions.len()).for_each(|partition| writer.partition(partition));
+        rest.by_ref()
+            .take(topic.partitions.len())
+            .for_each(|partition| put_partition(&mut writer, version, partition));
         writer.end_struct();
     }
     writer.end_struct();
-    writer.chunks.push(writer.out.freeze());
-    writer.chunks
+    writer.finish()
 }
 
-impl Writer {
-    fn length(&mut self, length: usize) {
-        match self.version {
-            FLEXIBLE.. => prost::encoding::encode_varint(length as u64 + 1, &mut self.out),
-            _ => self.out.put_u32(length as u32),
-        }
+fn put_partition(writer: &mut Writer, version: i16, partition: &Partition) {
+    writer.out.put_i32(partition.key.1);
+    // An error after some batches is reported to the next request.
+    writer
+        .out
+        .put_i16(partition.error.filter(|_| partition.batches.is_empty()).map_or(0, |error| error.code()));
+    let offsets =
+        partition.bounds.map_or([-1; 3], |it| [it.end, it.stable, it.first].map(|index| index as i64));
+    offsets[..if version >= 5 { 3 } else { 2 }].iter().for_each(|offset| writer.out.put_i64(*offset));
+    writer.length(0); // aborted transactions: their batches are left out
+    if version >= 11 {
+        writer.out.put_i32(-1); // no preferred replica
     }
-
-    fn end_struct(&mut self) {
-        if self.version >= FLEXIBLE {
-            self.out.put_u8(0);
-        }
-    }
-
-    fn topic_name(&mut self, topic: &FetchTopic) {
-        match self.version {
-            TOPIC_IDS.. => return self.out.put_slice(topic.topic_id.as_bytes()),
-            FLEXIBLE => self.length(topic.topic.len()),
-            _ => self.out.put_u16(topic.topic.len() as u16),
-        }
-        self.out.put_slice(topic.topic.as_bytes());
-    }
-
-    fn partition(&mut self, partition: &Partition) {
-        self.out.put_i32(partition.key.1);
-        // An error after some batches is reported to the next request.
-        self.out.put_i16(
-            partition.error.filter(|_| partition.batches.is_empty()).map_or(0, |error| error.code()),
-        );
-        let offsets =
-            partition.bounds.map_or([-1; 3], |it| [it.end, it.stable, it.first].map(|index| index as i64));
-        offsets[..if self.version >= 5 { 3 } else { 2 }].iter().for_each(|offset| self.out.put_i64(*offset));
-        self.length(0); // aborted transactions: their batches are left out
-        if self.version >= 11 {
-            self.out.put_i32(-1); // no preferred replica
-        }
-        self.length(partition.batches.iter().map(|(_, batch)| batch.len()).sum());
-        let epoch = partition.reader.as_deref().map_or(-1, partition_error::leader_epoch);
-        for (offset, batch) in &partition.batches {
-            put_prefix(&mut self.out, *offset, batch.len(), epoch);
-            if batch.len() < SHARED_BYTES_MIN {
-                self.out.put_slice(&batch[PREFIX_LEN..]);
-            } else {
-                self.chunks.extend([self.out.split().freeze(), batch.slice(PREFIX_LEN..)]);
-            }
-        }
-        self.end_struct();
-    }
+    writer.batches(&partition.batches, partition.reader.as_ref().map_or(-1, Source::leader_epoch));
+    writer.end_struct();
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::batch::header::BatchHeader;
+    use bytes::BytesMut;
     use geminga_broker_core::topic::{Bounds, LogQuery};
     use kafka_protocol::messages::FetchResponse;
     use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};

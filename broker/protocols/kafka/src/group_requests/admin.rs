@@ -26,11 +26,8 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use std::collections::HashSet;
 
-/// The member type that stands for the consumer protocol.
-const CONSUMER_MEMBER: i8 = 1;
-
 /// Removes repeated ids, with which a small request could ask for a huge response.
-fn distinct(mut ids: Vec<GroupId>) -> Vec<GroupId> {
+pub(super) fn distinct(mut ids: Vec<GroupId>) -> Vec<GroupId> {
     let mut seen = HashSet::new();
     ids.retain(|id| seen.insert(id.0.clone()));
     ids
@@ -76,7 +73,7 @@ async fn read<T>(cx: &Context, name: &str, read: fn(&Membership) -> Option<T>) -
     found.ok_or(ResponseError::GroupIdNotFound)
 }
 
-fn not_found(id: &str, kind: &str) -> Option<StrBytes> {
+pub(super) fn not_found(id: &str, kind: &str) -> Option<StrBytes> {
     Some(format!("Group {id} not found among the {kind} groups.").into())
 }
 
@@ -133,7 +130,7 @@ pub(crate) async fn consumer_describe(
 ) -> ConsumerGroupDescribeResponse {
     let mut groups = Vec::new();
     for id in distinct(request.group_ids) {
-        let group = match describe_consumer_group(cx, &id).await {
+        let group = match describe_consumer_group::<false>(cx, &id).await {
             Ok(group) if request.include_authorized_operations => {
                 group.with_authorized_operations(acl_operations::on_group(cx, &id))
             }
@@ -147,10 +144,13 @@ pub(crate) async fn consumer_describe(
     ConsumerGroupDescribeResponse::default().with_groups(groups)
 }
 
-async fn describe_consumer_group(cx: &Context, name: &str) -> GroupResult<ConsumerGroup> {
+pub(super) async fn describe_consumer_group<const IS_SHARE: bool>(
+    cx: &Context,
+    name: &str,
+) -> GroupResult<ConsumerGroup> {
     let found = read(cx, name, |membership| match membership {
-        Membership::Consumer(consumer) => Some(consumer_group(consumer)),
-        Membership::Classic(_) => None,
+        Membership::Consumer(consumer) if consumer.row.is_share == IS_SHARE => Some(consumer_group(consumer)),
+        _ => None,
     });
     let mut group = found.await?;
     for member in &mut group.members {
@@ -189,7 +189,7 @@ fn consumer_group(consumer: &Consumer) -> ConsumerGroup {
             .with_subscribed_topic_regex(Some(text(&subscription.regex)).filter(|it| !it.is_empty()))
             .with_assignment(assignment(&member.assigned))
             .with_target_assignment(assignment(&member.target))
-            .with_member_type(CONSUMER_MEMBER)
+            .with_member_type(member.classic.is_none().into())
     });
     ConsumerGroup::default()
         .with_group_state(consumer.state().name().into())
@@ -213,18 +213,19 @@ async fn delete_group(cx: &Context, name: &str) -> GroupResult {
     // Without an ACL for the deletion, the client must be allowed to consume all topics that have offsets.
     let checks_topics =
         !cx.session.allows(Permission::ExplicitAcl(Operation::Delete), &cx.group_resource(name));
-    let deletion = coordinator.run(name, |group, step| {
+    let deletion = coordinator.delete(name, |group| {
         let offsets = group.offsets.pending.values().chain([&group.offsets.committed]);
         let mut seen = HashSet::new();
         for topic in offsets
             .flatten()
-            .map(|((topic, _), _)| topic.as_str())
+            .map(|((topic, _), _)| topic)
+            .chain(&group.shared_topics)
             .filter(|it| checks_topics && seen.insert(*it))
         {
             cx.check_topic(TopicOperation::Consume, &topic_name(&cx.namespace, topic)?)
                 .map_err(|_| ResponseError::GroupAuthorizationFailed)?;
         }
-        Ok(group.delete(step))
+        Ok(())
     });
     match deletion.await? {
         Deletion::Deleted => Ok(()),

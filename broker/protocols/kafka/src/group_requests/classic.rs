@@ -1,10 +1,13 @@
 //! JoinGroup, SyncGroup, Heartbeat and LeaveGroup.
 
-use super::access::{code, coordinator, identity, label};
+use super::access::{code, coordinator, identity, label, lookup_error};
+use super::subscription::{RESOLVE_INTERVAL, look_up, resolve_readable};
 use crate::context::Context;
-use crate::groups::state::classic::{Join, SyncRequest};
-use crate::groups::state::limits::{ID_BYTES_MAX, MEMBERS_MAX, PAYLOAD_BYTES_MAX, PROTOCOLS_MAX};
-use crate::groups::state::rows::{ClassicRow, Protocol};
+use crate::groups::state::assignor::{Partitions, by_topic};
+use crate::groups::state::classic::{Join, Resolved, SyncRequest};
+use crate::groups::state::limits::{ID_BYTES_MAX, MEMBERS_MAX, PAYLOAD_BYTES_MAX, PROTOCOLS_MAX, TOPICS_MAX};
+use crate::groups::state::payload;
+use crate::groups::state::rows::{ClassicRow, Protocol, Subscription};
 use crate::groups::state::step::{GroupResult, Reply, Sender};
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
@@ -90,10 +93,46 @@ async fn try_join(cx: &Context, request: &JoinGroupRequest, id: &str) -> GroupRe
             .map(|it| Protocol { name: it.name.to_string(), metadata: Bytes::copy_from_slice(&it.metadata) })
             .collect(),
         assignment: Bytes::new(),
+        converted: None,
     };
+    let is_mixed =
+        coordinator.run_now(&request.group_id, |it, _| Ok(it.consumer().is_ok() && it.has_members()))?;
+    let resolved = if is_mixed { Some(resolve(cx, &row).await?) } else { None };
     let (protocol_type, is_new) = (request.protocol_type.to_string(), request.member_id.is_empty());
-    let join = Join { row, protocol_type, is_new, version: cx.version };
+    let join = Join { row, protocol_type, is_new, version: cx.version, resolved };
     coordinator.wait(&request.group_id, |group, ticket, step| group.join(join, ticket, step)).await
+}
+
+/// Translates the metadata of a member that joins a group of the consumer protocol.
+async fn resolve(cx: &Context, row: &ClassicRow) -> GroupResult<Resolved> {
+    let metadata = row.protocols.first().map_or(&[][..], |it| &it.metadata);
+    let contents = payload::subscribed_topics(metadata).zip(payload::owned_partitions(metadata));
+    let (names, owned) = contents.ok_or(ResponseError::InconsistentGroupProtocol)?;
+    if names.len().max(owned.len()) > TOPICS_MAX {
+        return Err(ResponseError::GroupMaxSizeReached);
+    }
+    let mut names: Vec<_> = names.into_iter().map(str::to_owned).collect();
+    names.sort();
+    let known = look_up(cx, owned.iter().map(|it| it.0.to_owned()).collect()).await?;
+    let by_id = owned.iter().filter_map(|(name, indexes)| Some((known[*name]?.0, indexes)));
+    let owned = by_id.flat_map(|(id, indexes)| indexes.iter().map(move |index| (id, *index))).collect();
+    let (topics, role) = (resolve_readable(cx, &names).await?, label(&cx.session.principal().to_string()));
+    Ok(Resolved { subscription: Subscription { names, role, ..Subscription::default() }, topics, owned })
+}
+
+/// Encodes the coordinator's assignment for a classic member. Deleted topics are left out.
+async fn encode_assignment(cx: &Context, partitions: &Partitions) -> GroupResult<Bytes> {
+    let mut topics = Vec::new();
+    for (id, indexes) in by_topic(partitions) {
+        match cx.shared.catalog.by_id(&cx.namespace, id).await.map_err(lookup_error) {
+            Err(ResponseError::UnknownTopicOrPartition) => {}
+            // SyncGroup has no error for a short outage.
+            found => topics.push((found.map_err(|_| ResponseError::CoordinatorNotAvailable)?, indexes)),
+        }
+    }
+    Ok(payload::assignment(
+        &topics.iter().map(|(info, indexes)| (info.name.as_str(), indexes.clone())).collect(),
+    ))
 }
 
 pub(crate) async fn sync(cx: &Context, request: SyncGroupRequest) -> SyncGroupResponse {
@@ -119,18 +158,36 @@ async fn try_sync(cx: &Context, request: &SyncGroupRequest) -> GroupResult<Reply
             .map(|it| (it.member_id.as_str(), &it.assignment[..]))
             .collect(),
     };
-    coordinator
-        .wait(&request.group_id, |group, ticket, step| group.classic()?.sync(&sync, ticket, step))
-        .await
+    let mut reply =
+        coordinator.wait(&request.group_id, |group, ticket, step| group.sync(&sync, ticket, step)).await?;
+    if let Some(partitions) = &reply.partitions {
+        reply.assignment = encode_assignment(cx, partitions).await?;
+    }
+    Ok(reply)
 }
 
 pub(crate) async fn heartbeat(cx: &Context, request: HeartbeatRequest) -> HeartbeatResponse {
     let instance_id = request.group_instance_id.as_deref();
     let sender = Sender { id: &request.member_id, instance_id, epoch: request.generation_id };
-    let result = coordinator(cx, &request.group_id).await.and_then(|coordinator| {
-        coordinator.run_now(&request.group_id, |group, step| group.classic()?.heartbeat(sender, step.now))
-    });
-    HeartbeatResponse::default().with_error_code(code(&result))
+    HeartbeatResponse::default().with_error_code(code(&try_heartbeat(cx, &request.group_id, sender).await))
+}
+
+async fn try_heartbeat(cx: &Context, name: &str, sender: Sender<'_>) -> GroupResult {
+    let due = coordinator(cx, name).await?.run_now(name, |group, step| {
+        let member =
+            group.heartbeat(sender, step.now)?.filter(|it| step.now >= it.resolved_at + RESOLVE_INTERVAL);
+        Ok(member.map(|it| {
+            it.resolved_at = step.now;
+            (it.settings.subscription.names.clone(), it.topics.clone())
+        }))
+    })?;
+    // In a group of the consumer protocol, no leader watches for new topics and partitions.
+    if let Some((names, topics)) = due
+        && resolve_readable(cx, &names).await.is_ok_and(|now| now != *topics)
+    {
+        return Err(ResponseError::RebalanceInProgress);
+    }
+    Ok(())
 }
 
 pub(crate) async fn leave(cx: &Context, request: LeaveGroupRequest) -> LeaveGroupResponse {

@@ -1,12 +1,14 @@
 //! ConsumerGroupHeartbeat.
 
 use super::access::{coordinator, identity, label};
-use super::subscription;
+use super::subscription::{self, RESOLVE_INTERVAL};
 use crate::context::Context;
 use crate::groups::state::assignor::{Assignor, Partitions, by_topic};
 use crate::groups::state::consumer::{Heartbeat, Progress};
 use crate::groups::state::consumer_member::{JOIN_EPOCH, STATIC_LEAVE_EPOCH};
+use crate::groups::state::group::Group;
 use crate::groups::state::limits::{ID_BYTES_MAX, PARTITIONS_MAX, TOPIC_NAMES_BYTES_MAX, TOPICS_MAX};
+use crate::groups::state::migration;
 use crate::groups::state::rows::Settings;
 use crate::groups::state::step::{GroupResult, Sender};
 use kafka_protocol::ResponseError;
@@ -15,13 +17,9 @@ use kafka_protocol::messages::{
     ConsumerGroupHeartbeatRequest as Request, ConsumerGroupHeartbeatResponse as Response,
 };
 use std::sync::Arc;
-use std::time::Duration;
 
-const HEARTBEAT_INTERVAL_MS: i32 = 3000;
 /// The interval of a member that waits for partitions or must release some.
-const RECONCILING_INTERVAL_MS: i32 = 500;
-/// After this time a heartbeat resolves the subscription again, to notice changed topics and permissions.
-const RESOLVE_INTERVAL: Duration = Duration::from_secs(2);
+const RECONCILING_INTERVAL_MS: u32 = 500;
 
 pub(crate) async fn consumer_heartbeat(cx: &Context, mut request: Request) -> Response {
     if cx.version == 0 && request.member_epoch == JOIN_EPOCH && request.member_id.is_empty() {
@@ -34,14 +32,14 @@ pub(crate) async fn consumer_heartbeat(cx: &Context, mut request: Request) -> Re
         return refuse(ResponseError::InvalidRequest, Some(reason));
     }
     match handle(cx, &request).await {
-        Ok(progress) => Response::default()
+        Ok((progress, interval_ms)) => Response::default()
             .with_member_id(Some(request.member_id))
             .with_member_epoch(progress.epoch)
             .with_heartbeat_interval_ms(if progress.is_reconciled {
-                HEARTBEAT_INTERVAL_MS
+                interval_ms
             } else {
-                RECONCILING_INTERVAL_MS
-            })
+                interval_ms.min(RECONCILING_INTERVAL_MS)
+            } as i32)
             .with_assignment(progress.assignment.as_ref().map(assignment)),
         Err(error) => refuse(error, advice(error)),
     }
@@ -49,7 +47,10 @@ pub(crate) async fn consumer_heartbeat(cx: &Context, mut request: Request) -> Re
 
 fn advice(error: ResponseError) -> Option<&'static str> {
     Some(match error {
-        ResponseError::GroupIdNotFound => "The group has members of the classic protocol. Stop them first.",
+        ResponseError::GroupIdNotFound => {
+            "It is a share group, or has classic members that cannot change to the consumer protocol. That needs cluster \
+             level 7, and assignments without data of their own."
+        }
         ResponseError::UnsupportedAssignor => "The assignors are uniform and range.",
         ResponseError::InvalidRegularExpression => "The regular expression is invalid or too large.",
         ResponseError::GroupMaxSizeReached => {
@@ -90,7 +91,8 @@ fn defect(request: &Request) -> Option<&'static str> {
     }
 }
 
-async fn handle(cx: &Context, request: &Request) -> GroupResult<Progress> {
+/// Also returns the heartbeat interval.
+async fn handle(cx: &Context, request: &Request) -> GroupResult<(Progress, u32)> {
     let (name, epoch) = (request.group_id.as_str(), request.member_epoch);
     let (id, instance_id) = (request.member_id.as_str(), request.instance_id.as_deref());
     let coordinator = coordinator(cx, name).await?;
@@ -101,7 +103,7 @@ async fn handle(cx: &Context, request: &Request) -> GroupResult<Progress> {
         coordinator
             .run(name, |group, step| group.consumer()?.leave(Sender { id, instance_id, epoch }, step))
             .await?;
-        return Ok(Progress { epoch, assignment: None, is_reconciled: true });
+        return Ok((Progress { epoch, assignment: None, is_reconciled: true }, 0));
     }
     let (known, is_due) = match epoch {
         JOIN_EPOCH => (Settings::default(), true),
@@ -127,8 +129,21 @@ async fn handle(cx: &Context, request: &Request) -> GroupResult<Progress> {
             .collect()
     });
     let (identity, is_complete) = (identity(cx, id, instance_id), has_all_fields(request));
-    let beat = Heartbeat { identity, epoch, settings, topics, owned, is_complete };
-    coordinator.run(name, |group, step| group.consumer_heartbeat(beat, step)).await
+    let beat = Heartbeat { identity, epoch, settings, topics, owned, is_complete, classic: None };
+    let classic_topics =
+        |group: &mut Group| group.classic().map(|it| migration::topic_names(it)).unwrap_or_default();
+    let known = match epoch {
+        JOIN_EPOCH => {
+            let names = coordinator.run_now(name, |group, _| Ok(classic_topics(group)))?;
+            Some(subscription::look_up(cx, names.into_iter().collect()).await?)
+        }
+        _ => None,
+    };
+    let applied = coordinator.run(name, |group, step| {
+        known.iter().try_for_each(|known| group.upgrade(known, step))?;
+        Ok((group.consumer_heartbeat(beat, step)?, group.times().heartbeat_ms))
+    });
+    applied.await
 }
 
 /// A request leaves out the fields that have not changed.

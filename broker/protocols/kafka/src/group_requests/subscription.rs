@@ -1,16 +1,46 @@
 //! Resolves a subscription of the consumer protocol to the topics that the member may read.
 
 use super::access::{lookup_error, readable_topic};
+use crate::catalog::topic_name;
 use crate::context::Context;
 use crate::groups::state::assignor::Topics;
 use crate::groups::state::limits::REGEX_BYTES_MAX;
+use crate::groups::state::migration::KnownTopics;
 use crate::groups::state::rows::Subscription;
 use crate::groups::state::step::GroupResult;
 use geminga_broker_auth::TopicOperation;
 use kafka_protocol::ResponseError;
 use regex::bytes::{Regex, RegexBuilder};
+use std::time::Duration;
 
 const COMPILED_BYTES_MAX: usize = 512 << 10;
+/// After this time a heartbeat resolves the subscription again, to notice changed topics and permissions.
+pub(super) const RESOLVE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Looks up topics without any check of permissions.
+pub(super) async fn look_up(cx: &Context, names: Vec<String>) -> GroupResult<KnownTopics> {
+    let mut known = KnownTopics::new();
+    for name in names {
+        let found = match cx.shared.catalog.get(&cx.namespace, &name).await.map_err(lookup_error) {
+            Err(ResponseError::UnknownTopicOrPartition) => None,
+            found => Some(found.map(|it| (it.id, it.partitions))?),
+        };
+        known.insert(name, found);
+    }
+    Ok(known)
+}
+
+/// Resolves a classic member's topics. Its protocol has no error for those that it may not read, so they are left out.
+pub(super) async fn resolve_readable(cx: &Context, names: &[String]) -> GroupResult<Topics> {
+    let is_readable = |name: &&String| {
+        topic_name(&cx.namespace, name).is_ok_and(|it| cx.allows_topic(TopicOperation::Consume, &it))
+    };
+    Ok(look_up(cx, names.iter().filter(is_readable).cloned().collect())
+        .await?
+        .into_values()
+        .flatten()
+        .collect())
+}
 
 /// A named topic without permission is an error. A topic that only matches the regular expression is left out.
 pub(super) async fn resolve(cx: &Context, subscription: &Subscription) -> GroupResult<Topics> {

@@ -3,26 +3,29 @@
 //! Memory is ahead of storage while a write is in flight. An answer therefore waits for its group's last write,
 //! even if the request changed nothing.
 
+use super::feed::{Feed, FeedBatch};
 use super::state::group::{self, Group};
-use super::state::rows::{NamedPartition, OffsetRow};
+use super::state::rows::{self, FeedRow, Key, NamedPartition, OffsetRow};
 use super::state::step::{GroupResult, Reply, Step, Ticket};
 use crate::catalog::Catalog;
+use crate::share;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use geminga_broker_core::TopicError;
-use geminga_broker_core::groups::GroupStatus;
+use geminga_broker_core::groups::{Deletion, GroupStatus};
 use geminga_broker_core::state_table::{Idle, Shard};
 use geminga_broker_core::table::Rows;
 use geminga_broker_core::transaction::Outcome;
 use geminga_common::clock::Clock;
 use geminga_common::error::Code;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use kafka_protocol::ResponseError;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::sleep;
 
 const TICK: Duration = Duration::from_millis(200);
@@ -58,6 +61,9 @@ struct State {
     version: u64,
     /// The groups as last measured for metrics, unless they have changed since.
     measured: Option<Vec<GroupStatus>>,
+    /// It exists from its first reader on.
+    feed: Option<Feed>,
+    feed_row: FeedRow,
 }
 
 pub(crate) struct GroupCoordinator {
@@ -79,10 +85,14 @@ impl GroupCoordinator {
         clock: Arc<dyn Clock>,
         tasks: &TaskGroup,
     ) -> Result<Arc<Self>, TopicError> {
-        let groups = group::load(rows, clock.mono()).ok_or_else(|| {
+        let corrupt = || {
             TopicError::Persistence(Code::RECORD_UNREADABLE, format!("{:?} has a corrupt group", shard.id()))
-        })?;
+        };
+        let groups = group::load(rows, clock.mono()).ok_or_else(corrupt)?;
+        let feed_row =
+            rows.get(&Key::Feed.encode("")).map_or(Some(FeedRow::default()), |it| rows::decode(it));
         let state = State {
+            feed_row: feed_row.ok_or_else(corrupt)?,
             active: groups.iter().filter(|it| it.1.has_members()).map(|it| it.0.clone()).collect(),
             groups: groups
                 .into_iter()
@@ -121,7 +131,8 @@ impl GroupCoordinator {
         }
         let is_full = self.shard.is_full() || state.reserved_ids >= RESERVED_IDS_MAX;
         let (now, wall_ms) = (self.clock.mono(), self.clock.wall_ms());
-        let mut step = Step { group: name, now, wall_ms, is_full, ..Step::default() };
+        let allows_new_rows = self.catalog.core.has_level(Level::EXTENDED_STATE);
+        let mut step = Step { group: name, now, wall_ms, is_full, allows_new_rows, ..Step::default() };
         // The deletion of a missing group may still be in flight.
         let missing = || Entry { group: Group::default(), last_write: state.last_write.clone() };
         let Entry { group, last_write } = state.groups.entry(name.to_owned()).or_insert_with(missing);
@@ -133,6 +144,7 @@ impl GroupCoordinator {
             tracing::debug!(%namespace, group = ?name, generation = group.row().epoch, "consumer group rebalanced");
         }
         if !step.changes.is_empty() {
+            state.feed.iter_mut().for_each(|feed| feed.record(group, &step.changes, wall_ms));
             *last_write = Some(self.shard.write(step.changes).map(|it| it.is_ok()).boxed().shared());
             state.last_write.clone_from(last_write);
             (state.version, state.measured) = (state.version + 1, None);
@@ -148,13 +160,14 @@ impl GroupCoordinator {
         }
         if !group.has_members() && group.reserved_ids() == 0 {
             state.active.remove(name);
-            if !group.exists() {
+            if !group.exists() && group.configs.is_empty() {
                 state.groups.remove(name);
             }
         } else if !state.active.contains(name) {
             state.active.insert(name.to_owned());
             self.activated.notify_one();
         }
+        state.feed.iter_mut().for_each(|feed| feed.prune(|name| Some(&state.groups.get(name)?.group)));
         Ok(write)
     }
 
@@ -211,6 +224,88 @@ impl GroupCoordinator {
         reply
     }
 
+    /// Deletes a group without members, if `check` agrees. A share group's subscriptions go first.
+    pub(crate) async fn delete(
+        &self,
+        name: &str,
+        check: impl Fn(&Group) -> GroupResult,
+    ) -> GroupResult<Deletion> {
+        loop {
+            let next = self.run(name, |group, step| {
+                check(group)?;
+                let topic = group.shared_topics.first().filter(|_| !group.has_members());
+                Ok(topic.cloned().ok_or_else(|| group.delete(step)))
+            });
+            match next.await? {
+                Ok(topic) => self.delete_shared_topic(name, &topic).await?,
+                Err(deletion) => return Ok(deletion),
+            }
+        }
+    }
+
+    /// Deletes a share group's subscriptions on a topic. Fails if the group has members by then.
+    pub(crate) async fn delete_shared_topic(&self, name: &str, topic: &str) -> GroupResult {
+        match self.catalog.get(&self.shard.id().namespace, topic).await {
+            Ok(info) => share::offsets::delete(&self.catalog.core, &info, name).await?,
+            Err(ResponseError::UnknownTopicOrPartition) => {}
+            Err(_) => return Err(ResponseError::CoordinatorLoadInProgress),
+        }
+        let removed = self.run(name, |group, step| {
+            (!group.has_members())
+                .then(|| group.remove_shared_topic(topic, step))
+                .ok_or(ResponseError::NonEmptyGroup)
+        });
+        removed.await
+    }
+
+    /// The groups that have configs.
+    pub(super) fn configured(&self) -> Vec<String> {
+        self.state
+            .lock()
+            .groups
+            .iter()
+            .filter(|it| !it.1.group.configs.is_empty())
+            .map(|it| it.0.clone())
+            .collect()
+    }
+
+    /// Follows the end of the shard's partition of `__consumer_offsets`.
+    pub(crate) async fn follow_feed(&self) -> GroupResult<watch::Receiver<u64>> {
+        let (end, write) = {
+            let State { feed, feed_row, groups, last_write, .. } = &mut *self.state.lock();
+            let feed = feed.get_or_insert_with(|| {
+                feed_row.generation += 1;
+                let write = self.shard.write(vec![(Key::Feed.encode(""), Some(rows::encode(&*feed_row)))]);
+                *last_write = Some(write.map(|it| it.is_ok()).boxed().shared());
+                Feed::new(feed_row.generation, groups.iter().map(|(name, it)| (name, &it.group)))
+            });
+            (feed.end.subscribe(), last_write.clone())
+        };
+        self.durable(write).await.map(|()| end)
+    }
+
+    /// See [`Feed::offset_at`].
+    pub(crate) fn feed_offset_at(&self, time_ms: Option<u64>) -> Option<(u64, u64)> {
+        self.state.lock().feed.as_ref()?.offset_at(time_ms)
+    }
+
+    /// Reads from an offset, up to about a size. Returns when all that was read is durable.
+    pub(crate) async fn read_feed(
+        &self,
+        query: (u64, usize),
+        is_visible: &(dyn Fn(&str) -> bool + Sync),
+    ) -> GroupResult<FeedBatch> {
+        let (batch, write) = {
+            let state = self.state.lock();
+            let feed = state.feed.as_ref().ok_or(ResponseError::NotCoordinator)?;
+            (
+                feed.read(query, |name| Some(&state.groups.get(name)?.group), is_visible),
+                state.last_write.clone(),
+            )
+        };
+        self.durable(write).await.map(|()| batch)
+    }
+
     pub(crate) fn has_groups(&self) -> bool {
         !self.state.lock().groups.is_empty()
     }
@@ -230,7 +325,7 @@ impl GroupCoordinator {
         let state = self.state.lock();
         let groups = || state.groups.values().map(|it| &it.group);
         (state.active.is_empty() && groups().all(|it| it.offsets.pending.is_empty())).then(|| Idle {
-            due_ms: groups().map(Group::expiry_ms).min(),
+            due_ms: groups().filter_map(Group::expiry_ms).min(),
             summary: if state.groups.is_empty() { Some(Vec::new()) } else { state.measured.clone() },
         })
     }
@@ -303,7 +398,11 @@ impl GroupCoordinator {
             let old_ms = self.clock.wall_ms().saturating_sub(VOID_OFFSET_AGE_MS);
             let groups = self.collect(|name, group| {
                 let old = group.offsets.committed.iter().filter(|(_, row)| row.commit_ms < old_ms);
-                Some((name.to_owned(), old.map(|((topic, _), _)| topic.clone()).collect::<HashSet<_>>()))
+                let shared = group.shared_topics.iter().filter(|_| !group.has_members());
+                Some((
+                    name.to_owned(),
+                    old.map(|((topic, _), _)| topic).chain(shared).cloned().collect::<HashSet<_>>(),
+                ))
             });
             for (name, topics) in groups {
                 let mut ids = HashMap::new();
@@ -318,6 +417,11 @@ impl GroupCoordinator {
                 };
                 self.apply(&name, |group, step| {
                     group.offsets.delete_where(is_void, step);
+                    for (topic, id) in &ids {
+                        if *id == Err(ResponseError::UnknownTopicOrPartition) && !group.has_members() {
+                            group.remove_shared_topic(topic, step);
+                        }
+                    }
                     group.expire(step);
                 })?;
             }

@@ -5,11 +5,13 @@
 //! | `state` | one group, as state machines without I/O |
 //! | `coordinator` | runs the groups of one shard: writes, timers and waiting requests |
 //! | `service` | finds coordinators, and carries requests between brokers |
+//! | `feed` | the groups of a shard as a partition of `__consumer_offsets` |
 //! | `report` | the members, offsets and lag that administrators see |
 
 pub(crate) mod coordinator;
+pub(crate) mod feed;
 mod report;
 mod service;
 pub(crate) mod state;
 
-pub(crate) use service::Groups;
+pub(crate) use service::{ConfigChange, CopiedOffset, Groups};

@@ -62,6 +62,7 @@ impl Draft {
     fn new(name: &str, group: &Group, detail: Detail) -> Self {
         let (group_type, assignor) = match &group.membership {
             Membership::Classic(classic) => ("classic", classic.row.protocol.as_str()),
+            Membership::Consumer(consumer) if consumer.row.is_share => ("share", consumer.assignor().name()),
             Membership::Consumer(consumer) => ("consumer", consumer.assignor().name()),
         };
         let status = GroupStatus {
@@ -101,7 +102,8 @@ impl Draft {
                 for member in consumer.members.values() {
                     let topics = by_topic(&(&member.assigned | &member.revoking));
                     let topics = topics.into_iter().map(|(id, it)| (TopicKey::Id(id), it));
-                    self.add_member(&member.identity, member.epochs.current != consumer.row.epoch, topics);
+                    let is_behind = member.epochs.current != consumer.row.epoch && !consumer.row.is_share;
+                    self.add_member(&member.identity, is_behind, topics);
                 }
             }
         }

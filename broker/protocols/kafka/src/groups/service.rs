@@ -2,9 +2,13 @@
 
 use super::coordinator::GroupCoordinator;
 use super::report;
+use super::state::group::Group;
 use super::state::limits::ID_BYTES_MAX;
-use super::state::step::GroupResult;
+use super::state::rows::{NamedPartition, OffsetRow};
+use super::state::step::{GroupResult, Step};
 use crate::catalog::Catalog;
+use crate::configs::Configs;
+use crate::configs::groups::GroupSettings;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, try_join_all};
 use geminga_broker_cluster::ownership::Member;
@@ -12,12 +16,13 @@ use geminga_broker_core::groups::{Deletion, GroupQuery, GroupSource, GroupStatus
 use geminga_broker_core::idle::Held;
 use geminga_broker_core::state_table::{Coordinator, Idle, StateTable};
 use geminga_broker_core::table::{ShardId, Table};
+use geminga_broker_core::topic::Bounds;
 use geminga_broker_core::topology::Membership;
 use geminga_broker_core::transaction::Outcome;
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::error::Coded as _;
 use geminga_common::ids::TransactionId;
-use geminga_common::names::NamespaceName;
+use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::rng::Rng;
 use kafka_protocol::ResponseError;
 use parking_lot::Mutex;
@@ -28,9 +33,75 @@ use uuid::Uuid;
 
 #[derive(Serialize, Deserialize)]
 enum Request {
-    EndTransaction { group: String, id: TransactionId, outcome: Outcome },
+    EndTransaction {
+        group: String,
+        id: TransactionId,
+        outcome: Outcome,
+    },
     Query(GroupQuery),
     Delete(String),
+    /// Asks for a group's configs. With a topic, the answer is null unless members of a share group may read it.
+    Configs {
+        group: String,
+        topic: Option<String>,
+    },
+    Configure {
+        group: String,
+        change: ConfigChange,
+    },
+    ListConfigured,
+    CopyOffsets {
+        group: String,
+        offsets: Vec<CopiedOffset>,
+    },
+}
+
+/// A change of a group's configs, whose names and values have been checked.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ConfigChange {
+    /// The new values, or `None` for the default.
+    pub(crate) values: Vec<(String, Option<String>)>,
+    pub(crate) resets_others: bool,
+    pub(crate) validate_only: bool,
+}
+
+impl ConfigChange {
+    fn apply(self, group: &mut Group, step: &mut Step<'_>) -> Result<(), String> {
+        let mut configs = if self.resets_others { Configs::new() } else { group.configs.clone() };
+        for (name, value) in self.values {
+            configs.remove(&name);
+            configs.extend(value.map(|value| (name, value)));
+        }
+        if self.validate_only { GroupSettings::of(&configs).check() } else { group.configure(configs, step) }
+    }
+}
+
+/// An offset from a mirror's source, for a topic of this cluster.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CopiedOffset {
+    pub(crate) partition: NamedPartition,
+    pub(crate) topic_id: [u8; 16],
+    pub(crate) offset: i64,
+    pub(crate) metadata: String,
+}
+
+impl CopiedOffset {
+    /// The source's leader epochs mean nothing here.
+    fn into_row(self) -> (NamedPartition, OffsetRow) {
+        let (topic_id, Self { partition, offset, metadata, .. }) =
+            (Bytes::copy_from_slice(&self.topic_id), self);
+        (
+            partition,
+            OffsetRow {
+                topic_id,
+                offset,
+                leader_epoch: -1,
+                metadata,
+                is_mirrored: true,
+                ..OffsetRow::default()
+            },
+        )
+    }
 }
 
 fn encode(value: &impl Serialize) -> Bytes {
@@ -67,8 +138,21 @@ impl Coordinator for GroupCoordinator {
                     end.await
                 }
                 Request::Query(query) => report::query(&self, &query).await.map(|groups| encode(&groups)),
-                Request::Delete(group) => {
-                    self.run(&group, |group, step| Ok(encode(&group.delete(step)))).await
+                Request::Delete(group) => self.delete(&group, |_| Ok(())).await.map(|it| encode(&it)),
+                Request::Configs { group, topic } => {
+                    let may_read = |it: &Group| {
+                        topic.is_none_or(|topic| it.has_members() && it.shared_topics.contains(&topic))
+                    };
+                    self.run(&group, |group, _| Ok(encode(&may_read(group).then_some(&group.configs)))).await
+                }
+                Request::Configure { group, change } => {
+                    self.run(&group, |group, step| Ok(encode(&change.apply(group, step)))).await
+                }
+                Request::ListConfigured => Ok(encode(&self.configured())),
+                Request::CopyOffsets { group, offsets } => {
+                    let offsets = offsets.into_iter().map(CopiedOffset::into_row).collect();
+                    self.run(&group, |group, step| group.copy_offsets(offsets, step).map(|()| encode(&())))
+                        .await
                 }
             };
             answer.map_err(|_| TopicError::NotReady)
@@ -129,11 +213,56 @@ impl Groups {
         .await
     }
 
+    /// A group's configs, from any broker. With a topic, `None` unless members of a share group may read it.
+    pub(crate) async fn configs(
+        &self,
+        namespace: &NamespaceName,
+        group: &str,
+        topic: Option<&str>,
+    ) -> Result<Option<Configs>, TopicError> {
+        let request = Request::Configs { group: group.to_owned(), topic: topic.map(str::to_owned) };
+        self.call(shard_of(namespace, group), &request).await
+    }
+
+    /// Changes a group's configs, from any broker. The inner error says why they are invalid.
+    pub(crate) async fn configure(
+        &self,
+        namespace: &NamespaceName,
+        group: &str,
+        change: ConfigChange,
+    ) -> Result<Result<(), String>, TopicError> {
+        self.call(shard_of(namespace, group), &Request::Configure { group: group.to_owned(), change }).await
+    }
+
+    /// The groups of a namespace that have configs.
+    pub(crate) async fn configured(&self, namespace: &NamespaceName) -> Result<Vec<String>, TopicError> {
+        let shards = ShardId::all(namespace, Table::KafkaGroups);
+        Ok(try_join_all(shards.map(|it| self.call::<Vec<String>>(it, &Request::ListConfigured)))
+            .await?
+            .concat())
+    }
+
+    /// See [`Group::copy_offsets`].
+    pub(crate) async fn copy_offsets(
+        &self,
+        namespace: &NamespaceName,
+        group: &str,
+        offsets: Vec<CopiedOffset>,
+    ) -> Result<(), TopicError> {
+        self.call(shard_of(namespace, group), &Request::CopyOffsets { group: group.to_owned(), offsets })
+            .await
+    }
+
+    /// The bounds of a partition on any broker.
+    pub(crate) async fn bounds(&self, partition: &TopicName) -> Result<Bounds, TopicError> {
+        self.table.bounds(partition).await
+    }
+
     async fn call<T: DeserializeOwned>(&self, shard: ShardId, request: &Request) -> Result<T, TopicError> {
         decode(&self.table.call(&shard, encode(request)).await?)
     }
 
-    async fn load(&self, shard: &ShardId) -> GroupResult<Held<GroupCoordinator>> {
+    pub(crate) async fn load(&self, shard: &ShardId) -> GroupResult<Held<GroupCoordinator>> {
         self.table.local(shard).await.map_err(|error| match error {
             TopicError::NotOwner(_) => ResponseError::NotCoordinator,
             error => {

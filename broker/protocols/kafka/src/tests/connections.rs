@@ -4,6 +4,7 @@ use super::{context, create, start};
 use crate::connection;
 use crate::context::Context;
 use crate::limits::IDLE_TIMEOUT;
+use crate::listeners::Entrance;
 use bytes::{Buf as _, Bytes};
 use futures::future::BoxFuture;
 use geminga_broker_auth::{AuthError, Authenticator, Credentials, Identity, Security};
@@ -39,7 +40,8 @@ impl Client {
             ConnectionLimiter::new("test", 1).accept(&listener, &**core.clock()).await;
         let (shared, ports) = (cx.shared.clone(), cx.ports.clone());
         core.tasks().spawn("connection", OnFailure::Log, async move {
-            connection::serve(shared, ports, Stream::Plain(socket), address, &permit).await;
+            connection::serve((shared, ports), Stream::Plain(socket), (Entrance::Plain, address), &permit)
+                .await;
         });
         Self(client)
     }

@@ -105,3 +105,24 @@ pub(crate) const DESCRIBE_USER_SCRAM_CREDENTIALS: Layout = &[Structs(&[Text])];
 pub(crate) const ALTER_USER_SCRAM_CREDENTIALS: Layout =
     &[Structs(&[Text, I8]), Structs(&[Text, I8, I32, Data, Data])];
 pub(crate) const LIST_CONFIG_RESOURCES: Layout = &[Since(1, &Array(&I8))];
+pub(crate) const SHARE_GROUP_HEARTBEAT: Layout = &[Text, Text, I32, Text, Array(&Text)];
+pub(crate) const SHARE_GROUP_DESCRIBE: Layout = &[Array(&Text), Bool];
+const SHARE_TOPICS: Layout = &[Uuid, Structs(&[I32, Structs(&[I64, I64, Array(&I8)])])];
+pub(crate) const SHARE_FETCH: Layout = &[
+    Text,
+    Text,
+    I32,
+    I32,
+    I32,
+    I32,
+    I32,
+    I32,
+    Since(2, &I8),
+    Since(2, &Bool),
+    Structs(SHARE_TOPICS),
+    Structs(&[Uuid, Array(&I32)]),
+];
+pub(crate) const SHARE_ACKNOWLEDGE: Layout = &[Text, Text, I32, Since(2, &Bool), Structs(SHARE_TOPICS)];
+pub(crate) const DESCRIBE_SHARE_GROUP_OFFSETS: Layout = &[Structs(&[Text, Structs(&[Text, Array(&I32)])])];
+pub(crate) const ALTER_SHARE_GROUP_OFFSETS: Layout = &[Text, Structs(&[Text, Structs(&[I32, I64])])];
+pub(crate) const DELETE_SHARE_GROUP_OFFSETS: Layout = &[Text, Structs(&[Text])];

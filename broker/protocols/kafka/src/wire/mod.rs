@@ -2,8 +2,11 @@
 
 pub(crate) mod layouts;
 pub(crate) mod lengths;
+pub(crate) mod messages;
+mod writer;
 
 pub(crate) use lengths::Layout;
+pub(crate) use writer::Writer;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};

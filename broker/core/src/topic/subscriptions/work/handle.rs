@@ -74,6 +74,7 @@ impl Address {
         self.0.0.run(move |subs, topic| {
             if let Some(work) = this.find(subs).filter(|_| !topic.closing) {
                 work.now_ms = topic.wall_ms();
+                work.deleted_below = topic.batches.as_ref().map_or(0, |it| it.truncated.0);
                 request(work);
             }
         });
@@ -103,6 +104,10 @@ impl<P: WorkProtocol> WorkQueue<P> {
         this.address.0.0.run(move |subs, topic| {
             let is_free = |sub: &&mut Subscription| sub.work.is_none() && !sub.fenced && !topic.closing;
             let Some(sub) = subs.by_name.get_mut(&address.0.1).filter(is_free) else { return };
+            if consumer.is_none() && !sub.consumers.is_empty() {
+                let text = format!("subscription {} has consumers of another protocol", sub.name);
+                return reply.send(Err(TopicError::Precondition(text)));
+            }
             let decoder =
                 Arc::new(Decoder { protocol, assembler: Assembler::new(&handle, topic.context.clone()) });
             let loader = Loader { decoder, address, job: None, progress: None };

@@ -40,6 +40,8 @@ pub struct Work<P: WorkProtocol> {
     pub queue: Queue<P::Sink>,
     /// The time of the request, in milliseconds since 1970.
     pub now_ms: u64,
+    /// At the time of the request, clients have deleted the messages below this index.
+    pub deleted_below: u64,
     /// The number of clients that poll, for stats.
     pub clients: u64,
     pub(super) loader: Loader<P>,
@@ -80,6 +82,7 @@ impl<P: WorkProtocol> Work<P> {
         Self {
             queue,
             now_ms: 0,
+            deleted_below: 0,
             clients: 0,
             loader,
             fetches: VecDeque::new(),
@@ -320,6 +323,10 @@ fn store(Turn { sub, topic, cursors, resume, .. }: &mut Turn<'_>) {
 impl<P: WorkProtocol> Hosted for Work<P> {
     fn source(&mut self) -> &mut Source {
         &mut self.source
+    }
+
+    fn scans(&self) -> bool {
+        self.source.consumer.is_none()
     }
 
     fn stats(&self) -> Stats {

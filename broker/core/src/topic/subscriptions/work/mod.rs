@@ -46,6 +46,9 @@ pub(super) struct Turn<'a> {
 /// A [`Work`] of any protocol.
 pub(super) trait Hosted: Any + Send {
     fn source(&mut self) -> &mut Source;
+
+    /// Whether it reads the log without the dispatcher.
+    fn scans(&self) -> bool;
     /// `consumers` includes the clients that poll.
     fn stats(&self) -> Stats;
     /// The number of clients that the dispatcher does not count.

@@ -39,6 +39,8 @@ pub(crate) enum Assignor {
     Uniform,
     /// Gives each member a range of each topic, so that topics of equal size are co-partitioned.
     Range,
+    /// For share groups. Gives a partition to several members if there are more members than partitions.
+    Simple,
 }
 
 impl Assignor {
@@ -50,6 +52,7 @@ impl Assignor {
         match self {
             Self::Uniform => "uniform",
             Self::Range => "range",
+            Self::Simple => "simple",
         }
     }
 
@@ -63,6 +66,7 @@ impl Assignor {
         match self {
             Self::Uniform => uniform(members, &by_subscribers),
             Self::Range => range(members.len(), &by_subscribers),
+            Self::Simple => simple(members.len(), &by_subscribers),
         }
     }
 }
@@ -75,6 +79,20 @@ fn range(members: usize, by_subscribers: &BTreeMap<Vec<usize>, Topics>) -> Vec<P
             let mut partitions = (0..count as i32).map(|index| (id, index));
             for (rank, member) in subscribers.iter().enumerate() {
                 result[*member].extend(partitions.by_ref().take(each + usize::from(rank < extra)));
+            }
+        }
+    }
+    result
+}
+
+fn simple(members: usize, by_subscribers: &BTreeMap<Vec<usize>, Topics>) -> Vec<Partitions> {
+    let mut result = vec![Partitions::new(); members];
+    for (subscribers, topics) in by_subscribers {
+        let mut turns = subscribers.iter().cycle();
+        let total: usize = topics.values().map(|count| *count as usize).sum();
+        for partition in topics.iter().flat_map(|(id, count)| (0..*count as i32).map(|index| (*id, index))) {
+            for member in turns.by_ref().take(subscribers.len().div_ceil(total)) {
+                result[*member].insert(partition);
             }
         }
     }

@@ -3,10 +3,11 @@
 //! The group's row is marked unstable before a member is added or removed, and stable after all assignments are
 //! written. A group that loads as stable continues in its generation; any other rebalances.
 
+use super::assignor::{Partitions, Topics};
 use super::classic_members::{self as members, Member, Members, payload_bytes};
 use super::limits::{MEMBERS_MAX, PAYLOAD_BYTES_MAX};
 use super::payload;
-use super::rows::{ClassicRow, GroupRow};
+use super::rows::{ClassicRow, GroupRow, Subscription};
 use super::step::{GroupResult, Reply, Sender, Step, Ticket, millis};
 use bytes::Bytes;
 use geminga_broker_core::groups::GroupState;
@@ -21,6 +22,13 @@ const INITIAL_DELAY_MAX: Duration = Duration::from_secs(3);
 /// The longest time for which an id from `MEMBER_ID_REQUIRED` can be used to join.
 const RESERVATION_MAX: Duration = Duration::from_secs(60);
 
+/// A classic member's subscription in the terms of the consumer protocol.
+pub(crate) struct Resolved {
+    pub(crate) subscription: Subscription,
+    pub(crate) topics: Topics,
+    pub(crate) owned: Partitions,
+}
+
 pub(crate) struct Join {
     pub(crate) row: ClassicRow,
     pub(crate) protocol_type: String,
@@ -28,6 +36,8 @@ pub(crate) struct Join {
     pub(crate) is_new: bool,
     /// The version of JoinGroup. 4 adds `MEMBER_ID_REQUIRED`, and 9 lets a leader skip the assignment.
     pub(crate) version: i16,
+    /// The member's subscription, if the group had members of the consumer protocol a moment ago.
+    pub(crate) resolved: Option<Resolved>,
 }
 
 pub(crate) struct SyncRequest<'a> {
@@ -59,12 +69,12 @@ pub(crate) struct Classic {
 }
 
 impl Classic {
-    pub(super) fn new(row: GroupRow) -> Self {
+    pub(crate) fn new(row: GroupRow) -> Self {
         Self { row, ..Self::default() }
     }
 
     pub(super) fn load_member(&mut self, row: ClassicRow, now: Mono) {
-        self.members.insert(row.identity.id.clone(), Member::new(row, now));
+        self.members.insert(row.identity.id.clone(), Member::new(ClassicRow { converted: None, ..row }, now));
         // A crash can come between the row of a restarted static leader and the group's row that names it.
         let is_stable = self.row.is_stable && self.members.contains_key(&self.row.leader);
         self.phase = if is_stable { Phase::Stable } else { Phase::Joining { since: now, is_initial: false } };

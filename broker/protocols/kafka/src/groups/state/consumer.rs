@@ -2,11 +2,13 @@
 //!
 //! A partition enters a member's row only after it has left every other row, and a new group epoch is written
 //! before a member gets it. Target assignments are computed again after a load.
+//!
+//! A share group (KIP-932) differs only in that a partition may have several members, and so needs no revocation.
 
 use super::assignor::{self, Assignor, Partitions, Subscriber, Topics};
 use super::consumer_member::{JOIN_EPOCH, Member, STATIC_LEAVE_EPOCH};
 use super::limits::{MEMBERS_MAX, PARTITIONS_MAX, TOPICS_MAX};
-use super::rows::{Epochs, GroupRow, Identity, Settings};
+use super::rows::{ClassicRow, Epochs, GroupRow, Identity, Settings};
 use super::step::{GroupResult, Sender, Step};
 use geminga_broker_core::groups::GroupState;
 use kafka_protocol::ResponseError;
@@ -29,6 +31,8 @@ pub(crate) struct Heartbeat {
     pub(crate) owned: Option<Partitions>,
     /// Whether the request had all fields, as it does when a member joins and after an error.
     pub(crate) is_complete: bool,
+    /// Set if this stands for the JoinGroup of a classic member.
+    pub(crate) classic: Option<ClassicRow>,
 }
 
 #[derive(PartialEq, Eq, Debug)]
@@ -54,7 +58,9 @@ impl Consumer {
     pub(crate) fn state(&self) -> GroupState {
         if self.members.is_empty() {
             GroupState::Empty
-        } else if self.members.values().all(|member| member.is_reconciled(self.row.epoch)) {
+        } else if self.row.is_share
+            || self.members.values().all(|member| member.is_reconciled(self.row.epoch))
+        {
             GroupState::Stable
         } else {
             GroupState::Reconciling
@@ -69,7 +75,13 @@ impl Consumer {
                 .filter(|it| it.settings.assignor.as_deref() == Some(assignor.name()))
                 .count()
         };
-        if votes(Assignor::Range) > votes(Assignor::Uniform) { Assignor::Range } else { Assignor::Uniform }
+        if self.row.is_share {
+            Assignor::Simple
+        } else if votes(Assignor::Range) > votes(Assignor::Uniform) {
+            Assignor::Range
+        } else {
+            Assignor::Uniform
+        }
     }
 
     fn find_static(&self, instance_id: Option<&str>) -> Option<&Member> {
@@ -100,6 +112,8 @@ impl Consumer {
         match (self.members.get(id), self.find_static(instance_id)) {
             (Some(member), _) if member.identity.instance_id.as_deref() == instance_id => Ok(Some(member)),
             (Some(_), _) => Err(ResponseError::FencedInstanceId),
+            // A classic static member does not leave before it is replaced.
+            (None, Some(member)) if member.classic.is_some() || beat.classic.is_some() => Ok(Some(member)),
             (None, Some(member)) if member.epochs.current != STATIC_LEAVE_EPOCH => {
                 Err(ResponseError::UnreleasedInstanceId)
             }
@@ -134,7 +148,9 @@ impl Consumer {
                 || it.settings.assignor != beat.settings.assignor
         });
         let (id, mut member) = (beat.identity.id.clone(), previous.unwrap_or_default());
-        let must_store = beat.epoch == JOIN_EPOCH || member.settings != beat.settings;
+        let must_store =
+            beat.epoch == JOIN_EPOCH || member.settings != beat.settings || beat.classic.is_some();
+        (member.classic, member.deadline) = (beat.classic, None);
         if beat.epoch == JOIN_EPOCH {
             (member.identity, member.epochs) = (beat.identity, Epochs::default());
         }
@@ -203,12 +219,12 @@ impl Consumer {
     }
 
     /// The partitions of a member's target that it lacks and that no other member holds.
-    fn free_partitions(&self, member: &Member) -> Partitions {
+    pub(super) fn free_partitions(&self, member: &Member) -> Partitions {
         if member.is_reconciled(self.row.epoch) {
             return Partitions::new();
         }
         let mut free = &member.target - &member.assigned;
-        if !free.is_empty() {
+        if !free.is_empty() && !self.row.is_share {
             let others = self.members.values().filter(|it| it.identity.id != member.identity.id);
             for partition in others.flat_map(|it| it.assigned.iter().chain(&it.revoking)) {
                 free.remove(partition);
@@ -247,8 +263,8 @@ impl Consumer {
         self.compute_targets();
     }
 
-    pub(super) fn tick(&mut self, step: &mut Step<'_>) {
+    pub(super) fn tick(&mut self, session_ms: u32, step: &mut Step<'_>) {
         let now = step.now;
-        self.remove_where(|member| member.has_expired(now), step);
+        self.remove_where(|member| member.has_expired(now, session_ms), step);
     }
 }

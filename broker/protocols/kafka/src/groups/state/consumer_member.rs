@@ -1,17 +1,15 @@
 //! A member of the consumer protocol, and its steps from its current assignment to its target.
 
 use super::assignor::{Partitions, Topics, by_topic};
-use super::rows::{ConsumerRow, Epochs, Identity, Settings, TopicPartitions, TopicSize};
+use super::rows::{ClassicRow, ConsumerRow, Epochs, Identity, Settings, TopicPartitions, TopicSize};
 use super::step::{GroupResult, Step, millis};
 use bytes::Bytes;
 use geminga_common::clock::Mono;
 use kafka_protocol::ResponseError;
 use std::sync::Arc;
-use std::time::Duration;
+
 use uuid::Uuid;
 
-/// The default of Kafka's `group.consumer.session.timeout.ms`.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 /// The epoch with which a member joins.
 pub(crate) const JOIN_EPOCH: i32 = 0;
 /// The epoch with which a static member leaves and keeps its partitions. With -1 a member leaves permanently.
@@ -29,10 +27,14 @@ pub(crate) struct Member {
     /// The assignor's result. It is not stored.
     pub(crate) target: Partitions,
     /// The topics to which its subscription resolved.
-    pub(super) topics: Arc<Topics>,
+    pub(crate) topics: Arc<Topics>,
     pub(crate) resolved_at: Mono,
     pub(super) last_seen: Mono,
     revoking_since: Mono,
+    /// Set if it speaks the classic protocol.
+    pub(crate) classic: Option<ClassicRow>,
+    /// The time by which a classic member must send its next JoinGroup or SyncGroup.
+    pub(super) deadline: Option<Mono>,
 }
 
 impl Member {
@@ -50,6 +52,8 @@ impl Member {
             resolved_at: Mono::ZERO,
             last_seen: now,
             revoking_since: now,
+            classic: None,
+            deadline: None,
         })
     }
 
@@ -64,12 +68,32 @@ impl Member {
             assigned: encode_partitions(&self.assigned),
             revoking: encode_partitions(&self.revoking),
         };
-        step.put(self.identity.key(), &row);
+        match &self.classic {
+            Some(classic) => step
+                .put(self.identity.key(), &ClassicRow { converted: Some(Box::new(row)), ..classic.clone() }),
+            None => step.put(self.identity.key(), &row),
+        }
     }
 
-    pub(super) fn has_expired(&self, now: Mono) -> bool {
+    pub(super) fn has_expired(&self, now: Mono, session_ms: u32) -> bool {
         let is_late = now >= self.revoking_since + millis(self.settings.rebalance_timeout_ms);
-        now >= self.last_seen + SESSION_TIMEOUT || (is_late && !self.revoking.is_empty())
+        let session = millis(self.classic.as_ref().map_or(session_ms, |it| it.session_timeout_ms));
+        now >= self.last_seen + session
+            || (is_late && !self.revoking.is_empty())
+            || self.deadline.is_some_and(|deadline| now >= deadline)
+    }
+
+    /// A classic member whose group changes to the consumer protocol in this generation.
+    pub(super) fn converted(row: ClassicRow, generation: i32, assigned: Partitions, now: Mono) -> Self {
+        Self {
+            identity: row.identity.clone(),
+            epochs: Epochs { current: generation, previous: generation, oldest_for_commit: generation },
+            target: assigned.clone(),
+            assigned,
+            last_seen: now,
+            classic: Some(row),
+            ..Self::default()
+        }
     }
 
     /// A member reaches the group epoch only with a subset of its target, so comparing the sizes is enough.
@@ -95,7 +119,11 @@ impl Member {
         if epoch > JOIN_EPOCH && (oldest_for_commit.min(current)..=current).contains(&epoch) {
             return Ok(());
         }
-        Err(ResponseError::StaleMemberEpoch)
+        Err(if self.classic.is_some() {
+            ResponseError::IllegalGeneration
+        } else {
+            ResponseError::StaleMemberEpoch
+        })
     }
 
     /// Moves towards the target, and returns whether `assigned` changed. `owned` is the member's report, if it

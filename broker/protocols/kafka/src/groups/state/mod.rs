@@ -7,7 +7,8 @@
 //! | `group` | a group of either protocol with its offsets; loading, expiry and deletion |
 //! | `classic`, `classic_members` | the classic protocol, in which a member computes the assignment |
 //! | `payload` | reads the subscriptions and assignments of classic consumers |
-//! | `consumer`, `consumer_member`, `assignor` | the consumer protocol (KIP-848) |
+//! | `consumer`, `consumer_member`, `assignor` | the consumer protocol (KIP-848), and share groups |
+//! | `migration` | the change of a running group between the two protocols |
 //! | `offsets` | committed offsets, and those of open transactions |
 //! | `step` | the inputs and effects of one event |
 //! | `rows`, `limits` | the stored format, and the limits that keep a row within its maximum size |
@@ -19,6 +20,7 @@ pub(crate) mod consumer;
 pub(crate) mod consumer_member;
 pub(crate) mod group;
 pub(crate) mod limits;
+pub(crate) mod migration;
 pub(crate) mod offsets;
 pub(crate) mod payload;
 pub(crate) mod rows;

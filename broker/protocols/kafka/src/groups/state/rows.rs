@@ -10,10 +10,16 @@
 //! | 2 | instance id | the same for a static member, so that its replacement is one change |
 //! | 3 | partition (4), topic name | [`OffsetRow`], committed |
 //! | 4 | transaction id (8 + 8), partition (4), topic name | [`OffsetRow`], pending |
+//! | 5 | | [`ConfigsRow`], which may exist without the group |
+//! | 6 | topic name | empty; a share group may have a subscription on this topic |
+//! | 7 | | [`FeedRow`], once per shard, with an empty group id |
+//!
+//! Kinds 5 to 7, share groups and [`ClassicRow::converted`] need cluster level 7.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use geminga_common::ids::TransactionId;
 use prost::Message;
+use std::collections::BTreeMap;
 
 const VERSION: u8 = 1;
 
@@ -27,6 +33,9 @@ pub(crate) enum Key<'a> {
     Member(&'a str),
     StaticMember(&'a str),
     Offset { transaction: Option<TransactionId>, topic: &'a str, partition: i32 },
+    Configs,
+    SharedTopic(&'a str),
+    Feed,
 }
 
 impl<'a> Key<'a> {
@@ -44,6 +53,9 @@ impl<'a> Key<'a> {
             Self::StaticMember(id) => (2, id),
             Self::Offset { transaction: None, topic, .. } => (3, topic),
             Self::Offset { topic, .. } => (4, topic),
+            Self::Configs => (5, ""),
+            Self::SharedTopic(topic) => (6, topic),
+            Self::Feed => (7, ""),
         };
         key.put_u8(kind);
         if let Self::Offset { transaction, partition, .. } = self {
@@ -76,6 +88,9 @@ impl<'a> Key<'a> {
                     topic: text(rest)?,
                 }
             }
+            5 if rest.is_empty() => Self::Configs,
+            6 => Self::SharedTopic(text(rest)?),
+            7 if rest.is_empty() => Self::Feed,
             _ => return None,
         };
         Some((text(group)?, key))
@@ -110,6 +125,24 @@ pub(crate) struct GroupRow {
     /// Whether the rows of the classic members hold the complete assignment of this generation.
     #[prost(bool, tag = "7")]
     pub(crate) is_stable: bool,
+    /// A share group also has `uses_consumer_protocol`.
+    #[prost(bool, tag = "8")]
+    pub(crate) is_share: bool,
+}
+
+/// The configs that are set on a group.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ConfigsRow {
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub(crate) configs: BTreeMap<String, String>,
+}
+
+/// The state of the shard's partition of `__consumer_offsets`.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct FeedRow {
+    /// How many loads of the shard have had readers.
+    #[prost(uint64, tag = "1")]
+    pub(crate) generation: u64,
 }
 
 /// The names of a member.
@@ -145,6 +178,16 @@ pub(crate) struct ClassicRow {
     pub(crate) protocols: Vec<Protocol>,
     #[prost(bytes = "bytes", tag = "5")]
     pub(crate) assignment: Bytes,
+    /// Its state in a group of the consumer protocol. No [`ConsumerRow`] has this tag.
+    #[prost(message, optional, boxed, tag = "20")]
+    pub(crate) converted: Option<Box<ConsumerRow>>,
+}
+
+/// Distinguishes the two kinds of members in a group of the consumer protocol.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct MemberProbe {
+    #[prost(message, optional, tag = "20")]
+    pub(crate) converted: Option<()>,
 }
 
 /// An assignment strategy, with the member's opaque input to it.
@@ -251,6 +294,9 @@ pub(crate) struct OffsetRow {
     /// Replaces the default retention. Only OffsetCommit 2 to 4 can set it.
     #[prost(uint64, optional, tag = "7")]
     pub(crate) retention_ms: Option<u64>,
+    /// A mirror has copied it from its source.
+    #[prost(bool, tag = "8")]
+    pub(crate) is_mirrored: bool,
 }
 
 impl OffsetRow {

@@ -1,5 +1,6 @@
 //! The inputs and effects of one event in a group.
 
+use super::assignor::Partitions;
 use super::rows::{self, GroupRow, Identity, Key};
 use bytes::Bytes;
 use geminga_broker_core::table::RowChange;
@@ -35,6 +36,8 @@ pub(crate) struct Reply {
     pub(crate) skip_assignment: bool,
     /// Only SyncGroup gets it.
     pub(crate) assignment: Bytes,
+    /// Replaces `assignment` in a group of the consumer protocol.
+    pub(crate) partitions: Option<Partitions>,
 }
 
 /// One event. Its result and its replies may be sent only when its changes, and all earlier ones, are durable.
@@ -45,6 +48,8 @@ pub(crate) struct Step<'a> {
     pub(crate) wall_ms: u64,
     /// Whether the shard has no space for more state.
     pub(crate) is_full: bool,
+    /// Whether the cluster level allows the rows of level 7.
+    pub(crate) allows_new_rows: bool,
     pub(crate) changes: Vec<RowChange>,
     pub(crate) replies: Vec<(Ticket, GroupResult<Reply>)>,
 }

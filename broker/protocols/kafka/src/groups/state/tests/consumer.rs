@@ -71,7 +71,7 @@ fn a_new_topic_is_shared_at_once_but_only_within_a_role() {
 }
 
 #[test]
-fn only_an_empty_group_changes_its_protocol() {
+fn below_level_7_only_an_empty_group_changes_its_protocol() {
     let mut h = revoking();
     h.commit(sender("a", 1), None, 7).unwrap();
     assert_eq!(h.join(join("c")), Err(InconsistentGroupProtocol));

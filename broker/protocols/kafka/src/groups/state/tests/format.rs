@@ -22,6 +22,9 @@ fn keys_match_their_golden_bytes() {
         (Key::Group, "\0\x01g\0"),
         (Key::Member("m"), "\0\x01g\x01m"),
         (Key::StaticMember("i"), "\0\x01g\x02i"),
+        (Key::Configs, "\0\x01g\x05"),
+        (Key::SharedTopic("t"), "\0\x01g\x06t"),
+        (Key::Feed, "\0\x01g\x07"),
         (Key::offset(None, &partition), "\0\x01g\x03\0\0\0\x07t"),
         (Key::offset(Some(id), &partition), "\0\x01g\x04\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\x07t"),
     ] {
@@ -34,6 +37,7 @@ fn keys_match_their_golden_bytes() {
 fn values_match_their_golden_bytes() {
     let (protocol_type, protocol, leader) = ("a".into(), "b".into(), "c".into());
     let group = GroupRow {
+        is_share: false,
         uses_consumer_protocol: true,
         epoch: 2,
         written_ms: 3,
@@ -44,6 +48,7 @@ fn values_match_their_golden_bytes() {
     };
     assert_golden(group, "01 0801 1002 1803 220161 2a0162 320163 3801");
     let offset = OffsetRow {
+        is_mirrored: false,
         topic_id: "a".into(),
         offset: 2,
         leader_epoch: -1,
@@ -54,6 +59,7 @@ fn values_match_their_golden_bytes() {
     };
     assert_golden(offset, "01 0a0161 1002 1801 220162 2805 3006 3807");
     let classic = ClassicRow {
+        converted: None,
         identity: Identity {
             id: "a".into(),
             instance_id: Some("b".into()),

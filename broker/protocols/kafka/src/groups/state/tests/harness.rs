@@ -39,7 +39,7 @@ pub(super) fn join(name: &str) -> Join {
         protocols: vec![Protocol { name: "range".into(), metadata: "\0\0\0\0\0\x01\0\x01t".into() }],
         ..ClassicRow::default()
     };
-    Join { row, protocol_type: "consumer".into(), is_new: true, version: 3 }
+    Join { row, protocol_type: "consumer".into(), is_new: true, version: 3, resolved: None }
 }
 
 pub(super) fn rejoin(name: &str) -> Join {
@@ -55,6 +55,7 @@ pub(super) fn beat(name: &str, epoch: i32, owned: &[i32]) -> Heartbeat {
         topics: Some(Arc::new([(TOPIC, 4)].into())),
         owned: Some(partitions(owned)),
         is_complete: true,
+        classic: None,
     }
 }
 
@@ -64,6 +65,7 @@ pub(super) struct Harness {
     pub(super) log: Vec<RowChange>,
     pub(super) replies: HashMap<Ticket, GroupResult<Reply>>,
     pub(super) is_full: bool,
+    pub(super) allows_new_rows: bool,
     now: Duration,
     tickets: u64,
 }
@@ -71,7 +73,14 @@ pub(super) struct Harness {
 impl Harness {
     pub(super) fn run<T>(&mut self, event: impl FnOnce(&mut Group, &mut Step<'_>) -> T) -> T {
         let (now, wall_ms) = (self.now, 1 + self.now.as_millis() as u64);
-        let mut step = Step { group: "g", now, wall_ms, is_full: self.is_full, ..Step::default() };
+        let mut step = Step {
+            group: "g",
+            now,
+            wall_ms,
+            is_full: self.is_full,
+            allows_new_rows: self.allows_new_rows,
+            ..Step::default()
+        };
         let result = event(&mut self.group, &mut step);
         assert!(
             step.changes
@@ -129,7 +138,7 @@ impl Harness {
         let assignments = assignments.iter().map(|(id, it)| (*id, it.as_bytes())).collect();
         let sync =
             SyncRequest { sender: sender(name, epoch), protocol_type: None, protocol: None, assignments };
-        self.request(|group, ticket, step| group.classic()?.sync(&sync, ticket, step))
+        self.request(|group, ticket, step| group.sync(&sync, ticket, step))
     }
 
     pub(super) fn reply(&mut self, ticket: GroupResult<Ticket>) -> GroupResult<Reply> {
@@ -137,7 +146,7 @@ impl Harness {
     }
 
     pub(super) fn heartbeat(&mut self, name: &str, epoch: i32) -> GroupResult {
-        self.run(|group, step| group.classic()?.heartbeat(sender(name, epoch), step.now))
+        self.run(|group, step| group.heartbeat(sender(name, epoch), step.now).map(drop))
     }
 
     pub(super) fn send(&mut self, beat: Heartbeat) -> GroupResult<Progress> {

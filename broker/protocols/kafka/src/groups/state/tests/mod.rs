@@ -5,5 +5,6 @@ mod classic;
 mod consumer;
 mod format;
 mod harness;
+mod migration;
 mod offsets;
 mod simulation;

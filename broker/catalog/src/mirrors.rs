@@ -1,0 +1,145 @@
+//! The settings and the state of mirrors, which copy a Kafka cluster into a namespace with the same offsets.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Why a topic refuses a producer.
+pub const MIRROR_REFUSAL: &str = "the topic is a mirror, and takes no producers until it is promoted";
+
+/// The source of a namespace, and the parts of it that are copied. It has secrets, and so no `Debug`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Mirror {
+    /// Brokers of the source, as `HOST:PORT`.
+    pub bootstrap_servers: Vec<String>,
+    /// A regular expression for whole topic names. By default, all that do not start with `_`.
+    pub topics: Option<String>,
+    /// A regular expression for the consumer groups whose offsets are copied. By default, all.
+    pub groups: Option<String>,
+    /// Set if the source's brokers use TLS.
+    pub tls: Option<MirrorTls>,
+    /// Set if they require SASL.
+    pub sasl: Option<MirrorSasl>,
+    /// The source's Schema Registry.
+    pub schema_registry: Option<MirrorRegistry>,
+}
+
+/// Certificates and keys, as PEM.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MirrorTls {
+    /// The CAs to trust. By default, those of the broker's system.
+    pub ca: Option<String>,
+    /// The client certificate.
+    pub certificate: Option<String>,
+    /// Its private key.
+    pub key: Option<String>,
+}
+
+/// A SASL login.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MirrorSasl {
+    /// `PLAIN`, `SCRAM-SHA-256` or `SCRAM-SHA-512`.
+    pub mechanism: String,
+    /// The user name.
+    pub username: String,
+    /// The password.
+    pub password: String,
+}
+
+/// A server with Confluent's Schema Registry API.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MirrorRegistry {
+    /// Its URL, without a login.
+    pub url: String,
+    /// The user name for basic authentication.
+    pub username: Option<String>,
+    /// The password.
+    pub password: Option<String>,
+}
+
+/// The part of a topic's record that belongs to its mirror.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TopicMirror {
+    /// The topic's id at the source, in hexadecimal digits; zeros if the source has no ids.
+    pub source_id: String,
+    /// Why the copy has stopped for good.
+    pub failure: Option<String>,
+    /// Once it is promoted, the offset at which each partition has left its source.
+    pub ends: Option<Vec<u64>>,
+}
+
+impl TopicMirror {
+    /// Whether the topic takes producers.
+    #[must_use]
+    pub fn is_promoted(&self) -> bool {
+        self.ends.is_some()
+    }
+
+    /// Whether records are still copied.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        !self.is_promoted() && self.failure.is_none()
+    }
+
+    /// The offset at which a partition was promoted.
+    #[must_use]
+    pub fn end_of(&self, partition: u32) -> Option<u64> {
+        self.ends.as_ref()?.get(partition as usize).copied()
+    }
+}
+
+/// A request to let mirror topics take producers.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Promotion {
+    /// Their Kafka names. By default, all topics of the mirror.
+    pub topics: Vec<String>,
+    /// Do not ask the source. Records and offsets that are not copied yet are left behind.
+    pub force: bool,
+}
+
+/// How far a mirror has come.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MirrorStatus {
+    /// The brokers of the source.
+    pub bootstrap_servers: Vec<String>,
+    /// Why the source could not be compared.
+    pub error: Option<String>,
+    /// The selected topics, by name.
+    pub topics: Vec<MirrorTopic>,
+}
+
+/// The state of a mirror topic.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum MirrorState {
+    /// It is about to be created.
+    Pending,
+    /// Its records are copied, and it takes no producers.
+    Mirroring,
+    /// It takes producers.
+    Promoted,
+    /// It cannot be copied.
+    Failed,
+}
+
+/// One topic of a mirror.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MirrorTopic {
+    /// Its Kafka name.
+    pub name: String,
+    /// Its state.
+    pub state: MirrorState,
+    /// Why it has failed, or why its lag is not known.
+    pub reason: Option<String>,
+    /// The offsets of the source that are not copied yet, in all partitions.
+    pub lag: Option<u64>,
+    /// The same for each partition.
+    pub partition_lags: Vec<u64>,
+}

@@ -1,0 +1,137 @@
+//! `geminga admin mirror`.
+
+use super::scope::Namespace;
+use super::users::read_secret;
+use crate::output::{Column, escape, table};
+use crate::resource::Resource;
+use crate::session::Session;
+use crate::units::{plural, text};
+use anyhow::{Context as _, Result};
+use reqwest::Method;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct Source {
+    #[command(flatten)]
+    namespace: Namespace,
+    /// Brokers of the source, separated by commas.
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
+    source: Vec<String>,
+    /// Regular expression for whole topic names. By default, all that do not start with `_`.
+    #[arg(long, value_name = "REGEX")]
+    topics: Option<String>,
+    /// Regular expression for the groups whose offsets are copied. By default, all.
+    #[arg(long, value_name = "REGEX")]
+    groups: Option<String>,
+    /// Connect with TLS, and trust the CAs of the brokers' system. The next flags imply it.
+    #[arg(long)]
+    source_tls: bool,
+    /// The CAs to trust instead, also for the registry.
+    #[arg(long, value_name = "FILE")]
+    source_ca_file: Option<PathBuf>,
+    /// Client certificate for the source.
+    #[arg(long, value_name = "FILE", requires = "source_key_file")]
+    source_cert_file: Option<PathBuf>,
+    /// Private key of that certificate.
+    #[arg(long, value_name = "FILE", requires = "source_cert_file")]
+    source_key_file: Option<PathBuf>,
+    /// SASL mechanism.
+    #[arg(long, value_parser = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"], requires = "source_user")]
+    source_mechanism: Option<String>,
+    /// SASL user name.
+    #[arg(long, value_name = "NAME", requires_all = ["source_mechanism", "source_password_file"])]
+    source_user: Option<String>,
+    /// File whose first line is that user's password, or `-` for standard input.
+    #[arg(long, value_name = "FILE", requires = "source_user")]
+    source_password_file: Option<PathBuf>,
+    /// URL of the source's Schema Registry.
+    #[arg(long, value_name = "URL")]
+    registry: Option<String>,
+    /// User name for the registry.
+    #[arg(long, value_name = "NAME", requires_all = ["registry", "registry_password_file"])]
+    registry_user: Option<String>,
+    /// File whose first line is that user's password.
+    #[arg(long, value_name = "FILE", requires = "registry_user")]
+    registry_password_file: Option<PathBuf>,
+}
+
+impl Source {
+    fn body(&self) -> Result<Value> {
+        let pem = |path: &Option<PathBuf>| {
+            let read = |path: &PathBuf| {
+                std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+            };
+            path.as_ref().map(read).transpose()
+        };
+        let secret = |path: &Option<PathBuf>| path.as_deref().map(read_secret).transpose();
+        let uses_tls = self.source_tls || self.source_ca_file.is_some() || self.source_cert_file.is_some();
+        let tls = json!({ "ca": pem(&self.source_ca_file)?, "certificate": pem(&self.source_cert_file)?, "key": pem(&self.source_key_file)? });
+        let sasl = json!({ "mechanism": self.source_mechanism, "username": self.source_user, "password": secret(&self.source_password_file)? });
+        let registry = json!({ "url": self.registry, "username": self.registry_user, "password": secret(&self.registry_password_file)? });
+        Ok(json!({
+            "bootstrapServers": self.source,
+            "topics": self.topics,
+            "groups": self.groups,
+            "tls": uses_tls.then_some(tls),
+            "sasl": self.source_user.is_some().then_some(sasl),
+            "schemaRegistry": self.registry.is_some().then_some(registry),
+        }))
+    }
+}
+
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum Verb {
+    /// Start to copy topics, configs, group offsets and schemas, or replace the settings of the mirror.
+    Start(Box<Source>),
+    /// Show the topics with their state and lag.
+    Status(Namespace),
+    /// Wait until topics have caught up, and let them take producers. Stop their producers and consumers first.
+    Promote {
+        #[command(flatten)]
+        namespace: Namespace,
+        /// Their Kafka names. By default, all topics of the mirror.
+        topics: Vec<String>,
+        /// Do not ask the source, for a fail-over. Records and offsets that are not copied yet are left behind.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Stop copying, and forget the login. The topics stay as they are.
+    Stop(Namespace),
+}
+
+impl Verb {
+    pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
+        let mirror = |it: &Namespace| Resource::namespace(&it.namespace).at("mirror");
+        match self {
+            Self::Start(source) => {
+                client.write(Method::PUT, &mirror(&source.namespace), &source.body()?).await?;
+                out.done(format_args!("Started the mirror of {}.", source.namespace.namespace))
+            }
+            Self::Status(namespace) => {
+                let status: Value = client.get(&mirror(&namespace)).await?;
+                let columns: &[Column] = &[
+                    ("TOPIC", "name", text),
+                    ("STATE", "state", text),
+                    ("LAG", "lag", text),
+                    ("REASON", "reason", text),
+                ];
+                let error =
+                    status["error"].as_str().map(|it| format!("\n{}", escape(it))).unwrap_or_default();
+                out.show(&status, || {
+                    table(status["topics"].as_array().map_or(&[], Vec::as_slice), columns) + &error
+                })
+            }
+            Self::Promote { namespace, topics, force } => {
+                let (resource, body) =
+                    (mirror(&namespace).at("promote"), json!({ "topics": topics, "force": force }));
+                let names: Vec<String> = client.exchange(Method::POST, &resource, &body).await?;
+                out.show(&json!(names), || format!("Promoted {}.", plural(names.len() as u64, "topic")))
+            }
+            Self::Stop(namespace) => {
+                client.call(Method::DELETE, &mirror(&namespace)).await?;
+                out.done(format_args!("Stopped the mirror of {}.", namespace.namespace))
+            }
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! A durable subscription that is created, moved and measured by message index, as Kafka's share groups need it.
+
+use super::admin::{self, not_found};
+use super::leased::LeasedTopic;
+use super::queue_cursor::is_reserved;
+use super::replication;
+use super::table::Subscriptions;
+use super::unclaimed::UNCLAIMED_SUBSCRIPTION;
+use super::work::{WorkProtocol, WorkQueue};
+use crate::error::TopicError;
+use crate::reply::Reply;
+use crate::topic::indexed::{bounds, read::locate};
+use crate::topic::message::Message;
+use crate::topic::state::TopicState;
+use crate::topic::{AdminRequest, SeekTarget, TopicHandle};
+use geminga_broker_dispatch::work::Queue;
+use geminga_broker_storage::cursor::LOST_CURSORS;
+use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
+use serde::{Deserialize, Serialize};
+
+/// How far a subscription has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CursorProgress {
+    /// The index of the first unacknowledged message, or the end of the topic.
+    pub start: u64,
+    /// The number of unacknowledged messages.
+    pub lag: u64,
+}
+
+/// One subscription, for as long as its topic stays loaded. It need not exist.
+pub struct IndexedCursor {
+    handle: TopicHandle,
+    name: SubscriptionName,
+}
+
+impl IndexedCursor {
+    pub(crate) fn new(handle: TopicHandle, name: SubscriptionName) -> Result<Self, TopicError> {
+        replication::check_name(&name)?;
+        if is_reserved(&name) || name == *UNCLAIMED_SUBSCRIPTION || name.as_str() == LOST_CURSORS {
+            return Err(TopicError::NotAllowed(format!("subscription {name} is reserved")));
+        }
+        Ok(Self { handle, name })
+    }
+
+    async fn ask<T: Send + 'static>(
+        &self,
+        request: impl FnOnce(&mut Subscriptions, &mut TopicState, SubscriptionName, Reply<T>) + Send + 'static,
+    ) -> Result<T, TopicError> {
+        let ((reply, answer), name) = (Reply::channel(), self.name.clone());
+        self.handle.resume(Message::Subscriptions).run(|subs, topic| {
+            if !topic.closing {
+                request(subs, topic, name, reply);
+            }
+        });
+        answer.await
+    }
+
+    /// Whether the subscription exists.
+    pub async fn exists(&self) -> Result<bool, TopicError> {
+        self.ask(|subs, _, name, reply| reply.send(Ok(subs.get(&name).is_some()))).await
+    }
+
+    /// `None` if the subscription does not exist.
+    pub async fn progress(&self) -> Result<Option<CursorProgress>, TopicError> {
+        let found = self.ask(|subs, topic, name, reply| {
+            let Some(sub) = subs.get(&name) else { return reply.send(Ok(None)) };
+            let (floor, known) = (topic.log.clamp(sub.acks.floor()), bounds::known(topic));
+            let mut words = (0..).step_by(64).zip(sub.acks.remaining(floor).unwrap_or_default());
+            let first_unacked = words.find(|(_, word)| **word != 0);
+            let nth = first_unacked.map_or(0, |(base, word)| base + u64::from(word.trailing_zeros()));
+            let start = move |index: u64| Some(((index + nth).max(known.first), known.end));
+            bounds::index_of(topic, floor, Reply::new(move |index| reply.send(index.map(start))));
+        });
+        let Some((start, end)) = found.await? else { return Ok(None) };
+        let counts = LeasedTopic(self.handle.clone()).count(self.name.clone()).await?;
+        let lag = (counts.ready + counts.held + counts.deferred).min(end.saturating_sub(start));
+        Ok(Some(CursorProgress { start, lag }))
+    }
+
+    /// The entry of a message and, unless it is the first one there, a bit for it and each later message.
+    async fn find(&self, index: u64) -> Result<(Position, Vec<u64>), TopicError> {
+        let at = locate(&self.handle.resume(Message::Reader), index).await?;
+        let entry = self.handle.admin(|reply| AdminRequest::Entry(at, reply)).await?;
+        let Some(indexes) = entry.map(|it| it.indexes()).filter(|it| it.start < index) else {
+            return Ok((at, Vec::new()));
+        };
+        let mut bits = vec![0; (indexes.end - indexes.start).div_ceil(64) as usize];
+        (index - indexes.start..indexes.end - indexes.start)
+            .for_each(|nth| bits[nth as usize / 64] |= 1 << (nth % 64));
+        Ok((at, bits))
+    }
+
+    /// Returns whether the subscription is new, and starts at `at`.
+    async fn create(&self, at: Position, is_automatic: bool) -> Result<bool, TopicError> {
+        let created = self.ask(move |subs, topic, name, reply| {
+            if is_automatic && !topic.policies.auto_create_subscriptions && subs.get(&name).is_none() {
+                return reply.send(Err(not_found(&name)));
+            }
+            // If this cursor was among the lost ones, a later start would skip its backlog.
+            let start = subs.by_name.get(LOST_CURSORS).map_or(at, |lost| lost.floor(topic));
+            let done = Reply::new(move |created| reply.send(created.map(|()| start == at)));
+            admin::create(subs, topic, name, &SeekTarget::Entry(start, Vec::new()), [].into(), done);
+        });
+        match created.await {
+            Err(TopicError::Conflict(_)) => Ok(false),
+            result => result,
+        }
+    }
+
+    async fn seek(&self, at: Position, bits: Vec<u64>) -> Result<(), TopicError> {
+        self.handle
+            .admin(|reply| AdminRequest::Seek(self.name.clone(), SeekTarget::Entry(at, bits), reply))
+            .await
+    }
+
+    /// Creates the subscription at a message unless it exists. The topic's policy must allow automatic creation.
+    pub async fn start_at(&self, index: u64) -> Result<(), TopicError> {
+        let (at, bits) = self.find(index).await?;
+        if self.create(at, true).await? && !bits.is_empty() {
+            self.seek(at, bits).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates or moves the subscription, so that the messages from `index` on are unacknowledged.
+    pub async fn move_to(&self, index: u64) -> Result<(), TopicError> {
+        let (at, bits) = self.find(index).await?;
+        self.create(at, false).await?;
+        self.seek(at, bits).await
+    }
+
+    /// Deletes the subscription if it exists. Fails if it has consumers of another protocol.
+    pub async fn delete(&self) -> Result<(), TopicError> {
+        match self
+            .handle
+            .admin(|reply| AdminRequest::DeleteSubscription(self.name.clone(), false, reply))
+            .await
+        {
+            Err(TopicError::SubscriptionNotFound(_)) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Runs a work queue on the subscription.
+    pub async fn work<P: WorkProtocol>(&self, protocol: P) -> Result<WorkQueue<P>, TopicError> {
+        WorkQueue::open(&self.handle, (self.name.clone(), None), protocol, Queue::default()).await
+    }
+}

@@ -1,0 +1,204 @@
+//! Selects the committed records of a Fetch response, and rewrites their batches without the source's producer ids.
+//!
+//! A compacted batch is split at its gaps. Pulsar's clients could never acknowledge a message that is missing in a batch.
+
+use crate::batch::compression::{compress, decompress};
+use crate::batch::header::{BatchHeader, CHECKED_FROM, CODEC, CONTROL, HEADER_LEN, TRANSACTIONAL};
+use crate::batch::records;
+use crate::batch::validate::RECORDS_MAX;
+use anyhow::{Context as _, Result, ensure};
+use bytes::{Buf as _, Bytes};
+use geminga_bookie_client::entry::Kind;
+use geminga_broker_core::format::Record;
+use geminga_broker_core::topic::NewBatch;
+use geminga_common::checksum::crc32c;
+use geminga_proto::compression::UNCOMPRESSED_BYTES_MAX;
+use kafka_protocol::messages::fetch_response::PartitionData;
+use std::collections::HashSet;
+
+/// The bytes of a batch up to the end of its length.
+const LENGTH_END: usize = 12;
+/// The attribute with which the base time stands for the time at which compaction removes tombstones.
+const DELETE_HORIZON: u16 = 1 << 6;
+/// A smaller part of a split batch is not compressed again.
+const COMPRESSED_BYTES_MIN: usize = 1024;
+
+/// A batch of the source that has committed records.
+pub(super) struct Committed {
+    offset: u64,
+    header: BatchHeader,
+    body: Bytes,
+}
+
+/// Returns the batches that have committed records from `from` on, and the offset of the next fetch.
+pub(super) fn committed(data: PartitionData, from: u64) -> Result<(Vec<Committed>, u64)> {
+    let mut starts: Vec<_> = data
+        .aborted_transactions
+        .iter()
+        .flatten()
+        .map(|it| (it.first_offset as u64, it.producer_id.0))
+        .collect();
+    starts.sort_by(|a, b| b.cmp(a));
+    let (mut rest, mut aborted, mut batches, mut next) =
+        (data.records.unwrap_or_default(), HashSet::new(), Vec::new(), from);
+    // The last batch may be incomplete.
+    while let Some(mut prefix) = rest.get(..LENGTH_END) {
+        let (offset, size) = (prefix.get_u64(), LENGTH_END + prefix.get_u32() as usize);
+        if size > rest.len() {
+            break;
+        }
+        let batch = rest.split_to(size);
+        let header = BatchHeader::parse(&batch).with_context(|| format!("offset {offset}"))?;
+        ensure!(crc32c(&batch[CHECKED_FROM..]) == header.crc, "checksum mismatch at offset {offset}");
+        let end = offset.checked_add(u64::from(header.last_delta) + 1).context("invalid offset")?;
+        while let Some((_, producer)) = starts.pop_if(|(first, _)| *first < end) {
+            aborted.insert(producer);
+        }
+        if header.has(CONTROL) {
+            aborted.remove(&header.producer);
+        } else if end > next
+            && header.records > 0
+            && !(header.has(TRANSACTIONAL) && aborted.contains(&header.producer))
+        {
+            batches.push(Committed { offset, header, body: batch.slice(HEADER_LEN..) });
+        }
+        next = next.max(end);
+    }
+    Ok((batches, next))
+}
+
+fn seal(header: BatchHeader, body: &[u8]) -> NewBatch {
+    let header = BatchHeader {
+        attributes: header.attributes & !TRANSACTIONAL,
+        producer: -1,
+        epoch: -1,
+        base_sequence: -1,
+        ..header
+    };
+    NewBatch {
+        kind: Kind::KafkaBatch,
+        payload: header.seal(body).into(),
+        messages: header.records,
+        max_time_ms: header.max_time.max(0) as u64,
+        sequence: None,
+        is_transactional: false,
+    }
+}
+
+impl Committed {
+    /// The batch with its offset, if it can be stored as one entry without being unpacked.
+    pub(super) fn whole(&self, from: u64, bytes_max: usize) -> Option<(u64, NewBatch)> {
+        let BatchHeader { records, last_delta, size, .. } = self.header;
+        let is_whole =
+            self.offset >= from && records - 1 == last_delta && records <= RECORDS_MAX && size <= bytes_max;
+        is_whole.then(|| (self.offset, seal(self.header, &self.body)))
+    }
+
+    /// The runs of consecutive records from `from` on, each with its offset.
+    pub(super) fn split(&self, from: u64, bytes_max: usize) -> Result<Vec<(u64, NewBatch)>> {
+        let empty =
+            BatchHeader { attributes: self.header.attributes & !DELETE_HORIZON, ..BatchHeader::EMPTY };
+        let mut runs: Vec<(u64, BatchHeader, Vec<u8>)> = Vec::new();
+        records::for_each(
+            &self.header,
+            &decompress(&self.header, &self.body, UNCOMPRESSED_BYTES_MAX)?,
+            |record, encoded| {
+                let offset = self.offset + u64::from(record.nth);
+                let continues = |(first, header, body): &(u64, BatchHeader, Vec<u8>)| {
+                    first + u64::from(header.records) == offset
+                        && header.records < RECORDS_MAX
+                        && body.len() + encoded.len() <= bytes_max / 2
+                };
+                if offset >= from && !runs.last().is_some_and(continues) {
+                    runs.push((offset, empty, Vec::new()));
+                }
+                if let Some((_, header, body)) = runs.last_mut() {
+                    header.last_delta = header.records;
+                    records::push(header, body, &Record { nth: header.last_delta, ..*record });
+                }
+            },
+        )?;
+        let finish = |(offset, mut header, body): (u64, BatchHeader, Vec<u8>)| {
+            header.attributes &= if body.len() < COMPRESSED_BYTES_MIN { !CODEC } else { !0 };
+            let batch = seal(header, &compress(&header, body)?);
+            let size = batch.payload.len();
+            ensure!(
+                size <= bytes_max,
+                "the record at offset {offset} has {size} bytes, and max_message_size is {bytes_max}"
+            );
+            Ok((offset, batch))
+        };
+        runs.into_iter().map(finish).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use geminga_common::rng::Rng;
+    use kafka_protocol::messages::fetch_response::AbortedTransaction;
+
+    fn batch(offset: u64, attributes: u16, producer: i64, deltas: &[u32]) -> Vec<u8> {
+        let last_delta = deltas.last().copied().unwrap_or(0);
+        let (mut header, mut body) =
+            (BatchHeader { attributes, producer, last_delta, ..BatchHeader::EMPTY }, Vec::new());
+        for &nth in deltas {
+            records::push(
+                &mut header,
+                &mut body,
+                &Record { nth, value: Some(&[7; 100]), ..Record::default() },
+            );
+        }
+        [&offset.to_be_bytes(), &header.seal(&body)[8..]].concat()
+    }
+
+    fn log() -> Vec<u8> {
+        let marker = CONTROL | TRANSACTIONAL;
+        let batches = [
+            (0, TRANSACTIONAL, 1, &[0, 1][..]),
+            (2, 0, -1, &[0, 1, 3, 4, 7]),
+            (10, marker, 1, &[0]),
+            (11, TRANSACTIONAL, 1, &[0]),
+            (12, marker, 1, &[0]),
+        ];
+        batches
+            .map(|(offset, attributes, producer, deltas)| batch(offset, attributes, producer, deltas))
+            .concat()
+    }
+
+    /// The offset and the size of each entry, and the next offset.
+    fn copy(log: &[u8], from: u64, bytes_max: usize) -> Result<(Vec<(u64, u32)>, u64)> {
+        let aborted = vec![AbortedTransaction::default().with_producer_id(1.into())];
+        let data = PartitionData::default()
+            .with_records(Some(Bytes::copy_from_slice(log)))
+            .with_aborted_transactions(Some(aborted));
+        let ((batches, next), mut entries) = (committed(data, from)?, Vec::new());
+        for it in batches {
+            entries.extend(
+                it.whole(from, bytes_max)
+                    .map_or_else(|| it.split(from, bytes_max), |whole| Ok(vec![whole]))?,
+            );
+        }
+        Ok((entries.iter().map(|(offset, batch)| (*offset, batch.messages)).collect(), next))
+    }
+
+    #[test]
+    fn only_committed_records_are_copied_in_runs_without_gaps() {
+        assert_eq!(copy(&log(), 0, 1000).unwrap(), (vec![(2, 2), (5, 2), (9, 1), (11, 1)], 13));
+        assert_eq!(copy(&log(), 6, 1000).unwrap().0, [(6, 1), (9, 1), (11, 1)]);
+        assert_eq!(copy(&log(), 0, 200).unwrap().0[..2], [(2, 1), (3, 1)]);
+        assert!(copy(&log(), 0, 100).unwrap_err().to_string().contains("max_message_size"));
+        assert_eq!(copy(&log()[..log().len() - 1], 0, 1000).unwrap().1, 12);
+    }
+
+    #[test]
+    fn a_corrupt_response_does_not_panic() {
+        let rng = &mut Rng::seeded(1);
+        for _ in 0..2000 {
+            let mut log = log();
+            let at = rng.below(log.len() as u64) as usize;
+            log[at] = rng.next_u64() as u8;
+            assert!(copy(&log, 0, 1000).map_or(true, |(entries, next)| entries.iter().all(|it| it.0 < next)));
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Creates the topics of a mirror, and follows their partition counts and configs.
+
+use super::connection::check;
+use super::link::Link;
+use super::source::Source;
+use crate::catalog::{TopicInfo, topic_name};
+use crate::configs::{Configs, Inherited, Kind, definition};
+use crate::refusal::Refusal;
+use anyhow::{Context as _, Result, anyhow};
+use geminga_broker_catalog::PartitionedTopicMetadata;
+use geminga_broker_catalog::mirrors::TopicMirror;
+use kafka_protocol::messages::DescribeConfigsRequest;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
+use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
+use kafka_protocol::protocol::StrBytes;
+use std::sync::Arc;
+
+const TOPIC_RESOURCE: i8 = 2;
+const SET_ON_TOPIC: i8 = 1;
+/// These are also copied if the topic inherits them from its brokers, because they decide which records stay.
+const ALWAYS_COPIED: [&str; 4] =
+    ["cleanup.policy", "message.timestamp.type", "retention.bytes", "retention.ms"];
+/// The most topics in one DescribeConfigs.
+const DESCRIBED_MAX: usize = 200;
+
+/// What a topic of the source is here.
+pub(super) enum Counterpart {
+    Missing,
+    Mirror(Arc<TopicInfo>, TopicMirror),
+    /// It cannot be created, for this reason.
+    Blocked(&'static str),
+}
+
+pub(super) async fn counterpart(link: &Link, name: &str) -> Result<Counterpart> {
+    if topic_name(link.namespace(), name).is_err() {
+        return Ok(Counterpart::Blocked("a name may not end in -partition-N"));
+    }
+    let Some(info) = link.shared.catalog.by_name(link.namespace(), name).await? else {
+        return Ok(Counterpart::Missing);
+    };
+    Ok(match info.record.mirror.clone() {
+        Some(mirror) => Counterpart::Mirror(info, mirror),
+        None => Counterpart::Blocked("another topic has this name here. Delete that one"),
+    })
+}
+
+/// Configs that do not exist here, and those that name the source's brokers, are left out.
+fn configs(described: &DescribeConfigsResult, inherited: Inherited) -> Result<Configs> {
+    check(described.error_code).context("cannot read its configs")?;
+    let copied = described.configs.iter().filter_map(|it| {
+        let known = definition(&it.name).ok().filter(|known| !matches!(known.kind, Kind::Replicas))?;
+        let value = known.parse(it.value.as_deref()).ok()?;
+        let matters = ALWAYS_COPIED.contains(&known.name) && value != inherited.default_of(known);
+        (it.config_source == SET_ON_TOPIC || matters).then(|| (known.name.to_owned(), value.to_owned()))
+    });
+    Ok(copied.collect())
+}
+
+fn refused(refusal: Refusal) -> anyhow::Error {
+    anyhow!("{}", refusal.message.unwrap_or_default())
+}
+
+async fn follow(
+    link: &Link,
+    remote: &MetadataResponseTopic,
+    described: &DescribeConfigsResult,
+) -> Result<()> {
+    let ((session, admin), name) = (link.creator().await?, described.resource_name.as_str());
+    let retention = admin.namespaces().policies(link.namespace()).and_then(|it| it.retention_policies);
+    let inherited = Inherited::new(retention, admin.max_message_size());
+    let (configs, partitions) = (configs(described, inherited)?, remote.partitions.len() as u32);
+    let source_id = remote.topic_id.simple().to_string();
+    match counterpart(link, name).await? {
+        Counterpart::Missing => {
+            let factor =
+                remote.partitions.first().map_or(1, |it| it.replica_nodes.len().clamp(1, 100) as i16);
+            let mut record = inherited.new_record(configs, factor).map_err(refused)?;
+            record.mirror = Some(TopicMirror { source_id, ..TopicMirror::default() });
+            let metadata =
+                PartitionedTopicMetadata::new(partitions, Some(admin.clock().wall_ms()), Default::default());
+            admin
+                .namespaces()
+                .create_partitioned_record(&topic_name(link.namespace(), name)?, &metadata, Some(&record))
+                .await?;
+        }
+        Counterpart::Mirror(info, mirror) if mirror.is_active() && mirror.source_id != source_id => {
+            link.fail(&info, "the source has another topic of this name now".to_owned()).await?;
+        }
+        Counterpart::Mirror(info, mirror) if mirror.is_active() => {
+            if partitions > info.partitions {
+                link.ports
+                    .topic_changes
+                    .grow(&session, &info.topic, partitions)
+                    .await
+                    .map_err(|(_, reason)| anyhow!(reason))?;
+            }
+            let mut changed = (*info.record).clone();
+            inherited.write(&mut changed, configs.clone()).map_err(refused)?;
+            if changed != *info.record {
+                let update = admin.namespaces().update_topic_record(&info.topic, |record| {
+                    let _checked_above = inherited.write(record, configs.clone());
+                    Ok(())
+                });
+                update.await?;
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Follows some topics, or all that the mirror selects. The inner error concerns single topics.
+pub(super) async fn copy(
+    link: &Link,
+    source: &mut Source<'_>,
+    only: Option<Vec<StrBytes>>,
+) -> Result<Result<()>> {
+    let (mut wanted, mut outcome) = (Vec::new(), Ok(()));
+    for (name, topic) in source.topics(only).await?.into_iter().filter(|(_, it)| it.error_code == 0) {
+        match counterpart(link, &name).await? {
+            Counterpart::Missing if link.topics.is_match(&name) => wanted.push((name, topic)),
+            Counterpart::Mirror(_, mirror) if mirror.is_active() => wanted.push((name, topic)),
+            _ => {}
+        }
+    }
+    for some in wanted.chunks(DESCRIBED_MAX) {
+        let resource = |(name, _): &(StrBytes, _)| {
+            let resource = DescribeConfigsResource::default().with_resource_type(TOPIC_RESOURCE);
+            resource.with_resource_name(name.clone()).with_configuration_keys(None)
+        };
+        let request = DescribeConfigsRequest::default().with_resources(some.iter().map(resource).collect());
+        for described in source.ask(&request, 1..=4).await?.results {
+            if let Some((name, topic)) = some.iter().find(|(name, _)| *name == described.resource_name) {
+                outcome = outcome
+                    .and(follow(link, topic, &described).await.with_context(|| format!("topic {name}")));
+            }
+        }
+    }
+    Ok(outcome)
+}

@@ -1,0 +1,209 @@
+"""`geminga admin mirror`. The source is another Geminga, and with `--long` also Apache Kafka."""
+
+import json
+import re
+import shlex
+import subprocess
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+from confluent_kafka import TopicPartition
+from confluent_kafka.admin import ConfigResource, OffsetSpec, ResourceType
+from confluent_kafka.cimpl import NewPartitions
+from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient
+
+from benchmarks import apache_kafka
+from harness.presets import standalone
+from harness.security import token
+from harness.server import Server
+from harness.tools import GUIDES
+
+from .clients import TIMEOUT_S, Kafka, Record, commit, numbered, poll, pulsar_read, refused, result, send, unique, wait_until
+from .managed import PASSWORD, Managed
+
+NAMESPACE = "public/default"
+
+
+class Mirror:
+    def __init__(self, server: Server) -> None:
+        self.server = server
+
+    def attempt(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        command = [self.server.binary, *arguments, "--http", self.server.http]
+        return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
+
+    def run(self, verb: str, *arguments: str) -> str:
+        done = self.attempt("admin", "mirror", verb, NAMESPACE, *arguments)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def refusal(self, verb: str, *arguments: str) -> str:
+        done = self.attempt("admin", "mirror", verb, NAMESPACE, *arguments)
+        assert done.returncode != 0, done.stdout
+        return done.stderr
+
+    def topics(self) -> dict[str, Any]:
+        return {topic["name"]: topic for topic in self.server.rest("GET", f"namespaces/{NAMESPACE}/mirror")["topics"]}
+
+    def catch_up(self, *topics: str) -> None:
+        wait_until(lambda: all(self.topics()[topic]["lag"] == 0 for topic in topics), "the mirror has caught up")
+
+
+@pytest.fixture
+def mirror(binary: str, tmp_path: Path) -> Iterator[Mirror]:
+    with standalone(binary, tmp_path, "kafka") as server:
+        yield Mirror(server)
+
+
+@pytest.fixture
+def here(mirror: Mirror) -> Iterator[Kafka]:
+    with Kafka(mirror.server.address) as kafka:
+        yield kafka
+
+
+@pytest.fixture(scope="module", params=["geminga", pytest.param("apache", marks=pytest.mark.long)])
+def source(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kafka]:
+    if request.param == "geminga":
+        with Kafka(request.getfixturevalue("server").address) as kafka:
+            yield kafka
+    else:
+        with apache_kafka.standalone(tmp_path_factory.mktemp("apache")) as service, Kafka(service.address) as kafka:
+            yield kafka
+
+
+def transact(producer: Any, topic: str, records: list[Record], commits: bool) -> None:
+    producer.begin_transaction()
+    send(producer, topic, records)
+    (producer.commit_transaction if commits else producer.abort_transaction)(TIMEOUT_S)
+
+
+def test_offsets_survive_load_kills_and_the_move_of_a_group(source: Kafka, mirror: Mirror, here: Kafka) -> None:
+    plain, transactional, group = source.topic(2, retention_ms=-1), source.topic(), unique("group")
+    compacted = source.topic(cleanup_policy="compact", segment_ms=100, min_cleanable_dirty_ratio=0, max_compaction_lag_ms=100)
+    topics, stop = (plain, transactional, compacted), threading.Event()
+    producer, in_transactions = source.producer(enable_idempotence=True, compression_type="lz4"), source.transactional()
+    keyed = [record._replace(key=b"hot") if n % 3 else record for n, record in enumerate(numbered(30))]
+    send(producer, compacted, keyed)
+    wait_until(lambda: send(producer, compacted, keyed[1:2]) and 1 not in source.log(compacted), "the source has compacted")
+    send(producer, plain, numbered(50))
+    result(source.admin.delete_records([TopicPartition(plain, 0, 17)]))
+
+    def load() -> None:
+        number = 100
+        while not stop.wait(0.02):
+            send(producer, plain, numbered(20, number), number // 20 % 2)
+            send(producer, compacted, numbered(2, number))
+            transact(in_transactions, transactional, numbered(3, number), commits=number % 60 != 0)
+            number += 20
+        transact(in_transactions, transactional, numbered(3), commits=False)
+
+    mirror.run("start", "--source", source.address, "--topics", "|".join(topics))
+    member, seen = source.member(group, transactional), []
+    with ThreadPoolExecutor() as pool:
+        loading = pool.submit(load)
+        try:
+            for _ in range(3):
+                seen += [poll(member).offset() for _ in range(10)]
+                wait_until(lambda: transactional in here.topics() and seen[-1] in here.log(transactional), "a record is copied")
+                mirror.server.restart()
+            with refused("POLICY_VIOLATION"):
+                here.write(plain, numbered(1))
+        finally:
+            stop.set()
+        loading.result()
+    commit(member, TopicPartition(transactional, 0, seen[-1] + 1))
+    member.close()
+    assert mirror.run("promote") == "Promoted 3 topics.\n"
+    for topic, index in [(plain, 0), (plain, 1), (transactional, 0)]:
+        assert here.log(topic, index) == source.log(topic, index)
+    assert pulsar_read(mirror.server.url, plain, 1) == source.read(plain, 1)
+    copied, original = here.log(compacted), source.log(compacted)
+    assert {record.key: (offset, record) for offset, record in copied.items()} == {
+        record.key: (offset, record) for offset, record in original.items()
+    }
+    moved, offsets = here.member(group, transactional), list(source.log(transactional))
+    assert seen + [poll(moved).offset() for _ in offsets[len(seen) :]] == offsets
+    mirror.server.restart()
+    assert here.write(transactional, numbered(1)) == [source.offset(transactional, OffsetSpec.latest())]
+    configs = result(here.admin.describe_configs([ConfigResource(ResourceType.TOPIC, plain)]))
+    assert (configs["retention.ms"].value, here.offset(plain, OffsetSpec.earliest())) == ("-1", 17)
+
+
+def test_changes_at_the_source(source: Kafka, mirror: Mirror, here: Kafka) -> None:
+    grown, replaced, taken, held = source.topic(), source.topic(), source.topic(name=here.topic()), source.topic()
+    source.write(replaced, numbered(2))
+    producer = source.transactional()
+    producer.begin_transaction()
+    send(producer, held, numbered(2))
+    start = ("start", "--source", source.address, "--topics", f"{grown}|{replaced}|{taken}|{held}")
+    mirror.run(*start)
+    mirror.catch_up(grown, replaced)
+    assert mirror.topics()[held]["lag"] == 2
+    result(source.admin.create_partitions([NewPartitions(grown, 2)]))
+    result(source.admin.delete_topics([replaced]))
+    wait_until(lambda: replaced not in source.topics(), "the topic is deleted")
+    source.write(source.topic(name=replaced), numbered(5, 100))
+    source.write(grown, numbered(3), 1)
+    producer.commit_transaction(TIMEOUT_S)
+    assert mirror.run("promote", grown, held) == "Promoted 2 topics.\n"
+    assert (here.read(grown, 1), here.read(held)) == (numbered(3), numbered(2))
+    assert "another topic of this name" in mirror.refusal("promote", replaced)
+    states = {name: topic["state"] for name, topic in mirror.topics().items()}
+    assert states == {grown: "promoted", held: "promoted", replaced: "failed", taken: "failed"}
+    mirror.run("stop")
+    assert "no mirror" in mirror.refusal("status")
+    mirror.run("promote", "--force")
+    assert here.write(replaced, numbered(1, 2)) == [2] and here.read(replaced) == numbered(3)
+
+
+def test_tls_scram_and_schemas(secure: Server, managed: Managed, mirror: Mirror, here: Kafka, tmp_path: Path) -> None:
+    topic, user = managed.admin.topic(), managed.user("SCRAM-SHA-512")
+    secure.rest("POST", f"namespaces/{NAMESPACE}/permissions/{user}", ["consume"])
+    managed.admin.write(topic, numbered(3))
+    url = f"{secure.http}/registry/{NAMESPACE}"
+    registry = SchemaRegistryClient({"url": url, "basic.auth.user.info": f"token:{token('admin')}"})
+    part = json.dumps({"type": "record", "name": "Part", "fields": []})
+    whole = json.dumps({"type": "record", "name": "Whole", "fields": [{"name": "part", "type": "Part"}]})
+    schemas = {"gone": Schema('"long"'), "part": Schema(part), "a/whole": Schema(whole, "AVRO", [SchemaReference("Part", "part", 1)])}
+    ids = {subject: registry.register_schema(subject, schema) for subject, schema in schemas.items()}
+    registry.set_compatibility("part", "FULL")
+    registry.delete_subject("gone")
+    (password := tmp_path / "password").write_text("wrong")
+    flags = ["--source", secure.tls_address, "--source-ca-file", str(secure.root / "ca.pem"), "--topics", topic]
+    flags += ["--source-mechanism", "SCRAM-SHA-512", "--source-user", user, "--source-password-file", str(password)]
+    assert "SaslAuthenticationFailed" in mirror.refusal("start", *flags)
+    password.write_text(PASSWORD)
+    mirror.run("start", *flags, "--registry", url, "--registry-user", user, "--registry-password-file", str(password))
+    mirror.run("promote")
+    assert here.read(topic) == numbered(3) and PASSWORD not in mirror.run("status", "--output", "json") + mirror.server.log.read_text()
+    copy = SchemaRegistryClient({"url": f"{mirror.server.http}/registry/{NAMESPACE}"})
+    assert sorted(copy.get_subjects()) == ["a/whole", "part"] and copy.get_compatibility("part") == "FULL"
+    assert [copy.get_schema(number) for number in ids.values()] == [registry.get_schema(number) for number in ids.values()]
+
+
+def test_bad_settings_are_refused(mirror: Mirror) -> None:
+    own = ("--source", mirror.server.address)
+    assert "is not HOST:PORT" in mirror.refusal("start", "--source", "nowhere")
+    assert "invalid regular expression" in mirror.refusal("start", *own, "--topics", "a)(b")
+    assert "must start with http" in mirror.refusal("start", *own, "--registry", "file:///etc")
+    assert "not a mirror topic" in mirror.refusal("promote", "--force", "missing")
+    assert "no mirror" in mirror.refusal("stop")
+
+
+def test_the_guide(source: Kafka, mirror: Mirror, here: Kafka) -> None:
+    topic, group = source.topic(name="orders"), "billing"
+    source.write(topic, numbered(10))
+    commit(source.consumer(group), TopicPartition(topic, 0, 6))
+    guide = (GUIDES / "move-from-kafka.md").read_text().replace("kafka-1:9092", source.address)
+    commands = re.findall(r"^geminga (admin .*?)(?: +#.*)?$", guide, re.MULTILINE)
+    assert len(commands) == 4
+    for command in commands:
+        done = mirror.attempt(*shlex.split(command))
+        assert done.returncode == 0, f"{command}: {done.stderr}"
+    assert here.write(topic, numbered(1, 10)) == [10]
+    member = here.member(group, topic)
+    assert [poll(member).offset() for _ in range(5)] == [6, 7, 8, 9, 10]

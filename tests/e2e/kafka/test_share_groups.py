@@ -1,0 +1,159 @@
+"""Share groups (KIP-932), with librdkafka's share consumer. With `--reference`, most run against Apache Kafka."""
+
+from typing import Any
+
+import pulsar
+import pytest
+from confluent_kafka import AcknowledgeType, TopicPartition
+from confluent_kafka.admin import ConfigResource, ResourceType
+
+from harness.server import Server
+
+from .clients import (
+    Kafka,
+    acquire,
+    commit,
+    numbered,
+    pulsar_client,
+    pulsar_write,
+    record_of,
+    refused,
+    result,
+    send,
+    unique,
+    wait_until,
+)
+
+EXPLICIT = {"share_acknowledgement_mode": "explicit"}
+
+
+def from_start(kafka: Kafka, **configs: object) -> str:
+    return kafka.configure_group(unique("group"), share_auto_offset_reset="earliest", **configs)
+
+
+def deliveries(messages: list[Any]) -> list[tuple[int, int]]:
+    return [(message.offset(), message.delivery_count()) for message in messages]
+
+
+def settle(member: Any, messages: list[Any], *outcomes: Any) -> None:
+    """Messages beyond `outcomes` are accepted."""
+    for nth, message in enumerate(messages):
+        member.acknowledge(message, outcomes[nth] if nth < len(outcomes) else AcknowledgeType.ACCEPT)
+    assert not any(member.commit_sync().values())
+
+
+def test_more_members_than_partitions_get_each_record_once(kafka: Kafka) -> None:
+    topic, group = kafka.topic(), from_start(kafka)
+    members, producer = [kafka.share_member(group, topic) for _ in range(3)], kafka.producer()
+    received: list[list[int]] = [[] for _ in members]
+    sent: list[int] = []
+
+    def all_have_records() -> bool:
+        for member, own in zip(members, received, strict=True):
+            sent.extend(send(producer, topic, numbered(2, len(sent))))
+            own += [message.offset() for message in member.poll(0.1)]
+        return all(received)
+
+    def none_is_left() -> bool:
+        for member, own in zip(members, received, strict=True):
+            own += [message.offset() for message in member.poll(0.1)]
+        return sum(map(len, received)) >= len(sent)
+
+    wait_until(all_have_records, "every member has got a record")
+    wait_until(none_is_left, "all records have arrived")
+    assert sorted(offset for own in received for offset in own) == sent
+
+
+def test_released_records_return_until_the_delivery_limit(kafka: Kafka) -> None:
+    topic, group = kafka.topic(), from_start(kafka, share_delivery_count_limit=3)
+    kafka.write(topic, numbered(4), linger_ms=200)
+    member = kafka.share_member(group, topic, **EXPLICIT)
+    first = acquire(member, 4)
+    assert [record_of(message) for message in first] == numbered(4)
+    settle(member, first, AcknowledgeType.ACCEPT, AcknowledgeType.RELEASE, AcknowledgeType.REJECT)
+    for count in (2, 3):
+        again = acquire(member, 1)
+        assert deliveries(again) == [(1, count)]
+        settle(member, again, AcknowledgeType.RELEASE)
+    kafka.write(topic, numbered(1, 4))
+    assert deliveries(acquire(member, 1)) == [(4, 1)]
+
+
+def test_a_closed_member_leaves_its_records_to_the_next(kafka: Kafka) -> None:
+    topic, group = kafka.topic(), from_start(kafka)
+    kafka.write(topic, numbered(3), linger_ms=200)
+    first = kafka.share_member(group, topic, **EXPLICIT)
+    messages = acquire(first, 3)
+    settle(first, messages[:1])
+    first.close()
+    assert deliveries(acquire(kafka.share_member(group, topic), 2)) == [(1, 2), (2, 2)]
+
+
+def test_a_new_group_starts_at_the_end(kafka: Kafka) -> None:
+    topic, producer = kafka.topic(), kafka.producer()
+    send(producer, topic, numbered(5))
+    member = kafka.share_member(unique("group"), topic)
+    assert wait_until(lambda: send(producer, topic, numbered(1)) and member.poll(0.1), "a record arrives")[0].offset() >= 5
+
+
+def test_deleted_and_aborted_records_are_not_delivered(kafka: Kafka) -> None:
+    topic, group = kafka.topic(), from_start(kafka, share_isolation_level="read_committed")
+    producer = kafka.transactional()
+    kafka.write(topic, numbered(4), linger_ms=200)
+    producer.begin_transaction()
+    send(producer, topic, numbered(2, 100))
+    producer.abort_transaction()
+    kafka.write(topic, numbered(1, 4))
+    result(kafka.admin.delete_records([TopicPartition(topic, 0, 2)]))
+    assert [record_of(message) for message in acquire(kafka.share_member(group, topic), 3)] == numbered(3, 2)
+
+
+def test_a_group_id_has_one_kind_and_keeps_its_configs(kafka: Kafka) -> None:
+    topic, group = kafka.topic(), from_start(kafka)
+    kafka.write(topic, numbered(1))
+    member = kafka.share_member(group, topic)
+    acquire(member, 1)
+    with refused("GROUP_ID_NOT_FOUND"):
+        commit(kafka.consumer(group), TopicPartition(topic, 0, 0))
+    with refused("NON_EMPTY_GROUP"):
+        result(kafka.admin.delete_consumer_groups([group]))
+    member.commit_sync()
+    member.close()
+    kafka.ask(lambda admin: admin.delete_consumer_groups([group]))
+    configs = result(kafka.admin.describe_configs([ConfigResource(ResourceType.GROUP, group)]))
+    assert (configs["share.auto.offset.reset"].value, configs["share.record.lock.duration.ms"].value) == ("earliest", "30000")
+    assert deliveries(acquire(kafka.share_member(group, topic), 1)) == [(0, 1)]
+    for invalid in ({"share_auto_offset_reset": "sometime"}, {"share_delivery_count_limit": 1}, {"no_such_config": 1}):
+        with refused("INVALID_CONFIG"):
+            kafka.configure_group(group, **invalid)
+
+
+def test_an_expired_lock_passes_the_record_on(server: Server, kafka: Kafka) -> None:
+    topic, group = kafka.topic(), from_start(kafka, share_record_lock_duration_ms=1000)
+    pulsar_write(server.url, topic, numbered(1))
+    slow = kafka.share_member(group, topic, **EXPLICIT)
+    (held,) = acquire(slow, 1)
+    (again,) = acquire(kafka.share_member(group, topic, **EXPLICIT), 1)
+    assert (record_of(again), again.delivery_count()) == (numbered(1)[0], 2)
+    slow.acknowledge(held)
+    assert [error.args[0].name() for error in slow.commit_sync().values()] == ["INVALID_RECORD_STATE"]
+
+
+def test_acknowledgements_survive_a_kill_and_end_with_the_group(server: Server, kafka: Kafka) -> None:
+    topic, group = kafka.topic(), from_start(kafka)
+    kafka.write(topic, numbered(5), linger_ms=200)
+    member = kafka.share_member(group, topic, **EXPLICIT)
+    messages = acquire(member, 5)
+    with pulsar_client(server.url) as client, pytest.raises(pulsar.ConsumerBusy):
+        client.subscribe(f"{topic}-partition-0", group)
+    settle(member, [messages[0], messages[3]])
+    server.restart()
+    successor = kafka.share_member(group, topic)
+    assert [message.offset() for message in acquire(successor, 3)] == [1, 2, 4]
+    member.close()
+    successor.close()
+    subscriptions = f"persistent/public/default/{topic}/subscriptions"
+    assert server.rest("GET", subscriptions) == [group]
+    assert server.rest("GET", f"namespaces/public/default/groups/{group}")["groupType"] == "share"
+    server.rest("DELETE", f"namespaces/public/default/groups/{group}")
+    assert server.rest("GET", subscriptions) == []
