@@ -7,6 +7,7 @@ A missed target does not fail the command. Needs Linux, Go, a JDK 17 or newer wi
 """
 
 import sys
+import time
 from dataclasses import replace
 from pathlib import Path
 from statistics import median
@@ -20,7 +21,7 @@ from .plan import SHORT, SMOKE, Plan
 PLAN = replace(SHORT, rounds=3, seconds=3, latency_seconds=8, disk_gb=20)
 # Compiling a method takes a number of calls, so the JVM gets more passes, and the fixed rate is raised.
 JVM_WARM_UP_PASSES, WARM_UP_RATE = 3, 5000
-MEMORY_TARGET_MB, CPU_TARGET_RATIO = 300, 2
+MEMORY_TARGET_MB, CPU_TARGET_RATIO, SHARE_TARGET_RATIO, MIRROR_TARGET_MB_S = 300, 2, 3, 100
 # The message counts bound the disk space.
 WORKLOADS: dict[str, Flags] = {
     "1 000/s over 100 partitions": {"topic": "latency", "rate": 1000, "topics": 100},
@@ -28,6 +29,8 @@ WORKLOADS: dict[str, Flags] = {
     "1 KiB batched, with a consumer": {"topic": "consumed", "batch": True, "subscriptions": 1, "messages": 500_000},
     "100 B batched": {"topic": "small", "batch": True, "size": 100, "messages": 3_000_000},
     "100 B without linger": {"topic": "immediate", "size": 100, "messages": 1_500_000},
+    "1 KiB batched, with a share group": {"batch": True, "share": True, "messages": 300_000},
+    "100 B without linger, with a share group": {"share": True, "size": 100, "messages": 500_000},
 }
 
 
@@ -43,11 +46,25 @@ def table(pair: list[Contender]) -> str:
         for key in ("p50_ms", "p99_ms", "per_cpu_second") if "rate" in flags else ("per_cpu_second", "per_second"):
             ours, theirs = ([sample[key] for sample in contender.samples[workload]] for contender in pair)
             ratio = median(ours) / median(theirs)
-            targets = {"per_cpu_second": (f"≥ {CPU_TARGET_RATIO}", ratio >= CPU_TARGET_RATIO), "p99_ms": ("< 1", ratio < 1)}
+            least = SHARE_TARGET_RATIO if "share" in flags else CPU_TARGET_RATIO
+            targets = {"per_cpu_second": (f"≥ {least}", ratio >= least), "p99_ms": ("< 1", ratio < 1)}
             rows.append(row(workload, METRICS[key], ours, theirs, *targets.get(key, ("", True))))
     ours, theirs = ([contender.service.peak_resident_mb()] for contender in pair)
     rows.append(row("All", "peak resident memory, MB", ours, theirs, f"≤ {MEMORY_TARGET_MB} MB", ours[0] <= MEMORY_TARGET_MB))
     return "\n".join(rows)
+
+
+def mirror_speed(binary: Path, source: Contender, directory: Path) -> str:
+    """Times the copy of a backlog, from the start of the mirror to the end of its promotion."""
+    megabytes = source.run({"topic": "mirrored", "batch": True, "messages": 1_000_000})["published"] * 1024 / 1e6
+    directory.mkdir()
+    with geminga.standalone(binary, directory, protocol="kafka") as target:
+        mirror, start = (binary, "admin", "mirror", "--http", target.http), time.monotonic()
+        tools.output(*mirror, "start", "public/default", "--source", source.service.address, "--topics", "mirrored")
+        tools.output(*mirror, "promote", "public/default")
+        speed = megabytes / (time.monotonic() - start)
+    target_text = f"target ≥ {MIRROR_TARGET_MB_S}{'' if speed >= MIRROR_TARGET_MB_S else ', missed'}"
+    return f"A mirror copied {megabytes:.0f} MB of one partition from Kafka at {speed:.0f} MB/s ({target_text})."
 
 
 def compare(binary: Path, plan: Plan, root: Path) -> str:
@@ -62,7 +79,7 @@ def compare(binary: Path, plan: Plan, root: Path) -> str:
         warm_up(pair[0], 1)
         alternate(pair, WORKLOADS, plan.rounds)
         method = f"Apache Kafka {tools.KAFKA_VERSION} with `flush.messages=1` on Java {java}. Medians of {plan.rounds} rounds"
-        return f"{method}; CPU time is the server's.\n\n{table(pair)}"
+        return f"{method}; CPU time is the server's.\n\n{table(pair)}\n\n{mirror_speed(binary, pair[1], root / 'mirror')}"
 
 
 if __name__ == "__main__":

@@ -119,7 +119,11 @@ func runKafka(o *options) result {
 	first := publisher.mark() + 1
 	r := result{Topic: o.topic, SetupSeconds: time.Since(began).Seconds()}
 	delivered := make(chan int)
-	if o.subscriptions > 0 {
+	if o.share {
+		member := joinShareGroup(o, publisher.client)
+		defer member.Close()
+		go func() { delivered <- consumeShared(member) }()
+	} else if o.subscriptions > 0 {
 		go func() { delivered <- consumeKafka(o, first) }()
 	}
 	prepareHeap(o.heapMB)

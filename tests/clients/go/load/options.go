@@ -32,7 +32,7 @@ type options struct {
 	url, mode, topic, caFile, tokenFile                                     string
 	size, messages, topics, subscriptions, consumers, keys, slowest, heapMB int
 	seconds, rate                                                           float64
-	batch, wait                                                             bool
+	batch, share, wait                                                      bool
 	pids                                                                    []int
 }
 
@@ -54,6 +54,7 @@ func parseOptions() *options {
 	flag.IntVar(&o.keys, "keys", 0, "distinct message keys; makes the subscriptions Key_Shared instead of Shared")
 	flag.IntVar(&o.slowest, "slowest", 0, "with -rate, list this many of the slowest sends with their wall-clock times")
 	flag.IntVar(&o.heapMB, "heap-mb", 128, "megabytes that this program may allocate between garbage collections, at least")
+	flag.BoolVar(&o.share, "share", false, "consume a new Kafka topic through a share group")
 	flag.BoolVar(&o.wait, "wait", false, "print 'ready' after the setup, and start at an empty line on standard input")
 	flag.Func("pids", "comma-separated server `processes` whose CPU time is measured", o.addPids)
 	flag.Usage = func() {
@@ -67,7 +68,7 @@ func parseOptions() *options {
 	if o.seconds == 0 && o.messages == 0 {
 		o.seconds = 8
 	}
-	if o.mode != "publish" {
+	if o.mode != "publish" || o.share {
 		o.subscriptions = max(o.subscriptions, 1)
 	}
 	o.validate()
@@ -97,6 +98,8 @@ func (o *options) validate() {
 		fail("-size must be at least 8, and -topics and -consumers at least 1")
 	case o.topics > 1 && o.subscriptions > 0:
 		fail("subscriptions need a single topic")
+	case o.share && !o.isKafka():
+		fail("-share needs a Kafka URL")
 	case o.isKafka() && (o.mode != "publish" || o.subscriptions > 1 || o.consumers > 1 || o.keys > 0):
 		fail("a Kafka URL takes no -mode, -consumers or -keys, and at most one subscription")
 	case o.isAMQP() && (o.mode == "drain" || o.batch || o.topics > 1 || o.subscriptions > 1 || o.consumers > 1 || o.keys > 0):
