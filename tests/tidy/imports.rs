@@ -97,6 +97,8 @@ const INTERNAL_SESSIONS: &[&str] = &[
     "broker/lease/src/owner/",
     "broker/queue/",
     "broker/protocols/amqp/src/vhost/",
+    "broker/protocols/kafka/src/mirror/copier.rs",
+    "broker/protocols/kafka/src/share/offsets.rs",
     "broker/protocols/mqtt/src/connection/memberships.rs",
     "broker/protocols/mqtt/src/log/",
     "broker/protocols/rocketmq/src/half/",

@@ -109,7 +109,6 @@ impl Core {
         let peers = Directory::start(&deps.metadata, storage.keys.clone(), &deps.tasks).await?;
         let (ownership, lost) = Ownership::start(ownership_deps(&deps, &storage), &deps.tasks);
         let _read_again_later = storage.level.refresh(Level::TOPIC_STATE).await;
-        let schemas = SchemaRegistry::new(deps.metadata.clone(), &config.cluster);
         let context = Arc::new(TopicContext {
             level: storage.level.clone(),
             background: deps.catch_up.clone(),
@@ -120,7 +119,7 @@ impl Core {
             draining: CancellationToken::new(),
             policies: PolicyResolver::new(namespaces.clone(), &config, deps.tier.as_deref()),
             namespaces: namespaces.clone(),
-            schemas: schemas.clone(),
+            schemas: SchemaRegistry::new(deps.metadata.clone(), &config.cluster),
             quotas: Quotas::new(namespaces.clone(), &config, deps.clock.clone()),
             formats: plugins.formats,
             conversions: Default::default(),
@@ -155,8 +154,8 @@ impl Core {
             topic_lists: TopicLists::new(topics.bundles.namespaces.clone(), deps.tasks.clone()),
             usage: UsageTracker::start(topics.clone(), deps.in_cluster).await?,
             balancing: Balancing::new(topics.clone(), cluster.clone()),
+            schemas: topics.context.schemas.clone(),
             topics,
-            schemas,
             cluster,
             health: HealthCheck::new(storage),
             groups: Default::default(),

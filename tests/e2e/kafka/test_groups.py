@@ -85,9 +85,13 @@ def test_a_running_group_changes_its_protocol_and_back(kafka: Kafka, assignor: s
     topic, group = kafka.topic(2), unique("group")
     classic = {"partition_assignment_strategy": assignor}
     members, offset = [kafka.member(group, topic, **classic) for _ in range(2)], 0
-    for successor, kind in [("consumer", "CLASSIC"), ("consumer", "CONSUMER"), ("classic", "CONSUMER"), ("classic", "CONSUMER")]:
+
+    def is_stable() -> bool:
         await_shares(members, 1)
-        wait_until(lambda: kafka.describe_group(group).state.name == "STABLE", "the group is stable")
+        return kafka.describe_group(group).state.name == "STABLE" and all(len(it.assignment()) == 1 for it in members)
+
+    for successor, kind in [("consumer", "CLASSIC"), ("consumer", "CONSUMER"), ("classic", "CONSUMER"), ("classic", "CONSUMER")]:
+        wait_until(is_stable, "the group is stable")
         assert kafka.describe_group(group).type.name == kind
         for member in members:
             (owned,) = member.assignment()

@@ -105,7 +105,7 @@ def test_a_record_on_one_broker_ends_the_wait_on_the_other(site: Site, outside: 
     consumer.assign([TopicPartition(topic, index, 0) for index in range(PARTITIONS)])
     for index in range(PARTITIONS):
         send(producer, topic, numbered(1, index), index)
-        assert consumer.poll(25).partition() == index
+        assert (message := consumer.poll(25)) is not None and message.partition() == index
 
 
 def test_a_share_group_through_one_address(site: Site, outside: Kafka) -> None:

@@ -5,8 +5,10 @@ import re
 import shlex
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -88,9 +90,18 @@ def test_offsets_survive_load_kills_and_the_move_of_a_group(source: Kafka, mirro
     producer, in_transactions = source.producer(enable_idempotence=True, compression_type="lz4"), source.transactional()
     keyed = [record._replace(key=b"hot") if n % 3 else record for n, record in enumerate(numbered(30))]
     send(producer, compacted, keyed)
-    wait_until(lambda: send(producer, compacted, keyed[1:2]) and 1 not in source.log(compacted), "the source has compacted")
+
+    def has_compacted() -> bool:
+        # Kafka closes a segment by the times of its records.
+        send(producer, compacted, [keyed[1]._replace(timestamp=int(time.time() * 1000))])
+        return 1 not in source.log(compacted)
+
+    wait_until(has_compacted, "the source has compacted")
     send(producer, plain, numbered(50))
     result(source.admin.delete_records([TopicPartition(plain, 0, 17)]))
+
+    def is_copied(offset: int) -> bool:
+        return transactional in here.topics() and offset in here.log(transactional)
 
     def load() -> None:
         number = 100
@@ -108,7 +119,7 @@ def test_offsets_survive_load_kills_and_the_move_of_a_group(source: Kafka, mirro
         try:
             for _ in range(3):
                 seen += [poll(member).offset() for _ in range(10)]
-                wait_until(lambda: transactional in here.topics() and seen[-1] in here.log(transactional), "a record is copied")
+                wait_until(partial(is_copied, seen[-1]), "a record is copied")
                 mirror.server.restart()
             with refused("POLICY_VIOLATION"):
                 here.write(plain, numbered(1))
@@ -168,7 +179,11 @@ def test_tls_scram_and_schemas(secure: Server, managed: Managed, mirror: Mirror,
     registry = SchemaRegistryClient({"url": url, "basic.auth.user.info": f"token:{token('admin')}"})
     part = json.dumps({"type": "record", "name": "Part", "fields": []})
     whole = json.dumps({"type": "record", "name": "Whole", "fields": [{"name": "part", "type": "Part"}]})
-    schemas = {"gone": Schema('"long"'), "part": Schema(part), "a/whole": Schema(whole, "AVRO", [SchemaReference("Part", "part", 1)])}
+    schemas = {
+        "gone": Schema('"long"'),
+        "part": Schema(part),
+        "a/whole": Schema(whole, "AVRO", [SchemaReference("Part", "part", 1)]),
+    }
     ids = {subject: registry.register_schema(subject, schema) for subject, schema in schemas.items()}
     registry.set_compatibility("part", "FULL")
     registry.delete_subject("gone")
@@ -179,7 +194,10 @@ def test_tls_scram_and_schemas(secure: Server, managed: Managed, mirror: Mirror,
     password.write_text(PASSWORD)
     mirror.run("start", *flags, "--registry", url, "--registry-user", user, "--registry-password-file", str(password))
     mirror.run("promote")
-    assert here.read(topic) == numbered(3) and PASSWORD not in mirror.run("status", "--output", "json") + mirror.server.log.read_text()
+    assert (
+        here.read(topic) == numbered(3)
+        and PASSWORD not in mirror.run("status", "--output", "json") + mirror.server.log.read_text()
+    )
     copy = SchemaRegistryClient({"url": f"{mirror.server.http}/registry/{NAMESPACE}"})
     assert sorted(copy.get_subjects()) == ["a/whole", "part"] and copy.get_compatibility("part") == "FULL"
     assert [copy.get_schema(number) for number in ids.values()] == [registry.get_schema(number) for number in ids.values()]

@@ -36,7 +36,9 @@ def test_commits_members_and_deletions_are_records(kafka: Kafka) -> None:
     member = kafka.member(group, topic, client_id="billing")
     receive(member, 9)
     consumer = monitor(kafka)
-    members = next_of(consumer, b"\0\x02" + string(group)).value()
+    # Kafka first writes the group without members, at generation 0.
+    while (members := next_of(consumer, b"\0\x02" + string(group)).value()).startswith(b"\0\x03" + string("") + int32(0)):
+        pass
     assert members.startswith(b"\0\x03" + string("consumer") + int32(1) + string("range"))
     assert string("billing") + string("/127.0.0.1") in members and string(topic) + int32(1) + int32(0) in members
     for offset in (4, 7):

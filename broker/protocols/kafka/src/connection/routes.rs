@@ -184,7 +184,6 @@ pub(super) async fn serve(
     body: Bytes,
 ) -> Result<Option<Vec<Bytes>>, End> {
     use ApiKey::*;
-    use Coordinator::{Group, Transaction};
     let call = Call { relay, cx, key, body };
     Ok(Some(match key {
         Fetch => call.fetch().await?,
@@ -202,7 +201,31 @@ pub(super) async fn serve(
         DescribeProducers => {
             call.by_leader::<DescribeProducersRequest, DescribeProducersResponse>(|it| *it).await?
         }
-        OffsetFetch if cx.version >= 8 => {
+        ListGroups => {
+            call.on_all(|all: &mut ListGroupsResponse, it| {
+                all.error_code = all.error_code.max(it.error_code);
+                all.groups.extend(it.groups);
+            })
+            .await?
+        }
+        ListTransactions => {
+            call.on_all(|all: &mut ListTransactionsResponse, it| {
+                all.error_code = all.error_code.max(it.error_code);
+                all.transaction_states.extend(it.transaction_states);
+            })
+            .await?
+        }
+        DescribeLogDirs => call.on_all(merge_log_dirs).await?,
+        _ => return ask_coordinators(call).await,
+    }))
+}
+
+/// Like [`serve`], for the requests that name groups or transactions.
+async fn ask_coordinators(call: Call<'_>) -> Result<Option<Vec<Bytes>>, End> {
+    use ApiKey::*;
+    use Coordinator::{Group, Transaction};
+    Ok(Some(match call.key {
+        OffsetFetch if call.cx.version >= 8 => {
             call.by_coordinator(Group, |it: &mut OffsetFetchRequest| &mut it.groups, |it| &it.group_id)
                 .await?
         }
@@ -249,21 +272,6 @@ pub(super) async fn serve(
             )
             .await?
         }
-        ListGroups => {
-            call.on_all(|all: &mut ListGroupsResponse, it| {
-                all.error_code = all.error_code.max(it.error_code);
-                all.groups.extend(it.groups);
-            })
-            .await?
-        }
-        ListTransactions => {
-            call.on_all(|all: &mut ListTransactionsResponse, it| {
-                all.error_code = all.error_code.max(it.error_code);
-                all.transaction_states.extend(it.transaction_states);
-            })
-            .await?
-        }
-        DescribeLogDirs => call.on_all(merge_log_dirs).await?,
         _ => return Ok(None),
     }))
 }

@@ -189,6 +189,8 @@ pub(in crate::topic) fn count(sub: &mut Subscription, topic: &mut TopicState, re
     let read = (!sub.consumers.is_empty()).then(|| sub.dispatcher.read_position());
     let touched = sub.acks.last_touched().map(|last| topic.log.next(last));
     let from = topic.log.clamp(read.into_iter().chain(touched).fold(sub.floor(topic), Position::max));
+    // The cursor knows how many messages are left of a partly acknowledged batch.
+    batches.extend(sub.acks.acked().batches.keys().map(|at| (*at, 0)));
     let seen = batches.range(..from).filter(|(at, _)| !sub.acks.is_acked(**at));
     let further =
         seen.map(|(at, size)| u64::from(sub.acks.unacked_in_batch(*at).unwrap_or(*size).saturating_sub(1)));
