@@ -67,6 +67,7 @@ pub(super) const TOPIC: &[&str] = &[
     "replicatorDispatchRate",
     "retention",
     "schemaCompatibilityStrategy",
+    "schemaConversion",
     "schemaValidationEnforced",
     "subscribeRate",
     "subscriptionDispatchRate",

@@ -7,10 +7,11 @@ use crate::request::Request;
 use geminga_broker_catalog::Namespaces;
 use geminga_broker_core::balancing::Balancing;
 use geminga_broker_core::{MetricsLevel, Session};
-use geminga_broker_schema::SchemaRegistry;
+use geminga_broker_schema::{History, SchemaRegistry};
 use geminga_broker_websocket::gateway::Gateway;
 use geminga_common::clock::Clock;
 use geminga_common::connections::PortLimiters;
+use geminga_common::names::TopicName;
 use std::sync::Arc;
 
 /// Access to the broker for one request. It exists only after the request has been authorized.
@@ -33,6 +34,10 @@ pub(crate) struct Rest {
 }
 
 impl Rest {
+    pub(crate) fn schema_history(&self, topic: &TopicName) -> History {
+        History::of(&self.schemas, &self.namespaces, topic)
+    }
+
     /// A gateway through which the request's client produces and consumes.
     pub(crate) fn gateway(&self, req: &Request) -> Gateway {
         let core = self.forwarder.core.clone();

@@ -91,6 +91,9 @@ pub struct TopicPolicies {
     /// Whether a topic that has a schema rejects producers without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema_validation_enforced: Option<bool>,
+    /// Whether Pulsar's schemas and the topic's subject are one history. It needs cluster level 7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema_conversion: Option<bool>,
     /// Whether subscriptions are created automatically.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auto_subscription_creation: Option<bool>,

@@ -8,6 +8,7 @@ use geminga_broker_catalog::clusters::PREFIX;
 use geminga_broker_catalog::reserved::Table;
 use geminga_broker_catalog::{NamespaceError, Namespaces};
 use geminga_broker_dispatch::ChunkRef;
+use geminga_broker_schema::SchemaVersion;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::TransactionId;
 use geminga_common::names::TopicName;
@@ -95,6 +96,9 @@ pub trait EntryEncoder {
     /// Adds the next message.
     fn push(&mut self, record: &Record<'_>);
 
+    /// Names the Pulsar schema of all values, if the format can.
+    fn set_schema_version(&mut self, _version: SchemaVersion) {}
+
     /// Returns the payload, and its size before compression.
     fn finish(self: Box<Self>) -> Result<(Bytes, usize), Opaque>;
 }
@@ -130,6 +134,16 @@ pub trait EntryFormat: Send + Sync {
     /// The name of the producer, and the highest sequence id in the entry; `None` if it is malformed or the
     /// protocol's producers have no names.
     fn origin(&self, _payload: &Bytes) -> Option<(String, i64)> {
+        None
+    }
+
+    /// Whether this format's clients use registry serializers, whose values start with a schema id.
+    fn has_schema_ids(&self) -> bool {
+        false
+    }
+
+    /// The Pulsar schema of the entry's values.
+    fn schema_version(&self, _payload: &Bytes) -> Option<SchemaVersion> {
         None
     }
 

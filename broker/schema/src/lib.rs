@@ -11,6 +11,8 @@
 //! | `avro`, `protobuf`, `key_value` | the definition formats |
 //! | [`subjects`] | the subjects of Confluent's Schema Registry API |
 //! | `json_schema`, `proto_file` | the formats of subjects, besides `avro` |
+//! | `history` | joins a topic's schemas with its subject, and converts the headers of records |
+//! | `values` | Avro and Protobuf values to and from JSON |
 //! | `checker` | runs parsing and comparison outside the async runtime, within a work limit |
 
 mod avro;
@@ -18,6 +20,7 @@ mod checker;
 mod compatibility;
 mod definition;
 mod error;
+mod history;
 mod json_schema;
 mod key_value;
 mod proto_file;
@@ -28,9 +31,12 @@ pub mod subjects;
 #[cfg(test)]
 mod tests;
 mod types;
+mod values;
 
 pub use compatibility::{Incompatibility, Mismatch};
 pub use error::SchemaError;
+pub use history::{Dictionary, HeaderRemover, History, Unknown, ValueDecoder, converts_schemas};
 pub use key_value::{join_key_value, split_key_value};
 pub use registry::SchemaRegistry;
 pub use types::{SchemaData, SchemaType, SchemaVersion, StoredSchema};
+pub use values::DECODED_BYTES_MAX;

@@ -3,11 +3,12 @@
 
 use crate::error::excerpt;
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use prost::Message as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost_reflect::{DescriptorPool, MessageDescriptor};
 use prost_types::{DescriptorProto, FileDescriptorSet};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
 /// The most descriptors in a set. An empty one takes 2 bytes when encoded, and hundreds when decoded.
@@ -15,7 +16,7 @@ const DESCRIPTORS_MAX: usize = 100_000;
 /// The deepest nesting of descriptors.
 const DEPTH_MAX: usize = 64;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Envelope {
     file_descriptor_set: String,
@@ -23,13 +24,38 @@ struct Envelope {
     root_file_descriptor_name: String,
 }
 
+impl Envelope {
+    /// Also returns the encoded descriptors, whose size is checked.
+    fn parse(data: &[u8]) -> Result<(Self, Vec<u8>), String> {
+        let envelope: Self = serde_json::from_slice(data).map_err(excerpt)?;
+        let encoded = STANDARD_NO_PAD
+            .decode(envelope.file_descriptor_set.trim_end_matches('='))
+            .map_err(|error| format!("fileDescriptorSet is not base64: {error}"))?;
+        check_size(&encoded).map_err(|error| format!("fileDescriptorSet {error}"))?;
+        Ok((envelope, encoded))
+    }
+}
+
+/// The root message of a definition, linked with the types that it uses.
+pub(crate) fn root_descriptor(data: &[u8]) -> Result<MessageDescriptor, String> {
+    let (name, pool) =
+        (root_message(data)?, DescriptorPool::decode(&Envelope::parse(data)?.1[..]).map_err(excerpt)?);
+    pool.get_message_by_name(&name).ok_or_else(|| format!("it has no message '{}'", excerpt(name)))
+}
+
+/// The definition that has this root message.
+pub(crate) fn definition_of(message: &MessageDescriptor) -> String {
+    let envelope = Envelope {
+        file_descriptor_set: STANDARD.encode(message.parent_pool().encode_to_vec()),
+        root_message_type_name: message.full_name().to_owned(),
+        root_file_descriptor_name: message.parent_file().name().to_owned(),
+    };
+    serde_json::json!(envelope).to_string()
+}
+
 /// Validates a definition and returns the full name of its root message.
 pub(crate) fn root_message(data: &[u8]) -> Result<String, String> {
-    let envelope: Envelope = serde_json::from_slice(data).map_err(excerpt)?;
-    let encoded = STANDARD_NO_PAD
-        .decode(envelope.file_descriptor_set.trim_end_matches('='))
-        .map_err(|error| format!("fileDescriptorSet is not base64: {error}"))?;
-    check_size(&encoded).map_err(|error| format!("fileDescriptorSet {error}"))?;
+    let (envelope, encoded) = Envelope::parse(data)?;
     let set = FileDescriptorSet::decode(&encoded[..])
         .map_err(|error| format!("fileDescriptorSet is invalid: {}", excerpt(error)))?;
     let mut unvisited: HashMap<&str, _> = set.file.iter().map(|file| (file.name(), Some(file))).collect();

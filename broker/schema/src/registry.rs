@@ -1,12 +1,13 @@
 //! The operations on a topic's schemas. Every change is a compare-and-set on the topic's version list, so any
 //! broker can make it.
 
-use crate::checker::Checker;
+use crate::checker::{Checker, blocking};
 use crate::compatibility::{Incompatibility, Mismatch, Rule};
 use crate::error::{SchemaError, VERSIONS_MAX};
 use crate::store::{Head, Store};
 use crate::subjects::Subjects;
-use crate::types::{SchemaData, SchemaVersion, StoredSchema};
+use crate::types::{COPY_OF, SchemaData, SchemaType, SchemaVersion, StoredSchema};
+use crate::values::ValueType;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
@@ -27,6 +28,8 @@ const READS_MAX: usize = 8;
 /// The search for an equivalent definition covers the newest versions, up to this number and this size.
 const SEARCHED_VERSIONS_MAX: usize = 1_000;
 const SEARCHED_BYTES_MAX: usize = 16 << 20;
+/// The most bytes that one call of [`SchemaRegistry::encode`] returns.
+const ENCODED_BYTES_MAX: usize = 64 << 20;
 
 /// Stores the versioned schemas of all topics in the metadata store. Cheap to clone.
 ///
@@ -207,6 +210,33 @@ impl SchemaRegistry {
         })
     }
 
+    /// Encodes JSON texts with an Avro, Protobuf or JSON schema, and stops after the first that does not match it.
+    pub async fn encode(
+        &self,
+        schema: SchemaData,
+        texts: Vec<String>,
+    ) -> Result<Vec<Result<Bytes, String>>, SchemaError> {
+        let slot = self.check_slots.clone().acquire_owned().await.map_err(|_| SchemaError::Interrupted)?;
+        let encode = move || {
+            let kind =
+                ValueType::of(&schema).map_err(|reason| SchemaError::Invalid(schema.schema_type, reason))?;
+            let (kind, _slot) = (kind.ok_or(SchemaError::UnknownType(schema.schema_type.0))?, slot);
+            let (mut values, mut bytes) = (Vec::new(), 0);
+            for text in texts {
+                let value = if bytes < ENCODED_BYTES_MAX {
+                    kind.encode(&text)
+                } else {
+                    Err("the values exceed 64 MiB".to_owned())
+                };
+                values.push(value.map(Bytes::from));
+                let Some(Ok(value)) = values.last() else { break };
+                bytes += value.len();
+            }
+            Ok(values)
+        };
+        blocking(encode).await?
+    }
+
     /// Deletes all schemas of a topic. The deletion uses up a version number, which is returned, even if the topic
     /// has no schema, as in Pulsar.
     pub async fn delete(&self, topic: &TopicName) -> Result<SchemaVersion, SchemaError> {
@@ -262,7 +292,10 @@ impl SchemaRegistry {
                 let mismatch = Mismatch::Type(stored.schema.schema_type, schema.schema_type);
                 return Err(Incompatibility::Version(stored.version, mismatch).into());
             }
-            if !stored.schema.same_as(schema) {
+            // JSON needs no writer's schema, and the copy of a JSON Schema has only approximate types.
+            let is_approximate =
+                schema.schema_type == SchemaType::JSON && stored.schema.properties.contains_key(COPY_OF);
+            if !is_approximate && !stored.schema.same_as(schema) {
                 checker.check(stored, rule).await?;
             }
         }

@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
+/// The property of a Pulsar schema that holds the hash of the subject's schema that it is a copy of.
+pub(crate) const COPY_OF: &str = "registry.guid";
+
 /// A schema type, identified by its number in the wire protocol.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct SchemaType(pub i32);

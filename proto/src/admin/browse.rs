@@ -43,6 +43,9 @@ pub struct BrowsedMessage {
     pub size: u64,
     /// Whether `value` was cut to the length that the request asked for.
     pub truncated: bool,
+    /// Whether `value` is the JSON form of the stored value.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub decoded: bool,
     /// Why the value cannot be shown, such as encryption.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreadable: Option<String>,

@@ -7,7 +7,9 @@ use crate::backend::Backend;
 use crate::maps::CollectMap as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use geminga_broker_core::topic::AdminRequest;
+use geminga_broker_schema::{DECODED_BYTES_MAX, History, ValueDecoder};
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::admin::{BrowsedMessage, MessagePage, ValueEncoding};
@@ -33,18 +35,32 @@ pub(crate) struct PageRequest<'a> {
     pub(crate) subscription: Option<&'a SubscriptionName>,
     pub(crate) limit: usize,
     pub(crate) value_bytes_max: usize,
+    /// Values with a schema are shown as JSON.
+    pub(crate) decodes: bool,
 }
 
 /// Messages with their sizes, and the sum of the sizes.
 #[derive(Default)]
-struct Collected(VecDeque<(BrowsedMessage, usize)>, usize);
+struct Collected(VecDeque<(Item, usize)>, usize);
+
+struct Item {
+    message: BrowsedMessage,
+    /// The schema version and the whole value, if it is to be decoded.
+    encoded: Option<(Option<Bytes>, Bytes)>,
+}
 
 impl Collected {
-    fn push(&mut self, found: Found, value_bytes_max: usize) {
+    fn push(&mut self, found: Found, request: &PageRequest<'_>) {
         let Found { message, .. } = &found;
-        let size =
-            message.payload.len().min(value_bytes_max) + prost::Message::encoded_len(&message.metadata);
-        self.0.push_back((render(found, value_bytes_max), size));
+        let (version, value) = (message.metadata.schema_version.as_deref(), &message.payload);
+        let may_have_schema =
+            (version.is_some() || value.starts_with(&[0])) && value.len() <= DECODED_BYTES_MAX;
+        // Copies, because the originals would keep their whole entry in memory.
+        let encoded = (request.decodes && may_have_schema)
+            .then(|| (version.map(Bytes::copy_from_slice), Bytes::copy_from_slice(value)));
+        let kept = if encoded.is_some() { value.len() } else { value.len().min(request.value_bytes_max) };
+        let size = kept + prost::Message::encoded_len(&message.metadata);
+        self.0.push_back((Item { message: render(found, request.value_bytes_max), encoded }, size));
         self.1 += size;
     }
 
@@ -79,7 +95,7 @@ pub(crate) async fn read_page(
                 if page.is_full(request.limit) {
                     return ControlFlow::Break(());
                 }
-                page.push(found, request.value_bytes_max);
+                page.push(found, request);
                 ControlFlow::Continue(())
             };
             scan.forward(from.max(first), None, collect).await?
@@ -92,7 +108,7 @@ pub(crate) async fn read_page(
             end
         }
     };
-    let messages = page.0.into_iter().map(|(message, _)| message).collect();
+    let messages = decode(backend, topic, page, request.value_bytes_max).await?;
     Ok(MessagePage {
         messages,
         scanned: scan.scanned,
@@ -100,6 +116,29 @@ pub(crate) async fn read_page(
         has_more: stop.has_more,
         timed_out,
     })
+}
+
+/// Replaces the values that match their schema with JSON.
+async fn decode(
+    backend: &Backend,
+    topic: &TopicName,
+    page: Collected,
+    value_bytes_max: usize,
+) -> Result<Vec<BrowsedMessage>, ApiError> {
+    let mut decoder = ValueDecoder::new(History::of(backend.0.schemas(), backend.0.namespaces(), topic));
+    let mut messages = Vec::new();
+    for (Item { mut message, encoded }, _) in page.0 {
+        if let Some((version, value)) = encoded.filter(|_| message.value.is_some()) {
+            let json = decoder.to_json(version.as_deref(), &value).await;
+            if let Some(mut json) = json.map_err(|error| ApiError::Unavailable(error.to_string()))? {
+                (message.truncated, message.decoded) = (json.len() > value_bytes_max, true);
+                json.truncate(json.floor_char_boundary(value_bytes_max));
+                (message.value, message.encoding) = (Some(json), ValueEncoding::Text);
+            }
+        }
+        messages.push(message);
+    }
+    Ok(messages)
 }
 
 /// Collects the newest messages between `first` and `until`, in growing steps towards the start. Also returns
@@ -122,7 +161,7 @@ async fn newest(
         }
         let mut earlier = Collected::default();
         let collect = |found| {
-            earlier.push(found, request.value_bytes_max);
+            earlier.push(found, request);
             earlier.keep_newest(request.limit);
             ControlFlow::Continue(())
         };
@@ -157,6 +196,7 @@ fn render(Found { message, unreadable }: Found, value_bytes_max: usize) -> Brows
         encoding,
         size: payload.len() as u64,
         truncated: length < payload.len(),
+        decoded: false,
         unreadable,
     }
 }

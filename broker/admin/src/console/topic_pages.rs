@@ -90,6 +90,7 @@ fn page_query(visit: &Visit<'_>, default_start: &str) -> RestResult<String> {
         ("key", visit.field("key")),
         ("filter", visit.field("filter")),
         ("limit", Some(if id.is_some() { "1" } else { "25" })),
+        ("decode", Some("true")),
         ("maxValueBytes", Some(VALUE_BYTES[usize::from(id.is_some())])),
     ]))
 }

@@ -47,7 +47,7 @@ fn of_namespace(rest: &Rest, policies: &Policies, topic_path: &str) -> Option<Va
 fn built_in(rest: &Rest, path: &str) -> Option<Value> {
     Some(match path {
         "compactionThreshold" => json!(0),
-        "deduplicationEnabled" => json!(false),
+        "deduplicationEnabled" | "schemaConversion" => json!(false),
         "deduplicationSnapshotInterval" => json!(120),
         "delayedDelivery" => json!({ "active": true, "tickTime": 1000, "maxDeliveryDelayInMillis": 0 }),
         "dispatchRate" | "subscriptionDispatchRate" | "replicatorDispatchRate" => {

@@ -29,9 +29,10 @@ const FILTER: Query = Query::new("filter", QueryKind::Text, "A SQL condition, as
 const LIMIT: Query =
     Query::new("limit", QueryKind::Integer, "The most messages: 20 by default, at most 1000.");
 const VALUE_BYTES: Query = Query::new("maxValueBytes", QueryKind::Integer, "Cut longer values to this size.");
+const DECODE: Query = Query::flag("decode", "Show values with an Avro or Protobuf schema as JSON.");
 const SUBSCRIPTION: Query =
     Query::new("subscription", QueryKind::Text, "Only messages that this subscription has not acknowledged.");
-const PAGE: &[Query] = &[FROM, SINCE, KEY, FILTER, LIMIT, VALUE_BYTES];
+const PAGE: &[Query] = &[FROM, SINCE, KEY, FILTER, LIMIT, VALUE_BYTES, DECODE];
 /// The partitions whose newest messages are in memory at a time.
 const MERGED_AT_ONCE: usize = 16;
 
@@ -146,11 +147,12 @@ impl<'a> Browser<'a> {
                 subscription,
                 limit,
                 value_bytes_max,
+                decodes: self.req.flag(DECODE),
             };
             let (limit, name) = (limit.to_string(), subscription.map(SubscriptionName::as_str));
             let own = [(FROM, Some(from.as_str())), (LIMIT, Some(limit.as_str())), (SUBSCRIPTION, name)];
-            let passed =
-                [SINCE, KEY, FILTER, VALUE_BYTES].map(|parameter| (parameter, self.req.query(parameter)));
+            let passed = [SINCE, KEY, FILTER, VALUE_BYTES, DECODE]
+                .map(|parameter| (parameter, self.req.query(parameter)));
             let query =
                 crate::paths::query(own.iter().chain(&passed).map(|(query, value)| (query.name, *value)));
             owners.browse(topic, &query, &request).await

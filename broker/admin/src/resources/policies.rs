@@ -21,6 +21,7 @@ use geminga_broker_catalog::{
     AutoSubscriptionCreation, NamespaceError, Policies, TopicPolicies, TopicRecord, kafka_configs,
     lenient_json,
 };
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{NamespaceName, TopicName};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, Error as _};
@@ -195,6 +196,9 @@ fn refuse_unenforced(list: &[&str], row: &Row, value: &Value) -> Result<(), Rest
 async fn check_level(rest: &Rest, row: &Row, value: &Value) -> RestResult<()> {
     if row.path == "replicatorDispatchRate" {
         super::replication::require_level(rest).await?;
+    }
+    if row.path == "schemaConversion" {
+        super::require_level(rest, Level::EXTENDED_STATE, "schema conversion").await?;
     }
     let deduplication = lenient_json::boolean(value).filter(|_| row.path.starts_with("deduplication"));
     let threshold = lenient_json::integer(value).filter(|_| row.path == "compactionThreshold");

@@ -196,6 +196,7 @@ pub(super) const TOPIC: &[Row] = &[
             Check::Any,
         )
     },
+    row::<bool>("schemaConversion", "schema_conversion", Check::Any),
     row::<bool>("schemaValidationEnforced", "schema_validation_enforced", Check::Any),
     row::<Stored<AutoSubscriptionCreation>>(
         "autoSubscriptionCreation",

@@ -1,6 +1,6 @@
 //! HTTP produce: publishes the messages of one request, and answers when each is durable or has failed.
 
-use super::produce_encoding::{Encoding, parse_schema};
+use super::produce_encoding::{encode, parse_schema};
 use crate::request::{Request, number};
 use crate::response::{Json, RestError, RestResult};
 use crate::route::{POST, Route};
@@ -99,7 +99,7 @@ async fn schema(rest: &Rest, topic: &TopicName, request: &ProduceRequest) -> Res
 
 async fn produce(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<ProduceResponse>> {
     let (topic, gateway) = (target(rest, req, topic)?, rest.gateway(req));
-    let request: ProduceRequest = req.body_as()?.unwrap_or_default();
+    let mut request: ProduceRequest = req.body_as()?.unwrap_or_default();
     if !(1..=PENDING_MAX).contains(&request.messages.len()) {
         return Err(RestError::bad_request(format!("the request must have 1 to {PENDING_MAX} messages")));
     }
@@ -108,15 +108,23 @@ async fn produce(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Js
         return Err(RestError::bad_request(format!("producerName exceeds the limit of {NAME_MAX} bytes")));
     }
     let schema = schema(rest, &topic, &request).await?;
-    let (encoding, now_ms) = (Encoding::of(schema.as_ref())?, rest.clock.wall_ms());
+    let texts =
+        request.messages.iter_mut().filter(|it| !it.null_value).map_while(|it| it.payload.take()).collect();
+    let (mut values, now_ms) =
+        (encode(&rest.schemas, schema.as_ref(), texts).await?.into_iter(), rest.clock.wall_ms());
     let first_has_id = request.messages[0].sequence_id.is_some();
     // Check all messages first, so that an invalid request changes nothing.
     let (mut messages, mut contexts) = (Vec::new(), Vec::new());
     for (index, mut message) in request.messages.into_iter().enumerate() {
         let invalid = |reason| RestError::bad_request(format!("message {index} is invalid: {reason}"));
-        let text = message.payload.take().ok_or_else(|| invalid("it has no payload".to_owned()))?;
+
         contexts.push(message.context.take());
-        let payload = if message.null_value { Ok(text.into()) } else { encoding.encode(text) };
+        let payload = if message.null_value {
+            message.payload.take().map(|text| Ok(text.into()))
+        } else {
+            values.next()
+        };
+        let payload = payload.ok_or_else(|| invalid("it has no payload".to_owned()))?;
         let message = payload.and_then(|payload| message.with_payload(payload, now_ms));
         messages.push(message.map_err(invalid)?);
         Publisher::check_size(&gateway, &messages[index])?;

@@ -4,7 +4,7 @@ use crate::response::{RestError, RestResult};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use geminga_broker_schema::{SchemaData, SchemaType};
+use geminga_broker_schema::{SchemaData, SchemaRegistry, SchemaType};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
@@ -40,39 +40,33 @@ pub(super) fn parse_schema(text: Option<&str>) -> RestResult<Option<SchemaData>>
     }))
 }
 
-/// How a payload's text becomes its bytes.
-#[derive(Clone, Copy)]
-pub(super) struct Encoding {
-    schema_type: &'static str,
-    encode: fn(String) -> Option<Vec<u8>>,
-}
-
 fn number<T: FromStr, const N: usize>(text: &str, to_bytes: fn(T) -> [u8; N]) -> Option<Vec<u8>> {
     text.parse().ok().map(|number| to_bytes(number).to_vec())
 }
 
-impl Encoding {
-    pub(super) fn of(schema: Option<&SchemaData>) -> RestResult<Self> {
-        let schema_type =
-            schema.map_or(Some("NONE"), |schema| schema.schema_type.name()).unwrap_or("unknown");
-        let encode: fn(String) -> Option<Vec<u8>> = match schema_type {
-            "NONE" | "STRING" => |text| Some(text.into()),
-            "JSON" => |text| serde_json::from_str::<IgnoredAny>(&text).is_ok().then(|| text.into()),
-            "BOOLEAN" => |text| number(&text.to_ascii_lowercase(), |value: bool| [u8::from(value)]),
-            "INT8" => |text| number(&text, i8::to_be_bytes),
-            "INT16" => |text| number(&text, i16::to_be_bytes),
-            "INT32" => |text| number(&text, i32::to_be_bytes),
-            "INT64" | "TIME" | "TIMESTAMP" => |text| number(&text, i64::to_be_bytes),
-            "FLOAT" => |text| number(&text, f32::to_be_bytes),
-            "DOUBLE" => |text| number(&text, f64::to_be_bytes),
-            other => return Err(RestError::not_implemented(format_args!("{other} schemas in HTTP produce"))),
-        };
-        Ok(Self { schema_type, encode })
+/// The bytes of each text, or why it is invalid. Those after an invalid one may be left out.
+pub(super) async fn encode(
+    registry: &SchemaRegistry,
+    schema: Option<&SchemaData>,
+    texts: Vec<String>,
+) -> RestResult<Vec<Result<Bytes, String>>> {
+    let schema_type = schema.map_or(Some("NONE"), |schema| schema.schema_type.name()).unwrap_or("unknown");
+    let invalid = format!("the payload is not valid {schema_type}");
+    if let Some(schema) = schema.filter(|_| matches!(schema_type, "AVRO" | "PROTOBUF_NATIVE")) {
+        let values = registry.encode(schema.clone(), texts).await?.into_iter();
+        return Ok(values.map(|value| value.map_err(|reason| format!("{invalid}: {reason}"))).collect());
     }
-
-    pub(super) fn encode(self, text: String) -> Result<Bytes, String> {
-        (self.encode)(text)
-            .map(Bytes::from)
-            .ok_or_else(|| format!("the payload is not valid {}", self.schema_type))
-    }
+    let encode: fn(String) -> Option<Vec<u8>> = match schema_type {
+        "NONE" | "STRING" => |text| Some(text.into()),
+        "JSON" => |text| serde_json::from_str::<IgnoredAny>(&text).is_ok().then(|| text.into()),
+        "BOOLEAN" => |text| number(&text.to_ascii_lowercase(), |value: bool| [u8::from(value)]),
+        "INT8" => |text| number(&text, i8::to_be_bytes),
+        "INT16" => |text| number(&text, i16::to_be_bytes),
+        "INT32" => |text| number(&text, i32::to_be_bytes),
+        "INT64" | "TIME" | "TIMESTAMP" => |text| number(&text, i64::to_be_bytes),
+        "FLOAT" => |text| number(&text, f32::to_be_bytes),
+        "DOUBLE" => |text| number(&text, f64::to_be_bytes),
+        other => return Err(RestError::not_implemented(format_args!("{other} schemas in HTTP produce"))),
+    };
+    Ok(texts.into_iter().map(|text| encode(text).map(Bytes::from).ok_or_else(|| invalid.clone())).collect())
 }

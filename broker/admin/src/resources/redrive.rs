@@ -57,8 +57,15 @@ async fn record(rest: &Rest, req: &Request, KnownTopic(topic): &KnownTopic) -> R
 /// The end of each partition.
 async fn ends(rest: &Rest, topic: &TopicName) -> RestResult<Vec<Cursor>> {
     let (selection, start) = (&Selection::default(), Start::Latest);
-    let nothing =
-        &PageRequest { start, since_ms: None, selection, subscription: None, limit: 0, value_bytes_max: 0 };
+    let nothing = &PageRequest {
+        start,
+        since_ms: None,
+        selection,
+        subscription: None,
+        limit: 0,
+        value_bytes_max: 0,
+        decodes: false,
+    };
     each_target(rest, topic, |owners, target| async move {
         let end = owners.browse(&target, "?from=latest&limit=0", nothing).await.map(|page| page.next);
         let end = or_unused(rest, &target, end, || Cursor::start(target.partition_index()).to_string())?;

@@ -126,6 +126,7 @@ impl From<SchemaVersion> for VersionNumber {
 }
 
 async fn latest(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<SchemaInfo>> {
+    rest.schema_history(topic).join(None).await?;
     Ok(Json(info(&rest.schemas.latest(topic).await?.ok_or(SchemaError::NotFound)?)))
 }
 
@@ -136,6 +137,7 @@ async fn by_version(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult
 }
 
 async fn all(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<SchemaList>> {
+    rest.schema_history(topic).join(None).await?;
     let all = rest.schemas.all(topic).await?;
     Ok(Json(SchemaList { get_schema_responses: all.iter().map(info).collect() }))
 }
@@ -165,7 +167,10 @@ async fn upload(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Jso
     let strategy = schema_compatibility(&rest.namespaces, topic);
     // The sweep of a deleted topic of this name must not take the new schema.
     rest.namespaces.incarnations().sweep(Deleted::Topic(topic.base())).await?;
+    rest.schema_history(topic).join(Some(&schema)).await?;
     let version = rest.schemas.get_or_create(topic, &schema, strategy, true).await?;
+    rest.schema_history(topic).join(Some(&schema)).await?;
+
     Ok(Json(UploadedSchema { version: version.into() }))
 }
 
@@ -177,6 +182,7 @@ async fn compatibility(
     topic: &TopicName,
 ) -> RestResult<Json<CompatibilityResult, 202>> {
     let (schema, strategy) = (posted_schema(rest, req)?, schema_compatibility(&rest.namespaces, topic));
+    rest.schema_history(topic).join(Some(&schema)).await?;
     let reason = match rest.schemas.test(topic, &schema, strategy).await {
         Ok(()) => None,
         Err(SchemaError::Incompatible(refusal)) => Some(refusal.to_string()),

@@ -61,6 +61,9 @@ pub struct Args {
     /// Stop after the last stored message, instead of waiting for more.
     #[arg(long, conflicts_with = "idle_timeout")]
     no_follow: bool,
+    /// Write values with an Avro or Protobuf schema as JSON.
+    #[arg(long)]
+    decode: bool,
     /// How each message is written.
     #[arg(long, short, value_enum, default_value_t)]
     format: Format,
@@ -140,8 +143,9 @@ impl Args {
             return Err(coded(Code::INVALID_POSITION, text));
         }
         let open = async |topic| {
-            let mut pages =
-                Pages::new(Resource::topic(&topic).at("messages"), from, &self.selection, WHOLE_VALUES);
+            let messages =
+                Resource::topic(&topic).at("messages").with_optional("decode", self.decode.then_some(true));
+            let mut pages = Pages::new(messages, from, &self.selection, WHOLE_VALUES);
             if from == Position::Latest {
                 pages.next(client, 0).await?;
             }
@@ -192,6 +196,7 @@ impl Args {
             .websocket(
                 &resource
                     .with("pullMode", true)
+                    .with_optional("decode", self.decode.then_some(true))
                     .with_optional("readCompacted", reads_view.then_some(true))
                     .with("receiverQueueSize", self.count.unwrap_or(WINDOW).min(WINDOW)),
             )

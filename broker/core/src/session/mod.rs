@@ -312,8 +312,14 @@ impl Session {
         self.check_topic(TopicOperation::Lookup, name)?;
         Ok(match version {
             Some(version) => self.core.schemas.get(&name.base(), version).await,
-            None => self.core.schemas.latest(&name.base()).await,
+            None => schemas::latest(&self.core, &name.base()).await,
         })
+    }
+
+    /// Shows a topic's values as JSON, for a client that may read them.
+    #[must_use]
+    pub fn value_decoder(&self, name: &TopicName) -> geminga_broker_schema::ValueDecoder {
+        geminga_broker_schema::ValueDecoder::new(schemas::history(&self.core, name))
     }
 
     /// Registers an additional schema for producers of an existing topic and returns its version. Raw bytes

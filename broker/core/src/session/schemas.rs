@@ -2,10 +2,32 @@
 
 use crate::core::Core;
 use crate::error::TopicError;
+use crate::policies::SchemaRules;
 use crate::topic::TopicHandle;
 use geminga_broker_catalog::SchemaCompatibility;
-use geminga_broker_schema::{SchemaData, SchemaError, SchemaType, SchemaVersion};
+use geminga_broker_schema::{History, SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema};
 use geminga_common::names::TopicName;
+
+pub(super) fn history(core: &Core, topic: &TopicName) -> History {
+    History::of(&core.schemas, &core.topics.context.namespaces, topic)
+}
+
+pub(super) async fn latest(core: &Core, topic: &TopicName) -> Result<Option<StoredSchema>, SchemaError> {
+    history(core, topic).join(None).await?;
+    core.schemas.latest(topic).await
+}
+
+async fn register(
+    core: &Core,
+    topic: &TopicName,
+    schema: &SchemaData,
+    rules: SchemaRules,
+) -> Result<SchemaVersion, SchemaError> {
+    let history = history(core, topic);
+    history.join(Some(schema)).await?;
+    let version = core.schemas.get_or_create(topic, schema, rules.compatibility, rules.auto_update).await?;
+    history.join(Some(schema)).await.map(|()| version)
+}
 
 /// Registers a producer's schema and returns its version. A producer without a schema is refused if the topic has one
 /// and enforces validation.
@@ -16,10 +38,9 @@ pub(super) async fn for_producer(
 ) -> Result<Option<SchemaVersion>, TopicError> {
     let (rules, base) = (core.topics.context.policies.resolve(name).schema, name.base());
     if let Some(schema) = schema.filter(|schema| schema.schema_type != SchemaType::AUTO_CONSUME) {
-        let version = core.schemas.get_or_create(&base, schema, rules.compatibility, rules.auto_update).await;
-        return version.map(Some).map_err(TopicError::schema);
+        return register(core, &base, schema, rules).await.map(Some).map_err(TopicError::schema);
     }
-    if rules.validation_enforced && core.schemas.latest(&base).await.map_err(TopicError::schema)?.is_some() {
+    if rules.validation_enforced && latest(core, &base).await.map_err(TopicError::schema)?.is_some() {
         let text = "the topic has a schema and schema validation is enforced: a producer needs a schema";
         return Err(TopicError::IncompatibleSchema(text.to_owned()));
     }
@@ -37,10 +58,9 @@ pub(super) async fn for_consumer(
     }
     let is_unused = topic.is_unused().await?;
     let (rules, base) = (core.topics.context.policies.resolve(topic.name()).schema, topic.name().base());
+    history(core, &base).join(Some(schema)).await.map_err(TopicError::schema)?;
     let checked = match core.schemas.check_consumer(&base, schema, rules.compatibility).await {
-        Err(SchemaError::NotFound) if is_unused => {
-            core.schemas.get_or_create(&base, schema, rules.compatibility, rules.auto_update).await.map(drop)
-        }
+        Err(SchemaError::NotFound) if is_unused => register(core, &base, schema, rules).await.map(drop),
         Err(SchemaError::NotFound) if rules.compatibility == SchemaCompatibility::AlwaysCompatible => Ok(()),
         checked => checked,
     };

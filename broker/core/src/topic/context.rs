@@ -40,7 +40,7 @@ pub(crate) struct TopicContext {
     /// Cancelled when the broker starts to shut down.
     pub(crate) draining: CancellationToken,
     pub(crate) policies: PolicyResolver,
-    /// Used only by replicators, and to remove the metadata of a deleted topic.
+    /// Used only by replicators, for schemas, and to remove the metadata of a deleted topic.
     pub(crate) namespaces: Namespaces,
     pub(crate) schemas: SchemaRegistry,
     pub(crate) quotas: Quotas,

@@ -2,14 +2,17 @@
 //! a small cache.
 
 use crate::topic::context::TopicContext;
+use crate::topic::schema_conversion::{self, Dictionaries};
 use crate::topic::set_aside::Unreadable;
 use bytes::Bytes;
 use geminga_bookie_client::entry::Kind;
+use geminga_broker_schema::{Dictionary, History, Unknown, converts_schemas};
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError};
 use geminga_common::ids::Position;
 use geminga_common::low_priority::INLINE_BYTES;
+use geminga_common::names::TopicName;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// A call stops converting when it has processed this many bytes.
@@ -18,24 +21,27 @@ const STEP_BYTES: usize = 4 << 20;
 const GENERATION_BYTES: usize = 4 << 20;
 const CACHE_OVERHEAD: usize = 128;
 
+/// The position, the format, and whether schemas are converted.
+type Key = (Position, Kind, bool);
+
 #[derive(Default)]
 struct Generations {
-    new: HashMap<(Position, Kind), Bytes>,
-    old: HashMap<(Position, Kind), Bytes>,
+    new: HashMap<Key, Bytes>,
+    old: HashMap<Key, Bytes>,
     new_bytes: usize,
 }
 
 /// Recently converted payloads by position and format. Ledger ids are unique, so topics can share it.
 #[derive(Default)]
-pub(crate) struct ConversionCache(Mutex<Generations>);
+pub(crate) struct ConversionCache(Mutex<Generations>, Dictionaries);
 
 impl ConversionCache {
-    fn get(&self, key: (Position, Kind)) -> Option<Bytes> {
+    fn get(&self, key: Key) -> Option<Bytes> {
         let cache = self.0.lock();
         cache.new.get(&key).or_else(|| cache.old.get(&key)).cloned()
     }
 
-    fn insert(&self, key: (Position, Kind), payload: Bytes) {
+    fn insert(&self, key: Key, payload: Bytes) {
         let mut cache = self.0.lock();
         cache.new_bytes += payload.len() + CACHE_OVERHEAD;
         cache.new.insert(key, payload);
@@ -66,11 +72,13 @@ pub(crate) fn is_needed(entries: &[ReadEntry], to: Kind) -> bool {
 /// the first.
 pub(crate) async fn convert(
     context: &Arc<TopicContext>,
+    topic: &TopicName,
     entries: Vec<ReadEntry>,
     origin: Origin,
     to: Kind,
 ) -> Result<Vec<ReadEntry>, ReadError> {
-    let Converted { mut entries, unreadable, .. } = convert_readable(context, entries, origin, to).await?;
+    let Converted { mut entries, unreadable, .. } =
+        convert_readable(context, topic, entries, origin, to).await?;
     if let Some((at, reason)) = unreadable.into_iter().next() {
         entries.retain(|read| read.position < at);
         if entries.is_empty() {
@@ -86,27 +94,62 @@ pub(super) struct Converted {
     pub(super) unreadable: Unreadable,
     /// The index and position of the first entry that was left for another call.
     pub(super) rest: Option<(u64, Position)>,
+    /// Schemas that must be looked up before the entries are converted again.
+    unknown: BTreeSet<Unknown>,
 }
 
 /// Like [`convert`], but it continues after an entry that cannot be converted.
 pub(super) async fn convert_readable(
     context: &Arc<TopicContext>,
+    topic: &TopicName,
     entries: Vec<ReadEntry>,
     origin: Origin,
     to: Kind,
+) -> Result<Converted, ReadError> {
+    let first = entries.iter().find(|read| read.entry.header.kind != to).map(|read| read.position);
+    let Some(first) = first.filter(|_| converts_schemas(&context.namespaces, topic)) else {
+        return convert_step(context, entries, (origin, to), None).await;
+    };
+    let dictionaries = &context.conversions.1;
+    let mut dictionary = dictionaries.get(first.ledger, context.clock.mono());
+    loop {
+        let converted =
+            convert_step(context, entries.clone(), (origin, to), Some(dictionary.clone())).await?;
+        if converted.unknown.is_empty() {
+            return Ok(converted);
+        }
+        let history = History::of(&context.schemas, &context.namespaces, topic);
+        Box::pin(dictionary.look_up(&history, converted.unknown))
+            .await
+            .map_err(|_| ReadError::Unavailable(first))?;
+        dictionaries.put(first.ledger, dictionary.clone(), context.clock.mono());
+    }
+}
+
+async fn convert_step(
+    context: &Arc<TopicContext>,
+    entries: Vec<ReadEntry>,
+    (origin, to): (Origin, Kind),
+    dictionary: Option<Dictionary>,
 ) -> Result<Converted, ReadError> {
     let foreign = entries.iter().filter(|read| read.entry.header.kind != to);
     let sizes =
         foreign.filter_map(|read| context.formats.inspect(read, false)).map(|it| it.unpacked_bytes as usize);
     if sizes.sum::<usize>() < INLINE_BYTES {
-        return Ok(convert_now(context, entries, origin, to));
+        return Ok(convert_now(context, entries, (origin, to), dictionary));
     }
     let (first, shared) = (entries[0].position, context.clone());
-    let converted = context.background.run(async move { convert_now(&shared, entries, origin, to) });
+    let converted =
+        context.background.run(async move { convert_now(&shared, entries, (origin, to), dictionary) });
     Box::pin(converted).await.map_err(|_| ReadError::Unavailable(first))
 }
 
-fn convert_now(context: &TopicContext, entries: Vec<ReadEntry>, origin: Origin, to: Kind) -> Converted {
+fn convert_now(
+    context: &TopicContext,
+    entries: Vec<ReadEntry>,
+    (origin, to): (Origin, Kind),
+    dictionary: Option<Dictionary>,
+) -> Converted {
     let (cache, mut bytes) = ((origin == Origin::Log).then_some(&context.conversions), 0);
     let mut out = Converted { entries: Vec::with_capacity(entries.len()), ..Converted::default() };
     for mut read in entries {
@@ -115,10 +158,15 @@ fn convert_now(context: &TopicContext, entries: Vec<ReadEntry>, origin: Origin, 
             break;
         }
         if read.entry.header.kind != to {
-            let key = (read.position, to);
+            let key = (read.position, to, dictionary.is_some());
             let convert = || {
-                let (payload, processed) = context.formats.convert(&read, to)?;
-                cache.inspect(|cache| cache.insert(key, payload.clone()));
+                let (payload, processed) = match &dictionary {
+                    Some(known) => {
+                        schema_conversion::convert(&context.formats, &read, to, known, &mut out.unknown)?
+                    }
+                    None => context.formats.convert(&read, to)?,
+                };
+                cache.filter(|_| out.unknown.is_empty()).inspect(|cache| cache.insert(key, payload.clone()));
                 bytes += processed.saturating_sub(payload.len());
                 Ok::<_, crate::format::Opaque>(payload)
             };

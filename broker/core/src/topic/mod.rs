@@ -49,6 +49,7 @@ pub mod replicator;
 mod request;
 mod retention;
 mod scan;
+mod schema_conversion;
 mod set_aside;
 mod sink;
 pub mod snapshot;

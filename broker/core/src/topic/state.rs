@@ -291,11 +291,11 @@ impl TopicState {
         outcome: ReadOutcome,
         then: impl FnOnce(Result<Vec<ReadEntry>, ReadError>) + Send + 'static,
     ) {
-        let context = self.context.clone();
+        let (context, name) = (self.context.clone(), self.name.clone());
         self.after_read(outcome, move |read| match read {
             Ok(entries) if conversion::is_needed(&entries, NATIVE) => {
                 context.tasks.clone().spawn("conversion", OnFailure::StopProcess, async move {
-                    then(conversion::convert(&context, entries, Origin::Log, NATIVE).await);
+                    then(conversion::convert(&context, &name, entries, Origin::Log, NATIVE).await);
                 });
             }
             read => then(read),

@@ -37,6 +37,10 @@ impl EntryFormat for KafkaFormat {
         Kind::KafkaBatch
     }
 
+    fn has_schema_ids(&self) -> bool {
+        true
+    }
+
     /// Subscriptions hash keys only after the conversion.
     fn inspect(&self, payload: &Bytes, _hash_key: bool) -> Option<EntryInfo> {
         let header = BatchHeader::parse(payload).ok()?;

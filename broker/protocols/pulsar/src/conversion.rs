@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use geminga_bookie_client::entry::Header;
 use geminga_broker_core::format::{EntryEncoder, Opaque, Record};
+use geminga_broker_schema::SchemaVersion;
 use geminga_proto::compression::{UNCOMPRESSED_BYTES_MAX, compress, decompress};
 use geminga_proto::member_view::{COMPACTED_OUT, PropertiesView};
 use geminga_proto::metadata_view::MetadataView;
@@ -193,6 +194,10 @@ impl EntryEncoder for Encoder {
             single.encode_raw(&mut self.plain);
         }
         self.plain.extend_from_slice(value);
+    }
+
+    fn set_schema_version(&mut self, version: SchemaVersion) {
+        self.metadata.schema_version = Some(version.to_bytes());
     }
 
     fn finish(mut self: Box<Self>) -> Result<(Bytes, usize), Opaque> {

@@ -9,6 +9,7 @@ use geminga_broker_core::replication::SourcePosition;
 use geminga_broker_core::topic::SequenceIds;
 use geminga_broker_dispatch::ChunkRef;
 use geminga_broker_dispatch::hashing::sticky_hash;
+use geminga_broker_schema::SchemaVersion;
 use geminga_common::ids::{EntryId, LedgerId, Position, TransactionId};
 use geminga_proto::compression::UNCOMPRESSED_BYTES_MAX;
 use geminga_proto::metadata_view::MetadataView;
@@ -42,6 +43,11 @@ impl EntryFormat for PulsarFormat {
         let view = MetadataView::parse(parts.metadata()).ok()?;
         let ids = SequenceIds { first: view.sequence_id, highest: view.highest_sequence_id };
         Some((view.producer_name.to_owned(), ids.last()))
+    }
+
+    fn schema_version(&self, payload: &Bytes) -> Option<SchemaVersion> {
+        let parts = parse_payload(payload.clone()).ok()?;
+        SchemaVersion::from_bytes(MetadataView::parse(parts.metadata()).ok()?.schema_version?)
     }
 
     fn transaction(&self, payload: &Bytes) -> Option<TransactionId> {

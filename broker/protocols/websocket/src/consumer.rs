@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::OptionFuture;
 use geminga_broker_core::iso_time::iso_java;
+use geminga_broker_schema::ValueDecoder;
 use geminga_common::names::TopicName;
 use geminga_proto::pulsar::{KeyValue, MessageMetadata};
 use serde::{Deserialize, Serialize};
@@ -102,6 +103,8 @@ pub(super) struct ConsumerConnection {
     permits: u32,
     /// Opened for the first dead letter.
     dead_letters: Option<Publisher>,
+    /// Set if the client has asked for values as JSON.
+    decoder: Option<Box<ValueDecoder>>,
 }
 
 impl ConsumerConnection {
@@ -115,7 +118,9 @@ impl ConsumerConnection {
         let subscriber =
             Subscriber::open(gateway.clone(), topic.clone(), options, queue_size, on_encrypted).await?;
         let permits = if settings.is_reader { queue_size } else { 0 };
+        let decoder = settings.decodes.then(|| Box::new(gateway.session.value_decoder(&topic)));
         Ok(Self {
+            decoder,
             gateway,
             topic,
             settings,
@@ -160,7 +165,7 @@ impl ConsumerConnection {
         Ok(())
     }
 
-    async fn deliver(&mut self, message: Received, socket: &mut Socket) -> Result<(), Close> {
+    async fn deliver(&mut self, mut message: Received, socket: &mut Socket) -> Result<(), Close> {
         let (id, settings) = (message.id, &self.settings);
         if let Some(policy) =
             settings.dead_letter.as_ref().filter(|it| message.redelivery_count > it.redeliveries_max)
@@ -168,6 +173,16 @@ impl ConsumerConnection {
             return Ok(self.send_to_dead_letters(policy.topic.clone(), message).await?);
         }
         if settings.start_after.is_none_or(|start| id.entry != start.entry || id.batch > start.batch) {
+            if let Some(decoder) =
+                self.decoder.as_mut().filter(|_| message.metadata.encryption_keys.is_empty())
+            {
+                let json =
+                    Box::pin(decoder.to_json(message.metadata.schema_version.as_deref(), &message.payload))
+                        .await;
+                message.payload = json
+                    .map_err(|error| Failure::temporary(error.to_string()))?
+                    .map_or(message.payload, Into::into);
+            }
             socket.send(&Delivery::of(&message))?;
             self.permits = self.permits.saturating_sub(1);
         }

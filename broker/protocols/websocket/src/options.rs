@@ -64,6 +64,8 @@ const INITIAL_POSITION: Query =
 const QUEUE: Query = integer("receiverQueueSize", "The most unacknowledged messages, up to 1000.");
 const PRIORITY: Query = integer("priorityLevel", "Lower levels are served first.");
 const PULL_MODE: Query = Query::flag("pullMode", "Send messages only for permits.");
+const DECODE: Query =
+    Query::flag("decode", "Send values with an Avro or Protobuf schema as JSON (Geminga extension).");
 const READ_COMPACTED: Query = Query::flag("readCompacted", "Read the compacted view (Geminga extension).");
 const ACK_TIMEOUT: Query =
     integer("ackTimeoutMillis", "The time until an unacknowledged message is redelivered.");
@@ -109,9 +111,10 @@ pub const CONSUMER: &[Query] = &[
     MAX_REDELIVERIES,
     DEAD_LETTER_TOPIC,
     ON_ENCRYPTED,
+    DECODE,
 ];
 /// The parameters of a reader.
-pub const READER: &[Query] = &[TOKEN, READER_NAME, QUEUE, MESSAGE_ID, ON_ENCRYPTED];
+pub const READER: &[Query] = &[TOKEN, READER_NAME, QUEUE, MESSAGE_ID, ON_ENCRYPTED, DECODE];
 
 pub(super) struct ProducerSettings {
     pub(super) options: PublisherOptions,
@@ -128,6 +131,7 @@ pub(super) struct ConsumerSettings {
     pub(super) queue_size: u32,
     pub(super) on_encrypted: OnEncrypted,
     pub(super) pull_mode: bool,
+    pub(super) decodes: bool,
     pub(super) ack_timeout: Option<Duration>,
     pub(super) nack_delay: Duration,
     pub(super) dead_letter: Option<DeadLetterPolicy>,
@@ -217,6 +221,7 @@ impl<'a> Parameters<'a> {
             on_encrypted: self
                 .choice(ON_ENCRYPTED, &[OnEncrypted::Fail, OnEncrypted::Discard, OnEncrypted::Consume])?,
             pull_mode: self.flag(PULL_MODE)?,
+            decodes: self.flag(DECODE)?,
             ack_timeout: Some(self.millis(ACK_TIMEOUT, 0)?).filter(|timeout| !timeout.is_zero()),
             nack_delay: self.millis(NACK_DELAY, 60_000)?,
             dead_letter: None,

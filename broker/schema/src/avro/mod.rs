@@ -85,7 +85,7 @@ impl AvroSchema {
     }
 }
 
-fn json(data: &[u8]) -> Result<Value, String> {
+pub(crate) fn json(data: &[u8]) -> Result<Value, String> {
     serde_json::from_slice(&without_comments(data))
         .map_err(|error| format!("it is not valid JSON: {}", excerpt(error)))
 }

@@ -4,7 +4,7 @@
 use super::print::type_name;
 use crate::avro::{Budget, Unreadable};
 use crate::error::excerpt;
-use protox::prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, OneofDescriptor};
+use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, OneofDescriptor};
 use std::collections::HashSet;
 
 fn refusal(subject: &str, problem: &str) -> Unreadable {

@@ -19,9 +19,9 @@ use crate::error::excerpt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message as _;
+use prost_reflect::FileDescriptor;
 use prost_types::FileDescriptorProto;
 use protox::file::{File, FileResolver, GoogleFileResolver};
-use protox::prost_reflect::FileDescriptor;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -73,6 +73,16 @@ fn decode(mut encoded: Vec<u8>) -> Result<File, String> {
     File::decode_file_descriptor_proto(&encoded[..]).map_err(excerpt)
 }
 
+/// Whether a schema may import this file without a reference.
+pub(crate) fn is_built_in(path: &str) -> bool {
+    builtin::source(path).is_some() || GoogleFileResolver::new().open_file(path).is_ok()
+}
+
+/// A file as a base64 `FileDescriptorProto`.
+pub(crate) fn serialize(file: &FileDescriptor) -> String {
+    STANDARD.encode(file.encode_to_vec())
+}
+
 impl ProtoFile {
     /// `imports` has the path and the text of each file that it imports, directly or not.
     pub(crate) fn compile(schema: &str, imports: Vec<(String, String)>) -> Result<Self, String> {
@@ -98,7 +108,11 @@ impl ProtoFile {
     }
 
     pub(crate) fn serialized(&self) -> String {
-        STANDARD.encode(self.descriptor.encode_to_vec())
+        serialize(&self.descriptor)
+    }
+
+    pub(crate) fn into_descriptor(self) -> FileDescriptor {
+        self.descriptor
     }
 
     pub(crate) fn can_read(&self, writer: &Self, budget: &mut Budget) -> Result<(), Unreadable> {

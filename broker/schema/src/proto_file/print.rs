@@ -3,12 +3,12 @@
 //! Records name their message by its position among its siblings, and the entries of maps count as siblings. So the
 //! text keeps the order of both.
 
-use prost_types::FieldDescriptorProto;
-use prost_types::field_descriptor_proto::{Label, Type};
-use protox::prost_reflect::{
+use prost_reflect::{
     DynamicMessage, EnumDescriptor, ExtensionDescriptor, FieldDescriptor, FileDescriptor, Kind, MapKey,
     MessageDescriptor, ServiceDescriptor, Value,
 };
+use prost_types::FieldDescriptorProto;
+use prost_types::field_descriptor_proto::{Label, Type};
 use std::collections::BTreeSet;
 
 #[derive(Default)]

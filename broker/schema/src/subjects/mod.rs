@@ -19,6 +19,7 @@ mod store;
 
 pub use error::SubjectError;
 pub use parsed::serialized;
+pub(crate) use parsed::with_parsed;
 pub use queries::Selector;
 pub use records::{Compatibility, Format, Mode, Reference, Schema, Settings, Version};
 pub use registration::Imported;

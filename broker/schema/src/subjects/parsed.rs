@@ -196,3 +196,14 @@ pub async fn serialized(subjects: &Subjects, schema: Schema) -> Result<String> {
     })
     .await?
 }
+
+/// Runs `parse` with a stored schema and those that it refers to.
+pub(crate) async fn with_parsed<T: Send + 'static>(
+    subjects: &Subjects,
+    id: u32,
+    parse: fn(Schema, Dependencies) -> T,
+) -> Result<T> {
+    let schema = subjects.schema(id).await?;
+    let dependencies = dependencies(subjects, &schema).await?;
+    blocking(subjects, move || parse(schema, dependencies)).await
+}

@@ -63,6 +63,11 @@ impl Subjects {
         self.stored_schema(id).await?.ok_or(SubjectError::SchemaNotFound)
     }
 
+    /// The highest id that was ever used.
+    pub(crate) async fn last_id(&self) -> Result<u32> {
+        Ok(self.state().await?.last_id)
+    }
+
     /// The id of the schema with this hash.
     pub async fn id_of(&self, guid: &str) -> Result<u32> {
         self.read(&guid_key(guid)).await?.ok_or(SubjectError::SchemaNotFound)

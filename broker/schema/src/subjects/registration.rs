@@ -25,8 +25,8 @@ pub struct Imported {
     pub id: Option<u32>,
     /// Its version in the subject.
     pub number: Option<u32>,
-    /// A mirror copies it, which needs no import mode.
-    pub is_mirrored: bool,
+    /// The broker copies it, so it needs neither the import mode nor a check of compatibility.
+    pub is_copy: bool,
 }
 
 /// The newest version of a subject that has this schema.
@@ -85,7 +85,7 @@ pub async fn register(
         let settings = subject.settings.within(change.state.settings);
         match (writable(name, settings)?, imported.id) {
             (Mode::Import, Some(_)) => {}
-            _ if imported.is_mirrored => {}
+            _ if imported.is_copy => {}
             (Mode::Import, None) => {
                 return Err(NotPermitted(format!("Subject {name} is not in read-write mode")));
             }

@@ -44,6 +44,15 @@ impl Registry {
         }
     }
 
+    /// Joins a subject with the Pulsar schemas of its topic, if that has the policy.
+    pub(super) async fn join(&self, rest: &Rest, subject: &str) -> RestResult<()> {
+        let topic = subject
+            .strip_suffix("-value")
+            .map(|it| TopicName::new(Domain::Persistent, self.namespace.clone(), it));
+        let Some(Ok(topic)) = topic else { return Ok(()) };
+        Ok(rest.schema_history(&topic).join(None).await?)
+    }
+
     /// For filtering lists. A refusal is not logged.
     pub(super) fn may_read(&self, rest: &Rest, subject: &str) -> bool {
         let (permission, resource) = self.permission(subject, false);

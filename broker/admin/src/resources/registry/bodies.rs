@@ -70,7 +70,7 @@ pub(super) fn schema(rest: &Rest, req: &Request, registry: &Registry) -> RestRes
         references: body.references,
         guid: String::new(),
     };
-    Ok((schema, Imported { id: positive(body.id), number: positive(body.version), is_mirrored: false }))
+    Ok((schema, Imported { id: positive(body.id), number: positive(body.version), is_copy: false }))
 }
 
 /// The schema with this id, in the format that the query asks for.

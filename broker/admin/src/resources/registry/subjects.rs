@@ -110,12 +110,15 @@ async fn register(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
     let (name, (schema, imported)) = (subject(req)?, bodies::schema(rest, req, registry)?);
     registry.check(rest, &name, true)?;
     require_level(rest).await?;
+    registry.join(rest, &name).await?;
     let version = registration::register(&registry.subjects, &name, schema, imported).await?;
+    registry.join(rest, &name).await?;
     Ok(Json(describe_version(req, registry, &name, &version).await?))
 }
 
 async fn compatibility(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
     let (name, (schema, _)) = (registry.readable(rest, req)?, bodies::schema(rest, req, registry)?);
+    registry.join(rest, &name).await?;
     let conflicts = registration::test(&registry.subjects, &name, schema, selector(req)?).await?;
     let mut body = json!({ "is_compatible": conflicts.is_empty() });
     if req.flag(VERBOSE) {

@@ -38,6 +38,9 @@ pub struct Query {
     from: Position,
     #[command(flatten)]
     selection: Selection,
+    /// Show values with an Avro or Protobuf schema as JSON.
+    #[arg(long)]
+    decode: bool,
     /// The most messages to show. A table shortens long values; JSON does not.
     #[arg(long, short = 'n', value_name = "N", default_value_t = 20)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=PAGE_MAX))]
@@ -92,7 +95,12 @@ fn preview(message: &Value) -> String {
 impl Query {
     pub(super) async fn show(self, Session { client, out }: &Session, resource: Resource) -> Result<()> {
         let value_bytes = if *out == Output::Json { WHOLE_VALUES } else { PREVIEW_BYTES };
-        let mut pages = Pages::new(resource, self.from, &self.selection, value_bytes);
+        let mut pages = Pages::new(
+            resource.with_optional("decode", self.decode.then_some(true)),
+            self.from,
+            &self.selection,
+            value_bytes,
+        );
         let (mut messages, mut scanned, mut progress) = (Vec::new(), 0, Progress::counting());
         let (has_more, timed_out) = loop {
             let page = pages.next(client, self.limit - messages.len() as u64).await?;

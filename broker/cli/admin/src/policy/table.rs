@@ -59,6 +59,7 @@ pub(crate) static POLICIES: &[Policy] = &[
     .put()
     .fixed(),
     both("schema-validation", "schemaValidationEnforced", Single(Switch)).fixed(),
+    Policy { namespace_path: None, ..both("schema-conversion", "schemaConversion", Single(Switch)) },
     namespace("schema-auto-update", "isAllowAutoUpdateSchema", Single(Switch)).fixed(),
     namespace("schema-auto-update-strategy", "schemaAutoUpdateCompatibilityStrategy", Single(AUTO_UPDATE))
         .put()

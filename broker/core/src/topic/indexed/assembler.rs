@@ -20,6 +20,7 @@ use geminga_bookie_client::entry::Kind;
 use geminga_broker_dispatch::ChunkRef;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::Position;
+use geminga_common::names::TopicName;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -46,13 +47,19 @@ pub(in crate::topic) struct Assembled {
 /// It does not keep its topic loaded.
 pub(in crate::topic) struct Assembler {
     pub(in crate::topic) context: Arc<TopicContext>,
+    name: TopicName,
     topic: Resume<()>,
     delivery: Resume<Delivery>,
 }
 
 impl Assembler {
     pub(in crate::topic) fn new(handle: &TopicHandle, context: Arc<TopicContext>) -> Self {
-        Self { context, topic: handle.resume(Message::Reader), delivery: handle.resume(Message::Delivery) }
+        Self {
+            context,
+            name: handle.name().clone(),
+            topic: handle.resume(Message::Reader),
+            delivery: handle.resume(Message::Delivery),
+        }
     }
 
     fn chunk_of(&self, read: &ReadEntry) -> Option<(ChunkRef, u64)> {
@@ -93,7 +100,8 @@ impl Assembler {
             }
             out.entries.push(read);
         }
-        let converted = conversion::convert_readable(&self.context, out.entries, origin, kind).await;
+        let converted =
+            conversion::convert_readable(&self.context, &self.name, out.entries, origin, kind).await;
         let converted = converted.map_err(|error| TopicError::read(&error))?;
         out.unreadable.extend(converted.unreadable);
         Ok(Assembled { entries: converted.entries, rest: converted.rest.or(out.rest), ..out })

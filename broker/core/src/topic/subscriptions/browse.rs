@@ -85,12 +85,12 @@ fn read_view(
             },
         ));
     });
-    let context = topic.context.clone();
+    let (context, name) = (topic.context.clone(), topic.name.clone());
     let read = async move {
         let block = reader.read(range.start).await.map_err(|error| TopicError::storage(&error))?;
         let wanted = block.into_iter().take_while(|entry| entry.read.position < until).take(entries_max);
         let (entries, kept): (_, Vec<_>) = wanted.map(|entry| (entry.read, entry.kept)).unzip();
-        let entries = conversion::convert(&context, entries, Origin::CompactedView, NATIVE).await;
+        let entries = conversion::convert(&context, &name, entries, Origin::CompactedView, NATIVE).await;
         Ok(entries.map_err(|error| TopicError::read(&error))?.into_iter().zip(kept).collect())
     };
     topic.spawn(format!("compacted view of {}", topic.name), async move { done.send(read.await) });

@@ -23,6 +23,7 @@ use geminga_broker_storage::cursor::state::bits_in_use;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadLimit};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::ids::{LedgerId, Position};
+use geminga_common::names::TopicName;
 use std::sync::Arc;
 
 /// The part of a compacted view that a subscription has in memory.
@@ -102,9 +103,9 @@ fn load(sub: &mut Subscription, topic: &mut TopicState, resume: &Resume<Subscrip
     let (view, is_renumbered) = (reader.view.ledger, renumbers(sub));
     sub.compacted = Some(Block { view, from, is_renumbered, entries: None });
     let (name, incarnation, resume) = (sub.name.clone(), sub.incarnation, resume.clone());
-    let context = topic.context.clone();
+    let (context, topic_name) = (topic.context.clone(), topic.name.clone());
     topic.spawn(format!("compacted view of {}", topic.name), async move {
-        let read = match read_native(&context, &reader, from).await {
+        let read = match read_native(&context, &topic_name, &reader, from).await {
             Ok(entries) if is_renumbered => renumber(&context, entries).await,
             read => read,
         };
@@ -126,12 +127,13 @@ fn load(sub: &mut Subscription, topic: &mut TopicState, resume: &Resume<Subscrip
 
 async fn read_native(
     context: &Arc<TopicContext>,
+    topic: &TopicName,
     reader: &ViewReader,
     from: Position,
 ) -> Result<Vec<CompactedEntry>, (Code, String)> {
     let block = reader.read(from).await.map_err(|error| (error.code(), error.to_string()))?;
     let (entries, kept): (_, Vec<_>) = block.into_iter().map(|entry| (entry.read, entry.kept)).unzip();
-    let entries = conversion::convert(context, entries, Origin::CompactedView, NATIVE).await;
+    let entries = conversion::convert(context, topic, entries, Origin::CompactedView, NATIVE).await;
     let entries = entries.map_err(|error| (error.code(), error.to_string()))?;
     Ok(entries.into_iter().zip(kept).map(|(read, kept)| CompactedEntry { read, kept }).collect())
 }

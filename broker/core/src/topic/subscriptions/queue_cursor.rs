@@ -134,7 +134,8 @@ impl QueueCursor {
                 Ok(entries) => break entries.unwrap_or_default(),
             }
         };
-        let converted = conversion::convert(&self.context, entries, Origin::Log, kind).await;
+        let converted =
+            conversion::convert(&self.context, self.handle.name(), entries, Origin::Log, kind).await;
         let describe = |read: ReadEntry| QueueEntry {
             position: read.position,
             after: read.after(),

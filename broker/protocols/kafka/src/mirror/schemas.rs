@@ -135,7 +135,7 @@ async fn import(own: &Subjects, mut missing: Vec<RemoteVersion>) -> Result<()> {
             let (format, references) =
                 (it.schema_type.unwrap_or_default(), it.references.clone().unwrap_or_default());
             let schema = Schema { format, text: it.schema.clone(), references, guid: String::new() };
-            let imported = Imported { id: Some(it.id), number: Some(it.version), is_mirrored: true };
+            let imported = Imported { id: Some(it.id), number: Some(it.version), is_copy: true };
             if let Err(error) = registration::register(own, &it.subject, schema, imported).await {
                 outcome = outcome.and(
                     Err(error).with_context(|| format!("version {} of subject {:?}", it.version, it.subject)),

@@ -77,7 +77,7 @@ fn topics_subscriptions_and_schemas() -> Result<()> {
     cli.fails_on("admin schemas check orders - --type avro", record("string"), &["GM-2011"])?;
     cli.shows("admin schemas list orders", &["0 AVRO"])?;
     assert_eq!(cli.ok("admin schemas get orders --version 0")?.trim(), record("int"));
-    cli.fails_on("produce orders", "x", &["AVRO", "--raw"])?;
+    cli.fails_on("produce orders", "x", &["line 1", "not valid AVRO"])?;
     cli.ok("admin schemas delete orders --yes")?;
     cli.fails("admin schemas get orders", &["GM-2023"])
 }
@@ -113,6 +113,7 @@ const POLICIES: &str = "
     auto-subscription-creation | off
     encryption-required | on
     schema-compatibility | backward-transitive
+    schema-conversion | on
     schema-validation | on
     schema-auto-update | off
     schema-auto-update-strategy | forward

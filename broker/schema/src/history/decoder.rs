@@ -1,0 +1,66 @@
+//! Shows the values of a topic as JSON, whether a Pulsar client or a registry serializer has written them.
+
+use super::History;
+use super::dictionary::Dictionary;
+use crate::checker::blocking;
+use crate::error::SchemaError;
+use crate::types::SchemaVersion;
+use crate::values::ValueType;
+use bytes::Bytes;
+use std::collections::HashMap;
+
+/// A larger value is converted on a blocking thread.
+const INLINE_BYTES_MAX: usize = 4 << 10;
+
+/// Remembers the schemas that it has met. It changes nothing, and needs no policy.
+pub struct ValueDecoder {
+    history: History,
+    dictionary: Dictionary,
+    types: HashMap<SchemaVersion, Option<ValueType>>,
+}
+
+impl ValueDecoder {
+    /// Creates a decoder for one request or connection.
+    #[must_use]
+    pub fn new(history: History) -> Self {
+        Self { history, dictionary: Dictionary::default(), types: HashMap::new() }
+    }
+
+    /// `None` if the value has no Avro, Protobuf or JSON schema, does not match it, or is too large.
+    pub async fn to_json(
+        &mut self,
+        version: Option<&[u8]>,
+        value: &Bytes,
+    ) -> Result<Option<String>, SchemaError> {
+        let typed = match version.and_then(SchemaVersion::from_bytes) {
+            Some(version) => self.type_of(version).await?.map(|kind| (kind, value.clone())),
+            None => {
+                self.dictionary.expect_new_ids();
+                if let Err(unknown) = self.dictionary.type_of(value) {
+                    self.dictionary.look_up(&self.history, [unknown].into()).await?;
+                }
+                self.dictionary
+                    .type_of(value)
+                    .ok()
+                    .flatten()
+                    .map(|(_, kind, length)| (kind, value.slice(length..)))
+            }
+        };
+        match typed {
+            Some((kind, value)) if value.len() > INLINE_BYTES_MAX => {
+                blocking(move || kind.to_json(&value)).await
+            }
+            typed => Ok(typed.and_then(|(kind, value)| kind.to_json(&value))),
+        }
+    }
+
+    async fn type_of(&mut self, version: SchemaVersion) -> Result<Option<ValueType>, SchemaError> {
+        if let Some(known) = self.types.get(&version) {
+            return Ok(known.clone());
+        }
+        let stored = self.history.registry.get(&self.history.topic, version).await?;
+        let kind = blocking(move || ValueType::of(&stored?.schema).ok()?).await?;
+        self.types.insert(version, kind.clone());
+        Ok(kind)
+    }
+}

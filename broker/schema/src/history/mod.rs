@@ -1,0 +1,212 @@
+//! Joins the schemas that a topic's Pulsar clients use with its subject `TOPIC-value`.
+//!
+//! Both keep their own records and numbers. Each schema is copied to the other side without a check of compatibility,
+//! and copying again finds the copy, so any broker may do it at any time.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `registered` | a subject's schema, the header of its records, and its form for Pulsar clients |
+//! | `dictionary` | what a reader knows of the two sides, so that it converts records without waiting |
+//! | `decoder` | shows values of either side as JSON |
+
+mod decoder;
+mod dictionary;
+mod registered;
+
+pub use decoder::ValueDecoder;
+pub use dictionary::{Dictionary, HeaderRemover, Unknown};
+
+use crate::checker::blocking;
+use crate::error::SchemaError;
+use crate::subjects::{Format, Imported, Reference, Schema, SubjectError, Subjects, Version, registration};
+use crate::types::{COPY_OF, SchemaData, SchemaType, SchemaVersion};
+use crate::values::{AvroTypes, ValueType};
+use crate::{SchemaRegistry, proto_file};
+use futures::future::BoxFuture;
+use geminga_broker_catalog::{Namespaces, SchemaCompatibility};
+use geminga_common::names::TopicName;
+use prost_reflect::FileDescriptor;
+use registered::Registered;
+use std::collections::HashMap;
+
+/// The most files that a Protobuf schema of a Pulsar client may have.
+const FILES_MAX: usize = 200;
+
+/// Whether the topic has the policy `schemaConversion`.
+#[must_use]
+pub fn converts_schemas(namespaces: &Namespaces, topic: &TopicName) -> bool {
+    namespaces.topic_record(&topic.base()).is_some_and(|it| it.policies.schema_conversion == Some(true))
+}
+
+/// Both kinds of schemas of one topic.
+pub struct History {
+    registry: SchemaRegistry,
+    subjects: Subjects,
+    topic: TopicName,
+    subject: String,
+    is_joined: bool,
+}
+
+/// A schema that the subjects lack or refuse is `None`. Only failures that may pass are errors.
+fn available<T>(outcome: Result<T, SubjectError>) -> Result<Option<T>, SchemaError> {
+    match outcome {
+        Err(SubjectError::Interrupted | SubjectError::Namespace(_)) => Err(SchemaError::Interrupted),
+        outcome => Ok(outcome.ok()),
+    }
+}
+
+impl History {
+    /// A partition has the schemas of its topic.
+    #[must_use]
+    pub fn of(registry: &SchemaRegistry, namespaces: &Namespaces, topic: &TopicName) -> Self {
+        let topic = topic.base();
+        Self {
+            registry: registry.clone(),
+            subjects: registry.subjects(namespaces, topic.namespace()),
+            subject: format!("{}-value", topic.local()),
+            is_joined: converts_schemas(namespaces, &topic),
+            topic,
+        }
+    }
+
+    /// With the policy, gives each side the schemas that it lacks. A subject's Protobuf file has many messages: it is
+    /// copied for that of `client`, or else for its first.
+    pub fn join<'a>(&'a self, client: Option<&'a SchemaData>) -> BoxFuture<'a, Result<(), SchemaError>> {
+        Box::pin(async move {
+            if !self.is_joined {
+                return Ok(());
+            }
+            let pairs = self.pairs().await?;
+            let message = client.filter(|it| it.schema_type == SchemaType::PROTOBUF_NATIVE).cloned();
+            let message = blocking(move || crate::protobuf::root_message(&message?.data).ok()).await?;
+            for version in available(self.subjects.versions(&self.subject, false).await)?.unwrap_or_default()
+            {
+                let start = registered::header(version.id, None);
+                if message.is_none() && pairs.keys().any(|it| it.starts_with(&start)) {
+                    continue;
+                }
+                let Some(schema) = self.registered(version.id).await? else { continue };
+                let kind = schema.type_named(message.as_deref());
+                if let Some(kind) =
+                    kind.filter(|it| !pairs.contains_key(&registered::header(version.id, Some(it))))
+                {
+                    self.copy_to_topic(&schema, &kind).await?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// The Pulsar version for each header that has one.
+    async fn pairs(&self) -> Result<HashMap<Vec<u8>, SchemaVersion>, SchemaError> {
+        let mut pairs = HashMap::new();
+        for stored in self.registry.all(&self.topic).await? {
+            pairs.extend(self.header_of(stored.schema).await?.map(|header| (header, stored.version)));
+        }
+        Ok(pairs)
+    }
+
+    /// The schema with this id, unless it belongs to other topics only: the clients of this one may not read those.
+    async fn registered(&self, id: u32) -> Result<Option<Registered>, SchemaError> {
+        let is_open =
+            |name: &String| *name == self.subject || !(name.ends_with("-value") || name.ends_with("-key"));
+        if !available(self.subjects.subjects_of(id).await)?.unwrap_or_default().iter().any(is_open) {
+            return Ok(None);
+        }
+        Ok(available(crate::subjects::with_parsed(&self.subjects, id, Registered::new).await)?.flatten())
+    }
+
+    async fn copy_to_topic(
+        &self,
+        schema: &Registered,
+        kind: &ValueType,
+    ) -> Result<Option<SchemaVersion>, SchemaError> {
+        use SchemaError::{Invalid, TooComplex, TooLarge, TooManyVersions};
+        let copy = schema.for_pulsar(kind, self.topic.local());
+        match self
+            .registry
+            .get_or_create(&self.topic, &copy, SchemaCompatibility::AlwaysCompatible, true)
+            .await
+        {
+            Err(Invalid(..) | TooComplex | TooLarge(_) | TooManyVersions) => Ok(None),
+            version => version.map(Some),
+        }
+    }
+
+    /// What a serializer would write before a value of this schema. The subject gets the schema if it lacks it.
+    async fn header_of(&self, schema: SchemaData) -> Result<Option<Vec<u8>>, SchemaError> {
+        let original = match schema.properties.get(COPY_OF) {
+            Some(guid) => available(self.subjects.id_of(guid).await)?,
+            None => None,
+        };
+        let parse = move || {
+            let kind = ValueType::of(&schema).ok()??;
+            let text = match kind {
+                ValueType::Json => AvroTypes::parse(&schema.data, &[]).ok()?.json_schema().to_string(),
+                _ => String::from_utf8_lossy(&schema.data).into_owned(),
+            };
+            Some((kind, text))
+        };
+        let Some((kind, text)) = blocking(parse).await? else { return Ok(None) };
+        let id = match (original, &kind) {
+            (Some(id), _) => Some(id),
+            (None, ValueType::Protobuf(message)) => available(self.add_files(message.parent_file()).await)?,
+            (None, kind) => {
+                let format = if matches!(kind, ValueType::Json) { Format::Json } else { Format::Avro };
+                available(self.add(&self.subject, format, text, Vec::new()).await)?.map(|it| it.id)
+            }
+        };
+        Ok(id.map(|id| registered::header(id, Some(&kind))))
+    }
+
+    /// Adds a file to the subject, and its imports to subjects with their paths, as Confluent's serializers do.
+    async fn add_files(&self, root: FileDescriptor) -> Result<u32, SubjectError> {
+        let (mut added, mut stack) = (HashMap::<String, Version>::new(), vec![root.clone()]);
+        while let Some(file) = stack.last().cloned() {
+            let imports: Vec<_> =
+                file.dependencies().filter(|it| !proto_file::is_built_in(it.name())).collect();
+            // The path of an import must not name the subject of another topic.
+            if stack.len() + added.len() > FILES_MAX
+                || imports.iter().any(|it| !it.name().ends_with(".proto"))
+            {
+                return Err(SubjectError::Invalid("its imports cannot be registered".to_owned()));
+            }
+            if let Some(missing) = imports.iter().find(|it| !added.contains_key(it.name())) {
+                stack.push(missing.clone());
+                continue;
+            }
+            let reference = |it: &FileDescriptor| {
+                let name = it.name().to_owned();
+                Reference { subject: name.clone(), version: added[&name].number.into(), name }
+            };
+            let (references, subject) = (
+                imports.iter().map(reference).collect(),
+                if file == root { &self.subject } else { file.name() },
+            );
+            let version =
+                self.add(subject, Format::Protobuf, proto_file::serialize(&file), references).await?;
+            added.insert(file.name().to_owned(), version);
+            stack.pop();
+        }
+        Ok(added[root.name()].id)
+    }
+
+    async fn add(
+        &self,
+        subject: &str,
+        format: Format,
+        text: String,
+        references: Vec<Reference>,
+    ) -> Result<Version, SubjectError> {
+        let (schema, is_own) =
+            (Schema { format, text, references, guid: String::new() }, subject == self.subject);
+        // A soft deleted version stays deleted. The subjects of imports are shared, so their rules apply.
+        match registration::find(&self.subjects, subject, schema.clone(), is_own).await {
+            Err(SubjectError::SubjectNotFound(_) | SubjectError::SchemaNotFound) => {
+                let imported = Imported { is_copy: is_own, ..Imported::default() };
+                registration::register(&self.subjects, subject, schema, imported).await
+            }
+            found => found,
+        }
+    }
+}
