@@ -138,7 +138,7 @@ def test_connect_copies_a_file(kafka: Kafka, classes: str, tmp_path: Path) -> No
     copy(2000, configure=False)
 
 
-def test_the_share_consumer_and_its_tool(kafka: Kafka, classes: str) -> None:
+def test_the_share_consumer_and_its_tool(kafka: Kafka, classes: str, is_reference: bool) -> None:
     """With `--reference`, this runs against Apache Kafka."""
     topic, group = kafka.topic(), kafka.configure_group("workers", share_auto_offset_reset="earliest")
     kafka.write(topic, [Record(None, b"job")] * 10, linger_ms=200)
@@ -152,7 +152,9 @@ def test_the_share_consumer_and_its_tool(kafka: Kafka, classes: str) -> None:
 
     assert work(10) == [f"{offset}:{2 if offset == 2 else 1}" for offset in range(10)]
     assert tool("--list --state") == ["GROUP", "STATE", group, "Empty"]
-    assert tool(f"--describe --group {group}")[-5:] == [group, topic, "0", "10", "0"]
+    *names, start, lag = tool(f"--describe --group {group}")[-5:]
+    # Kafka shows the start offset that it has stored, which can be behind.
+    assert (names, lag) == ([group, topic, "0"], "0") and int(start) in range(0 if is_reference else 10, 11)
     kafka.write(topic, [Record(None, b"job")] * 2)
     assert tool(f"--reset-offsets --group {group} --topic {topic} --to-offset 7 --execute")[-1] == "7"
     assert tool(f"--describe --group {group}")[-2:] == ["7", "5"]

@@ -30,7 +30,7 @@ def offset_key(group: str, topic: str) -> bytes:
     return b"\0\x01" + string(group) + string(topic) + int32(0)
 
 
-def test_commits_members_and_deletions_are_records(kafka: Kafka) -> None:
+def test_commits_members_and_deletions_are_records(kafka: Kafka, is_reference: bool) -> None:
     topic, group = kafka.topic(), unique("group")
     kafka.write(topic, numbered(9))
     member = kafka.member(group, topic, client_id="billing")
@@ -44,8 +44,10 @@ def test_commits_members_and_deletions_are_records(kafka: Kafka) -> None:
     for offset in (4, 7):
         commit(member, TopicPartition(topic, 0, offset, "note"))
         message = next_of(consumer, offset_key(group, topic))
-        version, committed, _, metadata, time_ms = struct.unpack(">hqi7sq", message.value())
-        assert (version, committed, metadata) == (3, offset, string("note\0"))  # The client appends the zero.
+        # Kafka writes version 4, with a shorter length and the topic's id in a tagged field. The client appends the zero.
+        expected, note = (4, b"\x06note\0") if is_reference else (3, string("note\0"))
+        version, committed, _, metadata, time_ms = struct.unpack_from(f">hqi{len(note)}sq", message.value())
+        assert (version, committed, metadata) == (expected, offset, note)
         assert abs(time_ms - message.timestamp()[1]) < 1000
     member.close()
     kafka.ask(lambda admin: admin.delete_consumer_groups([group]))
