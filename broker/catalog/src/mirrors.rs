@@ -66,7 +66,7 @@ pub struct MirrorRegistry {
 pub struct TopicMirror {
     /// The topic's id at the source, in hexadecimal digits; zeros if the source has no ids.
     pub source_id: String,
-    /// Why the copy has stopped for good.
+    /// Why copying has stopped permanently.
     pub failure: Option<String>,
     /// Once it is promoted, the offset at which each partition has left its source.
     pub ends: Option<Vec<u64>>,

@@ -21,7 +21,7 @@ pub enum Unknown {
     Header(Vec<u8>),
 }
 
-/// What is known of one topic. `None` stands for a schema that the other side cannot have.
+/// A cache of one topic's schema mappings. `None` means that a schema is missing or cannot be converted.
 #[derive(Clone, Default)]
 pub struct Dictionary {
     headers: HashMap<SchemaVersion, Option<Vec<u8>>>,

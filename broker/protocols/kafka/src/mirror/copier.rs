@@ -133,7 +133,7 @@ impl Copier<'_> {
         let mut partitions: Vec<_> =
             opened.into_iter().filter_map(|it| it.map_err(self.report).ok()).collect();
         while !partitions.is_empty() && !self.stop.is_cancelled() {
-            // The batches of the previous response are stored meanwhile.
+            // This fetch overlaps with the writes of the previous response.
             let positions: Vec<_> = partitions.iter().map(|it| (&it.remote, it.position)).collect();
             let answers = source::fetch(&mut leader, &positions, PARTITION_BYTES_MAX, WAIT_MS).await?;
             let (mut waiting, mut served) = (Vec::new(), Vec::new());

@@ -101,7 +101,7 @@ impl Link {
         Ok((session, admin))
     }
 
-    /// Stops the copy of a topic for good.
+    /// Permanently stops copying a topic.
     pub(super) async fn fail(&self, topic: &TopicInfo, reason: String) -> Result<()> {
         tracing::error!(topic = %topic.topic, reason, "a mirror topic has failed. Delete it to copy it again, or promote it by force");
         update(&self.shared, topic, |it| it.failure = Some(reason.clone())).await

@@ -64,7 +64,7 @@ impl Sessions {
                 }
             }
         }
-        // The acknowledgements are stored meanwhile.
+        // Records are acquired while the acknowledgements are being written.
         if epoch != CLOSING_EPOCH && !request.is_renewal && request.base.max_records > 0 {
             partitions.acquire(cx, &request, &mut answer).await;
         }
