@@ -20,7 +20,7 @@ use geminga_broker_rpc::{CallError, PeerLink, PeerStream, Service, StreamTranspo
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
-use geminga_common::metadata::{LeaseId, MetaError, MetadataStore, Op, Txn, TxnOutcome, cluster_level};
+use geminga_common::metadata::{LeaseId, MetaError, MetadataStore, Op, Txn, TxnOutcome, WatchEvent, WatchStream, cluster_level};
 use geminga_common::metadata::{MetaFuture, Record};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
@@ -29,6 +29,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -109,10 +110,22 @@ struct BrokerStore {
     listed: Arc<AtomicUsize>,
     store: Arc<MemoryStore>,
     tasks: TaskGroup,
+    silent_watches: Vec<String>,
+    /// Keeps the silent watches open.
+    unused_senders: Mutex<Vec<mpsc::Sender<WatchEvent>>>,
 }
 
 impl MetadataStore for BrokerStore {
-    geminga_common::delegate_store!(store: get watch leases pace);
+    geminga_common::delegate_store!(store: get leases pace);
+
+    fn watch<'a>(&'a self, prefix: &'a str) -> MetaFuture<'a, WatchStream> {
+        if !self.silent_watches.iter().any(|it| it == prefix) {
+            return self.store.watch(prefix);
+        }
+        let (sender, stream) = mpsc::channel(1);
+        self.unused_senders.lock().push(sender);
+        Box::pin(async { Ok(stream) })
+    }
 
     fn list<'a>(
         &'a self,
@@ -147,6 +160,8 @@ pub struct Cluster {
     pub(crate) store: Arc<MemoryStore>,
     pub(crate) keys: Keys,
     bookies: MemoryBookies,
+    /// Brokers that are added later get no events for these prefixes.
+    pub silent_watches: Vec<String>,
     last_process: u64,
 }
 
@@ -164,7 +179,7 @@ impl Cluster {
             store,
             keys,
             bookies: MemoryBookies::new(3),
-            last_process: 0,
+            silent_watches: Vec::new(), last_process: 0,
         }
     }
 
@@ -174,7 +189,7 @@ impl Cluster {
         let store = Arc::new(BrokerStore {
             listed: self.listed.clone(),
             store: self.store.clone(),
-            tasks: tasks.clone(),
+            tasks: tasks.clone(), silent_watches: self.silent_watches.clone(), unused_senders: Mutex::default(),
         });
         let ledgers = LedgerClient::new(LedgerClientDeps {
             rpc: Arc::new(self.bookies.clone()),

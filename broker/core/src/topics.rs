@@ -141,11 +141,19 @@ impl Topics {
         awaited.entry(name.clone()).or_default().subscribe()
     }
 
+    /// A refusal is final for the client, so it must not come from a cache that is behind.
+    async fn catch_up_if_refused(&self, name: &TopicName) {
+        if self.bundles.namespaces.check_load(name).is_err() {
+            Box::pin(self.bundles.namespaces.catch_up(name)).await;
+        }
+    }
+
     /// Loads a topic, and creates it if the namespace allows auto-creation.
     pub(crate) async fn open_or_auto_create(
         self: &Arc<Self>,
         name: &TopicName,
     ) -> Result<TopicHandle, TopicError> {
+        self.catch_up_if_refused(name).await;
         let namespaces = &self.bundles.namespaces;
         let rule =
             namespaces.auto_creation(name.namespace()).map_err(|error| TopicError::namespace(name, error))?;
@@ -246,6 +254,7 @@ impl Topics {
         create: bool,
         id: u64,
     ) -> Result<TopicHandle, TopicError> {
+        self.catch_up_if_refused(&name).await;
         self.bundles.namespaces.check_load(&name).map_err(|error| TopicError::namespace(&name, error))?;
         loop {
             let grant = self.bundles.grant(&name).await?;

@@ -19,10 +19,13 @@ use crate::record_cache::WriteResult;
 use crate::reserved::{COORDINATOR_TOPIC, COORDINATORS_DEFAULT};
 use crate::topic_policies::TopicRecord;
 use futures::future::BoxFuture;
-use geminga_common::metadata::{Compare, Op, Revision, Txn, list_all_keys};
+use geminga_common::metadata::{Compare, MetaError, Op, Revision, Txn, list_all_keys};
 use geminga_common::names::{NamespaceName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
+
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The deletion of a partitioned topic, in progress. Identifies the revision of the record that
 /// [`Namespaces::begin_deletion`] marked.
@@ -54,6 +57,23 @@ impl Namespaces {
     pub fn check_load(&self, topic: &TopicName) -> Result<(), NamespaceError> {
         self.live_policies(topic.namespace())?;
         Ok(check_load(topic, self.partition_count(topic))?)
+    }
+
+    /// Reads the records that [`Self::check_load`] and [`Self::partition_metadata`] use, because the watch may not
+    /// have brought another broker's change yet. If the store does not answer in time, the cached records stay.
+    pub async fn catch_up(&self, topic: &TopicName) {
+        let (store, keys, caches) = (self.store(), self.keys(), self.caches());
+        let (namespace, partitioned) = (keys.namespace(topic.namespace()), keys.partitioned(&topic.base()));
+        let read = async {
+            if self.policies(topic.namespace()).is_none() && caches.namespaces.refresh(store, &namespace).await? {
+                caches.notify();
+            }
+            if caches.partitioned.refresh(store, &partitioned).await? {
+                caches.notify();
+            }
+            Ok::<_, MetaError>(())
+        };
+        let _cached_unless_read = tokio::time::timeout(CATCH_UP_TIMEOUT, read).await;
     }
 
     /// The rule for automatic topic creation in a namespace.

@@ -249,6 +249,16 @@ impl Session {
 
     /// The number of partitions, or 0 for a non-partitioned topic. With `may_create`, auto-creation applies.
     pub async fn partitions(&self, name: &TopicName, may_create: bool) -> Result<u32, TopicError> {
+        // Clients keep the answer "not partitioned" for as long as they run.
+        if self.core.catalog().partition_count(name).is_none() && self.core.topics.get(name).is_none() {
+            self.check_topic(TopicOperation::Lookup, name)?;
+            Box::pin(self.core.catalog().catch_up(name)).await;
+        }
+        self.cached_partitions(name, may_create).await
+    }
+
+    /// Like [`Self::partitions`], but it may miss a partitioned topic that another broker has just created.
+    pub async fn cached_partitions(&self, name: &TopicName, may_create: bool) -> Result<u32, TopicError> {
         self.check_topic(TopicOperation::Lookup, name)?;
         let may_create = may_create && self.may_auto_create(name);
         let count = self.core.topics.bundles.namespaces.partition_metadata(name, may_create).await;

@@ -7,6 +7,7 @@ use crate::topic::{AccessMode, Ack, AckedId, AdminRequest, ConsumerClosed, Initi
 use crate::{Config, Plugins};
 use bytes::Bytes;
 use geminga_common::ids::Position;
+use geminga_common::metadata::{MetadataStore as _, Op, Txn};
 use std::time::Duration;
 
 fn payloads(count: u8) -> Vec<Bytes> {
@@ -173,4 +174,18 @@ async fn every_method_asks_the_authorizer_before_it_acts() {
         );
     }
     assert_eq!(TestCore::new(core).admin.topic(&name).await.err(), Some(TopicError::NotFound(name)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broker_knows_a_new_partitioned_topic_before_its_watch_reports_it() {
+    let mut cluster = crate::simulated_cluster::Cluster::new().await;
+    cluster.silent_watches.push(cluster.keys.all_partitioned_prefix());
+    let broker = cluster.add_broker().await.server;
+    for name in ["asked", "opened"] {
+        let record = geminga_broker_catalog::PartitionedTopicMetadata::new(4, None, Default::default());
+        let put = Op::put(cluster.keys.partitioned(&topic(name)), geminga_broker_catalog::encode(&record));
+        cluster.store.txn(Txn { compares: Vec::new(), ops: vec![put] }).await.unwrap();
+    }
+    assert_eq!(broker.session.partitions(&topic("asked"), true).await.unwrap(), 4);
+    assert_eq!(broker.publish(&topic("opened").partition(3), payloads(1)).await.len(), 1);
 }

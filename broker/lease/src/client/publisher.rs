@@ -34,6 +34,11 @@ impl Publisher {
         }
     }
 
+    /// The current number of partitions, at least 1.
+    pub fn partitions(&self) -> Result<u32> {
+        Ok(self.0.authorized()?.count())
+    }
+
     /// Whether independent messages may share an entry. They must keep separate attempt counts, and a topic's own
     /// size limit applies to the whole entry.
     #[must_use]

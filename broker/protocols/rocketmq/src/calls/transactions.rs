@@ -87,12 +87,13 @@ pub(super) async fn commit(client: &Client, topic: &OpenTopic, id: u64) -> Resul
         let request = Request { sequence, ..Request::new(operation, topic.name.local(), id) };
         client.deps.half_messages.call(topic.name.namespace(), request)
     };
-    let partition = id as u32 % topic.handle.partitions(true).await?.max(1);
+    let publisher = topic.publisher().await?;
+    let partition = id as u32 % publisher.partitions()?;
     let decided = call(Operation::Commit, Sequence::first(partition, id)).await?;
     let Some(mut sequence) = decided.sequence else { return Ok(()) };
     let (_, message) = decode_entry(&decided.entry)
         .ok_or_else(|| Code::InternalServerError.with("the half message is corrupt"))?;
-    let (messages, publisher) = ([message], topic.publisher().await?);
+    let messages = [message];
     loop {
         let Sequence { partition, producer, number } = sequence;
         let options = PublishOptions {

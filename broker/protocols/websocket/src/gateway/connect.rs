@@ -78,6 +78,10 @@ impl Gateway {
         self.session.partitions(topic, true).await.map_err(|error| Failure::of(topic, error))
     }
 
+    pub(super) async fn cached_partitions(&self, topic: &TopicName) -> Result<u32, Failure> {
+        self.session.cached_partitions(topic, true).await.map_err(|error| Failure::of(topic, error))
+    }
+
     /// Attaches a consumer, and retries temporary failures until `deadline`. With `waits_for_holder`
     /// it also retries while another client holds the name, which may be this client's previous channel.
     pub(super) async fn attach(

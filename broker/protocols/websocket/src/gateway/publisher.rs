@@ -126,7 +126,7 @@ impl Publisher {
         // A named producer returns to its partition, where deduplication knows its ids.
         let turn = key_hash(name.as_bytes());
         let mut publisher = Self {
-            partitions: gateway.partitions(&topic).await?,
+            partitions: gateway.cached_partitions(&topic).await?,
             topic,
             metadata_changes,
             options: Arc::new(SenderOptions {
@@ -147,11 +147,22 @@ impl Publisher {
             schema_version: None,
             gateway,
         };
-        let index = publisher.turn % publisher.partitions.max(1);
-        let sender = publisher.sender(index);
-        publisher.schema_version = sender.attach(options.waits_for_name).await?;
-        publisher.start_sender(index, sender);
+        // HTTP opens a publisher for each request, so the metadata store is asked only after a failure.
+        while let Err(failure) = publisher.attach_first(options.waits_for_name).await {
+            match publisher.gateway.partitions(&publisher.topic).await {
+                Ok(count) if count > publisher.partitions => publisher.partitions = count,
+                _ => return Err(failure),
+            }
+        }
         Ok(publisher)
+    }
+
+    async fn attach_first(&mut self, waits_for_name: bool) -> Result<(), Failure> {
+        let index = self.turn % self.partitions.max(1);
+        let sender = self.sender(index);
+        self.schema_version = sender.attach(waits_for_name).await?;
+        self.start_sender(index, sender);
+        Ok(())
     }
 
     fn sender(&self, index: u32) -> Sender {
