@@ -30,8 +30,8 @@ GROUPS = {
 }
 # With --long these tests run once more, and freeze each etcd member for 30 s.
 FROZEN_ETCD = r"^(e2e::)?cluster::.*frozen"
-# With --long this test runs once more, with further seeds.
-MORE_SEEDS = r"^broker_sim::no_schedule"
+# With --long these tests run once more, with further seeds.
+MORE_SEEDS = r"^(broker|network)_sim::no_schedule"
 INJECTED_BUGS, MIN_INJECTED_BUGS = r"museum|injected_bugs", 28
 BINARIES = cargo.built_binaries()
 # pytest alone builds nothing, and so collects nothing here.
@@ -64,7 +64,7 @@ def parts() -> Iterator[Any]:
 def prepare(group: str) -> list[object]:
     """Installs the servers that a group needs, and returns the words that precede its command."""
     if group == "seeds":
-        return ["env", "GEMINGA_BROKER_SIM=100..700"]
+        return ["env", "GEMINGA_BROKER_SIM=100..700", "GEMINGA_NETWORK_SIM=0..200"]
     if group == "s3":
         tools.install_s3_server()
         return [tools.TESTS / "s3", "with"]

@@ -52,7 +52,7 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Number of seeds to run if `GEMINGA_NETWORK_SIM` is not set.
-const SHORT: u64 = 60;
+const SHORT: u64 = 20;
 
 fn main() -> ExitCode {
     let tests = vec![
