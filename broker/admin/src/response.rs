@@ -414,7 +414,7 @@ impl From<SchemaError> for RestError {
             | SchemaError::TooComplex
             | SchemaError::UnknownType(_) => StatusCode::UNPROCESSABLE_ENTITY,
             SchemaError::Interrupted => StatusCode::SERVICE_UNAVAILABLE,
-            SchemaError::TooManyVersions => StatusCode::PRECONDITION_FAILED,
+            SchemaError::TooManyVersions | SchemaError::NotCopied(_) => StatusCode::PRECONDITION_FAILED,
             SchemaError::Decode(_) => StatusCode::INTERNAL_SERVER_ERROR,
             SchemaError::Metadata(error) => return Self::metadata(error),
         };

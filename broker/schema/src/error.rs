@@ -42,6 +42,9 @@ pub enum SchemaError {
     /// The topic has reached the maximum number of versions.
     #[error("the topic has reached the {VERSIONS_MAX} schema versions allowed")]
     TooManyVersions,
+    /// The topic converts schemas, and its subject does not take this one.
+    #[error("{code}: the topic converts schemas, and the registry refuses this one: {0}", code = Code::INCOMPATIBLE_SCHEMA)]
+    NotCopied(String),
     /// The record was modified concurrently; nothing was written.
     #[error("Concurrent modification")]
     Conflict,

@@ -14,7 +14,9 @@ from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, Proto
 from pulsar import schema as typed
 
 from e2e.kafka.clients import NOW_MS, TIMEOUT_S, Kafka, Record, pulsar_client
+from e2e.registry.test_api import request
 from e2e.registry.test_serializers import CONTEXT, TOPIC, assert_refused, order_class
+from harness.rest import metric
 from harness.server import Server
 
 NAME = {"name": "name", "type": "string"}
@@ -95,6 +97,16 @@ def test_each_side_is_checked_against_the_versions_of_both(topic: Topic, registr
         )
 
 
+def test_a_producer_is_refused_if_its_schema_is_not_copied(topic: Topic, registry: SchemaRegistryClient, url: str) -> None:
+    topic.convert()
+    topic.send(typed.AvroSchema(None, avro(NAME)), {"name": "Ann"})
+    request(url, "PUT", "mode", {"mode": "READONLY"})
+    with pytest.raises(pulsar.IncompatibleSchema):
+        topic.send(typed.AvroSchema(None, avro(NAME, COUNT)), {"name": "Bo", "count": 2})
+    topic.send(typed.AvroSchema(None, avro(NAME)), {"name": "Cy"})
+    assert [AvroDeserializer(registry)(value, CONTEXT) for value in topic.values()] == [{"name": "Ann"}, {"name": "Cy"}]
+
+
 def test_references_are_expanded(topic: Topic, registry: SchemaRegistryClient) -> None:
     topic.convert()
     registry.register_schema("customer", Schema(json.dumps(avro(NAME, name="Customer")), "AVRO"))
@@ -147,6 +159,16 @@ def test_records_without_a_usable_schema_keep_their_bytes(topic: Topic, registry
     assert topic.receive(3) == values
     page = topic.server.rest("GET", f"persistent/{topic.name}/messages?decode=true")
     assert [message.get("decoded") for message in page["messages"]] == [None] * 3
+
+
+def test_values_that_look_like_headers_cost_no_lookup_each(topic: Topic) -> None:
+    def metadata_calls() -> float:
+        return sum(metric(topic.server.http, "geminga_metadata_latency_seconds_count"))
+
+    topic.write(*[b"\0\x7f\0\0\0"] * 1000)
+    before = metadata_calls()
+    assert topic.run("consume", topic.name, "--decode", "--count", "1000").stdout.count("\x7f") == 1000
+    assert metadata_calls() - before < 500
 
 
 def test_tools_write_and_show_avro_as_json(topic: Topic, registry: SchemaRegistryClient) -> None:

@@ -38,7 +38,9 @@ pub(super) async fn for_producer(
 ) -> Result<Option<SchemaVersion>, TopicError> {
     let (rules, base) = (core.topics.context.policies.resolve(name).schema, name.base());
     if let Some(schema) = schema.filter(|schema| schema.schema_type != SchemaType::AUTO_CONSUME) {
-        return register(core, &base, schema, rules).await.map(Some).map_err(TopicError::schema);
+        let version = register(core, &base, schema, rules).await.map_err(TopicError::schema)?;
+        history(core, &base).require_copy(version).await.map_err(TopicError::schema)?;
+        return Ok(Some(version));
     }
     if rules.validation_enforced && latest(core, &base).await.map_err(TopicError::schema)?.is_some() {
         let text = "the topic has a schema and schema validation is enforced: a producer needs a schema";

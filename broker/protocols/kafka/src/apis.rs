@@ -90,6 +90,8 @@ apis! {
     DeleteAcls 1..=3, DeleteAclsRequest, DELETE_ACLS => Uninterrupted(admin::delete_acls);
     DescribeConfigs 1..=4, DescribeConfigsRequest, DESCRIBE_CONFIGS => Cancellable(admin::describe_configs);
     AlterConfigs 0..=2, AlterConfigsRequest, ALTER_CONFIGS => Uninterrupted(admin::alter_configs);
+    AlterReplicaLogDirs 1..=2, AlterReplicaLogDirsRequest, ALTER_REPLICA_LOG_DIRS
+        => Cancellable(cluster::alter_log_dirs);
     DescribeLogDirs 1..=4, DescribeLogDirsRequest, DESCRIBE_LOG_DIRS => Cancellable(cluster::describe_log_dirs);
     SaslAuthenticate 0..=2, SaslAuthenticateRequest, SASL_AUTHENTICATE => SaslAuthenticate;
     CreatePartitions 0..=3, CreatePartitionsRequest, CREATE_PARTITIONS

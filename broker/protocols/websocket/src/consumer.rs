@@ -4,7 +4,7 @@ use super::options::ConsumerSettings;
 use super::socket::{Close, Connection, Socket};
 use super::unacked::Unacked;
 use crate::error::Failure;
-use crate::gateway::{Gateway, MessageId, NewMessage, Publisher, PublisherOptions, Received, Subscriber};
+use crate::gateway::{EntryId, Gateway, MessageId, NewMessage, Publisher, PublisherOptions, Received, Subscriber};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::OptionFuture;
@@ -105,6 +105,8 @@ pub(super) struct ConsumerConnection {
     dead_letters: Option<Publisher>,
     /// Set if the client has asked for values as JSON.
     decoder: Option<Box<ValueDecoder>>,
+    /// The partition and entry of the last decoded message.
+    decoded_entry: Option<(Option<u32>, EntryId)>,
 }
 
 impl ConsumerConnection {
@@ -128,6 +130,7 @@ impl ConsumerConnection {
             unacked: Unacked::default(),
             permits,
             dead_letters: None,
+            decoded_entry: None,
         })
     }
 
@@ -176,6 +179,9 @@ impl ConsumerConnection {
             if let Some(decoder) =
                 self.decoder.as_mut().filter(|_| message.metadata.encryption_keys.is_empty())
             {
+                if self.decoded_entry.replace((id.partition, id.entry)) != Some((id.partition, id.entry)) {
+                    decoder.expect_new_ids();
+                }
                 let json =
                     Box::pin(decoder.to_json(message.metadata.schema_version.as_deref(), &message.payload))
                         .await;

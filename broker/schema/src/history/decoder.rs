@@ -26,6 +26,11 @@ impl ValueDecoder {
         Self { history, dictionary: Dictionary::default(), types: HashMap::new() }
     }
 
+    /// Call it before values that were read after the last conversion, because they may have newer schemas.
+    pub fn expect_new_ids(&mut self) {
+        self.dictionary.expect_new_ids();
+    }
+
     /// `None` if the value has no Avro, Protobuf or JSON schema, does not match it, or is too large.
     pub async fn to_json(
         &mut self,
@@ -35,7 +40,7 @@ impl ValueDecoder {
         let typed = match version.and_then(SchemaVersion::from_bytes) {
             Some(version) => self.type_of(version).await?.map(|kind| (kind, value.clone())),
             None => {
-                self.dictionary.expect_new_ids();
+                
                 if let Err(unknown) = self.dictionary.type_of(value) {
                     self.dictionary.look_up(&self.history, [unknown].into()).await?;
                 }

@@ -17,7 +17,7 @@ pub use decoder::ValueDecoder;
 pub use dictionary::{Dictionary, HeaderRemover, Unknown};
 
 use crate::checker::blocking;
-use crate::error::SchemaError;
+use crate::error::{SchemaError, excerpt};
 use crate::subjects::{Format, Imported, Reference, Schema, SubjectError, Subjects, Version, registration};
 use crate::types::{COPY_OF, SchemaData, SchemaType, SchemaVersion};
 use crate::values::{AvroTypes, ValueType};
@@ -133,10 +133,28 @@ impl History {
         }
     }
 
-    /// What a serializer would write before a value of this schema. The subject gets the schema if it lacks it.
+    /// With the policy, refuses a producer's schema that the subject does not take. Kafka consumers could not read its
+    /// messages.
+    pub async fn require_copy(&self, version: SchemaVersion) -> Result<(), SchemaError> {
+        if !self.is_joined {
+            return Ok(());
+        }
+        let stored = self.registry.get(&self.topic, version).await?.ok_or(SchemaError::Conflict)?;
+ match Box::pin(self.copy_to_subject(stored.schema)).await {
+            Err(SubjectError::Interrupted | SubjectError::Namespace(_)) => Err(SchemaError::Interrupted),
+            copied => copied.map(drop).map_err(|error| SchemaError::NotCopied(excerpt(error))),
+        }
+    }
+
+    /// What a serializer would write before a value of this schema, if the subject has or takes it.
     async fn header_of(&self, schema: SchemaData) -> Result<Option<Vec<u8>>, SchemaError> {
+        Ok(available(self.copy_to_subject(schema).await)?.flatten())
+    }
+
+    /// Adds a schema to the subject if it lacks it, and returns its header. `None` if no serializer has its type.
+    async fn copy_to_subject(&self, schema: SchemaData) -> Result<Option<Vec<u8>>, SubjectError> {
         let original = match schema.properties.get(COPY_OF) {
-            Some(guid) => available(self.subjects.id_of(guid).await)?,
+            Some(guid) => available(self.subjects.id_of(guid).await).map_err(|_| SubjectError::Interrupted)?,
             None => None,
         };
         let parse = move || {
@@ -147,16 +165,16 @@ impl History {
             };
             Some((kind, text))
         };
-        let Some((kind, text)) = blocking(parse).await? else { return Ok(None) };
+        let Some((kind, text)) = blocking(parse).await.map_err(|_| SubjectError::Interrupted)? else { return Ok(None) };
         let id = match (original, &kind) {
-            (Some(id), _) => Some(id),
-            (None, ValueType::Protobuf(message)) => available(self.add_files(message.parent_file()).await)?,
+            (Some(id), _) => id,
+            (None, ValueType::Protobuf(message)) => self.add_files(message.parent_file()).await?,
             (None, kind) => {
                 let format = if matches!(kind, ValueType::Json) { Format::Json } else { Format::Avro };
-                available(self.add(&self.subject, format, text, Vec::new()).await)?.map(|it| it.id)
+                self.add(&self.subject, format, text, Vec::new()).await?.id
             }
         };
-        Ok(id.map(|id| registered::header(id, Some(&kind))))
+        Ok(Some(registered::header(id, Some(&kind))))
     }
 
     /// Adds a file to the subject, and its imports to subjects with their paths, as Confluent's serializers do.

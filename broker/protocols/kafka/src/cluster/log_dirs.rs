@@ -1,5 +1,5 @@
-//! DescribeLogDirs. A broker has no directory of logs, so it reports one named `/bookies`, with the partitions that it
-//! leads. Each partition of the cluster is thus counted once.
+//! The requests about log directories. A broker has none, so it reports one named `/bookies`, with the partitions that
+//! it leads. Each partition of the cluster is thus counted once.
 
 use crate::admin::cluster_admin;
 use crate::context::Context;
@@ -7,10 +7,12 @@ use crate::refusal::Refusal;
 use geminga_broker_catalog::acls::Operation;
 use geminga_broker_core::session::Admin;
 use geminga_common::names::TopicName;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::alter_replica_log_dirs_response::{AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult};
 use kafka_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
-use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use kafka_protocol::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, DescribeLogDirsRequest, DescribeLogDirsResponse};
 use std::collections::{HashMap, HashSet};
 
 const DIRECTORY: &str = "/bookies";
@@ -75,4 +77,22 @@ pub(crate) async fn describe_log_dirs(
         Err(_) if cx.version < 3 => response,
         Err(refusal) => response.with_error_code(refusal.error.code()),
     }
+}
+
+/// Accepts only a move to the directory that a partition is already in.
+pub(crate) async fn alter_log_dirs(cx: &Context, request: AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse {
+    let (allowed, mut results) = (cluster_admin(cx, Operation::Alter).map(drop).map_err(|it| it.error), Vec::new());
+    for directory in request.dirs {
+        let target = allowed.and((*directory.path == *DIRECTORY).then_some(()).ok_or(ResponseError::LogDirNotFound));
+        for topic in directory.topics {
+            let info = async { target?; cx.shared.catalog.get(&cx.namespace, &topic.name).await }.await;
+            let result = |index| {
+                let error = info.clone().and_then(|it| it.partition(index)).err();
+                AlterReplicaLogDirPartitionResult::default().with_partition_index(index).with_error_code(error.map_or(0, |it| it.code()))
+            };
+            let partitions = topic.partitions.into_iter().map(result).collect();
+            results.push(AlterReplicaLogDirTopicResult::default().with_topic_name(topic.name).with_partitions(partitions));
+        }
+    }
+    AlterReplicaLogDirsResponse::default().with_results(results)
 }

@@ -113,11 +113,12 @@ pub(super) async fn status(link: &Link) -> Result<MirrorStatus> {
         let mut source = Source::connect(link).await?;
         for name in source.topics(None).await?.keys().filter(|it| link.topics.is_match(it)) {
             match counterpart(link, name).await? {
-                Counterpart::Missing => topics.extend([row(name, MirrorState::Pending, None)]),
+                Counterpart::Mirror(..) if topics.contains_key(name) => {}
+                // It may have been created since the topics were listed.
+                Counterpart::Missing | Counterpart::Mirror(..) => topics.extend([row(name, MirrorState::Pending, None)]),
                 Counterpart::Blocked(reason) => {
                     topics.extend([row(name, MirrorState::Failed, Some(reason.to_owned()))])
                 }
-                Counterpart::Mirror(..) => {}
             }
         }
         let measured = measure(link, &mut source, &active).await?;

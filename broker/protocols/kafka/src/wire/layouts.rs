@@ -92,6 +92,7 @@ pub(crate) const CONSUMER_GROUP_HEARTBEAT: Layout =
 pub(crate) const CONSUMER_GROUP_DESCRIBE: Layout = &[Array(&Text), Bool];
 pub(crate) const DESCRIBE_TOPIC_PARTITIONS: Layout =
     &[Structs(&[Text]), I32, Optional(&Struct(&[Text, I32]))];
+pub(crate) const ALTER_REPLICA_LOG_DIRS: Layout = &[Structs(&[Text, Structs(&[Text, Array(&I32)])])];
 pub(crate) const DESCRIBE_LOG_DIRS: Layout = &[Structs(&[Text, Array(&I32)])];
 pub(crate) const ELECT_LEADERS: Layout = &[Since(1, &I8), Structs(&[Text, Array(&I32)]), I32];
 pub(crate) const ALTER_PARTITION_REASSIGNMENTS: Layout =
