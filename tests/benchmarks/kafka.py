@@ -55,13 +55,14 @@ def table(pair: list[Contender]) -> str:
 
 
 def mirror_speed(binary: Path, source: Contender, directory: Path) -> str:
-    """Times the copy of a backlog, from the start of the mirror to the end of its promotion."""
+    """Times the copy of a backlog, from the start of the mirror until it has no lag."""
     megabytes = source.run({"topic": "mirrored", "batch": True, "messages": 1_000_000})["published"] * 1024 / 1e6
     directory.mkdir()
     with geminga.standalone(binary, directory, protocol="kafka") as target:
         mirror, start = (binary, "admin", "mirror", "--http", target.http), time.monotonic()
         tools.output(*mirror, "start", "public/default", "--source", source.service.address, "--topics", "mirrored")
-        tools.output(*mirror, "promote", "public/default")
+        while [it["lag"] for it in target.get("/admin/v2/namespaces/public/default/mirror")["topics"]] != [0]:
+            time.sleep(0.2)
         speed = megabytes / (time.monotonic() - start)
     target_text = f"target ≥ {MIRROR_TARGET_MB_S}{'' if speed >= MIRROR_TARGET_MB_S else ', missed'}"
     return f"A mirror copied {megabytes:.0f} MB of one partition from Kafka at {speed:.0f} MB/s ({target_text})."

@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -201,6 +202,59 @@ def test_tls_scram_and_schemas(secure: Server, managed: Managed, mirror: Mirror,
     copy = SchemaRegistryClient({"url": f"{mirror.server.http}/registry/{NAMESPACE}"})
     assert sorted(copy.get_subjects()) == ["a/whole", "part"] and copy.get_compatibility("part") == "FULL"
     assert [copy.get_schema(number) for number in ids.values()] == [registry.get_schema(number) for number in ids.values()]
+
+
+def test_a_promotion_may_follow_the_start_at_once(source: Kafka, mirror: Mirror) -> None:
+    topics, path = [source.topic() for _ in range(10)], f"namespaces/{NAMESPACE}/mirror"
+    mirror.run("start", "--source", source.address, "--topics", "|".join(topics))
+    assert sorted(mirror.server.rest("POST", f"{path}/promote", {"topics": []})) == sorted(topics)
+
+
+def test_changes_after_a_promotion_stay(source: Kafka, mirror: Mirror, here: Kafka) -> None:
+    (kept, deleted), (reset, late) = (source.topic() for _ in range(2)), (unique("group") for _ in range(2))
+    source.write(kept, numbered(9))
+    commit(source.consumer(reset), TopicPartition(kept, 0, 5))
+    start = ("start", "--source", source.address, "--topics", f"{kept}|{deleted}")
+    mirror.run(*start)
+    mirror.run("promote")
+    commit(here.consumer(reset), TopicPartition(kept, 0, 1))
+    result(here.admin.delete_topics([deleted]))
+    mirror.run(*start)
+    consumer = source.consumer(late)
+    for offset in range(1, 9):
+        commit(consumer, TopicPartition(kept, 0, offset))
+        time.sleep(0.5)
+    wait_until(lambda: here.committed(late, kept) == 8, "a change at the source is copied")
+    assert (here.committed(reset, kept), list(mirror.topics())) == (1, [kept])
+
+
+def test_a_schema_with_rules_holds_up_only_its_topic(source: Kafka, mirror: Mirror) -> None:
+    plain, encrypted = (source.topic() for _ in range(2))
+    version = {
+        "subject": f"{encrypted}-value",
+        "version": 1,
+        "id": 1,
+        "schema": '"int"',
+        "ruleSet": {"domainRules": [{"name": "a"}]},
+    }
+    answers = {"/subjects": [version["subject"]], f"/subjects/{encrypted}-value/versions": [1]}
+
+    class Registry(BaseHTTPRequestHandler):
+        """Confluent's registry with a data contract."""
+
+        def do_GET(self) -> None:
+            path = self.path.partition("?")[0]
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(json.dumps(answers.get(path, version if path.endswith("/1") else {})).encode())
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Registry) as registry:
+        threading.Thread(target=registry.serve_forever, daemon=True).start()
+        url = f"http://127.0.0.1:{registry.server_port}"
+        mirror.run("start", "--source", source.address, "--topics", f"{plain}|{encrypted}", "--registry", url)
+        mirror.run("promote", plain)
+        assert "it has rules" in mirror.refusal("promote", encrypted)
+        registry.shutdown()
 
 
 def test_bad_settings_are_refused(mirror: Mirror) -> None:

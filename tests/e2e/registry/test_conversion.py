@@ -180,3 +180,17 @@ def test_tools_write_and_show_avro_as_json(topic: Topic, registry: SchemaRegistr
     expected = [{"name": "Ann"}, {"name": "Bo", "count": 2}, {"name": "Cy", "count": 1}]
     assert topic.decoded(3) == topic.decoded(3, "--subscription", "s") == expected
     assert topic.run("consume", topic.name, "--count", "1").stdout.startswith("\0")
+
+
+def test_a_subscription_decodes_a_batch(topic: Topic, registry: SchemaRegistryClient) -> None:
+    topic.convert()
+    serialize, orders = AvroSerializer(registry, json.dumps(avro(NAME))), [{"name": "Ann"}, {"name": "Bo"}]
+    topic.write(*(serialize(order, CONTEXT) for order in orders))
+    assert topic.decoded(2, "--subscription", "s") == orders
+
+
+def test_a_first_schema_is_compatible_and_may_have_a_hyphen(topic: Topic, registry: SchemaRegistryClient) -> None:
+    definition = json.dumps(avro(NAME) | {"namespace": "db-server.shop"})
+    assert registry.test_compatibility(f"{TOPIC}-value", Schema(definition, "AVRO"))
+    topic.write(AvroSerializer(registry, definition)({"name": "Ann"}, CONTEXT))
+    assert topic.decoded(1) == [{"name": "Ann"}]

@@ -4,7 +4,9 @@ use super::options::ConsumerSettings;
 use super::socket::{Close, Connection, Socket};
 use super::unacked::Unacked;
 use crate::error::Failure;
-use crate::gateway::{EntryId, Gateway, MessageId, NewMessage, Publisher, PublisherOptions, Received, Subscriber};
+use crate::gateway::{
+    EntryId, Gateway, MessageId, NewMessage, Publisher, PublisherOptions, Received, Subscriber,
+};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::OptionFuture;

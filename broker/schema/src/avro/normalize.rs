@@ -225,7 +225,11 @@ fn list<'a>(object: &'a Object, name: &str) -> Result<&'a [Value], String> {
 /// The normalized full name of a type. It starts with a dot if there is no namespace.
 fn full_name(name: &str, enclosing: &str) -> Result<String, String> {
     let (namespace, name) = name.rsplit_once('.').unwrap_or((enclosing, name));
-    let segments = namespace.split('.').filter(|_| !namespace.is_empty()).map(identifier);
+    // Avro's libraries have long accepted hyphens in namespaces, and Debezium writes them.
+    let segments = namespace
+        .split('.')
+        .filter(|_| !namespace.is_empty())
+        .map(|it| identifier(&it.replace('-', "_u2d_")));
     Ok(format!("{}.{}", segments.collect::<Result<Vec<_>, _>>()?.join("."), identifier(name)?))
 }
 

@@ -40,7 +40,6 @@ impl ValueDecoder {
         let typed = match version.and_then(SchemaVersion::from_bytes) {
             Some(version) => self.type_of(version).await?.map(|kind| (kind, value.clone())),
             None => {
-                
                 if let Err(unknown) = self.dictionary.type_of(value) {
                     self.dictionary.look_up(&self.history, [unknown].into()).await?;
                 }

@@ -140,7 +140,7 @@ impl History {
             return Ok(());
         }
         let stored = self.registry.get(&self.topic, version).await?.ok_or(SchemaError::Conflict)?;
- match Box::pin(self.copy_to_subject(stored.schema)).await {
+        match Box::pin(self.copy_to_subject(stored.schema)).await {
             Err(SubjectError::Interrupted | SubjectError::Namespace(_)) => Err(SchemaError::Interrupted),
             copied => copied.map(drop).map_err(|error| SchemaError::NotCopied(excerpt(error))),
         }
@@ -154,7 +154,9 @@ impl History {
     /// Adds a schema to the subject if it lacks it, and returns its header. `None` if no serializer has its type.
     async fn copy_to_subject(&self, schema: SchemaData) -> Result<Option<Vec<u8>>, SubjectError> {
         let original = match schema.properties.get(COPY_OF) {
-            Some(guid) => available(self.subjects.id_of(guid).await).map_err(|_| SubjectError::Interrupted)?,
+            Some(guid) => {
+                available(self.subjects.id_of(guid).await).map_err(|_| SubjectError::Interrupted)?
+            }
             None => None,
         };
         let parse = move || {
@@ -165,7 +167,9 @@ impl History {
             };
             Some((kind, text))
         };
-        let Some((kind, text)) = blocking(parse).await.map_err(|_| SubjectError::Interrupted)? else { return Ok(None) };
+        let Some((kind, text)) = blocking(parse).await.map_err(|_| SubjectError::Interrupted)? else {
+            return Ok(None);
+        };
         let id = match (original, &kind) {
             (Some(id), _) => id,
             (None, ValueType::Protobuf(message)) => self.add_files(message.parent_file()).await?,

@@ -45,7 +45,9 @@ pub async fn test(
     only: Option<Selector>,
 ) -> Result<Vec<String>> {
     let mut subject = subjects.subject(name).await?;
-    if let Some(selector) = only {
+    // The first version of a subject has nothing to conflict with.
+    let is_first = subject.visible(false).next().is_none();
+    if let Some(selector) = only.filter(|it| !(is_first && matches!(it, Selector::Latest))) {
         subject.versions = vec![selector.find(name, &subject, false)?.clone()];
     }
     let settings = subject.settings.within(subjects.state().await?.settings);

@@ -117,7 +117,7 @@ impl Writer<'_> {
             written.map_err(|reason| format!("field '{}': {reason}", excerpt(name)))?;
         }
         let unknown = || members.keys().find(|key| fields.iter().all(|it| it["name"] != key.as_str()));
-        match (style == Style::Plain && used < members.len()).then(unknown).flatten() {
+        match (used < members.len()).then(unknown).flatten() {
             Some(name) => Err(format!("the schema has no field '{}'", excerpt(name))),
             None => Ok(()),
         }

@@ -91,7 +91,7 @@ impl ValueType {
         }
     }
 
-    /// A value that was written as `writer`, as one of this type.
+    /// A value that was written as `writer`, as one of this type. `None` also if a field would be lost.
     pub(crate) fn resolve(&self, writer: &Self, value: &[u8]) -> Option<Vec<u8>> {
         match (self, writer) {
             (Self::Avro(reader), Self::Avro(writer)) => json_to_avro::convert(

@@ -54,16 +54,19 @@ fn a_wrong_value_is_refused_with_its_field() {
 }
 
 #[test]
-fn a_value_is_resolved_to_a_newer_schema() {
+fn a_value_is_resolved_to_a_newer_schema_unless_it_loses_a_field() {
     let old = avro(&record(&json!([
-        { "name": "a", "type": ["null", "int"] }, { "name": "b", "type": "string" }, { "name": "gone", "type": "int" },
+        { "name": "a", "type": ["null", "int"] }, { "name": "b", "type": "string" },
     ])));
     let new = avro(&record(&json!([
         { "name": "added", "type": "string", "default": "é" },
         { "name": "renamed", "aliases": ["b"], "type": ["null", "string"] },
         { "name": "a", "type": ["null", "long"] },
     ])));
-    let resolved = new.resolve(&old, &old.encode(r#"{"a":7,"b":"€","gone":1}"#).unwrap()).unwrap();
+    let narrow = avro(&record(&json!([{ "name": "a", "type": ["null", "int"] }])));
+    let value = old.encode(r#"{"a":7,"b":"€"}"#).unwrap();
+    assert_eq!(narrow.resolve(&old, &value), None);
+    let resolved = new.resolve(&old, &value).unwrap();
     assert_eq!(new.to_json(&resolved).unwrap(), r#"{"added":"é","renamed":"€","a":7}"#);
 }
 

@@ -51,6 +51,7 @@ async fn read(rest: &Rest, req: &Request, registry: &Registry) -> RestResult<(Se
         return Ok((shared, true));
     }
     let own = settings::settings(&registry.subjects, Some(&registry.readable(rest, req)?)).await?;
+    let own = Settings { mode: shared.mode.filter(|it| *it == Mode::ReadOnlyOverride).or(own.mode), ..own };
     Ok(if req.flag(INHERITED) { (own.within(shared), true) } else { (own, false) })
 }
 

@@ -15,7 +15,7 @@ use geminga_broker_core::mirrors::{MirrorCall, MirrorControl, MirrorError};
 use geminga_broker_core::session::Caller;
 use geminga_broker_core::topology::Membership;
 use geminga_common::log_limit::LogLimiter;
-use geminga_common::metadata::{Compare, Op, Txn};
+use geminga_common::metadata::{Compare, Op, Txn, TxnOutcome};
 use geminga_common::names::{Domain, NamespaceName, TopicName};
 use geminga_common::tasks::OnFailure;
 use std::collections::HashMap;
@@ -167,16 +167,16 @@ impl Mirrors {
     async fn copy_the_rest(&self, link: &Link, report: &(dyn Fn(anyhow::Error) + Sync)) {
         let placement = [TopicName::new(Domain::Persistent, link.namespace().clone(), "__mirror")
             .expect("a valid topic name")];
-        let rounds = async || -> Result<()> {
+        let rounds = async |seen: &mut offsets::Seen| -> Result<()> {
             let (mut source, registry) = (Source::connect(link).await?, Registry::of(link)?);
             for round in 0.. {
                 if round % SLOW_ROUNDS == 0 {
                     if let Some(registry) = &registry {
-                        registry.copy(link).await.unwrap_or_else(report);
+                        registry.copy(link, &|_| true).await.unwrap_or_else(report);
                     }
                     topics::copy(link, &mut source, None).await?.unwrap_or_else(report);
                 }
-                offsets::copy(link, &mut source).await?.unwrap_or_else(report);
+                offsets::copy(link, &mut source, seen, &|_| false).await?.unwrap_or_else(report);
                 sleep(ROUND_PAUSE).await;
                 if !self.owns(link, &placement).await[0] {
                     break;
@@ -184,9 +184,10 @@ impl Mirrors {
             }
             Ok(())
         };
+        let mut seen = None;
         loop {
             if self.owns(link, &placement).await[0] {
-                rounds().await.unwrap_or_else(report);
+                rounds(&mut seen).await.unwrap_or_else(report);
             }
             sleep(ROUND_PAUSE).await;
         }
@@ -207,6 +208,24 @@ impl Mirrors {
             return Err(MirrorError::NotFound);
         }
         Link::new(self.shared.clone(), self.ports.clone(), Arc::new(stored)).map_err(refused)
+    }
+
+    /// Does nothing if the mirror has been stopped.
+    async fn add_promoted(&self, namespace: &NamespaceName, names: &[String]) -> Result<(), MirrorError> {
+        let (store, key) = (&self.membership.metadata, self.membership.keys.mirror(Some(namespace)));
+        while let Some(record) = store.get(&key).await.map_err(unavailable)?.filter(|_| !names.is_empty()) {
+            let mut stored: Stored = decode(&record.value).map_err(unavailable)?;
+            stored.promoted.extend(names.iter().cloned());
+            let compares = vec![Compare::ModRevision(key.clone(), record.mod_revision)];
+            if let TxnOutcome::Committed(_) = store
+                .txn(Txn { compares, ops: vec![Op::put(&key, encode(&stored))] })
+                .await
+                .map_err(unavailable)?
+            {
+                break;
+            }
+        }
+        Ok(())
     }
 
     async fn write(&self, op: Op) -> Result<(), MirrorError> {
@@ -236,7 +255,12 @@ impl MirrorControl for Mirrors {
     ) -> MirrorCall<'a, ()> {
         Box::pin(async move {
             let incarnation = self.shared.core.catalog().incarnations().of(namespace);
-            let stored = Arc::new(Stored { namespace: namespace.clone(), incarnation, creator, settings });
+            let promoted = match self.load(namespace).await {
+                Err(error @ MirrorError::Unavailable(_)) => return Err(error),
+                earlier => earlier.map(|it| it.stored.promoted.clone()).unwrap_or_default(),
+            };
+            let stored =
+                Arc::new(Stored { namespace: namespace.clone(), incarnation, creator, settings, promoted });
             let check = async {
                 let link = Link::new(self.shared.clone(), self.ports.clone(), stored.clone())?;
                 if let Some(registry) = Registry::of(&link)? {
@@ -266,7 +290,8 @@ impl MirrorControl for Mirrors {
             } else {
                 promotion::promote(&self.load(namespace).await?, &request.topics).await.map_err(refused)?
             };
-            Ok(topics.iter().map(|it| it.name.to_string()).collect())
+            let names: Vec<_> = topics.iter().map(|it| it.name.to_string()).collect();
+            self.add_promoted(namespace, &names).await.map(|()| names)
         })
     }
 

@@ -111,11 +111,13 @@ pub(super) async fn status(link: &Link) -> Result<MirrorStatus> {
     }
     let compared = async {
         let mut source = Source::connect(link).await?;
-        for name in source.topics(None).await?.keys().filter(|it| link.topics.is_match(it)) {
+        for name in source.topics(None).await?.keys().filter(|it| link.selects(it)) {
             match counterpart(link, name).await? {
                 Counterpart::Mirror(..) if topics.contains_key(name) => {}
                 // It may have been created since the topics were listed.
-                Counterpart::Missing | Counterpart::Mirror(..) => topics.extend([row(name, MirrorState::Pending, None)]),
+                Counterpart::Missing | Counterpart::Mirror(..) => {
+                    topics.extend([row(name, MirrorState::Pending, None)])
+                }
                 Counterpart::Blocked(reason) => {
                     topics.extend([row(name, MirrorState::Failed, Some(reason.to_owned()))])
                 }

@@ -13,6 +13,7 @@ use geminga_common::names::NamespaceName;
 use geminga_common::tls::{Connector, system_ca_file};
 use regex::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The record `mirror/{tenant}/{ns}`, in the versioned JSON format.
@@ -23,6 +24,9 @@ pub(super) struct Stored {
     pub(super) incarnation: u64,
     pub(super) creator: Caller,
     pub(super) settings: Mirror,
+    /// The topics that it has promoted, which it does not create again.
+    #[serde(default)]
+    pub(super) promoted: BTreeSet<String>,
 }
 
 pub(super) struct Link {
@@ -92,6 +96,11 @@ impl Link {
 
     pub(super) fn namespace(&self) -> &NamespaceName {
         &self.stored.namespace
+    }
+
+    /// Whether a topic of the source is to be created here.
+    pub(super) fn selects(&self, name: &str) -> bool {
+        self.topics.is_match(name) && !self.stored.promoted.contains(name)
     }
 
     /// The session of the mirror's creator, who must still be a super user.

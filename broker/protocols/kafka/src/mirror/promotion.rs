@@ -92,9 +92,16 @@ pub(super) async fn promote(link: &Link, names: &[String]) -> Result<Vec<Arc<Top
         }
     }
     if let Some(registry) = Registry::of(link)? {
-        registry.copy(link).await?;
+        // A subject that is named after another topic cannot matter.
+        let matters = |subject: &str| {
+            let owner = subject.strip_suffix("-value").or(subject.strip_suffix("-key"));
+            owner.is_none_or(|owner| topics.iter().any(|it| it.name.as_str() == owner))
+        };
+        registry.copy(link, &matters).await?;
     }
-    offsets::copy(link, &mut source).await??;
+    let is_asked =
+        |name: &str| if names.is_empty() { topics.is_empty() } else { names.iter().any(|it| it == name) };
+    offsets::copy(link, &mut source, &mut None, &is_asked).await??;
     let now = lag::measure(link, &mut source, &topics).await?;
     obstacle(&topics, &before, &now)?;
     for topic in &topics {

@@ -25,6 +25,7 @@ struct RemoteVersion {
     schema: String,
     schema_type: Option<Format>,
     references: Option<Vec<Reference>>,
+    rule_set: Option<HashMap<String, serde_json::Value>>,
 }
 
 #[derive(Deserialize)]
@@ -95,8 +96,8 @@ impl<'a> Registry<'a> {
         Ok(())
     }
 
-    /// Adds what is missing here. It deletes nothing that was copied before.
-    pub(super) async fn copy(&self, link: &Link) -> Result<()> {
+    /// Adds what is missing here. It deletes nothing that was copied before, and fails only for the subjects that matter.
+    pub(super) async fn copy(&self, link: &Link, matters: &(dyn Fn(&str) -> bool + Sync)) -> Result<()> {
         let (_, admin) = link.creator().await?;
         let own = admin.schemas().subjects(admin.namespaces(), link.namespace());
         let known: HashMap<_, _> = own.list("").await?.into_iter().collect();
@@ -116,7 +117,7 @@ impl<'a> Registry<'a> {
             }
             self.copy_level(&own, Some(&subject)).await?;
         }
-        let imported = import(&own, missing).await;
+        let imported = import(&own, missing, matters).await;
         // Old records may still use the id of a soft deleted version.
         for (subject, number) in hidden.into_iter().rev() {
             let _stays_while_it_is_referenced =
@@ -126,20 +127,34 @@ impl<'a> Registry<'a> {
     }
 }
 
+async fn register(own: &Subjects, it: &RemoteVersion) -> Result<()> {
+    let has_rules =
+        it.rule_set.iter().flatten().any(|(_, rules)| rules.as_array().is_some_and(|it| !it.is_empty()));
+    ensure!(!has_rules, "it has rules, which serializers would no longer apply");
+    let (format, references) =
+        (it.schema_type.unwrap_or_default(), it.references.clone().unwrap_or_default());
+    let schema = Schema { format, text: it.schema.clone(), references, guid: String::new() };
+    let imported = Imported { id: Some(it.id), number: Some(it.version), is_copy: true };
+    Ok(registration::register(own, &it.subject, schema, imported).await.map(drop)?)
+}
+
 /// Repeats the versions that fail while others succeed, because those may be their references.
-async fn import(own: &Subjects, mut missing: Vec<RemoteVersion>) -> Result<()> {
+async fn import(
+    own: &Subjects,
+    mut missing: Vec<RemoteVersion>,
+    matters: &(dyn Fn(&str) -> bool + Sync),
+) -> Result<()> {
     missing.sort_by_key(|it| (it.id, it.version));
     loop {
         let (count, mut outcome) = (missing.len(), Ok(()));
         for it in std::mem::take(&mut missing) {
-            let (format, references) =
-                (it.schema_type.unwrap_or_default(), it.references.clone().unwrap_or_default());
-            let schema = Schema { format, text: it.schema.clone(), references, guid: String::new() };
-            let imported = Imported { id: Some(it.id), number: Some(it.version), is_copy: true };
-            if let Err(error) = registration::register(own, &it.subject, schema, imported).await {
-                outcome = outcome.and(
-                    Err(error).with_context(|| format!("version {} of subject {:?}", it.version, it.subject)),
-                );
+            if let Err(error) = register(own, &it).await {
+                if matters(&it.subject) {
+                    outcome = outcome.and(
+                        Err(error)
+                            .with_context(|| format!("version {} of subject {:?}", it.version, it.subject)),
+                    );
+                }
                 missing.push(it);
             }
         }

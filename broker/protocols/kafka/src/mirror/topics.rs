@@ -7,8 +7,8 @@ use crate::catalog::{TopicInfo, topic_name};
 use crate::configs::{Configs, Inherited, Kind, definition};
 use crate::refusal::Refusal;
 use anyhow::{Context as _, Result, anyhow};
-use geminga_broker_catalog::PartitionedTopicMetadata;
 use geminga_broker_catalog::mirrors::TopicMirror;
+use geminga_broker_catalog::{NamespaceError, PartitionedTopicMetadata};
 use kafka_protocol::messages::DescribeConfigsRequest;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
@@ -79,10 +79,14 @@ async fn follow(
             record.mirror = Some(TopicMirror { source_id, ..TopicMirror::default() });
             let metadata =
                 PartitionedTopicMetadata::new(partitions, Some(admin.clock().wall_ms()), Default::default());
-            admin
-                .namespaces()
-                .create_partitioned_record(&topic_name(link.namespace(), name)?, &metadata, Some(&record))
-                .await?;
+            let topic = topic_name(link.namespace(), name)?;
+            let created =
+                admin.namespaces().create_partitioned_record(&topic, &metadata, Some(&record)).await;
+            // A promotion and the periodic copy can both create it.
+            let is_copied = async || matches!(link.shared.catalog.read(&topic).await, Ok(Some(it)) if it.record.mirror.is_some());
+            if !matches!(created, Err(NamespaceError::TopicExists(_))) || !is_copied().await {
+                created?;
+            }
         }
         Counterpart::Mirror(info, mirror) if mirror.is_active() && mirror.source_id != source_id => {
             link.fail(&info, "the source has another topic of this name now".to_owned()).await?;
@@ -119,7 +123,7 @@ pub(super) async fn copy(
     let (mut wanted, mut outcome) = (Vec::new(), Ok(()));
     for (name, topic) in source.topics(only).await?.into_iter().filter(|(_, it)| it.error_code == 0) {
         match counterpart(link, &name).await? {
-            Counterpart::Missing if link.topics.is_match(&name) => wanted.push((name, topic)),
+            Counterpart::Missing if link.selects(&name) => wanted.push((name, topic)),
             Counterpart::Mirror(_, mirror) if mirror.is_active() => wanted.push((name, topic)),
             _ => {}
         }

@@ -164,6 +164,7 @@ impl Iterator for Messages {
         let member = member.ok()?;
         let metadata = MessageMetadata {
             publish_time: metadata.publish_time,
+            schema_version: metadata.schema_version.clone(),
             properties: member.metadata.properties,
             partition_key: member.metadata.partition_key,
             partition_key_b64_encoded: member.metadata.partition_key_b64_encoded,
