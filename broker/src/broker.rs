@@ -68,7 +68,7 @@ impl Broker {
             Ok(Arc::new(Self {
                 kafka: KafkaServer::start(&core, catch_up.clone()),
                 mqtt: MqttServer::start(&core),
-                amqp: AmqpServer::start(&core),
+                amqp: AmqpServer::start(&core, &leases),
                 nsq: NsqServer::start(&core, &leases),
                 rocketmq: RocketMqServer::start(&core, &leases),
                 core,
@@ -89,7 +89,7 @@ impl Broker {
         let (link_port, link) = listeners.link.take().unzip();
         let pulsar =
             PulsarServer::new(core.clone(), limiters.pulsar.clone(), self.catch_up.clone(), link.clone());
-        let http = HttpServer::new(core.clone(), &self.metadata_url, limiters.clone());
+        let http = HttpServer::new(core.clone(), &self.metadata_url, limiters.clone(), self.amqp.clone());
         if let Some((port, link)) = link_port.zip(link) {
             let streams = LinkStreams {
                 link: link.clone(),
@@ -135,7 +135,10 @@ impl Broker {
                 return;
             }
             Protocol::Mqtt => Server::Mqtt(self.mqtt.clone()),
-            Protocol::Amqp => Server::Amqp(self.amqp.clone()),
+            Protocol::Amqp => {
+                self.amqp.set_default_namespace(&namespace);
+                Server::Amqp(self.amqp.clone())
+            }
             Protocol::Nsq => Server::Nsq(self.nsq.clone()),
             Protocol::NsqHttp => {
                 Server::NsqHttp(self.nsq.clone(), Arc::new(RestTopicChanges(http.topic_calls())))

@@ -17,7 +17,7 @@ from e2e.mqtt import wire
 from harness import tools
 from harness.cluster import Cluster
 
-from . import geminga, machine, mosquitto
+from . import geminga, machine, mosquitto, mqtt_devices
 from .comparison import main
 from .figures import number
 from .plan import SHORT, Plan
@@ -97,7 +97,7 @@ def compare(binary: Path, plan: Plan, root: Path) -> str:
         rows.append(measure("Geminga, broker of a cluster", service, plan, "persistent", etcd_keys))
     with mosquitto.standalone(root) as service:
         rows.append(measure(f"Mosquitto {tools.MOSQUITTO_VERSION}", service, plan, "persistent"))
-    return "\n".join(rows)
+    return "\n".join([*rows, "", mqtt_devices.table(binary, plan, root / "devices")])
 
 
 if __name__ == "__main__":

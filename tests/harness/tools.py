@@ -4,6 +4,7 @@ import fcntl
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -240,6 +241,27 @@ def install_from_conda_forge(name: str, version: str) -> Path:
     if not (prefix / "complete").exists():
         shutil.rmtree(prefix, ignore_errors=True)
         output("micromamba", "create", "-q", "-y", "-p", prefix, "--override-channels", "-c", "conda-forge", f"{name}={version}")
+        (prefix / "complete").touch()
+    return prefix
+
+
+@locked("npm")
+def install_from_npm(name: str, version: str) -> Path:
+    """Returns the directory for NODE_PATH."""
+    prefix = CACHE / f"{name}-{version}"
+    if not (prefix / "complete").exists():
+        require("npm")
+        output("npm", "install", "--silent", "--prefix", prefix, f"{name}@{version}")
+        (prefix / "complete").touch()
+    return prefix / "node_modules"
+
+
+@locked("pip")
+def install_from_pypi(name: str, version: str) -> Path:
+    """Returns the directory for PYTHONPATH."""
+    prefix = CACHE / f"{name}-{version}"
+    if not (prefix / "complete").exists():
+        output(sys.executable, "-m", "pip", "install", "-q", "--upgrade", "--target", prefix, f"{name}=={version}")
         (prefix / "complete").touch()
     return prefix
 

@@ -24,11 +24,14 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-broker-pulsar", "BASE proto broker-core broker-rpc"),
     ("geminga-broker-kafka", "BASE proto broker-core"),
     ("geminga-broker-mqtt", "BASE proto broker-core"),
-    ("geminga-broker-amqp", "BASE proto broker-core broker-queue"),
+    ("geminga-broker-amqp", "BASE proto broker-core broker-queue broker-lease"),
     ("geminga-broker-nsq", "BASE proto broker-core broker-lease"),
     ("geminga-broker-rocketmq", "BASE proto broker-core broker-lease"),
     ("geminga-broker-websocket", "BASE proto broker-core broker-rpc"),
-    ("geminga-broker-admin", "BASE proto offload broker-storage broker-core broker-rpc broker-websocket"),
+    (
+        "geminga-broker-admin",
+        "BASE proto offload broker-storage broker-core broker-rpc broker-lease broker-websocket broker-amqp",
+    ),
     (
         "geminga-broker",
         "BASE proto broker-storage broker-core broker-rpc broker-lease broker-pulsar broker-kafka broker-mqtt \

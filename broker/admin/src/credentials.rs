@@ -6,6 +6,7 @@ use geminga_broker_auth::Credentials;
 use geminga_broker_core::session::LoginRequest;
 use geminga_broker_websocket::options::TOKEN;
 use geminga_common::http::ConnectionInfo;
+use geminga_common::names::TenantName;
 
 /// The header in which a proxy names its client's role.
 const ORIGINAL_PRINCIPAL: &str = "x-original-principal";
@@ -37,22 +38,22 @@ pub(crate) fn of_request(req: &Request, connection: &ConnectionInfo) -> LoginReq
             login.credentials = Credentials::Token(token.strip_prefix("Bearer ").unwrap_or(token).into());
         }
     }
-    if let [first, tenant, ..] = &req.segments[..]
-        && first == "registry"
-    {
-        login.credentials = for_registry(login.credentials, tenant);
-    }
+    login.credentials = match &req.segments[..] {
+        [first, tenant, ..] if first == "registry" => {
+            from_basic(login.credentials, tenant_of(tenant).ok().as_ref())
+        }
+        [first, ..] if first == "api" => from_basic(login.credentials, None),
+        _ => login.credentials,
+    };
     login
 }
 
-/// Many clients of a schema registry can only send a user name and a password. The password may thus be a token, and
-/// the user is looked up in the registry's tenant.
-fn for_registry(credentials: Credentials, tenant: &str) -> Credentials {
+/// Many clients of a schema registry or of RabbitMQ's management API can only send a user name and a password. The
+/// password may thus be a token. The user is looked up in `tenant`, if there is one.
+fn from_basic(credentials: Credentials, tenant: Option<&TenantName>) -> Credentials {
     let Credentials::Password(text) = &credentials else { return credentials };
-    match (str::from_utf8(text).ok().and_then(|it| it.split_once(':')), tenant_of(tenant)) {
-        (Some((user, secret)), Ok(tenant)) => {
-            Credentials::from_secret(user, secret.as_bytes()).in_tenant(&tenant)
-        }
-        _ => credentials,
-    }
+    let Some((user, secret)) = str::from_utf8(text).ok().and_then(|it| it.split_once(':')) else {
+        return credentials;
+    };
+    tenant.into_iter().fold(Credentials::from_secret(user, secret.as_bytes()), Credentials::in_tenant)
 }

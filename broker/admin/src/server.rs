@@ -4,6 +4,7 @@ use crate::concurrent::join_all;
 use crate::routing::dispatch::{self, Dispatcher};
 use crate::topic_calls::TopicCalls;
 use futures::future::BoxFuture;
+use geminga_broker_amqp::AmqpServer;
 use geminga_broker_core::Core;
 use geminga_common::connections::{ConnectionLimiter, PortLimiters};
 use geminga_common::http::{HEAD_TIMEOUT, serve};
@@ -20,8 +21,9 @@ pub struct HttpServer {
 impl HttpServer {
     /// Creates the server, which also answers other brokers. `metadata_url` is only reported by the admin API.
     #[must_use]
-    pub fn new(core: Arc<Core>, metadata_url: &str, limiters: PortLimiters) -> Self {
-        let (limiter, dispatcher) = (limiters.http.clone(), Dispatcher::new(core, metadata_url, limiters));
+    pub fn new(core: Arc<Core>, metadata_url: &str, limiters: PortLimiters, amqp: AmqpServer) -> Self {
+        let (limiter, dispatcher) =
+            (limiters.http.clone(), Dispatcher::new(core, metadata_url, limiters, amqp));
         dispatcher.core.rpc().serve_calls(&dispatcher, dispatch::handle_forwarded);
         geminga_broker_websocket::gateway::serve_channels(&dispatcher.core);
         Self { dispatcher, limiter }

@@ -4,6 +4,7 @@ use crate::backend::Backend;
 use crate::browse::RunningRedrives;
 use crate::forward::Forwarder;
 use crate::request::Request;
+use geminga_broker_amqp::AmqpServer;
 use geminga_broker_catalog::Namespaces;
 use geminga_broker_core::balancing::Balancing;
 use geminga_broker_core::{MetricsLevel, Session};
@@ -31,6 +32,7 @@ pub(crate) struct Rest {
     pub(crate) metrics_level: MetricsLevel,
     /// The connection limiters of the broker's ports, read for the connection metrics.
     pub(crate) limiters: PortLimiters,
+    pub(crate) amqp: AmqpServer,
 }
 
 impl Rest {

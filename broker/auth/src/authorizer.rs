@@ -5,8 +5,9 @@ use crate::permission::{NamespaceOperation, Permission, PolicyOperation, Resourc
 use crate::principal::Principal;
 use crate::subject::Subject;
 use geminga_broker_catalog::Namespaces;
-use geminga_broker_catalog::acls::{CLUSTER_NAME, Operation, ResourceType, Verdict};
-use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
+use geminga_broker_catalog::acls::{Acl, CLUSTER_NAME, Operation, ResourceType, Verdict};
+use geminga_broker_catalog::reserved::{COORDINATOR_TOPIC, DELAYED_TOPIC};
+use geminga_common::names::NamespaceName;
 use std::collections::BTreeSet;
 
 /// The roles that the broker's configuration gives special rights.
@@ -36,6 +37,23 @@ impl Authorizer {
             Principal::Role(role) => allows(role),
             Principal::Proxied { proxy, original } => allows(proxy) && allows(original),
         }
+    }
+
+    pub(crate) fn rules(
+        &self,
+        principal: &Principal,
+        namespace: &NamespaceName,
+        kind: ResourceType,
+    ) -> Option<Vec<Acl>> {
+        let (Principal::Role(role), policies) = (principal, self.namespaces.policies(namespace)?) else {
+            return None;
+        };
+        let subject = Subject::new(role, Some(namespace.tenant()));
+        let rules: Vec<_> =
+            policies.acls.of(kind).iter().filter(|acl| subject.is_named_by(acl)).cloned().collect();
+        let is_admin =
+            || self.allows_role(role, Permission::TenantAdmin, &Resource::Tenant(namespace.tenant().clone()));
+        (!rules.is_empty() && !is_admin()).then_some(rules)
     }
 
     fn allows_role(&self, role: &str, permission: Permission, resource: &Resource) -> bool {
@@ -71,6 +89,15 @@ impl Authorizer {
 /// Decides for a role that is not an administrator.
 fn is_granted(access: NamespaceAccess<'_>, permission: Permission, resource: &Resource) -> bool {
     match (permission, resource.topic()) {
+        // Its messages are published later, without a check.
+        (_, Some(topic)) if topic.base_local() == DELAYED_TOPIC => false,
+        (Permission::Undenied(operation), Some(topic)) => {
+            let group = resource
+                .subscription()
+                .map(|it| access.verdict(ResourceType::Group, it.as_str(), Operation::Read));
+            let verdict = access.verdict(ResourceType::Topic, topic.base_local(), operation);
+            verdict != Verdict::Denied && (operation != Operation::Read || group != Some(Verdict::Denied))
+        }
         (Permission::Namespace(operation), _) => on_namespace(access, operation, resource),
         (Permission::Topic(operation), _) => on_topic(access, operation, resource),
         (Permission::TopicPolicy(PolicyOperation::Write("partitions")), Some(topic)) => {

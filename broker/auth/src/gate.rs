@@ -8,8 +8,10 @@ use crate::principal::{Principal, check_role_name};
 use crate::token;
 use crate::users::Users;
 use geminga_broker_catalog::Namespaces;
+use geminga_broker_catalog::acls::{Acl, ResourceType};
 use geminga_common::clock::Clock;
 use geminga_common::error::Code;
+use geminga_common::names::NamespaceName;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,6 +119,17 @@ impl Gate {
     /// Whether the principal has the permission. Nothing is logged.
     pub fn allows(&self, principal: &Principal, permission: Permission, resource: &Resource) -> bool {
         self.authorizer.allows(principal, permission, resource)
+    }
+
+    /// The ACLs of one protocol's names that are about the principal. They replace its grants in that protocol. `None` if
+    /// there are none, or if it is an administrator.
+    pub fn rules(
+        &self,
+        principal: &Principal,
+        namespace: &NamespaceName,
+        kind: ResourceType,
+    ) -> Option<Vec<Acl>> {
+        self.authorizer.rules(principal, namespace, kind)
     }
 
     /// Fails, and writes to the audit log, unless the principal has the permission.

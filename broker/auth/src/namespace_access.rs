@@ -8,7 +8,9 @@ use geminga_broker_catalog::acls::{
     Acl, CLUSTER_NAME, Operation, PatternType, ResourceType, Verdict, WILDCARD,
 };
 use geminga_broker_catalog::clusters::is_replicator;
-use geminga_broker_catalog::reserved::{AMQP_SUBSCRIPTION, COMPACTION_SUBSCRIPTION, HOLD_SUBSCRIPTION};
+use geminga_broker_catalog::reserved::{
+    AMQP_SUBSCRIPTION, COMPACTION_SUBSCRIPTION, HOLD_SUBSCRIPTION, MQTT_TOPIC,
+};
 use geminga_broker_catalog::{AuthAction, Policies, SubscriptionAuthMode};
 use geminga_common::names::TopicName;
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,6 +80,16 @@ impl<'a> NamespaceAccess<'a> {
     pub(crate) fn topic(self, operation: Operation, topic: &TopicName) -> bool {
         let verdict = self.verdict(ResourceType::Topic, topic.base_local(), operation);
         or_granted(verdict, || self.has_grant(operation, topic))
+            && !(topic.base_local() == MQTT_TOPIC && self.is_limited_to_filters(operation))
+    }
+
+    /// Whether the role has ACLs for MQTT that leave out some topic names. No other protocol could apply them.
+    fn is_limited_to_filters(self, operation: Operation) -> bool {
+        let kind = ResourceType::MqttTopic;
+        matches!(operation, Operation::Read | Operation::Write)
+            && self.policies.acls.of(kind).iter().any(|acl| self.subject.is_named_by(acl))
+            && (self.acls(kind, operation).any(|acl| acl.deny)
+                || self.acls(kind, operation).all(|acl| acl.name != "#"))
     }
 
     /// A grant allows the automatic creation of its topics. With ACLs, that is an operation of its own.

@@ -27,6 +27,8 @@ pub enum Permission {
     Acl(Operation),
     /// The same, but only an ACL allows it, and no grant.
     ExplicitAcl(Operation),
+    /// No ACL denies the operation on the topic or its subscription. For roles that [`crate::Gate::rules`] authorizes.
+    Undenied(Operation),
 }
 
 impl fmt::Display for Permission {
@@ -34,7 +36,9 @@ impl fmt::Display for Permission {
         match self {
             Self::Namespace(operation) => write!(f, "{operation:?}"),
             Self::Topic(operation) => write!(f, "{operation:?}"),
-            Self::Acl(operation) | Self::ExplicitAcl(operation) => write!(f, "{operation:?}"),
+            Self::Acl(operation) | Self::ExplicitAcl(operation) | Self::Undenied(operation) => {
+                write!(f, "{operation:?}")
+            }
             Self::NamespacePolicy(access) | Self::TopicPolicy(access) => match access {
                 PolicyOperation::Read(policy) => write!(f, "ReadPolicy({policy})"),
                 PolicyOperation::Write(policy) => write!(f, "WritePolicy({policy})"),

@@ -58,6 +58,7 @@ pub fn from_salted(
         salt: STANDARD.encode(salt),
         stored_key: stored_key(mechanism, mac(mechanism, salted, b"Client Key").as_ref()),
         server_key: STANDARD.encode(mac(mechanism, salted, b"Server Key")),
+        imported_salt: None,
     }
 }
 
@@ -82,8 +83,26 @@ pub fn from_password(password: &[u8]) -> [(ScramMechanism, ScramCredential); 2] 
         .map(|mechanism| (mechanism, hash(mechanism, password, &random::<SALT_BYTES>(), OWN_ITERATIONS)))
 }
 
+/// Hashes RabbitMQ's hash of a password, which is a salt of four bytes and the digest of the salt and the password.
+/// `None` unless it has the length of SHA-256 or SHA-512. It takes milliseconds.
+#[must_use]
+pub fn from_imported(salted: &[u8]) -> Option<(ScramMechanism, ScramCredential)> {
+    let (salt, digest) = salted.split_first_chunk()?;
+    let mechanism = match digest.len() {
+        32 => ScramMechanism::Sha256,
+        64 => ScramMechanism::Sha512,
+        _ => return None,
+    };
+    let credential = hash(mechanism, digest, &random::<SALT_BYTES>(), OWN_ITERATIONS);
+    Some((mechanism, ScramCredential { imported_salt: Some(*salt), ..credential }))
+}
+
 /// Whether a password is that of a credential. It takes milliseconds.
 pub(crate) fn matches(mechanism: ScramMechanism, credential: &ScramCredential, password: &[u8]) -> bool {
+    let algorithm = if mechanism == ScramMechanism::Sha256 { &digest::SHA256 } else { &digest::SHA512 };
+    let imported =
+        credential.imported_salt.map(|salt| digest::digest(algorithm, &[&salt, password].concat()));
+    let password = imported.as_ref().map_or(password, AsRef::as_ref);
     has_key(
         credential,
         &hash(mechanism, password, &decoded(&credential.salt), credential.iterations).stored_key,
@@ -94,7 +113,13 @@ pub(crate) fn matches(mechanism: ScramMechanism, credential: &ScramCredential, p
 pub(crate) fn of_unknown_user(mechanism: ScramMechanism, name: &str) -> ScramCredential {
     static KEY: LazyLock<[u8; 32]> = LazyLock::new(random);
     let salt = STANDARD.encode(&mac(mechanism, &*KEY, name.as_bytes()).as_ref()[..SALT_BYTES]);
-    ScramCredential { iterations: OWN_ITERATIONS, salt, stored_key: String::new(), server_key: String::new() }
+    ScramCredential {
+        iterations: OWN_ITERATIONS,
+        salt,
+        stored_key: String::new(),
+        server_key: String::new(),
+        imported_salt: None,
+    }
 }
 
 /// The client's first message.
@@ -170,7 +195,9 @@ impl Exchange {
         first: &ClientFirst,
     ) -> (Self, String) {
         let stored = records.user(tenant, user).and_then(|it| it.credentials.get(&mechanism).cloned());
-        let credential = stored.unwrap_or_else(|| of_unknown_user(mechanism, &format!("{tenant}/{user}")));
+        let credential = stored
+            .filter(|it| it.imported_salt.is_none())
+            .unwrap_or_else(|| of_unknown_user(mechanism, &format!("{tenant}/{user}")));
         Self::with_nonce(mechanism, (tenant, user), credential, first, &STANDARD.encode(random::<24>()))
     }
 

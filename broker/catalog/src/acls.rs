@@ -1,5 +1,7 @@
-//! The access control lists of a namespace, with the resources, patterns and operations of Kafka's.
+//! The access control lists of a namespace. They have the resources, patterns and operations of Kafka's, and the names
+//! that only MQTT or AMQP has.
 
+use crate::name_pattern::NamePattern;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
@@ -26,6 +28,11 @@ pub enum ResourceType {
     Cluster,
     /// A Kafka producer's transactional id.
     TransactionalId,
+    /// MQTT topic names. The ACL has a topic filter, in which `%c` is the client id and `%u` the user name.
+    MqttTopic,
+    /// AMQP queues and exchanges. The ACL has a regular expression; an empty one matches nothing. `create` is
+    /// RabbitMQ's `configure`.
+    Amqp,
 }
 
 /// How an ACL's name is compared with a resource's.
@@ -100,8 +107,25 @@ impl Acl {
         }
     }
 
-    /// Checks the resource's name.
+    /// Checks the resource's name, and that the resource has such patterns and operations.
     pub fn check_name(&self) -> Result<(), &'static str> {
+        use Operation::{All, Create, Read, Write};
+        match (self.resource, self.pattern, self.operation) {
+            (ResourceType::Amqp, PatternType::Literal, All | Create | Read | Write) => {
+                return NamePattern::new(&self.name).map(drop);
+            }
+            (ResourceType::Amqp, ..) => {
+                return Err("an AMQP ACL has no prefix, and the operation create, read, write or all");
+            }
+            (ResourceType::MqttTopic, PatternType::Literal, All | Read | Write)
+                if is_topic_filter(&self.name) => {}
+            (ResourceType::MqttTopic, ..) => {
+                return Err(
+                    "an MQTT ACL has a valid topic filter without a prefix, and the operation read, write or all",
+                );
+            }
+            _ => {}
+        }
         if !(1..=NAME_BYTES_MAX).contains(&self.name.len()) {
             return Err("the name of a resource must have 1 to 1024 bytes");
         }
@@ -114,6 +138,15 @@ impl Acl {
     fn key(&self) -> (ResourceType, PatternType, &[u8]) {
         (self.resource, self.pattern, self.name.as_bytes())
     }
+}
+
+/// Whether each wildcard takes a whole level, and `#` only the last.
+#[must_use]
+pub fn is_topic_filter(filter: &str) -> bool {
+    let is_valid = |(from_end, level): (usize, &str)| {
+        level == "+" || (level, from_end) == ("#", 0) || !level.contains(['+', '#'])
+    };
+    filter.rsplit('/').enumerate().all(is_valid)
 }
 
 impl fmt::Display for Acl {

@@ -38,6 +38,7 @@ mod keyed_lock;
 pub mod lenient_json;
 mod listing;
 pub mod mirrors;
+mod name_pattern;
 mod partitioned;
 mod policies;
 mod policy_values;
@@ -57,9 +58,8 @@ pub use cleanup::Cleanup;
 pub use codec::{DecodeError, decode, encode};
 pub use creation::{AutoCreation, Defaults, Metadata, ResolveError, check_load, resolve_metadata};
 pub use error::NamespaceError;
-pub use listing::{
-    DomainMode, HALF_MESSAGE_TOPIC, Pattern, PatternError, filter_topics, is_listed, topics_hash,
-};
+pub use listing::{DomainMode, Pattern, PatternError, filter_topics, is_listed, topics_hash};
+pub use name_pattern::NamePattern;
 pub use partitioned::{PARTITIONS_MAX, PartitionedTopicMetadata};
 pub use policies::{AuthAction, AuthPolicies, Policies, SubscriptionAuthMode, SubscriptionTypeName, Tenant};
 pub use policy_values::{

@@ -1,15 +1,13 @@
 //! The hash of a topic list and the topic pattern filter. Both must match what Pulsar clients compute.
 
+use crate::reserved::{DELAYED_TOPIC, HALF_MESSAGE_TOPIC};
 use geminga_common::names::{Domain, TopicName};
 use regex::Regex;
 
-/// The topic in which a namespace's RocketMQ transactions wait for their commit.
-pub const HALF_MESSAGE_TOPIC: &str = "__rocketmq-half";
-
-/// Whether clients see a topic in their listings. Pattern consumers must not receive uncommitted messages.
+/// Whether clients see a topic in their listings. Pattern consumers must not receive uncommitted or delayed messages.
 #[must_use]
 pub fn is_listed(topic: &TopicName) -> bool {
-    topic.local() != HALF_MESSAGE_TOPIC
+    ![HALF_MESSAGE_TOPIC, DELAYED_TOPIC].contains(&topic.base_local())
 }
 
 /// Which topic domains a listing includes.

@@ -173,6 +173,7 @@ policies! {
     /// Set while the namespace is being deleted; nothing can be created in it then.
     pub deleted: bool,
     /// Distinguishes the namespace from earlier ones of its name; see [`crate::Incarnations`]. The admin API hides it.
+    /// A namespace that was created below cluster level 7 has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<u64>,
     /// The access control lists. The admin API shows them under a path of their own.

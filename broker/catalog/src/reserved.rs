@@ -15,6 +15,15 @@ pub const COORDINATORS_DEFAULT: u32 = 4;
 /// The subscription that keeps entries for MQTT sessions. It never expires, and no consumer may use it.
 pub const HOLD_SUBSCRIPTION: &str = "__mqtt";
 
+/// The topic that stores the MQTT messages of a namespace.
+pub const MQTT_TOPIC: &str = "mqtt";
+
+/// The topic in which a namespace's RocketMQ transactions wait for their commit.
+pub const HALF_MESSAGE_TOPIC: &str = "__rocketmq-half";
+
+/// The topic in which the messages of a namespace's delayed exchanges wait. Only administrators may use it.
+pub const DELAYED_TOPIC: &str = "__amqp-delayed";
+
 /// The subscription of an AMQP queue. It never expires.
 pub const AMQP_SUBSCRIPTION: &str = "__amqp";
 
@@ -28,10 +37,10 @@ pub const PROTOCOL_SUBSCRIPTIONS: &[&str] = &[AMQP_SUBSCRIPTION, HOLD_SUBSCRIPTI
 pub const QUEUE_SUBSCRIPTIONS: &[&str] = &[AMQP_SUBSCRIPTION];
 
 /// Whether neither a TTL nor a backlog quota applies to a topic. Among half messages, one open transaction would use up
-/// the quota for all, and an expiry would make its commit fail.
+/// the quota for all, and an expiry would make its commit fail. A delayed message must not expire before it is due.
 #[must_use]
 pub fn has_unlimited_backlog(topic: &TopicName) -> bool {
-    topic.local() == crate::listing::HALF_MESSAGE_TOPIC
+    [HALF_MESSAGE_TOPIC, DELAYED_TOPIC].contains(&topic.base_local())
 }
 
 /// Deleting the subscription of this name deletes the compacted view, as in Pulsar.
@@ -54,4 +63,10 @@ impl Table {
     /// All tables. A split must keep their rows whether or not their protocols run.
     pub const ALL: [Self; 4] =
         [Self::KafkaGroups, Self::KafkaTransactions, Self::MqttSessions, Self::AmqpTopology];
+}
+
+/// Whether a namespace's MQTT messages and those of its exchange `amq.topic` reach each other's subscribers.
+#[must_use]
+pub fn is_bridged(policies: &crate::Policies) -> bool {
+    policies.properties.get("mqtt.amqp-bridge").is_some_and(|it| it == "true")
 }

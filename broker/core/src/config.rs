@@ -29,8 +29,11 @@ pub struct Config {
     #[serde(deserialize_with = "deserialize_optional_name")]
     pub replication_name: String,
     /// Maximum message size, 1 KiB to 64 MiB. Clients use it to limit batches and chunks. Bookies must accept
-    /// messages of this size.
+    /// messages of this size. Unless it is set, AMQP clients may send 16 MiB.
     pub max_message_size: ByteSize,
+    /// Whether the operator has set `max_message_size`. If not, a protocol may accept more, and store it in chunks.
+    #[serde(skip)]
+    pub is_message_size_explicit: bool,
     /// Maximum total size of messages that wait to be stored, from `max_message_size` to 1 TiB. At the limit,
     /// the broker stops reading from connections. Partly received frames above 64 KiB have a second budget of
     /// the same size; when that is used up, connections that send such a frame at less than 64 KiB/s are
@@ -112,6 +115,7 @@ impl Default for Config {
             cluster: "standalone".to_owned(),
             replication_name: String::new(),
             max_message_size: ByteSize(5 << 20),
+            is_message_size_explicit: false,
             publish_budget: ByteSize(64 << 20),
             publish_window: ByteSize(512 << 10),
             cache: ByteSize(32 << 20),

@@ -1,6 +1,7 @@
 //! Assembles the components of the broker core, starts them and shuts them down in order.
 
 use crate::balancing::Balancing;
+use crate::bridge::Bridge;
 use crate::bundles::Bundles;
 use crate::cluster::Cluster;
 use crate::config::Config;
@@ -70,6 +71,7 @@ pub struct Core {
     peers: Directory,
     rpc: Arc<Rpc>,
     inventory: Inventory,
+    bridge: Bridge,
     size_limits: SizeLimits,
     in_cluster: bool,
     /// Notified when a bookie has returned or was decommissioned, so that waiting ledger deletions can finish.
@@ -102,9 +104,7 @@ impl Core {
     }
 
     async fn assemble(config: Config, deps: Deps, plugins: Plugins) -> Result<Arc<Self>, NamespaceError> {
-        let namespaces =
-            Namespaces::start(deps.metadata.clone(), catalog_defaults(&config), &deps.tasks).await?;
-        namespaces.bootstrap().await?;
+        let namespaces = start_catalog(&config, &deps).await?;
         let storage = Arc::new(Storage::new(&config, &deps));
         let peers = Directory::start(&deps.metadata, storage.keys.clone(), &deps.tasks).await?;
         let (ownership, lost) = Ownership::start(ownership_deps(&deps, &storage), &deps.tasks);
@@ -135,8 +135,8 @@ impl Core {
             ids: AtomicU64::new(1),
             config: config.clone(),
         });
-        let security = deps.security.clone();
-        let gate = security.map(|it| Gate::start(it, namespaces.clone(), deps.clock.clone(), &deps.tasks));
+        let start_gate = |it| Gate::start(it, namespaces.clone(), deps.clock.clone(), &deps.tasks);
+        let gate = deps.security.clone().map(start_gate);
         let assignment =
             Assignment::start(&deps.metadata, storage.keys.clone(), ownership.clone(), &deps.tasks).await?;
         let rpc =
@@ -164,6 +164,7 @@ impl Core {
             shutdown_request: CancellationToken::new(),
             rpc,
             inventory: Inventory::default(),
+            bridge: Bridge::default(),
             peers,
             is_disk_full: deps.full,
             size_limits: SizeLimits::new(deps.lowest_entry_limit, config.max_message()),
@@ -292,6 +293,12 @@ impl Core {
         &self.inventory
     }
 
+    /// The way from one protocol to another.
+    #[must_use]
+    pub fn bridge(&self) -> &Bridge {
+        &self.bridge
+    }
+
     /// Installs the broker's control of mirrors. Only the first call has an effect.
     pub fn register_mirrors(&self, control: Weak<dyn MirrorControl>) {
         self.mirrors.get_or_init(|| control);
@@ -353,6 +360,11 @@ fn ownership_deps(deps: &Deps, storage: &Storage) -> ownership::Deps {
         session: deps.session.clone(),
         rng: Rng::from_system(),
     }
+}
+
+async fn start_catalog(config: &Config, deps: &Deps) -> Result<Namespaces, NamespaceError> {
+    let namespaces = Namespaces::start(deps.metadata.clone(), catalog_defaults(config), &deps.tasks).await?;
+    namespaces.bootstrap().await.map(|()| namespaces)
 }
 
 fn catalog_defaults(config: &Config) -> Defaults {

@@ -145,7 +145,8 @@ impl TopicError {
             | SchemaError::TooComplex
             | SchemaError::TooLarge(_)
             | SchemaError::UnknownType(_)
-            | SchemaError::NotCopied(_) | SchemaError::TooManyVersions => Self::IncompatibleSchema(error.to_string()),
+            | SchemaError::NotCopied(_)
+            | SchemaError::TooManyVersions => Self::IncompatibleSchema(error.to_string()),
             SchemaError::Metadata(error) => Self::metadata(&error),
             SchemaError::Decode(_) => Self::Metadata(Code::RECORD_UNREADABLE, error.to_string()),
             SchemaError::Interrupted => Self::NotReady,

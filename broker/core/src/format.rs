@@ -175,6 +175,16 @@ pub trait EntryFormat: Send + Sync {
     /// Passes the entry's messages to `visit`, for a reader of another protocol. It is bounded like [`Self::unpack`].
     fn decode(&self, payload: &Bytes, count: u32, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque>;
 
+    /// Like [`Self::decode`] for an entry of one message, with what [`Self::encoder`] needs to restore it exactly.
+    fn decode_exactly(&self, payload: &Bytes, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {
+        self.decode(payload, 1, visit)
+    }
+
+    /// Builds the payloads of a message's chunks, each with at most `bytes_max` of its value. `id` must be unique.
+    fn split(&self, _record: &Record<'_>, _id: u64, _publish_ms: u64, _bytes_max: usize) -> Vec<Bytes> {
+        Vec::new()
+    }
+
     /// Builds the payload of a whole message from those of its chunks.
     fn join(&self, _chunks: Vec<Bytes>) -> Result<Bytes, Opaque> {
         Err(Opaque::Malformed("the format has no chunks".to_owned()))
@@ -237,6 +247,23 @@ impl EntryFormats {
 
     pub(crate) fn join(&self, chunks: Vec<Bytes>) -> Result<Bytes, Opaque> {
         self.of(NATIVE)?.join(chunks)
+    }
+
+    /// The [`NATIVE`] chunks for an entry of one message. Empty if it is malformed.
+    pub(crate) fn split(
+        &self,
+        (kind, payload): (Kind, &Bytes),
+        id: u64,
+        publish_ms: u64,
+        bytes_max: usize,
+    ) -> Vec<Bytes> {
+        let mut chunks = Vec::new();
+        if let (Ok(own), Ok(native)) = (self.of(kind), self.of(NATIVE)) {
+            _ = own.decode_exactly(payload, &mut |record| {
+                chunks = native.split(record, id, publish_ms, bytes_max)
+            });
+        }
+        chunks
     }
 
     /// The entry's payload in another format, and its size before compression.

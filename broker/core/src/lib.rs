@@ -17,6 +17,7 @@
 //! | [`coalescing`] | fewer wake-ups under a flood of small commands |
 //! | `topic_metadata` | what is removed together with a topic |
 //! | [`table`] | durable keyed rows for the state of a protocol's clients |
+//! | [`bridge`] | published messages that one protocol passes to another |
 //! | [`groups`], [`inventory`] | consumer groups, sessions and queues, for administration |
 //! | [`idle`] | when cached state can leave memory |
 //! | `membership` | the running brokers, for [`rpc`] |
@@ -26,6 +27,7 @@
 
 pub mod balancing;
 mod bounds;
+pub mod bridge;
 mod bundles;
 mod client;
 mod cluster;

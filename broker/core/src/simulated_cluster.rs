@@ -20,7 +20,9 @@ use geminga_broker_rpc::{CallError, PeerLink, PeerStream, Service, StreamTranspo
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
-use geminga_common::metadata::{LeaseId, MetaError, MetadataStore, Op, Txn, TxnOutcome, WatchEvent, WatchStream, cluster_level};
+use geminga_common::metadata::{
+    LeaseId, MetaError, MetadataStore, Op, Txn, TxnOutcome, WatchEvent, WatchStream, cluster_level,
+};
 use geminga_common::metadata::{MetaFuture, Record};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
@@ -179,7 +181,8 @@ impl Cluster {
             store,
             keys,
             bookies: MemoryBookies::new(3),
-            silent_watches: Vec::new(), last_process: 0,
+            silent_watches: Vec::new(),
+            last_process: 0,
         }
     }
 
@@ -189,7 +192,9 @@ impl Cluster {
         let store = Arc::new(BrokerStore {
             listed: self.listed.clone(),
             store: self.store.clone(),
-            tasks: tasks.clone(), silent_watches: self.silent_watches.clone(), unused_senders: Mutex::default(),
+            tasks: tasks.clone(),
+            silent_watches: self.silent_watches.clone(),
+            unused_senders: Mutex::default(),
         });
         let ledgers = LedgerClient::new(LedgerClientDeps {
             rpc: Arc::new(self.bookies.clone()),

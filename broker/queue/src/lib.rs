@@ -12,4 +12,6 @@ use geminga_broker_core::rpc::mailbox;
 
 pub use client::{Consumer, Delivery, Event, Inbox, QueueHandle, Queues, Receipt, Token};
 pub use protocol::{Attributes, DeadLetter, DeathReason, Protocol};
-pub use types::{ConsumerOptions, DeleteIf, Outcome, Overflow, QueueError, QueueSpec, Settings, Stats};
+pub use types::{
+    ConsumerOptions, DeleteIf, Flow, Outcome, Overflow, QueueError, QueueSpec, Settings, Start, Stats,
+};

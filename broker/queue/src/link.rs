@@ -18,6 +18,8 @@ pub(crate) enum Call {
     Delete(DeleteIf),
     /// With the consumer's credit in bytes. The call's id becomes the consumer's.
     Consume(ConsumerOptions, i64),
+    /// Makes the queue read its settings again. It needs cluster level 7.
+    Reconfigure,
 }
 
 /// Ids are unique within a handle.

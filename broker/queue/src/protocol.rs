@@ -1,6 +1,6 @@
 //! The interface between queues and the protocol that declares them.
 
-use crate::types::QueueSpec;
+use crate::types::{QueueError, QueueSpec, Settings};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
@@ -32,8 +32,8 @@ pub trait Protocol: Send + Sync {
     /// Parses one message.
     fn attributes(&self, message: &[u8]) -> Attributes;
 
-    /// Whether the declaration still exists, or `None` if that is unknown.
-    fn is_declared<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Option<bool>>;
+    /// The queue's current settings. Fails with `Deleted` if its declaration no longer exists.
+    fn settings<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Result<Settings, QueueError>>;
 
     /// Tries once to store messages elsewhere, and removes those that are done. The queue repeats the others.
     fn dead_letter<'a>(&'a self, queue: &'a QueueSpec, letters: &'a mut Vec<DeadLetter>)

@@ -26,7 +26,7 @@ pub struct QueueSpec {
 }
 
 /// The limits and options of a queue.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Settings {
     /// The longest time to live of a message.
     pub message_ttl_ms: Option<u64>,
@@ -52,6 +52,10 @@ pub struct Settings {
     /// Whether dead letters belong to the queue until they are stored, for its length limit and for a purge.
     #[serde(default)]
     pub keeps_dead_letters: bool,
+    /// Whether each consumer reads all messages, and none removes any. `message_ttl_ms` and `max_bytes` are then the
+    /// retention of the topic.
+    #[serde(default)]
+    pub is_stream: bool,
 }
 
 /// How a full queue handles a new message.
@@ -67,7 +71,7 @@ pub enum Overflow {
 }
 
 /// The options of a consumer.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct ConsumerOptions {
     /// Whether it must be the only consumer.
     pub exclusive: bool,
@@ -75,6 +79,20 @@ pub struct ConsumerOptions {
     pub priority: i64,
     /// The number of messages that it may be sent.
     pub credit: u32,
+    /// Where it starts in a stream.
+    #[serde(default)]
+    pub start: Option<Start>,
+}
+
+/// The first message of a stream's consumer.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Start {
+    /// The one with this index, or the nearest that exists. The highest index means the next new message.
+    Index(u64),
+    /// The latest one.
+    Last,
+    /// The first one from this time on, in milliseconds since 1970.
+    Time(u64),
 }
 
 /// The conditions of a deletion.
@@ -108,6 +126,24 @@ pub struct Stats {
     pub unacked: u64,
     /// Consumers.
     pub consumers: u64,
+    /// Messages that have arrived.
+    #[serde(default)]
+    pub published: Flow,
+    /// Deliveries.
+    #[serde(default)]
+    pub delivered: Flow,
+    /// Acknowledgements.
+    #[serde(default)]
+    pub acked: Flow,
+}
+
+/// A count of events since the queue was loaded.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Flow {
+    /// The count.
+    pub total: u64,
+    /// Its rise per second, over about the last 5 seconds.
+    pub rate: f64,
 }
 
 /// Why an operation on a queue failed.

@@ -43,11 +43,11 @@ class Delivery(NamedTuple):
 
 
 class Connection(Socket):
-    """`version` is the protocol level: 4 for MQTT 3.1.1, or 5."""
+    """`version` is the protocol level: 4 for MQTT 3.1.1, or 5. `credentials` are a user name and a password."""
 
-    def __init__(self, address: str, version: int = 5) -> None:
+    def __init__(self, address: str, version: int = 5, credentials: tuple[str, ...] = ()) -> None:
         super().__init__(address)
-        self.version = version
+        self.version, self.credentials = version, credentials
 
     def read_varint(self) -> int:
         (byte,) = self.read(1)
@@ -66,8 +66,11 @@ class Connection(Socket):
         return varint(len(encoded)) + encoded if self.version == 5 else b""
 
     def connect_packet(self, client_id: str, persistent: bool = False, keep_alive: int = 0, properties: bytes = b"") -> bytes:
-        head = string("MQTT") + bytes([self.version, 0 if persistent else 2]) + u16(keep_alive)
-        return packet(CONNECT, head + self.properties(SESSION_EXPIRY_ONE_DAY * persistent + properties) + string(client_id))
+        head = (
+            string("MQTT") + bytes([self.version, (0 if persistent else 2) | (0xC0 if self.credentials else 0)]) + u16(keep_alive)
+        )
+        names = b"".join(map(string, (client_id, *self.credentials)))
+        return packet(CONNECT, head + self.properties(SESSION_EXPIRY_ONE_DAY * persistent + properties) + names)
 
     def login(self, client_id: str, persistent: bool = False, keep_alive: int = 0, properties: bytes = b"") -> bool:
         """Returns whether the server had the session."""

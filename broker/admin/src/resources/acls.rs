@@ -37,7 +37,7 @@ async fn list(_: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult<J
 }
 
 /// Writes a line to the audit log for each ACL, because the request's own line lacks the body.
-fn audit(rest: &Rest, action: &str, namespace: &NamespaceName, acls: &Acls) {
+pub(super) fn audit(rest: &Rest, action: &str, namespace: &NamespaceName, acls: &Acls) {
     for mut record in
         acls.iter().filter_map(|acl| rest.session.audit(format!("{action} in {namespace}: {acl}")))
     {

@@ -37,6 +37,7 @@ mod policy_table;
 pub(super) mod produce;
 mod produce_encoding;
 pub(super) mod properties;
+pub(super) mod rabbitmq;
 pub(super) mod redrive;
 pub(super) mod registry;
 pub(super) mod replication;

@@ -7,7 +7,7 @@ use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{Permission, check_user_name, revocation, scram, user_role};
-use geminga_broker_catalog::{RevokedToken, ScramMechanism, User};
+use geminga_broker_catalog::{RevokedToken, ScramCredential, ScramMechanism, User};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{TenantName, percent_decode};
 use schemars::JsonSchema;
@@ -96,6 +96,14 @@ async fn hashed(rest: &Rest, req: &Request) -> RestResult<User> {
     let given = typed(req.json_required()?)
         .map_err(|_| RestError::bad_request(r#"the body must be {"password": "…"}"#));
     let NewPassword { password } = given?;
+    Ok(User { credentials: hash(rest, password).await?, ..User::default() })
+}
+
+/// Checks and hashes a new password.
+pub(super) async fn hash(
+    rest: &Rest,
+    password: String,
+) -> RestResult<BTreeMap<ScramMechanism, ScramCredential>> {
     if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) || password.contains(char::is_control) {
         return Err(RestError::precondition(
             "a password must have 1 to 512 bytes, without control characters",
@@ -104,7 +112,7 @@ async fn hashed(rest: &Rest, req: &Request) -> RestResult<User> {
     let hashed =
         rest.backend.0.background().blocking(move || scram::from_password(password.as_bytes())).await;
     let credentials = hashed.map_err(|stopped| crate::api::ApiError::Unavailable(stopped.to_string()))?;
-    Ok(User { credentials: credentials.into(), ..User::default() })
+    Ok(credentials.into())
 }
 
 /// Replaces a user if it exists, or if it does not, as `must_exist` says.
@@ -114,7 +122,7 @@ async fn replace(rest: &Rest, UserName(tenant, name): &UserName, must_exist: boo
     let mut change = |user: &mut User| {
         exists = !user.credentials.is_empty();
         if exists == must_exist {
-            user.clone_from(&new);
+            user.credentials.clone_from(&new.credentials);
         }
     };
     rest.namespaces.logins().update_user(tenant, name, &mut change).await?;

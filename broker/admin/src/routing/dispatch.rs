@@ -14,6 +14,7 @@ use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::{Extension, State};
 use axum::http::{HeaderValue, Method, Response, StatusCode, Uri, header};
+use geminga_broker_amqp::AmqpServer;
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_broker_cluster::ownership::Member;
 use geminga_broker_core::session::Caller;
@@ -30,13 +31,19 @@ pub(crate) struct Dispatcher {
     metadata_url: Arc<str>,
     limiters: PortLimiters,
     redrives: RunningRedrives,
+    amqp: AmqpServer,
     failure_log: LogLimiter,
 }
 
 impl Dispatcher {
-    pub(crate) fn new(core: Arc<Core>, metadata_url: &str, limiters: PortLimiters) -> Arc<Self> {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        metadata_url: &str,
+        limiters: PortLimiters,
+        amqp: AmqpServer,
+    ) -> Arc<Self> {
         let (redrives, failure_log) = Default::default();
-        Arc::new(Self { core, metadata_url: metadata_url.into(), limiters, redrives, failure_log })
+        Arc::new(Self { core, metadata_url: metadata_url.into(), limiters, redrives, amqp, failure_log })
     }
 
     fn authorize(&self, session: Session, route: &'static Route, req: &mut Request) -> RestResult<Rest> {
@@ -56,6 +63,7 @@ impl Dispatcher {
             metadata_url: self.metadata_url.clone(),
             metrics_level: self.core.config().metrics_level,
             limiters: self.limiters.clone(),
+            amqp: self.amqp.clone(),
         })
     }
 }
@@ -222,7 +230,8 @@ async fn audited(
     req: &Request,
     work: ResponseFuture<'_>,
 ) -> RestResult<HttpResponse> {
-    let is_publish = route.permission == Permission::Topic(TopicOperation::Produce);
+    let is_publish = route.permission == Permission::Topic(TopicOperation::Produce)
+        || matches!(&req.segments[..], [api, _, _, _, last] if api == "api" && last == "publish");
     let is_change = method != Method::GET && route.is_served() && !is_publish;
     let mut change =
         is_change.then(|| rest.session.audit(format!("{method} /{}", req.segments.join("/")))).flatten();
@@ -268,7 +277,8 @@ fn resource(permission: Permission, req: &Request) -> Result<Resource, RestError
         Permission::Namespace(_)
         | Permission::NamespacePolicy(_)
         | Permission::Acl(_)
-        | Permission::ExplicitAcl(_) => Resource::Namespace(req.namespace()?),
+        | Permission::ExplicitAcl(_)
+        | Permission::Undenied(_) => Resource::Namespace(req.namespace()?),
         Permission::Topic(_) | Permission::TopicPolicy(_) => Resource::Topic(req.topic()?),
     })
 }
@@ -311,7 +321,11 @@ fn error_response(dispatcher: &Dispatcher, method: &Method, uri: &Uri, mut error
         tracing::warn!(status = error.status.as_u16(), reason = %error.reason, others, "rest request failed");
     }
     let location = error.redirect_to.as_ref().map(|owner| format!("{}{uri}", owner.http_url));
-    let mut response = error.into_response();
+    let mut response = if uri.path().starts_with("/api/") {
+        crate::resources::rabbitmq::error_response(error)
+    } else {
+        error.into_response()
+    };
     if let Some(location) = location {
         set_header(&mut response, header::LOCATION, &location);
     }

@@ -32,6 +32,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         crate::resources::produce::routes(),
         crate::resources::websocket::routes(),
         crate::resources::registry::routes(),
+        crate::resources::rabbitmq::routes(),
         lookup::routes(),
         overview::routes(),
         explain::routes(),

@@ -2,7 +2,7 @@
 //! `access_table.txt`.
 
 use super::fixture::{Server, server, server_on};
-use super::routing::request_for;
+use super::routing::{checks_by_itself, request_for};
 use crate::route::Route;
 use crate::routing::table::ROUTES;
 use geminga_broker_core::Plugins;
@@ -34,6 +34,10 @@ fn table() -> BTreeMap<String, Level> {
         (name.trim().to_owned(), *levels.iter().find(|known| format!("{known:?}") == level).expect(row))
     })
     .collect()
+}
+
+fn checked_routes() -> impl Iterator<Item = &'static Route> {
+    ROUTES.iter().filter(|route| !checks_by_itself(route))
 }
 
 /// A route's method and pattern, with the abbreviations that the table explains.
@@ -73,10 +77,10 @@ fn state(server: &Server) -> impl PartialEq + use<> {
 #[test]
 fn the_table_has_exactly_one_row_for_each_route() {
     let (rows, routes): (BTreeSet<_>, BTreeSet<_>) =
-        (table().into_keys().collect(), ROUTES.iter().map(row_name).collect());
+        (table().into_keys().collect(), checked_routes().map(row_name).collect());
     let describe = |route: &Route| format!("{} needs {}", row_name(route), route.permission);
     let missing: Vec<_> =
-        ROUTES.iter().filter(|route| !rows.contains(&row_name(route))).map(describe).collect();
+        checked_routes().filter(|route| !rows.contains(&row_name(route))).map(describe).collect();
     assert!(missing.is_empty(), "add rows to access_table.txt for:\n{}", missing.join("\n"));
     assert_eq!(rows.difference(&routes).collect::<Vec<_>>(), [""; 0], "rows without a route");
 }
@@ -85,7 +89,7 @@ fn the_table_has_exactly_one_row_for_each_route() {
 async fn every_route_allows_exactly_the_callers_in_the_table() {
     let (mut server, table) = (secure_server().await, table());
     let initial = state(&server);
-    for (route, tenant) in ROUTES.iter().flat_map(|route| [(route, "own"), (route, "other")]) {
+    for (route, tenant) in checked_routes().flat_map(|route| [(route, "own"), (route, "other")]) {
         let level = table[&row_name(route)];
         // The first template has the persistent domain, on which the topic grants are.
         let names = [("{tenant}", tenant), ("{namespace}", "ns"), ("{topic}", "t"), ("{subscription}", "s")];

@@ -58,7 +58,8 @@ impl Server {
     pub(super) async fn start(core: Arc<Core>, limits: ConnectionLimits) -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let server = HttpServer::new(core.clone(), "memory", PortLimiters::new(limits));
+        let amqp = geminga_broker_amqp::AmqpServer::start(&core, &geminga_broker_lease::Leases::start(&core));
+        let server = HttpServer::new(core.clone(), "memory", PortLimiters::new(limits), amqp);
         core.tasks().spawn("http", OnFailure::Log, server.serve(vec![listener.into()], core.tasks().token()));
         Self { port, broker: TestCore::new(core) }
     }

@@ -126,7 +126,7 @@ impl<'a> Incarnations<'a> {
         for _ in 0..ATTEMPTS {
             let are_stored = self.are_stored().await?;
             if !self.has_state(name, are_stored).await? {
-                return if are_stored { Ok(self.next().await?) } else { Ok(None) };
+                return if are_stored { Ok(self.next().await?.or(Some(0))) } else { Ok(None) };
             }
             if self.0.store().get(&self.0.keys().namespace(name)).await?.is_some() {
                 return Err(NamespaceError::NamespaceExists(name.clone()));

@@ -42,6 +42,9 @@ pub struct ScramCredential {
     pub stored_key: String,
     /// Signs the server's answer.
     pub server_key: String,
+    /// Set if the hashed secret is not the password, but RabbitMQ's hash of it. SCRAM cannot use such a credential.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub imported_salt: Option<[u8; 4]>,
 }
 
 /// A user of a tenant. It exists while it has a credential.
@@ -49,6 +52,9 @@ pub struct ScramCredential {
 pub struct User {
     /// Its hashed passwords.
     pub credentials: BTreeMap<ScramMechanism, ScramCredential>,
+    /// The tags that RabbitMQ's management API has given it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tags: Vec<String>,
     /// A keyed digest of a password that has been verified against this version of the record.
     #[serde(skip)]
     pub verified: OnceLock<[u8; 32]>,

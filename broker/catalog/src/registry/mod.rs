@@ -244,14 +244,26 @@ impl Namespaces {
     /// # Errors
     /// The tenant does not exist, or a metadata error.
     pub async fn update_tenant(&self, tenant: &TenantName, record: &Tenant) -> Result<(), NamespaceError> {
-        let (key, value) = (self.keys().tenant(tenant), encode(record));
+        self.change_tenant(tenant, &|stored| stored.clone_from(record)).await
+    }
+
+    /// Applies `change` to a tenant's record. It runs again if another broker changed the record in between.
+    ///
+    /// # Errors
+    /// The tenant does not exist, or a metadata error.
+    pub async fn change_tenant(
+        &self,
+        tenant: &TenantName,
+        change: &(dyn Fn(&mut Tenant) + Sync),
+    ) -> Result<(), NamespaceError> {
+        let key = self.keys().tenant(tenant);
         let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
-            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-            Ok(Step::Write(
-                Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] },
-                Some(value.clone()),
-            ))
+            let mut record: Tenant = decode(&found.value)?;
+            change(&mut record);
+            let (compares, value) =
+                (vec![Compare::ModRevision(key.clone(), found.mod_revision)], encode(&record));
+            Ok(Step::Write(Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] }, Some(value)))
         })
         .await?;
         self.caches().tenants.apply(&key, applied);

@@ -65,7 +65,9 @@ impl Namespaces {
         let (store, keys, caches) = (self.store(), self.keys(), self.caches());
         let (namespace, partitioned) = (keys.namespace(topic.namespace()), keys.partitioned(&topic.base()));
         let read = async {
-            if self.policies(topic.namespace()).is_none() && caches.namespaces.refresh(store, &namespace).await? {
+            if self.policies(topic.namespace()).is_none()
+                && caches.namespaces.refresh(store, &namespace).await?
+            {
                 caches.notify();
             }
             if caches.partitioned.refresh(store, &partitioned).await? {

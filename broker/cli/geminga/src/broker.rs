@@ -44,6 +44,8 @@ pub(crate) fn main(args: BrokerArgs) -> anyhow::Result<()> {
         log_format: config.log_format,
         otlp_endpoint: &config.otlp_endpoint,
     })?;
+    config.service.is_message_size_explicit =
+        config::is_set(&config::read_table(args.config.as_deref())?, "broker.service.max_message_size");
     if let Some(limit) = MemoryLimit::detect(args.config.as_deref())? {
         limit.fit_broker("broker.service", &mut config.service);
         limit.fit_offload("broker.offload", &mut config.offload);

@@ -19,8 +19,7 @@ impl MemoryLimit {
     pub(crate) fn detect(file: Option<&Path>) -> anyhow::Result<Option<Self>> {
         let Some(bytes) = cgroup::memory_limit() else { return Ok(None) };
         tracing::info!(limit = %ByteSize(bytes), "sizing caches and budgets by the cgroup's memory limit");
-        let text = file.map(config::read).transpose()?;
-        Ok(Some(Self { bytes, file: text.unwrap_or_default().parse()? }))
+        Ok(Some(Self { bytes, file: config::read_table(file)? }))
     }
 
     /// The limit for each of two roles that share the process.
@@ -36,17 +35,10 @@ impl MemoryLimit {
     /// Sets `value` to a [share](Self::share) of the limit, unless the user has set `key`, a full path such
     /// as `broker.service.cache`.
     pub(crate) fn fit(&self, key: &str, value: &mut ByteSize, divisor: u64, range: RangeInclusive<u64>) {
-        if !self.is_set(key) {
+        if !config::is_set(&self.file, key) {
             *value = ByteSize(self.share(divisor, range));
             tracing::info!(key, size = %value, "derived a setting from the memory limit");
         }
-    }
-
-    fn is_set(&self, key: &str) -> bool {
-        let Some((tables, last)) = key.rsplit_once('.') else { return false };
-        let table = tables.split('.').try_fold(&self.file, |table, name| table.get(name)?.as_table());
-        table.is_some_and(|table| table.contains_key(last))
-            || std::env::var_os(config::variable_of(key)).is_some()
     }
 
     /// Sizes a broker's settings for topics and connections, which are in `table`.

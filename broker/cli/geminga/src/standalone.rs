@@ -50,6 +50,8 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
         log_format: config.log_format,
         otlp_endpoint: &config.otlp_endpoint,
     })?;
+    config.broker.is_message_size_explicit =
+        config::is_set(&config::read_table(args.config.as_deref())?, "standalone.broker.max_message_size");
     if let Some(limit) = MemoryLimit::detect(args.config.as_deref())?.map(MemoryLimit::halved) {
         limit.fit_broker("standalone.broker", &mut config.broker);
         limit.fit_offload("standalone.offload", &mut config.offload);

@@ -36,6 +36,7 @@ use geminga_broker_auth::{
     AuditedChange, AuthError, Credentials, NamespaceOperation, Permission, Principal, Resource,
     TopicOperation,
 };
+use geminga_broker_catalog::acls::{Acl, ResourceType};
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_catalog::{DomainMode, NamespaceError, Pattern, TopicListWatcher, is_listed};
 use geminga_broker_cluster::TlsUrls;
@@ -148,6 +149,21 @@ impl Session {
             return is_about_topics && resource.namespace() == Some(scope);
         }
         self.core.gate.as_ref().is_none_or(|gate| gate.allows(&self.principal, permission, resource))
+    }
+
+    /// See [`geminga_broker_auth::Gate::rules`]. Read them again when [`Core::access_changes`] is notified.
+    #[must_use]
+    pub fn rules(&self, namespace: &NamespaceName, kind: ResourceType) -> Option<Vec<Acl>> {
+        self.core.gate.as_ref()?.rules(&self.principal, namespace, kind)
+    }
+
+    /// Whether a namespace has turned the [bridge](crate::bridge) on.
+    #[must_use]
+    pub fn is_bridged(&self, namespace: &NamespaceName) -> bool {
+        self.core
+            .catalog()
+            .policies(namespace)
+            .is_some_and(|it| geminga_broker_catalog::reserved::is_bridged(&it))
     }
 
     /// Starts the audit record of an administrative change. `None` if authentication is off.

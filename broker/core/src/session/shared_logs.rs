@@ -6,8 +6,11 @@ use crate::error::TopicError;
 use crate::quota::Direction;
 use crate::table::Rows;
 use crate::topic::{Attach, Client, DerivedState, LeasedTopic, LogReader, QueueCursor, TopicHandle};
+use bytes::Bytes;
+use geminga_bookie_client::entry::Kind;
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_common::names::{SubscriptionName, TenantName, TopicName};
+use geminga_common::rng::Rng;
 use std::sync::Arc;
 
 impl Session {
@@ -125,6 +128,7 @@ async fn differs_before_unload(topic: TopicHandle, end: u64) -> bool {
 }
 
 /// One load of a topic. After the topic is unloaded every call fails, even if it has been loaded again.
+#[derive(Clone)]
 pub struct SharedLog {
     core: Arc<Core>,
     session: Session,
@@ -149,6 +153,25 @@ impl SharedLog {
     pub async fn cursor(&self, name: &SubscriptionName) -> Result<QueueCursor, TopicError> {
         self.session.check_subscription(TopicOperation::Consume, self.topic.name(), name)?;
         QueueCursor::open(self.topic.clone(), name.clone(), self.core.topics.context.clone()).await
+    }
+
+    /// Splits a message that is too large for one entry into chunks in the native format. Empty if it must be appended as
+    /// it is, also because the topic has a size limit.
+    #[must_use]
+    pub fn chunks(&self, kind: Kind, payload: &Bytes) -> Vec<Bytes> {
+        let (core, config) = (&self.core, self.core.config());
+        if payload.len() <= config.max_message() || self.session.message_size_max(self.topic.name()).is_some()
+        {
+            return Vec::new();
+        }
+        let (id, formats) = (Rng::from_system().next_u64(), &core.topics.context.formats);
+        formats.split((kind, payload), id, core.clock().wall_ms(), config.max_message() / 2)
+    }
+
+    /// Deletes the topic, unless it has a subscription or a client.
+    pub async fn delete_if_unused(&self) -> Result<(), TopicError> {
+        self.session.check_topic(TopicOperation::Delete, self.topic.name())?;
+        QueueCursor::delete_unused_topic(&self.topic).await
     }
 
     /// Opens a reader.

@@ -86,6 +86,13 @@ impl<S: Sink> Queue<S> {
         self.policy = Policy { max_deliveries, max_held, ..self.policy };
     }
 
+    /// Replaces the policy, except for its priorities and `single_active`. A sink is added if there is none.
+    pub fn reconfigure(&mut self, policy: Policy, dead_letters: Option<DeadLetterSink<S::Content>>) {
+        self.policy =
+            Policy { priorities: self.policy.priorities, single_active: self.policy.single_active, ..policy };
+        self.dead_letters = self.dead_letters.take().or(dead_letters);
+    }
+
     /// Adds a stored record, before its message is inserted. A delivery without a deadline has ended with its holder.
     /// It counts, but never as the last attempt, because no client may have seen it.
     pub fn restore(&mut self, index: u64, record: Record) {

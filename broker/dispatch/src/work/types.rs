@@ -249,6 +249,7 @@ pub struct Stats {
     pub consumers: u64,
     /// Waiting polls.
     pub polls: u64,
+
     /// Deliveries that were released.
     pub released: u64,
     /// Deliveries that have passed their deadline, except restored ones that no client has claimed.

@@ -1,14 +1,19 @@
 //! The AMQP 0-9-1 protocol: connections, exchanges, bindings and the entry format. `README.md` lists the modules.
 
 mod access;
+mod bridge;
 mod channel;
 mod connection;
+mod declarations;
 mod error;
 mod format;
 pub mod fuzz;
 mod inventory;
+mod management;
 mod metrics;
 mod names;
+mod presence;
+mod publishing;
 mod server;
 #[cfg(test)]
 mod tests;
@@ -17,5 +22,9 @@ mod vhost;
 mod wire;
 mod writer;
 
+pub use declarations::{DEFAULT_TYPE_PROPERTY, exchange_types};
 pub use format::AmqpFormat;
+pub use management::{
+    Connections, Exchanges, Management, ManagementError, Messages, Policies, QueueDeletion, Queues,
+};
 pub use server::AmqpServer;

@@ -1,8 +1,9 @@
-//! Reserved names, and the topic of a queue.
+//! Reserved names, the namespace of a virtual host, and the topic of a queue.
 
+use geminga_broker_auth::{Principal, user_of_role};
 use geminga_broker_catalog::reserved::AMQP_SUBSCRIPTION;
 use geminga_broker_core::escaped_topic;
-use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName};
+use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TenantName, TopicName};
 use geminga_common::rng::Rng;
 use std::sync::LazyLock;
 
@@ -14,6 +15,26 @@ pub(crate) const REPLY_QUEUE_PREFIX: &str = "amq.rabbitmq.reply-to.";
 /// The subscription that holds the messages of a durable queue.
 pub(crate) static SUBSCRIPTION: LazyLock<SubscriptionName> =
     LazyLock::new(|| SubscriptionName::parse(AMQP_SUBSCRIPTION).expect("a valid subscription name"));
+
+/// The tenant of the virtual hosts that have one word as their name: that of the user, or else that of `/`.
+pub(crate) fn home_tenant(principal: &Principal, default: &NamespaceName) -> TenantName {
+    let of_user = |role| TenantName::parse(user_of_role(role)?.0).ok();
+    let own = if let Principal::Role(role) = principal { of_user(role) } else { None };
+    own.unwrap_or_else(|| default.tenant().clone())
+}
+
+/// Resolves `/`, `namespace` or `tenant/namespace`.
+pub(crate) fn namespace_of(
+    virtual_host: &str,
+    principal: &Principal,
+    default: &NamespaceName,
+) -> Option<NamespaceName> {
+    match virtual_host.strip_prefix('/').unwrap_or(virtual_host) {
+        "" => Some(default.clone()),
+        name if name.contains('/') => NamespaceName::parse(name).ok(),
+        name => NamespaceName::new(home_tenant(principal, default), name).ok(),
+    }
+}
 
 /// A name that cannot be guessed.
 pub(crate) fn generate(prefix: &str) -> String {

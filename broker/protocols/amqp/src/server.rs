@@ -3,8 +3,10 @@
 use crate::connection;
 use crate::vhost::Vhosts;
 use futures::future::BoxFuture;
+use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::inventory::{AmqpExchange, AmqpQueue};
 use geminga_broker_core::Core;
+use geminga_broker_lease::Leases;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::names::NamespaceName;
 use geminga_common::tls::Stream;
@@ -13,16 +15,22 @@ use std::sync::Arc;
 
 /// Serves clients of AMQP 0-9-1. Cheap to clone.
 #[derive(Clone)]
-pub struct AmqpServer(Arc<Vhosts>);
+pub struct AmqpServer(pub(crate) Arc<Vhosts>);
 
 impl AmqpServer {
     /// Lets this broker own queues and topologies, which every broker must do even without an AMQP port.
     #[must_use]
-    pub fn start(core: &Arc<Core>) -> Self {
-        let vhosts = Vhosts::start(core);
+    pub fn start(core: &Arc<Core>, leases: &Arc<Leases>) -> Self {
+        let vhosts = Vhosts::start(core, leases);
         core.inventory().register::<AmqpQueue>(Arc::<Vhosts>::downgrade(&vhosts));
         core.inventory().register::<AmqpExchange>(Arc::<Vhosts>::downgrade(&vhosts));
+        core.bridge().register(Kind::Amqp, Arc::<Vhosts>::downgrade(&vhosts));
         Self(vhosts)
+    }
+
+    /// Tells the management API which namespace the virtual host `/` is.
+    pub fn set_default_namespace(&self, namespace: &NamespaceName) {
+        self.0.default_namespace.get_or_init(|| namespace.clone());
     }
 
     /// Serves one connection until it ends. Dropping the future counts as a lost connection.

@@ -1,6 +1,8 @@
 //! The MQTT protocol: connections, sessions, retained messages and the entry format.
 
 mod connection;
+mod events;
+mod filter_rules;
 mod format;
 pub mod fuzz;
 mod log;

@@ -2,6 +2,27 @@
 
 use bytes::Bytes;
 use bytestring::ByteString;
+use geminga_broker_core::bridge::Bridged;
+use prost::encoding::{decode_varint, encode_varint};
+
+/// For each partition, the index after the messages that were confirmed at some time, as varints. It may be empty.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Ends(pub(crate) Bytes);
+
+impl Ends {
+    pub(crate) fn new(ends: impl Iterator<Item = u64>) -> Self {
+        let mut bytes = Vec::new();
+        ends.for_each(|end| encode_varint(end, &mut bytes));
+        Self(bytes.into())
+    }
+
+    /// `position` gives the first index of a partition that is still to come.
+    pub(crate) fn are_reached(&self, position: impl Fn(usize) -> u64) -> bool {
+        let mut rest = &self.0[..];
+        let ends = std::iter::from_fn(|| (!rest.is_empty()).then(|| decode_varint(&mut rest).ok())?);
+        ends.enumerate().all(|(partition, end)| end <= position(partition))
+    }
+}
 
 /// A published message.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -24,6 +45,10 @@ pub(crate) struct Message {
     pub(crate) response_topic: Option<ByteString>,
     pub(crate) correlation_data: Option<Bytes>,
     pub(crate) user_properties: Vec<(ByteString, ByteString)>,
+    /// The messages that it follows.
+    pub(crate) after: Ends,
+    /// Whether the broker itself has published it.
+    pub(crate) is_system: bool,
 }
 
 impl Message {
@@ -34,6 +59,23 @@ impl Message {
 
     pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
         self.expires_ms().is_some_and(|at_ms| at_ms <= now_ms)
+    }
+
+    pub(crate) fn to_bridged(&self) -> Bridged {
+        Bridged {
+            name: self.topic.to_string(),
+            payload: self.payload.clone(),
+            headers: self
+                .user_properties
+                .iter()
+                .map(|(name, value)| (name.to_string(), value.to_string()))
+                .collect(),
+            content_type: self.content_type.as_deref().map(str::to_owned),
+            correlation: self.correlation_data.clone(),
+            reply_to: self.response_topic.as_deref().map(str::to_owned),
+            ttl_ms: self.expiry_secs.map(|secs| u64::from(secs) * 1000),
+            is_persistent: self.qos > 0,
+        }
     }
 
     /// About how many bytes of memory the message takes.

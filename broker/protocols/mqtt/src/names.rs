@@ -3,6 +3,23 @@
 /// The most levels of a name or filter. It bounds the depth of the subscription trie.
 pub(crate) const LEVELS_MAX: usize = 201;
 
+/// Starts the names that only the broker publishes.
+pub(crate) const SYSTEM_PREFIX: &str = "$SYS/";
+/// Starts a name of the form `$delayed/SECONDS/NAME`.
+pub(crate) const DELAYED_PREFIX: &str = "$delayed/";
+/// The longest delay that EMQX allows.
+const DELAY_SECS_MAX: u32 = 4_294_967;
+
+/// The seconds and the name after [`DELAYED_PREFIX`], if they are valid.
+pub(crate) fn split_delay(rest: &str) -> Option<(u32, &str)> {
+    let (secs, name) = rest.split_once('/').filter(|(_, name)| !name.is_empty() && !is_reserved(name))?;
+    Some((secs.parse().ok().filter(|secs| *secs <= DELAY_SECS_MAX)?, name))
+}
+
+pub(crate) fn is_reserved(name: &str) -> bool {
+    name.starts_with(SYSTEM_PREFIX) || name.starts_with(DELAYED_PREFIX)
+}
+
 /// Whether text may be sent as an MQTT string. Clients may disconnect on control characters and non-characters.
 pub(crate) fn is_valid_text(text: &str) -> bool {
     let is_non_character = |code: u32| (0xFDD0..=0xFDEF).contains(&code) || code & 0xFFFE == 0xFFFE;
@@ -25,8 +42,7 @@ pub(crate) fn is_valid_name(name: &str) -> bool {
 
 /// Whether a filter is valid. A `$share/group/` prefix must be removed first.
 pub(crate) fn is_valid_filter(filter: &str) -> bool {
-    let is_valid = |(from_end, level)| level == "+" || (level, from_end) == ("#", 0) || !has_wildcard(level);
-    is_valid_path(filter) && filter.rsplit('/').enumerate().all(is_valid)
+    is_valid_path(filter) && geminga_broker_catalog::acls::is_topic_filter(filter)
 }
 
 /// Whether a valid filter matches a name. A leading wildcard does not match a name that starts with `$`.
@@ -65,6 +81,14 @@ mod tests {
             assert!(!is_valid_filter(bad) && !is_valid_name(bad), "{bad:?}");
         }
         assert!(["/", " ", "$a/é"].iter().all(|name| is_valid_name(name) && is_valid_filter(name)));
+    }
+
+    #[test]
+    fn a_delay_has_seconds_and_an_ordinary_name() {
+        assert_eq!(["0/a", "15/a/b"].map(split_delay), [Some((0, "a")), Some((15, "a/b"))]);
+        for bad in ["", "5", "5/", "/a", "-1/a", "1.5/a", "4294968/a", "5/$SYS/a", "5/$delayed/1/a"] {
+            assert_eq!(split_delay(bad), None, "{bad}");
+        }
     }
 
     #[test]

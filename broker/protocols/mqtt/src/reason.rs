@@ -66,7 +66,29 @@ impl Reason {
 
     /// Whether PUBACK and PUBREC can carry this error.
     pub(crate) fn refuses_one_message(self) -> bool {
-        matches!(self, Self::Refused | Self::NotAuthorized | Self::QuotaExceeded | Self::InvalidPayloadFormat)
+        matches!(
+            self,
+            Self::Refused
+                | Self::NotAuthorized
+                | Self::QuotaExceeded
+                | Self::InvalidPayloadFormat
+                | Self::InvalidTopicName
+        )
+    }
+
+    /// Its name in a disconnect event, as in EMQX.
+    pub(crate) fn in_event(self) -> &'static str {
+        match self {
+            Self::Success => "normal",
+            Self::Closed => "tcp_closed",
+            Self::TakenOver => "takenover",
+            Self::AdministrativeAction => "kicked",
+            Self::KeepAliveTimeout => "keepalive_timeout",
+            Self::NotAuthorized => "not_authorized",
+            Self::ShuttingDown => "server_shutting_down",
+            _ if self.is_invalid_packet() => "protocol_error",
+            _ => "internal_error",
+        }
     }
 
     pub(crate) fn is_invalid_packet(self) -> bool {

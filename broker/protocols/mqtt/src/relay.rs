@@ -118,7 +118,9 @@ async fn accept(shards: &Shards, stream: &mut PeerStream) -> Option<(Held<Coordi
     let mut hello = vec![0; length];
     stream.read_exact(&mut hello).await.ok()?;
     let Hello { caller, namespace, address, connect } = serde_json::from_slice(&hello).ok()?;
-    let access = Access::new(Session::of_caller(&shards.deps.core, caller).await.ok()?, namespace).ok()?;
+    let access =
+        Access::new(Session::of_caller(&shards.deps.core, caller).await.ok()?, namespace, &connect.client_id)
+            .ok()?;
     let shard = shards.table.local(&shard_of(&access.namespace, &connect.client_id)).await.ok()?;
     stream.write_u8(1).await.ok()?;
     stream.flush().await.ok()?;

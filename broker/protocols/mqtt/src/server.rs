@@ -146,16 +146,17 @@ impl MqttServer {
         let (mut connect, user) = handshake.await.map_err(|_| Reason::Closed)??;
         let login = Login::new(core, user, arrival.certificate, &address, arrival.default_namespace).await?;
         let namespace = login.namespace.as_ref().unwrap_or(arrival.default_namespace);
-        let access = Access::new(login.watched.session().clone(), namespace.clone())?;
+        if connect.is_id_assigned {
+            connect.client_id = self.shards.assign_client_id(namespace);
+        }
+        let access = Access::new(login.watched.session().clone(), namespace.clone(), &connect.client_id)?;
         arrival.permit.set_active();
         core.require_level(Level::QUEUES, "the MQTT protocol")
             .await
             .inspect_err(|error| deps.warn(namespace, error))?;
         let peer: Arc<dyn Client> = Arc::new(Peer { id: core.next_id(), address: address.clone() });
         let quota = access.identity.admit(namespace.tenant(), &peer).await?;
-        if connect.is_id_assigned {
-            connect.client_id = self.shards.assign_client_id(namespace);
-        }
+
         let applicant = Box::new(Applicant { connect, access, address });
         let route =
             timeout(ROUTE_TIMEOUT, self.route(&applicant, wire)).await.map_err(|_| Reason::Unavailable)??;

@@ -19,6 +19,8 @@ use prost::Message as _;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+/// The producer name of messages from other protocols.
+const CONVERTER: &str = "converted";
 const BASE64_SUFFIX: &str = ".b64";
 /// A larger payload is compressed, so that a batch that arrived compressed still fits into a frame.
 const PLAIN_BYTES_MAX: usize = 1 << 20;
@@ -60,6 +62,31 @@ pub(crate) fn join(chunks: Vec<Bytes>) -> Result<Bytes, Opaque> {
         &mut out,
     );
     Ok(out.freeze())
+}
+
+/// Implements [`geminga_broker_core::format::EntryFormat::split`].
+pub(crate) fn split(record: &Record<'_>, id: u64, publish_ms: u64, bytes_max: usize) -> Vec<Bytes> {
+    let ((key, is_base64), value) = (record.key.map(text).unzip(), record.value.unwrap_or_default());
+    let mut metadata = MessageMetadata {
+        producer_name: CONVERTER.to_owned(),
+        publish_time: publish_ms,
+        properties: properties(record),
+        partition_key: key,
+        partition_key_b64_encoded: is_base64.filter(|is_base64| *is_base64),
+        event_time: record.time_ms.filter(|ms| *ms > 0),
+        uncompressed_size: Some(value.len() as u32),
+        uuid: Some(format!("{CONVERTER}-{id:x}")),
+        num_chunks_from_msg: Some(value.len().div_ceil(bytes_max) as i32),
+        total_chunk_msg_size: Some(value.len() as i32),
+        ..Default::default()
+    };
+    let encode = |(number, part)| {
+        let mut out = BytesMut::new();
+        metadata.chunk_id = Some(number);
+        encode_payload(&metadata, part, &mut out);
+        out.freeze()
+    };
+    (0..).zip(value.chunks(bytes_max)).map(encode).collect()
 }
 
 /// Implements [`geminga_broker_core::format::EntryFormat::decode`].
@@ -150,7 +177,7 @@ impl Encoder {
     pub(crate) fn new(header: &Header) -> Self {
         let (first, is_batch) = (header.first_index.0, header.messages > 1);
         let metadata = MessageMetadata {
-            producer_name: "converted".to_owned(),
+            producer_name: CONVERTER.to_owned(),
             sequence_id: first,
             highest_sequence_id: is_batch.then(|| first + u64::from(header.messages) - 1),
             num_messages_in_batch: is_batch.then_some(header.messages as i32),

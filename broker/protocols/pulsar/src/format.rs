@@ -78,6 +78,10 @@ impl EntryFormat for PulsarFormat {
         conversion::join(chunks)
     }
 
+    fn split(&self, record: &Record<'_>, id: u64, publish_ms: u64, bytes_max: usize) -> Vec<Bytes> {
+        conversion::split(record, id, publish_ms, bytes_max)
+    }
+
     fn encoder(&self, header: &Header) -> Box<dyn EntryEncoder> {
         Box::new(conversion::Encoder::new(header))
     }

@@ -8,6 +8,7 @@ use crate::protocol::Protocol;
 use crate::types::{ConsumerOptions, DeleteIf, QueueError, QueueSpec, Stats};
 use bytes::Bytes;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use geminga_broker_core::rpc::{Channel, Window};
 use geminga_broker_core::{Core, Session};
 use geminga_common::names::TenantName;
@@ -75,17 +76,42 @@ pub struct QueueHandle {
 }
 
 /// Completes when a message is stored. Dropping it does not withdraw the message.
-pub struct Receipt {
-    result: oneshot::Receiver<Result<(), QueueError>>,
-    _queue: QueueHandle,
+pub struct Receipt(Awaited);
+
+enum Awaited {
+    Reply {
+        result: oneshot::Receiver<Result<(), QueueError>>,
+        _queue: Option<QueueHandle>,
+    },
+    /// The lock is never taken. It only makes the receipt `Sync`.
+    Other(Mutex<BoxFuture<'static, Result<(), QueueError>>>),
+}
+
+impl Receipt {
+    /// A receipt for a message that the protocol stores elsewhere.
+    #[must_use]
+    pub fn channel() -> (oneshot::Sender<Result<(), QueueError>>, Self) {
+        let (reply, result) = oneshot::channel();
+        (reply, Self(Awaited::Reply { result, _queue: None }))
+    }
+
+    /// A receipt for a message that another protocol stores.
+    pub fn of(stored: impl Future<Output = Result<(), QueueError>> + Send + 'static) -> Self {
+        Self(Awaited::Other(Mutex::new(Box::pin(stored))))
+    }
 }
 
 impl Future for Receipt {
     type Output = Result<(), QueueError>;
 
     fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Self::Output> {
-        let result = ready!(tokio::task::unconstrained(&mut self.result).poll_unpin(task));
-        Poll::Ready(result.unwrap_or(Err(QueueError::Unavailable)))
+        match &mut self.0 {
+            Awaited::Reply { result, .. } => {
+                let result = ready!(tokio::task::unconstrained(result).poll_unpin(task));
+                Poll::Ready(result.unwrap_or(Err(QueueError::Unavailable)))
+            }
+            Awaited::Other(stored) => stored.get_mut().poll_unpin(task),
+        }
     }
 }
 
@@ -102,7 +128,7 @@ impl QueueHandle {
         let take = |nth: usize| tokio::task::unconstrained(self.inner.windows[nth].reserve(size));
         let (_room, (reply, result)) = ([take(0).await, take(1).await], oneshot::channel());
         self.inner.channel.push(Pending::Publish { client: self.client, payload, reply, _room });
-        Receipt { result, _queue: self.clone() }
+        Receipt(Awaited::Reply { result, _queue: Some(self.clone()) })
     }
 
     fn start(
@@ -139,6 +165,11 @@ impl QueueHandle {
     /// Like [`Self::stats`], and restarts the queue's expiry time.
     pub async fn touch(&self) -> Result<Stats, QueueError> {
         self.call(Call::Touch).await
+    }
+
+    /// Makes the queue apply its current [settings](Protocol::settings).
+    pub async fn reconfigure(&self) -> Result<(), QueueError> {
+        self.call(Call::Reconfigure).await.map(drop)
     }
 
     /// Removes the ready messages, and returns their number once that is durable.

@@ -3,7 +3,7 @@
 use crate::link::{Call, Command, Delivered, Notice, Open};
 use crate::mailbox::Mailbox;
 use crate::owner::Owners;
-use crate::types::{ConsumerOptions, Outcome, QueueError, QueueSpec, Stats};
+use crate::types::{ConsumerOptions, Outcome, QueueError, QueueSpec, Start, Stats};
 use bytes::Bytes;
 use geminga_broker_core::rpc::{Client, Requests, Room, RouteError, Sender, WithBody};
 use geminga_broker_core::{Session, TopicError};
@@ -28,6 +28,12 @@ pub struct Token {
 }
 
 impl Token {
+    /// The message's index in its topic.
+    #[must_use]
+    pub fn index(&self) -> u64 {
+        self.index
+    }
+
     /// Records that a client has seen the message.
     pub fn mark_sent(&mut self) {
         self.outcome = Outcome::Requeue;
@@ -83,6 +89,13 @@ pub(super) struct Attached {
     pub(super) bytes: i64,
     pub(super) inbox: Mailbox<(u64, Event)>,
     pub(super) key: u64,
+}
+
+impl Attached {
+    /// Records where the consumer of a stream continues on a new link.
+    fn continue_at(&mut self, index: u64) {
+        self.options.start = self.options.start.and(Some(Start::Index(index)));
+    }
 }
 
 pub(super) struct State {
@@ -224,6 +237,9 @@ impl Client for State {
                 self.send_calls(requests);
             }
             Notice::Answer(id, answer) => {
+                if let (Some(consumer), Ok((_, Some(first)))) = (self.consumers.get_mut(&id), &answer) {
+                    consumer.continue_at(first.index);
+                }
                 let answer = answer.map(|(stats, delivered)| (stats, delivered.map(deliver)));
                 if let Some(Pending::Call(_, reply)) = requests.remove(id) {
                     let _may_be_unwanted = reply.send(answer);
@@ -237,6 +253,7 @@ impl Client for State {
                 let delivery = deliver(delivered);
                 if let Some(consumer) = self.consumers.get_mut(&id) {
                     consumer.options.credit = consumer.options.credit.saturating_sub(1);
+                    consumer.continue_at(delivered.index + 1);
                     consumer.bytes -= delivery.payload.len() as i64;
                     consumer.inbox.put((consumer.key, Event::Delivery(delivery)));
                 }

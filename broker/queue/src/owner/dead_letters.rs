@@ -44,7 +44,7 @@ impl<'a> DeadLetters<'a> {
 
     /// Adds a message that was not admitted.
     pub(super) fn refuse(&mut self, payload: Bytes) {
-        if self.spec.settings.dead_letters && self.refused_bytes < REFUSED_BYTES_MAX {
+        if self.refused_bytes < REFUSED_BYTES_MAX {
             self.refused_bytes += payload.len();
             self.push(None, payload, DeathReason::Overflow);
         }

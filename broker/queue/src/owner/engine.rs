@@ -4,14 +4,20 @@ use crate::link::{Command, Delivered, Notice, Sink};
 use crate::protocol::{DeathReason, Protocol};
 use crate::types::{Outcome, Overflow, QueueError, Settings, Stats};
 use bytes::Bytes;
-use geminga_broker_dispatch::work::{self, Claim, NEVER, Policy, Priorities, Receipt};
+use geminga_broker_dispatch::work::{self, Claim, DeadLetterSink, NEVER, Policy, Priorities, Receipt};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::mpsc;
 
 pub(super) type Engine = work::Queue<Outlet>;
 /// A batch of dead letters, or `None` when the engine has ended. The engine limits the bytes in transit.
 pub(super) type Event = Option<Vec<(u64, Bytes, DeathReason)>>;
 
-pub(super) fn new(settings: &Settings, events: mpsc::Sender<Event>) -> Engine {
+/// The arguments with which an engine is created or reconfigured.
+pub(super) fn rules(
+    settings: &Settings,
+    events: mpsc::Sender<Event>,
+) -> (Policy, Option<DeadLetterSink<Bytes>>) {
     let policy = Policy {
         priorities: match settings.max_priority {
             0 => settings.high_priority.map_or(Priorities::Ignored, Priorities::Weighted),
@@ -25,8 +31,8 @@ pub(super) fn new(settings: &Settings, events: mpsc::Sender<Event>) -> Engine {
         max_held: None,
         single_active: settings.single_active,
     };
-    let dead_letters = Box::new(move |letters| drop(events.try_send(Some(letters))));
-    Engine::new(policy, settings.dead_letters.then_some(dead_letters))
+    let dead_letters: DeadLetterSink<Bytes> = Box::new(move |letters| drop(events.try_send(Some(letters))));
+    (policy, settings.dead_letters.then_some(dead_letters))
 }
 
 pub(super) fn message(protocol: &dyn Protocol, index: u64, content: Bytes) -> work::Message<Bytes> {
@@ -40,7 +46,7 @@ pub(super) fn message(protocol: &dyn Protocol, index: u64, content: Bytes) -> wo
 }
 
 pub(super) fn counts(stats: &work::Stats) -> Stats {
-    Stats { ready: stats.ready, unacked: stats.held, consumers: stats.consumers }
+    Stats { ready: stats.ready, unacked: stats.held, consumers: stats.consumers, ..Stats::default() }
 }
 
 /// A consumer, or a `get`.
@@ -50,12 +56,14 @@ pub(super) struct Outlet {
     pub(super) shows_count: bool,
     pub(super) is_get: bool,
     pub(super) found: Option<(Delivered, Bytes)>,
+    pub(super) delivered: Arc<AtomicU64>,
 }
 
 impl work::Sink for Outlet {
     type Content = Bytes;
 
     fn deliver(&mut self, Receipt { index, attempt, is_redelivery }: Receipt, payload: Bytes) {
+        self.delivered.fetch_add(1, Relaxed);
         let count = if self.shows_count { attempt - 1 } else { 0 };
         let delivered = Delivered { index, redelivered: is_redelivery, count };
         if self.is_get {

@@ -5,6 +5,8 @@
 //! | `registry`, `placement` | starts and ends queues; the broker on which a queue runs |
 //! | `task` | the event loop of a queue |
 //! | `engine`, `store` | the translation of commands for the work-queue engine; the place where that runs |
+//! | `stream`, `retention` | the event loop of a stream; the retention of its topic |
+//! | `traffic` | totals and rates |
 //! | `transient`, `spill`, `memory` | a queue without a topic, its temporary files and its limits |
 //! | `writer`, `dead_letters` | appends and confirms; passing dead letters to the protocol |
 
@@ -13,9 +15,12 @@ mod engine;
 mod memory;
 mod placement;
 mod registry;
+mod retention;
 mod spill;
 mod store;
+mod stream;
 mod task;
+mod traffic;
 mod transient;
 mod writer;
 

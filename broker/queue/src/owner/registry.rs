@@ -1,6 +1,5 @@
 //! Starts a queue when a handle attaches, and tells the handles when it has ended. An idle queue keeps only its links.
 
-use super::engine;
 use super::memory::MemoryLimits;
 use super::placement::remote_owner;
 use super::spill::Spill;
@@ -8,6 +7,7 @@ use super::store::{Durable, Format, Store};
 use super::task::{Idle, Input, Links, Task};
 use super::transient::Transient;
 use super::writer::Writer;
+use super::{engine, stream};
 use crate::link::{Command, Notice, Open, Sink};
 use crate::mailbox::Mailbox;
 use crate::protocol::Protocol;
@@ -132,11 +132,13 @@ impl Owners {
         if remote_owner(core, spec).await?.is_some() {
             return Err(QueueError::Unavailable);
         }
-        if !protocol.is_declared(spec).await.ok_or(QueueError::Unavailable)? {
-            return Err(QueueError::Deleted);
+        let spec = &QueueSpec { settings: protocol.settings(spec).await?, ..spec.clone() };
+        if spec.settings.is_stream {
+            return stream::serve(core, spec, protocol, inputs, links).boxed().await;
         }
         let (sender, events) = tokio::sync::mpsc::channel(tokio::sync::Semaphore::MAX_PERMITS);
-        let engine = engine::new(&spec.settings, sender.clone());
+        let (policy, dead_letters) = engine::rules(&spec.settings, sender.clone());
+        let (engine, events) = (engine::Engine::new(policy, dead_letters), (sender.clone(), events));
         let (log, store) = if spec.durable {
             let (log, store) =
                 Durable::open(core, spec, Format { protocol: protocol.clone(), events: sender }, engine)

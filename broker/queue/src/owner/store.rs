@@ -9,7 +9,10 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::session::{Session, SharedLog};
-use geminga_broker_core::topic::{Client, LogReader, QueueCursor, ReadEntry, WorkProtocol, WorkQueue};
+use geminga_broker_core::table::Rows;
+use geminga_broker_core::topic::{
+    Client, DerivedState, LogReader, QueueCursor, ReadEntry, WorkProtocol, WorkQueue,
+};
 use geminga_broker_core::{Core, TopicError};
 use geminga_broker_dispatch::work::{Message, Stats};
 use geminga_common::clock::Clock;
@@ -39,6 +42,28 @@ impl Client for QueueClient {
     fn probe(&self, _: Duration) -> BoxFuture<'_, bool> {
         Box::pin(async { true })
     }
+}
+
+pub(super) struct Opened {
+    pub(super) log: SharedLog,
+    pub(super) is_new: bool,
+    /// The topic's rows, if a queue has created it.
+    pub(super) own_rows: Option<(DerivedState, Rows)>,
+}
+
+pub(super) async fn open_topic(core: &Arc<Core>, spec: &QueueSpec) -> Result<Opened, TopicError> {
+    let (log, is_new) = Session::internal(core, spec.topic.namespace())
+        .open_or_create_log(&spec.topic, Arc::new(QueueClient(core.next_id())))
+        .await?;
+    // A partition belongs to its partitioned topic, and its rows may belong to MQTT.
+    if spec.topic.partition_index().is_some() {
+        return Ok(Opened { log, is_new, own_rows: None });
+    }
+    let (state, rows) = log.state().await?;
+    if is_new {
+        state.write(vec![(CREATED_KEY, Some(Bytes::new()))]).await?;
+    }
+    Ok(Opened { log, is_new, own_rows: (is_new || rows.contains_key(&CREATED_KEY)).then_some((state, rows)) })
 }
 
 pub(super) struct Format {
@@ -85,17 +110,8 @@ impl Durable {
         format: Format,
         engine: Engine,
     ) -> Result<(SharedLog, Self), TopicError> {
-        let (log, is_new) = Session::internal(core, spec.topic.namespace())
-            .open_or_create_log(&spec.topic, Arc::new(QueueClient(core.next_id())))
-            .await?;
-        // A partition belongs to its partitioned topic, and its rows may belong to MQTT.
-        let is_own_topic = spec.topic.partition_index().is_none() && {
-            let (state, rows) = log.state().await?;
-            if is_new {
-                state.write(vec![(CREATED_KEY, Some(Bytes::new()))]).await?;
-            }
-            is_new || rows.contains_key(&CREATED_KEY)
-        };
+        let Opened { log, is_new, own_rows } = open_topic(core, spec).await?;
+        let is_own_topic = own_rows.is_some();
         let (cursor, reader) = (log.cursor(&spec.subscription).await?, log.reader().await?);
         let work = cursor.work(format, engine).await?;
         Ok((log, Self { work, cursor, reader, is_own_topic, is_new, commands: Vec::new() }))

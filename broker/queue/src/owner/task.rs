@@ -4,11 +4,12 @@ use super::dead_letters::DeadLetters;
 use super::engine::{self, Event, Outlet};
 use super::placement::remote_owner;
 use super::store::Store;
+use super::traffic::Traffic;
 use super::writer::{Publish, Writer};
 use crate::link::{Call, Command, Notice, Sink};
 use crate::mailbox::Mailbox;
 use crate::protocol::Protocol;
-use crate::types::{ConsumerOptions, DeleteIf, Overflow, QueueError, QueueSpec};
+use crate::types::{ConsumerOptions, DeleteIf, Outcome, Overflow, QueueError, QueueSpec, Settings};
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use geminga_broker_core::Core;
@@ -21,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long consumers have to return after a move or a lost link, before the queue may delete itself.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 /// How long a requested deletion waits for the dead letters, whose target may keep refusing them.
@@ -55,13 +56,16 @@ pub(super) struct Idle {
 
 pub(super) struct Task<'a> {
     spec: &'a QueueSpec,
+    /// Replaces the settings in `spec`.
+    settings: Settings,
     core: &'a Arc<Core>,
     protocol: &'a dyn Protocol,
     /// Whether the queue is in memory, on the broker at which it was declared.
     pub(super) is_at_home: bool,
     store: Store,
     dead_letters: DeadLetters<'a>,
-    events: mpsc::Receiver<Event>,
+    events: (mpsc::Sender<Event>, mpsc::Receiver<Event>),
+    traffic: Traffic,
     writer: &'a Writer,
     links: &'a mut Links,
     /// Each with whether it is exclusive.
@@ -88,13 +92,15 @@ impl<'a> Task<'a> {
         core: &'a Arc<Core>,
         spec: &'a QueueSpec,
         protocol: &'a dyn Protocol,
-        (store, events): (Store, mpsc::Receiver<Event>),
+        (store, events): (Store, (mpsc::Sender<Event>, mpsc::Receiver<Event>)),
         writer: &'a Writer,
         links: &'a mut Links,
     ) -> Self {
         let now = core.clock().mono();
         Self {
             spec,
+            settings: spec.settings,
+            traffic: Traffic::new(now),
             core,
             protocol,
             is_at_home: !spec.durable && Home(core).is(spec.home),
@@ -124,12 +130,27 @@ impl<'a> Task<'a> {
         Ok(Stats { dying: stats.dying.max(self.dead_letters.is_busy().into()), ..stats })
     }
 
+    /// The counts for a client.
+    async fn report(&mut self) -> Result<crate::types::Stats, QueueError> {
+        let stats = self.stats().await?;
+
+        Ok(self.traffic.complete(engine::counts(&stats), self.now()))
+    }
+
+    fn reconfigure(&mut self, settings: Settings) {
+        let old = std::mem::replace(&mut self.settings, settings);
+        if old.expires_ms != settings.expires_ms {
+            self.restart_expiry(Duration::ZERO);
+        }
+        if old != settings {
+            let (policy, dead_letters) = engine::rules(&settings, self.events.0.clone());
+            self.store.run(move |engine| engine.reconfigure(policy, dead_letters));
+        }
+    }
+
     fn restart_expiry(&mut self, grace: Duration) {
-        self.delete_at = self
-            .spec
-            .settings
-            .expires_ms
-            .map_or(Mono::MAX, |it| self.now() + grace + Duration::from_millis(it));
+        self.delete_at =
+            self.settings.expires_ms.map_or(Mono::MAX, |it| self.now() + grace + Duration::from_millis(it));
     }
 
     /// Returns when the queue is idle. `delete_at` is from its previous run, if that ended so.
@@ -165,7 +186,7 @@ impl<'a> Task<'a> {
                         self.handle(input).await?;
                     }
                 }
-                Some(event) = self.events.recv() => self.dead_letters.add(event.ok_or(QueueError::Unavailable)?),
+                Some(event) = self.events.1.recv() => self.dead_letters.add(event.ok_or(QueueError::Unavailable)?),
                 indexes = self.dead_letters.stored() => {
                     self.store.run(|engine| indexes.into_iter().for_each(|it| engine.dead_letter_stored(it)));
                 }
@@ -233,13 +254,14 @@ impl<'a> Task<'a> {
         self.maintain_at = self.now() + MAINTENANCE_INTERVAL;
         if self.links.is_empty() {
             let has_namespace = self.core.catalog().policies(self.spec.topic.namespace()).is_some();
-            // A queue in memory cannot be loaded again, so it stays while its declaration is unknown.
-            let is_kept =
-                self.protocol.is_declared(self.spec).await.unwrap_or(!self.spec.durable && has_namespace);
-            if !is_kept {
-                return Err(QueueError::Unavailable);
+            match self.protocol.settings(self.spec).await {
+                Ok(settings) => self.reconfigure(settings),
+                // A queue in memory cannot be loaded again, so it stays while its declaration is unknown.
+                Err(QueueError::Unavailable) if !self.spec.durable && has_namespace => {}
+                Err(_) => return Err(QueueError::Unavailable),
             }
         }
+        self.traffic.complete(Default::default(), self.now());
         if !self.spec.durable && matches!(remote_owner(self.core, self.spec).await, Ok(Some(_))) {
             return Err(QueueError::Unavailable);
         }
@@ -262,7 +284,10 @@ impl<'a> Task<'a> {
                         self.publish(Publish { id, payload, link: notices.clone() }).await?
                     }
                     Command::Call(id, call) => Box::pin(self.call((link, id), call, notices.clone())).await?,
-                    Command::Credit { .. } | Command::Settle(..) => self.store.apply(link, command),
+                    Command::Credit { .. } | Command::Settle(..) => {
+                        self.traffic.acked += u64::from(matches!(command, Command::Settle(_, Outcome::Ack)));
+                        self.store.apply(link, command);
+                    }
                     Command::Cancel(consumer) => {
                         self.remove_consumers(move |id| id == (link, consumer), Duration::ZERO);
                         self.delete_if_due().await?;
@@ -290,10 +315,10 @@ impl<'a> Task<'a> {
     }
 
     async fn publish(&mut self, message: Publish) -> Result<(), QueueError> {
-        let overflow = self.spec.settings.overflow;
+        let overflow = self.settings.overflow;
         if overflow != Overflow::DropHead && !self.admit(&message.payload).await? {
             message.confirm(Err(QueueError::Full));
-            if overflow == Overflow::RejectAndDeadLetter {
+            if overflow == Overflow::RejectAndDeadLetter && self.settings.dead_letters {
                 self.dead_letters.refuse(message.payload);
             }
         } else if let Store::Transient(it) = &mut self.store
@@ -301,6 +326,7 @@ impl<'a> Task<'a> {
         {
             message.confirm(Err(error));
         } else {
+            self.traffic.published += 1;
             self.writer.publish(message);
         }
         Ok(())
@@ -308,7 +334,7 @@ impl<'a> Task<'a> {
 
     /// Whether a message fits. Near the limit it waits for the appends in progress, so that the count is exact.
     async fn admit(&mut self, payload: &Bytes) -> Result<bool, QueueError> {
-        let (size, limits) = (u64::from(self.protocol.attributes(payload).size), self.spec.settings);
+        let (size, limits) = (u64::from(self.protocol.attributes(payload).size), self.settings);
         let length = |it: &Stats| it.ready + if limits.keeps_dead_letters { it.dying } else { 0 };
         let fits = |count, max: Option<u64>| max.is_none_or(|max| count <= max);
         while limits.max_length.or(limits.max_bytes).is_some() {
@@ -331,33 +357,44 @@ impl<'a> Task<'a> {
     }
 
     async fn call(&mut self, key: ConsumerId, call: Call, notices: Sink<Notice>) -> Result<(), QueueError> {
-        let answer = |result: Result<Stats, _>| {
-            notices(Notice::Answer(key.1, result.map(|it| (engine::counts(&it), None))), Bytes::new())
+        let answer =
+            |result: Result<_, _>| notices(Notice::Answer(key.1, result.map(|it| (it, None))), Bytes::new());
+        let (shows_count, is_get) = (self.settings.delivery_limit.is_some(), matches!(call, Call::Get));
+        let outlet = Outlet {
+            notices: notices.clone(),
+            id: key.1,
+            shows_count,
+            is_get,
+            found: None,
+            delivered: self.traffic.delivered.clone(),
         };
-        let (shows_count, is_get) = (self.spec.settings.delivery_limit.is_some(), matches!(call, Call::Get));
-        let outlet = Outlet { notices: notices.clone(), id: key.1, shows_count, is_get, found: None };
         if matches!(call, Call::Touch | Call::Get) {
             self.restart_expiry(Duration::ZERO);
         }
         match call {
-            Call::Stats | Call::Touch => answer(Ok(self.stats().await?)),
+            Call::Stats | Call::Touch => answer(Ok(self.report().await?)),
+            Call::Reconfigure => {
+                let settings = self.protocol.settings(self.spec).await?;
+                self.reconfigure(settings);
+                answer(Ok(self.report().await?));
+            }
             Call::Get => self.store.run(move |it| it.consumers.poll(key, Demand::default(), 0, outlet)),
             Call::Consume(options, _)
                 if self.consumers.values().next().is_some_and(|other| *other || options.exclusive) =>
             {
                 answer(Err(QueueError::ExclusiveConsumer))
             }
-            Call::Consume(ConsumerOptions { exclusive, priority, credit }, bytes) => {
-                answer(Ok(self.stats().await?));
+            Call::Consume(ConsumerOptions { exclusive, priority, credit, .. }, bytes) => {
+                answer(Ok(self.report().await?));
                 self.consumers.insert(key, exclusive);
                 let demand = Demand { messages: credit, bytes, priority, lease_ms: None };
                 self.store.run(move |engine| engine.consumers.add(key, demand, outlet));
             }
             Call::Purge => {
-                let before = self.stats().await?;
-                if self.spec.settings.keeps_dead_letters {
+                let before = self.report().await?;
+                if self.settings.keeps_dead_letters {
                     self.dead_letters = DeadLetters::new(self.protocol, self.spec);
-                    while let Ok(event) = self.events.try_recv() {
+                    while let Ok(event) = self.events.1.try_recv() {
                         event.ok_or(QueueError::Unavailable)?;
                     }
                     self.store.run(|engine| engine.purge_with_dead_letters());

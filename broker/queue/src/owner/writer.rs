@@ -1,4 +1,4 @@
-//! Appends a queue's messages, one entry each, and confirms them.
+//! Appends a queue's messages, and confirms them. Each is one entry, or else a chunked message.
 
 use crate::link::{Notice, Sink};
 use crate::mailbox::Mailbox;
@@ -6,6 +6,7 @@ use crate::types::{QueueError, QueueSpec};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use geminga_bookie_client::entry::Kind;
+use geminga_broker_core::format::NATIVE;
 use geminga_broker_core::session::{Appender, QueueRate, SharedLog};
 use geminga_broker_core::topic::NewBatch;
 use geminga_broker_core::{Core, Reply};
@@ -112,18 +113,23 @@ impl Task {
         }
     }
 
+    /// Confirms the messages that the publish rate allows, and returns when it allows more.
+    fn confirm_in_memory(&mut self, messages: &mut VecDeque<Publish>) -> Mono {
+        let (now, mut until) = (self.core.clock().mono(), Mono::ZERO);
+        while until <= now
+            && let Some(message) = messages.pop_front()
+        {
+            until = self.rate.charge(message.payload.len(), now);
+            message.confirm(Ok(()));
+        }
+        until
+    }
+
     /// Writes messages until a publish rate is exceeded, so that no confirm waits for later messages. Leaves the
     /// others and those to repeat, and returns when to continue. `None` if the topic is unloaded or the queue closes.
     async fn write(&mut self, messages: &mut VecDeque<Publish>, closing: &CancellationToken) -> Option<Mono> {
         let Some(log) = &self.log else {
-            let (now, mut until) = (self.core.clock().mono(), Mono::ZERO);
-            while until <= now
-                && let Some(message) = messages.pop_front()
-            {
-                until = self.rate.charge(message.payload.len(), now);
-                message.confirm(Ok(()));
-            }
-            return Some(until);
+            return Some(self.confirm_in_memory(messages));
         };
         let appender = match self.appender.take().filter(|appender| !appender.is_closed()) {
             Some(appender) => appender,
@@ -140,22 +146,32 @@ impl Task {
         while (appends.is_empty() || !appender.is_throttled())
             && let Some(message) = messages.pop_front()
         {
-            if let Some(text) = self.core.size_limits().refusal(message.payload.len()) {
+            let mut chunks = log.chunks(self.kind, &message.payload);
+            let (kind, last) =
+                chunks.pop().map_or((self.kind, message.payload.clone()), |last| (NATIVE, last));
+            if let Some(text) = self.core.size_limits().refusal(chunks.first().unwrap_or(&last).len()) {
                 message.confirm(Err(QueueError::Refused(text)));
                 continue;
             }
-            let ((reply, result), payload) = (Reply::channel(), message.payload.clone().into());
-            let batch = NewBatch {
-                kind: self.kind,
-                payload,
+            let batch = |payload: Bytes| NewBatch {
+                kind,
+                payload: payload.into(),
                 messages: 1,
                 max_time_ms,
                 sequence: None,
                 is_transactional: false,
             };
+            let (reply, result) = Reply::channel();
+            // The last chunk fails if an earlier one does.
+            let append = async {
+                for chunk in chunks {
+                    appender.append(batch(chunk), Reply::new(drop)).await;
+                }
+                appender.append(batch(last), reply).await;
+            };
             tokio::select! {
                 biased;
-                () = appender.append(batch, reply) => {}
+                () = append => {}
                 () = closing.cancelled(), if appends.is_empty() => return None,
             }
             appends.push((message, result));

@@ -168,7 +168,7 @@ pub(super) async fn drain(queue: &QueueHandle) -> String {
 }
 
 pub(super) fn credit(credit: u32) -> ConsumerOptions {
-    ConsumerOptions { exclusive: false, priority: 0, credit }
+    ConsumerOptions { credit, ..ConsumerOptions::default() }
 }
 
 pub(super) struct Worker {

@@ -1,6 +1,6 @@
 //! A protocol for tests. A message is `arrival ttl priority body`, and commas separate the messages of a batch.
 
-use crate::{Attributes, DeadLetter, DeathReason, Protocol, QueueSpec};
+use crate::{Attributes, DeadLetter, DeathReason, Protocol, QueueError, QueueSpec, Settings};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
@@ -50,8 +50,14 @@ impl Protocol for TextProtocol {
         }
     }
 
-    fn is_declared<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Option<bool>> {
-        Box::pin(async { Some(!self.deleted.lock().contains(&queue.id)) })
+    fn settings<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Result<Settings, QueueError>> {
+        Box::pin(async {
+            if self.deleted.lock().contains(&queue.id) {
+                Err(QueueError::Deleted)
+            } else {
+                Ok(queue.settings)
+            }
+        })
     }
 
     fn dead_letter<'a>(&'a self, _: &'a QueueSpec, letters: &'a mut Vec<DeadLetter>) -> BoxFuture<'a, ()> {

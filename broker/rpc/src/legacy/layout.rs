@@ -25,7 +25,7 @@ pub(crate) enum Layout {
     Opaque,
     /// A `u64` number, a `u32` shard and a `u64` epoch.
     Append,
-    /// A `u64` number, then any error as JSON.
+    /// A `u64` number, then any error as JSON. A success has no value, and is read as 0.
     Outcome,
     /// A `u32` partition and a `u64` index.
     Position,
@@ -78,9 +78,9 @@ impl Layout {
                 out.extend(pair(shard));
             }
             Self::Outcome => {
-                let (number, outcome): (u64, Result<(), Value>) = from_slice(&json())?;
+                let (number, outcome): (u64, Result<Value, Value>) = from_slice(&json())?;
                 out.put_u64(number);
-                outcome.or_else(|error| serde_json::to_writer(out, &error))?;
+                outcome.map(drop).or_else(|error| serde_json::to_writer(out, &error))?;
             }
         }
         Ok(())
@@ -105,7 +105,7 @@ impl Layout {
             Self::Append => format!("[{},{}]", frame.try_get_u64().ok()?, pair(frame)?),
             Self::Outcome => {
                 match (frame.try_get_u64().ok()?, str::from_utf8(&std::mem::take(frame)).ok()?) {
-                    (number, "") => format!(r#"[{number},{{"Ok":null}}]"#),
+                    (number, "") => format!(r#"[{number},{{"Ok":0}}]"#),
                     (number, error) => format!(r#"[{number},{{"Err":{error}}}]"#),
                 }
             }

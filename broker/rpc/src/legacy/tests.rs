@@ -15,7 +15,7 @@ const FRAMES: [(Layout, &str, &str, &[u8]); 11] = [
     (Layout::Gateway, "77", "b", b"\0\0\0\x02\0\0\0\x0177b"),
     (Layout::Unframed, "{}", "", b"{}"),
     (Layout::Append, "[1,[2,3]]", "b", b"\0\0\0\x15\0\0\0\0\0\0\0\x01\0\0\0\x02\0\0\0\0\0\0\0\x03b"),
-    (Layout::Outcome, r#"[1,{"Ok":null}]"#, "", b"\0\0\0\x08\0\0\0\0\0\0\0\x01"),
+    (Layout::Outcome, r#"[1,{"Ok":0}]"#, "", b"\0\0\0\x08\0\0\0\0\0\0\0\x01"),
     (Layout::Outcome, r#"[1,{"Err":"E"}]"#, "", b"\0\0\0\x0b\0\0\0\0\0\0\0\x01\"E\""),
     (Layout::Position, "[2,3]", "", b"\0\0\0\x0c\0\0\0\x02\0\0\0\0\0\0\0\x03"),
     (Layout::Group, r#"{"Joined":151}"#, "", b"\0\0\0\x01\x97"),

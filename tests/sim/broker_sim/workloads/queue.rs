@@ -69,8 +69,11 @@ impl Protocol for Sink {
         Attributes { arrival_ms: 0, ttl_ms: None, priority: 0, size: message.len() as u32 }
     }
 
-    fn is_declared<'a>(&'a self, _: &'a QueueSpec) -> BoxFuture<'a, Option<bool>> {
-        ready(Some(true)).boxed()
+    fn settings<'a>(
+        &'a self,
+        queue: &'a QueueSpec,
+    ) -> BoxFuture<'a, Result<Settings, geminga_broker_queue::QueueError>> {
+        ready(Ok(queue.settings)).boxed()
     }
 
     fn dead_letter<'a>(&'a self, _: &'a QueueSpec, letters: &'a mut Vec<DeadLetter>) -> BoxFuture<'a, ()> {
@@ -162,7 +165,7 @@ fn record(client: &str, Delivery { payload, redelivered, count: requeues, .. }: 
 async fn work(client: &str, broker: &Broker) -> Attempt {
     let mut inbox = Inbox::default();
     let consumer = handle(broker)
-        .consume(ConsumerOptions { exclusive: false, priority: 0, credit: 3 }, &inbox, 0)
+        .consume(ConsumerOptions { credit: 3, ..ConsumerOptions::default() }, &inbox, 0)
         .await?;
     while let (_, Event::Delivery(mut delivery)) = std::future::poll_fn(|cx| inbox.poll(cx)).await {
         delivery.token.mark_sent();

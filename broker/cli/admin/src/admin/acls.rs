@@ -4,11 +4,12 @@ use crate::output::{Column, items, table};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{plural, text};
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use clap::ArgGroup;
 use geminga_common::names::NamespaceName;
 use reqwest::Method;
 use serde_json::{Value, json};
+use std::path::PathBuf;
 
 const OPERATIONS: [&str; 9] =
     ["all", "read", "write", "create", "delete", "alter", "describe", "describe-configs", "alter-configs"];
@@ -35,6 +36,14 @@ pub enum Verb {
     /// Remove ACLs, named as they were added.
     #[command(alias = "rm")]
     Remove(Selection),
+    /// Add the rules of a Mosquitto ACL file.
+    ImportMosquitto {
+        /// The namespace, as `tenant/namespace`.
+        #[arg(value_parser = NamespaceName::parse)]
+        namespace: NamespaceName,
+        /// The file that Mosquitto's `acl_file` names.
+        file: PathBuf,
+    },
 }
 
 #[derive(clap::Args, Clone, Debug)]
@@ -57,6 +66,12 @@ pub struct Selection {
     /// A Kafka producer's transactional id, or `*`. May be repeated.
     #[arg(long, value_name = "NAME", group = "resource")]
     transactional_id: Vec<String>,
+    /// An MQTT topic filter, in which `%c` is the client id and `%u` the user name. May be repeated.
+    #[arg(long, value_name = "FILTER", group = "resource", conflicts_with = "prefixed")]
+    mqtt_topic: Vec<String>,
+    /// A regular expression for AMQP queues and exchanges. `create` is RabbitMQ's `configure`. May be repeated.
+    #[arg(long, value_name = "REGEX", group = "resource", conflicts_with = "prefixed")]
+    amqp: Vec<String>,
     /// The namespace itself, which Kafka's tools call the cluster.
     #[arg(long, group = "resource", conflicts_with = "prefixed")]
     cluster: bool,
@@ -71,12 +86,17 @@ pub struct Selection {
 impl Selection {
     fn acls(&self) -> Vec<Value> {
         let cluster = Vec::from_iter(self.cluster.then(|| "kafka-cluster".to_owned()));
-        let kinds = ["topic", "group", "transactional-id", "cluster"];
+        let kinds = ["topic", "group", "transactional-id", "mqtt-topic", "amqp", "cluster"];
         let pattern = if self.prefixed { "prefixed" } else { "literal" };
         let mut acls = Vec::new();
-        for (resource, names) in
-            kinds.into_iter().zip([&self.topic, &self.group, &self.transactional_id, &cluster])
-        {
+        for (resource, names) in kinds.into_iter().zip([
+            &self.topic,
+            &self.group,
+            &self.transactional_id,
+            &self.mqtt_topic,
+            &self.amqp,
+            &cluster,
+        ]) {
             for name in names {
                 acls.extend(self.operations.iter().map(|operation| {
                     json!({
@@ -103,6 +123,14 @@ impl Verb {
                     plural(acls.len() as u64, "ACL"),
                     it.namespace
                 ))
+            }
+            Self::ImportMosquitto { namespace, file } => {
+                let text = std::fs::read_to_string(file)
+                    .with_context(|| format!("cannot read {}", file.display()))?;
+                let (acls, skipped) = super::mosquitto::parse(&text)?;
+                client.write(Method::POST, &path(namespace), &acls).await?;
+                let count = plural(acls.len() as u64, "ACL");
+                out.done(format_args!("Added {count} to namespace {namespace}.{}", skipped.concat()))
             }
             Self::Remove(it) => {
                 let removed: Value =

@@ -13,6 +13,7 @@ mod grants;
 pub(crate) mod groups;
 pub(crate) mod inventory;
 pub(crate) mod mirror;
+mod mosquitto;
 pub(crate) mod namespaces;
 pub(crate) mod offload;
 pub(crate) mod policies;

@@ -49,6 +49,18 @@ pub(crate) fn read(file: &Path) -> anyhow::Result<String> {
     Ok(text)
 }
 
+/// The keys of a configuration file, if there is one.
+pub(crate) fn read_table(file: Option<&Path>) -> anyhow::Result<toml::Table> {
+    Ok(file.map(read).transpose()?.unwrap_or_default().parse()?)
+}
+
+/// Whether the file or the environment sets a key, which is a full path such as `broker.service.cache`.
+pub(crate) fn is_set(file: &toml::Table, key: &str) -> bool {
+    let Some((tables, last)) = key.rsplit_once('.') else { return false };
+    let table = tables.split('.').try_fold(file, |table, name| table.get(name)?.as_table());
+    table.is_some_and(|table| table.contains_key(last)) || std::env::var_os(variable_of(key)).is_some()
+}
+
 /// Checks the configuration tables of all roles. Otherwise a typo would show only when its role starts.
 pub(crate) fn check_file(text: &str) -> Result<(), ConfigError> {
     config::check_tables(text, &["standalone", "bookie", "broker"])?;

@@ -61,7 +61,10 @@ pub(in crate::topic) fn append_batch(publisher: &mut Publisher, topic: &mut Topi
         // The client learns the reason when it is added again.
         return publisher.close(key, &TopicError::NotReady);
     }
-    let delayed = delay_of(topic, &batch);
+    let info = (batch.kind == NATIVE).then(|| topic.context.formats.inspect_new(&batch.payload)).flatten();
+    let delayed =
+        info.and_then(|it| Some(DelayedSend { index: 0, due_ms: it.deliver_at_ms?, key_hash: it.key_hash }));
+    topic.has_chunks |= info.is_some_and(|it| it.chunk.is_some());
     let (transaction, original) = match check(topic, &batch, may_be_first.is_some(), &role, delayed.as_ref())
     {
         Ok(checked) => checked,
@@ -98,11 +101,6 @@ pub(in crate::topic) fn append_batch(publisher: &mut Publisher, topic: &mut Topi
         (Some(PendingBatch { index, position: None, messages, max_time_ms, sequence, reply }), Some(permit));
     publisher.pending.push(run, topic);
     publisher.finish_answered_runs(topic);
-}
-
-fn delay_of(topic: &TopicState, batch: &NewBatch) -> Option<DelayedSend> {
-    let info = (batch.kind == NATIVE).then(|| topic.context.formats.inspect_new(&batch.payload))??;
-    Some(DelayedSend { index: 0, due_ms: info.deliver_at_ms?, key_hash: info.key_hash })
 }
 
 /// Whether a batch continues a sequence that the topic does not know.

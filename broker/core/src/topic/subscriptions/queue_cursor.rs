@@ -155,6 +155,21 @@ impl QueueCursor {
         });
     }
 
+    /// Deletes a topic, unless it has a subscription or a client.
+    pub(crate) async fn delete_unused_topic(handle: &TopicHandle) -> Result<(), TopicError> {
+        let (reply, is_subscribed) = Reply::channel();
+        handle
+            .resume(Message::Subscriptions)
+            .run(move |subs: &mut Subscriptions, _| reply.send(Ok(subs.by_name.values().next().is_some())));
+        if is_subscribed.await? {
+            return Ok(());
+        }
+        match handle.admin(|reply| AdminRequest::Delete(false, reply)).await {
+            Err(TopicError::Precondition(_)) => Ok(()),
+            result => result,
+        }
+    }
+
     /// Deletes the subscription; with `and_topic` also the topic, unless it is shared or has other clients.
     pub async fn delete(&self, and_topic: bool) -> Result<(), TopicError> {
         if and_topic && !self.status().await?.is_shared {

@@ -1,26 +1,66 @@
 //! `basic.consume`, `basic.cancel` and `basic.get`.
 
 use super::context::{Context, arguments};
-use super::deliveries::{Deliveries, Subscriber, UNACKED_MAX, consumer_key};
+use super::declare::refuse_stream;
+use super::deliveries::{Deliveries, STREAM_OFFSET, Subscriber, UNACKED_MAX, consumer_key};
 use crate::error::{Exception, ReplyCode};
 use crate::names::{self, REPLY_QUEUE_PREFIX, REPLY_TO};
-use crate::topology::{Queue, QueueEntry};
+use crate::presence;
+use crate::topology::{Queue, QueueEntry, age_ms, consumer_timeout};
+use crate::wire::{Table, Value};
 use amq_protocol::protocol::basic::{AMQPMethod, Consume, GetEmpty};
 use geminga_broker_auth::TopicOperation;
-use geminga_broker_queue::ConsumerOptions;
+use geminga_broker_queue::{ConsumerOptions, Start};
 use std::sync::Arc;
 
-fn priority(consume: &Consume) -> Result<i64, Exception> {
-    let arguments = arguments(&consume.arguments)?;
-    if arguments
-        .table()
-        .iter()
-        .any(|(name, _)| name.starts_with(b"x-stream-") || name == b"x-consumer-timeout")
-    {
-        return Err(Exception::precondition("x-stream-* and x-consumer-timeout are not supported"));
-    }
-    let priority = arguments.table().get("x-priority").map_or(Some(0), |value| value.integer());
+fn priority(arguments: Table<'_>) -> Result<i64, Exception> {
+    let priority = arguments.get("x-priority").map_or(Some(0), |value| value.integer());
     priority.ok_or_else(|| Exception::precondition("invalid arg 'x-priority': expected an integer"))
+}
+
+fn stream_start(offset: Value<'_>, now_ms: u64) -> Option<Start> {
+    Some(match (offset.tag, offset.integer(), offset.text()) {
+        (b'T', Some(seconds), _) => Start::Time(u64::try_from(seconds).ok()?.saturating_mul(1000)),
+        (_, Some(index), _) => Start::Index(index.try_into().unwrap_or(0)),
+        (.., Some("first")) => Start::Index(0),
+        (.., Some("last")) => Start::Last,
+        (.., Some("next")) => Start::Index(u64::MAX),
+        (.., age) => Start::Time(now_ms.saturating_sub(age_ms(age?)?)),
+    })
+}
+
+/// Where a consumer starts, if its queue is a stream.
+fn start(
+    cx: &Context<'_>,
+    entry: &QueueEntry,
+    arguments: Table<'_>,
+    prefetch: usize,
+    no_ack: bool,
+) -> Result<Option<Start>, Exception> {
+    let is_stream = entry.parsed().settings.is_stream;
+    let is_refused =
+        |name: &[u8]| name.starts_with(b"x-stream-") && !(is_stream && name == STREAM_OFFSET.as_bytes());
+    if let Some((name, _)) = arguments.iter().find(|(name, _)| is_refused(name)) {
+        return Err(Exception::precondition(format!(
+            "arg '{}' is not supported by this queue",
+            String::from_utf8_lossy(name)
+        )));
+    }
+    match (is_stream, no_ack, prefetch) {
+        (false, ..) => return Ok(None),
+        (_, true, _) => {
+            return Err(ReplyCode::NotImplemented.with("the consumer of a stream must acknowledge"));
+        }
+        (.., 0) => return Err(Exception::precondition("the consumer of a stream needs a prefetch count")),
+        _ => {}
+    }
+    let invalid = || {
+        Exception::precondition(
+            "invalid arg 'x-stream-offset': expected first, last, next, an offset, a timestamp or an age",
+        )
+    };
+    let offset = arguments.get(STREAM_OFFSET).unwrap_or(Value::string("next"));
+    stream_start(offset, cx.core.clock().wall_ms()).map(Some).ok_or_else(invalid)
 }
 
 /// Direct replies go through an exclusive queue that ends with its consumer.
@@ -43,7 +83,8 @@ pub(super) async fn consume(
     queue: &str,
     consume: &Consume,
 ) -> Result<String, Exception> {
-    let (no_ack, priority) = (consume.no_ack, priority(consume)?);
+    let (no_ack, exclusive, arguments) = (consume.no_ack, consume.exclusive, arguments(&consume.arguments)?);
+    let (priority, timeout) = (priority(arguments.table())?, consumer_timeout(arguments.table())?);
     let tag = if consume.consumer_tag.is_empty() {
         names::generate("amq.ctag-")
     } else {
@@ -61,12 +102,35 @@ pub(super) async fn consume(
     };
     let (prefetch, credit) = deliveries.new_prefetch(no_ack);
     let key = consumer_key(deliveries.channel, cx.core.next_id());
-    let options = ConsumerOptions { exclusive: consume.exclusive, priority, credit };
+    let start = start(cx, &entry, arguments.table(), prefetch.limit, no_ack)?;
+    let options = ConsumerOptions { exclusive, priority, credit, start };
     let consumer = cx.writer.call(cx.handle(&entry).consume(options, &cx.inbox, key)).await?;
-    let queue = entry.declared.name.clone();
-    deliveries
-        .consumers
-        .insert(key, Subscriber { tag: tag.clone(), queue, consumer, no_ack, prefetch, _counted });
+    let (queue, timeout, is_of_stream) =
+        (entry.declared.name.clone(), timeout.or(entry.parsed().consumer_timeout), start.is_some());
+    let listed = presence::Consumer {
+        tag: tag.clone(),
+        queue: queue.clone(),
+        arguments,
+        no_ack,
+        exclusive,
+        prefetch: prefetch.limit,
+        timeout,
+    };
+    let _listed = cx.listed.parts.insert((deliveries.channel, key), Some(listed));
+    deliveries.consumers.insert(
+        key,
+        Subscriber {
+            tag: tag.clone(),
+            queue,
+            consumer,
+            no_ack,
+            prefetch,
+            timeout,
+            is_of_stream,
+            _counted,
+            _listed,
+        },
+    );
     Ok(tag)
 }
 
@@ -82,6 +146,7 @@ pub(super) async fn get(
         )));
     }
     let entry = cx.queue(queue, TopicOperation::Consume).await?;
+    refuse_stream(&entry, "basic.get")?;
     let handle = cx.handle(&entry);
     // The request can wait behind publishes.
     let found = tokio::select! {
@@ -90,7 +155,9 @@ pub(super) async fn get(
         found = cx.writer.call(handle.get()) => found?,
     };
     match found {
-        Some((delivery, remaining)) => deliveries.answer_get(cx, delivery, remaining, no_ack),
+        Some((delivery, remaining)) => {
+            deliveries.answer_get(cx, (delivery, remaining), no_ack, entry.parsed().consumer_timeout)
+        }
         None => cx.writer.out.basic(deliveries.channel, AMQPMethod::GetEmpty(GetEmpty {})),
     }
     Ok(())

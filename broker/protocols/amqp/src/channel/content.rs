@@ -4,8 +4,8 @@ use super::context::Context;
 use crate::error::{Exception, ReplyCode};
 use crate::format::Message;
 use crate::names::REPLY_TO;
-use crate::topology::EXTRA_KEYS_MAX;
-use crate::wire::{FRAME_MAX, Properties, Property, Publish};
+use crate::publishing::check_properties;
+use crate::wire::{FRAME_MAX, Property, Publish};
 use bytes::Bytes;
 use geminga_common::budget::Permit;
 
@@ -88,13 +88,7 @@ impl Content {
             properties: rewritten.as_deref().unwrap_or(properties),
             ..Message::default()
         };
-        let size = usize::try_from(body_size).unwrap_or(usize::MAX).saturating_add(head.head_size());
-        if size > cx.message_max {
-            return Err(Exception::precondition(format!(
-                "message size {size} exceeds the limit of {}",
-                cx.message_max
-            )));
-        }
+        let size = cx.size_limit.check(&head, body_size)?;
         let memory = cx.buffered.try_take((size + OVERHEAD) as u64).ok_or_else(|| {
             Exception::precondition(format!(
                 "incomplete and uncommitted messages exceed {} bytes",
@@ -129,22 +123,4 @@ impl Content {
             _memory: memory,
         }))
     }
-}
-
-fn check_properties<'a>(bytes: &'a [u8], user: &str) -> Result<Properties<'a>, Exception> {
-    let properties = Properties::parse(bytes).filter(|it| it.headers().is_valid());
-    let properties = properties.ok_or_else(|| ReplyCode::FrameError.with("malformed message properties"))?;
-    if properties.get(Property::Expiration).is_some() && properties.ttl_ms().is_none() {
-        return Err(Exception::precondition("invalid expiration: expected a number of milliseconds"));
-    }
-    if properties.get(Property::UserId).is_some_and(|id| id != user.as_bytes()) {
-        return Err(Exception::precondition(format!("user_id differs from the authenticated user '{user}'")));
-    }
-    let mut extra_keys = properties.headers().iter().filter(|(name, _)| matches!(*name, b"CC" | b"BCC"));
-    if extra_keys.any(|(_, keys)| keys.tag != b'A' || keys.items().count() > EXTRA_KEYS_MAX) {
-        return Err(Exception::precondition(format!(
-            "CC and BCC must be arrays of at most {EXTRA_KEYS_MAX} keys"
-        )));
-    }
-    Ok(properties)
 }

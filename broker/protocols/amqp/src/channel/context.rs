@@ -1,8 +1,11 @@
 //! The state that the channels of a connection share.
 
 use crate::access::Access;
+use crate::declarations;
 use crate::error::Exception;
 use crate::metrics::Metrics;
+use crate::presence::Connection;
+use crate::publishing::SizeLimit;
 use crate::topology::{Owner, Queue, QueueEntry, Request, Topology, plan};
 use crate::vhost::{Vhost, Vhosts};
 use crate::wire::Arguments;
@@ -12,6 +15,7 @@ use geminga_broker_auth::TopicOperation;
 use geminga_broker_core::Core;
 use geminga_broker_queue::{Inbox, QueueHandle, Stats};
 use geminga_common::budget::Budget;
+use geminga_common::clock::Mono;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
@@ -19,7 +23,6 @@ use std::sync::Arc;
 /// The bytes of a connection's incomplete and uncommitted messages, beyond one of the largest size.
 const BUFFERED_BYTES_MAX: usize = 64 << 20;
 const CONSUMERS_MAX: u64 = 4096;
-const ARGUMENTS_BYTES_MAX: usize = 8 << 10;
 
 /// The behaviour that depends on the client's library.
 #[derive(Clone, Copy, Default)]
@@ -43,14 +46,15 @@ pub(crate) struct Context<'a> {
     pub(super) owner: Owner,
     pub(super) buffered: Budget,
     pub(super) consumers: Budget,
-    pub(super) message_max: usize,
+    pub(crate) size_limit: SizeLimit,
+    pub(crate) listed: &'a Connection,
+    /// No unacknowledged message times out earlier.
+    pub(crate) timeout_at: Mono,
     has_exclusive_queues: bool,
 }
 
 pub(super) fn arguments(table: &FieldTable) -> Result<Arguments, Exception> {
-    let invalid =
-        || Exception::precondition(format!("arguments are invalid or exceed {ARGUMENTS_BYTES_MAX} bytes"));
-    Arguments::new(table).filter(|it| it.0.len() <= ARGUMENTS_BYTES_MAX).ok_or_else(invalid)
+    declarations::limited(Arguments::new(table))
 }
 
 /// A message count as the protocol carries it.
@@ -64,9 +68,10 @@ impl<'a> Context<'a> {
         vhost: &'a Arc<Vhost>,
         writer: &'a mut Writer,
         access: Access,
+        listed: &'a Connection,
     ) -> Self {
         let core = &vhosts.core;
-        let message_max = core.size_limits().announced(core.clock().mono());
+        let size_limit = SizeLimit::of(core);
         Self {
             core,
             metrics: &vhosts.metrics,
@@ -76,9 +81,11 @@ impl<'a> Context<'a> {
             inbox: Inbox::default(),
             quirks: Quirks::default(),
             owner: Owner { process: vhost.process, connection: core.next_id() },
-            buffered: Budget::new((BUFFERED_BYTES_MAX + message_max) as u64),
+            buffered: Budget::new((BUFFERED_BYTES_MAX + size_limit.max()) as u64),
             consumers: Budget::new(CONSUMERS_MAX),
-            message_max,
+            size_limit,
+            listed,
+            timeout_at: Mono::MAX,
             has_exclusive_queues: false,
         }
     }

@@ -1,9 +1,10 @@
 //! The classes `exchange` and `queue`. Each handler returns the reply, unless the client wants none.
 
 use super::context::{Context, arguments, count};
+use crate::declarations;
 use crate::error::{Exception, ReplyCode};
 use crate::names::{self, REPLY_QUEUE_PREFIX, REPLY_TO};
-use crate::topology::{Binding, Destination, Exchange, ExchangeKind, Queue, QueueArguments, Request};
+use crate::topology::{Binding, Destination, Exchange, Queue, QueueEntry, QueueType, Request};
 use amq_protocol::protocol::{AMQPClass, exchange, queue};
 use amq_protocol::types::{FieldTable, ShortString};
 use geminga_broker_auth::TopicOperation::{Consume, Lookup};
@@ -13,6 +14,13 @@ pub(super) type Reply = Result<Option<AMQPClass>, Exception>;
 
 pub(super) fn unexpected() -> Exception {
     ReplyCode::CommandInvalid.with("a client may not send this method here")
+}
+
+pub(super) fn refuse_stream(entry: &QueueEntry, method: &str) -> Result<(), Exception> {
+    if QueueType::of(entry.arguments()) == QueueType::Stream {
+        return Err(ReplyCode::NotImplemented.with(format!("{method} is not supported by streams")));
+    }
+    Ok(())
 }
 
 /// The queue that the channel has declared last. An empty queue name stands for it.
@@ -41,7 +49,8 @@ pub(super) async fn exchange_method(cx: &mut Context<'_>, method: exchange::AMQP
             if it.passive {
                 cx.read(|topology| topology.exchange(it.exchange.as_str()).map(drop)).await?;
             } else {
-                cx.change(Request::DeclareExchange(new_exchange(&it)?)).await?;
+                let exchange = new_exchange(cx, &it).await?;
+                cx.change(Request::DeclareExchange(exchange)).await?;
             }
             (it.nowait, DeclareOk(exchange::DeclareOk {}))
         }
@@ -65,19 +74,16 @@ pub(super) async fn exchange_method(cx: &mut Context<'_>, method: exchange::AMQP
     Ok((!nowait).then_some(AMQPClass::Exchange(reply)))
 }
 
-fn new_exchange(declare: &exchange::Declare) -> Result<Exchange, Exception> {
-    let unknown = || Exception::precondition(format!("unknown exchange type '{}'", declare.kind));
-    let invalid = || Exception::precondition("invalid arg 'alternate-exchange': expected a string");
-    let arguments = arguments(&declare.arguments)?;
-    let alternate = arguments.table().get("alternate-exchange").map(|it| it.text().ok_or_else(invalid));
-    Ok(Exchange {
+async fn new_exchange(cx: &Context<'_>, declare: &exchange::Declare) -> Result<Exchange, Exception> {
+    let given = Exchange {
         name: declare.exchange.to_string(),
-        kind: ExchangeKind::parse(declare.kind.as_str()).ok_or_else(unknown)?,
         durable: declare.durable,
         auto_delete: declare.auto_delete,
         internal: declare.internal,
-        alternate: alternate.transpose()?.map(str::to_owned),
-    })
+        arguments: arguments(&declare.arguments)?,
+        ..Exchange::default()
+    };
+    declarations::new_exchange(cx.core, declare.kind.as_str(), given).await
 }
 
 /// Deleting and unbinding succeed if the queue does not exist.
@@ -106,8 +112,11 @@ pub(super) async fn queue_method(
             )
         }
         Bind(it) => {
-            let to =
-                Destination::Queue(cx.queue(last.resolve(&it.queue), Lookup).await?.declared.name.clone());
+            // The refusal of the default exchange comes first.
+            if !it.exchange.is_empty() {
+                cx.queue(last.resolve(&it.queue), Lookup).await?;
+            }
+            let to = Destination::Queue(last.resolve(&it.queue).to_owned());
             let key =
                 if it.queue.is_empty() { last.resolve(&it.routing_key) } else { it.routing_key.as_str() };
             cx.change(Request::Bind(binding(it.exchange, to, key, &it.arguments)?)).await?;
@@ -123,12 +132,16 @@ pub(super) async fn queue_method(
         }
         Purge(it) => {
             let entry = cx.queue(last.resolve(&it.queue), Consume).await?;
+            refuse_stream(&entry, "queue.purge")?;
             let message_count = count(cx.writer.call(cx.handle(&entry).purge()).await?);
             (it.nowait, PurgeOk(queue::PurgeOk { message_count }))
         }
         Delete(it) => {
             let condition = DeleteIf { unused: it.if_unused, empty: it.if_empty };
-            let message_count = match if_found(cx.queue(last.resolve(&it.queue), Consume).await)? {
+            if !last.resolve(&it.queue).is_empty() {
+                cx.access.check_deletion(last.resolve(&it.queue))?;
+            }
+            let message_count = match if_found(cx.queue(last.resolve(&it.queue), Lookup).await)? {
                 Some(entry) => {
                     count(cx.writer.call(cx.vhost.delete(&entry, condition, cx.owner.connection)).await?)
                 }
@@ -146,18 +159,16 @@ async fn declare_queue(
     name: &str,
     declare: &queue::Declare,
 ) -> Result<Stats, Exception> {
-    let exists = cx.read(|topology| Ok(topology.queues.contains_key(name))).await?;
+    let existing = cx.read(|topology| Ok(topology.queues.get(name).cloned())).await?;
     // A server asks in this way whether its client still waits for the reply.
-    if name == REPLY_TO || (exists && name.starts_with(REPLY_QUEUE_PREFIX)) {
+    if name == REPLY_TO || (existing.is_some() && name.starts_with(REPLY_QUEUE_PREFIX)) {
         return Ok(Stats { consumers: 1, ..Stats::default() });
     }
     if declare.passive || name.starts_with(REPLY_QUEUE_PREFIX) {
         return Ok(cx.declare_passively(name).await?.1);
     }
-    if name.contains('\0') {
-        return Err(Exception::precondition("a queue name cannot contain NUL"));
-    }
-    let queue = Queue {
+
+    let mut queue = Queue {
         name: name.to_owned(),
         durable: declare.durable,
         auto_delete: declare.auto_delete,
@@ -165,11 +176,7 @@ async fn declare_queue(
         arguments: arguments(&declare.arguments)?,
         ..Queue::default()
     };
-    if declare.queue.as_str().starts_with("amq.") && !exists {
-        cx.access.check_reserved_name(&queue).await?;
-    }
-    if QueueArguments::parse(queue.arguments.table())?.is_quorum && !queue.is_stored() {
-        return Err(Exception::precondition("a quorum queue must be durable and not exclusive"));
-    }
+    let scope = (&**cx.core, &cx.vhost.namespace, &cx.access);
+    declarations::check_queue(scope, &mut queue, existing.as_deref(), declare.queue.is_empty()).await?;
     Ok(cx.declare(queue).await?.1)
 }

@@ -4,17 +4,21 @@ use super::context::{Context, count};
 use crate::error::Exception;
 use crate::format::Message;
 use crate::metrics::Gauge;
-use crate::wire::{Envelope, Property, Value};
+use crate::presence::Part;
+use crate::wire::{Envelope, Value};
 use amq_protocol::protocol::basic::{AMQPMethod, Cancel};
 use geminga_broker_queue::{Consumer, Delivery, Event, Outcome, Token};
 use geminga_common::budget::Permit;
+use geminga_common::clock::Mono;
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 /// The most unacknowledged messages of a channel, even without a prefetch limit.
 pub(super) const UNACKED_MAX: usize = 1 << 17;
 /// The messages that may be on their way to a consumer without a prefetch limit.
 const WINDOW: usize = 1024;
 const DELIVERY_COUNT: &str = "x-delivery-count";
+pub(super) const STREAM_OFFSET: &str = "x-stream-offset";
 
 /// The key of a consumer in the connection's inbox. `id` is unique within the connection.
 pub(super) fn consumer_key(channel: u16, id: u64) -> u64 {
@@ -31,14 +35,18 @@ pub(super) struct Subscriber {
     pub(super) consumer: Consumer,
     pub(super) no_ack: bool,
     pub(super) prefetch: Prefetch,
+    pub(super) timeout: Option<Duration>,
+    /// A stream takes no message back.
+    pub(super) is_of_stream: bool,
     pub(super) _counted: (Permit, Gauge),
+    pub(super) _listed: Part,
 }
 
 /// The prefetch limit of a consumer, and its credit. A message that arrives beyond a limit returns to its queue.
 #[derive(Default)]
 pub(super) struct Prefetch {
     /// 0 for none.
-    limit: usize,
+    pub(super) limit: usize,
     unacked: usize,
     /// The messages that the queue may still send, or that wait in the channel.
     granted: usize,
@@ -75,6 +83,7 @@ pub(super) struct Unacked {
     token: Token,
     /// `None` after `basic.get`.
     consumer: Option<u64>,
+    timeout_at: Mono,
 }
 
 #[derive(Default)]
@@ -169,21 +178,28 @@ impl Deliveries {
 
     fn deliver(&mut self, cx: &mut Context<'_>, key: u64, delivery: Delivery) {
         let (has_room, bytes) = (self.room() > 0, delivery.payload.len());
-        let Some(&mut Subscriber { no_ack, ref mut prefetch, .. }) = self.consumers.get_mut(&key) else {
+        let Some(&mut Subscriber { no_ack, timeout, is_of_stream, ref mut prefetch, .. }) =
+            self.consumers.get_mut(&key)
+        else {
             return;
         };
         let is_wanted = !prefetch.is_returning && prefetch.room() > 0;
-        if is_wanted && !has_room && prefetch.was_passed_over && prefetch.granted == 1 {
+        if !is_of_stream && is_wanted && !has_room && prefetch.was_passed_over && prefetch.granted == 1 {
             return self.held.push_back((key, delivery));
         }
-        let is_sent = no_ack || (is_wanted && has_room);
+        let is_sent = no_ack || is_of_stream || (is_wanted && has_room);
         prefetch.granted = prefetch.granted.saturating_sub(1);
         (prefetch.is_returning, prefetch.was_passed_over) = (!is_sent, !is_sent);
         if is_sent {
             prefetch.unacked += usize::from(!no_ack);
             let (consumer, redelivered) = (self.consumers[&key].tag.as_str(), delivery.redelivered);
-            self.write(cx, Envelope::Deliver { consumer, tag: self.last_tag + 1, redelivered }, &delivery);
-            self.record(delivery.token, Some(key), no_ack);
+            self.write(
+                cx,
+                Envelope::Deliver { consumer, tag: self.last_tag + 1, redelivered },
+                &delivery,
+                is_of_stream,
+            );
+            self.record(cx, delivery.token, Some(key), (no_ack, timeout));
         } else {
             delivery.token.settle(Outcome::Unsent);
         }
@@ -194,38 +210,50 @@ impl Deliveries {
     pub(super) fn answer_get(
         &mut self,
         cx: &mut Context<'_>,
-        delivery: Delivery,
-        remaining: u64,
+        (delivery, remaining): (Delivery, u64),
         no_ack: bool,
+        timeout: Option<Duration>,
     ) {
         let (tag, redelivered) = (self.last_tag + 1, delivery.redelivered);
-        self.write(cx, Envelope::GetOk { tag, redelivered, remaining: count(remaining) }, &delivery);
-        self.record(delivery.token, None, no_ack);
+        self.write(cx, Envelope::GetOk { tag, redelivered, remaining: count(remaining) }, &delivery, false);
+        self.record(cx, delivery.token, None, (no_ack, timeout));
     }
 
-    fn write(&self, cx: &mut Context<'_>, envelope: Envelope<'_>, delivery: &Delivery) {
+    fn write(&self, cx: &mut Context<'_>, envelope: Envelope<'_>, delivery: &Delivery, is_of_stream: bool) {
         let message = Message::decode(&delivery.payload).unwrap_or_default();
-        let counted = (delivery.count > 0).then(|| {
-            let mut properties = message.parsed_properties();
-            let mut headers = properties.headers().without(&[DELIVERY_COUNT]);
-            Value { tag: b'l', bytes: &u64::from(delivery.count).to_be_bytes() }
-                .put_named(&mut headers, DELIVERY_COUNT);
-            properties.set(Property::Headers, Some(&headers));
-            properties.encode()
+        let header = match is_of_stream {
+            true => Some((STREAM_OFFSET, delivery.token.index())),
+            false => (delivery.count > 0).then(|| (DELIVERY_COUNT, delivery.count.into())),
+        };
+        let counted = header.map(|(name, number)| {
+            message.properties_with(name, Value { tag: b'l', bytes: &number.to_be_bytes() })
         });
         cx.writer.out.envelope(self.channel, envelope, message.exchange, message.routing_key);
         cx.writer.out.content(self.channel, counted.as_deref().unwrap_or(message.properties), message.body);
         cx.metrics.sent.increment();
     }
 
-    fn record(&mut self, mut token: Token, consumer: Option<u64>, no_ack: bool) {
+    fn record(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut token: Token,
+        consumer: Option<u64>,
+        (no_ack, timeout): (bool, Option<Duration>),
+    ) {
         self.last_tag += 1;
         if no_ack {
             return token.settle(Outcome::Ack);
         }
         token.mark_sent();
         self.outstanding += usize::from(consumer.is_some());
-        self.unacked.insert(self.last_tag, Unacked { token, consumer });
+        let timeout_at = timeout.map_or(Mono::MAX, |it| cx.core.clock().mono().saturating_add(it));
+        cx.timeout_at = cx.timeout_at.min(timeout_at);
+        self.unacked.insert(self.last_tag, Unacked { token, consumer, timeout_at });
+    }
+
+    /// When the first unacknowledged message times out.
+    pub(super) fn timeout_at(&self) -> Mono {
+        self.unacked.values().map(|it| it.timeout_at).fold(Mono::MAX, Mono::min)
     }
 
     /// Removes the messages that an acknowledgement names. With `multiple`, the tag 0 names all.

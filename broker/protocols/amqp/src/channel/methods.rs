@@ -8,6 +8,7 @@ use super::deliveries::{Deliveries, UNACKED_MAX, Unacked};
 use super::publisher::Publisher;
 use crate::error::{Exception, ReplyCode};
 use crate::metrics::Gauge;
+use crate::presence::Part;
 use crate::wire::Payload;
 use amq_protocol::protocol::{AMQPClass, access, basic, channel, confirm, tx};
 use geminga_broker_auth::TopicOperation;
@@ -31,6 +32,7 @@ pub(crate) struct Channel {
     transaction: Option<Transaction>,
     last_queue: LastQueue,
     _counted: Gauge,
+    _listed: Part,
 }
 
 impl Channel {
@@ -43,6 +45,7 @@ impl Channel {
             transaction: None,
             last_queue: LastQueue::default(),
             _counted: cx.metrics.channels.clone(),
+            _listed: cx.listed.parts.insert((id, 0), None),
         }
     }
 
@@ -101,8 +104,21 @@ impl Channel {
         if had_confirms { Ok(()) } else { self.publisher.confirms.check() }
     }
 
+    /// Fails if a message has not been acknowledged in time. Otherwise sets the time of the next check.
+    pub(crate) fn check_timeouts(&self, cx: &mut Context<'_>) -> Result<(), Exception> {
+        let timeout_at = self.deliveries.timeout_at();
+        if timeout_at <= cx.core.clock().mono() {
+            return Err(Exception::precondition(format!(
+                "delivery acknowledgement on channel {} timed out",
+                self.id
+            )));
+        }
+        cx.timeout_at = cx.timeout_at.min(timeout_at);
+        Ok(())
+    }
+
     /// Fails if the client may no longer read a queue that it consumes.
-    pub(crate) fn check_access(&self, cx: &Context<'_>) -> Result<(), Exception> {
+    pub(crate) fn check_access(&self, cx: &mut Context<'_>) -> Result<(), Exception> {
         self.deliveries
             .consumers
             .values()

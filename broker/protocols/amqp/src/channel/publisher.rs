@@ -5,32 +5,22 @@ use super::content::Published;
 use super::context::Context;
 use crate::error::{Exception, ReplyCode};
 use crate::format::Message;
-use crate::topology::{QueueEntry, route};
-use crate::wire::{Envelope, Property};
-use bytes::Bytes;
-use geminga_common::metadata::cluster_level::Level;
+use crate::publishing::{find_targets, hide_bcc};
+use crate::topology::Targets;
+use crate::wire::Envelope;
+
 use std::future::poll_fn;
-use std::sync::Arc;
 
 pub(super) struct Publisher {
     channel: u16,
     pub(super) confirms: Confirms,
     /// Kept only for its capacity.
-    targets: Vec<Arc<QueueEntry>>,
-}
-
-/// Removes the header `BCC`. Its keys are stored apart if the cluster level allows that.
-fn hide_bcc(cx: &Context<'_>, message: &Message<'_>, keys: &[u8]) -> Bytes {
-    let mut properties = message.parsed_properties();
-    let headers = properties.headers().without(&["BCC"]);
-    properties.set(Property::Headers, Some(&headers));
-    let bcc = cx.core.has_level(Level::EXTENDED_STATE).then_some(keys);
-    Message { bcc, properties: &properties.encode(), ..*message }.encode()
+    targets: Targets,
 }
 
 impl Publisher {
     pub(super) fn new(channel: u16) -> Self {
-        Self { channel, confirms: Confirms::default(), targets: Vec::new() }
+        Self { channel, confirms: Confirms::default(), targets: Targets::default() }
     }
 
     /// Finds the queues of a message, and checks that the client may write to all of them.
@@ -40,17 +30,11 @@ impl Publisher {
         published: &Published,
     ) -> Result<(), Exception> {
         let message = Message::decode(&published.payload).unwrap_or_default();
-        let (exchange, headers) = (message.exchange, message.parsed_properties().headers());
-        let routed = cx.read(|topology| {
-            if topology.exchange(exchange)?.declared.internal {
-                return Err(ReplyCode::AccessRefused
-                    .with(format!("cannot publish to internal exchange '{exchange}'")));
-            }
-            route(topology, exchange, message.routing_key, headers, &mut self.targets);
-            Ok(())
-        });
-        routed.await?;
-        self.targets.iter().try_for_each(|target| cx.access.check_publish(&target.declared))
+        let read = cx
+            .vhost
+            .topology
+            .read(|topology| find_targets(topology, &mut cx.access, &message, &mut self.targets));
+        cx.writer.call(read).await
     }
 
     pub(super) async fn publish(
@@ -74,12 +58,13 @@ impl Publisher {
                 out.content(self.channel, message.properties, message.body);
             }
         }
-        let without_bcc = published.has_headers.then(message).and_then(|message| {
-            Some(hide_bcc(cx, &message, message.parsed_properties().headers().get("BCC")?.bytes))
-        });
+        let without_bcc = published.has_headers.then(message).and_then(|message| hide_bcc(cx.core, &message));
         let payload = without_bcc.unwrap_or(published.payload);
-        for target in self.targets.drain(..) {
+        for target in self.targets.queues.drain(..) {
             self.confirms.add_copy(cx.writer.blocked(cx.handle(&target).publish(payload.clone())).await?);
+        }
+        for exchange in self.targets.exchanges.drain(..) {
+            self.confirms.add_copy(cx.writer.blocked(cx.vhost.pass(exchange, payload.clone())).await?);
         }
         self.confirms.end_message();
         if self.confirms.is_full() {

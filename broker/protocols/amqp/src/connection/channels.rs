@@ -80,9 +80,13 @@ impl Channels {
         Ok(())
     }
 
-    pub(super) fn check_access(&mut self, cx: &mut Context<'_>) {
-        let refused =
-            self.open.iter().filter_map(|(id, channel)| Some((*id, channel.check_access(cx).err()?)));
+    /// Closes the channels that fail a check.
+    pub(super) fn check_each(
+        &mut self,
+        cx: &mut Context<'_>,
+        check: fn(&Channel, &mut Context<'_>) -> Result<(), Exception>,
+    ) {
+        let refused = self.open.iter().filter_map(|(id, channel)| Some((*id, check(channel, cx).err()?)));
         for (id, exception) in refused.collect::<Vec<_>>() {
             self.fail(cx, id, &exception, (0, 0));
         }

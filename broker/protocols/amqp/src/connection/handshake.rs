@@ -4,7 +4,8 @@ use super::login::Login;
 use super::reader::Reader;
 use crate::channel::Quirks;
 use crate::error::{Exception, ReplyCode};
-use crate::wire::{FRAME_MAX, FRAME_MIN, PROTOCOL_HEADER};
+use crate::presence::Terms;
+use crate::wire::{Arguments, FRAME_MAX, FRAME_MIN, PROTOCOL_HEADER};
 use crate::writer::Writer;
 use amq_protocol::protocol::connection::{AMQPMethod, Start, Tune, TuneOk};
 use amq_protocol::types::{AMQPValue, FieldTable};
@@ -32,8 +33,7 @@ const CAPABILITIES: [&str; 9] = [
 pub(super) struct Negotiated {
     pub(super) login: Login,
     pub(super) virtual_host: String,
-    pub(super) channel_max: u16,
-    pub(super) heartbeat: Option<Duration>,
+    pub(super) terms: Terms,
     pub(super) quirks: Quirks,
 }
 
@@ -101,7 +101,10 @@ pub(super) async fn negotiate(
         return expected("start-ok");
     };
     writer.announces_blocking = has_capability(&hello.client_properties, "connection.blocked");
-    let quirks = quirks(&std::mem::take(&mut hello.client_properties));
+    let (quirks, client_properties) = (
+        quirks(&hello.client_properties),
+        Arguments::new(&std::mem::take(&mut hello.client_properties)).unwrap_or_default(),
+    );
     let login =
         Login::new(core, hello.mechanism.as_str(), hello.response.as_bytes(), certificate, address).await?;
 
@@ -116,5 +119,15 @@ pub(super) async fn negotiate(
         writer.start_heartbeats(timeout);
     }
     let Some(AMQPMethod::Open(open)) = reader.next_method().await? else { return expected("open") };
-    Ok(Some(Negotiated { login, virtual_host: open.virtual_host.into(), channel_max, heartbeat, quirks }))
+    let terms = Terms {
+        address: address.to_owned(),
+        mechanism: hello.mechanism.into(),
+        client_properties,
+        connected_ms: core.clock().wall_ms(),
+        channel_max,
+        frame_max,
+        heartbeat,
+        ..Terms::default()
+    };
+    Ok(Some(Negotiated { login, virtual_host: open.virtual_host.into(), terms, quirks }))
 }

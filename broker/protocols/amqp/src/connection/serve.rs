@@ -1,12 +1,14 @@
 //! Admits a client to its virtual host, and runs its event loop.
 
 use super::channels::{Channels, OUTPUT_FULL};
-use super::handshake::{LOGIN_FRAME_MAX, negotiate};
+use super::handshake::{LOGIN_FRAME_MAX, Negotiated, negotiate};
 use super::login::Login;
 use super::reader::Reader;
 use crate::access::Access;
-use crate::channel::Context;
+use crate::channel::{Channel, Context};
 use crate::error::{Exception, ReplyCode};
+use crate::names::namespace_of;
+use crate::presence::{self, Terms};
 use crate::vhost::Vhosts;
 use crate::wire::{Frame, Payload};
 use crate::writer::{Writer, disconnected, ticks};
@@ -16,6 +18,7 @@ use bytes::Buf as _;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
 use geminga_broker_core::topic::Client;
+use geminga_common::clock::Mono;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::NamespaceName;
@@ -25,7 +28,7 @@ use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A client is disconnected after this many heartbeat intervals without a byte.
@@ -62,7 +65,7 @@ pub(crate) async fn serve(
 ) {
     let (core, certificate, counted) =
         (&vhosts.core, stream.peer_certificate(), vhosts.metrics.connections.clone());
-    let (read_half, write_half) = stream.into_split();
+    let (is_tls, (read_half, write_half)) = (matches!(stream, Stream::Tls(_)), stream.into_split());
     let (mut reader, mut writer) = (Reader::new(read_half, LOGIN_FRAME_MAX), Writer::new(write_half));
     let mut method = (0, 0);
     let served: BoxFuture<'_, Result<(), Exception>> = Box::pin(async {
@@ -70,21 +73,30 @@ pub(crate) async fn serve(
             core.config().handshake_timeout(),
             negotiate(core, &mut reader, &mut writer, certificate, address),
         );
-        let Some(terms) = handshake.await.map_err(|_| disconnected())?? else { return Ok(()) };
-        let admitted = admit(core, &terms.login, &terms.virtual_host, default_namespace, address).await;
+        let Some(Negotiated { login, virtual_host, terms, quirks }) =
+            handshake.await.map_err(|_| disconnected())??
+        else {
+            return Ok(());
+        };
+        let admitted = admit(core, &login, &virtual_host, default_namespace, address).await;
         let (namespace, access, _quota) = admitted.map_err(|error| ReplyCode::NotAllowed.with(error.text))?;
         permit.set_active();
         writer.out.connection(AMQPMethod::OpenOk(OpenOk {}));
-        let vhost = vhosts.open(&namespace);
-        let mut cx = Context::new(vhosts, &vhost, &mut writer, access);
-        cx.quirks = terms.quirks;
-        let mut connection = Connection {
-            channels: Channels::new(terms.channel_max),
-            cx,
-            login: terms.login,
-            method: &mut method,
-        };
-        Box::pin(connection.run(&mut reader, terms.heartbeat)).await
+        let (vhost, principal) = (vhosts.open(&namespace), login.watched.session().principal().clone());
+        let terms = Terms { user: access.user_id().to_owned(), is_tls, ..terms };
+        let listed = Arc::new(presence::Connection {
+            namespace,
+            principal,
+            terms,
+            parts: Default::default(),
+            closed: Default::default(),
+        });
+        let _listed = vhosts.connections.insert(core.next_id(), listed.clone());
+        let mut cx = Context::new(vhosts, &vhost, &mut writer, access, &listed);
+        cx.quirks = quirks;
+        let mut connection =
+            Connection { channels: Channels::new(listed.terms.channel_max), cx, login, method: &mut method };
+        Box::pin(connection.run(&mut reader, listed.terms.heartbeat)).await
     });
     let exception = served.await.err();
     drop(counted);
@@ -117,12 +129,12 @@ async fn admit(
     default: &NamespaceName,
     address: &str,
 ) -> Result<(NamespaceName, Access, Arc<dyn Client>), Exception> {
-    let missing =
-        || ReplyCode::NotAllowed.with(format!("vhost '{virtual_host}' not found; use / or tenant/namespace"));
-    let namespace = match virtual_host.strip_prefix('/').unwrap_or(virtual_host) {
-        "" => default.clone(),
-        name => NamespaceName::parse(name).map_err(|_| missing())?,
+    let missing = || {
+        ReplyCode::NotAllowed
+            .with(format!("vhost '{virtual_host}' not found; use /, a namespace or tenant/namespace"))
     };
+    let namespace =
+        namespace_of(virtual_host, login.watched.session().principal(), default).ok_or_else(missing)?;
     let mut access = Access::new(login.watched.session().clone(), namespace.clone(), login.user.clone());
     access.refresh()?;
     core.catalog().live_policies(&namespace).map_err(|_| missing())?;
@@ -145,7 +157,9 @@ impl Connection<'_> {
         let (mut ticks, mut silent_ticks) = (ticks(heartbeat.unwrap_or(CLOSE_TIMEOUT)), 0);
         let mut ended = pin!(self.cx.vhost.topology.ended());
         // Deliveries alone do not reach this limit, so a client that writes before it reads is not deadlocked.
-        let output_max = 4 * OUTPUT_FULL + self.cx.core.config().max_entry();
+        let output_max = 5 * OUTPUT_FULL + self.cx.size_limit.max();
+        let (listed, clock) = (self.cx.listed, self.cx.core.clock());
+        let mut closed = pin!(listed.closed.wait());
         loop {
             while self.cx.writer.out.bytes.len() < output_max
                 && let Some(frame) = Frame::first(&reader.input, reader.frame_max)?
@@ -160,6 +174,8 @@ impl Connection<'_> {
                 self.check_access().await?;
             }
             let may_read = self.cx.writer.out.bytes.len() < output_max;
+            let timeout_at = self.cx.timeout_at;
+            let timed_out = async { sleep(timeout_at.saturating_sub(clock.mono())).await };
             let write = poll_fn(|task| {
                 self.channels.poll_queues(&mut self.cx, task)?;
                 pin!(self.cx.writer.step()).poll(task)
@@ -172,6 +188,11 @@ impl Connection<'_> {
                 read = reader.fill(), if may_read => silent_ticks = read.map(|()| 0)?,
                 _ = ticks.tick(), if heartbeat.is_some() => silent_ticks += 1,
                 () = self.login.watched.changed() => self.check_access().await?,
+                () = timed_out, if timeout_at != Mono::MAX => {
+                    self.cx.timeout_at = Mono::MAX;
+                    self.channels.check_each(&mut self.cx, Channel::check_timeouts);
+                }
+                reason = &mut closed => return Err(ReplyCode::ConnectionForced.with(reason)),
                 () = &mut ended => return Err(Exception::unavailable()),
             }
             if silent_ticks > SILENT_TICKS_MAX {
@@ -183,7 +204,7 @@ impl Connection<'_> {
     async fn check_access(&mut self) -> Result<(), Exception> {
         self.login.check().await?;
         self.cx.access.refresh().map_err(|error| ReplyCode::ConnectionForced.with(error.text))?;
-        self.channels.check_access(&mut self.cx);
+        self.channels.check_each(&mut self.cx, Channel::check_access);
         Ok(())
     }
 

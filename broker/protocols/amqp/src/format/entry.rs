@@ -12,7 +12,7 @@
 //! | 4 + n | property flags and values, as in a content header |
 //! | 4 + n | body |
 
-use crate::wire::{Fields, Properties, put_long, put_short};
+use crate::wire::{Fields, Properties, Property, Value, put_long, put_short};
 use bytes::{BufMut as _, Bytes};
 
 const VERSION: u8 = 1;
@@ -58,6 +58,15 @@ impl<'a> Message<'a> {
 
     pub(crate) fn parsed_properties(&self) -> Properties<'a> {
         Properties::parse(self.properties).unwrap_or_default()
+    }
+
+    /// The properties with a further header, which replaces one of its name.
+    pub(crate) fn properties_with(&self, name: &str, value: Value<'_>) -> Vec<u8> {
+        let mut properties = self.parsed_properties();
+        let mut headers = properties.headers().without(&[name]);
+        value.put_named(&mut headers, name);
+        properties.set(Property::Headers, Some(&headers));
+        properties.encode()
     }
 
     /// The encoded size without the body.

@@ -51,7 +51,11 @@ impl EntryFormat for AmqpFormat {
     }
 
     fn decode(&self, payload: &Bytes, _count: u32, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {
-        for_each(payload, |message| records::to_record(&message, visit))
+        for_each(payload, |message| records::to_record(&message, false, visit))
+    }
+
+    fn decode_exactly(&self, payload: &Bytes, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {
+        for_each(payload, |message| records::to_record(&message, true, visit))
     }
 
     fn encoder(&self, header: &Header) -> Box<dyn EntryEncoder> {

@@ -1,16 +1,19 @@
 //! Converts messages to and from the records that all protocols share.
 
 use super::entry::Message;
-use crate::wire::{Properties, Property, Value};
+use crate::wire::{FRAME_MAX, Properties, Property, Value};
 use geminga_broker_core::format::Record;
 use std::borrow::Cow;
 
 const EXCHANGE: &str = "amqp.exchange";
 /// Holds a key that cannot be a routing key.
 const KEY: &str = "x-key";
+/// Holds a message without its body, in the entry format.
+const HEAD: &str = "amqp.head";
 const PERSISTENT: u8 = 2;
 
-pub(super) fn to_record(message: &Message<'_>, visit: &mut dyn FnMut(&Record<'_>)) {
+/// With `is_exact`, [`put_record`] restores the message with the types of its headers.
+pub(super) fn to_record(message: &Message<'_>, is_exact: bool, visit: &mut dyn FnMut(&Record<'_>)) {
     let properties = message.parsed_properties();
     let table = properties.headers().iter();
     let mut headers: Vec<_> =
@@ -27,6 +30,9 @@ pub(super) fn to_record(message: &Message<'_>, visit: &mut dyn FnMut(&Record<'_>
             (_, Some(text)) => text.into(),
         };
         headers.push((name.into(), Some(value)));
+    }
+    if is_exact {
+        headers.push((HEAD.into(), Some(Vec::from(Message { body: &[], ..*message }.encode()).into())));
     }
     visit(&Record {
         nth: message.nth,
@@ -45,8 +51,21 @@ fn typed(bytes: &[u8]) -> Value<'_> {
     str::from_utf8(bytes).map_or(Value { tag: b'x', bytes }, Value::string)
 }
 
+/// Any producer can write this header, so it may hold only what an AMQP client could send without being checked.
+fn parse_head(head: &[u8]) -> Option<Message<'_>> {
+    let is_harmless = |it: Properties<'_>| it.headers().is_valid() && it.get(Property::UserId).is_none();
+    Message::decode(head).filter(|it| {
+        it.properties.len() <= FRAME_MAX && Properties::parse(it.properties).is_some_and(is_harmless)
+    })
+}
+
 /// Appends a record to a payload. `amqp.user-id` stays a header, because consumers trust the property.
 pub(super) fn put_record(record: &Record<'_>, arrival_ms: u64, out: &mut Vec<u8>) {
+    if let Some(head) =
+        record.headers.iter().find(|(name, _)| *name == HEAD).and_then(|(_, head)| parse_head((*head)?))
+    {
+        return Message { nth: record.nth, body: record.value.unwrap_or_default(), ..head }.put(out);
+    }
     let (mut properties, mut headers, mut exchange) = (Properties::default(), Vec::new(), "");
     let (mut delivery_mode, mut priority) = (PERSISTENT, None);
     for &(name, value) in record.headers {

@@ -1,7 +1,10 @@
 //! The topology under random requests, and routing by extra keys.
 
-use crate::topology::{Binding, Destination, Exchange, Owner, Queue, Request, Row, Topology, plan, route};
-use crate::wire::{Arguments, Table};
+use crate::topology::{
+    Binding, Destination, Exchange, Owner, Policy, Queue, Request, Routed, Row, Targets, Topology, plan,
+    route,
+};
+use crate::wire::{Arguments, Properties, Property, Table};
 use geminga_common::rng::Rng;
 use std::collections::BTreeMap;
 
@@ -10,7 +13,18 @@ fn random_request(rng: &mut Rng) -> Request {
     let (flag, owner) = (rng.below(2) == 0, Owner { process: 1, connection: rng.below(2) });
     let destination = if flag { Destination::Queue(other) } else { Destination::Exchange(other) };
     let binding = Binding { source: name.clone(), destination, key, arguments: Arguments::default() };
-    match rng.below(14) {
+    match rng.below(16) {
+        8 => Request::DeletePolicy(name),
+        9 => {
+            let definition = Arguments::from_json(&serde_json::json!({ "max-length": 1 })).unwrap();
+            Request::SetPolicy(Policy {
+                name,
+                pattern: binding.key,
+                apply_to: "all".into(),
+                definition,
+                priority: flag.into(),
+            })
+        }
         0 | 1 => Request::DeclareExchange(Exchange { name, auto_delete: flag, ..Exchange::default() }),
         2 | 3 => Request::DeclareQueue(Queue { name, owner: flag.then_some(owner), ..Queue::default() }),
         4 => Request::DeleteExchange { name, if_unused: flag },
@@ -49,9 +63,16 @@ fn requests_are_idempotent_and_every_prefix_of_their_changes_recovers() {
 fn cc_and_bcc_add_one_copy_per_queue() {
     let rows = ["a", "b", "c", "d"].map(|name| Row::Queue(Queue { name: name.into(), ..Queue::default() }));
     let headers = Table(b"\x02CCA\0\0\0\x0cS\0\0\0\x01aS\0\0\0\x01b\x03BCCA\0\0\0\x06S\0\0\0\x01c");
-    let mut queues = Vec::new();
-    route(&Topology::new(rows.into()), "", "a", headers, &mut queues);
-    let mut names: Vec<_> = queues.iter().map(|queue| &queue.declared.name).collect();
+    let mut targets = Targets::default();
+    let mut properties = Properties::default();
+    properties.set(Property::Headers, Some(headers.0));
+    route(
+        &Topology::new(rows.into()),
+        "",
+        Routed { routing_key: "a", properties: &properties, may_wait: true, is_bridged: &|| false },
+        &mut targets,
+    );
+    let mut names: Vec<_> = targets.queues.iter().map(|queue| &queue.declared.name).collect();
     names.sort();
     assert_eq!(names, ["a", "b", "c"]);
 }

@@ -4,6 +4,7 @@ use crate::error::Exception;
 use crate::wire::{Table, Value};
 use geminga_broker_queue::{Overflow, Settings};
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 /// Ten years.
 const DURATION_MAX_MS: u64 = 315_360_000_000;
@@ -12,11 +13,12 @@ const QUORUM_DELIVERY_LIMIT: i64 = 20;
 const QUORUM_HIGH_PRIORITY: u8 = 5;
 
 /// These must be equal when a queue is declared again.
-const COMPARED: [&str; 11] = [
+const COMPARED: [&str; 12] = [
     "x-dead-letter-exchange",
     "x-dead-letter-routing-key",
     "x-delivery-limit",
     "x-expires",
+    "x-max-age",
     "x-max-length",
     "x-max-length-bytes",
     "x-max-priority",
@@ -25,10 +27,12 @@ const COMPARED: [&str; 11] = [
     "x-queue-type",
     "x-single-active-consumer",
 ];
-const UNSUPPORTED: [&str; 10] = [
+/// Brokers below cluster level 7 refuse these. All but the first two are hints for RabbitMQ's placement and tuning,
+/// which have no effect.
+const SINCE_LEVEL_7: [&str; 10] = [
     "x-consumer-timeout",
-    "x-initial-cluster-size",
     "x-max-age",
+    "x-initial-cluster-size",
     "x-max-in-memory-bytes",
     "x-max-in-memory-length",
     "x-queue-leader-locator",
@@ -37,13 +41,77 @@ const UNSUPPORTED: [&str; 10] = [
     "x-stream-filter-size-bytes",
     "x-stream-max-segment-size-bytes",
 ];
+/// Those of [`COMPARED`] that a stream may have.
+const OF_STREAMS: [&str; 3] = ["x-max-age", "x-max-length-bytes", "x-queue-type"];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum QueueType {
+    #[default]
+    Classic,
+    Quorum,
+    Stream,
+}
+
+impl QueueType {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        [Self::Classic, Self::Quorum, Self::Stream].into_iter().find(|it| it.name() == name)
+    }
+
+    pub(crate) fn of(arguments: Table<'_>) -> Self {
+        arguments.text("x-queue-type").and_then(Self::parse).unwrap_or_default()
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Classic => "classic",
+            Self::Quorum => "quorum",
+            Self::Stream => "stream",
+        }
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct QueueArguments<'a> {
     pub(crate) settings: Settings,
     pub(crate) dead_letter_exchange: Option<&'a str>,
     pub(crate) dead_letter_routing_key: Option<&'a str>,
-    pub(crate) is_quorum: bool,
+    pub(crate) consumer_timeout: Option<Duration>,
+    pub(crate) kind: QueueType,
+}
+
+pub(crate) fn needs_level_7(arguments: Table<'_>) -> bool {
+    QueueType::of(arguments) == QueueType::Stream
+        || SINCE_LEVEL_7.iter().any(|it| arguments.get(it).is_some())
+}
+
+/// Parses an age such as `7D` into milliseconds.
+pub(crate) fn age_ms(text: &str) -> Option<u64> {
+    const DAY: u64 = 86_400;
+    let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let units = [("Y", 365 * DAY), ("M", 30 * DAY), ("D", DAY), ("h", 3600), ("m", 60), ("s", 1)];
+    let (_, seconds) = units.into_iter().find(|(name, _)| *name == unit)?;
+    count.parse::<u64>().ok()?.checked_mul(seconds * 1000).filter(|ms| (1..=u64::MAX >> 1).contains(ms))
+}
+
+/// The argument `x-consumer-timeout` of a queue or a consumer.
+pub(crate) fn consumer_timeout(table: Table<'_>) -> Result<Option<Duration>, Exception> {
+    let parse = |it: Value<'_>| u64::try_from(it.integer()?).ok().map(Duration::from_millis);
+    get(table, "x-consumer-timeout", "a number of milliseconds", parse)
+}
+
+/// The type, if the other arguments fit it.
+fn checked_type(table: Table<'_>) -> Result<QueueType, Exception> {
+    let kind = get(table, "x-queue-type", "classic, quorum or stream", |it| QueueType::parse(it.text()?))?
+        .unwrap_or_default();
+    let is_foreign = |name: &&str| {
+        if kind == QueueType::Stream { !OF_STREAMS.contains(name) } else { *name == "x-max-age" }
+    };
+    match COMPARED.into_iter().filter(is_foreign).find(|name| table.get(name).is_some()) {
+        Some(name) => {
+            Err(Exception::precondition(format!("invalid arg '{name}' for a {} queue", kind.name())))
+        }
+        None => Ok(kind),
+    }
 }
 
 fn get<'a, T>(
@@ -58,9 +126,7 @@ fn get<'a, T>(
 
 impl<'a> QueueArguments<'a> {
     pub(crate) fn parse(table: Table<'a>) -> Result<Self, Exception> {
-        if let Some(name) = UNSUPPORTED.iter().find(|name| table.get(name).is_some()) {
-            return Err(Exception::precondition(format!("arg '{name}' is not supported")));
-        }
+        let kind = checked_type(table)?;
         let number = |name, range: RangeInclusive<u64>| {
             let expected = format!("an integer from {} to {}", range.start(), range.end());
             get(table, name, &expected, |it| {
@@ -80,10 +146,13 @@ impl<'a> QueueArguments<'a> {
         if dead_letter_exchange.is_none() && dead_letter_routing_key.is_some() {
             return Err(Exception::precondition("x-dead-letter-routing-key needs x-dead-letter-exchange"));
         }
-        let is_quorum = choice("x-queue-type", &["classic", "quorum"])? == Some("quorum");
+        let (is_quorum, max_age_ms) = (
+            kind == QueueType::Quorum,
+            get(table, "x-max-age", "an age such as 7D", |it| age_ms(it.text()?))?,
+        );
         let delivery_limit = get(table, "x-delivery-limit", "an integer", Value::integer)?;
         let settings = Settings {
-            message_ttl_ms: number("x-message-ttl", 0..=DURATION_MAX_MS)?,
+            message_ttl_ms: number("x-message-ttl", 0..=DURATION_MAX_MS)?.or(max_age_ms),
             expires_ms: number("x-expires", 1..=DURATION_MAX_MS)?,
             max_length: number("x-max-length", 0..=u64::MAX >> 1)?,
             max_bytes: number("x-max-length-bytes", 0..=u64::MAX >> 1)?,
@@ -100,8 +169,15 @@ impl<'a> QueueArguments<'a> {
             dead_letters: dead_letter_exchange.is_some(),
             high_priority: is_quorum.then_some(QUORUM_HIGH_PRIORITY),
             keeps_dead_letters,
+            is_stream: kind == QueueType::Stream,
         };
-        Ok(Self { settings, dead_letter_exchange, dead_letter_routing_key, is_quorum })
+        Ok(Self {
+            settings,
+            dead_letter_exchange,
+            dead_letter_routing_key,
+            consumer_timeout: consumer_timeout(table)?,
+            kind,
+        })
     }
 }
 

@@ -3,20 +3,23 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `rows` | declarations and their stored form |
-//! | `arguments` | the arguments of queues |
+//! | `arguments`, `policies` | the arguments of queues; those that policies add |
 //! | `state` | the indexed declarations |
 //! | `requests` | checks a request and plans its changes |
-//! | `matching`, `routing` | whether a binding matches; the queues that a message reaches |
+//! | `matching`, `hashing`, `routing` | whether a binding matches; the consistent hash; the queues that a message reaches |
 
 mod arguments;
+mod hashing;
 mod matching;
+mod policies;
 mod requests;
 mod routing;
 mod rows;
 mod state;
 
-pub(crate) use arguments::QueueArguments;
+pub(crate) use arguments::{QueueArguments, QueueType, age_ms, consumer_timeout, needs_level_7};
+pub(crate) use hashing::check_hash_arguments;
 pub(crate) use requests::{Request, plan};
-pub(crate) use routing::{EXTRA_KEYS_MAX, route};
-pub(crate) use rows::{Binding, Change, Destination, Exchange, ExchangeKind, Owner, Queue, Row};
+pub(crate) use routing::{BRIDGE, DELAY, EXTRA_KEYS_MAX, Routed, Targets, delay_ms, route};
+pub(crate) use rows::{Binding, Change, Destination, Exchange, ExchangeKind, Owner, Policy, Queue, Row};
 pub(crate) use state::{QueueEntry, Topology};

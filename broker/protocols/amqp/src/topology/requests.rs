@@ -1,8 +1,9 @@
 //! Checks a request against the topology, and plans its changes.
 
 use super::arguments::first_difference;
+use super::hashing::weight;
 use super::matching::match_mode;
-use super::rows::{Binding, Change, Destination, Exchange, ExchangeKind, Owner, Queue, Row};
+use super::rows::{Binding, Change, Destination, Exchange, ExchangeKind, Owner, Policy, Queue, Row};
 use super::state::Topology;
 use crate::error::{Exception, ReplyCode};
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,9 @@ pub(crate) enum Request {
     CloseConnection(Owner),
     /// Forgets a broker's process, and deletes the exclusive queues of its connections.
     RemoveFollower(u64),
+    /// This request and the next need cluster level 7.
+    SetPolicy(Policy),
+    DeletePolicy(String),
 }
 
 /// Every prefix of the changes leaves a valid topology, because a crash may keep any prefix.
@@ -38,6 +42,15 @@ pub(crate) fn plan(topology: &Topology, request: &Request) -> Result<Vec<Change>
         Request::DeclareExchange(exchange) => return declare_exchange(topology, exchange).map(added),
         Request::DeclareQueue(queue) => return declare_queue(topology, queue).map(added),
         Request::Bind(binding) => return bind(topology, binding).map(added),
+        Request::SetPolicy(policy) => {
+            topology.policies.check(policy)?;
+            return Ok(added(
+                (topology.policies.get(&policy.name) != Some(policy)).then(|| Row::Policy(policy.clone())),
+            ));
+        }
+        Request::DeletePolicy(name) => {
+            removal.rest.extend(topology.policies.get(name).cloned().map(Row::Policy))
+        }
         Request::Unbind(binding) => {
             check_not_default(binding)?;
             if topology.has_binding(binding) {
@@ -97,6 +110,7 @@ fn declare_exchange(topology: &Topology, new: &Exchange) -> Result<Option<Row>, 
         ("auto_delete", old.auto_delete != new.auto_delete),
         ("internal", old.internal != new.internal),
         ("alternate-exchange", old.alternate != new.alternate),
+        ("x-delayed-type", old.routing() != new.routing()),
     ];
     check_equivalent("exchange", &new.name, &differences)
 }
@@ -122,13 +136,16 @@ fn declare_queue(topology: &Topology, new: &Queue) -> Result<Option<Row>, Except
 
 fn bind(topology: &Topology, binding: &Binding) -> Result<Option<Row>, Exception> {
     check_not_default(binding)?;
-    let source = &topology.exchange(&binding.source)?.declared;
+    let routing = topology.exchange(&binding.source)?.routing;
     match &binding.destination {
         Destination::Exchange(name) => topology.exchange(name).map(drop)?,
         Destination::Queue(name) if topology.queues.contains_key(name) => {}
         Destination::Queue(name) => return Err(Exception::not_found("queue", name)),
     }
-    if source.kind == ExchangeKind::Headers && match_mode(binding.arguments.table()).is_none() {
+    if routing == ExchangeKind::ConsistentHash && weight(&binding.key).is_none() {
+        return Err(Exception::precondition("the binding key must be a weight: an integer above 0"));
+    }
+    if routing == ExchangeKind::Headers && match_mode(binding.arguments.table()).is_none() {
         return Err(Exception::precondition("x-match must be all, any, all-with-x or any-with-x"));
     }
     Ok((!topology.has_binding(binding)).then(|| Row::Binding(binding.clone())))

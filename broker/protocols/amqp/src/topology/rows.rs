@@ -5,6 +5,7 @@
 //! | exchange | `e`, name |
 //! | queue | `q`, name |
 //! | binding | `b`, `e` or `q` by the kind of destination; source, destination and key as short strings; arguments |
+//! | policy | `p`, name; from cluster level 7 on |
 //! | follower | `f`, process id (8 bytes, big endian) |
 //!
 //! A value is the byte 1 (version), then the [`Row`] as JSON. The cursor log has the checksum.
@@ -23,11 +24,18 @@ pub(crate) enum ExchangeKind {
     Fanout,
     Topic,
     Headers,
+    /// This kind and the next need cluster level 7.
+    ConsistentHash,
+    /// Routes by the kind in its argument `x-delayed-type`.
+    Delayed,
 }
 
 impl ExchangeKind {
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Direct, Self::Fanout, Self::Topic, Self::Headers, Self::ConsistentHash, Self::Delayed];
+
     pub(crate) fn parse(name: &str) -> Option<Self> {
-        [Self::Direct, Self::Fanout, Self::Topic, Self::Headers].into_iter().find(|kind| kind.name() == name)
+        Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -36,6 +44,8 @@ impl ExchangeKind {
             Self::Fanout => "fanout",
             Self::Topic => "topic",
             Self::Headers => "headers",
+            Self::ConsistentHash => "x-consistent-hash",
+            Self::Delayed => "x-delayed-message",
         }
     }
 }
@@ -48,6 +58,26 @@ pub(crate) struct Exchange {
     pub(crate) auto_delete: bool,
     pub(crate) internal: bool,
     pub(crate) alternate: Option<String>,
+    /// All its arguments but `alternate-exchange`.
+    #[serde(default, skip_serializing_if = "Arguments::is_empty")]
+    pub(crate) arguments: Arguments,
+}
+
+impl Exchange {
+    /// The kind by which it matches bindings.
+    pub(crate) fn routing(&self) -> ExchangeKind {
+        let delayed = || self.arguments.table().text("x-delayed-type").and_then(ExchangeKind::parse);
+        (self.kind == ExchangeKind::Delayed).then(delayed).flatten().unwrap_or(self.kind)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Policy {
+    pub(crate) name: String,
+    pub(crate) pattern: String,
+    pub(crate) apply_to: String,
+    pub(crate) definition: Arguments,
+    pub(crate) priority: i64,
 }
 
 /// Identifies a connection within the cluster.
@@ -99,6 +129,7 @@ pub(crate) enum Row {
     Binding(Binding),
     /// The process of a broker that may have a copy of the topology.
     Follower(u64),
+    Policy(Policy),
 }
 
 impl From<&Arc<Binding>> for Row {
@@ -112,6 +143,7 @@ impl Row {
         match self {
             Self::Exchange(exchange) => [b"e", exchange.name.as_bytes()].concat(),
             Self::Queue(queue) => [b"q", queue.name.as_bytes()].concat(),
+            Self::Policy(policy) => [b"p", policy.name.as_bytes()].concat(),
             Self::Follower(process) => [b"f", &process.to_be_bytes()[..]].concat(),
             Self::Binding(binding) => {
                 let (mut key, destination) = match &binding.destination {

@@ -1,10 +1,14 @@
 //! The declarations of a virtual host, indexed for routing and deletion.
 
+use super::arguments::QueueArguments;
 use super::matching::literal_prefix;
+use super::policies::{Applied, Policies};
 use super::rows::{Binding, Change, Destination, Exchange, ExchangeKind, Owner, Queue, Row};
 use crate::error::{Exception, ReplyCode};
+use crate::wire::Table;
 use geminga_broker_queue::QueueHandle;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 const BUILT_IN: [(&str, ExchangeKind); 6] = [
@@ -27,16 +31,19 @@ fn remove_from<K: Ord>(index: &mut Index<K>, key: &K, binding: &Binding) {
 
 pub(crate) struct ExchangeEntry {
     pub(crate) declared: Exchange,
+    pub(crate) routing: ExchangeKind,
+    /// Its own, or that of its policy.
+    pub(crate) alternate: Option<String>,
     /// The bindings that start here, by the part of their key that must match literally.
     pub(super) index: Index<String>,
 }
 
 impl ExchangeEntry {
     fn index_key(&self, binding: &Binding) -> String {
-        match self.declared.kind {
+        match self.routing {
             ExchangeKind::Direct => binding.key.clone(),
             ExchangeKind::Topic => literal_prefix(&binding.key).to_owned(),
-            ExchangeKind::Fanout | ExchangeKind::Headers => String::new(),
+            _ => String::new(),
         }
     }
 
@@ -49,20 +56,50 @@ pub(crate) struct QueueEntry {
     pub(crate) declared: Queue,
     /// Opened at first use, and shared by the connections of this broker.
     pub(crate) handle: OnceLock<QueueHandle>,
+    pub(crate) applied: Option<Applied>,
+    /// Its policy has changed, and this broker has not told the running queue.
+    pub(crate) is_stale: AtomicBool,
+}
+
+impl QueueEntry {
+    /// Its arguments, together with those of its policy.
+    pub(crate) fn arguments(&self) -> Table<'_> {
+        self.applied.as_ref().map_or(&self.declared.arguments, |it| &it.arguments).table()
+    }
+
+    /// Both kinds of arguments were checked when they were stored.
+    pub(crate) fn parsed(&self) -> QueueArguments<'_> {
+        QueueArguments::parse(self.arguments()).unwrap_or_default()
+    }
+
+    fn with_policy(self: &Arc<Self>, applied: Option<Applied>) -> Arc<Self> {
+        if applied == self.applied {
+            return self.clone();
+        }
+        Arc::new(Self {
+            declared: self.declared.clone(),
+            handle: self.handle.clone(),
+            applied,
+            is_stale: true.into(),
+        })
+    }
 }
 
 pub(crate) struct Topology {
     pub(crate) exchanges: BTreeMap<String, ExchangeEntry>,
     pub(crate) queues: BTreeMap<String, Arc<QueueEntry>>,
     pub(crate) followers: BTreeSet<u64>,
+    pub(crate) policies: Policies,
+    /// The number of delayed exchanges.
+    pub(crate) delayed: usize,
     by_destination: Index<Destination>,
 }
 
 impl Topology {
     /// The rows may be in any order.
     pub(crate) fn new(mut rows: Vec<Row>) -> Self {
-        let (exchanges, queues, followers, by_destination) = Default::default();
-        let mut topology = Self { exchanges, queues, followers, by_destination };
+        let (exchanges, queues, followers, policies, by_destination) = Default::default();
+        let mut topology = Self { exchanges, queues, followers, policies, delayed: 0, by_destination };
         for (name, kind) in BUILT_IN {
             topology.add(Row::Exchange(Exchange {
                 name: name.into(),
@@ -71,7 +108,7 @@ impl Topology {
                 ..Exchange::default()
             }));
         }
-        rows.sort_by_key(|row| matches!(row, Row::Binding(_)));
+        rows.sort_by_key(|row| (matches!(row, Row::Binding(_)), !matches!(row, Row::Policy(_))));
         rows.into_iter().for_each(|row| topology.add(row));
         topology
     }
@@ -82,14 +119,21 @@ impl Topology {
             self.exchanges.values().filter(|it| BUILT_IN.iter().all(|(name, _)| *name != it.declared.name));
         let exchanges = declared.map(|entry| Row::Exchange(entry.declared.clone()));
         let queues = self.queues.values().map(|entry| Row::Queue(entry.declared.clone()));
-        exchanges.chain(queues).chain(self.by_destination.values().flatten().map(Row::from)).collect()
+        self.policies
+            .iter()
+            .cloned()
+            .map(Row::Policy)
+            .chain(exchanges)
+            .chain(queues)
+            .chain(self.bindings().map(Row::from))
+            .collect()
     }
 
     /// Replaces the contents. Queues that remain keep their handles, and so the order of messages in flight.
     pub(crate) fn restore(&mut self, snapshot: Vec<Row>) {
         for (name, old) in std::mem::replace(self, Self::new(snapshot)).queues {
             if let Some(new) = self.queues.get_mut(&name).filter(|new| new.declared == old.declared) {
-                *new = old;
+                *new = old.with_policy(new.applied.clone());
             }
         }
     }
@@ -97,7 +141,15 @@ impl Topology {
     pub(crate) fn apply(&mut self, change: Change) {
         match change {
             Change::Add(row) => self.add(row),
-            Change::Remove(Row::Exchange(exchange)) => drop(self.exchanges.remove(&exchange.name)),
+            Change::Remove(Row::Exchange(exchange)) => {
+                self.delayed -= usize::from(
+                    self.exchanges.remove(&exchange.name).is_some() && exchange.kind == ExchangeKind::Delayed,
+                );
+            }
+            Change::Remove(Row::Policy(policy)) => {
+                self.policies.remove(&policy.name);
+                self.apply_policies();
+            }
             Change::Remove(Row::Queue(queue)) => drop(self.queues.remove(&queue.name)),
             Change::Remove(Row::Follower(process)) => drop(self.followers.remove(&process)),
             Change::Remove(Row::Binding(binding)) => {
@@ -113,12 +165,22 @@ impl Topology {
     fn add(&mut self, row: Row) {
         match row {
             Row::Exchange(declared) => {
-                self.exchanges.insert(declared.name.clone(), ExchangeEntry { declared, index: Index::new() });
+                let (routing, alternate) = (declared.routing(), self.policies.alternate_of(&declared));
+                self.delayed += usize::from(declared.kind == ExchangeKind::Delayed);
+                self.exchanges.insert(
+                    declared.name.clone(),
+                    ExchangeEntry { declared, routing, alternate, index: Index::new() },
+                );
+            }
+            Row::Policy(policy) => {
+                self.policies.insert(policy);
+                self.apply_policies();
             }
             Row::Queue(declared) => {
+                let (applied, (handle, is_stale)) = (self.policies.for_queue(&declared), Default::default());
                 self.queues.insert(
                     declared.name.clone(),
-                    Arc::new(QueueEntry { declared, handle: OnceLock::new() }),
+                    Arc::new(QueueEntry { declared, handle, applied, is_stale }),
                 );
             }
             Row::Follower(process) => drop(self.followers.insert(process)),
@@ -129,6 +191,11 @@ impl Topology {
                 self.by_destination.entry(binding.destination.clone()).or_default().insert(binding);
             }
         }
+    }
+
+    fn apply_policies(&mut self) {
+        self.queues.values_mut().for_each(|it| *it = it.with_policy(self.policies.for_queue(&it.declared)));
+        self.exchanges.values_mut().for_each(|it| it.alternate = self.policies.alternate_of(&it.declared));
     }
 
     pub(crate) fn exchange(&self, name: &str) -> Result<&ExchangeEntry, Exception> {
@@ -144,6 +211,10 @@ impl Topology {
             );
         }
         Ok(entry)
+    }
+
+    pub(crate) fn bindings(&self) -> impl Iterator<Item = &Arc<Binding>> {
+        self.by_destination.values().flatten()
     }
 
     pub(crate) fn has_binding(&self, binding: &Binding) -> bool {

@@ -5,12 +5,14 @@ use crate::error::Exception;
 use crate::topology::{Change, Request, Row, Topology, plan};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use geminga_broker_catalog::Changes;
 use geminga_broker_core::rpc::{Sender, Stream};
 use geminga_broker_core::state_table::{Coordinator, Idle, Shard, StateTable};
 use geminga_broker_core::table::{Rows, Table};
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::clock::Mono;
 use geminga_common::error::Code;
+use geminga_common::names::NamespaceName;
 use geminga_common::tasks::OnFailure;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -60,10 +62,11 @@ pub(super) struct Coordinators {
 }
 
 impl Coordinators {
-    pub(super) fn new(core: &Arc<Core>) -> Self {
+    /// `with_delays` gets the loaded virtual hosts that have a delayed exchange.
+    pub(super) fn new(core: &Arc<Core>, with_delays: Arc<Changes<NamespaceName>>) -> Self {
         let shared = core.clone();
         let table = StateTable::register(core, Table::AmqpTopology, move |shard, rows| {
-            Task::start(&shared, shard, &rows)
+            Task::start(&shared, shard, &rows, with_delays.clone())
         });
         Self { table }
     }
@@ -108,6 +111,7 @@ struct Task {
     shard: Arc<Shard>,
     topology: Topology,
     version: u64,
+    with_delays: Arc<Changes<NamespaceName>>,
     is_settled: bool,
     followers: BTreeMap<u64, Follower>,
     /// Applied to `topology`, and not yet stored.
@@ -117,7 +121,12 @@ struct Task {
 }
 
 impl Task {
-    fn start(core: &Arc<Core>, shard: Arc<Shard>, rows: &Rows) -> Result<Arc<Mailbox>, TopicError> {
+    fn start(
+        core: &Arc<Core>,
+        shard: Arc<Shard>,
+        rows: &Rows,
+        with_delays: Arc<Changes<NamespaceName>>,
+    ) -> Result<Arc<Mailbox>, TopicError> {
         let corrupt = || {
             TopicError::Persistence(Code::RECORD_UNREADABLE, format!("{:?} has a corrupt row", shard.id()))
         };
@@ -132,6 +141,7 @@ impl Task {
             followers: topology.followers.iter().map(|process| (*process, follower())).collect(),
             topology,
             version: 1,
+            with_delays,
             is_settled: false,
             changes: Vec::new(),
             answers: VecDeque::new(),
@@ -199,6 +209,7 @@ impl Task {
         }
         if !self.changes.is_empty() {
             (self.version, self.is_settled) = (self.version + 1, false);
+            self.with_delays.extend((self.topology.delayed > 0).then(|| self.shard.id().namespace.clone()));
             let changes = ToFollower::Changes(self.version, std::mem::take(&mut self.changes));
             self.broadcast(&changes);
         }

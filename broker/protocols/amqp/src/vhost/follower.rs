@@ -24,6 +24,8 @@ pub(super) struct Shared {
     pub(super) got_lease: Notify,
     /// Notified when the topology has changed.
     pub(super) changed: Notify,
+    /// The same, for the task that routes delayed messages.
+    pub(super) exchanges_changed: Notify,
     pub(super) ended: CancellationToken,
     pub(super) clock: Arc<dyn Clock>,
 }
@@ -87,6 +89,7 @@ impl Client for Follower {
                 state.topology.restore(rows);
                 (state.is_settled, self.has_snapshot) = (false, true);
                 self.shared.changed.notify_one();
+                self.shared.exchanges_changed.notify_one();
                 requests.send(ToCoordinator::Applied(version));
             }
             // Changes that precede the snapshot are contained in it.
@@ -95,6 +98,7 @@ impl Client for Follower {
                 changes.into_iter().for_each(|change| state.topology.apply(change));
                 state.is_settled = false;
                 self.shared.changed.notify_one();
+                self.shared.exchanges_changed.notify_one();
                 requests.send(ToCoordinator::Applied(version));
             }
             ToFollower::Settled => state.is_settled = true,

@@ -1,20 +1,28 @@
 //! A virtual host on this broker: the operations that involve both the topology and the queues.
 
+use super::delays::Delays;
 use super::replica::Replica;
+use crate::bridge;
 use crate::error::{Exception, ReplyCode};
 use crate::format::{Death, Message, cycle_queues};
+use crate::metrics::Metrics;
 use crate::names::{SUBSCRIPTION, topic_of};
-use crate::topology::{Owner, Queue, QueueArguments, QueueEntry, Request, route};
-use crate::wire::{Table, Value};
+use crate::topology::{BRIDGE, Owner, Queue, QueueEntry, Request, Routed, Targets, route};
+use crate::wire::{Property, Value};
+use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::future::join_all;
+use geminga_broker_catalog::reserved::is_bridged;
 use geminga_broker_core::Core;
 use geminga_broker_core::home::Home;
+use geminga_broker_dispatch::hashing::murmur3_31;
 use geminga_broker_queue::{
-    DeadLetter, DeathReason, DeleteIf, QueueError, QueueHandle, QueueSpec, Queues, Stats,
+    DeadLetter, DeathReason, DeleteIf, QueueError, QueueHandle, QueueSpec, Queues, Receipt, Stats,
 };
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::NamespaceName;
 use std::convert::Infallible;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -25,7 +33,11 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(12);
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const UNLOCK_INTERVAL: Duration = Duration::from_millis(100);
 
-static DEAD_LETTER_WARNINGS: LazyLock<LogLimiter> = LazyLock::new(LogLimiter::default);
+/// The most queues that are told of a new policy at a time, and how long each may take.
+const RECONFIGURATIONS_MAX: usize = 16;
+const RECONFIGURATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+static WARNINGS: LazyLock<LogLimiter> = LazyLock::new(LogLimiter::default);
 
 pub(crate) struct Vhost {
     pub(crate) namespace: NamespaceName,
@@ -34,6 +46,8 @@ pub(crate) struct Vhost {
     pub(crate) topology: Replica,
     pub(super) queues: Arc<Queues>,
     pub(super) core: Arc<Core>,
+    pub(super) delays: Delays,
+    pub(crate) metrics: Arc<Metrics>,
 }
 
 impl Vhost {
@@ -52,9 +66,42 @@ impl Vhost {
                 durable: queue.is_stored(),
                 auto_delete: queue.auto_delete,
                 home: queue.home,
-                settings: QueueArguments::parse(queue.arguments.table()).unwrap_or_default().settings,
+                settings: entry.parsed().settings,
             })
         })
+    }
+
+    /// Queues a message for a delayed exchange, or for the bridge.
+    pub(crate) async fn pass(&self, exchange: String, payload: Bytes) -> Receipt {
+        if exchange == BRIDGE {
+            return Box::pin(bridge::to_mqtt(&self.core, &self.namespace, &payload)).await;
+        }
+        Box::pin(self.delays.add(exchange, payload)).await
+    }
+
+    pub(super) fn warn(&self, reason: &dyn std::fmt::Display, text: &str) {
+        if let Some(suppressed) = WARNINGS.admit(self.core.clock().mono()) {
+            tracing::warn!(namespace = %self.namespace, reason = reason.to_string(), suppressed, "{text}");
+        }
+    }
+
+    /// Tells the selected queues whose policy has changed.
+    pub(crate) async fn reconfigure(&self, is_selected: fn(&QueueEntry) -> bool) {
+        let is_due = |it: &&Arc<QueueEntry>| is_selected(it) && it.is_stale.swap(false, SeqCst);
+        let stale: Vec<_> = self.topology.latest().queues.values().filter(is_due).cloned().collect();
+        let tell = |entry: Arc<QueueEntry>| async move {
+            match tokio::time::timeout(RECONFIGURATION_TIMEOUT, self.handle(&entry).reconfigure()).await {
+                Ok(Err(error @ QueueError::Refused(_))) => {
+                    self.warn(&error, "a queue cannot apply its policy")
+                }
+                Ok(_) => {}
+                Err(_) => {
+                    entry.is_stale.store(true, SeqCst);
+                    self.topology.shared.changed.notify_one();
+                }
+            }
+        };
+        futures::stream::iter(stale).for_each_concurrent(RECONFIGURATIONS_MAX, tell).await;
     }
 
     pub(crate) async fn find(&self, name: &str) -> Result<Option<Arc<QueueEntry>>, Exception> {
@@ -123,17 +170,10 @@ impl Vhost {
 
     /// Deletes the exclusive queues of a connection, after their dead letters are stored.
     pub(crate) async fn close_connection(&self, owner: Owner) -> Result<(), Exception> {
-        let has_dead_letters = |queue: &Queue| {
-            queue.owner == Some(owner) && queue.arguments.table().get("x-dead-letter-exchange").is_some()
-        };
-        let queues: Vec<_> = self
-            .topology
-            .latest()
-            .queues
-            .values()
-            .filter(|it| has_dead_letters(&it.declared))
-            .cloned()
-            .collect();
+        let has_dead_letters =
+            |it: &QueueEntry| it.declared.owner == Some(owner) && it.parsed().settings.dead_letters;
+        let queues: Vec<_> =
+            self.topology.latest().queues.values().filter(|it| has_dead_letters(it)).cloned().collect();
         let deletions =
             join_all(queues.iter().map(|it| self.delete(it, DeleteIf::default(), owner.connection)));
         let _undeclared_either_way = tokio::time::timeout(CLOSE_TIMEOUT, deletions).await;
@@ -149,11 +189,7 @@ impl Vhost {
         now_ms: u64,
     ) -> Result<(), Exception> {
         let source = self.find(queue).await?;
-        let arguments = source
-            .as_ref()
-            .map(|it| QueueArguments::parse(it.declared.arguments.table()))
-            .transpose()?
-            .unwrap_or_default();
+        let arguments = source.as_ref().map(|it| it.parsed()).unwrap_or_default();
         let Some(exchange) = arguments.dead_letter_exchange else {
             letters.clear();
             return Ok(());
@@ -171,10 +207,25 @@ impl Vhost {
                 &Message::decode(payload).ok_or_else(|| ReplyCode::InternalError.with("corrupt message"))?,
             );
             let message = Message::decode(&payload).unwrap_or_default();
-            let (targets, mut copies) = (self.route_dead_letter(&message).await?, Vec::new());
-            let is_unroutable = must_arrive && targets.is_none() && taken_by.is_empty();
-            for target in targets.into_iter().flatten().filter(|it| !taken_by.contains(&it.declared.id)) {
-                copies.push((self.handle(&target).publish(payload.clone()).await, target));
+            let (targets, mut copies) = (self.route_stored(exchange, &message).await?, Vec::new());
+            let is_unroutable = must_arrive && targets.is_empty() && taken_by.is_empty();
+            let headers = message.parsed_properties().headers();
+            let is_new = |it: &Arc<QueueEntry>| {
+                !taken_by.contains(&it.declared.id)
+                    && cycle_queues(headers).all(|name| name != it.declared.name)
+            };
+            for target in targets.queues.into_iter().filter(is_new) {
+                copies.push((
+                    self.handle(&target).publish(payload.clone()).await,
+                    target.declared.id,
+                    target.declared.name.clone(),
+                ));
+            }
+            for name in targets.exchanges {
+                let id = murmur3_31(name.as_bytes()).into();
+                if !taken_by.contains(&id) {
+                    copies.push((self.pass(name.clone(), payload.clone()).await, id, name));
+                }
             }
             sent.push((
                 copies,
@@ -183,11 +234,11 @@ impl Vhost {
         }
         let mut new_failure = None;
         for (mut letter, (copies, mut failure)) in std::mem::take(letters).into_iter().zip(sent) {
-            for (receipt, target) in copies {
+            for (receipt, id, name) in copies {
                 match receipt.await {
-                    Ok(()) => letter.taken_by.push(target.declared.id),
+                    Ok(()) => letter.taken_by.push(id),
                     Err(QueueError::Full | QueueError::Deleted) if !must_arrive => {}
-                    Err(error) => failure = Some(format!("queue {:?}: {error}", target.declared.name)),
+                    Err(error) => failure = Some(format!("queue {name:?}: {error}")),
                 }
             }
             if failure.is_some() {
@@ -195,43 +246,39 @@ impl Vhost {
                 letters.push(letter);
             }
         }
-        if let Some(reason) = new_failure
-            && let Some(suppressed) = DEAD_LETTER_WARNINGS.admit(self.core.clock().mono())
-        {
-            tracing::warn!(namespace = %self.namespace, from = ?queue, ?exchange, reason, suppressed, "a dead letter was refused; retrying");
-        }
+        let describe = |reason| format!("from {queue:?} to {exchange:?}: {reason}");
+        new_failure.map(describe).iter().for_each(|it| self.warn(it, "a dead letter was refused; retrying"));
         Ok(())
     }
 
-    /// The targets of a dead letter that do not close a cycle; `None` if it has no route.
-    async fn route_dead_letter(
+    /// The targets of a message that the broker publishes again. Its hidden `BCC` keys count.
+    pub(super) async fn route_stored(
         &self,
+        exchange: &str,
         message: &Message<'_>,
-    ) -> Result<Option<Vec<Arc<QueueEntry>>>, Exception> {
-        let mut targets = Vec::new();
-        let (mut headers, mut with_bcc) = (message.parsed_properties().headers(), Vec::new());
+    ) -> Result<Targets, Exception> {
+        let (mut properties, mut with_bcc, mut targets) =
+            (message.parsed_properties(), Vec::new(), Targets::default());
         if let Some(bytes) = message.bcc {
-            with_bcc.extend_from_slice(headers.0);
+            with_bcc.extend_from_slice(properties.headers().0);
             Value { tag: b'A', bytes }.put_named(&mut with_bcc, "BCC");
-            headers = Table(&with_bcc);
+            properties.set(Property::Headers, Some(&with_bcc));
         }
-        let routed = self.topology.read(|topology| {
-            route(topology, message.exchange, message.routing_key, headers, &mut targets);
+        let is_bridged = &|| self.core.catalog().policies(&self.namespace).is_some_and(|it| is_bridged(&it));
+        let routed =
+            Routed { routing_key: message.routing_key, properties: &properties, may_wait: true, is_bridged };
+        let read = self.topology.read(|topology| {
+            route(topology, exchange, routed, &mut targets);
             Ok(())
         });
-        routed.await?;
-        let has_route = !targets.is_empty();
-        targets.retain(|it| cycle_queues(headers).all(|name| name != it.declared.name));
-        Ok(has_route.then_some(targets))
+        read.await.map(|()| targets)
     }
 
-    /// Whether this broker runs a queue that cannot be loaded again.
-    pub(super) fn has_queues_in_memory(&self) -> bool {
-        self.topology
-            .latest()
-            .queues
-            .values()
-            .any(|it| !it.declared.is_stored() && self.home().is(it.declared.home))
+    /// Whether this broker runs a queue that cannot be loaded again, or may have to route delayed messages.
+    pub(super) fn must_stay_open(&self) -> bool {
+        let topology = self.topology.latest();
+        topology.delayed > 0
+            || topology.queues.values().any(|it| !it.declared.is_stored() && self.home().is(it.declared.home))
     }
 
     /// Keeps the queues running that may have timers.
@@ -239,8 +286,10 @@ impl Vhost {
         loop {
             self.topology.shared.changed.notified().await;
             tokio::time::sleep(WAKE_INTERVAL).await;
+            // The broker that has changed a policy may have crashed before it told the queues.
+            Box::pin(self.reconfigure(|it| it.handle.get().is_some())).await;
             for entry in self.topology.latest().queues.values() {
-                let arguments = entry.declared.arguments.table();
+                let arguments = entry.arguments();
                 if ["x-expires", "x-message-ttl", "x-dead-letter-exchange"]
                     .iter()
                     .any(|it| arguments.get(it).is_some())

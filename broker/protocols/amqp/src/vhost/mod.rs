@@ -10,11 +10,16 @@
 //! | `coordinator` | the task that owns the shard |
 //! | `replica`, `follower` | a broker's copy, and its updates |
 //! | `host` | a virtual host with its queues |
+//! | `delays`, `due` | stores the messages of delayed exchanges; routes them when they are due |
+//! | `inlet` | routes MQTT's messages |
 //! | `registry` | the virtual hosts of this broker |
 
 mod coordinator;
+mod delays;
+mod due;
 mod follower;
 mod host;
+mod inlet;
 mod link;
 mod registry;
 mod replica;

@@ -1,17 +1,22 @@
 //! The virtual hosts that this broker has used, and what queues need to know about AMQP.
 
 use super::coordinator::Coordinators;
+use super::delays::Delays;
+use super::due;
 use super::host::{Vhost, WAKE_INTERVAL};
 use super::link::Hello;
 use super::replica::Replica;
 use crate::format::{self, Message};
 use crate::metrics::Metrics;
+use crate::presence::Connections;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
+use geminga_broker_catalog::Changes;
 use geminga_broker_core::Core;
 use geminga_broker_core::idle::{Held, Users};
-use geminga_broker_queue::{Attributes, DeadLetter, Protocol, QueueSpec, Queues};
+use geminga_broker_lease::Leases;
+use geminga_broker_queue::{Attributes, DeadLetter, Protocol, QueueError, QueueSpec, Queues, Settings};
 use geminga_common::metrics::{self, Labels, Registration};
 use geminga_common::names::NamespaceName;
 use geminga_common::tasks::OnFailure;
@@ -29,19 +34,26 @@ pub(crate) struct Vhosts {
     /// The RPC layer serves them only while they exist.
     _coordinators: Arc<Coordinators>,
     queues: Arc<Queues>,
+    leases: Arc<Leases>,
+    pub(crate) connections: Connections,
+    pub(crate) default_namespace: OnceLock<NamespaceName>,
     open: Arc<Hosts>,
     registration: OnceLock<Registration>,
 }
 
 impl Vhosts {
-    pub(crate) fn start(core: &Arc<Core>) -> Arc<Self> {
-        let coordinators = Arc::new(Coordinators::new(core));
+    pub(crate) fn start(core: &Arc<Core>, leases: &Arc<Leases>) -> Arc<Self> {
+        let with_delays = Arc::<Changes<NamespaceName>>::default();
+        let coordinators = Arc::new(Coordinators::new(core, with_delays.clone()));
         core.rpc().serve_in_tasks(&coordinators, |it, _, hello: Hello, stream| it.forward(hello, stream));
         let vhosts = Arc::new_cyclic(|this: &Weak<Self>| Self {
             core: core.clone(),
             metrics: Arc::default(),
             _coordinators: coordinators,
             queues: Queues::start(core, this.clone()),
+            leases: leases.clone(),
+            connections: Connections::default(),
+            default_namespace: OnceLock::new(),
             open: Arc::default(),
             registration: OnceLock::new(),
         });
@@ -50,7 +62,11 @@ impl Vhosts {
         }
         let (this, stop) = (vhosts.clone(), core.tasks().token());
         core.tasks().spawn("amqp owners", OnFailure::Log, async move {
-            stop.run_until_cancelled(this.reopen_after_moves()).await;
+            stop.run_until_cancelled(futures::future::join(
+                this.reopen_after_moves(),
+                this.open_each(&with_delays),
+            ))
+            .await;
         });
         vhosts
     }
@@ -65,6 +81,14 @@ impl Vhosts {
                     self.open(&namespace);
                 }
             }
+        }
+    }
+
+    /// The owner of a topology routes its delayed messages, even if it has no client.
+    async fn open_each(&self, with_delays: &Changes<NamespaceName>) {
+        loop {
+            with_delays.wait().await;
+            with_delays.take().into_iter().for_each(|namespace| drop(self.open(&namespace)));
         }
     }
 
@@ -89,6 +113,8 @@ impl Vhosts {
             process,
             topology,
             queues: self.queues.clone(),
+            delays: Delays::new(&self.core, &self.leases, &namespace),
+            metrics: self.metrics.clone(),
             core: self.core.clone(),
         });
         let (this, open) = (vhost.clone(), self.open.clone());
@@ -99,11 +125,13 @@ impl Vhosts {
         self.core.tasks().spawn("amqp virtual host", OnFailure::Log, async move {
             let _end = this.topology.shared.ended.clone().drop_guard();
             tokio::select! {
-                () = lifetime.cancelled() => {}
-                () = this.topology.ended() => {}
-                _ = this.wake_queues() => {}
-                () = close_when_idle(starting, &users, &open) => return,
-            }
+                           () = lifetime.cancelled() => {}
+                           () = this.topology.ended() => {}
+                           _ = this.wake_queues() => {}
+            _ = this.delays.store() => {}
+            _ = due::run(&this) => {}
+                           () = close_when_idle(starting, &users, &open) => return,
+                       }
             open.lock().remove(&this.namespace);
         });
         entry
@@ -116,7 +144,7 @@ async fn close_when_idle(starting: Held<Vhost>, users: &Users, open: &Hosts) {
     drop(starting);
     loop {
         users.idle().await;
-        if vhost.has_queues_in_memory() {
+        if vhost.must_stay_open() {
             sleep(vhost.core.config().idle_timeout()).await;
             continue;
         }
@@ -147,10 +175,17 @@ impl Protocol for Vhosts {
         }
     }
 
-    fn is_declared<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Option<bool>> {
+    fn settings<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Result<Settings, QueueError>> {
         Box::pin(async {
-            let entry = self.open(queue.topic.namespace()).find(&queue.name).await.ok()?;
-            Some(entry.is_some_and(|entry| entry.declared.id == queue.id))
+            let entry = self
+                .open(queue.topic.namespace())
+                .find(&queue.name)
+                .await
+                .map_err(|_| QueueError::Unavailable)?;
+            entry
+                .filter(|it| it.declared.id == queue.id)
+                .map(|it| it.parsed().settings)
+                .ok_or(QueueError::Deleted)
         })
     }
 

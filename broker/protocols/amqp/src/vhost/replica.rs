@@ -25,8 +25,9 @@ impl Replica {
     pub(super) fn new(core: &Arc<Core>, hello: Hello) -> Self {
         let state = State { topology: Topology::new(Vec::new()), lease_until: Mono::ZERO, is_settled: false };
         let (ended, clock) = (core.tasks().token().child_token(), core.clock().clone());
-        let (got_lease, changed) = Default::default();
-        let shared = Arc::new(Shared { state: state.into(), got_lease, changed, ended, clock });
+        let (got_lease, changed, exchanges_changed) = Default::default();
+        let shared =
+            Arc::new(Shared { state: state.into(), got_lease, changed, exchanges_changed, ended, clock });
         let (session, key) = (Session::internal(core, &hello.namespace), shard_of(&hello.namespace).into());
         let follower = Follower { hello, shared: shared.clone(), renewing_since: None, has_snapshot: false };
         let channel = Channel::until(shared.ended.clone(), session, key, follower);

@@ -114,6 +114,27 @@ impl<'a> Value<'a> {
         }
     }
 
+    /// Appends a JSON value to an array. `None` if a name exceeds 255 bytes.
+    fn put_json(json: &Json, out: &mut Vec<u8>) -> Option<()> {
+        let (tag, bytes) = match json {
+            Json::Null => (b'V', Vec::new()),
+            Json::Bool(value) => (b't', vec![u8::from(*value)]),
+            Json::Number(number) => match number.as_i64() {
+                Some(integer) => (b'l', integer.to_be_bytes().into()),
+                None => (b'd', number.as_f64()?.to_be_bytes().into()),
+            },
+            Json::String(text) => (b'S', text.as_bytes().into()),
+            Json::Array(items) => {
+                let mut array = Vec::new();
+                items.iter().try_for_each(|item| Self::put_json(item, &mut array))?;
+                (b'A', array)
+            }
+            Json::Object(_) => (b'F', Arguments::from_json(json)?.0),
+        };
+        Value { tag, bytes: &bytes }.put(out);
+        Some(())
+    }
+
     fn json(self, depth: usize) -> Option<Json> {
         let (mut fields, nested) = (Fields(self.bytes), |value: Self| value.json(depth + 1));
         Some(match self.tag {
@@ -157,6 +178,10 @@ impl<'a> Table<'a> {
         self.get(name)?.text()
     }
 
+    pub(crate) fn to_json(self) -> Json {
+        Value { tag: b'F', bytes: self.0 }.json(0).unwrap_or_default()
+    }
+
     /// A copy that lacks the named fields.
     pub(crate) fn without(self, names: &[&str]) -> Vec<u8> {
         let mut copy = Vec::with_capacity(self.0.len());
@@ -175,6 +200,23 @@ impl Arguments {
     pub(crate) fn new(table: &FieldTable) -> Option<Self> {
         let encoded: Vec<u8> = gen_field_table(table)(Vec::new().into()).ok()?.write;
         Fields(&encoded).long().map(|fields| Self(fields.to_vec()))
+    }
+
+    /// Takes an object. RabbitMQ writes an empty one as `[]`.
+    pub(crate) fn from_json(json: &Json) -> Option<Self> {
+        if json.is_null() || json.as_array().is_some_and(Vec::is_empty) {
+            return Some(Self::default());
+        }
+        let mut table = Vec::new();
+        for (name, value) in json.as_object()?.iter().collect::<BTreeMap<_, _>>() {
+            put_short(&mut table, Some(name.as_bytes()).filter(|it| it.len() <= u8::MAX.into())?);
+            Value::put_json(value, &mut table)?;
+        }
+        Table(&table).is_valid().then_some(Self(table))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     pub(crate) fn table(&self) -> Table<'_> {

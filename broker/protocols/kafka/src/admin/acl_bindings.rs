@@ -8,6 +8,8 @@ use geminga_broker_catalog::acls::{Acl, Operation, PatternType, ResourceType, WI
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 
+/// The resource type of the ACLs that Kafka clients do not see.
+const UNKNOWN: i8 = 0;
 /// The value of every enum in a filter that matches anything.
 const ANY: i8 = 1;
 /// The pattern type of a filter that matches all ACLs that apply to a name.
@@ -20,6 +22,7 @@ fn resource_code(resource: ResourceType) -> i8 {
         ResourceType::Group => 3,
         ResourceType::Cluster => 4,
         ResourceType::TransactionalId => 5,
+        ResourceType::MqttTopic | ResourceType::Amqp => UNKNOWN,
     }
 }
 
@@ -78,7 +81,8 @@ pub(super) fn binding(acl: &Acl) -> AclCreation {
 pub(super) fn matches(acl: &Acl, filter: &DeleteAclsFilter) -> bool {
     let is_named =
         |name: &str| if filter.pattern_type_filter == MATCH { acl.covers(name) } else { acl.name == name };
-    [ANY, resource_code(acl.resource)].contains(&filter.resource_type_filter)
+    resource_code(acl.resource) != UNKNOWN
+        && [ANY, resource_code(acl.resource)].contains(&filter.resource_type_filter)
         && [ANY, MATCH, pattern_code(acl.pattern)].contains(&filter.pattern_type_filter)
         && [ANY, permission_code(acl.deny)].contains(&filter.permission_type)
         && [ANY, acl_operations::code(acl.operation)].contains(&filter.operation)

@@ -8,11 +8,15 @@ use geminga_broker_catalog::acls::Operation;
 use geminga_broker_core::session::Admin;
 use geminga_common::names::TopicName;
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::alter_replica_log_dirs_response::{AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult};
+use kafka_protocol::messages::alter_replica_log_dirs_response::{
+    AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
+};
 use kafka_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
-use kafka_protocol::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, DescribeLogDirsRequest, DescribeLogDirsResponse};
+use kafka_protocol::messages::{
+    AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
+};
 use std::collections::{HashMap, HashSet};
 
 const DIRECTORY: &str = "/bookies";
@@ -80,18 +84,33 @@ pub(crate) async fn describe_log_dirs(
 }
 
 /// Accepts only a move to the directory that a partition is already in.
-pub(crate) async fn alter_log_dirs(cx: &Context, request: AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse {
-    let (allowed, mut results) = (cluster_admin(cx, Operation::Alter).map(drop).map_err(|it| it.error), Vec::new());
+pub(crate) async fn alter_log_dirs(
+    cx: &Context,
+    request: AlterReplicaLogDirsRequest,
+) -> AlterReplicaLogDirsResponse {
+    let (allowed, mut results) =
+        (cluster_admin(cx, Operation::Alter).map(drop).map_err(|it| it.error), Vec::new());
     for directory in request.dirs {
-        let target = allowed.and((*directory.path == *DIRECTORY).then_some(()).ok_or(ResponseError::LogDirNotFound));
+        let target =
+            allowed.and((*directory.path == *DIRECTORY).then_some(()).ok_or(ResponseError::LogDirNotFound));
         for topic in directory.topics {
-            let info = async { target?; cx.shared.catalog.get(&cx.namespace, &topic.name).await }.await;
+            let info = async {
+                target?;
+                cx.shared.catalog.get(&cx.namespace, &topic.name).await
+            }
+            .await;
             let result = |index| {
                 let error = info.clone().and_then(|it| it.partition(index)).err();
-                AlterReplicaLogDirPartitionResult::default().with_partition_index(index).with_error_code(error.map_or(0, |it| it.code()))
+                AlterReplicaLogDirPartitionResult::default()
+                    .with_partition_index(index)
+                    .with_error_code(error.map_or(0, |it| it.code()))
             };
             let partitions = topic.partitions.into_iter().map(result).collect();
-            results.push(AlterReplicaLogDirTopicResult::default().with_topic_name(topic.name).with_partitions(partitions));
+            results.push(
+                AlterReplicaLogDirTopicResult::default()
+                    .with_topic_name(topic.name)
+                    .with_partitions(partitions),
+            );
         }
     }
     AlterReplicaLogDirsResponse::default().with_results(results)

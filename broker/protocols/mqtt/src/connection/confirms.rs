@@ -4,6 +4,7 @@ use super::context::Context;
 use crate::log::Receipt;
 use crate::packet::{Ack, RECEIVE_MAX, Version, encode};
 use crate::reason::Reason;
+use crate::shard::Write;
 use std::convert::Infallible;
 use tokio::sync::{mpsc, oneshot};
 
@@ -21,12 +22,23 @@ pub(super) struct Publish {
 
 pub(super) enum Confirm {
     Appending(Publish, Receipt),
+    /// A delayed message.
+    Delaying(Publish, Write),
     /// A refused message, or a duplicate.
     Decided(Publish, Reason),
     /// PUBCOMP.
     Complete(u16, Reason),
     /// Notifies the sender that all earlier publishes are answered.
     Barrier(oneshot::Sender<()>),
+}
+
+pub(super) type Confirms = mpsc::Sender<Confirm>;
+
+/// Waits until all earlier publishes are answered.
+pub(super) async fn barrier(confirms: &Confirms) -> Result<(), Reason> {
+    let (done, confirmed) = oneshot::channel();
+    confirms.send(Confirm::Barrier(done)).await.map_err(|_| Reason::Closed)?;
+    confirmed.await.map_err(|_| Reason::Closed)
 }
 
 pub(super) async fn run(cx: &Context, mut pending: mpsc::Receiver<Confirm>) -> Result<Infallible, Reason> {
@@ -36,6 +48,9 @@ pub(super) async fn run(cx: &Context, mut pending: mpsc::Receiver<Confirm>) -> R
                 let error =
                     receipt.await.err().map(|error| cx.shard.deps.report(cx.shard.namespace(), error));
                 answer(cx, publish, error.unwrap_or(Reason::Success))?;
+            }
+            Confirm::Delaying(publish, write) => {
+                write.durable().await.and_then(|()| answer(cx, publish, Reason::Success))?
             }
             Confirm::Decided(publish, reason) => answer(cx, publish, reason)?,
             Confirm::Complete(id, reason) => {

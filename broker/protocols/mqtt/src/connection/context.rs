@@ -2,13 +2,17 @@
 
 use super::memberships::Memberships;
 use super::quota_drain::QuotaDrain;
+use crate::events;
 use crate::log::Log;
+use crate::message::Message;
+use crate::names::is_reserved;
 use crate::packet::Connect;
 use crate::reason::Reason;
 use crate::shard::{Access, Coordinator, Shards};
 use crate::state::{Client, Handle, Session, Subscription, Will};
 use crate::wire::Output;
 use std::sync::Arc;
+use tokio::sync::Notify;
 
 /// An authenticated client that has not received its CONNACK yet.
 pub(crate) struct Applicant {
@@ -18,9 +22,11 @@ pub(crate) struct Applicant {
 }
 
 impl Applicant {
-    fn take_will(&mut self, id: u64) -> Result<Option<Will>, Reason> {
+    fn take_will(&mut self, id: u64, log: &Log) -> Result<Option<Will>, Reason> {
         let Some(message) = self.connect.will.take() else { return Ok(None) };
-        self.access.check_publish()?;
+        let topic = crate::format::decode(&message.clone().into()).ok_or(Reason::Malformed)?.topic;
+        self.access.publishing().check(&topic)?;
+        Reason::InvalidTopicName.unless(!(log.settings().has_extensions && is_reserved(&topic)))?;
         Ok(Some(Will {
             id,
             client_id: self.connect.client_id.clone(),
@@ -30,8 +36,28 @@ impl Applicant {
                 .into(),
             message: message.into(),
             delay_secs: self.connect.will_delay_secs,
-            due_ms: None,
+            ..Will::default()
         }))
+    }
+
+    /// The connect event, and the disconnect event in its stored form.
+    fn events(&self, shard: &Coordinator, log: &Log) -> Option<(Message, Will)> {
+        log.settings().has_events.filter(|it| *it && !shard.shard.is_full())?;
+        let (deps, client) = (&shard.deps, (self.access.user(), self.address.as_str()));
+        let [connected, disconnected] =
+            events::of(&deps.core.config().cluster, &self.connect, client, deps.now_ms())?;
+        let (client_id, reason) =
+            (self.connect.client_id.clone(), Some(Reason::ShuttingDown.in_event().to_owned()));
+        Some((
+            connected,
+            Will {
+                id: deps.random(),
+                client_id,
+                message: crate::format::encode(&disconnected),
+                reason,
+                ..Will::default()
+            },
+        ))
     }
 }
 
@@ -45,6 +71,8 @@ pub(super) struct Context {
     pub(super) output: Arc<Output>,
     pub(super) memberships: Memberships,
     pub(super) quota_drain: QuotaDrain,
+    /// Notified after a subscription below `$SYS/`.
+    pub(super) wants_statistics: Notify,
     /// Held while messages are chosen and queued, and while subscriptions are added, so that SUBACK comes first.
     pub(super) send_lock: tokio::sync::Mutex<()>,
     pub(super) is_resumed: bool,
@@ -67,10 +95,10 @@ impl Context {
         output: Arc<Output>,
     ) -> Result<Box<Self>, Reason> {
         let deps = &shards.deps;
-        let will = applicant.take_will(deps.random())?;
-        let Applicant { connect, access, address } = applicant;
         let log =
-            deps.logs.open(&access.namespace).await.map_err(|error| deps.report(&access.namespace, error))?;
+            deps.logs.open(shard.namespace()).await.map_err(|error| deps.report(shard.namespace(), error))?;
+        let (will, events) = (applicant.take_will(deps.random(), &log)?, applicant.events(shard, &log));
+        let (Applicant { connect, access, address }, (connected, disconnected)) = (applicant, events.unzip());
         shard.adopt(&log);
         let existing = shard.with(|state| {
             state
@@ -88,7 +116,14 @@ impl Context {
             }
         }
         let client = Client { role: access.role().to_owned(), address, producer: deps.random(), will };
-        let (attached, write) = shard.write(|state| state.connect(&connect, client, deps.now_ms()));
+        let (attached, write) = shard.write(|state| {
+            let attached = state.connect(&connect, client, deps.now_ms());
+            disconnected
+                .into_iter()
+                .filter(|_| attached.is_ok())
+                .for_each(|it| state.wills.arm(it, &mut state.changes));
+            attached
+        });
         let (handle, is_resumed) = attached?;
         let memberships =
             Memberships::new(shards.clone(), access.namespace.clone(), &connect, handle.signal.clone());
@@ -102,17 +137,38 @@ impl Context {
             output,
             memberships,
             quota_drain: QuotaDrain::default(),
+            wants_statistics: Notify::new(),
             send_lock,
             is_resumed,
             is_accepted: false,
         });
         write.durable().await?;
         cx.shard.wills_published(&cx.connect.client_id).await;
+        if let Some(event) = connected {
+            let stored =
+                cx.log.append(&cx.shard.shard, &Message { after: cx.log.confirmed(), ..event }, None).await;
+            // A full topic must not keep out the subscribers that could empty it.
+            let _reported = stored.await.map_err(|error| deps.report(cx.shard.namespace(), error));
+        }
         for subscription in cx.subscriptions().unwrap_or_default().iter().filter(|it| it.is_shared()) {
             cx.memberships.resume(subscription);
         }
         cx.is_accepted = true;
         Ok(cx)
+    }
+
+    /// Publishes the disconnect event, unless the connection has lost its session.
+    pub(super) fn report_end(&self, reason: Reason) {
+        self.shard.with(|state| {
+            if state.sessions.attached(&self.handle).is_ok() {
+                state.wills.report(&self.connect.client_id, reason.in_event(), &mut state.changes);
+            }
+        });
+    }
+
+    /// After a take-over, a late append could overtake those of the new connection.
+    pub(super) fn check_attached(&self) -> Result<(), Reason> {
+        self.handle.signal.closed.get().map_or(Ok(()), |reason| Err(*reason))
     }
 
     pub(super) fn subscriptions(&self) -> Result<Vec<Arc<Subscription>>, Reason> {

@@ -1,21 +1,24 @@
 //! Handles a client's packets. Packets that arrive together share one permission check, one acquisition of the
 //! shard's lock and one write of the session's row.
 
-use super::confirms::{Confirm, Publish};
+use super::confirms::{Confirm, Confirms, Publish, barrier};
 use super::context::Context;
 use super::keep_alive::KeepAlive;
-use super::subscribe::{subscribe, unsubscribe};
+use super::publishing::{self, Order};
+use super::subscribe::{expand, subscribe, unsubscribe};
 use crate::log::Once;
 use crate::message::Message;
 use crate::packet::{Ack, Decoder, Flow, Packet, RECEIVE_MAX, Request, Version, encode};
 use crate::reason::Reason;
+use crate::shard::Publishing;
 use crate::state::{Admission, Session};
 use crate::wire::Reader;
 use bytes::BytesMut;
 use std::convert::Infallible;
 use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+
 use tokio::time::timeout;
 
 const BATCH_MAX: usize = 512;
@@ -23,8 +26,6 @@ const BATCH_MAX: usize = 512;
 const BLOCKED_AFTER: Duration = Duration::from_millis(100);
 /// The most bytes of further publishes that are read while a publish is blocked.
 const READ_AHEAD_BYTES: usize = 256 << 10;
-
-type Confirms = mpsc::Sender<Confirm>;
 
 /// The action for a packet, once the session's change is durable.
 enum Step {
@@ -48,7 +49,7 @@ pub(super) async fn run(
 ) -> Result<Infallible, Reason> {
     let (mut decoder, silence_max) =
         (Decoder::new(cx.connect.version, &cx.connect.client_id), cx.connect.silence_max());
-    let mut keep_alive = KeepAlive::new(silence_max);
+    let (mut keep_alive, mut order) = (KeepAlive::new(silence_max), Order::default());
     loop {
         timeout(silence_max.unwrap_or(Duration::MAX), cx.output.ready_to_reply())
             .await
@@ -59,7 +60,10 @@ pub(super) async fn run(
         // Boxed, so that an idle connection does not keep the memory of these futures.
         while !batch.flows.is_empty() {
             keep_alive
-                .during(cx, Box::pin(handle_flows(cx, &mut batch, reader, &mut decoder, confirms)))
+                .during(
+                    cx,
+                    Box::pin(handle_flows(cx, &mut batch, reader, &mut decoder, &mut order, confirms)),
+                )
                 .await?;
         }
         if let Some(request) = batch.request? {
@@ -93,10 +97,11 @@ async fn handle_flows(
     batch: &mut Batch,
     reader: &mut Reader,
     decoder: &mut Decoder,
+    order: &mut Order,
     confirms: &Confirms,
 ) -> Result<(), Reason> {
     let steps = plan_flows(cx, std::mem::take(&mut batch.flows)).await?;
-    let (mut queued, mut bytes) = (pin!(queue_steps(cx, steps, confirms)), 0);
+    let (mut queued, mut bytes) = (pin!(queue_steps(cx, steps, order, confirms)), 0);
     if let Ok(result) = timeout(BLOCKED_AFTER, &mut queued).await {
         return result;
     }
@@ -135,15 +140,18 @@ async fn handle_flows(
 /// Applies flows to the session, and sends the PUBREL packets, which need not wait for the log.
 async fn plan_flows(cx: &Context, flows: Vec<Flow>) -> Result<Vec<Result<Step, Reason>>, Reason> {
     let publishes = flows.iter().filter(|flow| matches!(flow, Flow::Publish { .. })).count();
-    let (has_acks, permission) =
-        (publishes < flows.len(), if publishes > 0 { cx.access.check_publish() } else { Ok(()) });
+    let (has_acks, permission) = (
+        publishes < flows.len(),
+        if publishes > 0 { cx.access.publishing() } else { Publishing::Granted(Ok(())) },
+    );
     cx.shard.deps.metrics.received.add(publishes);
+    cx.shard.traffic.received.fetch_add(publishes as u64, Relaxed);
     let needs_session =
         flows.iter().any(|flow| !matches!(flow, Flow::Publish { message, .. } if message.qos < 2));
     let plan_all = |mut session: Option<&mut Session>| -> Vec<_> {
         flows
             .into_iter()
-            .filter_map(|flow| plan(cx, session.as_deref_mut(), flow, permission).transpose())
+            .filter_map(|flow| plan(cx, session.as_deref_mut(), flow, &permission).transpose())
             .collect()
     };
     let steps = if needs_session {
@@ -165,14 +173,15 @@ async fn plan_flows(cx: &Context, flows: Vec<Flow>) -> Result<Vec<Result<Step, R
 async fn queue_steps(
     cx: &Context,
     steps: Vec<Result<Step, Reason>>,
+    order: &mut Order,
     confirms: &Confirms,
 ) -> Result<(), Reason> {
+    let settings = cx.log.settings();
     for step in steps {
-        // After a take-over, a late append could overtake those of the new connection.
-        cx.handle.signal.closed.get().map_or(Ok(()), |reason| Err(*reason))?;
+        cx.check_attached()?;
         let confirm = match step? {
             Step::Append(publish, message, once) => {
-                Confirm::Appending(publish, cx.log.append(&cx.shard.shard, &message, once).await)
+                order.queue((cx, settings, confirms), publish, message, once).await?
             }
             Step::Confirm(confirm) => confirm,
             Step::Release(..) => continue,
@@ -187,7 +196,7 @@ fn plan(
     cx: &Context,
     session: Option<&mut Session>,
     flow: Flow,
-    permission: Result<(), Reason>,
+    permission: &Publishing,
 ) -> Result<Option<Step>, Reason> {
     let (id, message) = match flow {
         Flow::Ack { id, kind, is_error } => {
@@ -197,9 +206,7 @@ fn plan(
         Flow::Publish { id, message } => (id, message),
     };
     let publish = Publish { id, qos: message.qos, sequence: None };
-    let format =
-        Reason::InvalidPayloadFormat.unless(!message.is_utf8 || str::from_utf8(&message.payload).is_ok());
-    let allowed = permission.and(format);
+    let allowed = publishing::check(cx, permission, &message);
     let decided = |publish, reason| Step::Confirm(Confirm::Decided(publish, reason));
     let Some(session) = session.filter(|_| publish.qos == 2) else {
         return Ok(Some(
@@ -245,17 +252,20 @@ fn plan_ack(
 async fn handle_request(cx: &Context, request: Request, confirms: &Confirms) -> Result<(), Reason> {
     match request {
         Request::Ping => cx.output.reply(encode::ping_response),
-        Request::Subscribe { id, subscription_id, filters } => {
+        Request::Subscribe { id, subscription_id, mut filters } => {
             // The client's earlier publishes must be among the retained messages, and not among the new ones.
-            let (done, confirmed) = oneshot::channel();
-            confirms.send(Confirm::Barrier(done)).await.map_err(|_| Reason::Closed)?;
-            confirmed.await.map_err(|_| Reason::Closed)?;
+            barrier(confirms).await?;
+            filters.iter_mut().for_each(|(filter, _)| expand(cx, filter));
             subscribe(cx, id, subscription_id, &filters).await?;
         }
-        Request::Unsubscribe { id, filters } => unsubscribe(cx, id, &filters).await?,
+        Request::Unsubscribe { id, mut filters } => {
+            filters.iter_mut().for_each(|filter| expand(cx, filter));
+            unsubscribe(cx, id, &filters).await?;
+        }
         Request::Disconnect { keeps_will, expiry_secs } => {
             let expiry_secs = expiry_secs.unwrap_or(cx.connect.expiry_secs);
             Reason::ProtocolError.unless(expiry_secs == 0 || cx.connect.expiry_secs > 0)?;
+            cx.report_end(Reason::Success);
             return cx.shard.with(|state| {
                 state.sessions.attached(&cx.handle)?.expiry_secs = expiry_secs;
                 state.disconnect(&cx.handle, keeps_will, cx.shard.deps.now_ms());

@@ -10,16 +10,18 @@ use crate::reason::Reason;
 use crate::state::{Flight, Need};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 pub(super) async fn run(cx: &Context) -> Result<Infallible, Reason> {
     let (mut encoder, mut is_shared_first) = (PublishEncoder::new(&cx.connect), false);
     loop {
         cx.output.ready().await;
         let (sending, now_ms) = (cx.send_lock.lock().await, cx.shard.deps.now_ms());
+        let rules = cx.access.rules();
         // The session's own messages and those of its groups alternate in their use of the window.
         let take = cx.commit_flows(|session| {
             let mut shared = if is_shared_first { cx.memberships.take(session, now_ms) } else { Vec::new() };
-            let own = session.take(now_ms);
+            let own = session.take(now_ms, rules.as_deref());
             shared.extend(cx.memberships.take(session, now_ms));
             (own, shared)
         });
@@ -29,7 +31,7 @@ pub(super) async fn run(cx: &Context) -> Result<Infallible, Reason> {
             let own = own.iter().map(|(stored, envelope)| (&stored.message, envelope));
             send(cx, &mut encoder, own.chain(shared.iter().map(|(message, envelope)| (message, envelope))))?;
         }
-        drop((sending, own, shared));
+        drop((sending, own, shared, rules));
         match need {
             Need::Signal => cx.handle.signal.work.notified().await,
             need => Box::pin(provide(cx, &mut encoder, need)).await?,
@@ -54,6 +56,7 @@ fn send<'a>(
         }
     });
     deps.metrics.sent.add(sent);
+    cx.shard.traffic.sent.fetch_add(sent as u64, Relaxed);
     deps.metrics.oversized.add(oversized.len());
     for id in oversized {
         cx.with_flows(|session| session.outbound.remove(id))?;
@@ -87,6 +90,8 @@ async fn provide(cx: &Context, encoder: &mut PublishEncoder, need: Need) -> Resu
         },
         Need::Retransmission(flight) => {
             let stored = read_again(cx, &flight).await.map_err(report)?;
+            let stored =
+                stored.filter(|it| cx.access.rules().is_none_or(|rules| rules.may_read(&it.message.topic)));
             retransmit(cx, encoder, flight.id as u16, stored).await
         }
     }

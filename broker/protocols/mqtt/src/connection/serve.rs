@@ -1,7 +1,7 @@
 //! Runs a connection from CONNACK to DISCONNECT.
 
 use super::context::{Applicant, Context};
-use super::{confirms, incoming, outgoing};
+use super::{confirms, incoming, outgoing, statistics};
 use crate::packet::encode;
 use crate::reason::Reason;
 use crate::shard::{Coordinator, Shards};
@@ -42,12 +42,14 @@ pub(crate) async fn serve(
         Err(reason) = confirms::run(&cx, pending) => reason,
         Err(reason) = outgoing::run(&cx) => reason,
         Err(reason) = cx.quota_drain.run(|| cx.unacked()) => reason,
+        Err(reason) = statistics::run(&cx, shards) => reason,
         never = wire.writer.run() => match never {},
         Err(reason) = monitor_grants(&cx) => reason,
         reason = login_lost => reason,
         reason = cx.handle.signal.closed.wait() => *reason,
         () = ended.cancelled() => Reason::ShuttingDown,
     };
+    cx.report_end(reason);
     tracing::debug!(client_id = ?cx.connect.client_id, ?reason, "an MQTT connection ended");
     shards.deps.metrics.invalid_packets.add(reason.is_invalid_packet().into());
     wire.output.push(|out| encode::disconnect(out, version, reason));
@@ -57,7 +59,7 @@ pub(crate) async fn serve(
 async fn monitor_grants(cx: &Context) -> Result<Infallible, Reason> {
     let Some(mut changes) = cx.shard.deps.core.access_changes() else { return std::future::pending().await };
     loop {
-        cx.access.check_connect()?;
+        cx.access.refresh(&cx.connect.client_id)?;
         cx.subscriptions()?.iter().try_for_each(|it| cx.access.check_subscribe(&it.filter))?;
         changes.changed().await.map_err(|_| Reason::ShuttingDown)?;
     }

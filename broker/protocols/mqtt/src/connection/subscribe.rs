@@ -1,12 +1,15 @@
 //! Handles SUBSCRIBE and UNSUBSCRIBE. Both are durable before their answer.
 
 use super::context::Context;
-use crate::names::{has_wildcard, is_valid_filter};
+use crate::events;
+use crate::log::{EVENTS_PROPERTY, LogError};
+use crate::names::{SYSTEM_PREFIX, has_wildcard, is_valid_filter, matches};
 use crate::packet::{Filter, Version, encode, split_shared};
 use crate::reason::Reason;
 use crate::shard::ends;
 use crate::state::{ShardState, Subscription};
 use bytestring::ByteString;
+use geminga_broker_catalog::Policies;
 use geminga_common::metadata::cluster_level::Level;
 use rmqtt_codec::v5::RetainHandling;
 use std::time::Duration;
@@ -24,6 +27,35 @@ fn is_valid(filter: &str) -> bool {
     }
 }
 
+/// As in EMQX, `$queue/FILTER` is short for the shared subscription `$share/$queue/FILTER`.
+pub(super) fn expand(cx: &Context, filter: &mut ByteString) {
+    if filter.starts_with("$queue/") && cx.log.settings().has_extensions {
+        *filter = format!("$share/{filter}").into();
+    }
+}
+
+/// Turns the namespace's client events on, if a filter asks for them and nobody has decided about them.
+async fn start_events(cx: &Context, filter: &str) -> Result<(), Reason> {
+    let (deps, inner) = (&cx.shard.deps, split_shared(filter).map_or(filter, |(_, inner)| inner));
+    if !inner.starts_with(SYSTEM_PREFIX) || cx.log.settings().has_events.is_some() {
+        return Ok(());
+    }
+    let client_id = inner.split('/').nth(4).filter(|it| !has_wildcard(it)).unwrap_or(&cx.connect.client_id);
+    let names = [events::CONNECTED, events::DISCONNECTED]
+        .map(|it| events::name(&deps.core.config().cluster, client_id, it));
+    let is_wanted =
+        |name: &String| matches(inner, name) && cx.access.rules().is_none_or(|it| it.may_read(name));
+    if names.iter().any(is_wanted) && cx.access.check_subscribe(filter).is_ok() {
+        let change = |policies: &mut Policies| {
+            policies.properties.entry(EVENTS_PROPERTY.to_owned()).or_insert_with(|| "true".to_owned());
+            Ok(())
+        };
+        deps.core.catalog().update_policies(cx.shard.namespace(), change).await.map_err(LogError::from)?;
+        deps.logs.open(cx.shard.namespace()).await?;
+    }
+    Ok(())
+}
+
 pub(super) async fn subscribe(
     cx: &Context,
     id: u16,
@@ -39,6 +71,9 @@ pub(super) async fn subscribe(
     // The ends are read first, because many applications send a request without waiting for SUBACK.
     let prepare = async {
         let ends = ends(&cx.log, &unshared).await?;
+        for (filter, _) in filters {
+            Box::pin(start_events(cx, filter)).await?;
+        }
         Ok::<_, Reason>((
             ends,
             if unshared.is_empty() { None } else { Some(cx.shard.follow(&cx.log).await?) },
@@ -57,6 +92,9 @@ pub(super) async fn subscribe(
     cx.shard.commit(|state| state.save_session(&cx.handle)).await??;
     cx.output.reply(|out| encode::subscribed(out, cx.connect.version, id, &reasons));
     cx.handle.signal.work.notify_one();
+    if filters.iter().any(|(filter, _)| filter.starts_with(SYSTEM_PREFIX)) {
+        cx.wants_statistics.notify_one();
+    }
     Ok(())
 }
 

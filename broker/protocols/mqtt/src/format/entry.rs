@@ -3,7 +3,7 @@
 //!
 //! A stored entry has one message. Only the conversion of another protocol's batch has more, or none.
 
-use crate::message::Message;
+use crate::message::{Ends, Message};
 use bytes::Bytes;
 use bytestring::ByteString;
 use prost::Message as _;
@@ -67,6 +67,10 @@ struct Item {
     /// The message's index within the entry.
     #[prost(uint32, tag = "13")]
     nth: u32,
+    #[prost(bytes = "bytes", tag = "14")]
+    after: Bytes,
+    #[prost(bool, tag = "15")]
+    is_system: bool,
 }
 
 /// The fields of a stored [`Entry`] that can be read without an allocation.
@@ -109,6 +113,8 @@ impl Item {
             correlation_data: message.correlation_data,
             user_properties: properties.map(ByteString::into_bytes).collect(),
             nth,
+            after: message.after.0,
+            is_system: message.is_system,
         }
     }
 
@@ -129,6 +135,8 @@ impl Item {
             response_topic: optional(self.response_topic)?,
             correlation_data: self.correlation_data,
             user_properties: self.user_properties.chunks(2).map(pair).collect::<Option<_>>()?,
+            after: Ends(self.after),
+            is_system: self.is_system,
         })
     }
 }

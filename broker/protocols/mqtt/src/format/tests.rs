@@ -23,6 +23,7 @@ fn full() -> Message {
         response_topic: Some("r".into()),
         correlation_data: Some(vec![255].into()),
         user_properties: vec![("k".into(), "v".into())],
+        ..Message::default()
     }
 }
 

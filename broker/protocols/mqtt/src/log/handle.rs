@@ -5,15 +5,19 @@ use super::owner::Partitions;
 use super::reader::Reader;
 use super::route::Route;
 use super::rules::{self, Rule};
-use super::types::{Batch, Floor, Hold, LogError, Receipt, RetainedPage};
+use super::settings::Settings;
+use super::types::{Batch, Floor, Hold, LogError, Receipt, RetainedPage, Stored};
 use super::wire::Request;
 use super::writer::{Reserved, Writer};
 use crate::format::{EntryBuilder, Once};
-use crate::message::Message;
-use crate::names::matches;
+use crate::message::{Ends, Message};
+use crate::names::{SYSTEM_PREFIX, matches};
+use futures::{FutureExt as _, TryFutureExt as _};
+use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::Policies;
 use geminga_broker_core::Core;
 use geminga_broker_core::state_table::Shard;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TopicName;
 use parking_lot::RwLock;
 use std::collections::HashMap;
@@ -57,9 +61,10 @@ impl Topic {
 
 #[derive(Default)]
 struct Copies {
-    /// The source of `rules`.
+    /// The source of `rules` and `settings`.
     policies: Option<Arc<Policies>>,
     rules: Vec<Rule>,
+    settings: Settings,
     topics: HashMap<TopicName, Topic>,
 }
 
@@ -85,6 +90,9 @@ impl Log {
             copies.rules = policies.iter().flat_map(|it| rules::parse(namespace, &it.properties)).collect();
             copies.policies = policies;
         }
+        let is_supported = core.has_level(Level::EXTENDED_STATE);
+        copies.settings =
+            copies.policies.as_ref().map(|it| Settings::new(it, is_supported)).unwrap_or_default();
         copies.topics.retain(|_, topic| topic.check_exists(core));
         self.topic.check_exists(core)
     }
@@ -116,29 +124,60 @@ impl Log {
         self.topic.layout.partition_of(name)
     }
 
+    pub(crate) fn settings(&self) -> Settings {
+        self.copies.read().settings
+    }
+
+    /// The messages that this broker has confirmed so far. One partition has its order without them.
+    pub(crate) fn confirmed(&self) -> Ends {
+        Ends::new(self.topic.writers.iter().filter(|_| self.partitions() > 1).map(|it| it.confirmed()))
+    }
+
     /// Waits for room, then queues a message. Messages of one topic name are stored in the order in which they were
     /// queued. Each call stores its message once; all calls with the same `once` together store one.
     /// If the publisher's `shard` ends first, the message may or may not be stored.
     pub(crate) async fn append(&self, shard: &Arc<Shard>, message: &Message, once: Option<Once>) -> Receipt {
-        self.try_append(shard, message, once).await.unwrap_or_else(Receipt::failed)
+        self.try_append(Some(shard), message, once).await.unwrap_or_else(Receipt::failed)
+    }
+
+    /// Like [`Self::append`], for a message from AMQP.
+    pub(super) async fn append_bridged(&self, message: &Message) -> Receipt {
+        self.try_append(None, message, None).await.unwrap_or_else(Receipt::failed)
     }
 
     async fn try_append(
         &self,
-        shard: &Arc<Shard>,
+        shard: Option<&Arc<Shard>>,
         message: &Message,
         once: Option<Once>,
     ) -> Result<Receipt, LogError> {
         let is_copied = |rule: &&Rule| matches(&rule.filter, &message.topic);
-        let targets: Vec<_> =
-            self.copies.read().rules.iter().filter(is_copied).map(|it| it.topic.clone()).collect();
+        let (targets, is_bridged): (Vec<_>, _) = {
+            let copies = self.copies.read();
+            (
+                copies.rules.iter().filter(is_copied).map(|it| it.topic.clone()).collect(),
+                copies.settings.is_bridged,
+            )
+        };
         let mut copies = Vec::new();
         for target in targets {
             copies.push(Box::pin(self.reserve_copy(target, message)).await?);
         }
         let original =
             self.topic.writer(message).reserve(EntryBuilder::of(message)).await.append(shard, once);
-        Ok(Receipt { original, copies: copies.into_iter().map(|copy| copy.append(shard, once)).collect() })
+        let stored = |copy: Reserved| {
+            copy.append(shard, once).map(|it| it.unwrap_or(Err(LogError::Unavailable))).boxed()
+        };
+        let mut copies: Vec<_> = copies.into_iter().map(stored).collect();
+        if is_bridged && shard.is_some() && !message.is_system {
+            let passed = self.local.core().bridge().publish(
+                Kind::Amqp,
+                self.topic.name.namespace(),
+                message.to_bridged(),
+            );
+            copies.push(Box::pin(passed).await.err_into().boxed());
+        }
+        Ok(Receipt { original, copies })
     }
 
     async fn reserve_copy(&self, target: TopicName, message: &Message) -> Result<Reserved, LogError> {
@@ -165,7 +204,16 @@ impl Log {
 
     /// Waits until the partition has grown beyond `from`, and reads from there.
     pub(crate) async fn read(&self, partition: u32, from: u64) -> Result<Batch, LogError> {
-        self.reader(partition)?.read(from).await
+        let Batch { messages, next } = self.reader(partition)?.read(from).await?;
+        Ok(Batch { messages: self.without_forgeries(messages), next })
+    }
+
+    /// Other protocols can write any key, but only the broker may publish below `$SYS/`.
+    fn without_forgeries(&self, mut messages: Vec<Arc<Stored>>) -> Vec<Arc<Stored>> {
+        if self.settings().has_extensions {
+            messages.retain(|it| it.message.is_system || !it.message.topic.starts_with(SYSTEM_PREFIX));
+        }
+        messages
     }
 
     /// Reads at least the first of some ascending indexes. Those below `next` without a message are deleted.
@@ -173,7 +221,8 @@ impl Log {
         let indexes = &indexes[..indexes.len().min(FETCH_MAX)];
         let response = self.reader(partition)?.ask(Request::Fetch { indexes: indexes.to_vec() }).await?;
         let next = response.next;
-        Ok(Batch { messages: response.messages(|at| at < next && indexes.binary_search(&at).is_ok()), next })
+        let messages = response.messages(|at| at < next && indexes.binary_search(&at).is_ok());
+        Ok(Batch { messages: self.without_forgeries(messages), next })
     }
 
     /// Where the queued messages of a partition start.
@@ -197,6 +246,7 @@ impl Log {
     ) -> Result<RetainedPage, LogError> {
         let request = Request::Retained { filter: filter.to_owned(), after: after.map(str::to_owned) };
         let response = self.reader(partition)?.ask(request).await?;
-        Ok(RetainedPage { messages: response.messages(|_| true), resume: response.resume.map(Into::into) })
+        let messages = self.without_forgeries(response.messages(|_| true));
+        Ok(RetainedPage { messages, resume: response.resume.map(Into::into) })
     }
 }

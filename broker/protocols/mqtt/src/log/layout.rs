@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub(super) const TOPIC: &str = "mqtt";
+pub(super) const TOPIC: &str = geminga_broker_catalog::reserved::MQTT_TOPIC;
 const COUNT_PROPERTY: &str = "mqtt.partitions";
 const PARTITIONS_DEFAULT: u32 = 4;
 /// Every session shard reads every partition.

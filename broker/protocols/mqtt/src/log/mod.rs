@@ -7,10 +7,12 @@
 //! | `registry` | the logs that this broker has open |
 //! | `layout` | a log's topic and partition count, and its creation |
 //! | `handle`, `rules` | the operations on one log; the rules that copy messages to other topics |
+//! | `settings`, `bridge` | the namespace's properties; messages from AMQP |
 //! | `writer`, `reader` | this broker's appends to one partition, and its other requests |
 //! | `route`, `wire` | the way to a partition's owner, and the messages between brokers |
 //! | `owner` | the partitions that this broker owns |
 
+mod bridge;
 mod handle;
 mod layout;
 mod owner;
@@ -18,6 +20,7 @@ mod reader;
 mod registry;
 mod route;
 mod rules;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -28,4 +31,5 @@ pub(crate) use crate::format::Once;
 pub(crate) use handle::Log;
 pub(crate) use layout::topic_of;
 pub(crate) use registry::MessageLogs;
+pub(crate) use settings::{EVENTS_PROPERTY, Settings};
 pub(crate) use types::*;

@@ -4,6 +4,7 @@ use super::handle::Log;
 use super::layout::{Layout, TOPIC, topic_of};
 use super::owner::{Partitions, serve};
 use super::types::LogError;
+use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::{Changes, Scope};
 use geminga_broker_core::Core;
 use geminga_broker_core::table::ShardId;
@@ -18,7 +19,7 @@ use std::time::Duration;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(crate) struct MessageLogs {
-    core: Arc<Core>,
+    pub(super) core: Arc<Core>,
     local: Arc<Partitions>,
     logs: Mutex<HashMap<NamespaceName, Arc<Log>>>,
     /// Held while a log is opened, so that many new clients cause one write of metadata.
@@ -32,6 +33,7 @@ impl MessageLogs {
         serve(&local);
         let (logs, opening) = Default::default();
         let this = Arc::new(Self { core: core.clone(), local, logs, opening });
+        core.bridge().register(Kind::Mqtt, Arc::<Self>::downgrade(&this));
         let (maintain, stop) = (this.clone().maintain(), core.tasks().token());
         core.tasks().spawn("MQTT logs", OnFailure::Log, async move {
             stop.run_until_cancelled(maintain).await;

@@ -3,6 +3,7 @@
 use crate::message::Message;
 use bytestring::ByteString;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use geminga_broker_catalog::NamespaceError;
 use geminga_broker_core::TopicError;
 use serde::{Deserialize, Serialize};
@@ -109,11 +110,13 @@ pub(crate) enum Hold {
 }
 
 pub(super) type Outcome = Result<(), LogError>;
+/// With an index after the message, or 0 from a broker that does not tell it.
+pub(super) type Answer = Result<u64, LogError>;
 
 /// Completes when a message and its copies are durable. Dropping it does not cancel the append.
 pub(crate) struct Receipt {
     pub(super) original: oneshot::Receiver<Outcome>,
-    pub(super) copies: Vec<oneshot::Receiver<Outcome>>,
+    pub(super) copies: Vec<BoxFuture<'static, Outcome>>,
 }
 
 impl Receipt {
@@ -129,7 +132,7 @@ impl Future for Receipt {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcome> {
         while let Some(copy) = self.copies.last_mut() {
-            match ready!(copy.poll_unpin(cx)).unwrap_or(Err(LogError::Unavailable)) {
+            match ready!(copy.poll_unpin(cx)) {
                 // The copy is deleted together with its topic.
                 Ok(()) | Err(LogError::Deleted) => drop(self.copies.pop()),
                 refused => return Poll::Ready(refused),

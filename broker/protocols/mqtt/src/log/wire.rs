@@ -2,7 +2,7 @@
 //! The owner closes the stream after an error that calls for a retry.
 
 use super::layout::PartitionId;
-use super::types::{Hold, Outcome, Stored};
+use super::types::{Answer, Hold, Stored};
 use crate::format::decode_all;
 use bytes::Bytes;
 use geminga_broker_core::rpc::{Kind, Message, Opening, Prost, WithBody};
@@ -22,7 +22,7 @@ pub(super) type Append = WithBody<(u64, (u32, u64))>;
 impl Opening for Appends {
     const KIND: Kind = Kind::MqttAppends;
     type Command = Append;
-    type Notice = WithBody<(u64, Outcome)>;
+    type Notice = WithBody<(u64, Answer)>;
 }
 
 /// Opens a stream for one request at a time.

@@ -5,7 +5,7 @@
 //! and a late original could replace the retained message that the client has published since.
 
 use super::route::Route;
-use super::types::Outcome;
+use super::types::{Answer, Outcome};
 use super::wire::{Append, Appends};
 use crate::format::{EntryBuilder, Once};
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use geminga_broker_core::state_table::Shard;
 use geminga_broker_core::{Session, TopicError};
 use geminga_common::rng::Rng;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -25,13 +26,15 @@ const APPEND_BYTES_MIN: usize = WINDOW_BYTES / super::owner::SEQUENCES_MAX;
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
 struct Pending {
-    shard: Arc<Shard>,
+    /// `None` for a message of another protocol.
+    shard: Option<Arc<Shard>>,
     entry: Bytes,
     reply: oneshot::Sender<Outcome>,
     _room: Room,
 }
 
-struct Link(Arc<Route>);
+/// With the index after the latest confirmed append.
+struct Link(Arc<Route>, Arc<AtomicU64>);
 
 impl Client for Link {
     type Router = Session;
@@ -44,15 +47,17 @@ impl Client for Link {
     }
 
     fn command(&mut self, number: u64, it: &mut Pending) -> Result<Append, TopicError> {
-        Ok(WithBody((number, (it.shard.id().index, it.shard.epoch())), it.entry.clone()))
+        let shard = it.shard.as_ref().map_or((u32::MAX, 0), |it| (it.id().index, it.epoch()));
+        Ok(WithBody((number, shard), it.entry.clone()))
     }
 
     fn receive(
         &mut self,
         appends: &mut Requests<Self>,
-        it: WithBody<(u64, Outcome)>,
+        it: WithBody<(u64, Answer)>,
     ) -> Result<(), TopicError> {
-        let (number, outcome) = it.0;
+        let (number, answer) = it.0;
+        let outcome = answer.map(|end| _ = self.1.fetch_max(end, Relaxed));
         let _may_be_unwanted = appends.remove(number).map(|append| append.reply.send(outcome));
         Ok(())
     }
@@ -66,7 +71,7 @@ impl Client for Link {
     }
 
     fn connected(&mut self, appends: &mut Requests<Self>) {
-        appends.resend(self, |append| append.shard.is_live());
+        appends.resend(self, |append| append.shard.as_ref().is_none_or(|it| it.is_live()));
     }
 
     fn idle_timeout(&self) -> Option<Duration> {
@@ -78,6 +83,7 @@ pub(super) struct Writer {
     channel: Channel<Link>,
     producer: u64,
     window: Window,
+    confirmed: Arc<AtomicU64>,
 }
 
 /// An entry for which a writer has room.
@@ -88,13 +94,13 @@ pub(super) struct Reserved {
 }
 
 impl Reserved {
-    pub(super) fn append(self, shard: &Arc<Shard>, once: Option<Once>) -> oneshot::Receiver<Outcome> {
+    pub(super) fn append(self, shard: Option<&Arc<Shard>>, once: Option<Once>) -> oneshot::Receiver<Outcome> {
         let (Self { writer, entry, room }, (reply, outcome)) = (self, oneshot::channel());
         writer.channel.with(|link, appends| {
             let sequence = appends.next_id();
             let settled = appends.iter().next().map_or(sequence, |(oldest, _)| oldest);
             let entry = entry.seal(once.or(Some(Once { producer: writer.producer, sequence, settled })));
-            appends.insert(link, sequence, Pending { shard: shard.clone(), entry, reply, _room: room });
+            appends.insert(link, sequence, Pending { shard: shard.cloned(), entry, reply, _room: room });
         });
         outcome
     }
@@ -103,8 +109,14 @@ impl Reserved {
 impl Writer {
     pub(super) fn new(route: Arc<Route>) -> Arc<Self> {
         let ((session, key), producer) = (route.session_and_key(), Rng::from_system().next_u64());
-        let channel = Channel::until(route.ended.clone(), session, key, Link(route));
-        Arc::new(Self { channel, producer, window: Window::new(WINDOW_BYTES) })
+        let confirmed = Arc::<AtomicU64>::default();
+        let channel = Channel::until(route.ended.clone(), session, key, Link(route, confirmed.clone()));
+        Arc::new(Self { channel, producer, window: Window::new(WINDOW_BYTES), confirmed })
+    }
+
+    /// The index after the appends that it has confirmed.
+    pub(super) fn confirmed(&self) -> u64 {
+        self.confirmed.load(Relaxed)
     }
 
     pub(super) fn has_appends(&self) -> bool {

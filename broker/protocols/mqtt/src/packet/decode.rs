@@ -196,6 +196,7 @@ impl Decoder {
             response_topic: properties.response_topic,
             correlation_data: properties.correlation_data,
             user_properties: properties.user_properties,
+            ..Message::default()
         });
         check_names(&message)?;
         Ok(Flow::Publish { id: publish.packet_id.map_or(0, NonZeroU16::get), message })

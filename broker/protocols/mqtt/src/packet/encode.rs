@@ -155,6 +155,11 @@ impl PublishEncoder {
         }
     }
 
+    /// For a second encoder of a connection.
+    pub(crate) fn without_aliases(self) -> Self {
+        Self { aliases_max: 0, ..self }
+    }
+
     /// Returns false, and writes nothing, if the packet exceeds the client's Maximum Packet Size.
     pub(crate) fn encode(
         &mut self,

@@ -1,6 +1,7 @@
 //! A loaded shard: locks its state, and writes the rows that each change produces.
 
 use super::deps::Deps;
+use super::statistics::Traffic;
 use crate::log::{Batch, Log, LogError};
 use crate::names::has_wildcard;
 use crate::reason::Reason;
@@ -101,6 +102,7 @@ pub(crate) struct Coordinator {
     pub(crate) ended: CancellationToken,
     state: Mutex<ShardState>,
     pub(super) uses: Uses,
+    pub(crate) traffic: Traffic,
     pub(super) tail: watch::Sender<TailStatus>,
     pub(super) will_due: Notify,
     pub(super) will_finished: Notify,
@@ -114,6 +116,7 @@ impl Coordinator {
             ended: CancellationToken::new(),
             state: Mutex::new(state),
             uses: Uses::default(),
+            traffic: Traffic::default(),
             tail: watch::Sender::default(),
             will_due: Notify::new(),
             will_finished: Notify::new(),

@@ -7,6 +7,7 @@ use geminga_broker_catalog::Changes;
 use geminga_broker_core::Core;
 use geminga_broker_core::table::ShardId;
 use geminga_common::budget::Budget;
+use geminga_common::clock::Mono;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::NamespaceName;
 use geminga_common::rng::Rng;
@@ -26,6 +27,7 @@ pub(crate) struct Deps {
     /// The local shards whose shared subscriptions may have lost members.
     pub(super) unchecked: Changes<ShardId>,
     rng: Mutex<Rng>,
+    started: Mono,
     warnings: LogLimiter,
 }
 
@@ -39,12 +41,17 @@ impl Deps {
             unchecked: Changes::default(),
             large_packets: Budget::new(LARGE_PACKETS_BYTES),
             rng: Mutex::new(Rng::from_system()),
+            started: core.clock().mono(),
             warnings: LogLimiter::default(),
         }
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
         self.core.clock().wall_ms()
+    }
+
+    pub(crate) fn uptime_secs(&self) -> u64 {
+        self.core.clock().mono().saturating_sub(self.started).as_secs()
     }
 
     pub(crate) fn random(&self) -> u64 {

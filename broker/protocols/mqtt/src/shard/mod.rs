@@ -9,6 +9,7 @@
 //! | `timers` | expiry, wills and periodic writes |
 //! | `idle` | decides whether a shard can leave memory |
 //! | `requests` | requests to shards on any broker, including the inventory |
+//! | `statistics` | the counts behind `$SYS/broker/` |
 //! | `group_link` | the streams between a shared subscription and its members |
 //! | `deps`, `access` | dependencies and permission checks |
 
@@ -20,10 +21,12 @@ mod idle;
 mod parking;
 mod requests;
 mod service;
+mod statistics;
 mod tail;
 mod timers;
 
-pub(crate) use access::Access;
-pub(crate) use coordinator::{Coordinator, ends};
+pub(crate) use access::{Access, Publishing};
+pub(crate) use coordinator::{Coordinator, Write, ends};
 pub(crate) use requests::shard_of;
 pub(crate) use service::Shards;
+pub(crate) use statistics::{STATISTICS_INTERVAL, Statistics};

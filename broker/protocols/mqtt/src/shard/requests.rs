@@ -1,6 +1,7 @@
 //! Requests to the shards on any broker, as JSON.
 
 use super::coordinator::Coordinator;
+use super::statistics::{STATISTICS_INTERVAL, Statistics};
 use crate::log::topic_of;
 use crate::state::{Member, ShardState};
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 const MEMBER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,6 +31,7 @@ pub(crate) fn shard_of(namespace: &NamespaceName, name: &str) -> ShardId {
 enum Request {
     List(Page),
     Delete(String),
+    Statistics,
     /// Asks which members of a shared subscription have unsubscribed or lost their sessions. Without members, it
     /// only loads the shard and has it check its own shared subscriptions.
     Ended {
@@ -46,10 +49,17 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TopicError> {
         .map_err(|error| TopicError::NotAllowed(format!("invalid message between MQTT shards: {error}")))
 }
 
-fn answer(state: &mut ShardState, request: Request, now_ms: u64) -> Bytes {
+fn answer(shard: &Coordinator, state: &mut ShardState, request: Request) -> Bytes {
+    let now_ms = shard.deps.now_ms();
     state.expire(now_ms);
     match request {
         Request::List(page) => encode(&state.sessions.list(&page)),
+        Request::Statistics => {
+            let ((connected, subscriptions), sessions) =
+                (state.sessions.totals(), state.sessions.count() as u64);
+            let [received, sent] = [&shard.traffic.received, &shard.traffic.sent].map(|it| it.load(Relaxed));
+            encode(&Statistics { connected, sessions, subscriptions, received, sent })
+        }
         Request::Delete(client_id) => encode(&state.delete(&client_id, now_ms)),
         Request::Ended { filter, mut members } => {
             members.retain(|member| {
@@ -93,7 +103,7 @@ impl state_table::Coordinator for Coordinator {
                 Request::Ended { members, .. } if members.is_empty() => self.check_groups(),
                 _ => {}
             }
-            let answer = self.with(|state| answer(state, request, self.deps.now_ms()));
+            let answer = self.with(|state| answer(&self, state, request));
             self.sync().await.map(|()| answer).map_err(|_| TopicError::NotReady)
         })
     }
@@ -105,6 +115,13 @@ pub(crate) struct Requests(pub(super) Arc<StateTable<Coordinator>>);
 impl Requests {
     async fn call<T: DeserializeOwned>(&self, shard: ShardId, request: Request) -> Result<T, TopicError> {
         decode(&self.0.call(&shard, encode(&request)).await?)
+    }
+
+    /// The sums over a namespace, or `None` if a shard does not answer.
+    pub(super) async fn statistics(&self, namespace: &NamespaceName) -> Option<Statistics> {
+        let calls = ShardId::all(namespace, Table::MqttSessions).map(|id| self.call(id, Request::Statistics));
+        let all = tokio::time::timeout(STATISTICS_INTERVAL, try_join_all(calls)).await.ok()?.ok()?;
+        all.into_iter().reduce(Statistics::add)
     }
 
     /// Loads a shard on its owner. Returns `false` if that must be tried again.

@@ -3,6 +3,7 @@
 use super::coordinator::Coordinator;
 use super::deps::Deps;
 use super::requests::{Requests, shard_of};
+use super::statistics::Statistics;
 use super::{tail, timers};
 use crate::state::ShardState;
 use futures::StreamExt as _;
@@ -26,6 +27,7 @@ use tokio::time::sleep;
 const LOAD_INTERVAL: Duration = Duration::from_secs(2);
 /// The time for which requests to wake or check a shard are combined.
 const VISIT_DELAY: Duration = Duration::from_secs(4);
+const STATISTICS_AGE_MAX: Duration = Duration::from_secs(1);
 const CONCURRENT_VISITS: usize = 32;
 /// How many random client ids are tried to find one whose shard is on this broker.
 const CLIENT_ID_ATTEMPTS: usize = 32;
@@ -103,6 +105,19 @@ impl Shards {
         let random = || format!("auto-{:016x}{:016x}", self.deps.random(), self.deps.random());
         let mut candidates = std::iter::repeat_with(random).take(CLIENT_ID_ATTEMPTS);
         candidates.find(|id| self.table.is_owned(&shard_of(namespace, id))).unwrap_or_else(random)
+    }
+
+    /// The statistics of a shard's namespace, at most a second old.
+    pub(crate) async fn statistics(&self, shard: &Coordinator) -> Option<Statistics> {
+        let (mut sums, clock) = (shard.traffic.sums.lock().await, self.deps.core.clock());
+        if sums.is_none_or(|(_, expiry)| expiry <= clock.mono()) {
+            *sums = self
+                .requests
+                .statistics(shard.namespace())
+                .await
+                .map(|it| (it, clock.mono() + STATISTICS_AGE_MAX));
+        }
+        sums.map(|(sums, _)| sums)
     }
 
     async fn keep_loaded(self: &Arc<Self>) -> Infallible {

@@ -2,12 +2,14 @@
 
 use super::coordinator::Coordinator;
 use super::parking;
-use crate::log::{Hold, Log, LogError};
+use crate::log::{Hold, Log, LogError, Stored};
 use crate::state::ShardState;
 use futures::future::{select_all, try_join_all};
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
@@ -46,7 +48,8 @@ async fn follow(shard: &Coordinator) -> Result<(), LogError> {
     let positions =
         shard.with(|state| state.is_bound().then(|| state.start_matching(ends))).ok_or(LogError::Deleted)?;
     shard.tail.send_modify(|status| status.log_id = Some(log.id()));
-    let readers = (0..).zip(positions).map(|(partition, from)| Box::pin(read(shard, log, partition, from)));
+    let positions = &watch::Sender::new(positions);
+    let readers = (0..log.partitions()).map(|partition| Box::pin(read(shard, log, partition, positions)));
     tokio::select! {
         (error, ..) = select_all(readers) => return Err(error),
         Err(error) = parking::run(shard, log) => return Err(error),
@@ -57,15 +60,30 @@ async fn follow(shard: &Coordinator) -> Result<(), LogError> {
     Ok(())
 }
 
-async fn read(shard: &Coordinator, log: &Log, partition: u32, mut from: u64) -> LogError {
+/// Matches the messages of a partition, each after those of other partitions that it follows.
+async fn read(
+    shard: &Coordinator,
+    log: &Log,
+    partition: u32,
+    positions: &watch::Sender<Vec<u64>>,
+) -> LogError {
+    let (own, mut seen) = (partition as usize, positions.subscribe());
+    let mut from = seen.borrow()[own];
     loop {
         match log.read(partition, from).await {
             Ok(batch) => {
                 let mut rest = &batch.messages[..];
                 while from < batch.next {
-                    let part = rest.split_off(..rest.len().min(MATCH_BATCH)).unwrap_or_default();
-                    from = rest.first().map_or(batch.next, |stored| stored.index);
+                    let part = rest
+                        .split_off(..count_ready(rest, own, &seen.borrow_and_update()))
+                        .unwrap_or_default();
+                    let next = rest.first().map_or(batch.next, |stored| stored.index);
+                    if std::mem::replace(&mut from, next) == next {
+                        let _sender_exists = seen.changed().await;
+                        continue;
+                    }
                     shard.with(|state| state.offer(partition, part, from));
+                    positions.send_modify(|all| all[own] = from);
                     tokio::task::yield_now().await;
                 }
             }
@@ -76,6 +94,12 @@ async fn read(shard: &Coordinator, log: &Log, partition: u32, mut from: u64) -> 
             }
         }
     }
+}
+
+fn count_ready(messages: &[Arc<Stored>], own: usize, positions: &[u64]) -> usize {
+    let position =
+        |partition: usize| positions.get(partition).copied().filter(|_| partition != own).unwrap_or(u64::MAX);
+    messages.iter().take(MATCH_BATCH).take_while(|it| it.message.after.are_reached(position)).count()
 }
 
 /// Writes checkpoints and raises the holds behind them. Returns when the shard no longer needs the log.

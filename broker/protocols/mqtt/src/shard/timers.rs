@@ -1,7 +1,8 @@
-//! Expires sessions, stores acknowledgements, and publishes wills.
+//! Expires sessions, stores acknowledgements, and publishes wills, events and delayed messages.
 
 use super::access::Access;
 use super::coordinator::Coordinator;
+use crate::events;
 use crate::log::Once;
 use crate::message::Message;
 use crate::reason::Reason;
@@ -13,6 +14,8 @@ use tokio::time::sleep;
 
 const TICK: Duration = Duration::from_millis(500);
 const TICKS_PER_FLUSH: usize = 2;
+/// How often a refused delayed message is repeated.
+const REFUSED_INTERVAL: Duration = Duration::from_secs(2);
 const CONCURRENT_WILLS: usize = 256;
 
 /// Returns when the shard can no longer be written.
@@ -46,6 +49,12 @@ async fn finish(shard: &Coordinator, will: Will) {
     loop {
         match publish(shard, &will).await {
             Err(Reason::Unavailable) => sleep(TICK).await,
+            // Its publisher has got an acknowledgement.
+            Err(Reason::QuotaExceeded | Reason::Refused)
+                if will.sequence.is_some() && is_wanted(shard, &will) =>
+            {
+                sleep(REFUSED_INTERVAL).await
+            }
             Err(_) => break shard.deps.metrics.refused.add(1),
             Ok(()) => break,
         }
@@ -54,15 +63,24 @@ async fn finish(shard: &Coordinator, will: Will) {
     shard.will_finished.notify_waiters();
 }
 
+fn is_wanted(shard: &Coordinator, will: &Will) -> bool {
+    shard.deps.logs.exists(shard.namespace()) && shard.with(|state| state.wills.is_wanted(will))
+}
+
 async fn publish(shard: &Coordinator, will: &Will) -> Result<(), Reason> {
     let (deps, namespace) = (&shard.deps, shard.namespace());
-    let caller: Caller = serde_json::from_slice(&will.caller).map_err(|_| Reason::Malformed)?;
-    Access::new(geminga_broker_core::Session::of_caller(&deps.core, caller).await?, namespace.clone())?
-        .check_publish()?;
-    let message = crate::format::decode(&will.message).ok_or(Reason::Malformed)?;
-    let message = Message { time_ms: deps.now_ms(), client_id: will.client_id.as_str().into(), ..message };
+    let mut message = crate::format::decode(&will.message).ok_or(Reason::Malformed)?;
+    if let Some(reason) = &will.reason {
+        events::add_end(&mut message, reason, deps.now_ms());
+    } else if will.sequence.is_none() {
+        let caller: Caller = serde_json::from_slice(&will.caller).map_err(|_| Reason::Malformed)?;
+        let session = geminga_broker_core::Session::of_caller(&deps.core, caller).await?;
+        Access::new(session, namespace.clone(), &will.client_id)?.publishing().check(&message.topic)?;
+        message.client_id = will.client_id.as_str().into();
+    }
     let log = deps.logs.existing(namespace).await?.ok_or(Reason::Refused)?;
     shard.adopt(&log);
+    let message = Message { time_ms: deps.now_ms(), after: log.confirmed(), ..message };
     Reason::Refused.unless(shard.with(|state| state.wills.is_wanted(will)))?;
     let receipt =
         log.append(&shard.shard, &message, Some(Once { producer: will.id, sequence: 0, settled: 0 })).await;

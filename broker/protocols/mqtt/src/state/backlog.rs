@@ -16,7 +16,8 @@ const LOADED_BYTES_MAX: usize = 256 << 10;
 /// New messages are listed in the bitmaps up to this number.
 const LISTED_MAX: u64 = 4096;
 pub(super) const FETCH_INDEXES_MAX: usize = 1024;
-const FETCH_PARTITIONS_MAX: usize = 4;
+/// The most indexes that the reads of all partitions together ask for.
+const FETCH_TOTAL_MAX: usize = 4096;
 
 /// A partition and an index.
 pub(crate) type Position = (u32, u64);
@@ -66,6 +67,14 @@ impl Partition {
     }
 }
 
+/// The answered part of a partition's read.
+struct Run {
+    number: u32,
+    /// The messages in it that match and are not loaded yet.
+    matches: VecDeque<Loaded>,
+    end: u64,
+}
+
 #[derive(Default)]
 pub(super) struct Backlog {
     partitions: Vec<Partition>,
@@ -73,8 +82,7 @@ pub(super) struct Backlog {
     loaded_bytes: usize,
     /// While a client is connected, the first indexes that it may receive with QoS 0.
     live_from: Option<Vec<u64>>,
-    /// The partition at which the next fetch starts, so that all partitions make progress.
-    next_fetched: usize,
+
     /// Its clients have been offline for so long that it may no longer hold the log.
     pub(super) is_abandoned: bool,
     /// Messages were dropped since it was abandoned, so no further ones are listed.
@@ -203,41 +211,72 @@ impl Backlog {
 
     /// The reads whose results [`Self::fill`] needs next.
     pub(super) fn wanted(&self) -> Option<Vec<Wanted>> {
-        let numbers = (self.next_fetched..self.partitions.len()).chain(0..self.next_fetched);
-        let reads =
-            numbers.map(|at| (at as u32, self.partitions[at].unloaded().take(FETCH_INDEXES_MAX).collect()));
-        self.needs_fetch()
-            .then(|| reads.filter(|read: &Wanted| !read.1.is_empty()).take(FETCH_PARTITIONS_MAX).collect())
+        let count = (FETCH_TOTAL_MAX / self.first_unloaded().count().max(1)).min(FETCH_INDEXES_MAX);
+        let read = |(number, _): Position| {
+            (number, self.partitions[number as usize].unloaded().take(count).collect())
+        };
+        self.needs_fetch().then(|| self.first_unloaded().map(read).collect())
     }
 
-    /// Loads the fetched messages that still match. Partitions are interleaved by time of arrival.
+    fn run(
+        &mut self,
+        ((number, indexes), batch): Fetched,
+        matcher: impl Fn(u32, &Stored) -> Option<Envelope>,
+    ) -> Option<Run> {
+        // A requeue during the read can have put other indexes first.
+        let answered = self
+            .partition(number)
+            .unloaded()
+            .zip(indexes)
+            .take_while(|(now, asked)| now == asked && *asked < batch.next);
+        let end = answered.last()?.0 + 1;
+        let load = |stored: Arc<Stored>| {
+            Some(Loaded { partition: number, envelope: matcher(number, &stored)?, stored })
+        };
+        Some(Run {
+            number,
+            matches: batch.messages.into_iter().take_while(|it| it.index < end).filter_map(load).collect(),
+            end,
+        })
+    }
+
+    /// The first index of a run's partition that may still be loaded.
+    fn head(&self, run: &Run) -> u64 {
+        let later = || self.partitions[run.number as usize].unloaded().find(|index| *index >= run.end);
+        run.matches.front().map(|it| it.stored.index).or_else(later).unwrap_or(u64::MAX)
+    }
+
+    /// Loads the fetched messages that still match, each after those that it follows, and otherwise by time of arrival.
+    /// One that may follow a message that was not fetched is read again later.
     pub(super) fn fill(&mut self, fetched: Vec<Fetched>, matcher: impl Fn(u32, &Stored) -> Option<Envelope>) {
-        let mut merged = Vec::new();
-        for ((number, indexes), batch) in fetched {
-            self.next_fetched = number as usize + 1;
-            let partition = self.partition(number);
-            // A requeue during the read can have put other indexes first.
-            let answered = partition
-                .unloaded()
-                .zip(indexes)
-                .take_while(|(now, asked)| now == asked && *asked < batch.next);
-            let Some((last, _)) = answered.last() else { continue };
-            let mut time_ms = 0;
-            for stored in batch.messages.into_iter().take_while(|stored| stored.index <= last) {
-                let Some(envelope) = matcher(number, &stored) else { continue };
-                if !partition.listed.contains(stored.index) {
-                    partition.overflow_count = partition.overflow_count.saturating_sub(1);
-                }
-                // The clocks of brokers differ, and must not reorder a partition.
-                time_ms = stored.message.time_ms.max(time_ms);
-                merged.push((time_ms, Loaded { partition: number, stored, envelope }));
+        let mut runs: Vec<_> = fetched.into_iter().filter_map(|it| self.run(it, &matcher)).collect();
+        let mut heads: Vec<_> =
+            self.partitions.iter().map(|it| it.first_unloaded().unwrap_or(u64::MAX)).collect();
+        runs.iter().for_each(|run| heads[run.number as usize] = self.head(run));
+        loop {
+            let ready = runs.iter_mut().filter_map(|run| {
+                let next = &run.matches.front()?.stored.message;
+                let is_ready =
+                    next.after.are_reached(|partition| heads.get(partition).copied().unwrap_or(u64::MAX));
+                is_ready.then_some(next.time_ms).zip(Some(run))
+            });
+            let Some((_, run)) = ready.min_by_key(|(time_ms, _)| *time_ms) else { break };
+            let Some(message) = run.matches.pop_front() else { break };
+            heads[run.number as usize] = self.head(run);
+            let partition = self.partition(run.number);
+            if !partition.listed.contains(message.stored.index) {
+                partition.overflow_count = partition.overflow_count.saturating_sub(1);
             }
-            partition.listed.remove_range(..=last);
-            partition.skip_overflow_to(last + 1);
+            if self.wants(&message) {
+                self.load(message);
+            }
         }
-        merged.retain(|(_, message)| self.wants(message));
-        merged.sort_by_key(|(time_ms, _)| *time_ms);
-        merged.into_iter().for_each(|(_, message)| self.load(message));
+        for run in runs {
+            let (partition, end) =
+                (self.partition(run.number), run.matches.front().map_or(run.end, |it| it.stored.index));
+            partition.listed.remove_range(..end);
+            partition.skip_overflow_to(end);
+        }
     }
 
     /// Removes a partition's unloaded messages below an index, unless they are parked. Returns whether there were any.

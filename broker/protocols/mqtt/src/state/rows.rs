@@ -204,6 +204,7 @@ pub(crate) struct Member {
     pub(crate) token: u64,
 }
 
+/// A message that the broker publishes later for a client. From cluster level 7 on, it can also be an event or delayed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Will {
     /// Random. It also deduplicates the append.
@@ -224,6 +225,12 @@ pub(crate) struct Will {
     /// Missing while the client is connected; 0 once the will can no longer be cancelled.
     #[prost(uint64, optional, tag = "7")]
     pub(crate) due_ms: Option<u64>,
+    /// Set for the event that reports the end of the connection: why it has ended.
+    #[prost(string, optional, tag = "8")]
+    pub(crate) reason: Option<String>,
+    /// Set for a delayed message. It orders those with the same due time.
+    #[prost(uint64, optional, tag = "9")]
+    pub(crate) sequence: Option<u64>,
 }
 
 /// A queued message that the log need not keep.

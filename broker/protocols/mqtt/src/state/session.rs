@@ -6,7 +6,9 @@ use super::outbound::{Outbound, Source};
 use super::retained::Scans;
 use super::rows::{self, Changes, Flight, FlowsRow, Scan, SessionRow};
 use super::subscriptions::{Subscriptions, envelope};
+use crate::filter_rules::FilterRules;
 use crate::log::Stored;
+use crate::message::Message;
 use crate::packet::Ack;
 use crate::packet::encode::Envelope;
 use crate::reason::Reason;
@@ -66,11 +68,13 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Returns the messages that can be sent now, and puts them in flight.
-    pub(crate) fn take(&mut self, now_ms: u64) -> (Vec<Delivery>, Need) {
+    /// Returns the messages that can be sent now, and puts them in flight. It skips those that `rules` do not allow.
+    pub(crate) fn take(&mut self, now_ms: u64, rules: Option<&FilterRules>) -> (Vec<Delivery>, Need) {
+        let is_wanted =
+            |it: &Message| !it.is_expired(now_ms) && rules.is_none_or(|rules| rules.may_read(&it.topic));
         let (mut deliveries, mut bytes) = (Vec::new(), 0);
         while bytes < TAKE_BYTES {
-            match self.next(now_ms) {
+            match self.next(&is_wanted) {
                 Ok(Some((stored, envelope))) => {
                     bytes += stored.message.size();
                     self.must_save |= envelope.qos == 2;
@@ -84,12 +88,12 @@ impl Session {
     }
 
     /// `None` if a message was skipped. Retained messages go before the messages that follow their subscription.
-    fn next(&mut self, now_ms: u64) -> Result<Option<Delivery>, Need> {
+    fn next(&mut self, is_wanted: &impl Fn(&Message) -> bool) -> Result<Option<Delivery>, Need> {
         if let Some(flight) = self.outbound.next_retransmission() {
             return Err(Need::Retransmission(flight.clone()));
         }
         if self.scans.queue.front().is_some_and(|scan| !self.backlog.continues_below(&scan.below)) {
-            return self.next_retained(now_ms);
+            return self.next_retained(is_wanted);
         }
         if self.backlog.front().is_some_and(|next| !self.outbound.has_room(next.envelope.qos)) {
             return Err(Need::Signal);
@@ -97,7 +101,7 @@ impl Session {
         let mut next =
             self.backlog.pop().ok_or_else(|| self.backlog.wanted().map_or(Need::Signal, Need::Backlog))?;
         self.is_backlog_dirty = true;
-        if next.stored.message.is_expired(now_ms) {
+        if !is_wanted(&next.stored.message) {
             return Ok(None);
         }
         let source = Source::Log(next.position());
@@ -105,7 +109,7 @@ impl Session {
         Ok(Some((next.stored, next.envelope)))
     }
 
-    fn next_retained(&mut self, now_ms: u64) -> Result<Option<Delivery>, Need> {
+    fn next_retained(&mut self, is_wanted: &impl Fn(&Message) -> bool) -> Result<Option<Delivery>, Need> {
         let scan = self.scans.queue.front().ok_or(Need::Nothing)?;
         let stored = self.scans.front().ok_or_else(|| Need::Retained(scan.clone()))?.clone();
         let message = &stored.message;
@@ -113,7 +117,7 @@ impl Session {
             .subscriptions
             .get(&scan.filter)
             .filter(|it| !it.no_local || message.client_id != self.client_id);
-        let mut envelope = envelope(message, subscription).filter(|_| !message.is_expired(now_ms));
+        let mut envelope = envelope(message, subscription).filter(|_| is_wanted(message));
         if let Some(envelope) = &mut envelope {
             if !self.outbound.has_room(envelope.qos) {
                 return Err(Need::Signal);

@@ -49,6 +49,14 @@ impl Sessions {
             .count() as u64
     }
 
+    /// The numbers of connected clients and of subscriptions.
+    pub(crate) fn totals(&self) -> (u64, u64) {
+        let add = |sums: (u64, u64), it: &Session| {
+            (sums.0 + u64::from(it.attachment.is_some()), sums.1 + it.subscriptions.all().len() as u64)
+        };
+        self.by_key.values().map(Box::as_ref).fold((0, 0), add)
+    }
+
     pub(super) fn key_of(&self, client_id: &str) -> Option<u64> {
         self.keys.get(client_id).copied()
     }

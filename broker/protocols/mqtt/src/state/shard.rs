@@ -102,6 +102,7 @@ impl ShardState {
         let Some(session) = self.sessions.by_key.get_mut(&key) else { return };
         let Some(attachment) = session.attachment.take() else { return };
         let _first_reason_stays = attachment.signal.closed.set(reason);
+        self.wills.report(&session.client_id, reason.in_event(), &mut self.changes);
         self.wills.disconnect(&session.client_id, session.expiry_secs, now_ms, &mut self.changes);
         if session.expiry_secs == 0 {
             return self.sessions.remove(key, &mut self.changes);

@@ -1,7 +1,7 @@
-//! Will messages, from CONNECT until they are cancelled or published.
+//! The messages that the broker publishes later for clients: wills, disconnect events and delayed messages.
 
 use super::rows::{self, Changes, Will};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 /// The time that a client has to reconnect after its shard has moved, before its will is published.
 const RECOVERY_GRACE_MS: u64 = 5000;
@@ -14,14 +14,30 @@ struct Armed {
 
 #[derive(Default)]
 pub(crate) struct Wills {
-    /// The wills that can still be cancelled, by client id.
+    /// The wills that can still be cancelled, by key.
     armed: HashMap<String, Armed>,
-    /// The due times and client ids of those whose client is disconnected.
+    /// The due times and keys of those whose client is disconnected.
     timers: BTreeSet<(u64, String)>,
     /// The client ids and will ids of those that are being published.
     publishing: BTreeSet<(String, u64)>,
     /// Wills for the driver to publish, once the changes so far are durable.
     pub(crate) due: Vec<Will>,
+    delayed_ids: HashSet<u64>,
+    next_sequence: u64,
+}
+
+/// No client id contains a control character.
+fn event_key(client_id: &str) -> String {
+    format!("{client_id}\0")
+}
+
+/// The key of a will is its client id.
+fn key_of(will: &Will) -> String {
+    match (will.sequence, &will.reason) {
+        (Some(sequence), _) => format!("\0{sequence:016x}"),
+        (_, Some(_)) => event_key(&will.client_id),
+        _ => will.client_id.clone(),
+    }
 }
 
 fn save(will: &Will, changes: &mut Changes) {
@@ -30,21 +46,39 @@ fn save(will: &Will, changes: &mut Changes) {
 
 impl Wills {
     fn insert(&mut self, will: Will, is_recovered: bool) {
-        self.timers.extend(will.due_ms.map(|at_ms| (at_ms, will.client_id.clone())));
-        self.armed.insert(will.client_id.clone(), Armed { will, is_recovered });
+        if let Some(sequence) = will.sequence {
+            self.delayed_ids.insert(will.id);
+            self.next_sequence = self.next_sequence.max(sequence + 1);
+        }
+        self.timers.extend(will.due_ms.map(|at_ms| (at_ms, key_of(&will))));
+        self.armed.insert(key_of(&will), Armed { will, is_recovered });
     }
 
-    fn remove(&mut self, client_id: &str) -> Option<Will> {
-        let will = self.armed.remove(client_id)?.will;
+    fn remove(&mut self, key: &str) -> Option<Will> {
+        let will = self.armed.remove(key)?.will;
         if let Some(at_ms) = will.due_ms {
-            self.timers.remove(&(at_ms, client_id.to_owned()));
+            self.timers.remove(&(at_ms, key.to_owned()));
         }
         Some(will)
     }
 
-    pub(super) fn arm(&mut self, will: Will, changes: &mut Changes) {
+    pub(crate) fn arm(&mut self, will: Will, changes: &mut Changes) {
         save(&will, changes);
         self.insert(will, false);
+    }
+
+    /// Adds a message with a due time, unless one with its id waits already.
+    pub(crate) fn delay(&mut self, will: Will, changes: &mut Changes) {
+        if !self.delayed_ids.contains(&will.id) {
+            self.arm(Will { sequence: Some(self.next_sequence), ..will }, changes);
+        }
+    }
+
+    /// Publishes the disconnect event of a client, if it still has one.
+    pub(crate) fn report(&mut self, client_id: &str, reason: &str, changes: &mut Changes) {
+        if let Some(event) = self.remove(&event_key(client_id)) {
+            self.publish(Will { reason: Some(reason.to_owned()), ..event }, changes);
+        }
     }
 
     /// `expiry_secs` is that of the client's session.
@@ -62,7 +96,7 @@ impl Wills {
     }
 
     pub(super) fn cancel(&mut self, client_id: &str, changes: &mut Changes) {
-        if let Some(will) = self.remove(client_id) {
+        for will in [self.remove(client_id), self.remove(&event_key(client_id))].into_iter().flatten() {
             changes.delete(rows::WILL, &will.id.to_string());
         }
     }
@@ -84,6 +118,7 @@ impl Wills {
 
     /// Decides about the will of an earlier connection with the same client id.
     pub(super) fn reconnect(&mut self, client_id: &str, role: &str, is_resumed: bool, changes: &mut Changes) {
+        self.fire(&event_key(client_id), changes);
         if is_resumed || self.armed.get(client_id).is_some_and(|it| it.is_recovered && it.will.role == role) {
             self.cancel(client_id, changes);
         } else {
@@ -91,15 +126,15 @@ impl Wills {
         }
     }
 
-    pub(super) fn fire(&mut self, client_id: &str, changes: &mut Changes) {
-        if let Some(will) = self.remove(client_id) {
+    pub(super) fn fire(&mut self, key: &str, changes: &mut Changes) {
+        if let Some(will) = self.remove(key) {
             self.publish(will, changes);
         }
     }
 
     pub(super) fn fire_due(&mut self, now_ms: u64, changes: &mut Changes) {
-        while let Some((_, client_id)) = self.timers.first().filter(|(at_ms, _)| *at_ms <= now_ms).cloned() {
-            self.fire(&client_id, changes);
+        while let Some((_, key)) = self.timers.first().filter(|(at_ms, _)| *at_ms <= now_ms).cloned() {
+            self.fire(&key, changes);
         }
     }
 
@@ -139,6 +174,7 @@ impl Wills {
     /// Deletes a will that was published or refused.
     pub(crate) fn finish(&mut self, will: Will, changes: &mut Changes) {
         changes.delete(rows::WILL, &will.id.to_string());
+        self.delayed_ids.remove(&will.id);
         self.publishing.remove(&(will.client_id, will.id));
     }
 }

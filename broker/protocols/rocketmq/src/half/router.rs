@@ -9,7 +9,7 @@ use crate::wire::{Code, Status};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use geminga_broker_catalog::HALF_MESSAGE_TOPIC;
+use geminga_broker_catalog::reserved::HALF_MESSAGE_TOPIC;
 use geminga_broker_core::rpc::{
     self, Channel, Key, Kind, Opening, Prost, Requests, RouteError, Router as _, Stream, retry,
 };

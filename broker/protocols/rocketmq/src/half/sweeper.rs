@@ -5,7 +5,8 @@ use super::router::HalfMessages;
 use crate::names;
 use crate::wire::{Code, Status};
 use futures::future::{BoxFuture, try_join_all};
-use geminga_broker_catalog::{Deleted, HALF_MESSAGE_TOPIC, NamespaceError, Sweep, Sweeper};
+use geminga_broker_catalog::reserved::HALF_MESSAGE_TOPIC;
+use geminga_broker_catalog::{Deleted, NamespaceError, Sweep, Sweeper};
 use geminga_common::names::TopicName;
 use std::sync::Arc;
 

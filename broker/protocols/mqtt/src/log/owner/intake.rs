@@ -9,7 +9,7 @@ use super::retained::{ENTRY_BYTES_MAX, row_size};
 use super::state::Admission;
 use crate::format::Summary;
 use crate::log::layout::PartitionId;
-use crate::log::types::{LogError, Outcome};
+use crate::log::types::{Answer, LogError, Outcome};
 use crate::log::wire::Append;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::idle::Held;
@@ -25,12 +25,12 @@ use tokio_util::sync::CancellationToken;
 const ENVELOPE_BYTES: usize = 8 << 10;
 
 struct Answers {
-    send: Box<dyn Fn(u64, Outcome) + Send + Sync>,
+    send: Box<dyn Fn(u64, Answer) + Send + Sync>,
     failed: CancellationToken,
 }
 
 impl Answers {
-    fn answer(&self, number: u64, outcome: Outcome) {
+    fn answer(&self, number: u64, outcome: Answer) {
         match outcome {
             Err(LogError::Unavailable) => self.failed.cancel(),
             outcome => (self.send)(number, outcome),
@@ -52,7 +52,7 @@ impl Intake {
     pub(in crate::log) fn new(
         partitions: Arc<Partitions>,
         id: PartitionId,
-        answer: impl Fn(u64, Outcome) + Send + Sync + 'static,
+        answer: impl Fn(u64, Answer) + Send + Sync + 'static,
     ) -> (Self, CancellationToken) {
         let failed = CancellationToken::new();
         let answers = Arc::new(Answers { send: Box::new(answer), failed: failed.clone() });
@@ -90,10 +90,8 @@ impl Intake {
                 Admission::New => break,
                 Admission::InProgress => settled.await,
                 Admission::Duplicate | Admission::Fenced => {
-                    (answers.send)(
-                        number,
-                        (admission == Admission::Duplicate).then_some(()).ok_or(LogError::Unavailable),
-                    );
+                    let end = (admission == Admission::Duplicate).then(|| partition.state.lock().applied);
+                    (answers.send)(number, end.ok_or(LogError::Unavailable));
                     return Ok(());
                 }
             }
@@ -115,7 +113,7 @@ impl Intake {
             };
             partition.state.lock().settle(&summary, &entry, index.as_ref().ok().copied());
             partition.settled.notify_waiters();
-            answers.answer(number, index.map(drop));
+            answers.answer(number, index.map(|index| index + 1));
         });
         appender?.append(batch, reply).await;
         Ok(())

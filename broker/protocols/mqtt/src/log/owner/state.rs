@@ -58,7 +58,7 @@ pub(super) struct State {
     epochs: BTreeMap<u32, u64>,
     holds: BTreeMap<u32, ShardHold>,
     /// All entries below this index are applied.
-    applied: u64,
+    pub(super) applied: u64,
     /// The value of `applied` in the latest checkpoint.
     saved: Option<u64>,
     expired_ms: u64,

@@ -1,7 +1,7 @@
 //! A shard whose writes become durable only on request, and whose log is trimmed as early as the shard allows.
 
 use crate::log::{Batch, Floor, Stored};
-use crate::message::Message;
+use crate::message::{Ends, Message};
 use crate::packet::Connect;
 use crate::state::parked::Plan;
 use crate::state::{Client, Fetched, Handle, ShardState, Subscription, Wanted};
@@ -90,8 +90,17 @@ impl World {
     }
 
     pub(super) fn append(&mut self, partition: usize, topic: &str, qos: u8) {
-        let message =
-            Message { topic: topic.into(), qos, payload: vec![partition as u8].into(), ..Message::default() };
+        self.append_after(partition, topic, qos, Ends::default());
+    }
+
+    pub(super) fn append_after(&mut self, partition: usize, topic: &str, qos: u8, after: Ends) {
+        let message = Message {
+            topic: topic.into(),
+            qos,
+            payload: vec![partition as u8].into(),
+            after,
+            ..Message::default()
+        };
         self.log[partition].push(Arc::new(Stored { index: self.log[partition].len() as u64, message }));
     }
 

@@ -25,7 +25,7 @@ fn a_clean_session_writes_no_row() {
     world.subscribe(&handle);
     world.append(0, "a", 2);
     world.tail(0, 1);
-    world.state.with_flows(&handle, |session| session.take(0)).unwrap();
+    world.state.with_flows(&handle, |session| session.take(0, None)).unwrap();
     world.checkpoint();
     assert_eq!(world.rows.keys().collect::<Vec<_>>(), ["P"]);
 }
@@ -40,10 +40,12 @@ fn a_subscription_gets_the_messages_that_arrive_while_it_is_added() {
         let subscription = Subscription { filter: filter.into(), ..Subscription::default() };
         world.state.subscribe(&handle, subscription, &[Some(1), None], false).unwrap();
     }
-    let Need::Backlog(wanted) = world.state.sessions.named("c").unwrap().take(0).1 else { panic!("no read") };
+    let Need::Backlog(wanted) = world.state.sessions.named("c").unwrap().take(0, None).1 else {
+        panic!("no read")
+    };
     let (fetched, session) = (world.fetch(wanted), world.state.sessions.named("c").unwrap());
     session.fill(fetched);
-    assert!(session.take(0).0.iter().map(|it| it.0.index).eq([1, 3]));
+    assert!(session.take(0, None).0.iter().map(|it| it.0.index).eq([1, 3]));
 }
 
 #[test]
@@ -197,6 +199,7 @@ fn rows_match_their_golden_bytes() {
         message: "d".into(),
         delay_secs: 6,
         due_ms: Some(0),
+        ..Will::default()
     };
     golden(&row, "01 0801 120161 1a0162 220163 2a0164 3006 3800");
     golden(&ProgressRow { log_id: 1, positions: vec![2], ..ProgressRow::default() }, "01 0801 120102");

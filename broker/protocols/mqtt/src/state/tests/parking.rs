@@ -158,7 +158,7 @@ fn the_largest_abandoned_queue_makes_room_even_if_its_messages_are_in_flight() {
         let (handle, fetched) = (world.connect(), world.fetch(vec![(0, (1..=10).collect())]));
         let session = world.state.sessions.attached(&handle).unwrap();
         session.fill(fetched);
-        (0..5).for_each(|_| assert_eq!(session.take(0).0.len(), 1));
+        (0..5).for_each(|_| assert_eq!(session.take(0, None).0.len(), 1));
         world.state.disconnect(&handle, false, world.now_ms);
         world.park();
         assert_eq!(offline::make_room(&mut world.state).messages, 0);

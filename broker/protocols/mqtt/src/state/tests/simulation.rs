@@ -2,6 +2,7 @@
 
 use super::harness::{ABORTED, World};
 use crate::log::Stored;
+use crate::message::Ends;
 use crate::names::{is_valid_filter, matches};
 use crate::packet::Ack;
 use crate::state::trie::Trie;
@@ -49,7 +50,7 @@ impl Subscriber {
     /// Returns whether the server has more to do.
     fn serve(&mut self, world: &mut World, handle: &Handle) -> bool {
         let (deliveries, need) =
-            world.commit(|state| state.with_flows(handle, |session| session.take(0))).unwrap();
+            world.commit(|state| state.with_flows(handle, |session| session.take(0, None))).unwrap();
         self.inbox.extend(deliveries.into_iter().map(|(stored, envelope)| (envelope.id, Some(stored))));
         match need {
             Need::Backlog(wanted) => {
@@ -129,6 +130,32 @@ fn run(seed: u64, backlog: usize, steps: usize, noise: usize) -> usize {
     (0..2).for_each(|_| world.park());
     assert_eq!(world.parked_rows(), 0, "seed {seed}");
     parked
+}
+
+#[test]
+fn a_backlog_keeps_the_order_across_partitions() {
+    let (mut rng, mut world, mut client) = (Rng::seeded(1), World::new(), Subscriber::default());
+    let handle = world.connect();
+    world.subscribe(&handle);
+    let mut expected = Vec::new();
+    for _ in 0..9000 {
+        let (partition, is_match) = (usize::from(rng.below(5) == 0), rng.below(4) > 0);
+        expected.extend(is_match.then_some((partition, world.ends()[partition])));
+        world.append_after(
+            partition,
+            if is_match { "a" } else { "b" },
+            1,
+            Ends::new(world.ends().into_iter()),
+        );
+        world.tail(partition, 1);
+    }
+    let mut received = Vec::new();
+    while client.serve(&mut world, &handle) || !client.inbox.is_empty() {
+        let delivered = client.inbox.iter().flat_map(|(_, stored)| stored);
+        received.extend(delivered.map(|it| (usize::from(it.message.payload[0]), it.index)));
+        while client.receive().or_else(|| client.acknowledge(&mut world, &handle)).is_some() {}
+    }
+    assert!(received == expected);
 }
 
 #[test]

@@ -1,0 +1,162 @@
+//! Exports and imports definitions in RabbitMQ's format. An import applies what it can, and lists the rest.
+
+use super::extract::{Hosts, OwnTenant, body, check_admin, is_admin, name, namespace};
+use super::overview::RABBITMQ_VERSION;
+use super::replies::Answer;
+use super::{permissions, route, users, virtual_hosts};
+use crate::extract::Extract as _;
+use crate::request::Request;
+use crate::response::{Either, Json, NoContent, RestError, RestResult};
+use crate::route::{GET, POST, Route};
+use crate::state::Rest;
+use futures::StreamExt as _;
+use geminga_broker_amqp as amqp;
+use geminga_common::names::TenantName;
+use serde_json::{Value, json};
+
+/// In the order in which they are imported.
+const SECTIONS: [&str; 11] = [
+    "vhosts",
+    "users",
+    "permissions",
+    "topic_permissions",
+    "parameters",
+    "global_parameters",
+    "limits",
+    "policies",
+    "queues",
+    "exchanges",
+    "bindings",
+];
+/// The global parameters that only describe the exporting cluster.
+const OF_THE_SOURCE: [&str; 4] =
+    ["cluster_name", "cluster_tags", "imported_definition_hash", "internal_cluster_id"];
+/// Concurrent declarations share a write.
+const CONCURRENCY: usize = 32;
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route(GET, "definitions", "Export all definitions", export),
+        route(GET, "definitions/{vhost}", "Export the definitions of a virtual host", export),
+        route(POST, "definitions", "Import definitions", import),
+        route(POST, "definitions/{vhost}", "Import definitions into a virtual host", import),
+    ]
+}
+
+async fn export(rest: &Rest, req: &Request, OwnTenant(tenant): &OwnTenant) -> Answer {
+    let mut all = json!({ "rabbit_version": RABBITMQ_VERSION, "rabbitmq_version": RABBITMQ_VERSION, "product_name": "Geminga" });
+    let (is_single, mut hosts) = (req.has_param("vhost"), Hosts::extract(rest, req).await?.0);
+    hosts.retain(|it| is_admin(rest, it.namespace().tenant()));
+    let mut add = |section: &str, mut items: Vec<Value>, omitted: &[&str]| {
+        for item in items.iter_mut().filter_map(Value::as_object_mut) {
+            item.retain(|name, _| !(omitted.contains(&name.as_str()) || is_single && name == "vhost"));
+        }
+        match all[section].as_array_mut() {
+            Some(earlier) => earlier.extend(items),
+            None => all[section] = items.into(),
+        }
+    };
+    for host in &hosts {
+        let [mut queues, mut exchanges, mut bindings] = [
+            amqp::Queues(host).list(None).await?,
+            amqp::Exchanges(host).list().await?,
+            amqp::Exchanges(host).bindings().await?,
+        ];
+        queues.retain(|it| it["exclusive"] == false);
+        exchanges.retain(|it| {
+            it["name"].as_str().is_some_and(|name| !name.is_empty() && !name.starts_with("amq."))
+        });
+        let names: std::collections::HashSet<_> = queues.iter().map(|it| &it["name"]).collect();
+        bindings.retain(|it| {
+            it["source"] != "" && (it["destination_type"] == "exchange" || names.contains(&it["destination"]))
+        });
+        add("policies", amqp::Policies(host).list().await?, &[]);
+        add("queues", queues, &["type", "exclusive", "policy", "effective_policy_definition"]);
+        add("exchanges", exchanges, &["policy"]);
+        add("bindings", bindings, &["properties_key"]);
+        if !is_single {
+            add("vhosts", vec![virtual_hosts::describe(rest, host)], &["default_queue_type"]);
+            add("permissions", permissions::of(rest, host.namespace(), None), &[]);
+        }
+    }
+    if !is_single {
+        add("users", users::all(rest, tenant).await?, &[]);
+    }
+    Ok(Json(all))
+}
+
+/// `only` is the virtual host in the path.
+async fn apply(
+    rest: &Rest,
+    tenant: &TenantName,
+    only: Option<&str>,
+    section: &str,
+    item: &Value,
+) -> RestResult<()> {
+    let text = |name: &str| {
+        item[name].as_str().ok_or_else(|| RestError::bad_request(format!("it lacks the field {name}")))
+    };
+    let virtual_host = match (section, only) {
+        ("global_parameters", _) if OF_THE_SOURCE.contains(&text("name")?) => return Ok(()),
+        ("topic_permissions" | "parameters" | "global_parameters" | "limits", _) => {
+            return Err(RestError::bad_request("this feature does not exist"));
+        }
+        ("users" | "vhosts" | "permissions", Some(_)) => {
+            return Err(RestError::bad_request("it is not part of one virtual host"));
+        }
+        ("users", None) => {
+            users::store(rest, tenant, text("name")?, item).await?;
+            let has_limits = item["limits"].as_object().is_some_and(|it| !it.is_empty());
+            return if has_limits {
+                Err(RestError::bad_request("the user was stored without its limits"))
+            } else {
+                Ok(())
+            };
+        }
+        ("vhosts", None) => text("name")?,
+        (_, None) => text("vhost")?,
+        (_, Some(only)) => only,
+    };
+    let namespace = &namespace(rest, virtual_host)?;
+    check_admin(rest, namespace.tenant()).await?;
+    let host = || rest.amqp.manage(&rest.session, namespace);
+    match section {
+        "vhosts" => virtual_hosts::store(rest, namespace, item).await.map(drop),
+        "permissions" => permissions::store(rest, namespace, text("user")?, item).await.map(drop),
+        "policies" => Ok(amqp::Policies(&host().await?).set_policy(text("name")?, item).await.map(drop)?),
+        "queues" => Ok(amqp::Queues(&host().await?).declare_queue(text("name")?, item).await.map(drop)?),
+        "exchanges" => {
+            Ok(amqp::Exchanges(&host().await?).declare_exchange(text("name")?, item).await.map(drop)?)
+        }
+        _ => Ok(amqp::Exchanges(&host().await?).bind(item).await.map(drop)?),
+    }
+}
+
+/// Answers 204 if everything was applied. Otherwise it fails, so that a tool that ignores the body still reports that.
+async fn import(
+    rest: &Rest,
+    req: &Request,
+    OwnTenant(tenant): &OwnTenant,
+) -> RestResult<Either<NoContent, Json<Value, 400>>> {
+    let (given, only, mut skipped) =
+        (body(req)?, req.has_param("vhost").then(|| name(req, "vhost")).transpose()?, Vec::new());
+    for section in SECTIONS {
+        let items = given[section].as_array().map(Vec::as_slice).unwrap_or_default();
+        let results: Vec<_> =
+            items.iter().map(|item| Box::pin(apply(rest, tenant, only.as_deref(), section, item))).collect();
+        let concurrency =
+            if matches!(section, "queues" | "exchanges" | "bindings") { CONCURRENCY } else { 1 };
+        let results: Vec<_> = futures::stream::iter(results).buffered(concurrency).collect().await;
+        for (item, error) in
+            items.iter().zip(results).filter_map(|(item, result)| Some((item, result.err()?)))
+        {
+            let name = ["name", "user", "destination"].into_iter().find_map(|it| item[it].as_str());
+            skipped.push(json!({ "section": section, "vhost": item["vhost"].as_str(), "name": name, "reason": error.reason }));
+        }
+    }
+    if skipped.is_empty() {
+        return Ok(Either::Left(NoContent));
+    }
+    let reason = format!("everything was imported, except for the {} items in not_applied", skipped.len());
+    Ok(Either::Right(Json(json!({ "error": "bad_request", "reason": reason, "not_applied": skipped }))))
+}

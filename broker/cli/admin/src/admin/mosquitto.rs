@@ -1,0 +1,81 @@
+//! Parses Mosquitto's ACL file.
+
+use anyhow::{Result, bail};
+use serde_json::{Value, json};
+
+/// Returns the ACLs, and a new line of text for each rule that is skipped.
+pub(super) fn parse(text: &str) -> Result<(Vec<Value>, Vec<String>)> {
+    let (mut user, mut acls, mut skipped) = (None, Vec::new(), Vec::new());
+    for (number, line) in
+        (1..).zip(text.lines().map(str::trim)).filter(|(_, it)| !it.is_empty() && !it.starts_with('#'))
+    {
+        let (keyword, rest) =
+            line.split_once(' ').map_or((line, ""), |(keyword, rest)| (keyword, rest.trim_start()));
+        let (access, filter) =
+            rest.split_once(' ').map_or(("readwrite", rest), |(access, it)| (access, it.trim_start()));
+        let role = match (keyword, user) {
+            ("user", _) if !rest.is_empty() && rest != "*" => {
+                user = Some(rest);
+                continue;
+            }
+            ("pattern", _) => "*",
+            ("topic", Some(_)) if filter.contains("%c") || filter.contains("%u") => {
+                bail!(
+                    "line {number}: %c and %u are always placeholders here. Use `pattern`, or remove the line"
+                )
+            }
+            ("topic", Some(user)) => user,
+            ("topic", None) => {
+                skipped.push(format!(
+                    "\nSkipped line {number}: it is for anonymous clients, which cannot connect."
+                ));
+                continue;
+            }
+            _ => bail!(
+                "line {number}: expected `user NAME`, `topic [ACCESS] FILTER` or `pattern [ACCESS] FILTER`"
+            ),
+        };
+        let operation = match access {
+            "read" | "write" => access,
+            "readwrite" | "deny" => "all",
+            _ => bail!("line {number}: the access must be read, write, readwrite or deny"),
+        };
+        acls.push(json!({ "resource": "mqtt-topic", "name": filter, "role": role, "operation": operation, "deny": access == "deny" }));
+    }
+    Ok((acls, skipped))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use geminga_common::rng::Rng;
+
+    #[test]
+    fn a_rule_belongs_to_the_latest_user_and_a_pattern_to_all() {
+        let (acls, skipped) =
+            parse("topic a\n # note\nuser j doe\ntopic read a b/#\ntopic c\npattern deny %c\n").unwrap();
+        let fields = |it: &Value| {
+            format!("{} {} {} {}", it["role"], it["operation"], it["name"], it["deny"]).replace('"', "")
+        };
+        assert_eq!(
+            acls.iter().map(fields).collect::<Vec<_>>(),
+            ["j doe read a b/# false", "j doe all c false", "* all %c true"]
+        );
+        assert_eq!(skipped.len(), 1);
+    }
+
+    #[test]
+    fn any_text_is_parsed_or_refused_with_its_line() {
+        let (rng, words) = (
+            &mut Rng::seeded(1),
+            ["user", "topic", "pattern", "read", "deny", "é", "#", "%c", " ", " ", "\n"],
+        );
+        for _ in 0..5000 {
+            let text: String = (0..8).map(|_| words[rng.below(words.len() as u64) as usize]).collect();
+            assert!(
+                parse(&text).err().is_none_or(|error| error.to_string().starts_with("line ")),
+                "{text:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Policies, which give arguments to the queues and exchanges whose names match a pattern. At most one applies to each.
+
+use super::arguments::{QueueArguments, QueueType};
+use super::rows::{Exchange, Policy, Queue};
+use crate::error::Exception;
+use crate::wire::{Arguments, Table, Value};
+use QueueType::{Classic, Quorum, Stream};
+use geminga_broker_catalog::NamePattern;
+use std::cmp::Reverse;
+
+/// Every declaration is matched against all of them.
+const POLICIES_MAX: usize = 1000;
+const ALTERNATE: &str = "alternate-exchange";
+const TARGETS: [&str; 6] = ["all", "queues", "exchanges", "classic_queues", "quorum_queues", "streams"];
+const ALL: &[QueueType] = &[Classic, Quorum, Stream];
+
+/// Each key is an argument without its `x-`. As in RabbitMQ, a policy applies only to queues that know all its keys.
+const KEYS: [(&str, &[QueueType]); 22] = [
+    (ALTERNATE, ALL),
+    ("consumer-timeout", ALL),
+    ("dead-letter-exchange", &[Classic, Quorum]),
+    ("dead-letter-routing-key", &[Classic, Quorum]),
+    ("dead-letter-strategy", &[Quorum]),
+    ("delivery-limit", &[Quorum]),
+    ("expires", &[Classic, Quorum]),
+    ("max-age", &[Stream]),
+    ("max-length", &[Classic, Quorum]),
+    ("max-length-bytes", ALL),
+    ("message-ttl", &[Classic, Quorum]),
+    ("overflow", &[Classic, Quorum]),
+    // These are hints for RabbitMQ's placement and tuning.
+    ("initial-cluster-size", &[Stream]),
+    ("max-in-memory-bytes", &[Quorum]),
+    ("max-in-memory-length", &[Quorum]),
+    ("queue-leader-locator", ALL),
+    ("queue-master-locator", &[Classic]),
+    ("queue-mode", &[Classic]),
+    ("queue-version", ALL),
+    ("stream-filter-size-bytes", &[Stream]),
+    ("stream-max-segment-size-bytes", &[Stream]),
+    ("target-group-size", &[Quorum]),
+];
+
+/// The keys of RabbitMQ 3's mirrored queues are hints too.
+fn types_of(key: &[u8]) -> Option<&'static [QueueType]> {
+    let known = KEYS.iter().find(|(name, _)| name.as_bytes() == key).map(|(_, types)| *types);
+    known.or(key.starts_with(b"ha-").then_some(&[Classic]))
+}
+
+/// Of two numbers the lower one counts. Otherwise the queue's own argument does.
+fn merge(own: Table<'_>, definition: Table<'_>) -> Arguments {
+    let has_exchange = own.get("x-dead-letter-exchange").or(definition.get("dead-letter-exchange")).is_some();
+    let mut merged = Vec::new();
+    for (key, value) in
+        definition.iter().filter(|(key, _)| has_exchange || *key != b"dead-letter-routing-key")
+    {
+        let name = [b"x-", key].concat();
+        let is_lower = |own: Value<'_>| {
+            own.integer()
+                .zip(value.integer())
+                .is_some_and(|(own, given)| given >= 0 && (given < own || own < 0))
+        };
+        if name.len() <= u8::MAX.into() && own.get(&name).is_none_or(is_lower) {
+            value.put_named(&mut merged, name);
+        }
+    }
+    // A lookup finds the first field of a name.
+    Arguments([&merged, own.0].concat())
+}
+
+impl Policy {
+    fn fits(&self, kind: QueueType) -> bool {
+        let own = match kind {
+            Classic => "classic_queues",
+            Quorum => "quorum_queues",
+            Stream => "streams",
+        };
+        ["all", "queues", own].contains(&&*self.apply_to)
+            && self
+                .definition
+                .table()
+                .iter()
+                .all(|(key, _)| types_of(key).is_some_and(|it| it.contains(&kind)))
+    }
+
+    fn check(&self) -> Result<(), Exception> {
+        NamePattern::new(&self.pattern).map_err(Exception::precondition)?;
+        if !TARGETS.contains(&&*self.apply_to) || self.definition.is_empty() {
+            return Err(Exception::precondition(format!(
+                "a policy needs a definition, and applies to one of {}",
+                TARGETS.join(", ")
+            )));
+        }
+        for (key, value) in self.definition.table().iter() {
+            let name = String::from_utf8_lossy(key);
+            let types = types_of(key).ok_or_else(|| {
+                Exception::precondition(format!("the policy key '{name}' is not supported"))
+            })?;
+            if name == ALTERNATE && value.text().is_none() {
+                return Err(Exception::precondition("invalid arg 'alternate-exchange': expected a string"));
+            }
+            // Each value is checked as the argument of a queue that may have it.
+            let (mut own, mut single) = (Vec::new(), Vec::new());
+            Value::string(types[0].name()).put_named(&mut own, "x-queue-type");
+            if name == "dead-letter-routing-key" {
+                Value::string("").put_named(&mut own, "x-dead-letter-exchange");
+            }
+            value.put_named(&mut single, key);
+            QueueArguments::parse(merge(Table(&own), Table(&single)).table())?;
+        }
+        Ok(())
+    }
+}
+
+/// The effect of a policy on one queue.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Applied {
+    pub(crate) policy: String,
+    /// The queue's arguments, together with the policy's.
+    pub(super) arguments: Arguments,
+}
+
+/// Sorted by precedence.
+#[derive(Default)]
+pub(crate) struct Policies(Vec<(Policy, NamePattern)>);
+
+impl Policies {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Policy> {
+        self.0.iter().map(|(policy, _)| policy)
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&Policy> {
+        self.iter().find(|it| it.name == name)
+    }
+
+    pub(super) fn check(&self, new: &Policy) -> Result<(), Exception> {
+        if self.0.len() >= POLICIES_MAX && self.get(&new.name).is_none() {
+            return Err(Exception::precondition(format!(
+                "a virtual host has at most {POLICIES_MAX} policies"
+            )));
+        }
+        new.check()
+    }
+
+    pub(super) fn insert(&mut self, new: Policy) {
+        self.remove(&new.name);
+        let at = self
+            .0
+            .partition_point(|(it, _)| (Reverse(it.priority), &it.name) < (Reverse(new.priority), &new.name));
+        if let Ok(pattern) = NamePattern::new(&new.pattern) {
+            self.0.insert(at, (new, pattern));
+        }
+    }
+
+    pub(super) fn remove(&mut self, name: &str) {
+        self.0.retain(|(it, _)| it.name != name);
+    }
+
+    fn find(&self, name: &str, fits: impl Fn(&Policy) -> bool) -> Option<&Policy> {
+        self.0
+            .iter()
+            .find(|(policy, pattern)| fits(policy) && pattern.is_match(name) == Some(true))
+            .map(|it| &it.0)
+    }
+
+    pub(super) fn for_queue(&self, queue: &Queue) -> Option<Applied> {
+        let own = queue.arguments.table();
+        let policy = self.find(&queue.name, |it| it.fits(QueueType::of(own)))?;
+        Some(Applied { policy: policy.name.clone(), arguments: merge(own, policy.definition.table()) })
+    }
+
+    pub(crate) fn for_exchange(&self, exchange: &Exchange) -> Option<&Policy> {
+        self.find(&exchange.name, |it| {
+            !exchange.name.is_empty() && matches!(&*it.apply_to, "all" | "exchanges")
+        })
+    }
+
+    pub(super) fn alternate_of(&self, exchange: &Exchange) -> Option<String> {
+        let of_policy = || self.for_exchange(exchange)?.definition.table().text(ALTERNATE).map(str::to_owned);
+        exchange.alternate.clone().or_else(of_policy)
+    }
+}

@@ -1,0 +1,127 @@
+//! The messages of delayed exchanges. They are delayed messages of one topic, with the exchange as their key.
+//! The broker that owns the topology routes them when they are due, so that they keep their order.
+
+use crate::format::Message;
+use crate::topology::{DELAY, delay_ms};
+use crate::wire::Value;
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use geminga_broker_catalog::reserved::DELAYED_TOPIC;
+use geminga_broker_core::rpc::mailbox::Mailbox;
+use geminga_broker_core::rpc::{Room, Window};
+use geminga_broker_core::topic::{Client, Start};
+use geminga_broker_core::{Core, Session};
+use geminga_broker_lease::{
+    self as lease, LeaseError, Leases, PublishOptions, Publisher, Receiver, SubscribeOptions,
+};
+use geminga_broker_queue::{QueueError, Receipt};
+use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// The bytes of messages that are not stored yet, with [`OVERHEAD`] for each.
+const WINDOW_BYTES: usize = 4 << 20;
+const OVERHEAD: usize = 512;
+/// How long a publish rate may keep a due message from its queues, before it is routed again.
+const LEASE: Duration = Duration::from_secs(3600);
+
+type Waiting = (lease::Message, oneshot::Sender<Result<(), QueueError>>, Room);
+
+pub(super) struct Delays {
+    topic: lease::Topic,
+    client: Arc<dyn Client>,
+    waiting: Mailbox<Waiting>,
+    window: Window,
+}
+
+fn subscription() -> SubscriptionName {
+    SubscriptionName::parse("delayed-exchanges").expect("a valid subscription name")
+}
+
+fn refusal(error: LeaseError) -> QueueError {
+    match error {
+        LeaseError::Unavailable(_) => QueueError::Unavailable,
+        error => QueueError::Refused(error.to_string()),
+    }
+}
+
+/// The message as its queues get it. As in RabbitMQ, a negative delay shows that it has waited.
+pub(super) fn when_due(stored: &[u8], now_ms: u64) -> Option<Bytes> {
+    let message = Message::decode(stored)?;
+    let waited = -(delay_ms(message.parsed_properties().headers())? as i64);
+    let properties = &message.properties_with(DELAY, Value { tag: b'l', bytes: &waited.to_be_bytes() });
+    Some(Message { arrival_ms: now_ms, properties, ..message }.encode())
+}
+
+impl Delays {
+    pub(super) fn new(core: &Arc<Core>, leases: &Leases, namespace: &NamespaceName) -> Self {
+        let name =
+            TopicName::new(Domain::Persistent, namespace.clone(), DELAYED_TOPIC).expect("a valid topic name");
+        Self {
+            topic: leases.topic(&Session::internal(core, namespace), &name),
+            client: leases.client("local", "amqp"),
+            waiting: Mailbox::default(),
+            window: Window::new(WINDOW_BYTES),
+        }
+    }
+
+    /// Waits for room, then queues a message for an exchange.
+    pub(super) async fn add(&self, exchange: String, payload: Bytes) -> Receipt {
+        let due = |it: Message<'_>| Some(it.arrival_ms + delay_ms(it.parsed_properties().headers())?);
+        let (deliver_at_ms, (reply, receipt)) = (Message::decode(&payload).and_then(due), Receipt::channel());
+        let room = self.window.reserve(payload.len() + OVERHEAD).await;
+        self.waiting.put((
+            lease::Message { key: Some(exchange), deliver_at_ms, payload, ..Default::default() },
+            reply,
+            room,
+        ));
+        receipt
+    }
+
+    async fn create(&self) -> Result<(), LeaseError> {
+        self.topic.create().await?;
+        self.topic.create_subscription(&subscription(), Start::Earliest).await
+    }
+
+    async fn publisher(&self) -> Result<Publisher, LeaseError> {
+        self.create().await?;
+        // The topic keeps the messages even if an administrator has deleted the subscription.
+        self.topic.publisher(&self.client, true).await
+    }
+
+    /// Stores the queued messages in order.
+    pub(super) async fn store(&self) -> Infallible {
+        let (mut publisher, mut storing) = (None, FuturesUnordered::new());
+        let options = PublishOptions { partition: Some(0), is_local: true, ..PublishOptions::default() };
+        loop {
+            let batch = tokio::select! {
+                batch = self.waiting.take_all() => batch,
+                Some(()) = storing.next() => continue,
+            };
+            let opened = match publisher.take() {
+                Some(open) => Ok(open),
+                None => Box::pin(self.publisher()).await,
+            };
+            for (message, reply, room) in batch {
+                let stored =
+                    opened.as_ref().map(|it| it.publish(&[message], options)).map_err(LeaseError::clone);
+                storing.push(async move {
+                    let _may_be_unwanted =
+                        reply.send(async { stored?.await.map(drop) }.await.map_err(refusal));
+                    drop(room);
+                });
+            }
+            publisher = opened.ok();
+        }
+    }
+
+    pub(super) async fn receiver(&self) -> Result<Receiver, LeaseError> {
+        self.create().await?;
+        let options =
+            SubscribeOptions { name: subscription(), durable: true, fifo: false, start: Start::Earliest };
+        self.topic.receiver(&self.client, options, LEASE).await
+    }
+}

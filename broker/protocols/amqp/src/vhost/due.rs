@@ -1,0 +1,105 @@
+//! Routes the messages of delayed exchanges when they are due. Each leaves its topic after its queues have stored it.
+
+use super::delays::when_due;
+use super::host::Vhost;
+use super::link::shard_of;
+use crate::format::Message;
+use geminga_broker_core::Session;
+use geminga_broker_core::rpc::Router as _;
+use geminga_broker_lease::{Delivery, Event, LeaseError};
+use geminga_broker_queue::{QueueError, Receipt};
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const BATCH_MAX: u32 = 512;
+/// How often the owner of the topology is checked, and a refused message is repeated.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+async fn is_responsible(vhost: &Vhost) -> bool {
+    let (session, key) =
+        (Session::internal(&vhost.core, &vhost.namespace), shard_of(&vhost.namespace).into());
+    let has_delayed = vhost.topology.latest().delayed > 0;
+    has_delayed && session.remote_owner(&key).await == Ok(None)
+}
+
+pub(super) async fn run(vhost: &Vhost) -> Infallible {
+    loop {
+        let changed = vhost.topology.shared.exchanges_changed.notified();
+        if vhost.topology.latest().delayed == 0 {
+            changed.await;
+            continue;
+        }
+        if is_responsible(vhost).await
+            && let Err(error) = Box::pin(route_all(vhost)).await
+        {
+            vhost.warn(&error, "cannot read the delayed messages; retrying");
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Returns when this broker is no longer responsible.
+async fn route_all(vhost: &Vhost) -> Result<(), LeaseError> {
+    let (mut receiver, mut checks) = (vhost.delays.receiver().await?, tokio::time::interval(INTERVAL));
+    receiver.set_ceiling(BATCH_MAX);
+    loop {
+        let mut next = tokio::select! {
+            event = receiver.recv() => Some(event?),
+            _ = checks.tick() => if is_responsible(vhost).await { continue } else { return Ok(()) },
+        };
+        let mut sent = Vec::new();
+        while let Some(event) = next {
+            if let Event::Delivery(delivery) = event {
+                // A policy can turn the topic's delays off.
+                match delivery.message.deliver_at_ms.unwrap_or(0).saturating_sub(vhost.core.clock().wall_ms())
+                {
+                    0 => sent.push((
+                        delivery.receipt,
+                        send(vhost, delivery).await.ok_or_else(|| {
+                            LeaseError::Unavailable("the virtual host has ended".to_owned())
+                        })?,
+                    )),
+                    early_ms => _ = receiver.release(delivery.receipt, Duration::from_millis(early_ms)),
+                }
+            }
+            next = receiver.try_recv();
+        }
+        for (receipt, copies) in sent {
+            let mut refusal = None;
+            for copy in copies {
+                // Dropping at a length limit is the behaviour that the queue was declared with.
+                refusal = refusal
+                    .or(copy.await.err().filter(|it| !matches!(it, QueueError::Full | QueueError::Deleted)));
+            }
+            match refusal {
+                None => receiver.queue_ack(receipt),
+                Some(error) => {
+                    vhost.warn(&error, "a delayed message was refused; retrying");
+                    receiver.release(receipt, INTERVAL)
+                }
+            };
+        }
+        receiver.flush();
+    }
+}
+
+async fn send(vhost: &Vhost, Delivery { message: stored, .. }: Delivery) -> Option<Vec<Receipt>> {
+    let Some((payload, exchange)) = when_due(&stored.payload, vhost.core.clock().wall_ms()).zip(stored.key)
+    else {
+        vhost.warn(&"it is not an AMQP message with a delay", "dropping a delayed message");
+        return Some(Vec::new());
+    };
+    let (targets, mut copies) =
+        (vhost.route_stored(&exchange, &Message::decode(&payload)?).await.ok()?, Vec::new());
+    if targets.is_empty() {
+        vhost.metrics.unroutable.increment();
+    }
+    for queue in targets.queues {
+        copies.push(vhost.handle(&queue).publish(payload.clone()).await);
+    }
+    for bridge in targets.exchanges {
+        copies.push(vhost.pass(bridge, payload.clone()).await);
+    }
+    Some(copies)
+}

@@ -1,0 +1,60 @@
+//! Routes MQTT's messages through the exchange `amq.topic`.
+
+use super::registry::Vhosts;
+use crate::bridge::from_mqtt;
+use crate::format::Message;
+use crate::topology::{BRIDGE, Routed, Targets, route};
+use crate::wire::FRAME_MAX;
+use futures::future::{BoxFuture, join_all};
+use geminga_broker_core::TopicError;
+use geminga_broker_core::bridge::{Bridged, Inlet, Queued};
+use geminga_broker_queue::{QueueError, Receipt};
+use geminga_common::names::NamespaceName;
+
+impl Vhosts {
+    async fn route_bridged(
+        &self,
+        namespace: &NamespaceName,
+        bridged: Bridged,
+    ) -> Result<Vec<Receipt>, TopicError> {
+        let (vhost, (key, payload)) =
+            (self.open(namespace), from_mqtt(&bridged, self.core.clock().wall_ms()));
+        let (message, mut targets) = (Message::decode(&payload).unwrap_or_default(), Targets::default());
+        let routed = Routed {
+            routing_key: &key,
+            properties: &message.parsed_properties(),
+            may_wait: true,
+            is_bridged: &|| false,
+        };
+        let read = vhost.topology.read(|topology| {
+            route(topology, BRIDGE, routed, &mut targets);
+            Ok(())
+        });
+        read.await.map_err(|_| TopicError::NotReady)?;
+        if !targets.is_empty() && message.properties.len() > FRAME_MAX / 2 {
+            return Err(TopicError::NotAllowed("the message's properties are too large for AMQP".to_owned()));
+        }
+        let mut copies = Vec::new();
+        for queue in targets.queues {
+            copies.push(vhost.handle(&queue).publish(payload.clone()).await);
+        }
+        for exchange in targets.exchanges {
+            copies.push(vhost.pass(exchange, payload.clone()).await);
+        }
+        Ok(copies)
+    }
+}
+
+impl Inlet for Vhosts {
+    fn publish<'a>(&'a self, namespace: &'a NamespaceName, message: Bridged) -> BoxFuture<'a, Queued> {
+        Box::pin(async move {
+            let copies = self.route_bridged(namespace, message).await;
+            let check = |result| match result {
+                Ok(()) | Err(QueueError::Deleted) => Ok(()),
+                Err(QueueError::Unavailable) => Err(TopicError::NotReady),
+                Err(error) => Err(TopicError::NotAllowed(error.to_string())),
+            };
+            Queued(Box::pin(async move { join_all(copies?).await.into_iter().try_for_each(check) }))
+        })
+    }
+}

@@ -1,0 +1,83 @@
+//! Passes a client's messages to the log in their order, or to the shard if they are delayed.
+//!
+//! Before a message goes to another partition than its predecessor, all earlier ones must be confirmed. It then names
+//! their indexes, and subscribers get it after them. Without that wait, two clients could each overtake the other on one
+//! partition, and no order would be right for both.
+
+use super::confirms::{self, Confirm, Confirms, Publish};
+use super::context::Context;
+use crate::log::{Once, Settings};
+use crate::message::{Ends, Message};
+use crate::names::{DELAYED_PREFIX, SYSTEM_PREFIX, split_delay};
+use crate::reason::Reason;
+use crate::shard::{Publishing, Write};
+use crate::state::Will;
+
+/// A delayed message must fit into a row.
+const DELAYED_BYTES_MAX: usize = 512 << 10;
+
+/// The seconds and the real name of a delayed message.
+fn delay_of(settings: Settings, name: &str) -> Option<Result<(u32, &str), Reason>> {
+    let rest = name.strip_prefix(DELAYED_PREFIX).filter(|_| settings.has_extensions)?;
+    Some(split_delay(rest).ok_or(Reason::InvalidTopicName))
+}
+
+/// Whether a client may publish a message.
+pub(super) fn check(cx: &Context, permission: &Publishing, message: &Message) -> Result<(), Reason> {
+    let mut name = &*message.topic;
+    if name.starts_with('$') {
+        let settings = cx.log.settings();
+        Reason::NotAuthorized.unless(!(settings.has_extensions && name.starts_with(SYSTEM_PREFIX)))?;
+        if let Some(delay) = delay_of(settings, name) {
+            name = delay?.1;
+            let size_max = DELAYED_BYTES_MAX.min(cx.shard.deps.core.config().max_message());
+            Reason::QuotaExceeded.unless(message.size() <= size_max && !cx.shard.shard.is_full())?;
+        }
+    }
+    permission.check(name)?;
+    Reason::InvalidPayloadFormat.unless(!message.is_utf8 || str::from_utf8(&message.payload).is_ok())
+}
+
+fn delay(cx: &Context, (secs, name): (u32, &str), message: &Message, once: Option<Once>) -> Write {
+    // A retransmission gets the same id.
+    let id = once.map_or_else(|| cx.shard.deps.random(), |it| it.producer.wrapping_add(it.sequence + 1));
+    let due_ms = Some(message.time_ms + u64::from(secs) * 1000);
+    let message = crate::format::encode(&Message { topic: name.into(), ..message.clone() });
+    cx.shard
+        .write(|state| state.wills.delay(Will { id, message, due_ms, ..Will::default() }, &mut state.changes))
+        .1
+}
+
+/// The partition of a connection's latest message, and the messages that it has followed.
+#[derive(Default)]
+pub(super) struct Order {
+    partition: Option<u32>,
+    after: Ends,
+}
+
+impl Order {
+    /// Queues a message that has passed [`check`].
+    pub(super) async fn queue(
+        &mut self,
+        (cx, settings, confirms): (&Context, Settings, &Confirms),
+        publish: Publish,
+        mut message: Box<Message>,
+        once: Option<Once>,
+    ) -> Result<Confirm, Reason> {
+        if let Some(parts) = delay_of(settings, &message.topic) {
+            return Ok(Confirm::Delaying(publish, delay(cx, parts?, &message, once)));
+        }
+        if settings.is_ordered {
+            let partition = Some(cx.log.partition_of(&message.topic));
+            if self.partition != partition {
+                if self.partition.is_some() {
+                    confirms::barrier(confirms).await?;
+                    cx.check_attached()?;
+                }
+                (self.partition, self.after) = (partition, cx.log.confirmed());
+            }
+            message.after = self.after.clone();
+        }
+        Ok(Confirm::Appending(publish, cx.log.append(&cx.shard.shard, &message, once).await))
+    }
+}

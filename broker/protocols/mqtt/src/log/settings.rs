@@ -1,0 +1,33 @@
+//! The namespace properties that change how MQTT behaves.
+
+use geminga_broker_catalog::Policies;
+use geminga_broker_catalog::reserved::is_bridged;
+
+/// The first subscription to a client event sets this property, unless it exists.
+pub(crate) const EVENTS_PROPERTY: &str = "mqtt.events";
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Settings {
+    /// Whether `$SYS/`, `$delayed/` and `$queue/` have their special meanings.
+    pub(crate) has_extensions: bool,
+    /// Whether connects and disconnects are published. `None` until a client or an administrator has decided.
+    pub(crate) has_events: Option<bool>,
+    /// Whether a connection's messages keep their order across topic names.
+    pub(crate) is_ordered: bool,
+    pub(super) is_bridged: bool,
+}
+
+impl Settings {
+    /// `is_supported` says whether all brokers know the extensions. Only namespaces created since then have an incarnation.
+    pub(super) fn new(policies: &Policies, is_supported: bool) -> Self {
+        let flag = |name| policies.properties.get(name).map(|it| it == "true");
+        let has_extensions =
+            is_supported && flag("mqtt.extensions").unwrap_or(policies.incarnation.is_some());
+        Self {
+            has_extensions,
+            has_events: if has_extensions { flag(EVENTS_PROPERTY) } else { Some(false) },
+            is_ordered: is_supported && policies.properties.get("mqtt.order").is_none_or(|it| it != "topic"),
+            is_bridged: is_bridged(policies),
+        }
+    }
+}

@@ -1,0 +1,25 @@
+<!-- The jars of SpringApp.java. e2e/amqp/test_frameworks.py sets spring-boot.version. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>geminga.local</groupId>
+  <artifactId>spring-amqp</artifactId>
+  <version>1</version>
+  <packaging>pom</packaging>
+  <dependencyManagement>
+    <dependencies>
+      <dependency>
+        <groupId>org.springframework.boot</groupId>
+        <artifactId>spring-boot-dependencies</artifactId>
+        <version>${spring-boot.version}</version>
+        <type>pom</type>
+        <scope>import</scope>
+      </dependency>
+    </dependencies>
+  </dependencyManagement>
+  <dependencies>
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-amqp</artifactId>
+    </dependency>
+  </dependencies>
+</project>

@@ -1,0 +1,34 @@
+"""The order of a client's messages across topic names."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from harness.names import unique
+
+from .clients import Client, Mqtt
+
+COUNT = 300
+
+
+def publish_over_many_names(client: Client, root: str, qos: int) -> list[bytes]:
+    sent = [f"{client.name} {number}".encode() for number in range(COUNT)]
+    for number, payload in enumerate(sent):
+        client.paho.publish(f"{root}/{number * number % 17}", payload, qos)
+    assert all(not client.next("publish")[1].is_failure for _ in sent)
+    return sent
+
+
+@pytest.mark.parametrize("qos", [0, 1, 2])
+def test_each_publisher_keeps_its_order(mqtt: Mqtt, topic: str, qos: int) -> None:
+    subscriber, publishers = mqtt.client().subscribe(f"{topic}/#", qos), [mqtt.client() for _ in range(3)]
+    with ThreadPoolExecutor() as pool:
+        sent = list(pool.map(lambda client: publish_over_many_names(client, topic, qos), publishers))
+    received = subscriber.receive(3 * COUNT)
+    assert [[it for it in received if it in set(own)] for own in sent] == sent
+
+
+def test_an_offline_session_gets_that_order(mqtt: Mqtt, topic: str) -> None:
+    mqtt.client(name := unique("host"), persistent=True).subscribe(f"{topic}/#").close()
+    sent = publish_over_many_names(mqtt.client(), topic, 1)
+    assert mqtt.client(name, persistent=True).receive(COUNT) == sent

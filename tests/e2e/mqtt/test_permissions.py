@@ -1,0 +1,100 @@
+"""Permissions per topic filter, imported from Mosquitto's ACL file."""
+
+import re
+import shlex
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing
+
+import pulsar
+import pytest
+
+from benchmarks import mosquitto
+from harness import tools
+from harness.names import unique
+from harness.server import Server
+from harness.waiting import TIMEOUT_S
+
+from .clients import NOT_AUTHORIZED, Client, Mqtt, Refused, will
+
+USERS, PASSWORD = ("backend", "sensor", "auditor"), "secret"
+GUIDE = (tools.GUIDES / "move-from-mosquitto.md").read_text()
+ACL_FILE = GUIDE.split("```text\n")[1].split("```")[0]
+
+
+def follow_the_guide(server: Server) -> None:
+    for name, text in (
+        ("mosquitto.acl", ACL_FILE),
+        ("admin.token", server.token),
+        *((f"{it}.password", PASSWORD) for it in USERS),
+    ):
+        (server.root / name).write_text(text)
+    for command in re.findall(r"^geminga (admin .*)$", GUIDE, re.MULTILINE):
+        arguments = [server.binary, *shlex.split(command), "--http", server.http, "--token-file", "admin.token"]
+        subprocess.run(arguments, cwd=server.root, check=True, timeout=TIMEOUT_S)
+
+
+@pytest.fixture(scope="module")
+def addresses(
+    request: pytest.FixtureRequest, is_reference: bool, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[list[str]]:
+    if not is_reference:
+        follow_the_guide(server := request.getfixturevalue("secure"))
+        yield [server.address]
+        return
+    root = tmp_path_factory.mktemp("mosquitto")
+    (root / "acl").write_text(ACL_FILE)
+    with mosquitto.standalone(root, more_settings=f"user root\nmax_queued_messages 1000\nacl_file {root}/acl\n") as service:
+        yield [service.address]
+
+
+def login(mqtt: Mqtt, user: str, name: str | None = None, version: int = 5) -> Client:
+    return mqtt.client(name, version, login=(user, PASSWORD))
+
+
+def test_a_device_writes_and_reads_only_its_own_names(mqtt: Mqtt, version: int) -> None:
+    backend, neighbour = login(mqtt, "backend"), login(mqtt, "sensor")
+    device = login(mqtt, "sensor", version=version)
+    own, foreign = (f"devices/{it.name}/commands" for it in (device, neighbour))
+    for name in (foreign, own):
+        backend.publish(name, b"retained", retain=True)
+    assert device.subscribe("#").message().topic == own
+    for name in (foreign, own):
+        backend.publish(name, b"live")
+    assert ((message := device.message()).topic, message.payload) == (own, b"live")
+    backend.subscribe(f"devices/{device.name}/state")
+    assert neighbour.try_publish(f"devices/{device.name}/state", b"forged") == NOT_AUTHORIZED
+    assert neighbour.try_publish(foreign, b"read only") == NOT_AUTHORIZED
+    device.publish(f"devices/{device.name}/state", b"genuine")
+    assert backend.receive(1) == [b"genuine"]
+
+
+def test_a_denial_wins(mqtt: Mqtt) -> None:
+    backend, root = login(mqtt, "backend"), f"devices/{unique('device')}"
+    auditor = login(mqtt, "auditor").subscribe(f"{root}/#")
+    for leaf in ("commands", "state"):
+        backend.publish(f"{root}/{leaf}", b"x")
+    assert auditor.message().topic == f"{root}/state"
+
+
+def test_wills_groups_and_delays_obey_the_rules(secure: Server, mqtt: Mqtt) -> None:
+    name = unique("device")
+    backend = login(mqtt, "backend").subscribe(f"devices/{name}/state")
+    with pytest.raises(Refused):
+        mqtt.client(name, login=("sensor", PASSWORD), will=will("devices/other/state"))
+    device = mqtt.client(name, login=("sensor", PASSWORD), will=will(f"devices/{name}/state"))
+    assert [device.try_subscribe(f"$share/g/devices/{it}/commands") for it in (name, "+")] == [1, NOT_AUTHORIZED]
+    assert [device.try_publish(f"$delayed/60/devices/{it}/state", b"x") for it in (name, "other")] == [0, NOT_AUTHORIZED]
+    device.crash()
+    assert backend.receive(1) == [b"will"]
+    assert login(mqtt, "sensor", "+").try_publish("devices/other/state", b"x") == NOT_AUTHORIZED
+
+
+def test_a_restricted_device_cannot_read_the_topic_through_pulsar(secure: Server, mqtt: Mqtt) -> None:
+    login(mqtt, "sensor")
+    secure.rest("POST", "namespaces/public/default/permissions/sensor", ["consume"])
+    with closing(pulsar.Client(secure.url, authentication=pulsar.AuthenticationBasic("sensor", PASSWORD))) as client:
+        client.subscribe(unique("topic"), "s")
+        for topic in ("mqtt", "mqtt-partition-0"):
+            with pytest.raises(pulsar.AuthorizationError):
+                client.subscribe(topic, "s")
