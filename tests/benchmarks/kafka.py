@@ -56,7 +56,11 @@ def table(pair: list[Contender]) -> str:
 
 def mirror_speed(binary: Path, source: Contender, directory: Path) -> str:
     """Times the copy of a backlog, from the start of the mirror until it has no lag."""
-    megabytes = source.run({"topic": "mirrored", "batch": True, "messages": 1_000_000})["published"] * 1024 / 1e6
+    megabytes = (
+        source.run({"topic": "mirrored", "batch": True, "messages": 1_000_000, "seconds": 20 * source.plan.seconds})["published"]
+        * 1024
+        / 1e6
+    )
     directory.mkdir()
     with geminga.standalone(binary, directory, protocol="kafka") as target:
         mirror, start = (binary, "admin", "mirror", "--http", target.http), time.monotonic()

@@ -77,6 +77,6 @@ def test_old_messages_leave(server: Server) -> None:
     with Amqp(server.address) as amqp:
         stream = (channel := amqp.channel()).queue(x_queue_type="stream", x_max_age="1s")
         channel.publish(stream, *payloads(25))
-        wait_until(lambda: channel.depth(stream) < 25, "old ledgers are deleted")
+        wait_until(lambda: channel.depth(stream) <= 5, "they have expired")
         channel.publish(stream, b"new")
-        assert offsets(follow(amqp, stream, x_stream_offset="first"), 1) >= [10]
+        assert offsets(follow(amqp, stream, x_stream_offset="first"), 1) >= [20]
