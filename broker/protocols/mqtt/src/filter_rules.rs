@@ -5,9 +5,33 @@ use geminga_broker_catalog::acls::{Acl, Operation};
 
 struct Rule {
     filter: Box<str>,
+    /// The length of the filter before its first wildcard.
+    literal: usize,
     reads: bool,
     writes: bool,
     deny: bool,
+}
+
+impl Rule {
+    fn new(filter: String, (reads, writes): (bool, bool), deny: bool) -> Self {
+        Self {
+            literal: filter.find(['+', '#']).unwrap_or(filter.len()),
+            filter: filter.into(),
+            reads,
+            writes,
+            deny,
+        }
+    }
+
+    /// Like [`matches`], but it decides the usual rules with one comparison.
+    fn covers(&self, name: &str) -> bool {
+        match self.filter.split_at(self.literal) {
+            (literal, "") => name == literal,
+            ("", _) => matches(&self.filter, name),
+            (literal, "#") => name.starts_with(literal) || name == &literal[..literal.len() - 1],
+            (literal, _) => name.starts_with(literal) && matches(&self.filter, name),
+        }
+    }
 }
 
 pub(crate) struct FilterRules(Box<[Rule]>);
@@ -65,7 +89,7 @@ impl FilterRules {
         let rule = |(acl, filter): (&Acl, Option<String>)| {
             let (reads, writes) =
                 (may_read && acl.applies_to(Operation::Read), may_write && acl.applies_to(Operation::Write));
-            Some(Rule { filter: filter?.into(), reads, writes, deny: acl.deny })
+            Some(Rule::new(filter?, (reads, writes), acl.deny))
         };
         Self(filled().filter_map(rule).collect())
     }
@@ -75,11 +99,11 @@ impl FilterRules {
     }
 
     pub(crate) fn may_read(&self, name: &str) -> bool {
-        self.allow(|it| it.reads && matches(&it.filter, name))
+        self.allow(|it| it.reads && it.covers(name))
     }
 
     pub(crate) fn may_write(&self, name: &str) -> bool {
-        self.allow(|it| it.writes && matches(&it.filter, name))
+        self.allow(|it| it.writes && it.covers(name))
     }
 
     /// Whether one rule allows every name that a filter matches, and none denies any.
@@ -105,6 +129,11 @@ mod tests {
         };
         for _ in 0..50_000 {
             let ([a, b], name) = ([(); 2].map(|()| path(&["a", "$b", "", "+", "#"])), path(&["a", "$b", ""]));
+            assert!(
+                !is_valid_filter(&a)
+                    || Rule::new(a.clone(), (true, true), false).covers(&name) == matches(&a, &name),
+                "{a} {name}"
+            );
             if is_valid_filter(&a) && is_valid_filter(&b) && matches(&b, &name) {
                 assert!(
                     if matches(&a, &name) { overlaps(&a, &b) } else { !contains(&a, &b) },

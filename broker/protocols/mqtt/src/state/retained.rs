@@ -34,6 +34,7 @@ impl Scans {
     }
 
     pub(super) fn unload(&mut self) {
+        self.queue.shrink_to_fit();
         self.page = VecDeque::new();
     }
 

@@ -4,24 +4,63 @@ use crate::names::has_wildcard;
 use std::collections::{BTreeMap, HashMap};
 use std::str::Split;
 
+/// Most nodes have one child or one value. That one is kept apart, because a map's first allocation has room for several.
 #[derive(Default)]
 struct Node<T> {
-    children: HashMap<Box<str>, Node<T>>,
-    values: BTreeMap<u64, T>,
+    child: Option<Box<(Box<str>, Node<T>)>>,
+    other_children: HashMap<Box<str>, Node<T>>,
+    value: Option<(u64, T)>,
+    other_values: BTreeMap<u64, T>,
 }
 
-impl<T> Node<T> {
+impl<T: Default> Node<T> {
+    fn is_empty(&self) -> bool {
+        self.child.is_none()
+            && self.other_children.is_empty()
+            && self.value.is_none()
+            && self.other_values.is_empty()
+    }
+
+    fn get(&self, level: &str) -> Option<&Self> {
+        self.child
+            .as_ref()
+            .filter(|it| *it.0 == *level)
+            .map(|it| &it.1)
+            .or_else(|| self.other_children.get(level))
+    }
+
+    fn get_or_insert(&mut self, level: &str) -> &mut Self {
+        if self.other_children.contains_key(level) || self.child.as_ref().is_some_and(|it| *it.0 != *level) {
+            return self.other_children.entry(level.into()).or_default();
+        }
+        &mut self.child.get_or_insert_with(|| Box::new((level.into(), Self::default()))).1
+    }
+
+    fn set(&mut self, key: u64, value: T) {
+        if self.other_values.contains_key(&key) || self.value.as_ref().is_some_and(|it| it.0 != key) {
+            self.other_values.insert(key, value);
+        } else {
+            self.value = Some((key, value));
+        }
+    }
+
     fn remove<'a>(&mut self, mut levels: impl Iterator<Item = &'a str>, key: u64) {
-        let Some(level) = levels.next() else { return drop(self.values.remove(&key)) };
-        let Some(child) = self.children.get_mut(level) else { return };
+        let Some(level) = levels.next() else {
+            self.value.take_if(|it| it.0 == key);
+            return drop(self.other_values.remove(&key));
+        };
+        let first = self.child.as_mut().filter(|it| *it.0 == *level).map(|it| &mut it.1);
+        let Some(child) = first.or_else(|| self.other_children.get_mut(level)) else { return };
         child.remove(levels, key);
-        if child.values.is_empty() && child.children.is_empty() {
-            self.children.remove(level);
+        if child.is_empty() {
+            self.child.take_if(|it| *it.0 == *level);
+            self.other_children.remove(level);
         }
     }
 
     fn entries(&self) -> impl Iterator<Item = (u64, &T)> {
-        self.values.iter().map(|(key, value)| (*key, value))
+        let first = self.value.iter().map(|(key, value)| (*key, value));
+        first.chain(self.other_values.iter().map(|(key, value)| (*key, value)))
     }
 
     fn collect<'a>(
@@ -30,12 +69,12 @@ impl<T> Node<T> {
         allows_wildcard: bool,
         out: &mut Vec<(u64, &'a T)>,
     ) {
-        let wildcard = |level| self.children.get(level).filter(|_| allows_wildcard);
+        let wildcard = |level| self.get(level).filter(|_| allows_wildcard);
         if let Some(child) = wildcard("#") {
             out.extend(child.entries());
         }
         let Some(level) = levels.next() else { return out.extend(self.entries()) };
-        for child in self.children.get(level).into_iter().chain(wildcard("+")) {
+        for child in self.get(level).into_iter().chain(wildcard("+")) {
             child.collect(levels.clone(), true, out);
         }
     }
@@ -58,10 +97,7 @@ impl<T: Default> Trie<T> {
 
     pub(super) fn insert(&mut self, filter: &str, key: u64, value: T) {
         let (root, levels) = self.path(filter);
-        levels
-            .fold(root, |node, level| node.children.entry(level.into()).or_default())
-            .values
-            .insert(key, value);
+        levels.fold(root, |node, level| node.get_or_insert(level)).set(key, value);
     }
 
     pub(super) fn remove(&mut self, filter: &str, key: u64) {
@@ -70,13 +106,13 @@ impl<T: Default> Trie<T> {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.exact.children.is_empty() && self.wildcards.children.is_empty()
+        self.exact.is_empty() && self.wildcards.is_empty()
     }
 
     /// Replaces the contents of `out` by the matches, sorted by key.
     pub(super) fn find<'a>(&'a self, name: &str, out: &mut Vec<(u64, &'a T)>) {
         out.clear();
-        if let Some(node) = self.exact.children.get(name) {
+        if let Some(node) = self.exact.get(name) {
             out.extend(node.entries());
         }
         self.wildcards.collect(name.split('/'), !name.starts_with('$'), out);
