@@ -5,7 +5,7 @@
 
 use crate::subject::Subject;
 use geminga_broker_catalog::acls::{
-    Acl, CLUSTER_NAME, Operation, PatternType, ResourceType, Verdict, WILDCARD,
+    Acl, CLUSTER_NAME, Operation, PatternType, ResourceType, Verdict, WILDCARD, leave_out_names,
 };
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_catalog::reserved::{
@@ -88,8 +88,7 @@ impl<'a> NamespaceAccess<'a> {
         let kind = ResourceType::MqttTopic;
         matches!(operation, Operation::Read | Operation::Write)
             && self.policies.acls.of(kind).iter().any(|acl| self.subject.is_named_by(acl))
-            && (self.acls(kind, operation).any(|acl| acl.deny)
-                || self.acls(kind, operation).all(|acl| acl.name != "#"))
+            && leave_out_names(self.acls(kind, operation))
     }
 
     /// A grant allows the automatic creation of its topics. With ACLs, that is an operation of its own.

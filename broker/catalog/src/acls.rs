@@ -140,6 +140,11 @@ impl Acl {
     }
 }
 
+/// Whether a role's ACLs on topic filters for one operation leave out some names.
+pub fn leave_out_names<'a>(acls: impl Iterator<Item = &'a Acl>) -> bool {
+    acls.filter(|it| it.deny || it.name == "#").map(|it| it.deny).max() != Some(false)
+}
+
 /// Whether each wildcard takes a whole level, and `#` only the last.
 #[must_use]
 pub fn is_topic_filter(filter: &str) -> bool {

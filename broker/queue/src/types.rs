@@ -56,6 +56,9 @@ pub struct Settings {
     /// retention of the topic.
     #[serde(default)]
     pub is_stream: bool,
+    /// The value that `message_ttl_ms` would have without a policy.
+    #[serde(default)]
+    pub declared_ttl_ms: Option<u64>,
 }
 
 /// How a full queue handles a new message.

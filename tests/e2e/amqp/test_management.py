@@ -110,6 +110,9 @@ def test_the_overview_and_the_health_checks(api: Api, channel: Channel) -> None:
     for check in ("alarms", "local-alarms", "virtual-hosts", "is-in-service", "protocol-listener/amqp", f"port-listener/{port}"):
         assert api("GET", f"health/checks/{check}")["status"] == "ok"
     assert api.status("GET", "health/checks/port-listener/1") == 503
+    for empty in ("vhost-limits/%2F", "user-limits/guest", "operator-policies/%2F", "users/guest/topic-permissions"):
+        assert api("GET", empty) == []
+    assert api.status("DELETE", "vhost-limits/%2F/max-connections") == 204
     assert api("GET", "aliveness-test/%2F") == {"status": "ok"}
     assert api.attempt("GET", "queues/%2F/missing") == (404, {"error": "Object Not Found", "reason": "Not Found"})
 

@@ -98,3 +98,8 @@ def test_it_is_off_by_default_and_closed_to_restricted_devices(secure: Server) -
             device.bound("amq.topic", "#")
         with device.refused(ACCESS_REFUSED):
             device.publish("a", b"x", exchange="amq.topic")
+        with device.refused(ACCESS_REFUSED):
+            device.queue(x_dead_letter_exchange="amq.topic")
+        secure.rest("POST", "namespaces/public/default/acls", [acl | {"name": "#"}])
+        device.publish("a", b"allowed", exchange="amq.topic")
+        assert app.drain(queue) == [b"allowed"]

@@ -21,7 +21,7 @@ from .management import ALL, Api
 
 # Any role may call these. They show only what it has access to.
 OPEN = r"overview|whoami|cluster-name|health/.*|vhosts|queues|exchanges|bindings|policies|connections|channels|consumers"
-EMPTY = r"parameters|operator-policies|vhost-limits|topic-permissions"
+EMPTY = r".*(parameters|operator-policies|-limits|topic-permissions|feature-flags).*"
 
 
 @pytest.fixture

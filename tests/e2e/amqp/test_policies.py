@@ -1,11 +1,12 @@
 """Policies, hints, consumer timeouts and large messages."""
 
 import random
+import time
 from contextlib import closing
 
 import pulsar
 import pytest
-from pika.exceptions import ChannelClosedByBroker
+from pika.exceptions import ChannelClosedByBroker, NackError
 
 from harness.names import TOPICS, payloads, unique
 from harness.server import Server
@@ -42,6 +43,27 @@ def test_the_highest_priority_and_the_lower_limit_count(api: Api, channel: Chann
         assert channel.drain(queue) == payloads(5)[-kept:]
 
 
+def test_a_message_keeps_the_time_to_live_under_which_it_arrived(api: Api, channel: Channel, queue: str) -> None:
+    channel.publish(queue, b"before")
+    time.sleep(0.01)
+    policy = api.policy(f"^{queue}$", {"message-ttl": 200})
+    api.await_fields(f"queues/%2F/{queue}", policy=policy)
+    channel.publish(queue, b"under")
+    time.sleep(0.01)
+    api("DELETE", f"policies/%2F/{policy}")
+    wait_until(lambda: not api("GET", f"queues/%2F/{queue}").get("policy"), "the policy is gone")
+    channel.publish(queue, b"after")
+    time.sleep(0.3)
+    assert channel.drain(queue) == [b"before", b"after"]
+
+
+def test_the_overflow_of_a_quorum_queue_follows_its_policy(api: Api, channel: Channel) -> None:
+    queue = channel.queue(x_queue_type="quorum", x_max_length=1, x_overflow="drop-head")
+    api.await_fields(f"queues/%2F/{queue}", policy=api.policy(f"^{queue}$", {"overflow": "reject-publish"}))
+    with pytest.raises(NackError):
+        channel.publish(queue, *payloads(5))
+
+
 def test_a_policy_sets_an_alternate_exchange(api: Api, channel: Channel) -> None:
     exchange, alternate = channel.exchange("direct"), channel.exchange("fanout")
     queue = channel.bound(alternate)
@@ -53,12 +75,15 @@ def test_a_policy_sets_an_alternate_exchange(api: Api, channel: Channel) -> None
 
 def test_a_policy_outlasts_a_crash(server: Server) -> None:
     with Amqp(server.address) as amqp:
-        queue = amqp.channel().queue()
+        queue, old = (amqp.channel().queue() for _ in range(2))
+        amqp.channel().publish(old, b"kept")
+    time.sleep(0.01)
     Api(server.http, server.address).policy(f"^{queue}$", {"max-length": 1})
+    Api(server.http, server.address).policy(f"^{old}$", {"message-ttl": 1})
     server.restart()
     with Amqp(server.address) as amqp:
         (channel := amqp.channel()).publish(queue, b"old", b"new")
-        assert channel.drain(queue) == [b"new"]
+        assert (channel.drain(queue), channel.drain(old)) == ([b"new"], [b"kept"])
 
 
 def test_hints_are_accepted(channel: Channel) -> None:

@@ -26,11 +26,19 @@ def offsets(channel: Channel, count: int) -> list[int]:
 @pytest.mark.parametrize(("offset", "first"), [("first", 0), (1, 1), ("last", 2), ("next", 3), (None, 3), ("1h", 0)])
 def test_a_consumer_chooses_its_start(amqp: Amqp, channel: Channel, offset: object, first: int) -> None:
     stream = channel.queue(x_queue_type="stream")
-    channel.publish(stream, *payloads(3))
+    channel.publish(stream, *payloads(3), timestamp=1)
     readers = [follow(amqp, stream, 100, **{} if offset is None else {"x_stream_offset": offset}) for _ in range(2)]
     channel.publish(stream, b"new")
     for reader in readers:
         assert offsets(reader, 4 - first) == list(range(first, 4))
+
+
+def test_a_consumer_waits_for_an_offset_beyond_the_end(amqp: Amqp, channel: Channel) -> None:
+    stream = channel.queue(x_queue_type="stream")
+    channel.publish(stream, b"first")
+    reader = follow(amqp, stream, x_stream_offset=3)
+    channel.publish(stream, *payloads(4))
+    assert offsets(reader, 2) == [3, 4]
 
 
 def test_acknowledgements_give_credit_and_remove_nothing(amqp: Amqp, channel: Channel) -> None:

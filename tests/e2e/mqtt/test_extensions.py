@@ -49,9 +49,11 @@ def test_events_come_in_order(binary: str, mqtt: Mqtt) -> None:
 
 
 def test_a_delayed_message_waits(binary: str, mqtt: Mqtt, topic: str) -> None:
-    client, start = mqtt.client().subscribe(topic, 2), time.time()
-    client.publish(f"$delayed/1/{topic}", *payloads(20), qos=2)
+    client, start = mqtt.client().subscribe(f"{topic}/#", 2), time.time()
     client.publish(topic, b"now")
+    for number, payload in enumerate(payloads(20)):
+        client.paho.publish(f"$delayed/1/{topic}/{number}", payload, 2)
+    assert not any(client.next("publish")[1].is_failure for _ in range(20))
     assert client.receive(21) == [b"now", *payloads(20)] and time.time() - start >= 1
     assert client.try_publish(f"$delayed/soon/{topic}", b"x") == NAME_INVALID
     with pytest.raises(Refused):

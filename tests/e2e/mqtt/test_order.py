@@ -4,9 +4,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness.names import unique
+from harness.names import payloads, unique
 
-from .clients import Client, Mqtt
+from .clients import Client, Mqtt, will
 
 COUNT = 300
 
@@ -32,3 +32,16 @@ def test_an_offline_session_gets_that_order(mqtt: Mqtt, topic: str) -> None:
     mqtt.client(name := unique("host"), persistent=True).subscribe(f"{topic}/#").close()
     sent = publish_over_many_names(mqtt.client(), topic, 1)
     assert mqtt.client(name, persistent=True).receive(COUNT) == sent
+
+
+def test_the_next_connection_and_the_will_follow_all_messages(binary: str, mqtt: Mqtt, topic: str) -> None:
+    """In Mosquitto, a new connection can cut off the packets of the previous one."""
+    subscriber, name = mqtt.client().subscribe(f"{topic}/#", 0), unique("node")
+    for number in range(5):
+        node, batch = mqtt.client(name, will=will(f"{topic}/death")), payloads(40, 40 * number)
+        for nth, payload in enumerate(batch):
+            node.paho.publish(f"{topic}/{nth}", payload, 0)
+        assert all(node.next("publish") for _ in batch)
+        assert subscriber.receive(1) == batch[:1]
+        mqtt.client(name).publish(f"{topic}/birth", b"birth", qos=0)
+        assert subscriber.receive(41) == [*batch[1:], b"will", b"birth"]

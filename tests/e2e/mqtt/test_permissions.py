@@ -18,6 +18,7 @@ from harness.waiting import TIMEOUT_S
 from .clients import NOT_AUTHORIZED, Client, Mqtt, Refused, will
 
 USERS, PASSWORD = ("backend", "sensor", "auditor"), "secret"
+NO_SUBSCRIPTION = 0x11
 GUIDE = (tools.GUIDES / "move-from-mosquitto.md").read_text()
 ACL_FILE = GUIDE.split("```text\n")[1].split("```")[0]
 
@@ -88,6 +89,20 @@ def test_wills_groups_and_delays_obey_the_rules(secure: Server, mqtt: Mqtt) -> N
     device.crash()
     assert backend.receive(1) == [b"will"]
     assert login(mqtt, "sensor", "+").try_publish("devices/other/state", b"x") == NOT_AUTHORIZED
+
+
+def test_a_session_outlasts_the_permission_for_its_group(secure: Server, mqtt: Mqtt) -> None:
+    name, acls = unique("device"), "namespaces/public/default/acls"
+    jobs, commands = (
+        [{"resource": "mqtt-topic", "name": "jobs", "role": "sensor", "operation": "read"}],
+        f"devices/{name}/commands",
+    )
+    secure.rest("POST", acls, jobs)
+    mqtt.client(name, login=("sensor", PASSWORD), persistent=True).subscribe("$share/g/jobs").subscribe(commands).close()
+    secure.rest("POST", f"{acls}/remove", jobs)
+    login(mqtt, "backend").publish(commands, b"x")
+    device = mqtt.client(name, login=("sensor", PASSWORD), persistent=True)
+    assert (device.receive(1), device.unsubscribe("$share/g/jobs")) == ([b"x"], [NO_SUBSCRIPTION])
 
 
 def test_a_restricted_device_cannot_read_the_topic_through_pulsar(secure: Server, mqtt: Mqtt) -> None:

@@ -117,7 +117,9 @@ async fn dispatch(
     let Some(route) = route else { return req.read_body(body).await.and(Err(RestError::unknown_path())) };
     let rest = dispatcher.authorize(session, route, &mut req)?;
     req.read_body(body).await?;
-    let work = run_on_owner(route, &rest, method, &req, rest.forwarder.replaces_redirects());
+    // RabbitMQ's tools follow no redirects.
+    let forwards = rest.forwarder.replaces_redirects() || req.uri.path().starts_with("/api/");
+    let work = run_on_owner(route, &rest, method, &req, forwards);
     match audited(route, &rest, method, &req, Box::pin(work)).await {
         Err(error) if connection.is_tls => Err(keep_redirect_on_tls(&rest, error).await),
         result => result,

@@ -27,6 +27,8 @@ pub struct Queue<S: Sink> {
     pub supply: Supply,
     /// The host applies and clears these.
     pub changes: Changes,
+    /// For the messages that arrived before each of these ascending times, the value that replaces [`Policy::ttl_ms`].
+    pub earlier_ttls: Vec<(u64, u64)>,
     policy: Policy,
     backlog: Backlog<S::Content>,
     attempts: Attempts,
@@ -62,6 +64,7 @@ impl<S: Sink> Queue<S> {
             consumers: Consumers::new(policy.single_active),
             supply: Supply::default(),
             changes: Changes::default(),
+            earlier_ttls: Vec::new(),
             policy,
             backlog: Backlog::new(),
             attempts: Attempts::default(),
@@ -446,6 +449,7 @@ impl<S: Sink> Queue<S> {
     fn expiry_of(&mut self, index: u64) -> Result<u64, Need> {
         let Some(longest) = self.policy.ttl_ms else { return Ok(NEVER) };
         let Attributes { arrival_ms, ttl_ms, .. } = self.attributes_of(index)?;
+        let longest = self.earlier_ttls.iter().find(|it| arrival_ms < it.0).map_or(longest, |it| it.1);
         let is_new = || index >= self.supply.uncertain_below && !self.attempts.all.contains_key(&index);
         Ok(match ttl_ms.unwrap_or(NEVER).min(longest) {
             // A time to live of 0 allows delivery to a consumer that is already waiting.

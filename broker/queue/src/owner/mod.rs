@@ -6,7 +6,7 @@
 //! | `task` | the event loop of a queue |
 //! | `engine`, `store` | the translation of commands for the work-queue engine; the place where that runs |
 //! | `stream`, `retention` | the event loop of a stream; the retention of its topic |
-//! | `traffic` | totals and rates |
+//! | `traffic`, `ttls` | totals and rates; the times to live that policies have replaced |
 //! | `transient`, `spill`, `memory` | a queue without a topic, its temporary files and its limits |
 //! | `writer`, `dead_letters` | appends and confirms; passing dead letters to the protocol |
 
@@ -22,6 +22,7 @@ mod stream;
 mod task;
 mod traffic;
 mod transient;
+mod ttls;
 mod writer;
 
 pub(crate) use placement::key_of;

@@ -6,6 +6,7 @@ use super::spill::Spill;
 use super::store::{Durable, Format, Store};
 use super::task::{Idle, Input, Links, Task};
 use super::transient::Transient;
+use super::ttls::Ttls;
 use super::writer::Writer;
 use super::{engine, stream};
 use crate::link::{Command, Notice, Open, Sink};
@@ -139,20 +140,21 @@ impl Owners {
         let (sender, events) = tokio::sync::mpsc::channel(tokio::sync::Semaphore::MAX_PERMITS);
         let (policy, dead_letters) = engine::rules(&spec.settings, sender.clone());
         let (engine, events) = (engine::Engine::new(policy, dead_letters), (sender.clone(), events));
-        let (log, store) = if spec.durable {
-            let (log, store) =
+        let (log, store, ttls) = if spec.durable {
+            let (log, store, ttls) =
                 Durable::open(core, spec, Format { protocol: protocol.clone(), events: sender }, engine)
                     .boxed()
                     .await?;
-            (Some(log), Store::Durable(Box::new(store)))
+            (Some(log), Store::Durable(Box::new(store)), ttls)
         } else {
             let rate = QueueRate::dispatch(core, &spec.topic, spec.subscription.clone());
             let (memory, spill) =
                 (self.memory.of(spec.topic.tenant()), Spill::new(core.background().clone()));
-            (None, Store::Transient(Box::new(Transient::new(engine, protocol.clone(), memory, spill, rate))))
+            let store = Transient::new(engine, protocol.clone(), memory, spill, rate);
+            (None, Store::Transient(Box::new(store)), Ttls::in_memory(&spec.settings))
         };
         let writer = Writer::start(core, spec, protocol.kind(), log);
-        let task = Task::new(core, spec, &*protocol, (store, events), &writer, links);
+        let task = Task::new(core, spec, &*protocol, (store, ttls, events), &writer, links);
         let is_at_home = task.is_at_home;
         let result = tokio::select! {
             biased;

@@ -2,6 +2,7 @@
 
 use super::engine::{self, Engine, Event, Outlet};
 use super::transient::Transient;
+use super::ttls::Ttls;
 use crate::link::Command;
 use crate::protocol::Protocol;
 use crate::types::{QueueError, QueueSpec};
@@ -47,8 +48,15 @@ impl Client for QueueClient {
 pub(super) struct Opened {
     pub(super) log: SharedLog,
     pub(super) is_new: bool,
-    /// The topic's rows, if a queue has created it.
-    pub(super) own_rows: Option<(DerivedState, Rows)>,
+    /// Whether a queue has created the topic.
+    pub(super) is_own: bool,
+    rows: Option<(DerivedState, Rows)>,
+}
+
+impl Opened {
+    pub(super) fn own_rows(&mut self) -> Option<&mut (DerivedState, Rows)> {
+        self.rows.as_mut().filter(|_| self.is_own)
+    }
 }
 
 pub(super) async fn open_topic(core: &Arc<Core>, spec: &QueueSpec) -> Result<Opened, TopicError> {
@@ -57,13 +65,13 @@ pub(super) async fn open_topic(core: &Arc<Core>, spec: &QueueSpec) -> Result<Ope
         .await?;
     // A partition belongs to its partitioned topic, and its rows may belong to MQTT.
     if spec.topic.partition_index().is_some() {
-        return Ok(Opened { log, is_new, own_rows: None });
+        return Ok(Opened { log, is_new, is_own: false, rows: None });
     }
     let (state, rows) = log.state().await?;
     if is_new {
         state.write(vec![(CREATED_KEY, Some(Bytes::new()))]).await?;
     }
-    Ok(Opened { log, is_new, own_rows: (is_new || rows.contains_key(&CREATED_KEY)).then_some((state, rows)) })
+    Ok(Opened { log, is_new, is_own: is_new || rows.contains_key(&CREATED_KEY), rows: Some((state, rows)) })
 }
 
 pub(super) struct Format {
@@ -108,13 +116,16 @@ impl Durable {
         core: &Arc<Core>,
         spec: &QueueSpec,
         format: Format,
-        engine: Engine,
-    ) -> Result<(SharedLog, Self), TopicError> {
-        let Opened { log, is_new, own_rows } = open_topic(core, spec).await?;
-        let is_own_topic = own_rows.is_some();
+        mut engine: Engine,
+    ) -> Result<(SharedLog, Self, Ttls), TopicError> {
+        let Opened { log, is_new, is_own: is_own_topic, rows } = open_topic(core, spec).await?;
+        let mut ttls =
+            rows.map_or_else(|| Ttls::in_memory(&spec.settings), |it| Ttls::stored(&spec.settings, it));
+        ttls.change(&spec.settings, if is_new { 0 } else { core.clock().wall_ms() }).await?;
+        engine.earlier_ttls.clone_from(&ttls.earlier);
         let (cursor, reader) = (log.cursor(&spec.subscription).await?, log.reader().await?);
         let work = cursor.work(format, engine).await?;
-        Ok((log, Self { work, cursor, reader, is_own_topic, is_new, commands: Vec::new() }))
+        Ok((log, Self { work, cursor, reader, is_own_topic, is_new, commands: Vec::new() }, ttls))
     }
 
     fn flush(&mut self) -> &WorkQueue<Format> {

@@ -52,7 +52,7 @@ pub(super) async fn serve(
     links: &mut Links,
 ) -> Result<Idle, QueueError> {
     let mut topic = open_topic(core, spec).await?;
-    retention::apply(core, &spec.topic, &spec.settings, topic.own_rows.as_mut()).await?;
+    retention::apply(core, &spec.topic, &spec.settings, topic.own_rows()).await?;
     let reader = topic.log.reader().await?;
     let writer = &Writer::start(core, spec, protocol.kind(), Some(topic.log.clone()));
     let (protocol, traffic, (consumers, followers)) =
@@ -138,7 +138,7 @@ impl Stream<'_> {
             Call::Reconfigure => {
                 let settings = self.protocol.settings(self.spec).await?;
                 answer(
-                    retention::apply(self.core, &self.spec.topic, &settings, self.topic.own_rows.as_mut())
+                    retention::apply(self.core, &self.spec.topic, &settings, self.topic.own_rows())
                         .await
                         .map(|()| None),
                 );
@@ -171,7 +171,7 @@ impl Stream<'_> {
             }
             Call::Delete(_) => {
                 self.writer.close().await;
-                if self.topic.own_rows.is_some() {
+                if self.topic.is_own {
                     self.topic.log.delete_if_unused().await?;
                 }
                 self.protocol.deleted(self.spec).await;
@@ -186,9 +186,10 @@ impl Stream<'_> {
 async fn locate(reader: &LogReader, start: Start) -> Result<u64, QueueError> {
     let end = reader.bounds().await?.stable;
     Ok(match start {
-        Start::Index(index) => index.min(end),
+        Start::Index(u64::MAX) => end,
+        Start::Index(index) => index,
         Start::Last => end.saturating_sub(1),
-        Start::Time(time_ms) => reader.index_at(Some(time_ms)).await?.map_or(end, |it| it.index),
+        Start::Time(time_ms) => reader.index_stored_at(time_ms).await?,
     })
 }
 

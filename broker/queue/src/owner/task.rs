@@ -5,6 +5,7 @@ use super::engine::{self, Event, Outlet};
 use super::placement::remote_owner;
 use super::store::Store;
 use super::traffic::Traffic;
+use super::ttls::Ttls;
 use super::writer::{Publish, Writer};
 use crate::link::{Call, Command, Notice, Sink};
 use crate::mailbox::Mailbox;
@@ -63,6 +64,7 @@ pub(super) struct Task<'a> {
     /// Whether the queue is in memory, on the broker at which it was declared.
     pub(super) is_at_home: bool,
     store: Store,
+    ttls: Ttls,
     dead_letters: DeadLetters<'a>,
     events: (mpsc::Sender<Event>, mpsc::Receiver<Event>),
     traffic: Traffic,
@@ -92,7 +94,7 @@ impl<'a> Task<'a> {
         core: &'a Arc<Core>,
         spec: &'a QueueSpec,
         protocol: &'a dyn Protocol,
-        (store, events): (Store, (mpsc::Sender<Event>, mpsc::Receiver<Event>)),
+        (store, ttls, events): (Store, Ttls, (mpsc::Sender<Event>, mpsc::Receiver<Event>)),
         writer: &'a Writer,
         links: &'a mut Links,
     ) -> Self {
@@ -106,6 +108,7 @@ impl<'a> Task<'a> {
             is_at_home: !spec.durable && Home(core).is(spec.home),
             end: store.durable().map_or(0, |it| it.reader.peek_bounds().stable),
             store,
+            ttls,
             dead_letters: DeadLetters::new(protocol, spec),
             events,
             writer,
@@ -137,15 +140,21 @@ impl<'a> Task<'a> {
         Ok(self.traffic.complete(engine::counts(&stats), self.now()))
     }
 
-    fn reconfigure(&mut self, settings: Settings) {
+    async fn reconfigure(&mut self, settings: Settings) -> Result<(), QueueError> {
+        self.ttls.change(&settings, self.core.clock().wall_ms()).await?;
         let old = std::mem::replace(&mut self.settings, settings);
         if old.expires_ms != settings.expires_ms {
             self.restart_expiry(Duration::ZERO);
         }
         if old != settings {
             let (policy, dead_letters) = engine::rules(&settings, self.events.0.clone());
-            self.store.run(move |engine| engine.reconfigure(policy, dead_letters));
+            let earlier = self.ttls.earlier.clone();
+            self.store.run(move |engine| {
+                engine.earlier_ttls = earlier;
+                engine.reconfigure(policy, dead_letters);
+            });
         }
+        Ok(())
     }
 
     fn restart_expiry(&mut self, grace: Duration) {
@@ -255,7 +264,7 @@ impl<'a> Task<'a> {
         if self.links.is_empty() {
             let has_namespace = self.core.catalog().policies(self.spec.topic.namespace()).is_some();
             match self.protocol.settings(self.spec).await {
-                Ok(settings) => self.reconfigure(settings),
+                Ok(settings) => self.reconfigure(settings).await?,
                 // A queue in memory cannot be loaded again, so it stays while its declaration is unknown.
                 Err(QueueError::Unavailable) if !self.spec.durable && has_namespace => {}
                 Err(_) => return Err(QueueError::Unavailable),
@@ -375,7 +384,7 @@ impl<'a> Task<'a> {
             Call::Stats | Call::Touch => answer(Ok(self.report().await?)),
             Call::Reconfigure => {
                 let settings = self.protocol.settings(self.spec).await?;
-                self.reconfigure(settings);
+                self.reconfigure(settings).await?;
                 answer(Ok(self.report().await?));
             }
             Call::Get => self.store.run(move |it| it.consumers.poll(key, Demand::default(), 0, outlet)),

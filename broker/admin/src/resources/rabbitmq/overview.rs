@@ -1,12 +1,12 @@
 //! Totals, brokers and health checks.
 
 use super::clients::{Clients, node};
-use super::extract::{Hosts, is_admin, name};
+use super::extract::{Hosts, check_admin, is_admin, name};
 use super::replies::{self, Answer};
 use super::{queues, route};
 use crate::request::Request;
-use crate::response::{Either, Json, RestResult};
-use crate::route::{GET, Route};
+use crate::response::{Either, Json, NoContent, RestResult};
+use crate::route::{DELETE, GET, Route};
 use crate::state::Rest;
 use geminga_broker_amqp::{self as amqp, Management};
 use geminga_broker_auth::{Permission, Resource, user_of_role};
@@ -17,12 +17,14 @@ pub(super) const RABBITMQ_VERSION: &str = "4.2.0";
 const CHECKS: &str =
     "alarms|local-alarms|virtual-hosts|is-in-service|ready-to-serve-clients|node-is-quorum-critical";
 
+const ABSENT: &str = "parameters|operator-policies|vhost-limits|user-limits|topic-permissions";
+
 pub(super) fn routes() -> Vec<Route> {
     vec![
         route(GET, "overview", "Get the totals of the client's virtual hosts", overview),
         route(GET, "whoami", "Get the client's name", whoami),
         route(GET, "cluster-name", "Get the cluster's name", cluster_name),
-        route(GET, "nodes", "List the brokers", nodes),
+        route(GET, "nodes", "List the brokers, or for a tenant's administrator this one", nodes),
         route(GET, "aliveness-test/{vhost}", "Check that a virtual host answers", aliveness),
         route(
             GET,
@@ -36,11 +38,15 @@ pub(super) fn routes() -> Vec<Route> {
             "Check an AMQP port",
             listener,
         ),
+        route(GET, &format!("{{feature:{ABSENT}|global-parameters|feature-flags}}"), "List none", none),
+        route(GET, &format!("{{feature:{ABSENT}}}/{{scope}}"), "List none", none),
+        route(GET, "{feature:parameters}/{scope}/{vhost}", "List none", none),
+        route(GET, "{feature:users|vhosts}/{scope}/topic-permissions", "List none", none),
         route(
-            GET,
-            "{feature:parameters|operator-policies|vhost-limits|topic-permissions}",
-            "List none",
-            none,
+            DELETE,
+            "{feature:vhost-limits|user-limits}/{scope}/{limit}",
+            "Clear a limit, of which there are none",
+            clear,
         ),
     ]
 }
@@ -107,8 +113,12 @@ async fn cluster_name(rest: &Rest, _: &Request, _: &()) -> Answer {
 }
 
 async fn nodes(rest: &Rest, req: &Request, _: &()) -> Answer {
-    rest.session.check(Permission::SuperUser, &Resource::Cluster).map_err(replies::refused)?;
-    let members = rest.backend.0.cluster().live_members().await?;
+    check_admin(rest, &rest.amqp.tenant(&rest.session)).await?;
+    let (mut members, sees_all) = (
+        rest.backend.0.cluster().live_members().await?,
+        rest.session.allows(Permission::SuperUser, &Resource::Cluster),
+    );
+    members.retain(|it| sees_all || it.id == node(rest));
     replies::list(
         req,
         members.iter().map(|it| json!({ "name": it.id, "type": "disc", "running": true })).collect(),
@@ -144,4 +154,8 @@ async fn listener(rest: &Rest, req: &Request, _: &()) -> Verdict {
 /// These features do not exist, so their lists are empty.
 async fn none(_: &Rest, req: &Request, _: &()) -> Answer {
     replies::list(req, Vec::new())
+}
+
+async fn clear(_: &Rest, _: &Request, _: &()) -> RestResult {
+    Ok(NoContent)
 }

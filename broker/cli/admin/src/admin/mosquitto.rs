@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 use serde_json::{Value, json};
 
-/// Returns the ACLs, and a new line of text for each rule that is skipped.
+/// Returns the ACLs, and a sentence for each rule that is skipped.
 pub(super) fn parse(text: &str) -> Result<(Vec<Value>, Vec<String>)> {
     let (mut user, mut acls, mut skipped) = (None, Vec::new(), Vec::new());
     for (number, line) in
@@ -27,7 +27,7 @@ pub(super) fn parse(text: &str) -> Result<(Vec<Value>, Vec<String>)> {
             ("topic", Some(user)) => user,
             ("topic", None) => {
                 skipped.push(format!(
-                    "\nSkipped line {number}: it is for anonymous clients, which cannot connect."
+                    " Skipped line {number}: it is for anonymous clients, which cannot connect."
                 ));
                 continue;
             }

@@ -172,6 +172,12 @@ impl LogReader {
         search::by_time(&self.context, &self.topic, self.first_index().await?, time_ms).await
     }
 
+    /// The index of the first message that the broker has stored at this time or later, or the end.
+    pub async fn index_stored_at(&self, time_ms: u64) -> Result<u64, TopicError> {
+        let at = self.topic.ask(move |topic, reply| topic.find_by_time(time_ms, reply)).await?;
+        self.topic.ask(move |topic, reply| bounds::index_of(topic, at, reply)).await
+    }
+
     /// The idempotent producers that the topic remembers.
     pub async fn producers(&self) -> Result<Vec<ProducerProgress>, TopicError> {
         self.topic.ask(batch_index::when_ready).await?;

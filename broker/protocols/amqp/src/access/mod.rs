@@ -9,7 +9,7 @@ use crate::topology::{BRIDGE, Destination, Queue, Request};
 use geminga_broker_auth::NamespaceOperation::{ConsumeAny, ProduceAny};
 use geminga_broker_auth::TopicOperation::{self, Consume, Lookup, Produce};
 use geminga_broker_auth::{Permission, Principal, Resource, user_of_role};
-use geminga_broker_catalog::acls::{Operation, ResourceType};
+use geminga_broker_catalog::acls::{Operation, ResourceType, leave_out_names};
 use geminga_broker_catalog::reserved::MQTT_TOPIC;
 use geminga_broker_core::Session;
 use geminga_common::names::{Domain, NamespaceName, TopicName};
@@ -130,13 +130,20 @@ impl Access {
         self.session.is_bridged(&self.namespace)
     }
 
-    /// The bridge has the permissions of the topic `mqtt`. A role that may use only some of its names has none.
-    fn check_on_bridge(&self, operation: TopicOperation) -> Result<(), Exception> {
-        if self.session.rules(&self.namespace, ResourceType::MqttTopic).is_some() {
-            return Err(
-                ReplyCode::AccessRefused.with(format!("a role with ACLs for MQTT cannot use '{BRIDGE}'"))
-            );
+    /// Fails for a role that may read or write only some MQTT topic names.
+    fn check_all_names(&self, operation: Operation) -> Result<(), Exception> {
+        match self.session.rules(&self.namespace, ResourceType::MqttTopic) {
+            Some(acls) if leave_out_names(acls.iter().filter(|it| it.applies_to(operation))) => {
+                Err(ReplyCode::AccessRefused
+                    .with(format!("'{BRIDGE}' meets MQTT, where this role may use only some topic names")))
+            }
+            _ => Ok(()),
         }
+    }
+
+    /// The bridge has the permissions of the topic `mqtt`.
+    fn check_on_bridge(&self, operation: TopicOperation) -> Result<(), Exception> {
+        self.check_all_names(if operation == Consume { Operation::Read } else { Operation::Write })?;
         let topic = TopicName::new(Domain::Persistent, self.namespace.clone(), MQTT_TOPIC)
             .expect("a valid topic name");
         Ok(self.session.check(self.permission(operation, MQTT_TOPIC), &Resource::Topic(topic))?)
@@ -146,14 +153,21 @@ impl Access {
         self.check_on_bridge(Produce)
     }
 
-    /// A binding from the bridge reads MQTT's messages.
-    fn check_source(&self, request: &Request) -> Result<(), Exception> {
-        match request {
-            Request::Bind(binding) if binding.source == BRIDGE && self.is_bridged() => {
-                self.check_on_bridge(Consume)
+    /// A binding from the bridge reads MQTT's messages. A route on which the broker itself publishes may lead to it.
+    fn check_routes(&self, request: &Request) -> Result<(), Exception> {
+        let (reads, may_write) = match request {
+            _ if !self.is_bridged() => (false, false),
+            Request::Bind(it) => (it.source == BRIDGE, matches!(it.destination, Destination::Exchange(_))),
+            Request::DeclareExchange(it) => (false, it.alternate.is_some()),
+            Request::DeclareQueue(it) => {
+                (false, it.arguments.table().text("x-dead-letter-exchange").is_some_and(|it| !it.is_empty()))
             }
-            _ => Ok(()),
+            _ => (false, false),
+        };
+        if reads {
+            self.check_on_bridge(Consume)?;
         }
+        if may_write { self.check_all_names(Operation::Write) } else { Ok(()) }
     }
 
     pub(crate) fn check_exchange(&mut self, exchange: &str) -> Result<(), Exception> {
@@ -237,7 +251,7 @@ impl Access {
     }
 
     pub(crate) fn allows_change(&self, request: &Request) -> bool {
-        if self.check_source(request).is_err() {
+        if self.check_routes(request).is_err() {
             return false;
         }
         if let Some(rules) = &self.rules {
@@ -250,7 +264,7 @@ impl Access {
 
     /// Like [`Self::allows_change`], but a refusal goes to the audit log.
     pub(crate) fn check_change(&self, request: &Request) -> Result<(), Exception> {
-        self.check_source(request)?;
+        self.check_routes(request)?;
         if let Some(rules) = &self.rules {
             return self.check_rules(rules, request);
         }

@@ -12,12 +12,17 @@ fn describe_consumer(consumer: &Consumer, channel: &Json) -> Json {
     let mut details = channel["connection_details"].clone();
     details["connection_name"] = details["name"].take();
     ["name", "number", "node", "user"].into_iter().for_each(|name| details[name] = channel[name].clone());
-    json!({
+    let mut described = json!({
         "consumer_tag": consumer.tag, "queue": { "name": consumer.queue, "vhost": channel["vhost"] },
         "arguments": consumer.arguments.table().to_json(), "ack_required": !consumer.no_ack,
         "exclusive": consumer.exclusive, "prefetch_count": consumer.prefetch,
-        "consumer_timeout": consumer.timeout.map(|it| it.as_millis() as u64), "channel_details": details,
-    })
+        "channel_details": details,
+    });
+    consumer
+        .timeout
+        .into_iter()
+        .for_each(|it| described["consumer_timeout"] = (it.as_millis() as u64).into());
+    described
 }
 
 /// The AMQP connections of a broker.

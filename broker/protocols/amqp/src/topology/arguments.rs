@@ -170,6 +170,7 @@ impl<'a> QueueArguments<'a> {
             high_priority: is_quorum.then_some(QUORUM_HIGH_PRIORITY),
             keeps_dead_letters,
             is_stream: kind == QueueType::Stream,
+            declared_ttl_ms: None,
         };
         Ok(Self {
             settings,

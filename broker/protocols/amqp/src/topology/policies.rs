@@ -47,7 +47,7 @@ fn types_of(key: &[u8]) -> Option<&'static [QueueType]> {
     known.or(key.starts_with(b"ha-").then_some(&[Classic]))
 }
 
-/// Of two numbers the lower one counts. Otherwise the queue's own argument does.
+/// Of two numbers the lower one counts. Otherwise the queue's own argument does, except for a quorum queue's overflow.
 fn merge(own: Table<'_>, definition: Table<'_>) -> Arguments {
     let has_exchange = own.get("x-dead-letter-exchange").or(definition.get("dead-letter-exchange")).is_some();
     let mut merged = Vec::new();
@@ -60,7 +60,8 @@ fn merge(own: Table<'_>, definition: Table<'_>) -> Arguments {
                 .zip(value.integer())
                 .is_some_and(|(own, given)| given >= 0 && (given < own || own < 0))
         };
-        if name.len() <= u8::MAX.into() && own.get(&name).is_none_or(is_lower) {
+        let overrides = key == b"overflow" && QueueType::of(own) == Quorum;
+        if name.len() <= u8::MAX.into() && (overrides || own.get(&name).is_none_or(is_lower)) {
             value.put_named(&mut merged, name);
         }
     }

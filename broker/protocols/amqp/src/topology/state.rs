@@ -69,7 +69,10 @@ impl QueueEntry {
 
     /// Both kinds of arguments were checked when they were stored.
     pub(crate) fn parsed(&self) -> QueueArguments<'_> {
-        QueueArguments::parse(self.arguments()).unwrap_or_default()
+        let mut parsed = QueueArguments::parse(self.arguments()).unwrap_or_default();
+        let declared = self.declared.arguments.table().get("x-message-ttl");
+        parsed.settings.declared_ttl_ms = declared.and_then(|it| it.integer()?.try_into().ok());
+        parsed
     }
 
     fn with_policy(self: &Arc<Self>, applied: Option<Applied>) -> Arc<Self> {

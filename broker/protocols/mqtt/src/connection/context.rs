@@ -12,7 +12,11 @@ use crate::shard::{Access, Coordinator, Shards};
 use crate::state::{Client, Handle, Session, Subscription, Will};
 use crate::wire::Output;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Notify;
+
+/// How long a connection that ends or is replaced has to store the messages that it has received.
+pub(super) const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An authenticated client that has not received its CONNACK yet.
 pub(crate) struct Applicant {
@@ -61,6 +65,14 @@ impl Applicant {
     }
 }
 
+/// Lets the connection that has the session store what it has received.
+async fn end_earlier_connection(shard: &Coordinator, client_id: &str, role: &str) {
+    if let Some(old) = shard.with(|state| state.sessions.named(client_id)?.replaced_by(role)) {
+        let _first_request_stays = old.is_replaced.set(());
+        let _otherwise_cut_off = tokio::time::timeout(FINISH_TIMEOUT, old.closed.wait()).await;
+    }
+}
+
 /// Dropping it disconnects the session.
 pub(super) struct Context {
     pub(super) shard: Arc<Coordinator>,
@@ -100,6 +112,7 @@ impl Context {
         let (will, events) = (applicant.take_will(deps.random(), &log)?, applicant.events(shard, &log));
         let (Applicant { connect, access, address }, (connected, disconnected)) = (applicant, events.unzip());
         shard.adopt(&log);
+        end_earlier_connection(shard, &connect.client_id, access.role()).await;
         let existing = shard.with(|state| {
             state
                 .sessions
@@ -110,7 +123,10 @@ impl Context {
         let needs_rows = connect.expiry_secs > 0 || will.is_some();
         Reason::QuotaExceeded.unless(has_rows || !needs_rows || !shard.shard.is_full())?;
         if !connect.clean_start {
-            subscriptions.iter().try_for_each(|it| access.check_subscribe(&it.filter))?;
+            subscriptions
+                .iter()
+                .filter(|_| access.rules().is_none())
+                .try_for_each(|it| access.check_subscribe(&it.filter))?;
             if uses_log {
                 shard.follow(&log).await?;
             }
@@ -144,17 +160,32 @@ impl Context {
         });
         write.durable().await?;
         cx.shard.wills_published(&cx.connect.client_id).await;
+        cx.resume_groups().await?;
         if let Some(event) = connected {
-            let stored =
-                cx.log.append(&cx.shard.shard, &Message { after: cx.log.confirmed(), ..event }, None).await;
-            // A full topic must not keep out the subscribers that could empty it.
-            let _reported = stored.await.map_err(|error| deps.report(cx.shard.namespace(), error));
-        }
-        for subscription in cx.subscriptions().unwrap_or_default().iter().filter(|it| it.is_shared()) {
-            cx.memberships.resume(subscription);
+            cx.report_start(event).await;
         }
         cx.is_accepted = true;
         Ok(cx)
+    }
+
+    /// Leaves the groups whose messages the client may no longer read, so that it can still get its other messages.
+    async fn resume_groups(&self) -> Result<(), Reason> {
+        for subscription in self.subscriptions().unwrap_or_default().iter().filter(|it| it.is_shared()) {
+            if self.access.check_subscribe(&subscription.filter).is_ok() {
+                self.memberships.resume(subscription);
+            } else {
+                self.shard.with(|state| state.sessions.unsubscribe(&self.handle, &subscription.filter));
+                self.shard.commit(|state| state.save_session(&self.handle)).await??;
+            }
+        }
+        Ok(())
+    }
+
+    async fn report_start(&self, event: Message) {
+        let stored =
+            self.log.append(&self.shard.shard, &Message { after: self.log.confirmed(), ..event }, None).await;
+        // A full topic must not keep out the subscribers that could empty it.
+        let _reported = stored.await.map_err(|error| self.shard.deps.report(self.shard.namespace(), error));
     }
 
     /// Publishes the disconnect event, unless the connection has lost its session.

@@ -2,7 +2,7 @@
 //! shard's lock and one write of the session's row.
 
 use super::confirms::{Confirm, Confirms, Publish, barrier};
-use super::context::Context;
+use super::context::{Context, FINISH_TIMEOUT};
 use super::keep_alive::KeepAlive;
 use super::publishing::{self, Order};
 use super::subscribe::{expand, subscribe, unsubscribe};
@@ -54,7 +54,15 @@ pub(super) async fn run(
         timeout(silence_max.unwrap_or(Duration::MAX), cx.output.ready_to_reply())
             .await
             .map_err(|_| Reason::KeepAliveTimeout)?;
-        let (first, mut flows) = (reader.next(silence_max).await?, Vec::new());
+        let next = tokio::select! {
+            biased;
+            next = reader.next(silence_max) => next,
+            _ = cx.handle.signal.is_replaced.wait() => Err(Reason::TakenOver),
+        };
+        if let Err(Reason::Closed | Reason::TakenOver) = next {
+            Box::pin(finish(confirms)).await;
+        }
+        let (first, mut flows) = (next?, Vec::new());
         let request = decode_batch(first, reader, &mut decoder, cx.shard.deps.now_ms(), &mut flows);
         let mut batch = Batch { flows, request };
         // Boxed, so that an idle connection does not keep the memory of these futures.
@@ -70,6 +78,11 @@ pub(super) async fn run(
             keep_alive.during(cx, Box::pin(handle_request(cx, request, confirms))).await?;
         }
     }
+}
+
+/// Waits for the client's messages, which its will and its next connection must follow.
+async fn finish(confirms: &Confirms) {
+    let _ends_either_way = timeout(FINISH_TIMEOUT, barrier(confirms)).await;
 }
 
 /// Decodes the packets that have arrived, up to the first request or error.
@@ -265,6 +278,7 @@ async fn handle_request(cx: &Context, request: Request, confirms: &Confirms) -> 
         Request::Disconnect { keeps_will, expiry_secs } => {
             let expiry_secs = expiry_secs.unwrap_or(cx.connect.expiry_secs);
             Reason::ProtocolError.unless(expiry_secs == 0 || cx.connect.expiry_secs > 0)?;
+            finish(confirms).await;
             cx.report_end(Reason::Success);
             return cx.shard.with(|state| {
                 state.sessions.attached(&cx.handle)?.expiry_secs = expiry_secs;

@@ -42,7 +42,18 @@ pub(super) async fn publish_wills(shard: &Coordinator) {
         // This fails on a broker that has lost the shard, whose clients may already be connected elsewhere.
         shard.sync().await.ok().map(|()| (futures::stream::iter(wills), ()))
     });
-    due.flatten().boxed().for_each_concurrent(CONCURRENT_WILLS, |will| finish(shard, will)).await;
+    // Delayed messages go one at a time, which keeps their order, and on their own, so that they hold up no will.
+    let (sender, delayed) = futures::channel::mpsc::unbounded();
+    let others = due.flatten().filter_map(move |will| {
+        std::future::ready(match will.sequence {
+            Some(_) => sender.unbounded_send(will).ok().and(None),
+            None => Some(will),
+        })
+    });
+    tokio::select! {
+        () = others.boxed().for_each_concurrent(CONCURRENT_WILLS, |will| finish(shard, will)) => {}
+        () = delayed.for_each(|will| finish(shard, will)) => {}
+    }
 }
 
 async fn finish(shard: &Coordinator, will: Will) {

@@ -26,6 +26,8 @@ pub(crate) struct Signal {
     pub(crate) work: Notify,
     /// The connection has lost its session.
     pub(crate) closed: SetOnce<Reason>,
+    /// Another connection waits until this one has stored what it has received.
+    pub(crate) is_replaced: SetOnce<()>,
 }
 
 pub(super) struct Attachment {
@@ -164,6 +166,16 @@ impl Session {
     pub(crate) fn uses_log(&self) -> bool {
         self.subscriptions.all().iter().any(|it| !it.is_shared())
             || self.outbound.positions().chain(self.backlog.oldest()).next().is_some()
+    }
+
+    /// Whether a client with this role may use the session.
+    pub(super) fn is_open_to(&self, role: &str) -> bool {
+        self.role == role || self.role.is_empty() || role.is_empty()
+    }
+
+    /// The connection that a client with this role would take the session from.
+    pub(crate) fn replaced_by(&self, role: &str) -> Option<Arc<Signal>> {
+        self.attachment.as_ref().filter(|_| self.is_open_to(role)).map(|it| it.signal.clone())
     }
 
     pub(crate) fn unacked(&self) -> u64 {

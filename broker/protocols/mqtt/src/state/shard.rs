@@ -54,9 +54,8 @@ impl ShardState {
     ) -> Result<(Handle, bool), Reason> {
         let (id, Client { role, address, producer, will }) = (&connect.client_id, client);
         self.expire(now_ms);
-        let may_take =
-            |session: &mut Session| session.role == role || session.role.is_empty() || role.is_empty();
-        Reason::NotAuthorized.unless(self.sessions.named(id).is_none_or(may_take))?;
+
+        Reason::NotAuthorized.unless(self.sessions.named(id).is_none_or(|it| it.is_open_to(&role)))?;
         if let Some(key) = self.sessions.key_of(id) {
             self.detach(key, Reason::TakenOver, now_ms);
             if connect.clean_start {
