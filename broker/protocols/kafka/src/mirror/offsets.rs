@@ -54,7 +54,7 @@ pub(super) async fn copy(
             let committed = broker.call(&request, 2..=7).await?;
             let copied = async {
                 check(committed.error_code)?;
-                let mut offsets = Vec::new();
+                let (mut offsets, mut found) = (Vec::new(), Vec::new());
                 for (topic, (info, mirror)) in
                     committed.topics.iter().filter_map(|it| Some((it, topics.get(&it.name.0)?)))
                 {
@@ -62,10 +62,10 @@ pub(super) async fn copy(
                         it.committed_offset >= 0 && (it.partition_index as u32) < info.partitions
                     }) {
                         let index = it.partition_index;
-                        let is_same = now
-                            .insert((group.group_id.to_string(), info.id, index), it.committed_offset)
-                            == Some(it.committed_offset);
-                        if mirror.is_promoted() && (is_same || seen.is_none()) && !is_asked(&info.name) {
+                        let key = (group.group_id.to_string(), info.id, index);
+                        let is_old = seen.is_none() || now.get(&key) == Some(&it.committed_offset);
+                        found.push((key, it.committed_offset));
+                        if mirror.is_promoted() && is_old && !is_asked(&info.name) {
                             continue;
                         }
                         let end = match (mirror.is_promoted(), ends.entry((info.id, index))) {
@@ -81,6 +81,8 @@ pub(super) async fn copy(
                 if !offsets.is_empty() {
                     link.shared.groups.copy_offsets(link.namespace(), &group.group_id, offsets).await?;
                 }
+                // A change counts as seen only now, so that a failed copy is repeated.
+                now.extend(found);
                 anyhow::Ok(())
             };
             outcome =
