@@ -49,4 +49,4 @@ pub use permission::{
 };
 pub use principal::{Principal, check_role_name};
 pub use token::revocation;
-pub use users::{check_user_name, user_of_role, user_role};
+pub use users::{check_user_name, is_deleted_user, user_of_role, user_role};

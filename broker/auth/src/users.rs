@@ -6,7 +6,7 @@
 use crate::hashing::{self, Hashing};
 use crate::secrecy::WRONG_PASSWORD;
 use crate::{AuthError, Authenticator, Credentials, Identity, check_role_name, scram};
-use geminga_broker_catalog::{LoginRecords, ScramMechanism};
+use geminga_broker_catalog::{LoginRecords, Namespaces, ScramMechanism};
 use geminga_common::names::{NamespaceName, TenantName};
 
 const ROLE_PREFIX: &str = "user:";
@@ -22,6 +22,13 @@ pub fn user_role(tenant: &TenantName, name: &str) -> String {
 #[must_use]
 pub fn user_of_role(role: &str) -> Option<(&str, &str)> {
     role.strip_prefix(ROLE_PREFIX)?.split_once('/')
+}
+
+/// Whether a role is that of a user who no longer exists.
+#[must_use]
+pub fn is_deleted_user(catalog: &Namespaces, role: &str) -> bool {
+    let user = user_of_role(role).and_then(|(tenant, name)| Some((TenantName::parse(tenant).ok()?, name)));
+    user.is_some_and(|(tenant, name)| catalog.logins().user(&tenant, name).is_none())
 }
 
 /// Checks that every protocol can carry a user's name.

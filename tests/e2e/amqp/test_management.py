@@ -97,9 +97,20 @@ def test_a_connection_is_listed_and_closed_from_any_broker(api: Api, amqp: Amqp)
     )
     assert (found["vhost"], found["user"], found["protocol"]) == ("/", "guest", "AMQP 0-9-1")
     wait_until(lambda: tag in [it["consumer_tag"] for it in api("GET", "consumers/%2F")], "its consumer is listed")
+    assert found["name"] in [it["name"] for it in api("GET", "connections/username/guest")]
+    assert api("GET", "connections/username/nobody") == []
     api("DELETE", f"connections/{quote(found['name'])}")
     with pytest.raises(ConnectionClosedByBroker, match=str(CONNECTION_FORCED)):
         channel.wait(lambda: False, "the connection is closed")
+
+
+def test_users_without_permissions_and_detailed_queues_are_listed(api: Api, channel: Channel) -> None:
+    idle, allowed, queue = unique("user"), unique("user"), channel.queue()
+    for user in (idle, allowed):
+        api("PUT", f"users/{user}", {"password": "secret", "tags": ""})
+    api("PUT", f"permissions/%2F/{allowed}", {"configure": ".*", "write": ".*", "read": ".*"})
+    assert {it["name"] for it in api("GET", "users/without-permissions")} & {idle, allowed} == {idle}
+    assert queue in [it["name"] for it in api("GET", "queues/detailed")]
 
 
 def test_the_overview_and_the_health_checks(api: Api, channel: Channel) -> None:

@@ -61,6 +61,15 @@ def test_from_mqtt_to_a_queue(channel: Channel, mqtt: Mqtt) -> None:
     assert [first.body, *channel.drain(queue)] == payloads(20) == [it.payload for it in device.drain(f"{root}/a/b")]
 
 
+def test_a_full_queue_does_not_disconnect_a_publisher_without_acknowledgements(channel: Channel, mqtt: Mqtt) -> None:
+    root = unique("site")
+    queue, device = channel.bound("amq.topic", f"{root}.a", x_max_length=1, x_overflow="reject-publish"), mqtt.client()
+    device.publish(f"{root}/a", *payloads(3), qos=0)
+    device.publish(f"{root}/b", b"still connected")
+    channel.await_depth(queue, 1)
+    assert channel.get(queue).body == payloads(1)[0]
+
+
 def test_from_amqp_to_an_offline_session(channel: Channel, mqtt: Mqtt) -> None:
     root, name = unique("site"), unique("device")
     mqtt.client(name, persistent=True).subscribe(f"{root}/+").close()

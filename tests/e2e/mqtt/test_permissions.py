@@ -91,6 +91,21 @@ def test_wills_groups_and_delays_obey_the_rules(secure: Server, mqtt: Mqtt) -> N
     assert login(mqtt, "sensor", "+").try_publish("devices/other/state", b"x") == NOT_AUTHORIZED
 
 
+def test_a_deleted_user_has_no_will(secure: Server, mqtt: Mqtt) -> None:
+    user, topic = unique("user"), f"devices/{unique('device')}/state"
+    secure.rest("PUT", f"tenants/public/users/{user}", {"password": PASSWORD})
+    secure.rest(
+        "POST", "namespaces/public/default/acls", [{"resource": "mqtt-topic", "name": topic, "role": user, "operation": "write"}]
+    )
+    backend = login(mqtt, "backend").subscribe(topic)
+    device = mqtt.client(login=(user, PASSWORD), will=will(topic))
+    secure.rest("DELETE", f"tenants/public/users/{user}")
+    device.await_disconnect()
+    # A connection with the same client id waits for the will.
+    login(mqtt, "backend", device.name)
+    assert backend.drain(topic) == []
+
+
 def test_a_session_outlasts_the_permission_for_its_group(secure: Server, mqtt: Mqtt) -> None:
     name, acls = unique("device"), "namespaces/public/default/acls"
     jobs, commands = (

@@ -7,12 +7,13 @@ use super::consumers::Consumers;
 use super::keys::Keys;
 use super::types::*;
 use crate::injected_bugs::{InjectedBug, active};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 /// The most messages that one [`Queue::advance`] handles.
 const STEPS_MAX: usize = 4096;
 const WANTED_MAX: usize = 1000;
+const REJECTED: Lane = Lane::Dying(DeathReason::Rejected);
 /// Dead letters can pass those that their target refuses, until this much is with the sink.
 const DEAD_LETTERS_BYTES_MAX: usize = 4 << 20;
 /// With weighted priorities, delivery starts when this much is scanned, and the scan continues beside it.
@@ -37,6 +38,8 @@ pub struct Queue<S: Sink> {
     /// The messages that `dead_letters` is storing, with their sizes.
     leaving: BTreeMap<u64, usize>,
     leaving_bytes: usize,
+    /// The messages that wait for dead-lettering, in the order of their rejection. Some may have left their lane.
+    rejected: VecDeque<u64>,
     /// The first ready message. Its attributes outlast its content in the cache.
     head: Option<(u64, Attributes)>,
     expiry_ms: u64,
@@ -72,6 +75,7 @@ impl<S: Sink> Queue<S> {
             dead_letters,
             leaving: BTreeMap::new(),
             leaving_bytes: 0,
+            rejected: VecDeque::new(),
             head: None,
             expiry_ms: NEVER,
             run: None,
@@ -174,7 +178,10 @@ impl<S: Sink> Queue<S> {
 
     fn kill(&mut self, index: u64, reason: DeathReason) {
         match self.dead_letters {
-            Some(_) => self.backlog.insert(Lane::Dying(reason), index, 0),
+            Some(_) => {
+                self.rejected.extend((reason == DeathReason::Rejected).then_some(index));
+                self.backlog.insert(Lane::Dying(reason), index, 0);
+            }
             None => self.finish(index),
         }
     }
@@ -182,6 +189,12 @@ impl<S: Sink> Queue<S> {
     /// The messages whose content [`Need::Load`] asks for, most urgent first.
     #[must_use]
     pub fn wanted(&self) -> Vec<u64> {
+        if self.wanted == Some(REJECTED) {
+            // Hosts read in the order of the log, and only the first message is sure to fit.
+            let (mut last, waiting) = (None, self.rejected.iter().copied().take(WANTED_MAX));
+            let ascending = waiting.take_while(|index| last.replace(*index) < Some(*index));
+            return ascending.filter(|index| self.backlog.cached(*index).is_none()).collect();
+        }
         let lane = self.wanted.and_then(|lane| self.backlog.lanes.get(&lane));
         let with_followers = |index| {
             let followers = self.keys.run(index).into_iter().flatten().skip(1).copied();
@@ -506,7 +519,11 @@ impl<S: Sink> Queue<S> {
         let sink = self.dead_letters.as_mut()?;
         let (mut letters, mut need) = (Vec::new(), None);
         while self.leaving_bytes < DEAD_LETTERS_BYTES_MAX {
-            let Some((lane @ Lane::Dying(reason), index)) = self.backlog.heads().next() else { break };
+            while self.rejected.pop_front_if(|index| self.backlog.lane_of(*index) != Some(REJECTED)).is_some()
+            {
+            }
+            let Some((lane @ Lane::Dying(reason), lowest)) = self.backlog.heads().next() else { break };
+            let index = self.rejected.front().copied().filter(|_| lane == REJECTED).unwrap_or(lowest);
             let Some(message) = self.backlog.take(index) else {
                 (self.wanted, need) = (Some(lane), Some(Need::Load));
                 break;

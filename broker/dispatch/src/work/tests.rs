@@ -201,3 +201,16 @@ fn the_queue_agrees_with_its_model() {
         }
     }
 }
+
+#[test]
+fn dead_letters_keep_the_order_of_their_rejection() {
+    let (mut host, (letters, received)) = (Host::new(Policy::default(), &[0; 5]), std::sync::mpsc::channel());
+    host.queue.reconfigure(Policy::default(), Some(Box::new(move |batch| letters.send(batch).unwrap())));
+    let demand = Demand { messages: 5, bytes: 1000, ..Demand::default() };
+    host.queue.consumers.poll((1, 1), demand, 0, Client(1, host.sent.clone()));
+    assert_eq!(host.run().len(), 5);
+    let order = [3, 0, 1, 4, 2];
+    assert!(order.into_iter().all(|index| host.queue.settle(index, Claim::Attempt(1), Outcome::Reject)));
+    host.run();
+    assert_eq!(Vec::from_iter(received.try_iter().flatten().map(|it| it.0)), order);
+}

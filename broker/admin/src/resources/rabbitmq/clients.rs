@@ -22,6 +22,7 @@ pub(super) fn routes() -> Vec<Route> {
         route(GET, "vhosts/{vhost}/{list:connections|channels}", "List those of a virtual host", list),
         route(GET, "{list:consumers}/{vhost}", "List the consumers of a virtual host", list),
         route(GET, "{list:connections|channels}/{name}", "Get a connection or a channel", list),
+        route(GET, "{list:connections}/username/{user}", "List the connections of a user", list),
         route(DELETE, "connections/{name}", "Close a connection", close),
     ]
 }
@@ -71,6 +72,10 @@ async fn list(rest: &Rest, req: &Request, _: &()) -> Answer {
     all.retain(|it| {
         host.as_ref().is_none_or(|host| it["vhost"] == host.name() || it["queue"]["vhost"] == host.name())
     });
+    if req.has_param("user") {
+        let user = name(req, "user")?;
+        all.retain(|it| it["user"] == user);
+    }
     if req.has_param("name") { named(all, &name(req, "name")?) } else { replies::list(req, all) }
 }
 

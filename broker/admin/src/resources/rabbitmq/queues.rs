@@ -15,6 +15,7 @@ use serde_json::Value;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         route(GET, "queues", "List the queues", list),
+        route(GET, "queues/detailed", "List the queues", list),
         route(GET, "queues/{vhost}", "List the queues of a virtual host", list),
         route(GET, "queues/{vhost}/{name}", "Get a queue, with its counts and consumers", get),
         route(PUT, "queues/{vhost}/{name}", "Declare a queue", declare),

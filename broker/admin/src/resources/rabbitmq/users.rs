@@ -13,7 +13,7 @@ use geminga_broker_auth::{check_user_name, scram, user_role};
 use geminga_broker_catalog::{ScramCredential, ScramMechanism, Tenant, User};
 use geminga_common::names::TenantName;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const ADMINISTRATOR: &str = "administrator";
 const TAGS_BYTES_MAX: usize = 256;
@@ -21,6 +21,7 @@ const TAGS_BYTES_MAX: usize = 256;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         route(GET, "users", "List the users", list),
+        route(GET, "users/without-permissions", "List the users who have no permission", without_permissions),
         route(GET, "users/{name}", "Get a user", list),
         route(PUT, "users/{name}", "Create or change a user", put),
         route(DELETE, "users/{name}", "Delete a user with its permissions", delete),
@@ -45,6 +46,15 @@ pub(super) async fn all(rest: &Rest, tenant: &TenantName) -> RestResult<Vec<Valu
 async fn list(rest: &Rest, req: &Request, OwnTenant(tenant): &OwnTenant) -> Answer {
     let all = all(rest, tenant).await?;
     if req.has_param("name") { named(all, &name(req, "name")?) } else { replies::list(req, all) }
+}
+
+async fn without_permissions(rest: &Rest, req: &Request, OwnTenant(tenant): &OwnTenant) -> Answer {
+    let granted: Vec<_> =
+        rest.namespaces.namespaces_of(tenant).iter().flat_map(|it| permissions::of(rest, it, None)).collect();
+    let (names, mut users) =
+        (BTreeSet::from_iter(granted.iter().map(|it| it["user"].as_str())), all(rest, tenant).await?);
+    users.retain(|it| !names.contains(&it["name"].as_str()));
+    replies::list(req, users)
 }
 
 /// `None` if neither a password nor its hash is given.

@@ -33,7 +33,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(12);
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const UNLOCK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The most queues that are told of a new policy at a time, and how long each may take.
+/// The most queues that apply a new policy concurrently, and the timeout for each.
 const RECONFIGURATIONS_MAX: usize = 16;
 const RECONFIGURATION_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -48,8 +48,11 @@ impl Vhosts {
 impl Inlet for Vhosts {
     fn publish<'a>(&'a self, namespace: &'a NamespaceName, message: Bridged) -> BoxFuture<'a, Queued> {
         Box::pin(async move {
-            let copies = self.route_bridged(namespace, message).await;
-            let check = |result| match result {
+            let (is_confirmed, copies) =
+                (message.is_persistent, self.route_bridged(namespace, message).await);
+            let check = move |result| match result {
+                // As for an AMQP publisher without confirms, the queue drops what exceeds its declared length.
+                Err(QueueError::Full) if !is_confirmed => Ok(()),
                 Ok(()) | Err(QueueError::Deleted) => Ok(()),
                 Err(QueueError::Unavailable) => Err(TopicError::NotReady),
                 Err(error) => Err(TopicError::NotAllowed(error.to_string())),

@@ -8,6 +8,7 @@ use crate::message::Message;
 use crate::reason::Reason;
 use crate::state::{ShardState, Will};
 use futures::StreamExt as _;
+use geminga_broker_auth::is_deleted_user;
 use geminga_broker_core::session::Caller;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -85,6 +86,9 @@ async fn publish(shard: &Coordinator, will: &Will) -> Result<(), Reason> {
         events::add_end(&mut message, reason, deps.now_ms());
     } else if will.sequence.is_none() {
         let caller: Caller = serde_json::from_slice(&will.caller).map_err(|_| Reason::Malformed)?;
+        // The grants of a deleted user stay.
+        Reason::NotAuthorized
+            .unless(!caller.role.as_deref().is_some_and(|role| is_deleted_user(deps.core.catalog(), role)))?;
         let session = geminga_broker_core::Session::of_caller(&deps.core, caller).await?;
         Access::new(session, namespace.clone(), &will.client_id)?.publishing().check(&message.topic)?;
         message.client_id = will.client_id.as_str().into();
