@@ -4,63 +4,66 @@ use crate::names::has_wildcard;
 use std::collections::{BTreeMap, HashMap};
 use std::str::Split;
 
-/// Most nodes have one child or one value. That one is kept apart, because a map's first allocation has room for several.
+/// Most nodes have one child or one value. That one is kept apart, because maps are large even when they are empty.
 #[derive(Default)]
 struct Node<T> {
     child: Option<Box<(Box<str>, Node<T>)>>,
-    other_children: HashMap<Box<str>, Node<T>>,
     value: Option<(u64, T)>,
-    other_values: BTreeMap<u64, T>,
+    others: Option<Box<Others<T>>>,
+}
+
+#[derive(Default)]
+struct Others<T> {
+    children: HashMap<Box<str>, Node<T>>,
+    values: BTreeMap<u64, T>,
 }
 
 impl<T: Default> Node<T> {
     fn is_empty(&self) -> bool {
-        self.child.is_none()
-            && self.other_children.is_empty()
-            && self.value.is_none()
-            && self.other_values.is_empty()
+        self.child.is_none() && self.value.is_none() && self.others.is_none()
     }
 
     fn get(&self, level: &str) -> Option<&Self> {
-        self.child
-            .as_ref()
-            .filter(|it| *it.0 == *level)
-            .map(|it| &it.1)
-            .or_else(|| self.other_children.get(level))
+        let first = self.child.as_ref().filter(|it| *it.0 == *level).map(|it| &it.1);
+        first.or_else(|| self.others.as_ref()?.children.get(level))
     }
 
     fn get_or_insert(&mut self, level: &str) -> &mut Self {
-        if self.other_children.contains_key(level) || self.child.as_ref().is_some_and(|it| *it.0 != *level) {
-            return self.other_children.entry(level.into()).or_default();
+        let is_known = self.others.as_ref().is_some_and(|it| it.children.contains_key(level));
+        if is_known || self.child.as_ref().is_some_and(|it| *it.0 != *level) {
+            return self.others.get_or_insert_default().children.entry(level.into()).or_default();
         }
         &mut self.child.get_or_insert_with(|| Box::new((level.into(), Self::default()))).1
     }
 
     fn set(&mut self, key: u64, value: T) {
-        if self.other_values.contains_key(&key) || self.value.as_ref().is_some_and(|it| it.0 != key) {
-            self.other_values.insert(key, value);
+        let is_known = self.others.as_ref().is_some_and(|it| it.values.contains_key(&key));
+        if is_known || self.value.as_ref().is_some_and(|it| it.0 != key) {
+            self.others.get_or_insert_default().values.insert(key, value);
         } else {
             self.value = Some((key, value));
         }
     }
 
     fn remove<'a>(&mut self, mut levels: impl Iterator<Item = &'a str>, key: u64) {
-        let Some(level) = levels.next() else {
+        if let Some(level) = levels.next() {
+            let first = self.child.as_mut().filter(|it| *it.0 == *level).map(|it| &mut it.1);
+            let Some(child) = first.or_else(|| self.others.as_mut()?.children.get_mut(level)) else { return };
+            child.remove(levels, key);
+            if child.is_empty() {
+                self.child.take_if(|it| *it.0 == *level);
+                self.others.iter_mut().for_each(|it| drop(it.children.remove(level)));
+            }
+        } else {
             self.value.take_if(|it| it.0 == key);
-            return drop(self.other_values.remove(&key));
-        };
-        let first = self.child.as_mut().filter(|it| *it.0 == *level).map(|it| &mut it.1);
-        let Some(child) = first.or_else(|| self.other_children.get_mut(level)) else { return };
-        child.remove(levels, key);
-        if child.is_empty() {
-            self.child.take_if(|it| *it.0 == *level);
-            self.other_children.remove(level);
+            self.others.iter_mut().for_each(|it| drop(it.values.remove(&key)));
         }
+        self.others.take_if(|it| it.children.is_empty() && it.values.is_empty());
     }
 
     fn entries(&self) -> impl Iterator<Item = (u64, &T)> {
         let first = self.value.iter().map(|(key, value)| (*key, value));
-        first.chain(self.other_values.iter().map(|(key, value)| (*key, value)))
+        first.chain(self.others.iter().flat_map(|it| &it.values).map(|(key, value)| (*key, value)))
     }
 
     fn collect<'a>(
