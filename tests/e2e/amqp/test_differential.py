@@ -1,6 +1,7 @@
-"""Sends the same random methods to Geminga and to RabbitMQ, and compares every answer. Reply texts are not compared."""
+"""Sends the same random methods to Geminga and to RabbitMQ, and compares every answer."""
 
 import random
+import re
 import time
 from typing import Any
 
@@ -96,7 +97,9 @@ def run(address: str, script: list[Step]) -> list[Any]:
             except (NackError, UnroutableError) as error:
                 answers.append(type(error).__name__)
             except (ChannelClosedByBroker, ConnectionClosedByBroker) as error:
-                answers.append((type(error).__name__, error.args[0]))
+                # After the name of an invalid argument, RabbitMQ prints an Erlang term. Geminga says what it expects.
+                text = re.sub(r"(invalid arg '[^']*').*", r"\1", error.reply_text)
+                answers.append((type(error).__name__, error.reply_code, text))
                 # RabbitMQ requeues a closed channel's messages in the background.
                 time.sleep(0.03)
                 if isinstance(error, ConnectionClosedByBroker):

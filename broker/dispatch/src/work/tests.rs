@@ -204,7 +204,8 @@ fn the_queue_agrees_with_its_model() {
 
 #[test]
 fn dead_letters_keep_the_order_of_their_rejection() {
-    let (mut host, (letters, received)) = (Host::new(Policy::default(), &[0; 5]), std::sync::mpsc::channel());
+    let (mut host, (letters, received)) =
+        (Host::new(Policy::default(), &[0; 5]), std::sync::mpsc::sync_channel(5));
     host.queue.reconfigure(Policy::default(), Some(Box::new(move |batch| letters.send(batch).unwrap())));
     let demand = Demand { messages: 5, bytes: 1000, ..Demand::default() };
     host.queue.consumers.poll((1, 1), demand, 0, Client(1, host.sent.clone()));

@@ -3,7 +3,8 @@
 use crate::access::Access;
 use crate::error::Exception;
 use crate::topology::{
-    Exchange, ExchangeKind, Queue, QueueArguments, QueueEntry, QueueType, check_hash_arguments, needs_level_7,
+    Exchange, ExchangeKind, Queue, QueueArguments, QueueEntry, QueueType, check_hash_arguments,
+    check_same_queue, needs_level_7,
 };
 use crate::wire::{Arguments, Value};
 use geminga_broker_core::Core;
@@ -55,7 +56,9 @@ pub(crate) async fn check_queue(
     if let Some(kind) = default.filter(applies) {
         Value::string(kind.name()).put_named(&mut queue.arguments.0, "x-queue-type");
     }
-    match QueueArguments::parse(queue.arguments.table())?.kind {
+    let difference = || existing.and_then(|old| check_same_queue(&old.declared, queue).err());
+    match QueueArguments::parse(queue.arguments.table()).map_err(|error| difference().unwrap_or(error))?.kind
+    {
         QueueType::Quorum if !queue.is_stored() => {
             return Err(Exception::precondition("a quorum queue must be durable and not exclusive"));
         }

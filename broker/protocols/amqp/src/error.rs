@@ -50,6 +50,13 @@ impl ReplyCode {
     }
 }
 
+const THIS_VHOST: &str = " in this vhost";
+
+/// A queue or an exchange in the text of an [`Exception`].
+pub(crate) fn described(kind: &str, name: &str) -> String {
+    format!("{kind} '{name}'{THIS_VHOST}")
+}
+
 /// An error that closes a channel or a connection.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Exception {
@@ -63,7 +70,25 @@ impl Exception {
     }
 
     pub(crate) fn not_found(kind: &str, name: &str) -> Self {
-        ReplyCode::NotFound.with(format!("no {kind} '{name}'"))
+        let subject = if matches!(kind, "queue" | "exchange") {
+            described(kind, name)
+        } else {
+            format!("{kind} '{name}'")
+        };
+        ReplyCode::NotFound.with(format!("no {subject}"))
+    }
+
+    pub(crate) fn locked(queue: &str) -> Self {
+        ReplyCode::ResourceLocked.with(format!(
+            "cannot obtain exclusive access to locked {}. It could be originally declared on another connection or \
+             the exclusive property value does not match that of the original declaration.",
+            described("queue", queue)
+        ))
+    }
+
+    /// Names the virtual host as the client has named it.
+    pub(crate) fn in_vhost(&self, name: &str) -> Self {
+        self.code.with(self.text.replacen(THIS_VHOST, &format!(" in vhost '{name}'"), 1))
     }
 
     /// Clients react to this code by reconnecting.

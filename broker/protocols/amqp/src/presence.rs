@@ -36,6 +36,8 @@ pub(crate) struct Consumer {
 
 pub(crate) struct Connection {
     pub(crate) namespace: NamespaceName,
+    /// As the client has named it.
+    pub(crate) virtual_host: String,
     pub(crate) principal: Principal,
     pub(crate) terms: Terms,
     /// By channel and consumer key. A channel itself has the key 0, and no consumer.

@@ -1,7 +1,7 @@
 //! Checks and routes a client's message, whether a channel or the management API publishes it.
 
 use crate::access::Access;
-use crate::error::{Exception, ReplyCode};
+use crate::error::{Exception, ReplyCode, described};
 use crate::format::Message;
 use crate::topology::{BRIDGE, EXTRA_KEYS_MAX, Routed, Targets, Topology, route};
 use crate::wire::{Properties, Property};
@@ -65,9 +65,8 @@ pub(crate) fn find_targets(
     let (exchange, properties) = (message.exchange, &message.parsed_properties());
     access.check_exchange(exchange)?;
     if topology.exchange(exchange)?.declared.internal {
-        return Err(
-            ReplyCode::AccessRefused.with(format!("cannot publish to internal exchange '{exchange}'"))
-        );
+        return Err(ReplyCode::AccessRefused
+            .with(format!("cannot publish to internal {}", described("exchange", exchange))));
     }
     let is_bridged = &|| access.is_bridged();
     let routed = Routed { routing_key: message.routing_key, properties, may_wait: true, is_bridged };

@@ -112,9 +112,14 @@ pub(super) async fn queue_method(
             )
         }
         Bind(it) => {
-            // The refusal of the default exchange comes first.
-            if !it.exchange.is_empty() {
-                cx.queue(last.resolve(&it.queue), Lookup).await?;
+            // The refusal of the default exchange comes first, and a missing exchange before a missing queue.
+            if !it.exchange.is_empty()
+                && let Err(error) = cx.queue(last.resolve(&it.queue), Lookup).await
+            {
+                if error.code == ReplyCode::NotFound {
+                    cx.read(|topology| topology.exchange(it.exchange.as_str()).map(drop)).await?;
+                }
+                return Err(error);
             }
             let to = Destination::Queue(last.resolve(&it.queue).to_owned());
             let key =

@@ -70,7 +70,7 @@ impl Channels {
         cx.metrics.exceptions.increment();
         self.open.remove(&id);
         self.closing.insert(id);
-        cx.writer.out.channel(id, exception.channel_close(method));
+        cx.writer.out.channel(id, exception.in_vhost(&cx.listed.virtual_host).channel_close(method));
     }
 
     pub(super) async fn close_all(&mut self, cx: &mut Context<'_>) -> Result<(), Exception> {

@@ -86,6 +86,7 @@ pub(crate) async fn serve(
         let terms = Terms { user: access.user_id().to_owned(), is_tls, ..terms };
         let listed = Arc::new(presence::Connection {
             namespace,
+            virtual_host,
             principal,
             terms,
             parts: Default::default(),

@@ -5,10 +5,11 @@
 //! | `rows` | declarations and their stored form |
 //! | `arguments`, `policies` | the arguments of queues; those that policies add |
 //! | `state` | the indexed declarations |
-//! | `requests` | checks a request and plans its changes |
+//! | `requests`, `equivalence` | checks a request and plans its changes; compares a repeated declaration |
 //! | `matching`, `hashing`, `routing` | whether a binding matches; the consistent hash; the queues that a message reaches |
 
 mod arguments;
+mod equivalence;
 mod hashing;
 mod matching;
 mod policies;
@@ -18,6 +19,7 @@ mod rows;
 mod state;
 
 pub(crate) use arguments::{QueueArguments, QueueType, age_ms, consumer_timeout, needs_level_7};
+pub(crate) use equivalence::check_same_queue;
 pub(crate) use hashing::check_hash_arguments;
 pub(crate) use requests::{Request, plan};
 pub(crate) use routing::{BRIDGE, DELAY, EXTRA_KEYS_MAX, Routed, Targets, delay_ms, route};

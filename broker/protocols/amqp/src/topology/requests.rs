@@ -1,11 +1,11 @@
 //! Checks a request against the topology, and plans its changes.
 
-use super::arguments::first_difference;
+use super::equivalence::{check_same_exchange, check_same_queue};
 use super::hashing::weight;
 use super::matching::match_mode;
 use super::rows::{Binding, Change, Destination, Exchange, ExchangeKind, Owner, Policy, Queue, Row};
 use super::state::Topology;
-use crate::error::{Exception, ReplyCode};
+use crate::error::{Exception, ReplyCode, described};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +60,7 @@ pub(crate) fn plan(topology: &Topology, request: &Request) -> Result<Vec<Change>
         Request::DeleteExchange { name, if_unused } => {
             check_not_reserved(name)?;
             if *if_unused && topology.exchanges.get(name).is_some_and(|it| it.bindings().next().is_some()) {
-                return Err(Exception::precondition(format!("exchange '{name}' in use")));
+                return Err(Exception::precondition(described("exchange", name) + " in use"));
             }
             removal.exchanges.push(name);
         }
@@ -87,16 +87,9 @@ fn check_not_reserved(name: &str) -> Result<(), Exception> {
 
 fn check_not_default(binding: &Binding) -> Result<(), Exception> {
     if binding.source.is_empty() || binding.destination == Destination::Exchange(String::new()) {
-        return Err(ReplyCode::AccessRefused.with("the default exchange cannot have bindings"));
+        return Err(ReplyCode::AccessRefused.with("operation not permitted on the default exchange"));
     }
     Ok(())
-}
-
-fn check_equivalent(kind: &str, name: &str, differences: &[(&str, bool)]) -> Result<Option<Row>, Exception> {
-    let Some((field, _)) = differences.iter().find(|(_, differs)| *differs) else { return Ok(None) };
-    Err(Exception::precondition(format!(
-        "inequivalent arg '{field}' for {kind} '{name}'; it exists with another value"
-    )))
 }
 
 fn declare_exchange(topology: &Topology, new: &Exchange) -> Result<Option<Row>, Exception> {
@@ -104,34 +97,14 @@ fn declare_exchange(topology: &Topology, new: &Exchange) -> Result<Option<Row>, 
     else {
         return check_not_reserved(&new.name).map(|()| Some(Row::Exchange(new.clone())));
     };
-    let differences = [
-        ("type", old.kind != new.kind),
-        ("durable", old.durable != new.durable),
-        ("auto_delete", old.auto_delete != new.auto_delete),
-        ("internal", old.internal != new.internal),
-        ("alternate-exchange", old.alternate != new.alternate),
-        ("x-delayed-type", old.routing() != new.routing()),
-    ];
-    check_equivalent("exchange", &new.name, &differences)
+    check_same_exchange(old, new).map(|()| None)
 }
 
 fn declare_queue(topology: &Topology, new: &Queue) -> Result<Option<Row>, Exception> {
-    if !topology.queues.contains_key(&new.name) {
-        return Ok(Some(Row::Queue(new.clone())));
+    match topology.queues.get(&new.name) {
+        Some(old) => check_same_queue(&old.declared, new).map(|()| None),
+        None => Ok(Some(Row::Queue(new.clone()))),
     }
-    let old = &topology.queue(&new.name, new.owner)?.declared;
-    if old.owner != new.owner {
-        return Err(
-            ReplyCode::ResourceLocked.with(format!("queue '{}' exists and is not exclusive", new.name))
-        );
-    }
-    let argument = first_difference(old.arguments.table(), new.arguments.table());
-    let differences = [
-        ("durable", old.is_stored() != new.is_stored()),
-        ("auto_delete", old.auto_delete != new.auto_delete),
-        (argument.unwrap_or_default(), argument.is_some()),
-    ];
-    check_equivalent("queue", &new.name, &differences)
 }
 
 fn bind(topology: &Topology, binding: &Binding) -> Result<Option<Row>, Exception> {

@@ -4,7 +4,7 @@ use super::arguments::QueueArguments;
 use super::matching::literal_prefix;
 use super::policies::{Applied, Policies};
 use super::rows::{Binding, Change, Destination, Exchange, ExchangeKind, Owner, Queue, Row};
-use crate::error::{Exception, ReplyCode};
+use crate::error::Exception;
 use crate::wire::Table;
 use geminga_broker_queue::QueueHandle;
 use std::collections::{BTreeMap, BTreeSet};
@@ -209,9 +209,7 @@ impl Topology {
     pub(crate) fn queue(&self, name: &str, user: Option<Owner>) -> Result<&Arc<QueueEntry>, Exception> {
         let entry = self.queues.get(name).ok_or_else(|| Exception::not_found("queue", name))?;
         if entry.declared.owner.is_some() && entry.declared.owner != user {
-            return Err(
-                ReplyCode::ResourceLocked.with(format!("queue '{name}' is exclusive to a connection"))
-            );
+            return Err(Exception::locked(name));
         }
         Ok(entry)
     }

@@ -3,7 +3,7 @@
 use super::delays::Delays;
 use super::replica::Replica;
 use crate::bridge;
-use crate::error::{Exception, ReplyCode};
+use crate::error::{Exception, ReplyCode, described};
 use crate::format::{Death, Message, cycle_queues};
 use crate::metrics::Metrics;
 use crate::names::{SUBSCRIPTION, topic_of};
@@ -155,7 +155,10 @@ impl Vhost {
         condition: DeleteIf,
         client: u64,
     ) -> Result<u64, Exception> {
+        let refusal = |state| Exception::precondition(described("queue", &entry.declared.name) + state);
         let count = match self.handle(entry).for_client(client).delete(condition).await {
+            Err(QueueError::InUse) => return Err(refusal(" in use")),
+            Err(QueueError::NotEmpty) => return Err(refusal(" not empty")),
             Err(QueueError::Deleted) => 0,
             Err(QueueError::Refused(_)) if self.lacks_topic(&entry.declared).await => 0,
             result => result?,
