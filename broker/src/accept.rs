@@ -72,8 +72,9 @@ impl Port {
                 server.serve(socket, acceptor.as_ref(), *is_required, address, permit, namespace)
             }
             Server::RocketMq(server) => {
+                let local = socket.local_addr().ok()?;
                 let stream = Box::pin(self.tls.open_http2(socket, address, clock)).await?;
-                server.serve(stream, address, permit, namespace)
+                server.serve(stream, [address, local], permit, namespace)
             }
         };
         serving.await;

@@ -19,7 +19,7 @@ pub enum Protocol {
     Nsq,
     /// NSQ's HTTP routes.
     NsqHttp,
-    /// RocketMQ 5.
+    /// RocketMQ's gRPC and Remoting.
     RocketMq,
 }
 
@@ -97,7 +97,7 @@ const NSQ_HTTP: ListenerSpec = ListenerSpec {
 
 const ROCKETMQ: ListenerSpec = ListenerSpec {
     name: "rocketmq",
-    serves: "the RocketMQ 5 protocol",
+    serves: "RocketMQ's gRPC and Remoting protocols",
     usual_port: 8081,
     plain: PortNames { key: "rocketmq_port", scheme: "rocketmq" },
     tls: None,

@@ -44,6 +44,11 @@ impl ProtocolPorts {
         Ok(Self { protocol, plain, tls, named: Vec::new(), endpoints, namespace })
     }
 
+    /// Gives clients this address instead of the plain port's own.
+    pub fn advertise(&mut self, host: &str, port: u16) {
+        self.endpoints.plain = Some(Endpoint { host: host.trim_matches(['[', ']']).to_owned(), port });
+    }
+
     /// Adds the port of a named Kafka listener.
     pub fn add_named(&mut self, socket: TcpListener, listener: NamedListener) {
         self.named.push((socket, listener));

@@ -13,7 +13,7 @@ from harness import tools
 from harness.ports import free_port
 
 from .rocketmq_admin import RocketMqAdmin
-from .rocketmq_client import jvm
+from .rocketmq_client import REMOTING_VERSIONS, jvm, remoting_jars, spring_jars
 from .service import Service, await_log_line
 
 SHORT_RUN_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx1g"]
@@ -39,6 +39,9 @@ def isolate() -> None:
     """Installs the jars, and moves this process to a network namespace that has only loopback. No other thread may run yet."""
     tools.rocketmq_jars()
     tools.rocketmq_client_jars()
+    spring_jars()
+    for version in REMOTING_VERSIONS:
+        remoting_jars(version)
     enter_private_network()
 
 
@@ -78,4 +81,4 @@ def standalone(home: Path, options: list[str], broker: Settings, proxy: Settings
     ):
         # The name server refuses new topics until the broker's first periodic registration.
         await_log_line(java, home / "logs/rocketmqlogs/broker.log", "Registering current broker to name server completed")
-        yield Service(f"rocketmq://127.0.0.1:{grpc_port}", "", [java.pid]), RocketMqAdmin(broker_port)
+        yield Service(f"rocketmq://127.0.0.1:{grpc_port}", "", [java.pid]), RocketMqAdmin(broker_port, f"127.0.0.1:{names_port}")

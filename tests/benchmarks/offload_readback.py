@@ -12,6 +12,7 @@ Fails when nothing comes back, when a read or a publish fails, or when the store
 --short only looks whether reading and writing get through refusals and slow answers. --before names another build, which serves the same data
 in turn with the first: one figure of each, --rounds times.
 """
+
 import argparse
 import json
 import os
@@ -129,7 +130,9 @@ class Drill:
     def __init__(self, arguments, root):
         self.binary, self.mb, self.seconds, self.runs = arguments.binary, arguments.mb, arguments.seconds, 0
         # The other build first, in each round.
-        self.builds = [("before: ", arguments.before), ("after: ", arguments.binary)] if arguments.before else [("", arguments.binary)]
+        self.builds = (
+            [("before: ", arguments.before), ("after: ", arguments.binary)] if arguments.before else [("", arguments.binary)]
+        )
         self.publishers, self.rounds = self.builds, arguments.turns
         self.builds = self.builds * arguments.rounds
         self.s3 = S3(f"{root}/s3").start()
@@ -199,8 +202,22 @@ class Drill:
 
     def consume(self, prefix, topics, count, server=None):
         self.runs += 1
-        return self.perf("consume", "--topic", TOPIC + prefix, "--topics", topics, "--subscription", f"run-{self.runs}",
-                         "--initial-position", "earliest", "--receiver-queue", 1000, "--messages", count, server=server)
+        return self.perf(
+            "consume",
+            "--topic",
+            TOPIC + prefix,
+            "--topics",
+            topics,
+            "--subscription",
+            f"run-{self.runs}",
+            "--initial-position",
+            "earliest",
+            "--receiver-queue",
+            1000,
+            "--messages",
+            count,
+            server=server,
+        )
 
     def reads(self, name, prefix, topics, limits):
         """Cold reads by each build; requests per GB of the last."""
@@ -223,21 +240,30 @@ class Drill:
         per_gb = counts["gets"] / (count * SIZE / 1e9)
         allowed = counts["busy_mean"] * limits.get("mb_s", 0)
         share = f", {100 * counts['get_bytes'] / 1e6 / (counts['span_s'] * allowed):.0f} % of what they allow" if allowed else ""
-        print(f"figure: {name}: {rate:.0f} MB/s ({seen['messages']} messages, {wall:.2f} s), {counts['busy_mean']:.1f} connections busy "
-              f"(at most {counts['busy_max']}){share}; {per_gb:.0f} GETs per GB, {counts['get_bytes'] / (count * SIZE):.2f} bytes fetched per byte; "
-              f"{counts['refused']} refused, {counts['slowed']} slow; CPU s: {used}", flush=True)
+        print(
+            f"figure: {name}: {rate:.0f} MB/s ({seen['messages']} messages, {wall:.2f} s), {counts['busy_mean']:.1f} connections busy "
+            f"(at most {counts['busy_max']}){share}; {per_gb:.0f} GETs per GB, {counts['get_bytes'] / (count * SIZE):.2f} bytes fetched per byte; "
+            f"{counts['refused']} refused, {counts['slowed']} slow; CPU s: {used}",
+            flush=True,
+        )
         check(seen["messages"] >= count, "everything came back")
         if limits.get("share_503"):
             held = self.held()
-            check(counts["refused"] > 0 and held["geminga_offload_store_refused_total"] >= counts["refused"] - counts["busy"],
-                  f"the broker tells of {held['geminga_offload_store_refused_total']:.0f} refusals, at most {held['geminga_offload_rate_limit']:.1f} "
-                  f"requests a second, {held['geminga_offload_held_seconds_total']:.1f} s held back")
-            reason = self.context.rest("GET", self.context.path(self.names(prefix, topics)[0]) + "/stats")[1].get("offloadWaitReason") or ""
+            check(
+                counts["refused"] > 0 and held["geminga_offload_store_refused_total"] >= counts["refused"] - counts["busy"],
+                f"the broker tells of {held['geminga_offload_store_refused_total']:.0f} refusals, at most {held['geminga_offload_rate_limit']:.1f} "
+                f"requests a second, {held['geminga_offload_held_seconds_total']:.1f} s held back",
+            )
+            reason = (
+                self.context.rest("GET", self.context.path(self.names(prefix, topics)[0]) + "/stats")[1].get("offloadWaitReason")
+                or ""
+            )
             check(reason.startswith("GM-4025"), f"the topic's stats say why it waits: {reason}")
         return per_gb
 
     def first(self, label, topic, limits):
         """ms from asking for a reader to its first message, beside that of a topic which bookies have."""
+
         def one(name):
             with context.client() as client:
                 client.create_reader(TOPIC + warm, earliest).close()
@@ -249,6 +275,7 @@ class Drill:
                 return took
 
         import pulsar
+
         earliest, warm, times = pulsar.MessageId.earliest, "warm", []
         for _ in range(5):
             context = self.restart()
@@ -257,7 +284,10 @@ class Drill:
             times.append((one(topic), one(warm)))
         far, near = (sorted(of)[len(of) // 2] for of in zip(*times))
         extra = far - near
-        print(f"figure: {label}first message: {far:.0f} ms, {near:.0f} ms from bookies: {extra / limits['first_byte_ms']:.1f} times the first byte", flush=True)
+        print(
+            f"figure: {label}first message: {far:.0f} ms, {near:.0f} ms from bookies: {extra / limits['first_byte_ms']:.1f} times the first byte",
+            flush=True,
+        )
 
     def copy(self):
         """Another broker process with the same topics."""
@@ -267,6 +297,7 @@ class Drill:
 
     def publish(self, read=None, server=None):
         """p99 of a steady producer for a few seconds, with cold readers of a broker beside it or not; and the MB they had from the store."""
+
         def cold():
             reader = self.consume(*read, server=server)
             nice([reader], 19)
@@ -276,7 +307,9 @@ class Drill:
         before, reader = self.shaper.counts()["get_bytes"], cold() if server else None
         if reader:
             time.sleep(0.3)  # until it reads
-        run = self.perf("produce", "--topic", TOPIC + "hot", "--rate", 1000, "--size", 1024, "--warmup", 0.5, "--duration", self.seconds)
+        run = self.perf(
+            "produce", "--topic", TOPIC + "hot", "--rate", 1000, "--size", 1024, "--warmup", 0.5, "--duration", self.seconds
+        )
         keep_to([run], True)
         time.sleep(0.2)  # until it has its threads
         at_once(run)
@@ -311,10 +344,15 @@ class Drill:
         alone, others, beside = ([p99 for p99, _ in column] for column in zip(*turns))
         middle = [statistics.median(times) for times in (alone, others, beside)]
         spread = "; ".join(" ".join(f"{p99:.1f}" for p99 in sorted(times)) for times in (alone, others, beside))
-        used = ", ".join(f"{thread} {after[thread] - used.get(thread, 0):.1f}" for thread in after if after[thread] - used.get(thread, 0) > 0.1)
-        print(f"figure: publish p99 beside cold readers, {name}: {100 * (middle[2] / middle[0] - 1):+.0f} %; beside those of another broker "
-              f"{100 * (middle[1] / middle[0] - 1):+.0f} % (medians of {len(turns)}: alone {middle[0]:.2f}, {middle[1]:.2f}, {middle[2]:.2f} ms; "
-              f"{sum(mb for *_, (_, mb) in turns):.0f} MB read beside; all: {spread}; CPU s of the broker's threads: {used})", flush=True)
+        used = ", ".join(
+            f"{thread} {after[thread] - used.get(thread, 0):.1f}" for thread in after if after[thread] - used.get(thread, 0) > 0.1
+        )
+        print(
+            f"figure: publish p99 beside cold readers, {name}: {100 * (middle[2] / middle[0] - 1):+.0f} %; beside those of another broker "
+            f"{100 * (middle[1] / middle[0] - 1):+.0f} % (medians of {len(turns)}: alone {middle[0]:.2f}, {middle[1]:.2f}, {middle[2]:.2f} ms; "
+            f"{sum(mb for *_, (_, mb) in turns):.0f} MB read beside; all: {spread}; CPU s of the broker's threads: {used})",
+            flush=True,
+        )
 
     def stop(self):
         for process in (self.server.process, self.other.process, self.shaper.process):
@@ -326,12 +364,17 @@ class Drill:
 
 def read_back(drill):
     """How fast, and by how many requests."""
-    print(f"figure: the shaper alone: {drill.shaper.alone(4, 400):.0f} MB/s, limited to 80 MB/s each "
-          f"{drill.shaper.alone(4, 100, **FAR):.0f} MB/s over 4 connections", flush=True)
+    print(
+        f"figure: the shaper alone: {drill.shaper.alone(4, 400):.0f} MB/s, limited to 80 MB/s each "
+        f"{drill.shaper.alone(4, 100, **FAR):.0f} MB/s over 4 connections",
+        flush=True,
+    )
     drill.counts = {topics: drill.fill(prefix, topics) for prefix, topics in (("one", 1), ("ten", 10))}
     for prefix, topics in (("one", 1), ("ten", 10)):
         drill.reads(f"{topics} topic(s), no limits", prefix, topics, {})
-    per_gb = [drill.reads(f"{topics} topic(s), 30 ms and 80 MB/s", prefix, topics, FAR) for prefix, topics in (("one", 1), ("ten", 10))]
+    per_gb = [
+        drill.reads(f"{topics} topic(s), 30 ms and 80 MB/s", prefix, topics, FAR) for prefix, topics in (("one", 1), ("ten", 10))
+    ]
     drill.reads("1 topic, 20 % refused, 10 % slow", "one", 1, MOODY)
     for label, drill.server.binary in drill.builds:
         drill.first(label, "one", FAR)

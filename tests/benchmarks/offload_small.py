@@ -6,6 +6,7 @@ by the cost meter, beside a real S3 server whose bucket is looked at as files.
 Every topic has as many ledgers, of ten messages and so many KiB each. They are published first and offloaded then, all at once. What is
 offloaded is read back by the official client, bytes equal, in order, by a process that has nothing in memory.
 """
+
 import argparse
 import collections
 import os
@@ -56,8 +57,10 @@ def quiet(context):
 def line(what, told, stored):
     puts, gets = (sum(told[kind] for kind in kinds) for kinds in (PUTS, GETS))
     gb = stored / 1e9
-    print(f"figure: {what}: {puts} at the price of PUT ({puts / gb:.0f} per GB), {gets} at that of GET ({gets / gb:.0f} per GB): {dict(+told)}",
-          flush=True)
+    print(
+        f"figure: {what}: {puts} at the price of PUT ({puts / gb:.0f} per GB), {gets} at that of GET ({gets / gb:.0f} per GB): {dict(+told)}",
+        flush=True,
+    )
 
 
 def publish(client, topics, count):
@@ -72,7 +75,11 @@ def offload(context, topics, count):
     begun = time.monotonic()
     check(context.status("PUT", f"/admin/v2/namespaces/{NAMESPACE}/offloadThreshold", 0) == 204, "all closed ledgers are due")
     for topic in topics:
-        wait_until(lambda: sum(l["entries"] for l in ledgers(context, topic.name) if l["offloaded"]) == count, f"{topic.name} is offloaded", 3600)
+        wait_until(
+            lambda: sum(l["entries"] for l in ledgers(context, topic.name) if l["offloaded"]) == count,
+            f"{topic.name} is offloaded",
+            3600,
+        )
     told, ended = quiet(context)
     return told, ended - begun
 
@@ -98,8 +105,14 @@ def run(binary, root, arguments, below_kib):
         check(closed == arguments.ledgers // arguments.topics * arguments.topics, f"{closed} closed ledgers")
         told, seconds = offload(context, topics, count)
         stored = s3.size()
-        check(len(s3.objects()) == closed if not below_kib else len(s3.objects()) * 50 < closed, f"{name}: {len(s3.objects())} objects")
-        print(f"figure: {name}: {closed} ledgers, {len(s3.objects())} objects of {stored / len(s3.objects()) / 1e3:.0f} kB, {seconds:.0f} s", flush=True)
+        check(
+            len(s3.objects()) == closed if not below_kib else len(s3.objects()) * 50 < closed,
+            f"{name}: {len(s3.objects())} objects",
+        )
+        print(
+            f"figure: {name}: {closed} ledgers, {len(s3.objects())} objects of {stored / len(s3.objects()) / 1e3:.0f} kB, {seconds:.0f} s",
+            flush=True,
+        )
         line(f"{name}, offloading and release", told, stored)
         server.kill()
         context = Context(server.start().url, server.http)

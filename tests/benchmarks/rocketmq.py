@@ -1,7 +1,8 @@
 """Compares Geminga's RocketMQ port with Apache RocketMQ on this machine, and prints a Markdown table.
 
-Both are single nodes that sync before they acknowledge a message (SYNC_FLUSH). The client is the official one for Java,
-without TLS: 256 messages in flight on a topic with one queue, and two simple consumers that acknowledge each message. The
+Both are single nodes that sync before they acknowledge a message (SYNC_FLUSH). The clients are the official ones for Java,
+without TLS, with 256 messages in flight on a topic with one queue. gRPC has two simple consumers that acknowledge each message,
+and Remoting one push consumer. GEMINGA_BENCH_CLIENT=gRPC or 5.5.0 selects one of the clients. The
 servers alternate, after two minutes of warm-up for RocketMQ. RocketMQ's CPU time is that of the JVM with the broker and the
 proxy, without its JIT compiler and without the name server. The client shares the cores, and so limits the rates.
 A missed target does not fail the command. Needs Linux, network namespaces, a JDK, Maven, and 8 GB free in TMPDIR.
@@ -22,10 +23,10 @@ from .comparison import Contender, Flags, alternate, main, table
 from .plan import SHORT, SMOKE, Plan
 from .results import Sample
 from .rocketmq_admin import GemingaAdmin
-from .rocketmq_client import program
+from .rocketmq_client import REMOTING_VERSIONS, program
 
 PLAN = replace(SHORT, rounds=3, seconds=5, disk_gb=8)
-CPU_TARGET_RATIO = 2
+CPU_TARGET_RATIOS = {"gRPC": 2, REMOTING_VERSIONS[0]: 4}
 WARM_UP_ROUNDS = 12
 WORKLOADS: dict[str, Flags] = {
     "1 KiB": {"topic": "sent", "size": 1024, "consumers": 0},
@@ -67,22 +68,30 @@ class JavaContender(Contender):
 
 def compare(binary: Path, plan: Plan, root: Path) -> str:
     apache_rocketmq.isolate()
+    names = [it for it in CPU_TARGET_RATIOS if os.environ.get("GEMINGA_BENCH_CLIENT", it) == it]
+    return "\n\n".join(compare_with(name, binary, plan, root / name) for name in names)
+
+
+def compare_with(name: str, binary: Path, plan: Plan, root: Path) -> str:
+    root.mkdir()
     with (
         geminga.standalone(binary, root, protocol="rocketmq") as ours,
         apache_rocketmq.standalone(root, SERVER_OPTIONS, {}, {}) as (theirs, their_admin),
-        program(root, CLIENT_OPTIONS, "Throughput") as client,
+        program(root, CLIENT_OPTIONS, "Throughput", client=name) as client,
     ):
         for admin in (GemingaAdmin(lambda method, path, body: ours.request(method, f"/admin/v2/{path}", body)), their_admin):
             for topic in (str(flags["topic"]) for flags in WORKLOADS.values()):
                 admin.group(topic, admin.topic(topic))
+        if name != "gRPC":
+            theirs = replace(theirs, url=f"rocketmq://{their_admin.name_server}")
         pair: list[Contender] = [JavaContender(*each, plan, client=client) for each in (("Geminga", ours), ("RocketMQ", theirs))]
         for contender in [pair[1]] * (1 if plan is SMOKE else WARM_UP_ROUNDS) + [pair[0]]:
             for flags in WORKLOADS.values():
                 rate = contender.run(flags)["per_cpu_second"]
                 print(f"warm-up: {contender.name}: {rate:.0f} messages {flags['topic']} per CPU-second", file=sys.stderr)
         alternate(pair, WORKLOADS, plan.rounds)
-        method = f"Apache RocketMQ {tools.ROCKETMQ_VERSION} with a heap of 2 GB. Medians of {plan.rounds} rounds."
-        return f"{method} CPU time is the server's.\n\n{table(pair, 'per_cpu_second', CPU_TARGET_RATIO)}"
+        method = f"Client {name}. Apache RocketMQ {tools.ROCKETMQ_VERSION} with a heap of 2 GB. Medians of {plan.rounds} rounds."
+        return f"{method} CPU time is the server's.\n\n{table(pair, 'per_cpu_second', CPU_TARGET_RATIOS[name])}"
 
 
 if __name__ == "__main__":

@@ -1,18 +1,17 @@
 """Creates topics and groups, for which RocketMQ's gRPC protocol has no calls, on Geminga and on Apache RocketMQ."""
 
 import json
-import socket
-import struct
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 from urllib.parse import quote
 
+from .remoting import CREATE_GROUP, CREATE_TOPIC, Remoting
+
 # The delay before a retry and before a check-back.
 DELAY_MS = 1000
 # Enough that a half message is not rolled back during a test.
 MAX_CHECKS = 1000
-CREATE_TOPIC, CREATE_GROUP = 17, 200
 
 
 class Admin(Protocol):
@@ -21,6 +20,9 @@ class Admin(Protocol):
 
     def group(self, name: str, topic: str, fifo: bool = False, attempts: int = 3) -> str:
         """Returns the name."""
+
+    def check_rarely(self, topic: str) -> None:
+        """Leaves the producer so much time that one check-back is enough."""
 
 
 @dataclass
@@ -48,21 +50,20 @@ class GemingaAdmin:
         self.configure(topic, name, fifo=json.dumps(fifo), max_attempts=attempts, retry_delays_ms=DELAY_MS)
         return name
 
+    def check_rarely(self, topic: str) -> None:
+        self.configure(topic, check_interval_ms=120_000)
+
 
 @dataclass
 class RocketMqAdmin:
-    """Uses the JSON form of the broker's remoting protocol, because `mqadmin` starts a JVM for each call."""
+    """Uses the broker's Remoting protocol, because `mqadmin` starts a JVM for each call."""
 
     port: int
+    name_server: str
 
     def request(self, code: int, fields: dict[str, str], body: bytes = b"") -> None:
-        header = json.dumps({"code": code, "language": "JAVA", "extFields": fields}).encode()
-        with socket.create_connection(("127.0.0.1", self.port), timeout=60) as connection, connection.makefile("rb") as stream:
-            connection.sendall(struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body)
-            _, header_size = struct.unpack(">II", stream.read(8))
-            response = json.loads(stream.read(header_size))
-        if response["code"]:
-            raise RuntimeError(f"RocketMQ refused request {code}: {response}")
+        with Remoting(f"127.0.0.1:{self.port}") as connection:
+            connection.call(code, body, **fields)
 
     def topic(self, name: str, kind: str = "NORMAL", queues: int = 1) -> str:
         fixed = {"defaultTopic": "TBW102", "perm": "6", "topicFilterType": "SINGLE_TAG", "order": "false"}
@@ -75,3 +76,6 @@ class RocketMqAdmin:
         config = {"groupName": name, "consumeMessageOrderly": fifo, "retryMaxTimes": attempts - 1, "groupRetryPolicy": policy}
         self.request(CREATE_GROUP, {}, json.dumps(config).encode())
         return name
+
+    def check_rarely(self, topic: str) -> None:
+        """RocketMQ has only one interval, for the whole broker."""

@@ -1,4 +1,4 @@
-"""Compiles and starts the programs of tests/clients/java-rocketmq, which use the official Java client."""
+"""Compiles and starts the programs of tests/clients/java-rocketmq and java-remoting, which use the official Java clients."""
 
 import socket
 import subprocess
@@ -9,6 +9,9 @@ from pathlib import Path
 from harness import tools
 
 SOURCES = tools.REPOSITORY / "tests/clients/java-rocketmq"
+REMOTING_SOURCES = tools.CLIENTS / "java-remoting"
+SPRING_SOURCES = tools.CLIENTS / "java-spring-rocketmq"
+REMOTING_VERSIONS = ["5.5.0", "4.9.8"]
 LINTS = ["-Xlint:all,-path,-classfile", "-Werror", "-proc:none"]
 
 
@@ -18,11 +21,26 @@ def jvm(home: Path) -> list[str]:
     return [tools.java(), f"-Duser.home={home}", f"-Djdk.net.hosts.file={home}/hosts"]
 
 
+def remoting_jars(version: str) -> Path:
+    return tools.install_jars("remoting-client", version, REMOTING_SOURCES / "pom.xml")
+
+
+def spring_jars() -> Path:
+    return tools.install_jars("rocketmq-spring", "2.3.4", SPRING_SOURCES / "pom.xml")
+
+
 @contextmanager
-def program(home: Path, options: list[str], main_class: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
-    classpath = ["-cp", f"{tools.rocketmq_client_jars()}/*:{home}"]
-    tools.output("javac", "-J-XX:TieredStopAtLevel=1", *LINTS, *classpath, "-d", home, *SOURCES.glob("*.java"))
-    command = [*jvm(home), *options, "-Drocketmq.log.level=WARN", *classpath, main_class, *arguments]
+def program(
+    home: Path, options: list[str], main_class: str, *arguments: str, client: str = "gRPC"
+) -> Iterator[subprocess.Popen[str]]:
+    """`client` may also be "Spring" or a release of the Remoting client."""
+    if client == "gRPC":
+        jars, sources = tools.rocketmq_client_jars(), SOURCES
+    else:
+        jars, sources = (spring_jars(), SPRING_SOURCES) if client == "Spring" else (remoting_jars(client), REMOTING_SOURCES)
+    classpath = ["-cp", f"{jars}/*:{home / client}"]
+    tools.output("javac", "-J-XX:TieredStopAtLevel=1", *LINTS, *classpath, "-d", home / client, *sources.glob("*.java"))
+    command = [*jvm(home), *options, "-Drocketmq.log.level=WARN", "-Dfile.encoding=UTF-8", *classpath, main_class, *arguments]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) as process:
         try:
             yield process

@@ -3,30 +3,88 @@
 Owner: the conformance probe. Nothing here is generated or borrowed from a client, so that a frame can be as wrong as a probe
 wants it. Numbers are those of the public schema: a sub-command's field number equals its command type.
 """
+
 import socket
 import struct
 import time
 
 TYPES = {
-    2: "CONNECT", 3: "CONNECTED", 4: "SUBSCRIBE", 5: "PRODUCER", 6: "SEND", 7: "SEND_RECEIPT", 8: "SEND_ERROR",
-    9: "MESSAGE", 10: "ACK", 11: "FLOW", 12: "UNSUBSCRIBE", 13: "SUCCESS", 14: "ERROR", 15: "CLOSE_PRODUCER",
-    16: "CLOSE_CONSUMER", 17: "PRODUCER_SUCCESS", 18: "PING", 19: "PONG", 20: "REDELIVER", 21: "PARTITIONED_METADATA",
-    22: "PARTITIONED_METADATA_RESPONSE", 23: "LOOKUP", 24: "LOOKUP_RESPONSE", 25: "CONSUMER_STATS",
-    26: "CONSUMER_STATS_RESPONSE", 27: "REACHED_END_OF_TOPIC", 28: "SEEK", 29: "GET_LAST_MESSAGE_ID",
-    30: "GET_LAST_MESSAGE_ID_RESPONSE", 31: "ACTIVE_CONSUMER_CHANGE", 32: "GET_TOPICS_OF_NAMESPACE",
-    33: "GET_TOPICS_OF_NAMESPACE_RESPONSE", 34: "GET_SCHEMA", 35: "GET_SCHEMA_RESPONSE", 36: "AUTH_CHALLENGE",
-    37: "AUTH_RESPONSE", 38: "ACK_RESPONSE", 39: "GET_OR_CREATE_SCHEMA", 40: "GET_OR_CREATE_SCHEMA_RESPONSE",
-    50: "NEW_TXN", 51: "NEW_TXN_RESPONSE", 62: "TC_CLIENT_CONNECT_REQUEST", 63: "TC_CLIENT_CONNECT_RESPONSE",
-    64: "WATCH_TOPIC_LIST", 65: "WATCH_TOPIC_LIST_SUCCESS", 66: "WATCH_TOPIC_UPDATE", 67: "WATCH_TOPIC_LIST_CLOSE",
+    2: "CONNECT",
+    3: "CONNECTED",
+    4: "SUBSCRIBE",
+    5: "PRODUCER",
+    6: "SEND",
+    7: "SEND_RECEIPT",
+    8: "SEND_ERROR",
+    9: "MESSAGE",
+    10: "ACK",
+    11: "FLOW",
+    12: "UNSUBSCRIBE",
+    13: "SUCCESS",
+    14: "ERROR",
+    15: "CLOSE_PRODUCER",
+    16: "CLOSE_CONSUMER",
+    17: "PRODUCER_SUCCESS",
+    18: "PING",
+    19: "PONG",
+    20: "REDELIVER",
+    21: "PARTITIONED_METADATA",
+    22: "PARTITIONED_METADATA_RESPONSE",
+    23: "LOOKUP",
+    24: "LOOKUP_RESPONSE",
+    25: "CONSUMER_STATS",
+    26: "CONSUMER_STATS_RESPONSE",
+    27: "REACHED_END_OF_TOPIC",
+    28: "SEEK",
+    29: "GET_LAST_MESSAGE_ID",
+    30: "GET_LAST_MESSAGE_ID_RESPONSE",
+    31: "ACTIVE_CONSUMER_CHANGE",
+    32: "GET_TOPICS_OF_NAMESPACE",
+    33: "GET_TOPICS_OF_NAMESPACE_RESPONSE",
+    34: "GET_SCHEMA",
+    35: "GET_SCHEMA_RESPONSE",
+    36: "AUTH_CHALLENGE",
+    37: "AUTH_RESPONSE",
+    38: "ACK_RESPONSE",
+    39: "GET_OR_CREATE_SCHEMA",
+    40: "GET_OR_CREATE_SCHEMA_RESPONSE",
+    50: "NEW_TXN",
+    51: "NEW_TXN_RESPONSE",
+    62: "TC_CLIENT_CONNECT_REQUEST",
+    63: "TC_CLIENT_CONNECT_RESPONSE",
+    64: "WATCH_TOPIC_LIST",
+    65: "WATCH_TOPIC_LIST_SUCCESS",
+    66: "WATCH_TOPIC_UPDATE",
+    67: "WATCH_TOPIC_LIST_CLOSE",
 }
 NUMBERS = {name: number for number, name in TYPES.items()}
 ERRORS = [
-    "UnknownError", "MetadataError", "PersistenceError", "AuthenticationError", "AuthorizationError", "ConsumerBusy",
-    "ServiceNotReady", "ProducerBlockedQuotaExceededError", "ProducerBlockedQuotaExceededException", "ChecksumError",
-    "UnsupportedVersionError", "TopicNotFound", "SubscriptionNotFound", "ConsumerNotFound", "TooManyRequests",
-    "TopicTerminatedError", "ProducerBusy", "InvalidTopicName", "IncompatibleSchema", "ConsumerAssignError",
-    "TransactionCoordinatorNotFound", "InvalidTxnStatus", "NotAllowedError", "TransactionConflict",
-    "TransactionNotFound", "ProducerFenced",
+    "UnknownError",
+    "MetadataError",
+    "PersistenceError",
+    "AuthenticationError",
+    "AuthorizationError",
+    "ConsumerBusy",
+    "ServiceNotReady",
+    "ProducerBlockedQuotaExceededError",
+    "ProducerBlockedQuotaExceededException",
+    "ChecksumError",
+    "UnsupportedVersionError",
+    "TopicNotFound",
+    "SubscriptionNotFound",
+    "ConsumerNotFound",
+    "TooManyRequests",
+    "TopicTerminatedError",
+    "ProducerBusy",
+    "InvalidTopicName",
+    "IncompatibleSchema",
+    "ConsumerAssignError",
+    "TransactionCoordinatorNotFound",
+    "InvalidTxnStatus",
+    "NotAllowedError",
+    "TransactionConflict",
+    "TransactionNotFound",
+    "ProducerFenced",
 ]
 # Where a command carries its error code.
 ERROR_FIELD = {14: 2, 8: 3, 22: 4, 24: 6, 35: 2, 38: 4, 40: 2, 26: 2, 51: 4, 63: 2}
@@ -79,12 +137,12 @@ def parse(data):
         if kind == 0:
             value = number()
         elif kind == 1:
-            value, at = data[at:at + 8], at + 8
+            value, at = data[at : at + 8], at + 8
         elif kind == 2:
             size = number()
-            value, at = data[at:at + size], at + size
+            value, at = data[at : at + size], at + size
         elif kind == 5:
-            value, at = data[at:at + 4], at + 4
+            value, at = data[at : at + 4], at + 4
         else:
             raise ValueError(f"wire type {kind}")
         fields.setdefault(key >> 3, []).append(value)
@@ -167,6 +225,7 @@ class Answer:
 
 class Closed:
     """The server closed the connection."""
+
     kind, name, error, rest = None, "closed", None, b""
 
     def get(self, *_):
@@ -178,6 +237,7 @@ class Closed:
 
 class Silence(Closed):
     """Nothing came in the time allowed."""
+
     name = "silence"
 
     def __str__(self):
@@ -212,14 +272,14 @@ class Raw:
             if len(self.buffer) >= 4:
                 total = struct.unpack(">I", self.buffer[:4])[0]
                 if len(self.buffer) >= total + 4:
-                    frame, self.buffer = self.buffer[4:total + 4], self.buffer[total + 4:]
+                    frame, self.buffer = self.buffer[4 : total + 4], self.buffer[total + 4 :]
                     size = struct.unpack(">I", frame[:4])[0]
-                    base = parse(frame[4:4 + size])
+                    base = parse(frame[4 : 4 + size])
                     kind = base[1][0]
                     if kind == 18 and self.pong:
                         self.write(command("PONG"))
                         continue
-                    return Answer(kind, parse(base.get(kind, [b""])[0]), frame[4 + size:])
+                    return Answer(kind, parse(base.get(kind, [b""])[0]), frame[4 + size :])
             left = until - time.monotonic()
             if left <= 0:
                 return Silence()
@@ -255,8 +315,9 @@ class Raw:
         return self.ask(frame)
 
     def subscribe(self, topic, sub="s", kind=0, ident=1, name=None, position=1, extra=()):
-        frame = command("SUBSCRIBE", (1, topic), (2, sub), (3, kind), (4, ident), (5, self.request()), (6, name),
-                        (13, position), *extra)
+        frame = command(
+            "SUBSCRIBE", (1, topic), (2, sub), (3, kind), (4, ident), (5, self.request()), (6, name), (13, position), *extra
+        )
         self.write(frame)
         return self.until("SUCCESS", "ERROR")
 
@@ -289,7 +350,7 @@ def payload_of(answer):
     """Payload of a MESSAGE."""
     rest = answer.rest
     if rest[:2] == b"\x0e\x02":
-        rest = rest[6 + struct.unpack(">I", rest[2:6])[0]:]
+        rest = rest[6 + struct.unpack(">I", rest[2:6])[0] :]
     if rest[:2] == b"\x0e\x01":
         rest = rest[6:]
-    return rest[4 + struct.unpack(">I", rest[:4])[0]:]
+    return rest[4 + struct.unpack(">I", rest[:4])[0] :]

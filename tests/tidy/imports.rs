@@ -104,7 +104,9 @@ const INTERNAL_SESSIONS: &[&str] = &[
     "broker/protocols/kafka/src/share/offsets.rs",
     "broker/protocols/mqtt/src/connection/memberships.rs",
     "broker/protocols/mqtt/src/log/",
+    "broker/protocols/rocketmq/src/groups/link.rs",
     "broker/protocols/rocketmq/src/half/",
+    "broker/protocols/rocketmq/src/timers/service.rs",
 ];
 
 #[test]

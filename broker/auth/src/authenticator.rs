@@ -21,6 +21,8 @@ pub enum Credentials {
     TenantPassword(TenantName, Vec<u8>),
     /// The result of a SCRAM exchange.
     Scram(crate::scram::Proof),
+    /// An access key whose signature is verified.
+    Signed(Box<crate::AccessKey>),
     /// A certificate that the TLS handshake has verified.
     Certificate(PeerCertificate),
     /// Credentials that the protocol could not decode, with the reason.
@@ -52,14 +54,19 @@ impl Credentials {
         }
     }
 
+    /// Whether a secret has the form of a JWT, with or without the prefix `token:`.
+    #[must_use]
+    pub fn is_token(secret: &[u8]) -> bool {
+        let token = secret.strip_prefix(b"token:").unwrap_or(secret);
+        token.starts_with(b"ey") && token.split(|byte| *byte == b'.').count() == 3
+    }
+
     /// For protocols that have one field for tokens and passwords. The secret is a token if it has the form of a
     /// JWT, with or without the prefix `token:`, or if `user` is empty.
     #[must_use]
     pub fn from_secret(user: &str, secret: &[u8]) -> Self {
-        let token = secret.strip_prefix(b"token:").unwrap_or(secret);
-        let is_jwt = token.starts_with(b"ey") && token.split(|byte| *byte == b'.').count() == 3;
-        if is_jwt || user.is_empty() {
-            Self::Token(token.into())
+        if Self::is_token(secret) || user.is_empty() {
+            Self::Token(secret.strip_prefix(b"token:").unwrap_or(secret).into())
         } else {
             Self::Password([user.as_bytes(), b":", secret].concat())
         }

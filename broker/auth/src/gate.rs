@@ -93,6 +93,7 @@ impl Gate {
             Credentials::Password(text) => (None, &text[..]),
             Credentials::TenantPassword(tenant, text) => (Some(tenant), &text[..]),
             Credentials::Scram(proof) => return Users::proof(records, proof),
+            Credentials::Signed(key) => return Users::signer(records, key),
             Credentials::Token(text) if records.is_revoked(|| token::id(text)) => {
                 return Err(AuthError::Refused("the token has been revoked"));
             }

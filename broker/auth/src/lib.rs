@@ -15,9 +15,10 @@
 //! | `token` | verifies a JSON Web Token against pinned keys, and checks its claims |
 //! | `key_files` | the secret and public keys in files |
 //! | `oidc` | OpenID Connect: discovery and the issuer's key set |
-//! | `passwords`, `users` | the htpasswd file; the users that tenants manage |
+//! | `passwords`, `users`, `access_keys` | the htpasswd file; the users that tenants manage; their signing keys |
 //! | [`scram`], `hashing`, `secrecy` | the users' credentials and the SCRAM exchange; runs slow hashes; random bytes and the one refusal |
 
+mod access_keys;
 mod audit;
 mod authenticator;
 mod authorizer;
@@ -39,6 +40,7 @@ mod tests;
 mod token;
 mod users;
 
+pub use access_keys::{AccessKey, WRONG_SIGNATURE};
 pub use audit::{AUDIT_TARGET, AuditedChange, RefusalCounts};
 pub use authenticator::{AuthError, Authenticator, Credentials, Identity};
 pub use authorizer::Roles;
@@ -49,4 +51,4 @@ pub use permission::{
 };
 pub use principal::{Principal, check_role_name};
 pub use token::revocation;
-pub use users::{check_user_name, is_deleted_user, user_of_role, user_role};
+pub use users::{check_user_name, is_deleted_user, signed_credentials, user_of_role, user_role};

@@ -53,7 +53,9 @@ impl Authenticator for Methods {
                 Credentials::Token(text) => return self.token(text).await,
                 Credentials::Certificate(certificate) => return self.certificate(certificate),
                 Credentials::Malformed(reason) => return Err(Refused(reason)),
-                Credentials::Scram(_) => return Err(Refused("only the users of a tenant can use SCRAM")),
+                Credentials::Scram(_) | Credentials::Signed(_) => {
+                    return Err(Refused("only the users of a tenant can use SCRAM or an access key"));
+                }
                 Credentials::Password(text) | Credentials::TenantPassword(_, text) => {
                     let passwords = self.passwords.as_ref();
                     passwords.ok_or(Refused("this broker does not accept passwords"))?.verify(text).await?

@@ -3,6 +3,7 @@
 //! A tenant's administrators choose the names, so a name must never be a role by itself: it could be that of a super
 //! user. The role is `user:TENANT/NAME`, and the bare name counts only inside the tenant.
 
+use crate::access_keys::{AccessKey, WRONG_SIGNATURE};
 use crate::hashing::{self, Hashing};
 use crate::secrecy::WRONG_PASSWORD;
 use crate::{AuthError, Authenticator, Credentials, Identity, check_role_name, scram};
@@ -50,6 +51,19 @@ fn identity(tenant: &TenantName, name: &str) -> Identity {
     Identity { role: user_role(tenant, name).into(), expires_ms: None }
 }
 
+/// Checks the signature of a request. `login` names an access key: `ID`, `TENANT/ID` or `TENANT/NAMESPACE/ID`.
+pub fn signed_credentials<'a>(
+    records: LoginRecords<'_>,
+    (default, login): (&TenantName, &str),
+    content: impl IntoIterator<Item = &'a [u8]>,
+    signature: &[u8],
+) -> Credentials {
+    locate(login, Some(default))
+        .and_then(|(tenant, id)| AccessKey::find(records, tenant, id))
+        .filter(|key| key.has_signed(content, signature))
+        .map_or(Credentials::Malformed(WRONG_SIGNATURE), |key| Credentials::Signed(Box::new(key)))
+}
+
 /// Resolves `NAME`, `TENANT/NAME` or `TENANT/NAMESPACE/NAME`.
 fn locate<'a>(login: &'a str, default: Option<&TenantName>) -> Option<(TenantName, &'a str)> {
     match login.split_once('/') {
@@ -71,6 +85,11 @@ impl Users {
     pub(crate) fn proof(records: LoginRecords<'_>, proof: &scram::Proof) -> Result<Identity, AuthError> {
         let is_current = proof.is_current(records);
         is_current.then(|| identity(&proof.tenant, &proof.user)).ok_or(AuthError::Refused(WRONG_PASSWORD))
+    }
+
+    pub(crate) fn signer(records: LoginRecords<'_>, key: &AccessKey) -> Result<Identity, AuthError> {
+        let is_current = key.is_current(records);
+        is_current.then(|| identity(&key.tenant, &key.user)).ok_or(AuthError::Refused(WRONG_SIGNATURE))
     }
 
     /// Verifies `user:password` against the password file in `configured`, and then against the tenant's users.

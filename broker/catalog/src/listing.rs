@@ -1,13 +1,13 @@
 //! The hash of a topic list and the topic pattern filter. Both must match what Pulsar clients compute.
 
-use crate::reserved::{DELAYED_TOPIC, HALF_MESSAGE_TOPIC};
+use crate::reserved::{HALF_MESSAGE_TOPIC, is_published_later};
 use geminga_common::names::{Domain, TopicName};
 use regex::Regex;
 
 /// Whether clients see a topic in their listings. Pattern consumers must not receive uncommitted or delayed messages.
 #[must_use]
 pub fn is_listed(topic: &TopicName) -> bool {
-    ![HALF_MESSAGE_TOPIC, DELAYED_TOPIC].contains(&topic.base_local())
+    topic.base_local() != HALF_MESSAGE_TOPIC && !is_published_later(topic)
 }
 
 /// Which topic domains a listing includes.

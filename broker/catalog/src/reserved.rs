@@ -24,6 +24,10 @@ pub const HALF_MESSAGE_TOPIC: &str = "__rocketmq-half";
 /// The topic in which the messages of a namespace's delayed exchanges wait. Only administrators may use it.
 pub const DELAYED_TOPIC: &str = "__amqp-delayed";
 
+/// The topic in which a namespace's RocketMQ messages wait until they are appended to their topics. Only administrators
+/// may use it.
+pub const TIMER_TOPIC: &str = "__rocketmq-timers";
+
 /// The subscription of an AMQP queue. It never expires.
 pub const AMQP_SUBSCRIPTION: &str = "__amqp";
 
@@ -40,7 +44,13 @@ pub const QUEUE_SUBSCRIPTIONS: &[&str] = &[AMQP_SUBSCRIPTION];
 /// the quota for all, and an expiry would make its commit fail. A delayed message must not expire before it is due.
 #[must_use]
 pub fn has_unlimited_backlog(topic: &TopicName) -> bool {
-    [HALF_MESSAGE_TOPIC, DELAYED_TOPIC].contains(&topic.base_local())
+    topic.base_local() == HALF_MESSAGE_TOPIC || is_published_later(topic)
+}
+
+/// Whether the broker passes a topic's messages on when they are due, without checking a permission.
+#[must_use]
+pub fn is_published_later(topic: &TopicName) -> bool {
+    [DELAYED_TOPIC, TIMER_TOPIC].contains(&topic.base_local())
 }
 
 /// Deleting the subscription of this name deletes the compacted view, as in Pulsar.
@@ -57,12 +67,19 @@ pub enum Table {
     MqttSessions = 3,
     /// AMQP exchanges, queues and bindings.
     AmqpTopology = 4,
+    /// The members and queue locks of RocketMQ's Remoting groups. It needs cluster level 7.
+    RocketMqGroups = 5,
 }
 
 impl Table {
     /// All tables. A split must keep their rows whether or not their protocols run.
-    pub const ALL: [Self; 4] =
-        [Self::KafkaGroups, Self::KafkaTransactions, Self::MqttSessions, Self::AmqpTopology];
+    pub const ALL: [Self; 5] = [
+        Self::KafkaGroups,
+        Self::KafkaTransactions,
+        Self::MqttSessions,
+        Self::AmqpTopology,
+        Self::RocketMqGroups,
+    ];
 }
 
 /// Whether a namespace's MQTT messages and those of its exchange `amq.topic` reach each other's subscribers.

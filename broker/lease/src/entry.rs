@@ -1,10 +1,10 @@
 //! Converts messages to and from ordinary Pulsar entries.
 
 use crate::error::{LeaseError, Result};
-use crate::types::{BATCH_MAX, Message, PublishOptions};
+use crate::types::{BATCH_MAX, Delivery, Message, PublishOptions, Receipt};
 use bytes::{BufMut as _, Bytes};
 use geminga_broker_core::format::NATIVE;
-use geminga_broker_core::topic::{BatchSequence, NewBatch};
+use geminga_broker_core::topic::{BatchSequence, NewBatch, ReadEntry};
 use geminga_common::checksum::crc32c;
 use geminga_proto::compression::decompress;
 use geminga_proto::member_view::{MemberView, PropertiesView};
@@ -165,6 +165,17 @@ pub(crate) fn decoding_cost(payload: &Bytes) -> usize {
         Some(parts.metadata().len() + if view.compression == 0 { 0 } else { view.uncompressed_size as usize })
     };
     cost().unwrap_or(0)
+}
+
+/// The messages of a stored entry, with attempt 0.
+pub(crate) fn deliveries(read: &ReadEntry, partition: u32) -> Result<impl Iterator<Item = Delivery> + use<>> {
+    let (position, header) = (read.position, read.entry.header);
+    Ok((0..).zip(decode(&read.entry.payload)?).map(move |(nth, message)| Delivery {
+        receipt: Receipt { partition, id: (position, nth), batch_size: header.messages, attempt: 0 },
+        index: header.first_index.0 + u64::from(nth),
+        publish_ms: header.timestamp_ms,
+        message,
+    }))
 }
 
 /// Returns all messages of an entry. Their bodies share one buffer.

@@ -19,11 +19,11 @@ pub mod testing;
 mod tests;
 mod types;
 
-pub use client::{Event, Leases, Publisher, Receiver, Subscription, Topic};
+pub use client::{Event, Leases, Publisher, Reader, Receiver, Subscription, Topic};
 pub use entry::{decode, encode};
 pub use error::LeaseError;
 pub use geminga_broker_core::topic::Start;
 pub use types::{
-    BATCH_MAX, Delivery, Message, PAUSED_PROPERTY, Poll, Properties, PublishOptions, Published, Receipt,
-    SubscribeOptions, SubscriptionStats, TopicStats,
+    BATCH_MAX, Delivery, Fetch, Fetched, Message, PAUSED_PROPERTY, Poll, Properties, PublishOptions,
+    Published, Receipt, SubscribeOptions, SubscriptionStats, TopicStats,
 };

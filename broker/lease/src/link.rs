@@ -4,7 +4,9 @@
 
 use crate::entry::Entry;
 use crate::error::{LeaseError, Result};
-use crate::types::{Delivery, Poll, Properties, Published, Receipt, SubscribeOptions, TopicStats};
+use crate::types::{
+    Delivery, Fetch, Fetched, Poll, Properties, Published, Receipt, SubscribeOptions, TopicStats,
+};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_core::rpc::{Kind, Message, Opening};
@@ -66,9 +68,13 @@ pub(crate) struct Open {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Role {
-    Publish { keeps_unclaimed: bool },
+    Publish {
+        keeps_unclaimed: bool,
+    },
     Consume(Consume),
     Administer,
+    /// Reads by index for a subscription, or with `None` only finds indexes. Needs cluster level 7.
+    Read(Option<SubscriptionName>),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -88,6 +94,24 @@ pub(crate) enum Request {
     Publish(Entry),
     Lease(LeaseRequest),
     Admin(AdminCall),
+    Read(ReadRequest),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum ReadRequest {
+    Fetch(Fetch),
+    Bounds,
+    IndexAt(u64),
+    Cursor(CursorRequest),
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum CursorRequest {
+    Committed,
+    StartAt(u64),
+    Commit(u64),
+    /// A commit that is ignored if it is behind the subscription.
+    Advance(u64),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -127,6 +151,8 @@ pub(crate) enum Response {
     Stats(TopicStats),
     Properties(Properties),
     Cancelled(bool),
+    Fetched(Fetched),
+    Number(Option<u64>),
 }
 
 impl Response {
@@ -190,7 +216,11 @@ impl Message for Request {
 
 impl Message for Notice {
     fn payloads(&mut self, visit: &mut dyn FnMut(&mut Bytes)) {
-        if let Self::Answer(_, Ok(Response::Deliveries(deliveries))) = self {
+        if let Self::Answer(
+            _,
+            Ok(Response::Deliveries(deliveries) | Response::Fetched(Fetched { deliveries, .. })),
+        ) = self
+        {
             deliveries.iter_mut().for_each(|delivery| visit(&mut delivery.message.payload));
         }
     }

@@ -109,6 +109,36 @@ pub struct Poll {
     pub filter: Option<String>,
 }
 
+/// A request for the messages from an index on. It leases none, and ignores their delivery times.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Fetch {
+    /// The index of the first message.
+    pub from: u64,
+    /// The most messages.
+    pub messages_max: u32,
+    /// The most bytes. Only the first message may exceed it.
+    pub bytes_max: usize,
+    /// How long to wait at the end of the partition.
+    pub wait: Duration,
+    /// A selector.
+    pub filter: Option<String>,
+    /// An index below which the messages may be acknowledged. The owner does that at most once a second.
+    pub commit: Option<u64>,
+}
+
+/// The result of a [`Fetch`]. It has no messages if that began outside `first..=end`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Fetched {
+    /// The selected messages. Their receipts have attempt 0.
+    pub deliveries: Vec<Delivery>,
+    /// The index at which to continue.
+    pub next: u64,
+    /// The first index of the partition.
+    pub first: u64,
+    /// The index after its last committed message.
+    pub end: u64,
+}
+
 /// Identifies a message within a partition: its entry, and its index in that entry.
 pub(crate) type MessageId = (Position, u32);
 

@@ -23,6 +23,8 @@ pub enum Kind {
     HalfMessages,
     KafkaShare,
     KafkaClient,
+    RocketMqGroup,
+    RocketMqTimers,
 }
 
 /// A client that a broker has authenticated. It is believed without proof, so accept it only from the link.

@@ -74,9 +74,11 @@ nsq:
   # The namespace of all NSQ clients.
   namespace: public/default
 
-# RocketMQ 5: port 8081 with or without TLS.
+# RocketMQ's gRPC and Remoting: port 8081 with or without TLS.
 rocketmq:
   enabled: false
+  # HOST:PORT under which all Remoting clients reach the external service. Without it they get the addresses of pods.
+  externalAddress: ""
   # The namespace of clients that name none.
   namespace: public/default
 

@@ -26,6 +26,8 @@ public final class Client implements AutoCloseable {
     final Queue queue = new PulsarQueue(unique());
     final Topic topic = new PulsarTopic(unique());
     final Map<String, Object> settings = new HashMap<>(Map.of("enableTransaction", true, "jms.useServerSideFiltering", true));
+    /** For the messages of batches that have even numbers; 0 is unlimited. */
+    long evenTimeToLiveMs;
     private final List<Connection> connections = new ArrayList<>();
 
     Client(Map<String, Object> overrides) {
@@ -75,11 +77,17 @@ public final class Client implements AutoCloseable {
     }
 
     static void sendAsync(Session session, Destination to, int... numbers) throws JMSException {
+        sendAsync(session, to, 0, numbers);
+    }
+
+    private static void sendAsync(Session session, Destination to, long evenTimeToLiveMs, int[] numbers) throws JMSException {
         List<CompletableFuture<Message>> receipts = new ArrayList<>();
         for (int number : numbers) {
             var receipt = new CompletableFuture<Message>();
             receipts.add(receipt);
-            session.createProducer(to).send(numbered(session, number), new CompletionListener() {
+            long timeToLiveMs = number % 2 == 0 ? evenTimeToLiveMs : 0;
+            session.createProducer(to).send(numbered(session, number), Message.DEFAULT_DELIVERY_MODE, Message.DEFAULT_PRIORITY,
+                    timeToLiveMs, new CompletionListener() {
                 @Override
                 public void onCompletion(Message message) {
                     receipt.complete(message);
@@ -100,7 +108,7 @@ public final class Client implements AutoCloseable {
             batching.settings.remove("consumerConfig");
             batching.settings.put("producerConfig", Map.of("batchingEnabled", true, "batchingMaxMessages", BATCH,
                     "batchingMaxPublishDelayMicros", 1_000_000, "compressionType", "ZLIB"));
-            sendAsync(batching.session(), to, numbers);
+            sendAsync(batching.session(), to, evenTimeToLiveMs, numbers);
         }
     }
 

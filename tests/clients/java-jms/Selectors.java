@@ -124,6 +124,81 @@ public final class Selectors {
         client.awaitBacklog(client.queue, 0);
     }
 
+    public static void subscriptionSelectorChangesUnderConsumers(Client client) throws Exception {
+        client.settings.put("consumerConfig",
+                Map.of("batchIndexAckEnabled", true, "ackReceiptEnabled", true, "acknowledgementsGroupTimeMicros", 0));
+        var admin = client.factory().getAdmin();
+        admin.createQueue(client.queue, 0, true, ODD);
+        var session = client.session();
+        client.sendBatches(client.queue, Check.range(0, Client.BATCH, 1));
+        var consumer = session.createConsumer(client.queue);
+        Check.receives(consumer, 1);
+        admin.setQueueSubscriptionSelector(client.queue, true, "n > 0 AND n <> 11");
+        Check.receives(consumer, 3);
+        consumer.close();
+        // The first batch keeps its numbering, so its last message is neither lost nor mistaken for another.
+        client.admin().unload(client.queue.getQueueName());
+        consumer = session.createConsumer(client.queue);
+        Check.receives(consumer, 5);
+        admin.setQueueSubscriptionSelector(client.queue, true, "n <> 13");
+        Client.send(session, client.queue, 11, 12, 13, 14);
+        Check.receives(consumer, 11, 12, 14);
+        client.awaitBacklog(client.queue, 0);
+    }
+
+    public static void expiredMessagesLeaveTheQueue(Client client) throws Exception {
+        client.settings.remove("jms.useServerSideFiltering");
+        var session = client.session();
+        session.createConsumer(client.queue).close();
+        var producer = session.createProducer(client.queue);
+        for (int number = 0; number < 5; number++) {
+            // The client ignores setTimeToLive.
+            producer.send(Client.numbered(session, number), producer.getDeliveryMode(), producer.getPriority(), 100);
+        }
+        Client.send(session, client.queue, 5);
+        Thread.sleep(200);
+        var consumer = session.createConsumer(client.queue);
+        Check.receives(consumer, 5);
+        client.awaitBacklog(client.queue, 0);
+        Check.equal(0L, ((PulsarMessageConsumer) consumer).getSkippedMessages());
+    }
+
+    public static void expiredMessagesOfABatchDoNotRepeatTheOthers(Client client) throws Exception {
+        client.settings.remove("jms.useServerSideFiltering");
+        client.session().createConsumer(client.queue).close();
+        client.evenTimeToLiveMs = 100;
+        client.sendBatches(client.queue, Check.range(0, Client.BATCH, 1));
+        Thread.sleep(200);
+        var consumer = client.session().createConsumer(client.queue);
+        Check.receives(consumer, Check.range(1, Client.BATCH, 2));
+        client.awaitBacklog(client.queue, 0);
+    }
+
+    public static void unselectedMessagesAreDroppedOnRequest(Client client) throws Exception {
+        client.settings.put("jms.acknowledgeRejectedMessages", true);
+        var session = client.session();
+        var low = session.createConsumer(client.queue, "n < 2");
+        var even = session.createConsumer(client.queue, "n >= 2 AND " + EVEN);
+        // A queue's consumer connects at its first receive.
+        Check.equal(null, low.receive(1));
+        Check.equal(null, even.receive(1));
+        Client.send(session, client.queue, Check.range(0, 6, 1));
+        client.sendBatches(client.queue, Check.range(6, 6 + Client.BATCH, 1));
+        Check.receives(low, 0, 1);
+        Check.receives(even, Check.range(2, 6 + Client.BATCH, 2));
+        client.awaitBacklog(client.queue, 0);
+    }
+
+    public static void ownMessagesAreDroppedByTheBroker(Client client) throws Exception {
+        client.settings.put("jms.enableClientSideEmulation", true);
+        var session = client.session();
+        var consumer = session.createConsumer(client.topic, EVEN, true);
+        Client.send(session, client.topic, 0, 1);
+        Client.send(client.session(), client.topic, 2, 3, 4);
+        Check.receives(consumer, 2, 4);
+        Check.equal(0L, ((PulsarMessageConsumer) consumer).getSkippedMessages());
+    }
+
     public static void unusableSelectorsAreRefused(Client client) throws Exception {
         var session = client.session();
         Check.refused("GM-2024", () -> session.createConsumer(client.topic, "JMSXDeliveryCount > 1"));

@@ -9,7 +9,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
-import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.TimeUnit;
@@ -29,8 +28,6 @@ import org.apache.rocketmq.client.apis.producer.TransactionResolution;
 final class Case {
     private static final BufferedReader INPUT = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
     private static final Duration TIMEOUT = Duration.ofSeconds(60);
-    /** RocketMQ's broker adds these to the user's properties. They are not compared. */
-    private static final Set<String> INTERNAL = Set.of("__SHARDINGKEY", "__transactionId__", "TRANSACTION_CHECK_TIMES");
 
     final Clients clients;
     final String topic;
@@ -143,7 +140,7 @@ final class Case {
 
     static String describe(MessageView message) {
         Map<String, String> properties = new TreeMap<>(message.getProperties());
-        properties.keySet().removeAll(INTERNAL);
+        properties.replaceAll((name, value) -> value.equals(message.getMessageId().toString()) ? "ID" : value);
         return String.format("body=%s topic=%s tag=%s keys=%s group=%s properties=%s",
                 Clients.body(message), message.getTopic(), message.getTag().orElse("-"), message.getKeys(),
                 message.getMessageGroup().orElse("-"), properties);

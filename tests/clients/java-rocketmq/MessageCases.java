@@ -98,9 +98,7 @@ final class MessageCases {
         test.report("id of the receipt", receipt.getMessageId().equals(recalled.getMessageId()));
         test.reportOutcome("second recall", () -> producer.recallMessage(test.topic, recalled.getRecallHandle()));
         test.report("delivered", Case.sortedBodies(Case.drain(consumer, 1)));
-        // The code is not compared, because RocketMQ reports an internal error.
-        test.report("recall after delivery", producer.recallMessageAsync(test.topic, kept.getRecallHandle())
-                .handle((late, error) -> error == null ? "ok" : "refused").get());
+        test.reportOutcome("recall after delivery", () -> producer.recallMessage(test.topic, kept.getRecallHandle()));
     }
 
     static void transaction(Case test) throws Exception {

@@ -1,7 +1,8 @@
 """Azure's and Google's stores as processes, by what `tests/clouds` has for them.
 
-    tests/py e2e.clouds.clouds az|gs COMMAND...    runs a command beside one, with a container or bucket `conformance`
+tests/py e2e.clouds.clouds az|gs COMMAND...    runs a command beside one, with a container or bucket `conformance`
 """
+
 import base64
 import email.utils
 import hashlib

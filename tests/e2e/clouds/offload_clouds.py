@@ -1,7 +1,8 @@
 """Offloading to what speaks Azure's or Google's language, in short: publish, offload, drop bookie copies, read back, delete.
 
-    tests/py e2e.clouds.offload_clouds BINARY az|gs [--mb 40]
+tests/py e2e.clouds.offload_clouds BINARY az|gs [--mb 40]
 """
+
 import argparse
 import os
 import pathlib

@@ -13,6 +13,7 @@ from every holder, byte for byte.
 A round is a fresh cluster and all the faults in random order, its seed the first one plus its number. With --progress each finished
 round is written down with its table, one line of JSON, and a run that is started again goes on behind the last of them.
 """
+
 import argparse
 import bisect
 import collections
@@ -69,11 +70,12 @@ class Writer(Publisher):
                 self.acks.append(time.time())
             else:
                 self.failed.append((index, str(result)))
+
         return done
 
     def longest_stall(self, since, held_up):
         """The longest time without an acknowledgement from a moment on, without the time in which nothing here ran."""
-        times = [since] + self.acks[bisect.bisect_left(self.acks, since):] + [time.time()]
+        times = [since] + self.acks[bisect.bisect_left(self.acks, since) :] + [time.time()]
         return max(after - before - overlap(held_up, before, after) for before, after in zip(times, times[1:]))
 
     def written_from_now(self, limit):
@@ -176,16 +178,22 @@ class Workload:
         self.consumer.stop()
         self.writer.client.close()
         self.bad += [f"send failed: {failed}" for failed in self.writer.failed[:5]]
-        verdict = Verdict(self.writer.records, self.writer.acked, self.recreated,
-                          [(begin * 1000, end * 1000) for begin, end in self.pauses + self.ticker.held_up])
+        verdict = Verdict(
+            self.writer.records,
+            self.writer.acked,
+            self.recreated,
+            [(begin * 1000, end * 1000) for begin, end in self.pauses + self.ticker.held_up],
+        )
         verdict.read(self.events)
         verdict.table()
         if verdict.bad():
             self.wrong(f"{verdict.bad()} violations on the subscriptions")
         self.read_again(verdict)
         seen = self.audit(WHOLE_WITHIN, "--bytes")
-        print(f"figure: audit: {seen['ledgers']} closed ledgers, {seen['copies']} copies read from their holders, "
-              f"{len(seen['unreadable'])} unreadable, {len(seen['wrong'])} wrong; {seen['bookies']}")
+        print(
+            f"figure: audit: {seen['ledgers']} closed ledgers, {seen['copies']} copies read from their holders, "
+            f"{len(seen['unreadable'])} unreadable, {len(seen['wrong'])} wrong; {seen['bookies']}"
+        )
         for what in ("unreadable", "wrong"):
             if seen[what]:
                 self.wrong(f"{len(seen[what])} copies {what}, such as {seen[what][0]}")
@@ -212,7 +220,9 @@ class Workload:
             reader.acknowledge(message)
         client.close()
         lost = len(verdict.must - seen)
-        print(f"figure: read again from the beginning: {len(seen)} records, {lost} acked lost, {differing} differing, {disordered} out of order")
+        print(
+            f"figure: read again from the beginning: {len(seen)} records, {lost} acked lost, {differing} differing, {disordered} out of order"
+        )
         if lost or differing or disordered:
             self.wrong("what is read again is not what was acknowledged")
 
@@ -272,10 +282,20 @@ class Round(Workload):
         if whole is None:
             self.wrong(f"{name} of {injury.target}: {seen['why_not']}; {self.cluster.get('/admin/v2/bookies/repair')}")
         total = time.monotonic() - healed
-        row = [name + (" (a new store)" if renewed else ""), injury.target, meanwhile, f"{stall:.1f}", f"{up:.1f}", f"{again:.1f}", f"{total:.1f}" if whole is not None else "never"]
+        row = [
+            name + (" (a new store)" if renewed else ""),
+            injury.target,
+            meanwhile,
+            f"{stall:.1f}",
+            f"{up:.1f}",
+            f"{again:.1f}",
+            f"{total:.1f}" if whole is not None else "never",
+        ]
         self.rows.append(row)
-        self.say(f"{name} of {injury.target}{' (' + injury.what + ')' if hasattr(injury, 'what') else ''}: stall {stall:.1f} s, "
-                 f"up {up:.1f} s, writing {again:.1f} s, whole {row[-1]} s; {self.match_rate_to_consumers()}")
+        self.say(
+            f"{name} of {injury.target}{' (' + injury.what + ')' if hasattr(injury, 'what') else ''}: stall {stall:.1f} s, "
+            f"up {up:.1f} s, writing {again:.1f} s, whole {row[-1]} s; {self.match_rate_to_consumers()}"
+        )
 
     def end(self):
         try:
@@ -307,8 +327,11 @@ class Round(Workload):
         print("| " + " | ".join(heads) + " |\n" + "|---" * len(heads) + "|")
         for row in self.rows:
             print("| " + " | ".join(map(str, row)) + " |")
-        print(f"figure: faults: seed {self.seed}, {len(self.rows)} faults, {len(self.writer.records)} records, "
-              f"{len(self.writer.acked)} acked: {len(self.bad)} violations", flush=True)
+        print(
+            f"figure: faults: seed {self.seed}, {len(self.rows)} faults, {len(self.writer.records)} records, "
+            f"{len(self.writer.acked)} acked: {len(self.bad)} violations",
+            flush=True,
+        )
         for text in self.bad:
             print("  " + text)
         return self.bad
@@ -320,7 +343,9 @@ def main():
     parser.add_argument("--consumer", required=True, help="the built tests/clients/go/scenario")
     parser.add_argument("--audit", required=True, help="the built tests/examples/audit")
     parser.add_argument("--etcd", required=True, help="the etcd binary")
-    parser.add_argument("--faults", default="short", help="short, all, or names joined by +: " + ", ".join([*injuries.ALL, *injuries.LONG]))
+    parser.add_argument(
+        "--faults", default="short", help="short, all, or names joined by +: " + ", ".join([*injuries.ALL, *injuries.LONG])
+    )
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--seed", type=int, default=int(time.time()))
     parser.add_argument("--rate", type=float, default=400, help="records a second")
@@ -348,7 +373,9 @@ def main():
         violations += len(one.run(names))
         if args.progress:
             with open(args.progress, "a") as file:
-                file.write(json.dumps({"seed": one.seed, "rows": one.rows, "bad": one.bad, "acked": len(one.writer.acked)}) + "\n")
+                file.write(
+                    json.dumps({"seed": one.seed, "rows": one.rows, "bad": one.bad, "acked": len(one.writer.acked)}) + "\n"
+                )
     sys.exit(1 if violations else 0)
 
 

@@ -3,6 +3,7 @@ what does not pass by itself (a paused process, a filled disk) before everything
 
 Only one bookie is hurt at a time and it is whole again before the next: that is the promise's fault budget.
 """
+
 import glob
 import os
 import re
@@ -80,8 +81,19 @@ class CallFails(Injury):
     def hurt(self):
         self.trace = os.path.join(self.cluster.directory, f"strace-{self.target}-{time.monotonic_ns()}")
         when = self.dice.randint(1, 5)
-        command = ["strace", "-f", "-qq", "-o", self.trace, "-p", str(self.cluster.pid(self.target)), "-e", f"trace={self.call}",
-                   "-e", f"inject={self.call}:error=EIO:when={when}"]
+        command = [
+            "strace",
+            "-f",
+            "-qq",
+            "-o",
+            self.trace,
+            "-p",
+            str(self.cluster.pid(self.target)),
+            "-e",
+            f"trace={self.call}",
+            "-e",
+            f"inject={self.call}:error=EIO:when={when}",
+        ]
         self.strace = subprocess.Popen(command, stderr=subprocess.DEVNULL)
 
     def heal(self):
@@ -131,7 +143,7 @@ class DiskFull(Injury):
                 os.write(file, chunk)
             except OSError:
                 # Down to the last block, so that nothing at all fits.
-                chunk = chunk[:len(chunk) // 2] if len(chunk) > 4096 else b""
+                chunk = chunk[: len(chunk) // 2] if len(chunk) > 4096 else b""
         os.close(file)
 
     def heal(self):
@@ -248,7 +260,7 @@ class JournalFlipped(Flipped):
             with open(path, "rb") as file:
                 data = file.read()
             for at in range(4096, len(data), 4096):
-                if data[at:at + 4] == b"GMBT":
+                if data[at : at + 4] == b"GMBT":
                     seq, length = struct.unpack_from("<Q", data, at + 16)[0], struct.unpack_from("<I", data, at + 32)[0]
                     batches.append((seq, path, at, length))
         _, path, at, length = self.dice.choice(sorted(batches)[-20:-2])
@@ -288,7 +300,7 @@ class ManifestFlipped(Flipped):
     """In the manifest."""
 
     def place(self):
-        path, = self.files("manifest.redb")
+        (path,) = self.files("manifest.redb")
         with open(path, "rb") as file:
             written = [at for at, byte in enumerate(file.read()) if byte]
         return path, self.dice.choice(written)
@@ -370,7 +382,9 @@ def mount_small(cluster, name, mebibytes):
     with open(image, "wb") as file:
         file.truncate(mebibytes << 20)
     made = subprocess.run(["mkfs.ext4", "-q", "-m", "0", image], capture_output=True)
-    mounted = made.returncode == 0 and subprocess.run(["mount", "-o", "loop", image, directory], capture_output=True).returncode == 0
+    mounted = (
+        made.returncode == 0 and subprocess.run(["mount", "-o", "loop", image, directory], capture_output=True).returncode == 0
+    )
     if not mounted:
         os.rmdir(directory)
         os.remove(image)

@@ -52,7 +52,7 @@ OPTIONS = {
     "mqtt": {"enabled": True},
     "amqp": {"enabled": True},
     "nsq": {"enabled": True},
-    "rocketmq": {"enabled": True},
+    "rocketmq": {"enabled": True, "externalAddress": "geminga.example.com:8081"},
     "auth": {"tokenKeyType": "public"},
     "tls": {"clientCaSecretName": "clients"},
     "offload": {"url": "s3://all", "stores": [{"name": "a", "url": "s3://a", "tenants": ["a"], "credentialsSecretName": "a"}]},

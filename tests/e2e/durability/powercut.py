@@ -7,6 +7,7 @@ Needs root, mkfs.ext4 and a loop device. A store lives through `--per-store` cut
 every message whose receipt came is read back from the beginning, byte for byte, in the order of sending; what was skipped
 durably (REST answered) does not come back. Broken promises are counted and printed; the exit code is 1 then.
 """
+
 import argparse
 import contextlib
 import fcntl
@@ -66,13 +67,21 @@ class Topic:
         self.mark = (-1, -1)
 
     def body(self, number, dice):
-        size = {"batched": dice.randint(10, 300), "single": dice.randint(10, 4000), "large": dice.randint(10_000, 150_000)}[self.short]
+        size = {"batched": dice.randint(10, 300), "single": dice.randint(10, 4000), "large": dice.randint(10_000, 150_000)}[
+            self.short
+        ]
         return struct.pack(">Q", number) + dice.randbytes(size)
 
     def publish(self, client):
         """An open producer; batches only where the name says so."""
-        return client.create_producer(self.name, batching_enabled=self.short == "batched", batching_max_publish_delay_ms=2,
-                                      batching_max_messages=50, max_pending_messages=2000, send_timeout_millis=0)
+        return client.create_producer(
+            self.name,
+            batching_enabled=self.short == "batched",
+            batching_max_publish_delay_ms=2,
+            batching_max_messages=50,
+            max_pending_messages=2000,
+            send_timeout_millis=0,
+        )
 
     def send(self, producer, dice):
         number, body = self.sent, self.body(self.sent, dice)
@@ -84,6 +93,7 @@ class Topic:
                 self.acked[number] = digest
             else:
                 self.failed += 1
+
         producer.send_async(body, done)
 
 

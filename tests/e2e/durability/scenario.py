@@ -19,6 +19,7 @@ With --deduplicate the namespace has deduplication on, the producer has a name a
 stored twice. A kill rarely falls between a write and its receipt, so after each kill the producer also sends recent records
 again, like an application that resumes from a checkpoint.
 """
+
 import argparse
 import atexit
 import collections
@@ -81,12 +82,25 @@ class Publisher(threading.Thread):
         self.released = threading.Semaphore(0)
         self.acked, self.failed = {}, []
         quiet = pulsar.FileLogger(pulsar.LoggerLevel.Error, "/dev/null")
-        self.client = pulsar.Client(url, logger=quiet, operation_timeout_seconds=30, connection_timeout_ms=2000,
-                                    **(credentials.python_options() if credentials else {}))
+        self.client = pulsar.Client(
+            url,
+            logger=quiet,
+            operation_timeout_seconds=30,
+            connection_timeout_ms=2000,
+            **(credentials.python_options() if credentials else {}),
+        )
         self.producer = self.client.create_producer(
-            topic, batching_enabled=True, batching_type=pulsar.BatchingType.KeyBased, batching_max_messages=100,
-            batching_max_publish_delay_ms=5, compression_type=pulsar.CompressionType.ZSTD, send_timeout_millis=0,
-            block_if_queue_full=True, max_pending_messages=2000, producer_name="packages" if deduplicate else None)
+            topic,
+            batching_enabled=True,
+            batching_type=pulsar.BatchingType.KeyBased,
+            batching_max_messages=100,
+            batching_max_publish_delay_ms=5,
+            compression_type=pulsar.CompressionType.ZSTD,
+            send_timeout_millis=0,
+            block_if_queue_full=True,
+            max_pending_messages=2000,
+            producer_name="packages" if deduplicate else None,
+        )
 
     def run(self):
         for index in range(len(self.records)):
@@ -108,8 +122,9 @@ class Publisher(threading.Thread):
                 self.batch_starts.add(index)
 
         key, number, block = self.records[index]
-        self.producer.send_async(block, done, partition_key=key, properties={"n": str(number)},
-                                 sequence_id=index + 1 if self.deduplicate else None)
+        self.producer.send_async(
+            block, done, partition_key=key, properties={"n": str(number)}, sequence_id=index + 1 if self.deduplicate else None
+        )
 
     def repeat(self):
         """Sends the first records of the last batches again: this client tells the broker only a batch's first sequence id.
@@ -185,8 +200,9 @@ def make_partitions(http, topic, count, credentials=None):
 
 
 def call_admin(http, method, path, body, credentials):
-    request = urllib.request.Request(f"{http}/admin/v2/{path}", data=body.encode(), method=method,
-                                     headers={"Content-Type": "application/json"})
+    request = urllib.request.Request(
+        f"{http}/admin/v2/{path}", data=body.encode(), method=method, headers={"Content-Type": "application/json"}
+    )
     if credentials:
         credentials.send(request)
     else:
@@ -290,7 +306,11 @@ class Verdict:
             receipt_epoch, receipt_time = receipts[ident]
             anew = any(self.recreated[receipt_epoch:epoch])
             if epoch > receipt_epoch and (anew or self.age(receipt_time, now) >= QUEUE_AGE_MS):
-                self.note(sub, "redelivered although receipted", f"{record} {ident} to {consumer} in epoch {epoch}, receipted in {receipt_epoch}")
+                self.note(
+                    sub,
+                    "redelivered although receipted",
+                    f"{record} {ident} to {consumer} in epoch {epoch}, receipted in {receipt_epoch}",
+                )
         if record not in seen:
             seen.add(record)
             if sub in ORDERED and highest.get(key, -1) > record[1]:
@@ -384,8 +404,10 @@ def main():
     bad = verdict.bad() + len(publisher.failed) + (not done)
     duplicates = stored_duplicates(events)
     bad += duplicates if args.deduplicate else 0
-    print(f"figure: scenario: seed {args.seed}, {len(records)} records, {len(publisher.acked)} acked, {args.kills} kills, "
-          f"{duplicates} stored duplicates, {publisher.dropped} repeats dropped: {bad} violations")
+    print(
+        f"figure: scenario: seed {args.seed}, {len(records)} records, {len(publisher.acked)} acked, {args.kills} kills, "
+        f"{duplicates} stored duplicates, {publisher.dropped} repeats dropped: {bad} violations"
+    )
     if args.keep or bad:
         print(f"kept: {work}", file=sys.stderr)
     else:
@@ -418,5 +440,4 @@ def last_look_at(kill, start, consumer, recreated, say):
 
 
 if __name__ == "__main__":
-
     main()

@@ -2,6 +2,7 @@
 
 A block is run if the line before it is an HTML comment `<!-- run: NAME -->`. Each block is a whole program.
 """
+
 import os
 import re
 import shutil

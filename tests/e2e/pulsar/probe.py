@@ -5,6 +5,7 @@
 Prints `name: observed`, sorted by name. With --expect, a line that differs from the file is a failure unless the list of
 differences names it with the value observed: `| name | observed here | reason |`. A listed difference that is gone fails too.
 """
+
 import argparse
 import concurrent.futures
 import sys
@@ -102,6 +103,7 @@ def main():
     sys.stderr.flush()
     # Threads of the client library must not hold the end up.
     import os
+
     os._exit(1 if failed else 0)
 
 

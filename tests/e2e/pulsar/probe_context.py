@@ -1,4 +1,5 @@
 """What every probe gets: addresses, fresh names, a client, plain HTTP; and the registry of probes."""
+
 import itertools
 import json
 import os
@@ -17,10 +18,12 @@ _run = os.urandom(3).hex()
 
 def probe(name):
     """Registers a probe: a function that takes the context and answers what it saw."""
+
     def register(function):
         assert name not in PROBES, name
         PROBES[name] = function
         return function
+
     return register
 
 

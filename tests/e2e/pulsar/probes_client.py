@@ -1,4 +1,5 @@
 """Probes through the official Python client: what an application sees."""
+
 import json
 import re
 import threading
@@ -36,6 +37,7 @@ def numbers(count):
 
 
 # ---- order, batches, chunks, compression
+
 
 @probe("order/unbatched")
 def _(context):
@@ -137,8 +139,9 @@ def _(context):
     with context.client() as client:
         consumer = client.subscribe(topic, "s", initial_position=EARLIEST)
         producer = client.create_producer(topic, producer_name=context.name("me"))
-        producer.send(b"x", properties={"a": "1", "b": "ü"}, partition_key="k", ordering_key="o", event_timestamp=12345,
-                      sequence_id=77)
+        producer.send(
+            b"x", properties={"a": "1", "b": "ü"}, partition_key="k", ordering_key="o", event_timestamp=12345, sequence_id=77
+        )
         got = consumer.receive(timeout_millis=5000)
         return got.properties(), got.partition_key(), got.ordering_key(), got.event_timestamp()
 
@@ -162,6 +165,7 @@ def _(context):
 
 
 # ---- subscription types
+
 
 @probe("exclusive/second-is-busy")
 def _(context):
@@ -236,8 +240,11 @@ def _(context):
         publish(client, topic, texts)
         got = _collect(consumers, 200)
         keys = [{text.split(":")[0] for text in part} for part in got]
-        order = all([t for t in part if t.split(":")[0] == key] == [t for t in texts if t.split(":")[0] == key]
-                    for part, names in zip(got, keys) for key in names)
+        order = all(
+            [t for t in part if t.split(":")[0] == key] == [t for t in texts if t.split(":")[0] == key]
+            for part, names in zip(got, keys)
+            for key in names
+        )
         return f"disjoint {not keys[0] & keys[1]} both {bool(keys[0]) and bool(keys[1])} order {order} all {sum(map(len, got))}"
 
 
@@ -278,6 +285,7 @@ def _(context):
 
 
 # ---- acks and redelivery
+
 
 @probe("ack/cumulative")
 def _(context):
@@ -323,8 +331,9 @@ for _kind in (ConsumerType.Exclusive, ConsumerType.Shared, ConsumerType.Failover
 def _(context):
     topic = context.topic()
     with context.client() as client:
-        consumer = client.subscribe(topic, "s", ConsumerType.Shared, initial_position=EARLIEST,
-                                    negative_ack_redelivery_delay_ms=100)
+        consumer = client.subscribe(
+            topic, "s", ConsumerType.Shared, initial_position=EARLIEST, negative_ack_redelivery_delay_ms=100
+        )
         publish(client, topic, ["x"])
         counts = []
         for _ in range(3):
@@ -350,8 +359,14 @@ def _(context):
     topic = context.topic()
     with context.client() as client:
         policy = pulsar.ConsumerDeadLetterPolicy(2, topic + "-dead", "keep")
-        consumer = client.subscribe(topic, "s", ConsumerType.Shared, initial_position=EARLIEST,
-                                    negative_ack_redelivery_delay_ms=100, dead_letter_policy=policy)
+        consumer = client.subscribe(
+            topic,
+            "s",
+            ConsumerType.Shared,
+            initial_position=EARLIEST,
+            negative_ack_redelivery_delay_ms=100,
+            dead_letter_policy=policy,
+        )
         dead = client.subscribe(topic + "-dead", "d", initial_position=EARLIEST)
         publish(client, topic, ["x"])
         deliveries = 0
@@ -375,6 +390,7 @@ def _(context):
 
 # ---- delay
 
+
 @probe("delay/shared-waits")
 def _(context):
     return _delay(context, ConsumerType.Shared)
@@ -392,6 +408,7 @@ def _delay(context, kind):
         producer = client.create_producer(topic)
         begun = time.monotonic()
         import datetime
+
         producer.send(b"late", deliver_after=datetime.timedelta(seconds=2))
         producer.send(b"now")
         got = []
@@ -403,6 +420,7 @@ def _delay(context, kind):
 
 
 # ---- seek, readers, last id
+
 
 @probe("seek/by-id")
 def _(context):
@@ -488,8 +506,9 @@ def _(context):
     topic = context.topic()
     with context.client() as client:
         ids = publish(client, topic, numbers(5))
-        return _read(client.create_reader(topic, ids[2])), \
-            _read(client.create_reader(topic, ids[2], start_message_id_inclusive=True))
+        return _read(client.create_reader(topic, ids[2])), _read(
+            client.create_reader(topic, ids[2], start_message_id_inclusive=True)
+        )
 
 
 @probe("reader/has-message-available")
@@ -556,6 +575,7 @@ def _(context):
 
 # ---- partitions, lists, patterns
 
+
 @probe("partitions/created-over-rest-are-used")
 def _(context):
     topic = context.topic()
@@ -611,6 +631,7 @@ def _(context):
 
 # ---- end of topic, unload, non-persistent
 
+
 @probe("terminate/producer-and-consumer")
 def _(context):
     topic = context.topic()
@@ -660,6 +681,7 @@ def _(context):
 
 
 # ---- names and schemas
+
 
 @probe("names/unicode-and-blanks")
 def _(context):
@@ -722,7 +744,9 @@ def _(context):
     with context.client() as client:
         client.create_producer(topic, schema=pulsar.schema.StringSchema())
         wrong = pulsar.schema.JsonSchema(Planet)
-        return error(lambda: client.create_producer(topic, schema=wrong)), error(lambda: client.subscribe(topic, "s", schema=wrong))
+        return error(lambda: client.create_producer(topic, schema=wrong)), error(
+            lambda: client.subscribe(topic, "s", schema=wrong)
+        )
 
 
 @probe("client/many-producers-at-once")
@@ -730,8 +754,10 @@ def _(context):
     topic = context.topic()
     with context.client() as client:
         results = []
-        threads = [threading.Thread(target=lambda: results.append(error(lambda: client.create_producer(topic).send(b"x"))))
-                   for _ in range(20)]
+        threads = [
+            threading.Thread(target=lambda: results.append(error(lambda: client.create_producer(topic).send(b"x"))))
+            for _ in range(20)
+        ]
         for thread in threads:
             thread.start()
         for thread in threads:

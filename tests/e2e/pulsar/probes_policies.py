@@ -1,4 +1,5 @@
 """Probes of policies that act on clients: quotas, schema validation, flags of PRODUCER and SUBSCRIBE."""
+
 import time
 
 from .probe_context import probe

@@ -1,4 +1,5 @@
 """Probes of the admin interface: statuses, and the bodies tools depend on."""
+
 from .probe_context import probe
 
 NAMESPACE = "/admin/v2/namespaces"
@@ -56,8 +57,13 @@ def _(context):
 def _(context):
     path = "/admin/v2/tenants/" + context.name("t")
     body = {"adminRoles": [], "allowedClusters": ["standalone"]}
-    return (context.status("PUT", path, body), context.status("PUT", path, body), context.status("GET", path),
-            context.status("DELETE", path), context.status("GET", path))
+    return (
+        context.status("PUT", path, body),
+        context.status("PUT", path, body),
+        context.status("GET", path),
+        context.status("DELETE", path),
+        context.status("GET", path),
+    )
 
 
 @probe("rest/tenant/without-body")
@@ -68,8 +74,13 @@ def _(context):
 @probe("rest/namespace/life")
 def _(context):
     path = f"{NAMESPACE}/public/{context.name('n')}"
-    return (context.status("PUT", path), context.status("PUT", path), context.status("GET", path),
-            context.status("DELETE", path), context.status("GET", path))
+    return (
+        context.status("PUT", path),
+        context.status("PUT", path),
+        context.status("GET", path),
+        context.status("DELETE", path),
+        context.status("GET", path),
+    )
 
 
 @probe("rest/namespace/with-topic-is-not-deleted")
@@ -91,8 +102,13 @@ def _(context):
     path = f"{NAMESPACE}/public/{context.name('n')}"
     context.rest("PUT", path)
     ttl = path + "/messageTTL"
-    return (context.rest("GET", ttl, raw=True), context.status("POST", ttl, 60), context.rest("GET", ttl)[1],
-            context.status("POST", ttl, b"60", kind="text/plain"), context.status("DELETE", ttl))
+    return (
+        context.rest("GET", ttl, raw=True),
+        context.status("POST", ttl, 60),
+        context.rest("GET", ttl)[1],
+        context.status("POST", ttl, b"60", kind="text/plain"),
+        context.status("DELETE", ttl),
+    )
 
 
 @probe("rest/namespace/retention")
@@ -100,8 +116,11 @@ def _(context):
     path = f"{NAMESPACE}/public/{context.name('n')}"
     context.rest("PUT", path)
     body = {"retentionTimeInMinutes": 10, "retentionSizeInMB": 20}
-    return (context.rest("GET", path + "/retention", raw=True), context.status("POST", path + "/retention", body),
-            sorted(context.rest("GET", path + "/retention")[1].items()))
+    return (
+        context.rest("GET", path + "/retention", raw=True),
+        context.status("POST", path + "/retention", body),
+        sorted(context.rest("GET", path + "/retention")[1].items()),
+    )
 
 
 _status("namespace/unknown-listing-mode", "GET", NAMESPACE + "/public/default/topics?mode=FOO")
@@ -143,17 +162,28 @@ def _(context):
 @probe("rest/topic/life")
 def _(context):
     path = context.path(context.topic())
-    return (context.status("PUT", path), context.status("PUT", path), context.status("GET", path + "/stats"),
-            context.status("DELETE", path), context.status("GET", path + "/stats"))
+    return (
+        context.status("PUT", path),
+        context.status("PUT", path),
+        context.status("GET", path + "/stats"),
+        context.status("DELETE", path),
+        context.status("GET", path + "/stats"),
+    )
 
 
 @probe("rest/topic/partitions")
 def _(context):
     path = context.path(context.topic()) + "/partitions"
     made = context.status("PUT", path, 3)
-    return (made, context.rest("GET", path)[1].get("partitions"), context.status("POST", path, 5),
-            context.rest("GET", path)[1].get("partitions"), context.status("POST", path, 2),
-            context.status("DELETE", path), context.status("GET", path))
+    return (
+        made,
+        context.rest("GET", path)[1].get("partitions"),
+        context.status("POST", path, 5),
+        context.rest("GET", path)[1].get("partitions"),
+        context.status("POST", path, 2),
+        context.status("DELETE", path),
+        context.status("GET", path),
+    )
 
 
 @probe("rest/topic/new-partitions-have-the-subscriptions")
@@ -205,6 +235,7 @@ def _(context):
         raw.subscribe(topic)
         busy = context.status("DELETE", context.path(topic))
     import time
+
     time.sleep(0.5)
     return busy, context.status("DELETE", context.path(topic))
 
@@ -213,8 +244,13 @@ def _(context):
 def _(context):
     topic = context.topic()
     path = context.path(topic) + "/subscription/s"
-    return (context.status("PUT", path), context.status("PUT", path), context.rest("GET", context.path(topic) + "/subscriptions"),
-            context.status("DELETE", path), context.status("DELETE", path))
+    return (
+        context.status("PUT", path),
+        context.status("PUT", path),
+        context.rest("GET", context.path(topic) + "/subscriptions"),
+        context.status("DELETE", path),
+        context.status("DELETE", path),
+    )
 
 
 @probe("rest/subscription/skip-clear-reset-missing")
@@ -222,8 +258,11 @@ def _(context):
     topic = context.topic()
     context.rest("PUT", context.path(topic))
     path = context.path(topic) + "/subscription/none"
-    return (context.status("POST", path + "/skip/1"), context.status("POST", path + "/skip_all"),
-            context.status("POST", path + "/resetcursor/1"))
+    return (
+        context.status("POST", path + "/skip/1"),
+        context.status("POST", path + "/skip_all"),
+        context.status("POST", path + "/resetcursor/1"),
+    )
 
 
 @probe("rest/subscription/skip-and-backlog")
@@ -253,6 +292,7 @@ def _(context):
         path = context.path(topic) + "/subscription/s"
         context.rest("POST", path + "/skip_all")
         import time
+
         reset = context.status("POST", f"{path}/resetcursor/{int(time.time() * 1000) - 3_600_000}")
         time.sleep(0.5)
         stats = context.rest("GET", context.path(topic) + "/stats")[1]
@@ -268,8 +308,14 @@ def _(context):
         raw.publish(b"12345")
         stats = context.rest("GET", context.path(topic) + "/stats")[1]
         sub = stats["subscriptions"]["s"]
-        return (stats["msgInCounter"], len(stats["publishers"]), stats["publishers"][0]["producerName"], sub["type"],
-                sub["msgBacklog"], sub["consumers"][0]["consumerName"])
+        return (
+            stats["msgInCounter"],
+            len(stats["publishers"]),
+            stats["publishers"][0]["producerName"],
+            sub["type"],
+            sub["msgBacklog"],
+            sub["consumers"][0]["consumerName"],
+        )
 
 
 @probe("rest/internal-stats-fields")
@@ -334,8 +380,15 @@ def _(context):
     body = {"type": "STRING", "schema": "", "properties": {}}
     put = context.rest("POST", path, body)
     got = context.rest("GET", path)
-    return (none, put[0], put[1].get("version"), got[0], got[1].get("type"), context.rest("DELETE", path)[0],
-            context.status("GET", path))
+    return (
+        none,
+        put[0],
+        put[1].get("version"),
+        got[0],
+        got[1].get("type"),
+        context.rest("DELETE", path)[0],
+        context.status("GET", path),
+    )
 
 
 @probe("rest/lookup")

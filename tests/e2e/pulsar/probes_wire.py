@@ -1,4 +1,5 @@
 """Probes with hand-made frames: bad input, handshake, and answers that clients hide."""
+
 import struct
 import time
 
@@ -23,6 +24,7 @@ def neighbour_lives(context, data):
 
 
 # ---- frames
+
 
 def _size_probe(name, data):
     probe(f"frame/{name}")(lambda context: after_connect(context, data))
@@ -85,6 +87,7 @@ def _(context):
 
 
 # ---- handshake
+
 
 @probe("handshake/connected")
 def _(context):
@@ -155,6 +158,7 @@ _before_connect("GET_TOPICS_OF_NAMESPACE", (1, 1), (2, "public/default"))
 
 # ---- lookup and names
 
+
 def _metadata_request(name, topic):
     @probe(f"lookup/partitions/{name}")
     def _(context):
@@ -201,6 +205,7 @@ def _(context):
 
 
 # ---- producers
+
 
 @probe("producer/generated-name")
 def _(context):
@@ -302,6 +307,7 @@ def _(context):
 
 # ---- send
 
+
 @probe("send/receipt-echoes-ids")
 def _(context):
     with context.raw() as raw:
@@ -319,8 +325,10 @@ def _(context):
         raw.write(b"".join(frames))
         answers = [raw.answer() for _ in frames]
         ids = [answer.message_id for answer in answers]
-        return f"sequences {'in order' if [a.get(2) for a in answers] == list(range(200)) else 'mixed'}, ids " \
-               f"{'rise' if ids == sorted(set(ids)) else 'do not rise'}"
+        return (
+            f"sequences {'in order' if [a.get(2) for a in answers] == list(range(200)) else 'mixed'}, ids "
+            f"{'rise' if ids == sorted(set(ids)) else 'do not rise'}"
+        )
 
 
 @probe("send/unknown-producer")
@@ -392,7 +400,7 @@ def _(context):
         raw.publish(b"opaque", extra=((8, 3), (9, 999), (13, key), (14, "AES"), (15, b"iv"), (16, b"v"), (18, b"o")))
         raw.flow(1, 5)
         rest = raw.until("MESSAGE").rest[6:]
-        fields = parse(rest[4:4 + struct.unpack(">I", rest[:4])[0]])
+        fields = parse(rest[4 : 4 + struct.unpack(">I", rest[:4])[0]])
         return {n: fields[n][0] for n in (8, 9, 14, 15, 16, 18)} | {"keys": fields[13][0] == key}
 
 
@@ -409,6 +417,7 @@ def _(context):
 
 
 # ---- subscribe and flow
+
 
 @probe("subscribe/missing-namespace")
 def _(context):
@@ -564,6 +573,7 @@ def _(context):
 
 
 # ---- acks, redelivery, seek
+
 
 def _two_entries(raw, topic, kind=1):
     raw.subscribe(topic, kind=kind, ident=5)
@@ -727,6 +737,7 @@ def _(context):
 
 
 # ---- the rest of the requests
+
 
 @probe("topics/hash-repeats")
 def _(context):

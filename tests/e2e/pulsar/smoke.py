@@ -1,4 +1,5 @@
 """Smoke test of the official Python client: produce and consume, a partitioned topic, a reader, seek, a non-persistent topic.  tests/py e2e.pulsar.smoke URL HTTP"""
+
 import re
 import sys
 import time
@@ -35,7 +36,9 @@ def non_persistent(client: pulsar.Client, topic: str) -> None:
     """A pattern consumer finds a non-persistent topic, and gets only the messages that are sent while it is connected."""
     producer = client.create_producer(topic)
     producer.send(b"missed")
-    consumer = client.subscribe(re.compile(topic + ".*"), "s", regex_subscription_mode=pulsar.RegexSubscriptionMode.NonPersistentOnly)
+    consumer = client.subscribe(
+        re.compile(topic + ".*"), "s", regex_subscription_mode=pulsar.RegexSubscriptionMode.NonPersistentOnly
+    )
     publish(client, topic, numbers(10))
     equal("non-persistent", receive(consumer, 10, ack=True), numbers(10))
     print("ok python non-persistent topic")

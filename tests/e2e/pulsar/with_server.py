@@ -1,7 +1,8 @@
 """Runs a command against a server of its own, on free ports and a fresh data directory.
 
-    tests/py e2e.pulsar.with_server BINARY COMMAND [ARG ...]     `{url}` and `{http}` in the arguments become the server's addresses
+tests/py e2e.pulsar.with_server BINARY COMMAND [ARG ...]     `{url}` and `{http}` in the arguments become the server's addresses
 """
+
 import subprocess
 import sys
 import tempfile

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from benchmarks.remoting import Remoting
 from benchmarks.rocketmq_admin import Admin, GemingaAdmin
 from harness.names import unique
 
@@ -66,3 +67,16 @@ def topic(admin: Admin, kind: str, queues: int) -> str:
 @pytest.fixture
 def consumer(admin: Admin, other: Client, topic: str, kind: str) -> Consumer:
     return other.consumer(topic, admin.group(unique("group"), topic, fifo=kind == "FIFO"))
+
+
+@pytest.fixture
+def remoting(target: Target) -> Iterator[Remoting]:
+    with Remoting(target.remoting_addresses[0]) as connected:
+        yield connected
+
+
+@pytest.fixture
+def other_remoting(target: Target) -> Iterator[Remoting]:
+    """A client of the other broker, with binary headers."""
+    with Remoting(target.remoting_addresses[-1], is_binary=True) as connected:
+        yield connected

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from benchmarks import apache_rocketmq
-from benchmarks.rocketmq_admin import DELAY_MS, MAX_CHECKS, Admin, GemingaAdmin
+from benchmarks.rocketmq_admin import DELAY_MS, MAX_CHECKS, Admin, GemingaAdmin, RocketMqAdmin
 from harness.cluster import BROKERS, Cluster
 
 # These shorten RocketMQ's timers to those that the cases set on Geminga.
@@ -24,6 +24,14 @@ class Target:
 
     addresses: list[str]
     admin: Admin
+
+    @property
+    def name_servers(self) -> str:
+        return self.admin.name_server if isinstance(self.admin, RocketMqAdmin) else ";".join(self.addresses)
+
+    @property
+    def remoting_addresses(self) -> list[str]:
+        return [f"127.0.0.1:{self.admin.port}"] if isinstance(self.admin, RocketMqAdmin) else self.addresses
 
 
 def cluster_admin(cluster: Cluster) -> GemingaAdmin:

@@ -1,6 +1,5 @@
 """The official Java client gets the same results as from Apache RocketMQ."""
 
-import difflib
 from pathlib import Path
 
 import pytest
@@ -8,9 +7,12 @@ import pytest
 from benchmarks.apache_rocketmq import SHORT_RUN_OPTIONS
 from benchmarks.rocketmq_client import SOURCES, program
 
+from .recorded import compare
 from .servers import Target
 
 pytestmark = [pytest.mark.full, pytest.mark.slow(2)]
+# RocketMQ reports the client's mistake as an error of its own.
+DIFFERENCES = {r"(recall after delivery:) InternalErrorException 50001": r"\1 BadRequestException 40000"}
 
 RECORDED = SOURCES / "scenario.rocketmq.txt"
 PARTITIONED = {"fifo", "push", "transaction", "recall"}
@@ -31,14 +33,6 @@ def run_scenario(target: Target, home: Path) -> list[str]:
     return results
 
 
-def test_the_results_equal_the_recorded_ones(
-    target: Target, is_reference: bool, pytestconfig: pytest.Config, tmp_path: Path
-) -> None:
-    results = run_scenario(target, tmp_path)
-    if pytestconfig.getoption("record"):
-        assert is_reference, "only the results of Apache RocketMQ may be recorded"
-        RECORDED.write_text("".join(results))
-    if changes := "".join(difflib.unified_diff(RECORDED.read_text().splitlines(True), results, "recorded", "this run", n=0)):
-        pytest.fail(changes, pytrace=False)
-    assert not [result for result in results if "FAILED" in result]
+def test_the_results_equal_the_recorded_ones(target: Target, pytestconfig: pytest.Config, tmp_path: Path) -> None:
+    compare(results := run_scenario(target, tmp_path), RECORDED, pytestconfig, DIFFERENCES)
     print(f"figure: {len(results)} results of the Java client equal those of Apache RocketMQ")

@@ -1,4 +1,4 @@
-"""Ten kills under the load of the official Java client, which sends all four message types and uses both consumers."""
+"""Ten kills under the load of the official Java clients for gRPC and Remoting, which send all four message types."""
 
 import subprocess
 import threading
@@ -10,7 +10,7 @@ import pytest
 
 from benchmarks.apache_rocketmq import SHORT_RUN_OPTIONS
 from benchmarks.rocketmq_admin import GemingaAdmin
-from benchmarks.rocketmq_client import program
+from benchmarks.rocketmq_client import REMOTING_VERSIONS, program
 from harness.cluster import BROKERS, Cluster
 from harness.names import unique
 from harness.server import Server
@@ -19,7 +19,7 @@ from harness.waiting import TIMEOUT_S, wait_until
 from .clients import Client, bodies
 from .servers import Target, cluster_admin
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1800), pytest.mark.parametrize("client", ["gRPC", REMOTING_VERSIONS[0]])]
 KINDS = ["NORMAL", "FIFO", "DELAY", "TRANSACTION"]
 KILLS = 10
 # This many messages of each type are acknowledged and received between two kills.
@@ -71,13 +71,13 @@ class History:
             expected[sender] = max(expected[sender], number + 1)
 
 
-def run(target: Target, home: Path, kill: Callable[[int, History], None]) -> None:
+def run(target: Target, home: Path, client: str, kill: Callable[[int, History], None]) -> None:
     prefix = unique("kills")
     for kind in KINDS:
         topic = target.admin.topic(f"{prefix}-{kind}", kind, queues=3)
         target.admin.group(topic, topic, fifo=kind == "FIFO", attempts=100)
     target.admin.group("audit", f"{prefix}-TRANSACTION")
-    with program(home, SHORT_RUN_OPTIONS, "KillLoad", ";".join(target.addresses), prefix) as process:
+    with program(home, SHORT_RUN_OPTIONS, "KillLoad", ";".join(target.addresses), prefix, client=client) as process:
         history = History(process)
         for number in range(KILLS):
             history.await_progress()
@@ -86,19 +86,20 @@ def run(target: Target, home: Path, kill: Callable[[int, History], None]) -> Non
         history.finish()
         # This group has no redeliveries, so it shows that each committed message is stored exactly once.
         committed = [b"TRANSACTION %d %d" % message for message in history.events["acknowledged", "TRANSACTION"]]
-        with Client(target.addresses[0]) as client:
-            audit = client.consumer(f"{prefix}-TRANSACTION", "audit")
+        with Client(target.addresses[0]) as auditor:
+            audit = auditor.consumer(f"{prefix}-TRANSACTION", "audit")
             assert Counter(bodies(audit.consume(len(committed)) + audit.poll(wait_s=5))) == Counter(committed)
     total = sum(len(history.events["acknowledged", kind]) for kind in KINDS)
     halves = f"{len(committed)} half messages committed and {len(history.events['rolled-back', 'TRANSACTION'])} rolled back"
-    print(f"figure: {KILLS} kills with {len(target.addresses)} broker(s): {total} messages acknowledged, none lost; {halves}")
+    setup = f"{KILLS} kills with client {client} and {len(target.addresses)} broker(s)"
+    print(f"figure: {setup}: {total} messages acknowledged, none lost; {halves}")
 
 
-def test_standalone(server: Server, tmp_path: Path) -> None:
-    run(Target([server.address], GemingaAdmin(server.rest)), tmp_path, lambda *_: server.restart())
+def test_standalone(server: Server, tmp_path: Path, client: str) -> None:
+    run(Target([server.address], GemingaAdmin(server.rest)), tmp_path, client, lambda *_: server.restart())
 
 
-def test_cluster(cluster: Cluster, tmp_path: Path) -> None:
+def test_cluster(cluster: Cluster, tmp_path: Path, client: str) -> None:
     def kill(number: int, history: History) -> None:
         """After one kill in three the broker restarts at once, and otherwise when the other one has taken over."""
         cluster.spread_bundles()
@@ -108,4 +109,4 @@ def test_cluster(cluster: Cluster, tmp_path: Path) -> None:
             history.await_progress()
         cluster.start_broker(BROKERS[number % 2])
 
-    run(Target(cluster.addresses, cluster_admin(cluster)), tmp_path, kill)
+    run(Target(cluster.addresses, cluster_admin(cluster)), tmp_path, client, kill)

@@ -7,6 +7,7 @@
 
 The proof that bookies have nothing left: while the S3 server is down nothing is read, and when it is back everything is.
 """
+
 import argparse
 import collections
 import hashlib
@@ -29,8 +30,18 @@ SIZE = 16 * 1024
 # So many messages are published, then offloaded: bookies never have more than half a GB, whatever is published in all.
 PIECE = 32 * 1024
 # What requests are billed as, by their names at the seam for stores.
-BILLED = {"part": "multipart", "begin": "multipart", "complete": "multipart", "abort": "delete", "remove": "delete",
-          "uploads": "list", "list": "list", "size": "head", "range": "get", "put": "put"}
+BILLED = {
+    "part": "multipart",
+    "begin": "multipart",
+    "complete": "multipart",
+    "abort": "delete",
+    "remove": "delete",
+    "uploads": "list",
+    "list": "list",
+    "size": "head",
+    "range": "get",
+    "put": "put",
+}
 CONFIG = """
 [%s.offload]
 url = "s3://%s/history"
@@ -123,6 +134,7 @@ def costs(context, name="geminga_offload_requests_total"):
 
 def costs_are_those_of_the_bucket(context, proxy, s3):
     """Every request that has reached the store is counted, those that it refused and that were repeated as well."""
+
     def counted():
         by_kind = collections.Counter(BILLED[what] for what in proxy.seen)
         told = collections.Counter()
@@ -143,7 +155,9 @@ def costs_are_those_of_the_bucket(context, proxy, s3):
     check(0 < part <= 9 << 20, f"{sent[('public', None)]:.0f} bytes sent for {stored} stored: one part twice")
     check(stored <= received <= stored * 1.05, f"{received:.0f} bytes received: each object was read back once")
     requests = sum(count for (tenant, _), count in told.items() if tenant == "public")
-    print(f"figure: {requests / (stored / 1e9):.0f} requests per GB in objects of {stored / len(objects) / 1e6:.1f} MB", flush=True)
+    print(
+        f"figure: {requests / (stored / 1e9):.0f} requests per GB in objects of {stored / len(objects) / 1e6:.1f} MB", flush=True
+    )
 
 
 def wait_offloaded(context, topic):
@@ -164,7 +178,9 @@ def by_hand(context, client, s3, topic, count):
         publish(client, topic, first, min(PIECE, count - first))
         closed = ledgers(context, topic)
         last = closed[-1]["ledgerId"]
-        check(context.status("PUT", context.path(topic) + "/offload", {"ledgerId": last, "entryId": 0}) == 204, "offload asked for")
+        check(
+            context.status("PUT", context.path(topic) + "/offload", {"ledgerId": last, "entryId": 0}) == 204, "offload asked for"
+        )
         answer = wait_offloaded(context, topic)
     check(len(closed) >= 4, f"{len(closed)} ledgers")
     check(answer["firstUnoffloadedMessage"]["ledgerId"] == last, "the open ledger is the first that is not offloaded")
@@ -255,8 +271,10 @@ def alone(arguments, root):
         wait_until(lambda: not s3.objects(), "the bucket is empty", 30)
         check(True, "deleting the topics has emptied the bucket")
         removed = context.rest("GET", "/metrics/", raw=True)[1].decode()
-        check('delete_offload_ops_total{cluster="standalone",namespace="unknown",topic="unknown",status="succeed"}' in removed,
-              "removals of deleted topics are counted")
+        check(
+            'delete_offload_ops_total{cluster="standalone",namespace="unknown",topic="unknown",status="succeed"}' in removed,
+            "removals of deleted topics are counted",
+        )
     except BaseException:
         print(open(server.log).read()[-4000:], file=sys.stderr)
         raise

@@ -4,6 +4,7 @@
 
 The S3 server checks every signature. The proxy before it, which has the certificate, notes the token that each request carries.
 """
+
 import contextlib
 import datetime
 import http.server
@@ -56,9 +57,34 @@ def certificates(root):
     """A CA, another one, and what serves with a certificate of the first."""
     (root / "openssl.conf").write_text(CERTIFICATES)
     for name, kind_of, by in (("ca", "ca", []), ("other", "ca", []), ("server", "server", ["-CA", "ca.pem", "-CAkey", "ca.key"])):
-        subprocess.run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2", "-config",
-                        "openssl.conf", "-extensions", kind_of, "-subj", f"/CN={name}", "-keyout", f"{name}.key", "-out", f"{name}.pem", *by],
-                       cwd=root, check=True, capture_output=True)
+        subprocess.run(
+            [
+                "openssl",
+                "req",
+                "-x509",
+                "-newkey",
+                "ec",
+                "-pkeyopt",
+                "ec_paramgen_curve:prime256v1",
+                "-nodes",
+                "-days",
+                "2",
+                "-config",
+                "openssl.conf",
+                "-extensions",
+                kind_of,
+                "-subj",
+                f"/CN={name}",
+                "-keyout",
+                f"{name}.key",
+                "-out",
+                f"{name}.pem",
+                *by,
+            ],
+            cwd=root,
+            check=True,
+            capture_output=True,
+        )
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(root / "server.pem", root / "server.key")
     return context
@@ -79,7 +105,9 @@ class Front(Proxy):
             return self.answer(request, 400, {}, b"<Error><Code>ExpiredToken</Code><Message>injected</Message></Error>", None)
         if request.command == "PUT" and "content-md5" not in request.headers:
             request.rfile.read(int(request.headers.get("content-length", 0)))
-            return self.answer(request, 400, {}, b"<Error><Code>InvalidRequest</Code><Message>no checksum</Message></Error>", None)
+            return self.answer(
+                request, 400, {}, b"<Error><Code>InvalidRequest</Code><Message>no checksum</Message></Error>", None
+            )
         return super().handle(request)
 
     def answer(self, request, status, *rest):
@@ -135,8 +163,12 @@ class Issuer:
         self.given.append(token)
         # The client renews what holds for less than five minutes more.
         end = datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(seconds=301)
-        return {"AccessKeyId": KEYS["AWS_ACCESS_KEY_ID"], "SecretAccessKey": KEYS["AWS_SECRET_ACCESS_KEY"], name: token,
-                "Expiration": end.strftime("%Y-%m-%dT%H:%M:%SZ")}
+        return {
+            "AccessKeyId": KEYS["AWS_ACCESS_KEY_ID"],
+            "SecretAccessKey": KEYS["AWS_SECRET_ACCESS_KEY"],
+            name: token,
+            "Expiration": end.strftime("%Y-%m-%dT%H:%M:%SZ"),
+        }
 
 
 class Drill:
@@ -169,7 +201,9 @@ class Drill:
             server.stop()
 
     def publish(self, context, client):
-        check(context.status("PUT", "/admin/v2/namespaces/public/default/offloadThreshold", 0) == 204, "all that is closed is to go")
+        check(
+            context.status("PUT", "/admin/v2/namespaces/public/default/offloadThreshold", 0) == 204, "all that is closed is to go"
+        )
         topic = context.topic()
         client.subscribe(topic, "keeps").close()
         publish(client, topic, 0, COUNT)
@@ -220,7 +254,9 @@ def profile(drill):
     keys = drill.root / "keys"
 
     def write(secret):
-        (drill.root / "new").write_text(f"[tier]\naws_access_key_id = {KEYS['AWS_ACCESS_KEY_ID']}\naws_secret_access_key = {secret}\n")
+        (drill.root / "new").write_text(
+            f"[tier]\naws_access_key_id = {KEYS['AWS_ACCESS_KEY_ID']}\naws_secret_access_key = {secret}\n"
+        )
         (drill.root / "new").rename(keys)
 
     write(KEYS["AWS_SECRET_ACCESS_KEY"])
@@ -255,11 +291,23 @@ def main():
             for token in ("workload", "pod"):
                 (drill.root / token).write_text(token)
             sts, machine = Issuer(drill.tls), drill.machine
-            drill.there_and_back("a web identity", sts, "web", ledger_mb=6, AWS_ENDPOINT_URL_STS=sts.url, AWS_ROLE_ARN="arn:tier",
-                                 AWS_WEB_IDENTITY_TOKEN_FILE=str(drill.root / "workload"))
+            drill.there_and_back(
+                "a web identity",
+                sts,
+                "web",
+                ledger_mb=6,
+                AWS_ENDPOINT_URL_STS=sts.url,
+                AWS_ROLE_ARN="arn:tier",
+                AWS_WEB_IDENTITY_TOKEN_FILE=str(drill.root / "workload"),
+            )
             drill.there_and_back("a machine's role", machine, "machine", AWS_METADATA_ENDPOINT=machine.url)
-            drill.there_and_back("a container's role", machine, "container", AWS_CONTAINER_CREDENTIALS_FULL_URI=machine.url + "/container",
-                                 AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=str(drill.root / "pod"))
+            drill.there_and_back(
+                "a container's role",
+                machine,
+                "container",
+                AWS_CONTAINER_CREDENTIALS_FULL_URI=machine.url + "/container",
+                AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=str(drill.root / "pod"),
+            )
             encrypted(drill)
             profile(drill)
         finally:

@@ -5,6 +5,7 @@ away; files that are injured, a disk that is full and a directory that cannot be
 
 The part with a full disk needs root, and says so where it cannot be had.
 """
+
 import argparse
 import os
 import pathlib
@@ -47,7 +48,9 @@ def told(context, name, reason=None):
 
 def gets(context):
     """Requests for ledgers, and bytes that they brought, since the process began."""
-    return int(costs(context).get(("public", "get"), 0)), int(costs(context, "geminga_offload_received_bytes_total").get(("public", None), 0))
+    return int(costs(context).get(("public", "get"), 0)), int(
+        costs(context, "geminga_offload_received_bytes_total").get(("public", None), 0)
+    )
 
 
 class Drill:
@@ -84,6 +87,7 @@ class Drill:
         def settled():
             seen.append(told(self.context, "written_bytes_total"))
             return seen[-1] == seen[-2]
+
         wait_until(settled, "the disk cache is written", 30)
         return seen[-1]
 
@@ -113,13 +117,19 @@ class Drill:
             for first in range(0, self.count, PIECE):
                 publish(client, self.topic, first, min(PIECE, self.count - first))
             last = ledgers(context, self.topic)[-1]["ledgerId"]
-            check(context.status("PUT", context.path(self.topic) + "/offload", {"ledgerId": last, "entryId": 0}) == 204, "offload asked for")
+            check(
+                context.status("PUT", context.path(self.topic) + "/offload", {"ledgerId": last, "entryId": 0}) == 204,
+                "offload asked for",
+            )
             wait_offloaded(context, self.topic)
         self.stored = self.s3.size()
         # A fresh process reads everything from the store once bookies have let go, and nothing of a disk cache is there.
         self.start()
         wait_until(lambda: self.read_without() >= self.stored * 0.95, "bookies have let go", 60)
-        check(told(self.context, "hits_total") is None and not self.cache.exists(), "without a directory there are no figures and no file")
+        check(
+            told(self.context, "hits_total") is None and not self.cache.exists(),
+            "without a directory there are no figures and no file",
+        )
 
     def read_without(self):
         brought = self.read()[1]
@@ -134,14 +144,19 @@ class Drill:
         requests, brought = self.read()
         check(brought >= self.stored * 0.95, f"the first read asks for everything: {requests} requests, {brought} bytes")
         written = self.all_written()
-        check(written >= self.stored * 0.95 or told(self.context, "hits_total"), f"{written} bytes were written for {self.stored}")
+        check(
+            written >= self.stored * 0.95 or told(self.context, "hits_total"), f"{written} bytes were written for {self.stored}"
+        )
 
     def again(self):
         for what in "SIGKILL", "a second one":
             self.start()
             requests, brought = self.read()
             hits, errors = told(self.context, "hits_total"), told(self.context, "errors_total", "damaged")
-            check((requests, brought, errors) == (0, 0, 0) and hits > 0, f"behind {what}: {requests} requests, {brought} bytes; {hits} hits")
+            check(
+                (requests, brought, errors) == (0, 0, 0) and hits > 0,
+                f"behind {what}: {requests} requests, {brought} bytes; {hits} hits",
+            )
         self.idle()
         self.server.kill()
         self.s3.stop()
@@ -153,10 +168,14 @@ class Drill:
 
     def idle(self):
         """A process that nobody asks writes nothing, and has no thread for it."""
+
         def state():
             files = [(path.name, path.stat().st_size, path.stat().st_mtime_ns) for path in self.files()]
-            written = re.search(r"^write_bytes: (\d+)", pathlib.Path(f"/proc/{self.server.process.pid}/io").read_text(), re.M).group(1)
+            written = re.search(
+                r"^write_bytes: (\d+)", pathlib.Path(f"/proc/{self.server.process.pid}/io").read_text(), re.M
+            ).group(1)
             return files, written
+
         time.sleep(12)  # threads that read files are gone after ten seconds
         before = state()
         time.sleep(5)
@@ -185,7 +204,10 @@ class Drill:
         requests, _ = self.read()
         damaged = told(self.context, "errors_total", "damaged")
         check(requests > 0 and damaged > 0, f"injured files cost {requests} requests; {damaged} times damage was met")
-        check("GM-4029" in self.logged() and (self.cache / "notes").exists(), "it is told, and what is not the cache's is left alone")
+        check(
+            "GM-4029" in self.logged() and (self.cache / "notes").exists(),
+            "it is told, and what is not the cache's is left alone",
+        )
         # Only damage that is met is mended: what came from the store beside other blocks is read from disk the next time.
         for again in range(1, 6):
             self.all_written()
@@ -202,7 +224,9 @@ class Drill:
         self.server.kill()
         self.cache = self.root / "full"
         self.cache.mkdir()
-        mounted = os.geteuid() == 0 and subprocess.run(["mount", "-t", "tmpfs", "-o", "size=24m", "none", self.cache], stderr=subprocess.DEVNULL)
+        mounted = os.geteuid() == 0 and subprocess.run(
+            ["mount", "-t", "tmpfs", "-o", "size=24m", "none", self.cache], stderr=subprocess.DEVNULL
+        )
         if not mounted or mounted.returncode:
             print("not possible here: a full disk needs root and a tmpfs that can be mounted", flush=True)
             return
@@ -225,7 +249,9 @@ class Drill:
                     pass
             self.start()
             requests, _ = self.read()
-            check(requests > 0 and told(self.context, "errors_total", "room") > 0, "a disk that others have filled costs requests")
+            check(
+                requests > 0 and told(self.context, "errors_total", "room") > 0, "a disk that others have filled costs requests"
+            )
         finally:
             self.server.kill()
             subprocess.run(["umount", self.cache], check=True)
@@ -240,10 +266,16 @@ class Drill:
         check(requests > 0 and "GM-4029" in self.logged()[before:], "a directory that cannot be used is told of and done without")
         self.server.kill()
         self.configure(f'disk_cache_dir = "{self.root}/new"\n')
-        refused = subprocess.run([self.binary, "standalone", "--data-dir", f"{self.root}/none", "--config", self.config],
-                                 capture_output=True, text=True, timeout=60)
-        check(refused.returncode != 0 and "GM-6004" in refused.stderr and "offload.disk_cache_size" in refused.stderr,
-              f"a directory without a size is refused: {refused.stderr.strip()}")
+        refused = subprocess.run(
+            [self.binary, "standalone", "--data-dir", f"{self.root}/none", "--config", self.config],
+            capture_output=True,
+            text=True,
+            timeout=60,
+        )
+        check(
+            refused.returncode != 0 and "GM-6004" in refused.stderr and "offload.disk_cache_size" in refused.stderr,
+            f"a directory without a size is refused: {refused.stderr.strip()}",
+        )
 
 
 def main():

@@ -6,6 +6,7 @@ After every kill, while nothing runs: no referenced object is missing and every 
 the end every message was read back, and once the sweeper is through nothing is left that no topic references. The bucket is also
 looked at from outside, as files.
 """
+
 import argparse
 import os
 import pathlib
@@ -42,7 +43,12 @@ STEPS = {
     PARTS: [("begin", 0), ("part", 0), ("part", 1), ("complete", 0), ("size", 0), ("range", 1), ("uploads", 0)],
 }
 # Each is met by a trim and by the deletion of a topic.
-REMOVALS = [(trim, step, when) for trim in (False, True) for step in (("uploads", 0), ("remove", 0)) for when in (BEFORE, AFTER, "503", "lost")]
+REMOVALS = [
+    (trim, step, when)
+    for trim in (False, True)
+    for step in (("uploads", 0), ("remove", 0))
+    for when in (BEFORE, AFTER, "503", "lost")
+]
 
 
 class Drill:
@@ -75,13 +81,26 @@ class Drill:
     def fsck(self, size, *flags):
         """The report's lines and numbers; the server is not running, the store works."""
         self.proxy.set()
-        command = [self.binary, "admin", "storage", "fsck", "--role", "standalone", "--config", self.servers[size].config,
-                   "--data-dir", self.servers[size].data_dir, *flags]
+        command = [
+            self.binary,
+            "admin",
+            "storage",
+            "fsck",
+            "--role",
+            "standalone",
+            "--config",
+            self.servers[size].config,
+            "--data-dir",
+            self.servers[size].data_dir,
+            *flags,
+        ]
         run = fsck(command)
         last = run.stdout.strip().splitlines()[-1] if run.stdout.strip() else ""
         if run.returncode or not last.endswith(" 0 findings"):
             sys.exit(f"FAILED: fsck: exit {run.returncode}\n{run.stdout}{run.stderr}")
-        numbers = re.match(r"(\d+) objects of topics \(\d+ bytes\) .*, (\d+) uploads in progress, (\d+) deletions pending", last).groups()
+        numbers = re.match(
+            r"(\d+) objects of topics \(\d+ bytes\) .*, (\d+) uploads in progress, (\d+) deletions pending", last
+        ).groups()
         return dict(zip(("referenced", "under way", "waiting"), map(int, numbers)))
 
     def files(self, size):
@@ -101,6 +120,7 @@ def state(context, topic):
 
 def offloaded(context, topic):
     """Asks until every closed ledger is in the store alone; what fails on the way is asked for again."""
+
     def done():
         answer = state(context, topic)
         if answer["status"] in ("NOT_RUN", "ERROR"):
@@ -173,8 +193,10 @@ def settled(drill, size):
         if time.monotonic() > end:
             sys.exit(f"FAILED: the sweeper does not get through: {report}")
         drill.start(size)
-    check(len(files) == report["referenced"],
-          f"{report['referenced']} objects referenced, {len(files)} files in the bucket: leaked 0, lost 0")
+    check(
+        len(files) == report["referenced"],
+        f"{report['referenced']} objects referenced, {len(files)} files in the bucket: leaked 0, lost 0",
+    )
 
 
 def storms(drill, size, rounds):
@@ -182,8 +204,11 @@ def storms(drill, size, rounds):
     context = drill.start(size)
     fates = ["503", "lost", "truncate", "slow"]
     kinds = {ONE: ["put", "size", "range"], PARTS: ["begin", "part", "complete", "size", "range", "uploads"]}[size]
-    plans = [(f"{fate} at {what}", lambda kind, number, f=fate, w=what: f if (kind, number) == (w, 0) else None)
-             for fate in fates for what in kinds]
+    plans = [
+        (f"{fate} at {what}", lambda kind, number, f=fate, w=what: f if (kind, number) == (w, 0) else None)
+        for fate in fates
+        for what in kinds
+    ]
     for seed in range(rounds):
         dice = random.Random(seed)
 
@@ -200,7 +225,10 @@ def storms(drill, size, rounds):
         offloaded(context, topic)
         with context.client() as client:
             read_all(client, topic, count)
-        check(drill.proxy.hit > 0, f"offloaded and read back under {name}: {drill.proxy.hit} of {len(drill.proxy.seen)} requests hit")
+        check(
+            drill.proxy.hit > 0,
+            f"offloaded and read back under {name}: {drill.proxy.hit} of {len(drill.proxy.seen)} requests hit",
+        )
         drill.counts["failures"] += drill.proxy.hit
         drill.proxy.set()
         topics.append((topic, count))
@@ -226,7 +254,7 @@ def main():
                 settled(drill, size)
                 # The others of a size's cases are the other size's.
                 trimmed = []
-                for trim, step, when in REMOVALS[size == PARTS::2]:
+                for trim, step, when in REMOVALS[size == PARTS :: 2]:
                     trimmed += topics[-1:] if trim else []
                     hurt_removal(drill, size, topics.pop()[0], trim, step, when)
                 topics += storms(drill, size, 10 if arguments.long else 1)
@@ -251,8 +279,10 @@ def main():
                     server.process.wait()
             drill.proxy.stop()
             drill.s3.stop()
-    print(f"figure: offload: {drill.counts['kills']} kills, {drill.counts['failures']} failed requests, {time.monotonic() - begun:.0f} s: "
-          "objects leaked 0, referenced objects deleted 0")
+    print(
+        f"figure: offload: {drill.counts['kills']} kills, {drill.counts['failures']} failed requests, {time.monotonic() - begun:.0f} s: "
+        "objects leaked 0, referenced objects deleted 0"
+    )
 
 
 if __name__ == "__main__":

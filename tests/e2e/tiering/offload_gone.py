@@ -3,6 +3,7 @@ and `fsck` name it, and once the lag is over what is gone is uploaded again befo
 
     tests/py e2e.tiering.offload_gone BINARY [--seed N]           a minute, most of which the broker waits for objects to be put back
 """
+
 import argparse
 import os
 import random
@@ -62,7 +63,9 @@ def mended(drill, lost):
     drill.everything_offloaded()
     drill.quiet()
     drill.settled()
-    check(not set(lost) & set(drill.s3.objects()), "what was gone is there again, under keys of other attempts; fsck finds nothing")
+    check(
+        not set(lost) & set(drill.s3.objects()), "what was gone is there again, under keys of other attempts; fsck finds nothing"
+    )
 
 
 def main():

@@ -3,6 +3,7 @@ And what `geminga admin storage fsck` says, by code and exit code, of everything
 
     tests/py e2e.tiering.offload_identity BINARY
 """
+
 import os
 import pathlib
 import shutil
@@ -74,8 +75,12 @@ class Drill:
         run = subprocess.run(command, capture_output=True, text=True, timeout=200, env={**os.environ, **(env or {})})
         said = run.stdout + run.stderr
         good = run.returncode == exit_code and all(word in said for word in words)
-        check(good, f"fsck, {what}: exit {run.returncode}: {said.strip().splitlines()[0 if words else -1]}" if good
-              else f"fsck, {what}: exit {run.returncode}, wanted {exit_code} and {words}:\n{said}")
+        check(
+            good,
+            f"fsck, {what}: exit {run.returncode}: {said.strip().splitlines()[0 if words else -1]}"
+            if good
+            else f"fsck, {what}: exit {run.returncode}, wanted {exit_code} and {words}:\n{said}",
+        )
 
 
 def claimed(drill):
@@ -88,7 +93,9 @@ def claimed(drill):
         client.subscribe(topic, "keeps").close()
         publish(client, topic, 0, COUNT)
         last = ledgers(context, topic)[-1]["ledgerId"]
-        check(context.status("PUT", context.path(topic) + "/offload", {"ledgerId": last, "entryId": 0}) == 204, "offload asked for")
+        check(
+            context.status("PUT", context.path(topic) + "/offload", {"ledgerId": last, "entryId": 0}) == 204, "offload asked for"
+        )
         wait_offloaded(context, topic)
     check(len(drill.s3.identities()) == 1, f"the first use has claimed the bucket: {drill.s3.identities()}")
     wait_until(lambda: all(l["offloaded"] for l in ledgers(context, topic)[:-1]), "bookies have no copy")
@@ -98,8 +105,14 @@ def claimed(drill):
 
 def refused_at_start(drill):
     here = f"127.0.0.1:{drill.s3.port}"
-    drill.refused("another prefix", drill.config("other"), "GM-6011", f"s3://{BUCKET}/other at http://{here}",
-                  f"s3://{BUCKET}/history at", "offload.url")
+    drill.refused(
+        "another prefix",
+        drill.config("other"),
+        "GM-6011",
+        f"s3://{BUCKET}/other at http://{here}",
+        f"s3://{BUCKET}/history at",
+        "offload.url",
+    )
     drill.refused("a fresh cluster on a bucket in use", drill.config(), "GM-6010", f"s3://{BUCKET}/history", data="fresh")
     # A second cluster of the same name has a prefix of its own; then the two are mixed up.
     server = drill.server(drill.config("second"), "second").start()
@@ -112,8 +125,12 @@ def refused_at_start(drill):
         context.status("PUT", context.path(topic) + "/offload", {"ledgerId": last, "entryId": 0})
         wait_offloaded(context, topic)
     server.stop()
-    drill.refused("another cluster's prefix", drill.config("second"), "GM-6010", f"s3://{BUCKET}/second", f"s3://{BUCKET}/history")
-    drill.refused("a kind of URL that is none", drill.config(offload=OFFLOAD.replace("s3://", "ftp://id:hidden@")), "GM-6004", "ftp://")
+    drill.refused(
+        "another cluster's prefix", drill.config("second"), "GM-6010", f"s3://{BUCKET}/second", f"s3://{BUCKET}/history"
+    )
+    drill.refused(
+        "a kind of URL that is none", drill.config(offload=OFFLOAD.replace("s3://", "ftp://id:hidden@")), "GM-6004", "ftp://"
+    )
 
 
 def settings(drill):
@@ -145,7 +162,10 @@ def without_a_store(drill, topic):
 def away_at_start(drill, topic):
     drill.s3.stop()
     server = drill.server(drill.config()).start()
-    check("GM-4009" in wait_until(lambda: drill.logged(server), "a warning"), "a store that is away does not keep the broker from starting")
+    check(
+        "GM-4009" in wait_until(lambda: drill.logged(server), "a warning"),
+        "a store that is away does not keep the broker from starting",
+    )
     context = Context(server.url, server.http)
     with context.client() as client:
         reader = client.create_reader(topic, pulsar.MessageId.earliest)

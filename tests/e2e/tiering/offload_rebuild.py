@@ -4,6 +4,7 @@ The command is killed at several moments on the way and run again, and everythin
 
     tests/py e2e.tiering.offload_rebuild BINARY [ETCD]        with an etcd the same topics are attached to a cluster's metadata as well
 """
+
 import base64
 import hashlib
 import json
@@ -58,15 +59,30 @@ class Drill:
         return self.last
 
     def command(self, *arguments, verb="rebuild"):
-        return [self.binary, "admin", "storage", verb, "--role", "standalone", "--config", str(self.config), "--data-dir",
-                str(self.root / "data"), *arguments]
+        return [
+            self.binary,
+            "admin",
+            "storage",
+            verb,
+            "--role",
+            "standalone",
+            "--config",
+            str(self.config),
+            "--data-dir",
+            str(self.root / "data"),
+            *arguments,
+        ]
 
     def rebuild(self, what, exit_code, *words, arguments=(), without=(), command=None):
         run = subprocess.run((command or self.command()) + list(arguments), capture_output=True, text=True, timeout=300)
         said = run.stdout + run.stderr
         good = run.returncode == exit_code and all(w in said for w in words) and not any(w in said for w in without)
-        check(good, f"rebuild, {what}: exit {run.returncode}: {said.strip().splitlines()[-1]}" if good
-              else f"rebuild, {what}: exit {run.returncode}, wanted {exit_code}, {words} and not {without}:\n{said}")
+        check(
+            good,
+            f"rebuild, {what}: exit {run.returncode}: {said.strip().splitlines()[-1]}"
+            if good
+            else f"rebuild, {what}: exit {run.returncode}, wanted {exit_code}, {words} and not {without}:\n{said}",
+        )
         return said
 
     def bucket(self):
@@ -93,11 +109,17 @@ def published(drill):
             check(context.status("PUT", context.path(topic) + "/unload") == 204, "topic unloaded")
         for topic in topics():
             client.subscribe(topic, "keeps").close()
-            wait_until(lambda: sum(l["entries"] for l in ledgers(context, topic) if l["offloaded"]) == COUNT, "everything is in the bucket")
+            wait_until(
+                lambda: sum(l["entries"] for l in ledgers(context, topic) if l["offloaded"]) == COUNT,
+                "everything is in the bucket",
+            )
             highest = max([highest] + [l["ledgerId"] for l in ledgers(context, topic)])
         # An upload that its topic's unloading cut short may have left a second attempt, until the sweep has been.
-        wait_until(lambda: len(drill.s3.objects()) == sum(
-            l["offloaded"] for topic in topics() for l in ledgers(context, topic)), "one object for each ledger", 90)
+        wait_until(
+            lambda: len(drill.s3.objects()) == sum(l["offloaded"] for topic in topics() for l in ledgers(context, topic)),
+            "one object for each ledger",
+            90,
+        )
     time.sleep(2)
     server.kill()
     shutil.rmtree(drill.root / "data")
@@ -114,11 +136,17 @@ def adoption(drill):
         sys.exit("FAILED: an empty server took the bucket")
     except RuntimeError:
         said = server.log.read_text()
-        check("GM-6010" in said and "storage rebuild" in said, f"an empty server is refused and told what to do: {said.strip().splitlines()[-1]}")
+        check(
+            "GM-6010" in said and "storage rebuild" in said,
+            f"an empty server is refused and told what to do: {said.strip().splitlines()[-1]}",
+        )
         server.process.wait()
     dry = drill.rebuild("a dry run", 0, "5 topics, 0 of them attached, 0 findings", "--adopt", arguments=["--dry-run"])
     for topic in topics():
-        check(re.search(re.escape(f"+ {topic}: ") + r"\d+ ledgers, 600 entries, \d+ bytes, message indexes 0\.\.600", dry), f"planned: {topic}")
+        check(
+            re.search(re.escape(f"+ {topic}: ") + r"\d+ ledgers, 600 entries, \d+ bytes, message indexes 0\.\.600", dry),
+            f"planned: {topic}",
+        )
     drill.rebuild("nobody says so", 1, "GM-6010", "pass --adopt")
     drill.rebuild("another is named", 1, "GM-6010", arguments=["--adopt", "0" * 31 + "1"])
     drill.rebuild("what is no identity", 2, "--adopt", arguments=["--adopt", "x"])
@@ -141,7 +169,10 @@ def read_again(drill, highest):
     with context.client() as client:
         for topic in topics():
             read_all(client, topic, COUNT)
-        check(context.rest("GET", f"/admin/v2/persistent/{NAMESPACE}/split/partitions")[1]["partitions"] == PARTITIONS, "the partition count is back")
+        check(
+            context.rest("GET", f"/admin/v2/persistent/{NAMESPACE}/split/partitions")[1]["partitions"] == PARTITIONS,
+            "the partition count is back",
+        )
         reader = client.create_reader(f"persistent://{NAMESPACE}/split", pulsar.MessageId.earliest)
         for _ in range(PARTITIONS * COUNT):
             reader.read_next(30_000)
@@ -166,7 +197,10 @@ def damaged(drill, store):
         server.start()
     except RuntimeError:
         server.process.wait()
-    objects = sorted((drill.s3.root / "objects" / name for name in drill.s3.objects()), key=lambda path: (path.parent.name, int(path.name.split("-")[0])))
+    objects = sorted(
+        (drill.s3.root / "objects" / name for name in drill.s3.objects()),
+        key=lambda path: (path.parent.name, int(path.name.split("-")[0])),
+    )
     of_topic = [path for path in objects if path.parent.name == objects[0].parent.name]
     kept = {path: path.read_bytes() for path in of_topic}
     of_topic[1].unlink()
@@ -189,15 +223,35 @@ def damaged(drill, store):
 def into_etcd(drill, store, etcd):
     """Empty metadata of a cluster; once as if a broker were alive there."""
     client, peer = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
-    process = subprocess.Popen([etcd, "--data-dir", str(drill.root / "etcd"), "--listen-client-urls", client, "--advertise-client-urls", client,
-                                "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", f"default={peer}"],
-                               stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    process = subprocess.Popen(
+        [
+            etcd,
+            "--data-dir",
+            str(drill.root / "etcd"),
+            "--listen-client-urls",
+            client,
+            "--advertise-client-urls",
+            client,
+            "--listen-peer-urls",
+            peer,
+            "--initial-advertise-peer-urls",
+            peer,
+            "--initial-cluster",
+            f"default={peer}",
+        ],
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+    )
     try:
         config = drill.root / "broker.toml"
-        config.write_text(f'[broker]\ncluster = "standalone"\n[broker.metadata]\nurl = "etcd:{client}"\n'
-                          f'[broker.offload]\nurl = "s3://{BUCKET}/history"\nendpoint = "http://127.0.0.1:{drill.s3.port}"\n')
+        config.write_text(
+            f'[broker]\ncluster = "standalone"\n[broker.metadata]\nurl = "etcd:{client}"\n'
+            f'[broker.offload]\nurl = "s3://{BUCKET}/history"\nendpoint = "http://127.0.0.1:{drill.s3.port}"\n'
+        )
         command = [drill.binary, "admin", "storage", "rebuild", "--role", "broker", "--config", str(config)]
-        drill.rebuild("into etcd, a dry run", 0, "5 topics, 0 of them attached, 0 findings", arguments=["--dry-run"], command=command)
+        drill.rebuild(
+            "into etcd, a dry run", 0, "5 topics, 0 of them attached, 0 findings", arguments=["--dry-run"], command=command
+        )
         key, value = (base64.b64encode(text).decode() for text in (b"/geminga/standalone/v1/live/r/a%3A1", b"x"))
 
         def put(path, **body):

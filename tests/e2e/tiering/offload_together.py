@@ -6,6 +6,7 @@ read back by the official client when bookies have nothing left, attached again 
 A run is random by its seed, which is printed. What holds at each point is looked at from outside: the bucket as files, `geminga admin
 storage fsck` while nothing runs, and every message by bytes, order, message id and time stamp.
 """
+
 import argparse
 import collections
 import hashlib
@@ -57,7 +58,9 @@ class Topic:
     def payload(self, n):
         """Bytes that tell topic and number and do not compress. Every so many make their ledger too large to go with others."""
         seed = hashlib.sha256(f"{self.name} {n}".encode()).digest()
-        size = (SMALL_KIB << 10) + 1 if self.every and n % self.every == self.every - 1 else random.Random(seed).randint(*self.sizes)
+        size = (
+            (SMALL_KIB << 10) + 1 if self.every and n % self.every == self.every - 1 else random.Random(seed).randint(*self.sizes)
+        )
         return n.to_bytes(8, "big") + hashlib.shake_256(seed).digest(size)
 
     def publish(self, client, count):
@@ -80,7 +83,9 @@ class Topic:
             message = reader.read_next(wait_ms)
             if message.data() != self.payload(n):
                 got = int.from_bytes(message.data()[:8], "big")
-                sys.exit(f"FAILED: {self.name}: message {n} is not what was published, it says {got} in {len(message.data())} bytes")
+                sys.exit(
+                    f"FAILED: {self.name}: message {n} is not what was published, it says {got} in {len(message.data())} bytes"
+                )
             of = message.message_id()
             told.update(f"{of.ledger_id()} {of.entry_id()} {message.publish_timestamp()} ".encode() + message.data())
         reader.close()
@@ -115,8 +120,19 @@ class Drill:
         self.server.process.stdout.close()
 
     def command(self, verb, *words):
-        command = [self.binary, "admin", "storage", verb, "--role", "standalone", "--config", str(self.config), "--data-dir",
-                   self.server.data_dir, *words]
+        command = [
+            self.binary,
+            "admin",
+            "storage",
+            verb,
+            "--role",
+            "standalone",
+            "--config",
+            str(self.config),
+            "--data-dir",
+            self.server.data_dir,
+            *words,
+        ]
         return fsck(command) if verb == "fsck" else subprocess.run(command, capture_output=True, text=True, timeout=120)
 
     def fsck(self, *flags):
@@ -135,14 +151,19 @@ class Drill:
             referenced, under_way, waiting = self.fsck("--verify")
             if not under_way and not waiting:
                 files = len(self.s3.objects())
-                check(files == referenced, f"{referenced} objects are referenced, {files} are in the bucket, parts of uploads included")
+                check(
+                    files == referenced,
+                    f"{referenced} objects are referenced, {files} are in the bucket, parts of uploads included",
+                )
                 return referenced
             self.start()
             time.sleep(3)
         sys.exit(f"FAILED: the sweeper does not get through: {under_way} uploads under way, {waiting} removals wait")
 
     def threshold(self, value):
-        check(self.context.status("PUT", f"/admin/v2/namespaces/{NAMESPACE}/offloadThreshold", value) == 204, f"threshold {value}")
+        check(
+            self.context.status("PUT", f"/admin/v2/namespaces/{NAMESPACE}/offloadThreshold", value) == 204, f"threshold {value}"
+        )
 
     def closed(self):
         return [ledger for topic in self.topics for ledger in ledgers(self.context, topic.name)[:-1]]
@@ -155,11 +176,16 @@ class Drill:
         with self.context.client() as client:
             for topic in self.topics:
                 client.subscribe(topic.name, "keeps", initial_position=pulsar.InitialPosition.Earliest).close()
-                wait_until(lambda: sum(
-                    ledger["entries"] for ledger in ledgers(self.context, topic.name) if ledger["offloaded"]) == topic.count, f"all of {topic.name} is in the store", seconds)
+                wait_until(
+                    lambda: sum(ledger["entries"] for ledger in ledgers(self.context, topic.name) if ledger["offloaded"])
+                    == topic.count,
+                    f"all of {topic.name} is in the store",
+                    seconds,
+                )
 
     def quiet(self, seconds=2):
         """Nothing more is asked of the store: bookies have let go of what is there."""
+
         def seen():
             before = costs(self.context)
             time.sleep(seconds)
@@ -187,7 +213,7 @@ def kill_at_random(drill, dice):
     what, when = (dice.choice(of) for of in STEPS)
     nth, ms = dice.randrange(3), dice.randrange(2500)
     if dice.random() < 0.7:
-        fate = ("kill", when, dice.choice((0, 1, 3, 9, 27)))[:3 if when == "soon" else 2]
+        fate = ("kill", when, dice.choice((0, 1, 3, 9, 27)))[: 3 if when == "soon" else 2]
         drill.proxy.set(lambda kind, number: fate if kind == what and number >= nth else None)
     end = time.monotonic() + ms / 1000
     while drill.server.process.poll() is None and time.monotonic() < end:
@@ -217,8 +243,11 @@ def published(drill, kills, dice):
     ledgers_in_all = sum(len(ledgers(drill.context, topic.name)) for topic in drill.topics)
     objects = drill.settled()
     check(objects * 3 < ledgers_in_all, f"{ledgers_in_all} ledgers lie in {objects} objects")
-    print(f"figure: {sum(drill.kills.values())} kills ({dict(drill.kills)}), {sum(topic.count for topic in drill.topics)} messages in "
-          f"{ledgers_in_all} ledgers and {objects} objects", flush=True)
+    print(
+        f"figure: {sum(drill.kills.values())} kills ({dict(drill.kills)}), {sum(topic.count for topic in drill.topics)} messages in "
+        f"{ledgers_in_all} ledgers and {objects} objects",
+        flush=True,
+    )
 
 
 def read_from_the_bucket_alone(drill):
@@ -232,8 +261,14 @@ def read_from_the_bucket_alone(drill):
         check(True, "bookies have no copy: without the bucket nothing is read")
         drill.s3.start()
         told = {topic.name: topic.read(client) for topic in drill.topics}
-    payloads, received = sum(topic.bytes for topic in drill.topics), costs(context, "geminga_offload_received_bytes_total")[("public", None)]
-    check(received >= payloads, f"every message is read back from the bucket, bytes equal, in order, 0 lost: {payloads} bytes by {received:.0f}")
+    payloads, received = (
+        sum(topic.bytes for topic in drill.topics),
+        costs(context, "geminga_offload_received_bytes_total")[("public", None)],
+    )
+    check(
+        received >= payloads,
+        f"every message is read back from the bucket, bytes equal, in order, 0 lost: {payloads} bytes by {received:.0f}",
+    )
     return told
 
 
@@ -274,7 +309,10 @@ def rebuilt(drill, told):
     context = drill.start()
     with context.client() as client:
         for topic in drill.topics:
-            check(topic.read(client) == told[topic.name], f"{topic.name}: {topic.count} messages as before, by hash of bytes, ids and times")
+            check(
+                topic.read(client) == told[topic.name],
+                f"{topic.name}: {topic.count} messages as before, by hash of bytes, ids and times",
+            )
     check(contents(drill) == before, "the bucket is as it was")
 
 
@@ -291,14 +329,23 @@ def trimmed(drill, topic):
         # Objects are named after their first ledger. The kills decide their sizes, so the first may hold more than half.
         named = {int(name.rsplit("/", 1)[1].split("-")[0]) for name in drill.s3.objects()}
         starts = [n for n, ledger in enumerate(ledgers(context, topic.name)) if ledger["ledgerId"] in named]
-        floor = sum(all_of_it[:max(len(all_of_it) // 2, starts[1])])
-        check(context.status("POST", f"{path}/subscription/keeps/skip/{floor + 7}") in (200, 204), f"{floor + 7} messages are consumed")
-        wait_until(lambda: sum(l["entries"] for l in ledgers(context, topic.name)) == sum(all_of_it) - floor, "half of the ledgers are trimmed", 30)
+        floor = sum(all_of_it[: max(len(all_of_it) // 2, starts[1])])
+        check(
+            context.status("POST", f"{path}/subscription/keeps/skip/{floor + 7}") in (200, 204),
+            f"{floor + 7} messages are consumed",
+        )
+        wait_until(
+            lambda: sum(l["entries"] for l in ledgers(context, topic.name)) == sum(all_of_it) - floor,
+            "half of the ledgers are trimmed",
+            30,
+        )
         wait_until(lambda: with_ledgers(drill) < before, "an object is removed", 60)
         time.sleep(3)
         topic.read(client, floor)
         left = with_ledgers(drill)
-        check(left < before, f"{left} of {before} objects are left; what is left of the topic is read back out of the middle of one")
+        check(
+            left < before, f"{left} of {before} objects are left; what is left of the topic is read back out of the middle of one"
+        )
         check(context.status("POST", f"{path}/subscription/keeps/skip_all") in (200, 204), "everything is consumed")
         wait_until(lambda: not any(l["entries"] > 0 for l in ledgers(context, topic.name)), "all of them are trimmed", 30)
 

@@ -6,6 +6,7 @@ a restart, and every message is read back in the end, from the bucket alone.
 
 Needs root, mkfs.ext4 and a loop image that can be mounted.
 """
+
 import os
 import pathlib
 import subprocess
@@ -57,8 +58,10 @@ class Disk:
         """Gone at once, whoever has a file of it open; waits until nobody has."""
         subprocess.run(["umount", "-l", self.at], check=True)
         self.mounted = False
-        wait_until(lambda: not subprocess.run(
-            ["losetup", "-j", self.image], check=True, capture_output=True).stdout, "the server lets go of the file system")
+        wait_until(
+            lambda: not subprocess.run(["losetup", "-j", self.image], check=True, capture_output=True).stdout,
+            "the server lets go of the file system",
+        )
 
     def in_its_place(self):
         """What lies where it was mounted."""
@@ -76,7 +79,9 @@ class Traffic(threading.Thread):
 
     def run(self):
         while not self.over.wait(1 / PER_SECOND):
-            self.producer.send_async(payload(self.count), lambda result, _: self.failed.append(result) if result != pulsar.Result.Ok else None)
+            self.producer.send_async(
+                payload(self.count), lambda result, _: self.failed.append(result) if result != pulsar.Result.Ok else None
+            )
             self.count += 1
         self.producer.flush()
         self.producer.close()
@@ -119,8 +124,13 @@ def outage(context, disk, topic, log, leave):
 
 def goes_on(context, topic):
     """Without a restart: all that is closed is in the bucket, nothing waits, no reason is left."""
+
     def settled():
-        return all(l["offloaded"] for l in ledgers(context, topic)[:-1]) and waiting(context, topic) == 0 and "offloadWaitReason" not in stats(context, topic)
+        return (
+            all(l["offloaded"] for l in ledgers(context, topic)[:-1])
+            and waiting(context, topic) == 0
+            and "offloadWaitReason" not in stats(context, topic)
+        )
 
     wait_until(settled, "uploads and releases go on", 150)
     check(True, f"{len(ledgers(context, topic)) - 1} ledgers are in the bucket, nothing waits")
@@ -139,7 +149,10 @@ def from_the_bucket_alone(server, disk, topic, count):
         except pulsar.Timeout:
             pass
         waits = [s.get("waitReason") or "" for s in stats(context, topic)["subscriptions"].values()]
-        check(any("GM-6011" in why for why in waits), f"without the bucket nothing is read, and the reader's reason names it: {waits}")
+        check(
+            any("GM-6011" in why for why in waits),
+            f"without the bucket nothing is read, and the reader's reason names it: {waits}",
+        )
         disk.mount()
         check(reader.read_next(60_000).data() == payload(0), "the same reader goes on when the bucket is back")
         reader.close()
@@ -158,8 +171,23 @@ def refused_at_start(binary, root, disk, server):
         sys.exit("FAILED: it started without its bucket")
     check(disk.in_its_place() == [], "a start without the file system is refused and writes nothing")
     disk.mount()
-    fsck = subprocess.run([binary, "admin", "storage", "fsck", "--role", "standalone", "--data-dir", server.data_dir, "--config",
-                           f"{root}/server.toml", "--verify"], capture_output=True, text=True)
+    fsck = subprocess.run(
+        [
+            binary,
+            "admin",
+            "storage",
+            "fsck",
+            "--role",
+            "standalone",
+            "--data-dir",
+            server.data_dir,
+            "--config",
+            f"{root}/server.toml",
+            "--verify",
+        ],
+        capture_output=True,
+        text=True,
+    )
     check(fsck.returncode == 0, f"fsck: {fsck.stdout.strip().splitlines()[-1:]} {fsck.stderr}")
 
 
@@ -199,8 +227,11 @@ def main():
 def goes_on_soon(context, topic):
     """While messages keep coming."""
     before = stats(context, topic)["lastOffloadLedgerId"]
-    wait_until(lambda: stats(context, topic)["lastOffloadLedgerId"] > before
-          and "offloadWaitReason" not in stats(context, topic), "uploads and releases go on", 150)
+    wait_until(
+        lambda: stats(context, topic)["lastOffloadLedgerId"] > before and "offloadWaitReason" not in stats(context, topic),
+        "uploads and releases go on",
+        150,
+    )
     check(True, "the file system is back: uploads and releases go on")
 
 

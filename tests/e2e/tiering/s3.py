@@ -1,6 +1,7 @@
 """A real S3 server as a process, and a proxy before it that makes requests fail at a chosen step.
 
 `GEMINGA_TEST_S3_SERVER=minio` takes MinIO instead of S3Proxy (see `tests/s3`), for what does not look into the bucket's files."""
+
 import http.client
 import http.server
 import os
@@ -103,7 +104,10 @@ class S3:
         found, behind = {}, ""
         while behind is not None:
             url = f"http://127.0.0.1:{self.port}/{BUCKET}?list-type=2&start-after={urllib.parse.quote(behind, safe='')}"
-            answer = subprocess.run(["curl", "-sf", "--aws-sigv4", "aws:amz:us-east-1:s3", "--user", ":".join(KEYS.values()), url], capture_output=True)
+            answer = subprocess.run(
+                ["curl", "-sf", "--aws-sigv4", "aws:amz:us-east-1:s3", "--user", ":".join(KEYS.values()), url],
+                capture_output=True,
+            )
             if answer.returncode:
                 sys.exit(f"FAILED: the bucket is not listed: curl ends with {answer.returncode}")
             page = xml.etree.ElementTree.fromstring(answer.stdout)
@@ -239,11 +243,11 @@ class Proxy:
         request.send_header("Content-Length", length)
         request.end_headers()
         if fate == "truncate":
-            request.wfile.write(text[:len(text) // 2])
+            request.wfile.write(text[: len(text) // 2])
             request.close_connection = True
         elif fate == "slow":
             for at in range(0, len(text), max(1, len(text) // 10)):
-                request.wfile.write(text[at:at + max(1, len(text) // 10)])
+                request.wfile.write(text[at : at + max(1, len(text) // 10)])
                 request.wfile.flush()
                 time.sleep(0.05)
         else:

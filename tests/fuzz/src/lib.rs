@@ -8,6 +8,7 @@
 //! | [`mqtt`] | MQTT packets, WebSocket frames and stored entries |
 //! | [`amqp`] | AMQP frames, field tables and stored entries |
 //! | [`nsq`] | NSQ commands and their bodies |
+//! | [`rocketmq`] | RocketMQ's Remoting frames and messages |
 //! | [`names`] | tenants, namespaces, topics, subscriptions, bundles, percent-encoding and metadata keys |
 //! | [`session`] | connections with valid and invalid traffic to an in-process broker |
 //! | [`formats`] | the bookie's disk formats: journal batches, segments, footers, rows and identity |
@@ -30,6 +31,7 @@ pub mod names;
 pub mod nsq;
 pub mod objects;
 pub mod records;
+pub mod rocketmq;
 pub mod rpc;
 pub mod seed;
 pub mod session;

@@ -53,6 +53,7 @@ pub fn write(corpus: &Path) {
         ("mqtt", crate::mqtt::seeds()),
         ("amqp", crate::amqp::seeds()),
         ("nsq", crate::nsq::seeds()),
+        ("rocketmq", crate::rocketmq::seeds()),
         ("names", names()),
         ("records", records()),
         ("formats", formats()),

@@ -6,7 +6,7 @@ use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
-use geminga_broker_auth::{Permission, check_user_name, revocation, scram, user_role};
+use geminga_broker_auth::{Credentials, Permission, check_user_name, revocation, scram, user_role};
 use geminga_broker_catalog::{RevokedToken, ScramCredential, ScramMechanism, User};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{TenantName, percent_decode};
@@ -15,12 +15,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const PASSWORD_BYTES_MAX: usize = 512;
+const ACCESS_KEYS_MAX: usize = 8;
 /// A revoked token's record outlives the token by this long, because the clocks of brokers may differ.
 const CLOCK_SKEW_MS: u64 = 24 * 3600 * 1000;
 
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::{SuperUser, TenantAdmin};
     let (all, one) = ("/admin/v2/tenants/{tenant}/users", "/admin/v2/tenants/{tenant}/users/{name}");
+    let key = "/admin/v2/tenants/{tenant}/users/{name}/accessKeys/{id}";
     let (tokens, token) = ("/admin/v2/revokedTokens", "/admin/v2/revokedTokens/{id}");
     vec![
         Route::new(GET, all, TenantAdmin, list).doc("List the users of a tenant"),
@@ -31,6 +33,11 @@ pub(crate) fn routes() -> Vec<Route> {
             .doc("Replace the password of a user"),
         Route::new(DELETE, one, TenantAdmin, delete).doc("Delete a user, and end its connections"),
         Route::other_methods::<()>(one, TenantAdmin),
+        Route::new(PUT, key, TenantAdmin, set_key)
+            .body::<NewSecret>()
+            .doc("Add or replace an access key, with which RocketMQ clients sign"),
+        Route::new(DELETE, key, TenantAdmin, delete_key).doc("Delete an access key, and end its connections"),
+        Route::other_methods::<()>(key, TenantAdmin),
         Route::new(GET, tokens, SuperUser, list_revoked).doc("List the revoked tokens, by id"),
         Route::new(POST, tokens, SuperUser, revoke)
             .body::<Revocation>()
@@ -43,12 +50,24 @@ pub(crate) fn routes() -> Vec<Route> {
 
 /// A user, without its secrets.
 #[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 struct UserSummary {
     name: String,
     /// Its role. Inside the tenant, grants and ACLs may use the name instead.
     role: String,
     /// The SCRAM mechanisms for which it has a password, with the rounds of each hash.
     iterations: BTreeMap<ScramMechanism, u32>,
+    /// The ids of its access keys.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    access_keys: Vec<String>,
+}
+
+/// The secret of an access key.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct NewSecret {
+    /// 1 to 512 bytes. It is stored unencrypted.
+    secret: String,
 }
 
 /// The password of a user.
@@ -85,6 +104,7 @@ async fn list(
 ) -> RestResult<Json<Vec<UserSummary>>> {
     let users = rest.namespaces.logins().users(tenant).await?.into_iter().map(|(name, user)| UserSummary {
         role: user_role(tenant, &name),
+        access_keys: user.access_keys.keys().cloned().collect(),
         name,
         iterations: user.credentials.iter().map(|(mechanism, it)| (*mechanism, it.iterations)).collect(),
     });
@@ -143,6 +163,63 @@ async fn update(rest: &Rest, req: &Request, user: &UserName) -> RestResult {
 
 async fn delete(rest: &Rest, _: &Request, user: &UserName) -> RestResult {
     replace(rest, user, true, User::default()).await
+}
+
+/// Sets the secret of the request's access key, or with `None` deletes the key.
+async fn change_key(
+    rest: &Rest,
+    req: &Request,
+    UserName(tenant, name): &UserName,
+    secret: Option<String>,
+) -> RestResult {
+    let id = percent_decode(req.param("id")).unwrap_or_default();
+    if check_user_name(&id).is_err() || id.contains(',') || Credentials::is_token(id.as_bytes()) {
+        return Err(RestError::precondition(
+            "an access key follows the rules for a user's name, has no comma and is not a token",
+        ));
+    }
+    super::require_level(rest, Level::ACCESS_CONTROL, "managing users").await?;
+    let (logins, mut result) = (rest.namespaces.logins(), Ok(NoContent));
+    if secret.is_some()
+        && logins
+            .users(tenant)
+            .await?
+            .iter()
+            .any(|(other, it)| other != name && it.access_keys.contains_key(&id))
+    {
+        return Err(RestError::conflict("Another user has this access key"));
+    }
+    let mut change = |User { credentials, access_keys: keys, .. }: &mut User| {
+        result = match &secret {
+            _ if credentials.is_empty() => Err(RestError::not_found("User does not exist")),
+            None => keys
+                .remove(&id)
+                .map(|_| NoContent)
+                .ok_or_else(|| RestError::not_found("The user has no such access key")),
+            Some(_) if keys.len() >= ACCESS_KEYS_MAX && !keys.contains_key(&id) => {
+                Err(RestError::precondition(format!("a user has at most {ACCESS_KEYS_MAX} access keys")))
+            }
+            Some(secret) => {
+                keys.insert(id.clone(), secret.clone());
+                Ok(NoContent)
+            }
+        };
+    };
+    logins.update_user(tenant, name, &mut change).await?;
+    result
+}
+
+async fn set_key(rest: &Rest, req: &Request, user: &UserName) -> RestResult {
+    let given = typed::<NewSecret>(req.json_required()?)
+        .ok()
+        .filter(|it| (1..=PASSWORD_BYTES_MAX).contains(&it.secret.len()));
+    let given = given
+        .ok_or_else(|| RestError::bad_request(r#"the body must be {"secret": "…"}, with 1 to 512 bytes"#))?;
+    change_key(rest, req, user, Some(given.secret)).await
+}
+
+async fn delete_key(rest: &Rest, req: &Request, user: &UserName) -> RestResult {
+    change_key(rest, req, user, None).await
 }
 
 async fn list_revoked(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<BTreeMap<String, RevokedToken>>> {

@@ -55,6 +55,9 @@ pub struct User {
     /// The tags that RabbitMQ's management API has given it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<String>,
+    /// The secrets of its access keys, by id. They cannot be hashed, because clients send only signatures.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub access_keys: BTreeMap<String, String>,
     /// A keyed digest of a password that has been verified against this version of the record.
     #[serde(skip)]
     pub verified: OnceLock<[u8; 32]>,
@@ -91,6 +94,17 @@ impl LoginRecords<'_> {
     #[must_use]
     pub fn user(self, tenant: &TenantName, name: &str) -> Option<Arc<User>> {
         self.0.caches().users.get(&self.0.keys().user(tenant, name))
+    }
+
+    /// The name and the record of the user who has an access key.
+    #[must_use]
+    pub fn key_holder(self, tenant: &TenantName, key: &str) -> Option<(String, Arc<User>)> {
+        let prefix = self.0.keys().user(tenant, "");
+        let holder = |stored: &str, user: &Arc<User>| {
+            user.access_keys.get(key)?;
+            Some((percent_decode(&stored[prefix.len()..])?, user.clone()))
+        };
+        self.0.caches().users.collect_under(&prefix, holder).pop()
     }
 
     /// The users of a tenant, including those that another broker has just changed.

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 
 /// The property that turns server-side selectors on or off.
 pub(crate) const JMS_FILTERING: &str = "jms.filtering";
+/// The property with the selector of a subscription or a consumer.
+pub(crate) const JMS_SELECTOR: &str = "jms.selector";
 /// A property that is not a string has a second one with this suffix (spelled as in the client) for its type.
 const TYPE_SUFFIX: &str = "_jsmtype";
 const CORRELATION_ID: &str = "JMSCorrelationID";
@@ -23,7 +25,16 @@ pub(super) const UNSUPPORTED: [&str; 3] = ["JMSDestination", "JMSRedelivered", "
 #[must_use]
 pub fn jms_selector(properties: &BTreeMap<String, String>) -> Option<&str> {
     let is_on = properties.get(JMS_FILTERING).is_none_or(|value| value == "true");
-    properties.get("jms.selector").map(String::as_str).filter(|text| is_on && !text.trim().is_empty())
+    properties.get(JMS_SELECTOR).map(String::as_str).filter(|text| is_on && !text.trim().is_empty())
+}
+
+/// When a message's time to live ends, in milliseconds since 1970.
+pub(crate) fn jms_expiration_ms(message: &dyn Message) -> Option<u64> {
+    let mut found = None;
+    message.properties(&mut |name, value| {
+        found = found.or_else(|| (name == "JMSExpiration").then(|| value.parse().ok())?)
+    });
+    found.filter(|ms| *ms > 0)
 }
 
 /// Where an unbatched message is stored. The client derives `JMSMessageID` from it.

@@ -13,7 +13,7 @@ use crate::format::Message;
 use evaluate::{Bindings, Expression, Value};
 use geminga_common::error::Code;
 pub use jms::jms_selector;
-pub(crate) use jms::{JMS_FILTERING, Location};
+pub(crate) use jms::{JMS_FILTERING, JMS_SELECTOR, Location, jms_expiration_ms};
 
 /// The subscription property that holds the filter.
 pub const FILTER_PROPERTY: &str = "geminga.filter";

@@ -29,6 +29,12 @@ impl Session {
         self.core.topics.context.policies.resolve(name).message_size_max
     }
 
+    /// Whether retention or compaction keeps a topic's entries when no subscription needs them.
+    #[must_use]
+    pub fn keeps_entries(&self, name: &TopicName) -> bool {
+        self.core.topics.context.policies.resolve(name).keeps_entries()
+    }
+
     /// Whether a topic, its resource group or its tenant has a publish rate.
     #[must_use]
     pub fn has_publish_rate(&self, name: &TopicName) -> bool {

@@ -206,6 +206,23 @@ impl Receiver {
             .inspect(|it| self.subscription.send(it.current, request(it.current)))
     }
 
+    /// Waits for messages, and returns all that have arrived and are due. Those that a topic's policy delivers before
+    /// their time are released until then. Cancel-safe.
+    pub async fn recv_due(&mut self) -> Result<Vec<Delivery>> {
+        let (mut next, mut due) = (Some(self.recv().await?), Vec::new());
+        let now_ms = self.subscription.0.owners.core.clock().wall_ms();
+        while let Some(event) = next {
+            if let Event::Delivery(delivery) = event {
+                match delivery.message.deliver_at_ms.unwrap_or(0).saturating_sub(now_ms) {
+                    0 => due.push(delivery),
+                    early_ms => _ = self.release(delivery.receipt, Duration::from_millis(early_ms)),
+                }
+            }
+            next = self.try_recv();
+        }
+        Ok(due)
+    }
+
     /// Like [`Self::ack`], but may take effect only with the next [`Self::flush`].
     pub fn queue_ack(&mut self, receipt: Receipt) -> bool {
         if !self.subscription.0.owners.core.has_level(Level::EXTENDED_STATE) {

@@ -3,6 +3,7 @@
 use super::channel::Call;
 use super::partitions::{Access, Handle, Partitions};
 use super::publisher::Publisher;
+use super::reader::Reader;
 use super::receiver::Receiver;
 use super::subscription::Subscription;
 use crate::error::{LeaseError, Result};
@@ -101,10 +102,10 @@ impl Topic {
         let _admission = self.session.admit(self.name.tenant(), client).boxed().await?;
         let origin =
             Origin { id: 0, address: client.address().to_owned(), version: client.version().to_owned() };
-        let open =
-            Open { topic: self.name.clone(), partition: 0, origin, creation: Creation::ByPolicy, role };
-        let partitions =
-            Partitions::new(&self.owners, self.session.clone(), open, self.partitions(true).await?).into();
+        let creation = if matches!(role, Role::Read(_)) { Creation::Never } else { Creation::ByPolicy };
+        let count = self.partitions(creation != Creation::Never).await?;
+        let open = Open { topic: self.name.clone(), partition: 0, origin, creation, role };
+        let partitions = Partitions::new(&self.owners, self.session.clone(), open, count).into();
         Ok(Handle { owners: self.owners.clone(), access, partitions, _admission })
     }
 
@@ -112,6 +113,18 @@ impl Topic {
     pub async fn publisher(&self, client: &Arc<dyn Client>, keeps_unclaimed: bool) -> Result<Publisher> {
         let access = self.authorize(TopicOperation::Produce, None)?;
         self.handle(client, access, Role::Publish { keeps_unclaimed }).await.map(Publisher)
+    }
+
+    /// Opens a reader of an existing topic.
+    pub async fn reader(
+        &self,
+        client: &Arc<dyn Client>,
+        subscription: Option<SubscriptionName>,
+    ) -> Result<Reader> {
+        let operation =
+            if subscription.is_some() { TopicOperation::Consume } else { TopicOperation::GetStats };
+        let access = self.authorize(operation, subscription.as_ref())?;
+        self.handle(client, access, Role::Read(subscription)).await.map(Reader)
     }
 
     async fn subscribe(
@@ -203,6 +216,33 @@ impl Topic {
             .map(|_| topic_properties(&self.owners.core, &self.name))
     }
 
+    async fn change_properties(
+        &self,
+        admin: &Admin,
+        change: &(dyn Fn(&mut Properties) + Sync),
+    ) -> Result<()> {
+        let (namespaces, topic) = (admin.namespaces(), self.name.base());
+        let changed = if namespaces.partitioned(&topic).is_some() {
+            namespaces.change_partitioned_properties(&topic, change).boxed()
+        } else {
+            let update = namespaces.update_topic_record(&topic, |record| {
+                change(&mut record.properties);
+                Ok(())
+            });
+            update.boxed()
+        };
+        Ok(changed.await.map_err(|error| TopicError::namespace(&topic, error))?)
+    }
+
+    /// Sets a property of an existing topic unless it has a value. Any client of the topic may cause this.
+    pub async fn default_property(&self, name: &str, value: &str) -> Result<()> {
+        if self.properties()?.contains_key(name) {
+            return Ok(());
+        }
+        let set = |all: &mut Properties| _ = all.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+        self.change_properties(&self.admin(TopicOperation::Lookup)?, &set).await
+    }
+
     /// The counters of the topic and its subscriptions.
     pub async fn stats(&self) -> Result<TopicStats> {
         self.authorize(TopicOperation::GetStats, None)?;
@@ -259,17 +299,7 @@ impl Topic {
         } else {
             let admin = self.admin(TopicOperation::UpdateMetadata)?;
             self.partitions(false).await?;
-            let (namespaces, topic) = (admin.namespaces(), self.name.base());
-            let changed = if namespaces.partitioned(&topic).is_some() {
-                namespaces.change_partitioned_properties(&topic, |it| set_paused(it, paused)).boxed()
-            } else {
-                let update = namespaces.update_topic_record(&topic, |record| {
-                    set_paused(&mut record.properties, paused);
-                    Ok(())
-                });
-                update.boxed()
-            };
-            changed.await.map_err(|error| TopicError::namespace(&topic, error))?;
+            self.change_properties(&admin, &|it| set_paused(it, paused)).await?;
         }
         await_owners().await;
         Ok(())

@@ -1,7 +1,7 @@
 //! Translates between the requests of links and the work-queue engine. This code runs on the topic's task.
 
 use super::input::Input;
-use crate::entry::{decode, decoding_cost};
+use crate::entry::{decoding_cost, deliveries};
 use crate::error::LeaseError;
 use crate::link::{LeaseRequest, Outlet, Response};
 use crate::types::{Delivery, Properties, Receipt, is_paused, topic_properties};
@@ -42,18 +42,14 @@ impl WorkProtocol for Leasing {
     }
 
     fn split(&self, read: &ReadEntry, out: &mut Vec<work::Message<Delivery>>) -> Result<(), String> {
-        let (messages, header) =
-            (decode(&read.entry.payload).map_err(|it| it.to_string())?, read.entry.header);
         let hash = |key: &String| BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
-        out.extend((0..).zip(messages).map(|(nth, message)| {
-            let (index, id) = (header.first_index.0 + u64::from(nth), (read.position, nth));
-            let receipt = Receipt { partition: self.partition, id, batch_size: header.messages, attempt: 0 };
+        out.extend(deliveries(read, self.partition).map_err(|it| it.to_string())?.map(|content| {
             work::Message {
-                index,
+                index: content.index,
                 attributes: work::Attributes::default(),
-                key: message.key.as_ref().filter(|_| self.is_fifo).map(hash),
-                bytes: message.size(),
-                content: Delivery { receipt, index, publish_ms: header.timestamp_ms, message },
+                key: content.message.key.as_ref().filter(|_| self.is_fifo).map(hash),
+                bytes: content.message.size(),
+                content,
             }
         }));
         Ok(())

@@ -2,7 +2,7 @@
 
 use super::input::{Input, Link, Running};
 use super::task::Task;
-use super::{access, admin, publishing};
+use super::{access, admin, publishing, reading};
 use crate::error::{LeaseError, Result};
 use crate::link::{Command, Consume, Creation, Notice, Open, Origin, Outlet, Role};
 use futures::FutureExt as _;
@@ -76,6 +76,16 @@ impl Owners {
     ) -> Result<()> {
         let log = self.load(session, open).await?;
         match open.role {
+            Role::Read(ref name) => {
+                reading::serve(
+                    (session, open, &**self.core.clock()),
+                    (&log, name.clone()),
+                    commands.1,
+                    outlet,
+                )
+                .boxed()
+                .await
+            }
             Role::Publish { keeps_unclaimed } => {
                 publishing::serve(&log, (open.partition, keeps_unclaimed), commands, outlet).await
             }

@@ -1,25 +1,25 @@
 //! An HTTP/2 connection. All its calls run in its task, so responses that are ready together share one write.
 
 use crate::calls::{Call, CheckBack};
-use crate::client::{Client, Deps};
+use crate::client::{Client, Kind};
 use crate::grpc::Budgets;
+use crate::login::Peer;
 use crate::names;
 use crate::wire::{Code, Status};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use geminga_broker_auth::Credentials;
 use geminga_broker_core::session::WatchedLogin;
-use geminga_broker_core::topic;
+
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::metadata::cluster_level::Level;
-use geminga_common::names::NamespaceName;
-use geminga_common::tls::{PeerCertificate, Stream};
+use geminga_common::tls::Stream;
 use hyper::HeaderMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::BufReader;
 use tokio::time::{Instant, sleep, timeout};
 
 const STREAMS_MAX: u32 = 1024;
@@ -39,24 +39,20 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 type Tasks<'a> = FuturesUnordered<BoxFuture<'a, ()>>;
 
 pub(crate) struct Connection<'a> {
-    pub(crate) deps: &'a Arc<Deps>,
+    pub(crate) peer: Peer,
     pub(crate) check_back: &'a Arc<CheckBack>,
     pub(crate) budgets: Budgets,
-    /// The connection as stats and the tenant's quota see it.
-    pub(crate) peer: Arc<dyn topic::Client>,
-    pub(crate) certificate: Option<PeerCertificate>,
-    pub(crate) namespace: &'a NamespaceName,
 }
 
 impl Connection<'_> {
-    pub(crate) async fn serve(&self, stream: Stream, permit: &ConnectionPermit) {
+    pub(crate) async fn serve(&self, stream: BufReader<Stream>, permit: &ConnectionPermit) {
         let handshake = h2::server::Builder::new()
             .max_concurrent_streams(STREAMS_MAX)
             .max_pending_accept_reset_streams(STREAMS_MAX as usize)
             .max_header_list_size(HEADER_BYTES_MAX)
             .initial_window_size(STREAM_WINDOW)
             .handshake::<_, Bytes>(stream);
-        let login_time = self.deps.core.config().handshake_timeout();
+        let login_time = self.peer.deps.core.config().handshake_timeout();
         let mut idle = pin!(sleep(login_time));
         let Ok(Ok(mut http)) = timeout(login_time, handshake).await else { return };
         let (mut tasks, mut clients) = (Tasks::new(), Vec::new());
@@ -92,20 +88,20 @@ impl Connection<'_> {
             };
             let client = match clients.iter().rfind(is_same) {
                 Some((_, client)) => Ok(client.clone()),
-                None => beside(&mut tasks, self.log_in(identity, &mut clients).boxed()).await.map(
-                    |(client, task)| {
+                None => beside(&mut tasks, self.log_in(identity, request.headers(), &mut clients).boxed())
+                    .await
+                    .map(|(client, task)| {
                         tasks.push(task);
                         permit.set_active();
                         http.set_target_window_size(CONNECTION_WINDOW);
                         client
-                    },
-                ),
+                    }),
             };
             (is_active, refusals) = if client.is_ok() { (true, 0) } else { (is_active, refusals + 1) };
             tasks.push(Box::pin(Call::new(request, respond, &self.budgets).run(
                 client,
                 self.check_back,
-                &self.deps.metrics,
+                &self.peer.deps.metrics,
             )));
         }
     }
@@ -114,21 +110,18 @@ impl Connection<'_> {
     async fn log_in(
         &self,
         identity: [&str; 5],
+        headers: &HeaderMap,
         clients: &mut Vec<([String; 5], Arc<Client>)>,
     ) -> Result<(Arc<Client>, BoxFuture<'static, ()>), Status> {
-        let ([id, access_key, token, namespace, language], core) = (identity, &self.deps.core);
-        let credentials = match (access_key, token) {
-            ("", "") => self.certificate.clone().map_or(Credentials::None, Credentials::Certificate),
-            (_, "") => {
-                let (user, secret) = access_key.split_once(':').unwrap_or(("", access_key));
-                Credentials::from_secret(user, secret.as_bytes())
-            }
-            _ => Credentials::from_secret(access_key, token.as_bytes()),
-        };
-        let mut login = WatchedLogin::new(core, credentials, self.peer.address()).await?;
-        Code::ClientIdRequired.unless(!id.is_empty(), "the header x-mq-client-id is missing")?;
+        let ([id, access_key, token, namespace, language], core) = (identity, &self.peer.deps.core);
         // The Node client names the namespace of a consumer only in this header.
-        let namespace = names::namespace(namespace, self.namespace)?;
+        let namespace = names::namespace(namespace, &self.peer.namespace);
+        let (tenant, (date, signature)) =
+            (namespace.as_ref().unwrap_or(&self.peer.namespace).tenant(), signed(headers));
+        let credentials = self.peer.credentials(tenant, (access_key, token), [date], &signature);
+        let mut login = WatchedLogin::new(core, credentials, self.peer.client.address()).await?;
+        Code::ClientIdRequired.unless(!id.is_empty(), "the header x-mq-client-id is missing")?;
+        let namespace = namespace?;
         core.require_level(Level::QUEUES, "the RocketMQ protocol").await?;
         clients.retain(|(_, client)| !client.ended.is_cancelled());
         if clients.len() >= CLIENTS_MAX {
@@ -140,11 +133,12 @@ impl Connection<'_> {
             clients.remove(unused).1.ended.cancel();
         }
         let client = Arc::new(Client::new(
-            self.deps.clone(),
+            self.peer.deps.clone(),
             login.session().clone(),
-            self.peer.clone(),
+            self.peer.client.clone(),
             namespace,
-            language,
+            // Release 1.0 of the Node client sends `HTTP`.
+            if matches!(language, "HTTP" | "NODE_JS") { Kind::Node } else { Kind::Grpc },
         ));
         clients.push((identity.map(str::to_owned), client.clone()));
         let watched = client.clone();
@@ -167,6 +161,14 @@ async fn beside<T>(tasks: &mut Tasks<'_>, mut work: BoxFuture<'_, T>) -> T {
             Some(()) = tasks.next() => {}
         }
     }
+}
+
+/// The text that a call has signed, and its signature.
+fn signed(headers: &HeaderMap) -> (&[u8], Vec<u8>) {
+    let text = |name| headers.get(name).and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let digits = text("authorization").split_once("Signature=").map_or("", |(_, rest)| rest);
+    let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
+    (text("x-mq-date-time").as_bytes(), (0..).step_by(2).map_while(byte).collect())
 }
 
 /// The client id, the access key, the security token, the namespace and the language of a call. Missing ones are empty.

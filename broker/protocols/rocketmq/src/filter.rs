@@ -1,6 +1,6 @@
 //! Translates tag and SQL filters into the core's selectors.
 
-use crate::message::TAG;
+use crate::message::{KEYS, TAG};
 use crate::wire::{Code, FilterExpression, FilterType, Status};
 use geminga_broker_core::filter::Filter;
 
@@ -19,13 +19,21 @@ pub(crate) fn selector(filter: &FilterExpression) -> Result<Option<String>, Stat
     Ok(Some(selector))
 }
 
-/// Renames `TAGS` to the property that stores the tag, and writes RocketMQ's text operators with `LIKE`.
+fn stored_name(token: &str) -> &str {
+    match token {
+        "TAGS" => TAG,
+        "KEYS" => KEYS,
+        other => other,
+    }
+}
+
+/// Renames `TAGS` and `KEYS` to the properties that store them, and writes RocketMQ's text operators with `LIKE`.
 fn translate_sql(mut rest: &str) -> String {
     let mut selector = String::new();
     while !rest.is_empty() {
         let (token, after) = first_token(rest);
-        let (text, remaining) = as_like(token, after)
-            .unwrap_or_else(|| (if token == "TAGS" { TAG } else { token }.to_owned(), after));
+        let (text, remaining) =
+            as_like(token, after).unwrap_or_else(|| (stored_name(token).to_owned(), after));
         selector.push_str(&text);
         rest = remaining;
     }

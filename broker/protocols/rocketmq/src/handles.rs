@@ -32,6 +32,7 @@ pub(crate) fn parse_receipt(handle: &str, scope: u32, now_ms: u64) -> Result<Rec
 /// Identifies a timed message.
 #[derive(PartialEq, Debug)]
 pub(crate) struct Recall<'a> {
+    /// With [`Self::IN_TIMER_TOPIC`] if the position is one of that topic.
     pub(crate) partition: u32,
     pub(crate) position: Position,
     pub(crate) due_ms: u64,
@@ -39,6 +40,8 @@ pub(crate) struct Recall<'a> {
 }
 
 impl<'a> Recall<'a> {
+    pub(crate) const IN_TIMER_TOPIC: u32 = 1 << 31;
+
     /// Applications store this until the message is due, so it starts with a version. The second field is a checksum
     /// of the topic and the other fields.
     pub(crate) fn handle(&self, topic: &str) -> String {

@@ -3,20 +3,57 @@
 use crate::wire::{self, Digest, DigestType, Encoding, MessageType, Resource, SystemProperties, Time};
 use geminga_broker_lease::{Delivery, Message};
 use md5::{Digest as _, Md5};
+use std::net::SocketAddr;
 
 pub(crate) const PREFIX: &str = "rocketmq.";
 pub(crate) const ID: &str = "rocketmq.message-id";
 pub(crate) const TAG: &str = "rocketmq.tag";
 /// Separated by spaces.
-const KEYS: &str = "rocketmq.keys";
+pub(crate) const KEYS: &str = "rocketmq.keys";
 /// Absent for `NORMAL`. With `FIFO`, the key is the message group.
-const TYPE: &str = "rocketmq.type";
-const BORN_HOST: &str = "rocketmq.born-host";
-const TRACE_CONTEXT: &str = "rocketmq.trace-context";
+pub(crate) const TYPE: &str = "rocketmq.type";
+pub(crate) const BORN_HOST: &str = "rocketmq.born-host";
+pub(crate) const TRACE_CONTEXT: &str = "rocketmq.trace-context";
 /// `GZIP` if the producer compressed the body.
-const ENCODING: &str = "rocketmq.encoding";
+pub(crate) const ENCODING: &str = "rocketmq.encoding";
 /// The topic from which a dead letter came.
-const ORIGIN_TOPIC: &str = "rocketmq.origin-topic";
+pub(crate) const ORIGIN_TOPIC: &str = "rocketmq.origin-topic";
+
+/// Precedes the fields and system properties that only Remoting has.
+pub(crate) const SYSTEM_PREFIX: &str = "rocketmq.system.";
+/// The IP address and port of a Remoting producer.
+pub(crate) const BORN_ADDRESS: &str = "rocketmq.system.born-address";
+/// The failed deliveries before a message was copied to a retry or dead-letter topic. Absent if there were none.
+pub(crate) const RECONSUMED: &str = "rocketmq.system.reconsumed";
+/// Set when a message was appended at its delivery time.
+pub(crate) const REAL_TOPIC: &str = "rocketmq.system.REAL_TOPIC";
+/// Precedes a Remoting user's property whose name starts with [`PREFIX`].
+pub(crate) const USER_PREFIX: &str = "rocketmq.user.";
+/// The check-backs before a commit. Consumers see this and the next two as user properties, as with RocketMQ.
+pub(crate) const CHECKS: &str = "TRANSACTION_CHECK_TIMES";
+/// Added on delivery.
+pub(crate) const TRANSACTION_ID: &str = "__transactionId__";
+/// Added on delivery.
+pub(crate) const MESSAGE_GROUP: &str = "__SHARDINGKEY";
+
+pub(crate) fn property<'a>(message: &'a Message, name: &str) -> Option<&'a str> {
+    message.properties.iter().find(|it| it.0 == name).map(|it| it.1.as_str())
+}
+
+/// A stored number; 0 if it is missing.
+pub(crate) fn number(message: &Message, name: &str) -> i32 {
+    property(message, name).and_then(|it| it.parse().ok()).unwrap_or(0)
+}
+
+pub(crate) fn set_property(message: &mut Message, name: &str, value: impl ToString) {
+    message.properties.retain(|it| it.0 != name);
+    message.properties.push((name.to_owned(), value.to_string()));
+}
+
+/// Whether the producer has chosen a time of delivery, and not a delay level.
+pub(crate) fn is_timed(message: &Message) -> bool {
+    property(message, TYPE) == Some(MessageType::Delay.as_str_name())
+}
 
 /// As in RocketMQ, only `TRANSACTION` is taken as declared. The other types follow from the fields.
 pub(crate) fn message_type(system: &SystemProperties) -> MessageType {
@@ -65,16 +102,35 @@ pub(crate) fn to_wire(stored: Message, topic: Resource, mut system: SystemProper
             KEYS => system.keys = value.split(' ').map(str::to_owned).collect(),
             TYPE => system.set_message_type(MessageType::from_str_name(&value).unwrap_or_default()),
             BORN_HOST => system.born_host = value,
-            TRACE_CONTEXT => system.trace_context = Some(value),
+            TRACE_CONTEXT => {
+                // RocketMQ shows it in both places.
+                message.user_properties.insert("TRACE_CONTEXT".to_owned(), value.clone());
+                system.trace_context = Some(value);
+            }
+            RECONSUMED => {
+                system.delivery_attempt =
+                    system.delivery_attempt.map(|it| it.saturating_add(value.parse().unwrap_or(0)))
+            }
             ENCODING if value == Encoding::Gzip.as_str_name() => system.set_body_encoding(Encoding::Gzip),
             ORIGIN_TOPIC => origin = Some(value),
+            BORN_ADDRESS if system.born_host.is_empty() => {
+                system.born_host = value.parse().map_or(value, |it: SocketAddr| it.ip().to_string());
+            }
+            _ if name.starts_with(SYSTEM_PREFIX) => {}
+            _ if name.starts_with(USER_PREFIX) => {
+                drop(message.user_properties.insert(name[USER_PREFIX.len()..].to_owned(), value))
+            }
             _ => drop(message.user_properties.insert(name, value)),
         }
     }
     if system.message_type() == MessageType::Fifo {
+        message.user_properties.extend(stored.key.clone().map(|key| (MESSAGE_GROUP.to_owned(), key)));
         system.message_group = stored.key;
     } else if system.keys.is_empty() {
         system.keys.extend(stored.key);
+    }
+    if system.message_type() == MessageType::Transaction {
+        message.user_properties.insert(TRANSACTION_ID.to_owned(), system.message_id.clone());
     }
     system.dead_letter_queue =
         origin.map(|topic| wire::DeadLetterQueue { topic, message_id: system.message_id.clone() });
@@ -108,9 +164,10 @@ pub(crate) fn identified(delivery: Delivery) -> Message {
     message
 }
 
-pub(crate) fn dead_letter(mut message: Message, origin: &str) -> Message {
-    message.properties.retain(|(name, _)| name != ORIGIN_TOPIC);
-    message.properties.push((ORIGIN_TOPIC.to_owned(), origin.to_owned()));
+pub(crate) fn dead_letter(mut message: Message, origin: &str, failures: u32) -> Message {
+    let failures = number(&message, RECONSUMED).saturating_add_unsigned(failures);
+    set_property(&mut message, RECONSUMED, failures);
+    set_property(&mut message, ORIGIN_TOPIC, origin);
     Message { deliver_at_ms: None, ..message }
 }
 
@@ -134,7 +191,7 @@ mod tests {
             trace_context: Some("c".into()),
             ..Default::default()
         };
-        let sent = wire::Message {
+        let mut sent = wire::Message {
             topic: Some(Resource::default()),
             user_properties: [("a".into(), "b".into())].into(),
             system_properties: Some(system),
@@ -142,8 +199,10 @@ mod tests {
         };
         let stored = to_stored(sent.clone());
         assert_eq!((stored.key.as_deref(), stored.event_ms), (Some("g"), Some(1234)));
+        sent.user_properties
+            .extend([(MESSAGE_GROUP.into(), "g".into()), ("TRACE_CONTEXT".into(), "c".into())]);
         assert_eq!(to_wire(stored.clone(), Resource::default(), SystemProperties::default()), sent);
-        let pairs: Vec<_> = dead_letter(stored, "o")
+        let pairs: Vec<_> = dead_letter(stored, "o", 2)
             .properties
             .iter()
             .map(|(name, value)| format!("{name}={value}"))
@@ -151,7 +210,7 @@ mod tests {
         assert_eq!(
             pairs.join(","),
             "rocketmq.message-id=id,rocketmq.tag=t,rocketmq.keys=k1 k2,rocketmq.type=FIFO,rocketmq.born-host=h,\
-             rocketmq.trace-context=c,rocketmq.encoding=GZIP,a=b,rocketmq.origin-topic=o"
+             rocketmq.trace-context=c,rocketmq.encoding=GZIP,a=b,rocketmq.system.reconsumed=2,rocketmq.origin-topic=o"
         );
     }
 

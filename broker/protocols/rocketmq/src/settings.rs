@@ -5,12 +5,15 @@ use std::collections::BTreeMap;
 
 pub(crate) type Properties = BTreeMap<String, String>;
 
+pub(crate) const MESSAGE_TYPE: &str = "rocketmq.message-type";
+/// Set for a topic when a Remoting client creates or consumes it.
+pub(crate) const APPEND_WHEN_DUE: &str = "rocketmq.append-when-due";
 /// The longest invisible time and retry delay.
 pub(crate) const INVISIBLE_MS_MAX: u64 = 12 * 3600 * 1000;
 const SERVED_TYPES: [MessageType; 4] =
     [MessageType::Normal, MessageType::Fifo, MessageType::Delay, MessageType::Transaction];
-/// RocketMQ's default.
-const RETRY_DELAYS_SECONDS: [u64; 18] =
+/// RocketMQ's delay levels, which are also its default for retries.
+pub(crate) const RETRY_DELAYS_SECONDS: [u64; 18] =
     [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200];
 
 /// A description of the valid values, and their parser.
@@ -40,6 +43,8 @@ pub(crate) struct TopicSettings {
     pub(crate) check_delay_ms: u32,
     pub(crate) check_interval_ms: u32,
     pub(crate) max_checks: u32,
+    /// Timed messages from gRPC wait outside the topic, as those from Remoting do.
+    pub(crate) appends_when_due: bool,
     /// The defaults of the topic's groups.
     properties: Properties,
 }
@@ -49,10 +54,11 @@ impl TopicSettings {
         properties.retain(|name, _| name.starts_with("rocketmq."));
         let layers = [&properties];
         Ok(Self {
-            message_type: read(&layers, "rocketmq.message-type", TYPE)?,
+            message_type: read(&layers, MESSAGE_TYPE, TYPE)?,
             check_delay_ms: read(&layers, "rocketmq.check-delay-ms", NUMBER)?.unwrap_or(6000),
             check_interval_ms: read(&layers, "rocketmq.check-interval-ms", POSITIVE)?.unwrap_or(30_000),
             max_checks: read(&layers, "rocketmq.max-checks", POSITIVE)?.unwrap_or(15),
+            appends_when_due: read(&layers, APPEND_WHEN_DUE, BOOLEAN)?.unwrap_or(false),
             properties,
         })
     }

@@ -14,7 +14,7 @@ const PROPERTY_BYTES_MAX: usize = 16 << 10;
 const PROPERTIES_MAX: usize = 128;
 const GROUP_BYTES_MAX: usize = 63;
 const ID_BYTES_MAX: usize = 128;
-const DELAY_MS_MAX: u64 = 366 * 24 * 3600 * 1000;
+pub(crate) const DELAY_MS_MAX: u64 = 366 * 24 * 3600 * 1000;
 const RECOVERY_MS_MAX: u64 = 3600 * 1000;
 
 /// A message without the fields that take memory to decode.

@@ -34,5 +34,5 @@ impl Code {
 
 /// The status field of a successful response.
 pub(crate) fn ok() -> Option<Status> {
-    Some(Code::Ok.with(""))
+    Some(Code::Ok.with("OK"))
 }

@@ -93,6 +93,7 @@ plain_ports: {{ hasKey $ports "pulsar" }}
 {{- range $name := list "kafka" "mqtt" "amqp" "nsq" "rocketmq" }}
 {{ $name }}_namespace: {{ if (get $v $name).enabled }}{{ quote (get $v $name).namespace }}{{ end }}
 {{- end }}
+rocketmq_address: {{ if and $v.rocketmq.enabled $v.rocketmq.externalAddress }}{{ quote $v.rocketmq.externalAddress }}{{ end }}
 link_port: 6670
 relay: {{ or $v.broker.relay $v.external.enabled }}
 quorum: {{ quote $v.quorum }}

@@ -32,6 +32,20 @@ pub struct WithPassword {
     password_file: PathBuf,
 }
 
+#[derive(clap::Args, Clone, Debug)]
+pub struct AccessKey {
+    #[command(flatten)]
+    user: User,
+    /// The id of the access key.
+    key: String,
+}
+
+impl AccessKey {
+    fn resource(&self) -> Resource {
+        Resource::user(&self.user.tenant.tenant, &self.user.name).at("accessKeys").named(&self.key)
+    }
+}
+
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Verb {
     /// List the users of a tenant.
@@ -44,6 +58,16 @@ pub enum Verb {
     /// Delete a user, and end its connections. Its grants and ACLs stay.
     #[command(alias = "rm")]
     Delete(User),
+    /// Add or replace an access key, with which RocketMQ clients sign their requests.
+    SetAccessKey {
+        #[command(flatten)]
+        access_key: AccessKey,
+        /// File whose first line is the secret key, or `-` for standard input.
+        #[arg(long, value_name = "FILE")]
+        secret_file: PathBuf,
+    },
+    /// Delete an access key, and end its connections.
+    DeleteAccessKey(AccessKey),
 }
 
 /// Reads the first line of a file. Secrets are not arguments, which other users of the machine can see.
@@ -58,9 +82,23 @@ impl Verb {
     pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
         let (method, User { tenant: Tenant { tenant }, name }, password_file, outcome) = match self {
             Self::List(Tenant { tenant }) => {
-                let columns: &[Column] =
-                    &[("NAME", "name", text), ("ROLE", "role", text), ("ITERATIONS", "iterations", text)];
+                let columns: &[Column] = &[
+                    ("NAME", "name", text),
+                    ("ROLE", "role", text),
+                    ("ITERATIONS", "iterations", text),
+                    ("ACCESS KEYS", "accessKeys", text),
+                ];
                 return out.list(&client.get(&Resource::tenant(&tenant).at("users")).await?, columns);
+            }
+            Self::SetAccessKey { access_key: id, secret_file } => {
+                client
+                    .write(Method::PUT, &id.resource(), &json!({ "secret": read_secret(&secret_file)? }))
+                    .await?;
+                return out.done(format_args!("Set the access key of {}.", id.resource().label));
+            }
+            Self::DeleteAccessKey(id) => {
+                client.call(Method::DELETE, &id.resource()).await?;
+                return out.done(format_args!("Deleted the access key of {}.", id.resource().label));
             }
             Self::Create(it) => (Method::PUT, it.user, Some(it.password_file), "Created"),
             Self::SetPassword(it) => {

@@ -15,6 +15,8 @@ pub(super) struct OptionalPorts<'a> {
     pub(super) tls: i32,
     pub(super) namespace: &'a str,
     pub(super) named: &'a [String],
+    /// Replaces the advertised host and port, unless it is empty.
+    pub(super) address: &'a str,
 }
 
 impl OptionalPorts<'_> {
@@ -23,6 +25,20 @@ impl OptionalPorts<'_> {
             .iter()
             .map(|entry| entry.parse().map_err(|reason| format!("kafka_listeners: {reason}")))
             .collect()
+    }
+
+    fn address(&self) -> Result<Option<(&str, u16)>, String> {
+        let parse = || {
+            let (host, port) = self.address.rsplit_once(':')?;
+            let is_host = !host.is_empty()
+                && host.chars().all(|it| it.is_ascii_alphanumeric() || "._-:[]".contains(it));
+            Some((host, port.parse().ok().filter(|port| is_host && *port > 0)?))
+        };
+        match parse() {
+            None if !self.address.is_empty() => Err("rocketmq_address must be HOST:PORT".to_owned()),
+            Some(_) if self.plain == PORT_OFF => Err("rocketmq_address also needs rocketmq_port".to_owned()),
+            address => Ok(address),
+        }
     }
 
     fn validate_named(&self, allows_plain: bool, has_certificate: bool) -> Result<(), String> {
@@ -56,6 +72,7 @@ impl OptionalPorts<'_> {
         if self.tls != PORT_OFF && !has_certificate {
             return Err(format!("{tls_key} needs a certificate. Set tls.cert_file and tls.key_file"));
         }
+        self.address()?;
         self.validate_named(allows_plain, has_certificate)
     }
 
@@ -75,6 +92,9 @@ impl OptionalPorts<'_> {
         let (plain, tls) = (bind(self.plain).await?, bind(self.tls).await?);
         let namespace = NamespaceName::parse(self.namespace)?;
         let mut ports = ProtocolPorts::new(self.protocol, plain, tls, advertised_host, namespace)?;
+        if let Some((host, port)) = self.address().map_err(anyhow::Error::msg)? {
+            ports.advertise(host, port);
+        }
         for listener in self.named().map_err(anyhow::Error::msg)? {
             ports.add_named(process::listen(ip, listener.bind_port).await?, listener);
         }

@@ -33,6 +33,9 @@ pub(crate) struct PortSettings {
     /// the addresses that all brokers have under that name. `?bind=PORT` opens another port than the advertised one.
     /// With `?relay`, the address may lead to any broker, such as a load balancer does.
     kafka_listeners: Vec<String>,
+    /// The `HOST:PORT` that RocketMQ's Remoting clients are given in routes, such as a load balancer in front of all
+    /// brokers. Empty means the advertised host with `rocketmq_port`.
+    rocketmq_address: String,
     #[serde(flatten)]
     protocols: ProtocolSettings,
 }
@@ -46,6 +49,7 @@ impl Default for PortSettings {
             https_port: HTTPS_PORT,
             plain_ports: true,
             kafka_listeners: Vec::new(),
+            rocketmq_address: String::new(),
             protocols: ProtocolSettings::default(),
         }
     }
@@ -75,6 +79,7 @@ impl PortSettings {
             tls: if protocol.has_one_port() { PORT_OFF } else { ports[protocol.port_key(true)] },
             namespace: &namespaces[&*protocol.namespace_key()],
             named: if protocol == Protocol::Kafka { &self.kafka_listeners } else { &[] },
+            address: if protocol == Protocol::RocketMq { &self.rocketmq_address } else { "" },
         })
     }
 }

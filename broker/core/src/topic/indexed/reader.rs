@@ -6,6 +6,7 @@ use super::read::{Bookmark, Chunk, Read, locate};
 use super::types::{Bounds, LogEntries, LogQuery, ProducerProgress, TimedIndex};
 use super::{batch_index, search};
 use crate::error::TopicError;
+use crate::format::NATIVE;
 use crate::quota::Amount;
 use crate::reply::Reply;
 use crate::topic::context::TopicContext;
@@ -15,6 +16,7 @@ use crate::topic::subscriptions::Delivery;
 use crate::topic::{Client, TopicHandle, conversion, set_aside};
 use geminga_bookie_client::entry::Kind;
 use geminga_common::clock::Mono;
+use geminga_common::ids::Position;
 use geminga_common::names::TopicName;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -150,20 +152,25 @@ impl LogReader {
         if may_be_expired && query.from < Box::pin(self.first_index()).await? {
             return Ok(LogEntries { entries: Vec::new(), next: query.from });
         }
-        if let Some(kind) = kind.filter(|kind| conversion::is_needed(&entries, *kind)) {
+        if let Some(kind) = kind.filter(|kind| *kind == NATIVE || conversion::is_needed(&entries, *kind)) {
             let assembler = Assembler::new(&self.handle, self.context.clone());
             let whole = Box::pin(assembler.assemble(entries, origin, kind)).await?;
             if !whole.unreadable.is_empty() {
-                let (reply, kept) = Reply::channel();
-                self.handle
-                    .resume(Message::Subscriptions)
-                    .run(|subs, topic| set_aside::keep(subs, topic, whole.unreadable, reply));
-                kept.await?;
+                self.set_aside(whole.unreadable).await?;
             }
             (entries, next) = (whole.entries, whole.rest.unwrap_or(next));
         }
         (self.bookmarks[1], self.paused_until) = (next, paused_until);
         Ok(LogEntries { entries, next: next.0 })
+    }
+
+    /// Reports entries that the reader cannot decode, each with the reason, and keeps them for an operator.
+    pub async fn set_aside(&self, entries: Vec<(Position, String)>) -> Result<(), TopicError> {
+        let (reply, kept) = Reply::channel();
+        self.handle
+            .resume(Message::Subscriptions)
+            .run(|subs, topic| set_aside::keep(subs, topic, entries, reply));
+        kept.await
     }
 
     /// Finds the first message whose time is at least `time_ms`, or with `None` the first with the highest time.

@@ -176,32 +176,36 @@ pub(in crate::topic) fn set_properties(
     subs: &mut Subscriptions,
     topic: &TopicState,
     name: SubscriptionName,
-    properties: BTreeMap<String, String>,
+    mut properties: BTreeMap<String, String>,
     reply: Reply<()>,
 ) {
     if let Err(error) = replication::check_name(&name) {
         return reply.send(Err(error));
     }
     let Some(sub) = subs.by_name.get_mut(&name) else { return reply.send(Err(not_found(&name))) };
-    let changes_filter = filtering::texts(&properties) != filtering::texts(&sub.properties);
-    if changes_filter
-        && let Err(error) = Filtering::of(&properties).and_then(|_| filtering::check_change(sub))
-    {
-        return reply.send(Err(error));
-    }
+    let changes_filter = match filtering::prepare_change(sub, topic, &mut properties) {
+        Ok(changes) => changes,
+        Err(error) => return reply.send(Err(error)),
+    };
     let Some(cursor) = sub.cursor else {
         sub.set_properties(properties);
         return reply.send(Ok(()));
     };
-    // No consumer may join before the new filter is in effect.
-    sub.fenced |= changes_filter;
+    // Nothing may be delivered before the new filter is in effect.
+    if changes_filter {
+        sub.fenced = true;
+        sub.dispatcher.set_fenced(true);
+    }
     let (incarnation, stored) = (sub.incarnation, replication::flag::added_to(properties.clone(), sub));
     let (cursors, resume) = (subs.cursor_log(), subs.resume.clone());
     topic.spawn(format!("properties of {name}"), async move {
         let result = cursors.update_properties(cursor, stored).await;
         resume.run(move |subs, _| {
             if let Some(sub) = subs.get_same(&name, incarnation) {
-                sub.fenced &= !changes_filter;
+                if changes_filter {
+                    sub.fenced = false;
+                    sub.dispatcher.set_fenced(false);
+                }
                 if result.is_ok() {
                     sub.set_properties(properties);
                     sub.idle.properties_replaced();

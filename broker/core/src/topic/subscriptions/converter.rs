@@ -16,7 +16,8 @@ pub(super) struct Converter {
 }
 
 pub(super) fn must_wait(sub: &Subscription, topic: &mut TopicState, entries: &[ReadEntry]) -> bool {
-    let is_filtered = sub.filtering.as_ref().is_some_and(|it| it.drops_messages() || !it.queue.is_empty());
+    let is_filtered = sub.filtering.as_ref().is_some_and(|it| it.drops_messages() || !it.queue.is_empty())
+        || super::jms_drops::has_jms_consumer(sub);
     conversion::is_needed(entries, NATIVE)
         || (is_filtered && !topic.unpacking.admit(&topic.context.formats, entries))
 }

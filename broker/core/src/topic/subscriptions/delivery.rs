@@ -6,7 +6,7 @@ use super::subscription::{Reading, Subscription};
 use super::table::Subscriptions;
 use super::throttle::{OuterLimits, Throttle};
 use super::work::{Prefetched, Turn};
-use super::{acks, backpressure, compacted_reader, delay_reader, filtering, transactional};
+use super::{acks, backpressure, compacted_reader, delay_reader, filtering, jms_drops, transactional};
 use crate::format::Removal;
 use crate::mailbox::Mailbox;
 use crate::meter::Meter;
@@ -485,11 +485,17 @@ impl Dispatch<'_> {
             entries.iter().for_each(|entry| drop(self.sub.renumbered.remove(&entry.position)));
         }
         let committed = transactional::without_aborted(self.sub, self.topic, entries);
+        let last_batch = entries.iter().rfind(|it| it.entry.header.messages > 1).map(|it| it.position);
+        self.sub.last_batch_read = self.sub.last_batch_read.max(last_batch);
+        let is_jms = jms_drops::has_jms_consumer(self.sub);
         let (selected, next) = match (filtering::apply(self.sub, self.topic, &committed, next), committed) {
-            (Some(filtered), _) => filtered,
-            (None, Cow::Owned(committed)) => (committed, next),
-            (None, Cow::Borrowed(_)) => return self.assign(read, entries, next),
+            (Some((filtered, next)), _) => (Cow::Owned(filtered), next),
+            (None, Cow::Borrowed(_)) if !is_jms => return self.assign(read, entries, next),
+            (None, committed) => (committed, next),
         };
+        if is_jms {
+            jms_drops::apply(self.sub, self.topic, &selected);
+        }
         self.assign(read, &selected, next);
         // Only now, because a floor that moves during a read cancels it.
         acks::after_change(self.sub, self.durable, self.topic, old_floor, self.topic.now());

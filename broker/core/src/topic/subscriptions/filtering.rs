@@ -3,19 +3,22 @@
 //! An entry without a matching message is acknowledged. A batch of which only some messages match is packed
 //! again with just those, because most clients would never acknowledge an entry with messages that they skip.
 //! Batch-index acknowledgements then count the matching messages, so the filter must not change while any are
-//! stored. The exception is the selector of a JMS topic's consumers: JMS discards the backlog when that changes.
+//! stored. There are two exceptions. JMS discards the backlog when the selector of a topic's consumers changes, and a
+//! subscription's selector [stays in force](super::earlier_selectors) for the batches that were read under it.
 
+use super::earlier_selectors;
 use super::selectors::{self, QueueSelectors};
 use super::subscription::Subscription;
 use crate::error::TopicError;
-use crate::filter::{FILTER_PROPERTY, Filter, jms_selector};
-use crate::format::{Opaque, Removal};
+use crate::filter::{FILTER_PROPERTY, Filter, Location, jms_selector};
+use crate::format::{Message, Opaque, Removal};
 use crate::topic::request::{AckedId, ConsumerSpec};
 use crate::topic::state::TopicState;
 use geminga_broker_dispatch::{ConsumerKey, SubscriptionType};
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::error::Code;
 use geminga_common::ids::Position;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::SubscriptionName;
 use std::collections::BTreeMap;
 
@@ -27,6 +30,8 @@ const TURN_BYTES: usize = 1 << 20;
 pub(super) struct Filtering {
     /// The filters in the subscription's properties.
     stored: Vec<Filter>,
+    /// Those that replace them for the batches below a position, ascending.
+    earlier: Vec<(Position, Vec<Filter>)>,
     /// The selector that the connected consumers of a JMS topic have in common.
     of_subscribers: Option<Filter>,
     pub(super) queue: QueueSelectors,
@@ -49,13 +54,26 @@ impl Filtering {
     /// property, and is ignored.
     pub(super) fn configure(this: &mut Option<Box<Self>>, properties: &BTreeMap<String, String>) {
         let stored: Vec<_> = parse(properties).flatten().collect();
-        if this.is_some() || !stored.is_empty() {
-            this.get_or_insert_default().stored = stored;
+        let earlier =
+            earlier_selectors::list(properties).map(|(until, it)| (until, parse(&it).flatten().collect()));
+        let earlier: Vec<_> = earlier.collect();
+        if this.is_some() || !stored.is_empty() || !earlier.is_empty() {
+            let this = this.get_or_insert_default();
+            (this.stored, this.earlier) = (stored, earlier);
         }
     }
 
     pub(super) fn drops_messages(&self) -> bool {
-        !self.stored.is_empty() || self.of_subscribers.is_some()
+        !self.stored.is_empty() || !self.earlier.is_empty() || self.of_subscribers.is_some()
+    }
+
+    fn accepts(&self, read: &ReadEntry, message: &dyn Message, location: Option<Location>) -> bool {
+        let earlier = self.earlier.iter().find(|it| read.entry.header.messages > 1 && read.position < it.0);
+        earlier
+            .map_or(&self.stored, |it| &it.1)
+            .iter()
+            .chain(&self.of_subscribers)
+            .all(|it| it.matches_at(message, location))
     }
 
     fn warn_once(&mut self, topic: &TopicState, name: &SubscriptionName, first: Position, reason: &Opaque) {
@@ -75,9 +93,7 @@ impl Filtering {
     pub(super) fn count(&self, topic: &TopicState, read: &ReadEntry) -> u32 {
         let ((location, _), mut count) = (selectors::inspect(topic, read), 0);
         let unpacked = topic.context.formats.unpack(read, &mut |_, message| {
-            count += u32::from(
-                self.stored.iter().chain(&self.of_subscribers).all(|it| it.matches_at(message, location)),
-            );
+            count += u32::from(self.accepts(read, message, location));
         });
         unpacked.map_or(read.entry.header.messages, |()| count)
     }
@@ -88,8 +104,7 @@ impl Filtering {
         self.turn_bytes += bytes;
         self.matches.clear();
         formats.unpack(read, &mut |_, message| {
-            let mut filters = self.stored.iter().chain(&self.of_subscribers);
-            self.matches.push(filters.all(|filter| filter.matches_at(message, location)));
+            self.matches.push(self.accepts(read, message, location));
         })?;
         let count = self.matches.iter().filter(|matches| **matches).count();
         let mut selected = (count > 0).then(|| read.clone());
@@ -149,7 +164,7 @@ pub(super) fn add_consumer(sub: &mut Subscription, key: ConsumerKey, selector: O
         (filtering.of_subscribers, filtering.queue) = Default::default();
     }
     if selectors::is_queue_consumer(spec) {
-        sub.filtering.get_or_insert_default().queue.add(key, jms_selector(&spec.metadata), selector);
+        sub.filtering.get_or_insert_default().queue.add(key, spec, selector);
     } else if selector.is_some() {
         sub.filtering.get_or_insert_default().of_subscribers = selector;
     }
@@ -210,16 +225,30 @@ pub(super) fn evaluate_selectors<'a>(
     None
 }
 
-/// Checks that the subscription's filter may change now.
-pub(super) fn check_change(sub: &Subscription) -> Result<(), TopicError> {
+/// Checks that a subscription may get these properties now, and completes them. Returns whether its filters change.
+pub(super) fn prepare_change(
+    sub: &Subscription,
+    topic: &TopicState,
+    properties: &mut BTreeMap<String, String>,
+) -> Result<bool, TopicError> {
+    let ([old_filter, old_selector], [filter, selector]) = (texts(&sub.properties), texts(properties));
+    let (keeps_filter, keeps_selector) = (old_filter == filter, old_selector == selector);
+    if keeps_filter && keeps_selector {
+        earlier_selectors::copy(&sub.properties, properties);
+        return Ok(false);
+    }
+    Filtering::of(properties)?;
     let problem = if sub.fenced {
         return Err(TopicError::NotReady);
+    } else if keeps_filter && topic.context.level.allows(Level::EXTENDED_STATE) {
+        return earlier_selectors::add_current(sub, properties).map(|()| true);
     } else if !sub.consumers.is_empty() {
         "the subscription has consumers. Close them first"
     } else if !sub.acks.acked().batches.is_empty() {
         "batches are partly acknowledged. Consume them, or move the subscription, first"
     } else {
-        return Ok(());
+        earlier_selectors::remove(properties);
+        return Ok(true);
     };
     Err(TopicError::Precondition(format!("cannot change the filter while {problem}")))
 }

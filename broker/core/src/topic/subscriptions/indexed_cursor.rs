@@ -1,5 +1,6 @@
-//! A durable subscription that is created, moved and measured by message index, as Kafka's share groups need it.
+//! A durable subscription that is created, moved and measured by message index, for Kafka's share groups and RocketMQ's offsets.
 
+use super::acks;
 use super::admin::{self, not_found};
 use super::leased::LeasedTopic;
 use super::queue_cursor::is_reserved;
@@ -12,9 +13,10 @@ use crate::reply::Reply;
 use crate::topic::indexed::{bounds, read::locate};
 use crate::topic::message::Message;
 use crate::topic::state::TopicState;
-use crate::topic::{AdminRequest, SeekTarget, TopicHandle};
+use crate::topic::{AckedId, AdminRequest, SeekTarget, TopicHandle};
 use geminga_broker_dispatch::work::Queue;
 use geminga_broker_storage::cursor::LOST_CURSORS;
+use geminga_broker_storage::cursor::state::bits_in_use;
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 use serde::{Deserialize, Serialize};
@@ -128,6 +130,31 @@ impl IndexedCursor {
         let (at, bits) = self.find(index).await?;
         self.create(at, false).await?;
         self.seek(at, bits).await
+    }
+
+    /// Acknowledges the messages below `index`, and waits until that is durable. The consumers stay connected.
+    pub async fn advance_to(&self, index: u64) -> Result<(), TopicError> {
+        let (position, ack_set) = self.find(index).await?;
+        let acknowledged = self.ask(move |subs, topic, name, reply| {
+            let Some(sub) = subs.by_name.get_mut(&name).filter(|it| it.is_durable()) else {
+                return reply.send(Err(not_found(&name)));
+            };
+            if sub.fenced {
+                return reply.send(Err(TopicError::NotReady));
+            }
+            let old_floor = sub.acks.floor();
+            sub.acks.advance_floor(position, &topic.log);
+            if !ack_set.is_empty() {
+                acks::acknowledge_one(
+                    sub,
+                    topic,
+                    &AckedId { position, batch_size: bits_in_use(&ack_set), ack_set },
+                );
+            }
+            sub.writes.receipts.push(reply);
+            acks::after_change(sub, &mut subs.durable, topic, old_floor, topic.now());
+        });
+        acknowledged.await
     }
 
     /// Deletes the subscription if it exists. Fails if it has consumers of another protocol.

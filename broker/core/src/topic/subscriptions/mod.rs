@@ -10,6 +10,7 @@
 //! | `compacted_reader`, `delay_reader` | reading the topic's compacted view and its delay index |
 //! | `converter` | waiting for the conversion of another protocol's entries |
 //! | `filtering`, `selectors` | applying a subscription's filter, and the JMS selectors of its consumers |
+//! | `earlier_selectors`, `jms_drops` | changes of a JMS selector; expired and unselected JMS messages |
 //! | `transactional` | pending acknowledgements and aborted entries |
 //! | `drops` | messages of a non-persistent topic that no consumer could take |
 //! | `backpressure` | consumers whose connection is full |
@@ -39,10 +40,12 @@ mod delay_reader;
 pub(super) mod delayed_admin;
 mod delivery;
 mod drops;
+mod earlier_selectors;
 mod ephemeral_hold;
 mod expiry;
 mod filtering;
 pub(super) mod indexed_cursor;
+mod jms_drops;
 pub(super) mod leased;
 pub(super) mod listing;
 mod persist;

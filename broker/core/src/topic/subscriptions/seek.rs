@@ -4,6 +4,7 @@ use super::delay_reader::DelayReader;
 use super::read_backoff::ReadBackoff;
 use super::subscription::ConsumerIdentity;
 use super::table::Subscriptions;
+use super::{earlier_selectors, replication};
 use crate::error::TopicError;
 use crate::reply::Reply;
 use crate::topic::request::SeekTarget;
@@ -85,6 +86,11 @@ fn reset(subs: &mut Subscriptions, topic: &mut TopicState, seek: Seek, position:
     sub.acks.reset(position, (!ack_set.is_empty()).then_some((ack_set, 0)), &topic.positions(true));
     sub.acks_changed(topic.mono());
     sub.work = None;
+    let mut properties = sub.properties.clone();
+    let cleared = earlier_selectors::remove(&mut properties)
+        .then(|| replication::flag::added_to(properties.clone(), sub));
+    sub.set_properties(properties);
+    sub.last_batch_read = None;
     sub.journal.reset();
     sub.dispatcher.reset(sub.acks.floor());
     (sub.reading, sub.delays, sub.saved_counts) = (None, DelayReader::default(), Vec::new());
@@ -104,7 +110,11 @@ fn reset(subs: &mut Subscriptions, topic: &mut TopicState, seek: Seek, position:
     topic.trim_due = true;
     let (cursors, resume) = (subs.cursor_log(), subs.resume.clone());
     topic.spawn(format!("seek of {}", seek.name), async move {
-        let result = cursors.reset(cursor, acked).await.map_err(|error| TopicError::storage(&error));
+        let mut result = cursors.reset(cursor, acked).await;
+        if let Some(properties) = cleared.filter(|_| result.is_ok()) {
+            result = cursors.update_properties(cursor, properties).await;
+        }
+        let result = result.map_err(|error| TopicError::storage(&error));
         resume.try_run(move |subs, topic| {
             receipts.into_iter().for_each(|receipt| receipt.send(result.clone()));
             if result.is_err() {

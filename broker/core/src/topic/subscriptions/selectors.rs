@@ -6,35 +6,52 @@
 
 use crate::error::TopicError;
 use crate::filter::{Filter, JMS_FILTERING, Location, jms_selector};
-use crate::format::Opaque;
+use crate::format::{Message, Opaque};
 use crate::topic::request::{AckedId, ConsumerSpec};
 use crate::topic::state::TopicState;
 use geminga_broker_dispatch::{ConsumerKey, Members, Share, SubscriptionType};
 use geminga_broker_storage::cursor::state::bits_in_use;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::error::Code;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Whether the messages that the consumer rejects are acknowledged, as on a JMS topic.
 fn drops_rejected(spec: &ConsumerSpec) -> bool {
     spec.metadata.get("jms.selector.reject.action").is_some_and(|action| action == "drop")
 }
 
-/// The selector of a consumer of a JMS topic, which applies to its whole subscription.
-pub(super) fn of_subscriber(spec: &ConsumerSpec) -> Option<&str> {
-    jms_selector(&spec.metadata).filter(|_| drops_rejected(spec))
+/// The selector of a consumer of a JMS topic, which applies to its whole subscription. With `noLocal`, it also rejects
+/// the messages of the consumer's own connection.
+pub(super) fn of_subscriber(spec: &ConsumerSpec) -> Option<String> {
+    let (metadata, is_on) = (&spec.metadata, spec.metadata.get(JMS_FILTERING).is_some_and(|it| it == "true"));
+    let own_id = metadata.get("jms.filter.JMSConnectionID").filter(|id| is_on && !id.is_empty());
+    let foreign = own_id
+        .map(|id| format!("(JMSConnectionID IS NULL OR JMSConnectionID <> '{}')", id.replace('\'', "''")));
+    let text = match (jms_selector(metadata), foreign) {
+        (Some(selector), Some(foreign)) => Some(format!("({selector}) AND {foreign}")),
+        (selector, foreign) => foreign.or(selector.map(str::to_owned)),
+    };
+    text.filter(|_| drops_rejected(spec))
 }
 
-/// Whether this is a queue's consumer that relies on the broker for selectors, even if it has none itself.
+/// The JMS client sets this property for all its consumers, with or without server-side selectors.
+pub(super) fn is_jms(spec: &ConsumerSpec) -> bool {
+    spec.metadata.contains_key("jms.destination.type")
+}
+
+/// Whether this is a queue's consumer, which gets parts of batches as new batches even if it has no selector.
 pub(super) fn is_queue_consumer(spec: &ConsumerSpec) -> bool {
-    let is_on = jms_selector(&spec.metadata).is_some()
+    let is_on = is_jms(spec)
+        || jms_selector(&spec.metadata).is_some()
         || spec.metadata.get(JMS_FILTERING).is_some_and(|value| value == "true");
     is_on && spec.kind == SubscriptionType::Shared && !drops_rejected(spec)
 }
 
 /// Parses the consumer's selector.
 pub(super) fn parse(spec: &ConsumerSpec) -> Result<Option<Filter>, TopicError> {
-    let Some(text) = jms_selector(&spec.metadata) else { return Ok(None) };
+    let Some(text) = of_subscriber(spec).or(jms_selector(&spec.metadata).map(str::to_owned)) else {
+        return Ok(None);
+    };
     if !drops_rejected(spec) && !is_queue_consumer(spec) {
         return Err(TopicError::NotAllowed(format!(
             "{}: only a Shared subscription can keep the messages that a selector rejects. Set the consumer \
@@ -42,7 +59,7 @@ pub(super) fn parse(spec: &ConsumerSpec) -> Result<Option<Filter>, TopicError> {
             Code::INVALID_FILTER
         )));
     }
-    Filter::parse_jms(text).map(Some).map_err(TopicError::InvalidFilter)
+    Filter::parse_jms(&text).map(Some).map_err(TopicError::InvalidFilter)
 }
 
 /// The location of an entry's only message, and about how many bytes a filter reads in the entry.
@@ -62,6 +79,8 @@ struct Group {
 pub(super) struct QueueSelectors {
     groups: Vec<Group>,
     group_of: BTreeMap<ConsumerKey, usize>,
+    /// The consumers that have set `jms.acknowledgeRejectedMessages`.
+    dropping: BTreeSet<ConsumerKey>,
     /// For each entry of the current read, the share of each group.
     shares: Vec<Share>,
 }
@@ -71,7 +90,21 @@ impl QueueSelectors {
         self.groups.is_empty()
     }
 
-    pub(super) fn add(&mut self, key: ConsumerKey, text: Option<&str>, filter: Option<Filter>) {
+    pub(super) fn drops_unselected(&self) -> bool {
+        !self.dropping.is_empty()
+    }
+
+    /// Whether any consumer accepts the message.
+    pub(super) fn selects(&self, message: &dyn Message, location: Option<Location>) -> bool {
+        self.groups
+            .iter()
+            .any(|group| group.filter.as_ref().is_none_or(|it| it.matches_at(message, location)))
+    }
+
+    pub(super) fn add(&mut self, key: ConsumerKey, spec: &ConsumerSpec, filter: Option<Filter>) {
+        let text = jms_selector(&spec.metadata);
+        self.dropping
+            .extend(spec.metadata.get("jms.force.drop.rejected").filter(|it| *it == "true").map(|_| key));
         let group =
             self.groups.iter().position(|group| group.text.as_deref() == text).unwrap_or(self.groups.len());
         if group == self.groups.len() {
@@ -81,6 +114,7 @@ impl QueueSelectors {
     }
 
     pub(super) fn remove(&mut self, key: ConsumerKey) {
+        self.dropping.remove(&key);
         let Some(group) = self.group_of.remove(&key) else { return };
         if !self.group_of.values().any(|other| *other == group) {
             self.groups.remove(group);

@@ -191,6 +191,8 @@ pub(in crate::topic) struct Subscription {
     /// replicated, so that a follower does not undo a seek in the other cluster.
     pub(super) is_consumed_here: bool,
     pub(super) filtering: Option<Box<Filtering>>,
+    /// The highest entry with several messages that was offered since the topic was loaded.
+    pub(super) last_batch_read: Option<Position>,
     /// Set if a work queue delivers the messages.
     pub(super) work: Option<Box<dyn Hosted>>,
     pub(super) journal: Journal,
@@ -247,6 +249,7 @@ impl Subscription {
             aborted_batches: BTreeMap::new(),
             is_consumed_here: false,
             filtering: None,
+            last_batch_read: None,
             work: None,
             journal: Journal::default(),
             saved_counts: Vec::new(),

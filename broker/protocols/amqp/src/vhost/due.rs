@@ -6,7 +6,7 @@ use super::link::shard_of;
 use crate::format::Message;
 use geminga_broker_core::Session;
 use geminga_broker_core::rpc::Router as _;
-use geminga_broker_lease::{Delivery, Event, LeaseError};
+use geminga_broker_lease::{Delivery, LeaseError};
 use geminga_broker_queue::{QueueError, Receipt};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -44,26 +44,14 @@ async fn route_all(vhost: &Vhost) -> Result<(), LeaseError> {
     let (mut receiver, mut checks) = (vhost.delays.receiver().await?, tokio::time::interval(INTERVAL));
     receiver.set_ceiling(BATCH_MAX);
     loop {
-        let mut next = tokio::select! {
-            event = receiver.recv() => Some(event?),
+        let due = tokio::select! {
+            due = receiver.recv_due() => due?,
             _ = checks.tick() => if is_responsible(vhost).await { continue } else { return Ok(()) },
         };
         let mut sent = Vec::new();
-        while let Some(event) = next {
-            if let Event::Delivery(delivery) = event {
-                // A policy can turn the topic's delays off.
-                match delivery.message.deliver_at_ms.unwrap_or(0).saturating_sub(vhost.core.clock().wall_ms())
-                {
-                    0 => sent.push((
-                        delivery.receipt,
-                        send(vhost, delivery).await.ok_or_else(|| {
-                            LeaseError::Unavailable("the virtual host has ended".to_owned())
-                        })?,
-                    )),
-                    early_ms => _ = receiver.release(delivery.receipt, Duration::from_millis(early_ms)),
-                }
-            }
-            next = receiver.try_recv();
+        for delivery in due {
+            let ended = || LeaseError::Unavailable("the virtual host has ended".to_owned());
+            sent.push((delivery.receipt, send(vhost, delivery).await.ok_or_else(ended)?));
         }
         for (receipt, copies) in sent {
             let mut refusal = None;

@@ -3,16 +3,17 @@
 //! While a broker has producers, it polls the coordinators of their namespaces. A coordinator therefore needs no list
 //! of producers, and the first poll after a restart loads it.
 
-use super::oversized::{FIELD_BYTES, fit};
-use super::transactions::{PRODUCE, commit, id_text};
+use super::transactions::{PRODUCE, commit};
 use crate::client::{Client, Deps, Produced};
-use crate::half::{Due, Operation, Request, decode_entry};
-use crate::message::to_wire;
+use crate::half::{Due, Operation, Request, checker, decode_entry};
+use crate::message::{CHECKS, set_property};
 use crate::metrics::Counter;
-use crate::wire::{Code, RecoverOrphanedTransactionCommand, Status, SystemProperties};
+use crate::names;
+use crate::wire::{self, Code, Status};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_broker_auth::Resource;
+use geminga_broker_lease::Message;
 use geminga_common::names::NamespaceName;
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
@@ -27,15 +28,33 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const QUIET_INTERVAL: Duration = Duration::from_secs(10);
 const CONCURRENT_CHECKS: usize = 8;
 
-/// A producer's telemetry stream.
+/// A question for a producer.
+pub(crate) struct Check {
+    pub(crate) id: u64,
+    /// The topic as the producer names it.
+    pub(crate) topic: wire::Resource,
+    /// Has the number of this check.
+    pub(crate) message: Message,
+    /// Empty for gRPC.
+    pub(crate) group: String,
+    /// The partition to which a commit would go.
+    pub(crate) queue: u32,
+}
+
 #[derive(Clone)]
 struct Producer {
     client: Arc<Client>,
-    commands: mpsc::Sender<Box<RecoverOrphanedTransactionCommand>>,
+    checks: mpsc::Sender<Box<Check>>,
 }
 
-/// The producers of a namespace by topic.
-type Producers = HashMap<String, Vec<(Producer, Produced)>>;
+/// The producers of a namespace.
+#[derive(Default)]
+struct Producers {
+    /// By [`checker`].
+    known: HashMap<String, Vec<(Producer, Produced)>>,
+    /// Remoting clients by producer group. They do not name their topics.
+    groups: HashMap<String, Vec<Producer>>,
+}
 
 #[derive(Default)]
 struct State {
@@ -50,9 +69,9 @@ pub(crate) struct CheckBack {
 }
 
 /// Keeps a producer registered until it is dropped.
-pub(super) struct Registration<'a>(&'a CheckBack, u64);
+pub(crate) struct Registration(Arc<CheckBack>, u64);
 
-impl Drop for Registration<'_> {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.0.state.lock().producers.remove(&self.1);
     }
@@ -63,24 +82,24 @@ impl CheckBack {
         Arc::new(Self { deps, state: Mutex::default() })
     }
 
-    pub(super) fn register(
+    pub(crate) fn register(
         self: &Arc<Self>,
         client: Arc<Client>,
-        commands: mpsc::Sender<Box<RecoverOrphanedTransactionCommand>>,
-    ) -> Registration<'_> {
+        checks: mpsc::Sender<Box<Check>>,
+    ) -> Registration {
         let (id, mut state) = (self.deps.core.next_id(), self.state.lock());
-        state.producers.insert(id, Producer { client, commands });
+        state.producers.insert(id, Producer { client, checks });
         if !std::mem::replace(&mut state.is_polling, true) {
             let (this, stop) = (self.clone(), self.deps.core.tasks().token());
             self.deps.core.tasks().spawn("RocketMQ check-back", OnFailure::Log, async move {
                 stop.run_until_cancelled(this.run()).await;
             });
         }
-        Registration(self, id)
+        Registration(self.clone(), id)
     }
 
     /// Returns a namespace to the short interval, because it now has half messages.
-    pub(super) fn resume(&self, namespace: &NamespaceName) {
+    pub(crate) fn resume(&self, namespace: &NamespaceName) {
         self.state.lock().quiet_until.remove(namespace);
     }
 
@@ -106,12 +125,23 @@ impl CheckBack {
     fn namespaces(&self, busy: &HashSet<NamespaceName>) -> Option<HashMap<NamespaceName, Producers>> {
         let (mut state, mut namespaces) = (self.state.lock(), HashMap::<_, Producers>::new());
         state.quiet_until.retain(|_, until| Instant::now() < *until);
+        let is_skipped = |it: &NamespaceName| busy.contains(it) || state.quiet_until.contains_key(it);
         for producer in state.producers.values() {
+            let namespace = &producer.client.default_namespace;
+            for group in producer.client.producer_groups.lock().iter().filter(|_| !is_skipped(namespace)) {
+                namespaces
+                    .entry(namespace.clone())
+                    .or_default()
+                    .groups
+                    .entry(group.clone())
+                    .or_default()
+                    .push(producer.clone());
+            }
             for (topic, produced) in producer.client.produced.lock().iter() {
-                let is_skipped =
-                    busy.contains(topic.namespace()) || state.quiet_until.contains_key(topic.namespace());
-                if !is_skipped && producer.client.session.allows(PRODUCE, &Resource::Topic(topic.clone())) {
-                    let topics = namespaces.entry(topic.namespace().clone()).or_default();
+                if !is_skipped(topic.namespace())
+                    && producer.client.session.allows(PRODUCE, &Resource::Topic(topic.clone()))
+                {
+                    let topics = &mut namespaces.entry(topic.namespace().clone()).or_default().known;
                     topics
                         .entry(topic.local().to_owned())
                         .or_default()
@@ -123,18 +153,64 @@ impl CheckBack {
         state.is_polling.then_some(namespaces)
     }
 
-    async fn poll(&self, namespace: NamespaceName, producers: Producers) -> NamespaceName {
-        let (topics, broker) = (producers.keys().cloned().collect(), self.deps.core.process());
-        let request = Request { operation: Operation::ListDue.into(), topics, broker, ..Request::default() };
-        match self.deps.half_messages.call(&namespace, request).await {
-            Ok(response) => {
+    /// Asks for the topics of the producer groups first, so that no check is used up on a producer without permission.
+    async fn list_due(
+        &self,
+        namespace: &NamespaceName,
+        producers: &mut Producers,
+    ) -> Result<Vec<Due>, Status> {
+        let list = |operation: Operation, topics| {
+            let request = Request {
+                operation: operation.into(),
+                topics,
+                broker: self.deps.core.process(),
+                ..Request::default()
+            };
+            self.deps.half_messages.call(namespace, request)
+        };
+        if !producers.groups.is_empty() {
+            for Due { topic, group, .. } in
+                list(Operation::ListTopics, producers.groups.keys().cloned().collect()).await?.due
+            {
+                let (name, key) = (
+                    Resource::Topic(names::in_namespace(namespace, &topic)?),
+                    checker(&topic, &group).into_owned(),
+                );
+                let produced = Produced {
+                    resource: wire::Resource { name: topic, ..Default::default() },
+                    has_checker: true,
+                };
+                for producer in producers
+                    .groups
+                    .get(&group)
+                    .into_iter()
+                    .flatten()
+                    .filter(|it| it.client.session.allows(PRODUCE, &name))
+                {
+                    producers
+                        .known
+                        .entry(key.clone())
+                        .or_default()
+                        .push((producer.clone(), produced.clone()));
+                }
+            }
+        }
+        if producers.known.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(list(Operation::ListDue, producers.known.keys().cloned().collect()).await?.due)
+    }
+
+    async fn poll(&self, namespace: NamespaceName, mut producers: Producers) -> NamespaceName {
+        match self.list_due(&namespace, &mut producers).await {
+            Ok(all) => {
                 let check = |due| {
                     self.check(&namespace, due, &producers).map(|result| {
                         result
                             .unwrap_or_else(|error| tracing::debug!(?error, "a RocketMQ check-back failed"));
                     })
                 };
-                futures::stream::iter(response.due).for_each_concurrent(CONCURRENT_CHECKS, check).await;
+                futures::stream::iter(all).for_each_concurrent(CONCURRENT_CHECKS, check).await;
             }
             Err(error) if error.code() == Code::InternalServerError => {
                 tracing::debug!(%namespace, ?error, "cannot list the RocketMQ transactions to check");
@@ -147,18 +223,27 @@ impl CheckBack {
     }
 
     async fn check(&self, namespace: &NamespaceName, due: Due, producers: &Producers) -> Result<(), Status> {
-        let Some(producers) = producers.get(&due.topic) else { return Ok(()) };
+        let Some(producers) = producers.known.get(&*checker(&due.topic, &due.group)) else { return Ok(()) };
         if due.is_committed {
             let (Producer { client, .. }, produced) = &producers[due.check as usize % producers.len()];
             let topic = client.topic(Some(&produced.resource))?;
-            return commit(client, &topic, due.id).await;
+            return commit(client, &topic, due.id, false).await;
         }
         let read = self
             .deps
             .half_messages
             .call(namespace, Request::new(Operation::Read, &due.topic, due.id))
             .await?;
-        let Some((_, message)) = decode_entry(&read.entry) else { return Ok(()) };
+        let Some((_, mut message)) = decode_entry(&read.entry) else { return Ok(()) };
+        set_property(&mut message, CHECKS, due.check);
+        let queue = due.id as u32
+            % self
+                .deps
+                .core
+                .catalog()
+                .partition_count(&names::in_namespace(namespace, &due.topic)?)
+                .unwrap_or(1)
+                .max(1);
         // A producer without a checker ignores the command, so all are asked unless one is known to have a checker.
         let mut asked: Vec<_> = producers.iter().filter(|it| it.1.has_checker).collect();
         asked = match asked.len() as u64 {
@@ -166,15 +251,14 @@ impl CheckBack {
             count => vec![asked[(due.id.wrapping_add(due.check.into()) % count) as usize]],
         };
         for (producer, produced) in asked {
-            let message = to_wire(message.clone(), produced.resource.clone(), SystemProperties::default());
-            let transaction_id = id_text(due.id);
-            let Ok(message) = fit(&producer.client, message, 3 * FIELD_BYTES + transaction_id.len()).await
-            else {
-                continue;
+            let check = Check {
+                id: due.id,
+                topic: produced.resource.clone(),
+                message: message.clone(),
+                group: due.group.clone(),
+                queue,
             };
-            let command =
-                Box::new(RecoverOrphanedTransactionCommand { message: Some(message), transaction_id });
-            let is_sent = producer.commands.send_timeout(command, POLL_INTERVAL).await.is_ok();
+            let is_sent = producer.checks.send_timeout(Box::new(check), POLL_INTERVAL).await.is_ok();
             self.deps.metrics.count(Counter::Checks, is_sent.into());
         }
         Ok(())

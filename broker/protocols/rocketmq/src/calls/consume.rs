@@ -79,6 +79,7 @@ pub(super) async fn receive(
     for delivery in deliveries {
         let system = SystemProperties {
             store_timestamp: Some(Time::from_ms(delivery.publish_ms)),
+            store_host: client.deps.address.clone(),
             receipt_handle: Some(receipt_handle(delivery.receipt, group.scope, deadline_ms)),
             queue_id: delivery.receipt.partition as i32,
             queue_offset: Some(delivery.index as i64),
@@ -141,7 +142,8 @@ async fn dead_letter(
 ) -> Result<(), Status> {
     let (target, receipt) =
         (client.topic(Some(&names::dead_letters(&topic.resource, &group.name)))?, delivery.receipt);
-    let letter = message::dead_letter(message::identified(delivery), topic.name.local());
+    let failures = receipt.attempt.min(group.settings.max_attempts);
+    let letter = message::dead_letter(message::identified(delivery), topic.name.local(), failures);
     target.publish(&[letter]).await.inspect_err(|error| {
         if let Some(suppressed) = client.deps.dead_letter_log.admit(client.deps.core.clock().mono()) {
             tracing::warn!(topic = %target.name, error = error.message, suppressed, "cannot store a RocketMQ dead letter; it stays in its group");

@@ -1,4 +1,4 @@
-//! The handlers of the protocol's calls.
+//! The handlers of gRPC's calls, and the steps of transactions and timers that Remoting shares with them.
 
 mod check_back;
 mod consume;
@@ -11,5 +11,7 @@ mod telemetry;
 mod tests;
 mod transactions;
 
-pub(crate) use check_back::CheckBack;
+pub(crate) use check_back::{Check, CheckBack, Registration};
 pub(crate) use dispatch::Call;
+pub(crate) use produce::{append_when_due, cancel};
+pub(crate) use transactions::{PRODUCE, commit, prepare};

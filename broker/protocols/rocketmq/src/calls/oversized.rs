@@ -2,7 +2,7 @@
 //!
 //! A larger response would fail the client's whole call. Other clients get every body as it is stored.
 
-use crate::client::Client;
+use crate::client::{Client, Kind};
 use crate::message::digest;
 use crate::wire::{Code, Encoding, Message, Status};
 use flate2::Compression;
@@ -19,7 +19,7 @@ pub(super) const FIELD_BYTES: usize = 5;
 /// Returns the message in a form that the client can receive in a response with `other_bytes` besides it.
 pub(super) async fn fit(client: &Client, message: Message, other_bytes: usize) -> Result<Message, Status> {
     let fits = |message: &Message| message.encoded_len() + other_bytes <= RESPONSE_BYTES_MAX;
-    if !client.is_node || fits(&message) {
+    if client.kind != Kind::Node || fits(&message) {
         return Ok(message);
     }
     let (topic, size) = (message.topic.clone().unwrap_or_default().name, message.body.len());

@@ -2,17 +2,22 @@
 
 use super::check_back::CheckBack;
 use super::transactions;
-use crate::client::Client;
+use crate::client::{Client, OpenTopic};
 use crate::grpc::{Output, decode};
 use crate::handles::Recall;
-use crate::message::{ID, to_stored};
+use crate::message::{ID, REAL_TOPIC, property, set_property, to_stored};
 use crate::metrics::Counter;
+use crate::timers::Target;
 use crate::validation::decode_batch;
 use crate::wire::{
     Code, Message, MessageType, RecallMessageRequest, RecallMessageResponse, SendMessageResponse,
     SendResultEntry, Status, ok,
 };
 use bytes::Bytes;
+use geminga_broker_auth::Resource;
+use geminga_broker_lease as lease;
+use geminga_common::checksum::crc32c;
+use geminga_common::metadata::cluster_level::Level;
 
 pub(super) async fn send(client: &Client, check_back: &CheckBack, request: Bytes) -> Result<Output, Status> {
     let (kind, mut messages) =
@@ -23,18 +28,29 @@ pub(super) async fn send(client: &Client, check_back: &CheckBack, request: Bytes
         let text = format!("topic {} does not accept {} messages", topic.name, kind.as_str_name());
         return Err(Code::MessagePropertyConflictWithType.with(text));
     }
+    let id_of =
+        |it: &Message| it.system_properties.as_ref().map(|it| it.message_id.clone()).unwrap_or_default();
     let entry = |message: &Message| SendResultEntry {
         status: ok(),
-        message_id: message.system_properties.as_ref().map(|it| it.message_id.clone()).unwrap_or_default(),
+        message_id: id_of(message),
+        // RocketMQ sets it for every kind of message.
+        transaction_id: id_of(message),
         ..SendResultEntry::default()
     };
     let mut entries: Vec<_> = messages.iter().map(entry).collect();
     if kind == MessageType::Transaction {
-        entries[0].transaction_id =
-            Box::pin(transactions::prepare(client, &topic, &settings, messages.remove(0))).await?;
+        entries[0].transaction_id = Box::pin(transactions::begin(client, &topic, messages.remove(0))).await?;
         if client.add_produced(&topic, true) {
             check_back.resume(topic.name.namespace());
         }
+    } else if kind == MessageType::Delay
+        && settings.appends_when_due
+        && client.deps.core.has_level(Level::EXTENDED_STATE)
+    {
+        let (message, partitions) = (to_stored(messages.remove(0)), topic.publisher().await?.partitions()?);
+        let partition = crc32c(entries[0].message_id.as_bytes()) % partitions;
+        let (index, handle) = Box::pin(append_when_due(client, &topic, partition, message)).await?;
+        (entries[0].offset, entries[0].recall_handle) = (index as i64, handle);
     } else {
         let stored: Vec<_> = messages.into_iter().map(to_stored).collect();
         let published = topic.publish(&stored).await?;
@@ -53,14 +69,46 @@ pub(super) async fn send(client: &Client, check_back: &CheckBack, request: Bytes
     Ok(Output::of(&SendMessageResponse { status: ok(), entries }))
 }
 
+/// Stores a message outside its topic until its delivery time. Returns its index there, and its recall handle.
+pub(crate) async fn append_when_due(
+    client: &Client,
+    topic: &OpenTopic,
+    partition: u32,
+    mut message: lease::Message,
+) -> Result<(u64, String), Status> {
+    set_property(&mut message, REAL_TOPIC, topic.name.local());
+    transactions::check_later_publish(client, topic, &message).await?;
+    let (message_id, due_ms) =
+        (&property(&message, ID).unwrap_or_default().to_owned(), message.deliver_at_ms.unwrap_or(0));
+    let target = Target { topic: topic.name.clone(), partition };
+    let stored = client.deps.timers.store(&topic.timer_writer, &target, message).await?;
+    let recall =
+        |position| Recall { partition: partition | Recall::IN_TIMER_TOPIC, position, due_ms, message_id };
+    Ok((stored.index, stored.position.map(|it| recall(it).handle(topic.name.as_str())).unwrap_or_default()))
+}
+
 pub(super) async fn recall(client: &Client, request: Bytes) -> Result<Output, Status> {
     let request: RecallMessageRequest = decode(request)?;
-    let topic = client.topic(request.topic.as_ref())?;
-    let Recall { partition, position, due_ms, message_id } =
-        Recall::parse(&request.recall_handle, topic.name.as_str())
-            .ok_or_else(|| Code::BadRequest.with("not a recall handle of this topic"))?;
-    let is_cancelled = topic.handle.cancel_delayed(partition, position, (ID, message_id)).await?;
+    let message_id = cancel(client, &*client.topic(request.topic.as_ref())?, &request.recall_handle).await?;
+    Ok(Output::of(&RecallMessageResponse { status: ok(), message_id }))
+}
+
+/// Recalls a timed message, and returns its id.
+pub(crate) async fn cancel(client: &Client, topic: &OpenTopic, handle: &str) -> Result<String, Status> {
+    let Recall { partition, position, due_ms, message_id } = Recall::parse(handle, topic.name.as_str())
+        .ok_or_else(|| Code::BadRequest.with("not a recall handle of this topic"))?;
+    let is_cancelled = match partition.checked_sub(Recall::IN_TIMER_TOPIC) {
+        Some(partition) => {
+            client.session.check(transactions::PRODUCE, &Resource::Topic(topic.name.clone()))?;
+            client
+                .deps
+                .timers
+                .recall(&Target { topic: topic.name.clone(), partition }, position, message_id)
+                .await?
+        }
+        None => topic.handle.cancel_delayed(partition, position, (ID, message_id)).await?,
+    };
     // A repeated recall cancels nothing, and succeeds as in RocketMQ.
     Code::BadRequest.unless(is_cancelled || client.now_ms() < due_ms, "the message is already due")?;
-    Ok(Output::of(&RecallMessageResponse { status: ok(), message_id: message_id.to_owned() }))
+    Ok(message_id.to_owned())
 }

@@ -1,12 +1,15 @@
 //! The telemetry stream: answers a client's settings, without which it does not start, and carries check-backs.
 
-use super::check_back::CheckBack;
+use super::check_back::{Check, CheckBack};
+use super::oversized::{FIELD_BYTES, fit};
+use super::transactions::id_text;
 use crate::client::Client;
 use crate::grpc::{Budgets, Output, REQUEST_BYTES_MAX, Requests, Responses, decode};
+use crate::message::{ID, property, to_wire};
 use crate::settings::GroupSettings;
 use crate::wire::{
-    ClientType, Code, CustomizedBackoff, Empty, ExponentialBackoff, RetryPolicy, Settings, Status,
-    TelemetryCommand, Time, ok,
+    ClientType, Code, CustomizedBackoff, Empty, ExponentialBackoff, RecoverOrphanedTransactionCommand,
+    RetryPolicy, Settings, Status, SystemProperties, TelemetryCommand, Time, ok,
 };
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -34,11 +37,32 @@ pub(super) async fn serve(
                     registration = Some(check_back.register(client.clone(), sender.clone()));
                 }
             }
-            Some(check) = checks.recv() => command.recover_orphaned_transaction_command = Some(*check),
+            Some(check) = checks.recv() => match to_command(client, *check).await {
+                Ok(check) => command.recover_orphaned_transaction_command = Some(check),
+                Err(_) => continue,
+            },
             error = client.logged_out() => return Err(error),
         }
         responses.send(Output::of(&command).charged(budgets)?);
     }
+}
+
+async fn to_command(
+    client: &Client,
+    Check { id, topic, message, queue, .. }: Check,
+) -> Result<RecoverOrphanedTransactionCommand, Status> {
+    let transaction_id = id_text(&topic.name, id, property(&message, ID).unwrap_or_default());
+    let system = SystemProperties {
+        store_host: client.deps.address.clone(),
+        store_timestamp: Some(Time::from_ms(client.now_ms())),
+        queue_id: queue as i32,
+        queue_offset: Some(0),
+        delivery_attempt: Some(1),
+        ..SystemProperties::default()
+    };
+    let message = to_wire(message, topic, system);
+    let message = Some(fit(client, message, 3 * FIELD_BYTES + transaction_id.len()).await?);
+    Ok(RecoverOrphanedTransactionCommand { message, transaction_id })
 }
 
 async fn answer(client: &Client, mut settings: Settings) -> Result<Settings, Status> {

@@ -2,9 +2,10 @@
 
 use super::{consume, produce, transactions};
 use crate::RocketMqServer;
-use crate::client::Client;
+use crate::client::{Client, Kind};
 use crate::grpc::{Budgets, Output};
 use crate::half::{Operation, Request, Sequence, decode_entry};
+use crate::message::{ID, property};
 use crate::wire::TransactionResolution::{Commit, Rollback};
 use crate::wire::*;
 use bytes::Buf as _;
@@ -17,6 +18,7 @@ use geminga_common::budget::Budget;
 use geminga_common::names::NamespaceName;
 use prost::Message as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 fn named(name: &str) -> Option<Resource> {
     Some(Resource { resource_namespace: String::new(), name: name.to_owned() })
@@ -56,16 +58,22 @@ impl Node {
         let leases = Leases::start(&broker.server.core);
         let server = RocketMqServer::start(&broker.server.core, &leases);
         let (session, connection) = (broker.server.session.clone(), leases.client("test", "test"));
-        let client =
-            Client::new(server.deps.clone(), session, connection, NamespaceName::public_default(), "JAVA");
+        let client = Client::new(
+            server.deps.clone(),
+            session,
+            connection,
+            NamespaceName::public_default(),
+            Kind::Grpc,
+        );
         elapse(1).await;
         Self { broker, server, client: Arc::new(client) }
     }
 
     /// Returns the transaction id, if any.
     async fn send(&self, kind: MessageType, body: &'static str) -> String {
-        let system =
-            SystemProperties { message_id: body.into(), message_type: kind.into(), ..Default::default() };
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        let message_id = format!("{:034X}", NEXT_ID.fetch_add(1, Ordering::Relaxed));
+        let system = SystemProperties { message_id, message_type: kind.into(), ..Default::default() };
         let message = Message {
             topic: named("t"),
             system_properties: Some(system),
@@ -86,6 +94,7 @@ impl Node {
             topic: named("t"),
             transaction_id: id.into(),
             resolution: resolution.into(),
+            ..Default::default()
         };
         let result = transactions::end(&self.client, request.encode_to_vec().into()).boxed().await;
         result.map_or_else(|error| error.code(), |()| Code::Ok)
@@ -93,8 +102,7 @@ impl Node {
 
     /// Runs only the first step of a commit, or the first two.
     async fn interrupted_commit(&self, id: &str, publishes: bool) {
-        let (id, topic) =
-            (u64::from_str_radix(id, 16).unwrap(), self.client.topic(named("t").as_ref()).unwrap());
+        let (id, topic) = (transactions::parse_id("t", id), self.client.topic(named("t").as_ref()).unwrap());
         let request =
             Request { sequence: Sequence::first(0, id), ..Request::new(Operation::Commit, "t", id) };
         let decided = self.server.deps.half_messages.call(topic.name.namespace(), request).await.unwrap();
@@ -113,7 +121,9 @@ impl Node {
         let (sender, mut commands) = tokio::sync::mpsc::channel(100);
         let _registered = self.server.check_back.register(self.client.clone(), sender);
         elapse(seconds * 1000).await;
-        std::iter::from_fn(|| commands.try_recv().ok()).map(|it| it.transaction_id).collect()
+        std::iter::from_fn(|| commands.try_recv().ok())
+            .map(|it| transactions::id_text("t", it.id, property(&it.message, ID).unwrap()))
+            .collect()
     }
 
     /// Polls like a push consumer, and returns the bodies.

@@ -5,5 +5,5 @@ mod state;
 mod topics;
 
 pub(crate) use renewals::RENEWED_LEASE;
-pub(crate) use state::{Client, Deps, Produced};
-pub(crate) use topics::{Group, OpenTopic};
+pub(crate) use state::{Client, Deps, Kind, Produced};
+pub(crate) use topics::{Group, OpenReader, OpenTopic};

@@ -5,13 +5,14 @@ use super::topics::{Group, OpenTopic};
 use crate::half::HalfMessages;
 use crate::metrics::Metrics;
 use crate::names;
+use crate::timers::Timers;
 use crate::wire::{Code, Resource, Status};
 use geminga_broker_core::{Core, Session, topic};
 use geminga_broker_lease::Leases;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::{NamespaceName, TopicName};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -24,9 +25,21 @@ pub(crate) struct Deps {
     pub(crate) core: Arc<Core>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) half_messages: Arc<HalfMessages>,
+    pub(crate) timers: Arc<Timers>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) dead_letter_log: LogLimiter,
     pub(crate) oversized_log: LogLimiter,
+    pub(crate) refusal_log: LogLimiter,
+    /// The advertised `host:port` of the RocketMQ port.
+    pub(crate) address: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Grpc,
+    /// The official Node client for gRPC, which cannot receive large messages.
+    Node,
+    Remoting,
 }
 
 /// A topic for which a client takes check-backs.
@@ -43,12 +56,13 @@ pub(crate) struct Client {
     pub(crate) session: Session,
     /// Cancelled when the credentials no longer hold, or the connection forgets the client.
     pub(crate) ended: CancellationToken,
-    /// The official Node client, which cannot receive large messages.
-    pub(crate) is_node: bool,
+    pub(crate) kind: Kind,
     pub(crate) renewals: Renewals,
     pub(crate) produced: Mutex<HashMap<TopicName, Produced>>,
+    /// The producer groups for which a Remoting client takes check-backs.
+    pub(crate) producer_groups: Mutex<HashSet<String>>,
     connection: Arc<dyn topic::Client>,
-    default_namespace: NamespaceName,
+    pub(crate) default_namespace: NamespaceName,
     /// The flag says whether the topic was used since the last sweep.
     topics: Mutex<HashMap<Resource, (Arc<OpenTopic>, bool)>>,
 }
@@ -59,13 +73,23 @@ impl Client {
         session: Session,
         connection: Arc<dyn topic::Client>,
         default_namespace: NamespaceName,
-        language: &str,
+        kind: Kind,
     ) -> Self {
-        let (renewals, (ended, produced, topics)) =
+        let (renewals, (ended, produced, producer_groups, topics)) =
             (Renewals::new(deps.core.tasks().clone()), Default::default());
-        // Release 1.0 of the Node client sends `HTTP`.
-        let is_node = matches!(language, "HTTP" | "NODE_JS");
-        Self { deps, session, ended, is_node, renewals, produced, connection, default_namespace, topics }
+
+        Self {
+            deps,
+            session,
+            ended,
+            kind,
+            renewals,
+            produced,
+            producer_groups,
+            connection,
+            default_namespace,
+            topics,
+        }
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -90,8 +114,14 @@ impl Client {
         let name = names::topic(resource, &self.default_namespace)?;
         let handle = self.deps.leases.topic(&self.session, &name);
         let changes = self.deps.core.catalog().changes();
-        let topic =
-            Arc::new(OpenTopic::new(resource.clone(), name, handle, self.connection.clone(), changes));
+        let retaining = (self.kind == Kind::Remoting).then(|| self.session.clone());
+        let topic = Arc::new(OpenTopic::new(
+            resource.clone(),
+            (name, handle),
+            self.connection.clone(),
+            changes,
+            retaining,
+        ));
         topics.insert(resource.clone(), (topic.clone(), true));
         Ok(topic)
     }
@@ -133,6 +163,7 @@ impl Client {
     pub(crate) fn terminate(&self) {
         self.renewals.release(|_| true);
         self.produced.lock().clear();
+        self.producer_groups.lock().clear();
         self.topics.lock().clear();
     }
 }

@@ -2,13 +2,17 @@
 
 use crate::names;
 use crate::settings::{GroupSettings, TopicSettings};
+use crate::timers::TimerWriter;
 use crate::wire::{Resource, Status};
+use geminga_broker_core::Session;
 use geminga_broker_core::topic::Client;
 use geminga_broker_lease::{
-    LeaseError, Message, PublishOptions, Published, Publisher, Start, SubscribeOptions, Subscription, Topic,
+    LeaseError, Message, PublishOptions, Published, Publisher, Reader, Start, SubscribeOptions, Subscription,
+    Topic,
 };
 use geminga_common::checksum::crc32c;
 use geminga_common::names::{SubscriptionName, TopicName};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -20,6 +24,7 @@ const SETTINGS_TTL: Duration = Duration::from_secs(2);
 /// The first partition has the settings. While it moves, the cached ones stay in use for the other partitions.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
 const GROUPS_MAX: usize = 16;
+const READERS_MAX: usize = 256;
 
 /// A consumer group on one topic.
 pub(crate) struct Group {
@@ -31,13 +36,27 @@ pub(crate) struct Group {
     expires: Instant,
 }
 
+/// Reads a topic by offset.
+pub(crate) struct OpenReader {
+    /// The group, and whether the reader serves its pulls. Other reads would discard what it has read ahead.
+    key: (String, bool),
+    pub(crate) handle: Reader,
+    /// The queues from which the client has pulled.
+    pub(crate) started: parking_lot::Mutex<HashSet<u32>>,
+}
+
 pub(crate) struct OpenTopic {
     /// The topic as the client names it.
     pub(crate) resource: Resource,
     pub(crate) name: TopicName,
     pub(crate) handle: Topic,
     connection: Arc<dyn Client>,
+    /// The session of a Remoting client.
+    remoting: Option<Session>,
     publisher: OnceCell<Publisher>,
+    pub(crate) timer_writer: TimerWriter,
+    /// Most recently opened first.
+    readers: Mutex<Vec<Arc<OpenReader>>>,
     /// Most recently refreshed first.
     groups: Mutex<Vec<Arc<Group>>>,
     is_stale: AtomicBool,
@@ -48,18 +67,21 @@ pub(crate) struct OpenTopic {
 impl OpenTopic {
     pub(super) fn new(
         resource: Resource,
-        name: TopicName,
-        handle: Topic,
+        (name, handle): (TopicName, Topic),
         connection: Arc<dyn Client>,
         catalog_changes: watch::Receiver<u64>,
+        remoting: Option<Session>,
     ) -> Self {
-        let (publisher, groups, is_stale) = Default::default();
+        let (publisher, timer_writer, readers, groups, is_stale) = Default::default();
         Self {
             resource,
             name,
             handle,
             connection,
+            remoting,
             publisher,
+            timer_writer,
+            readers,
             groups,
             is_stale,
             send_settings: (None, catalog_changes).into(),
@@ -97,7 +119,36 @@ impl OpenTopic {
     }
 
     pub(crate) async fn publisher(&self) -> Result<&Publisher, LeaseError> {
-        self.publisher.get_or_try_init(|| Box::pin(self.handle.publisher(&self.connection, true))).await
+        let open = || {
+            // Broadcasting consumers create no subscription, so the messages could wait for the first one forever.
+            let keeps_unclaimed = self.remoting.as_ref().is_none_or(|it| !it.keeps_entries(&self.name));
+            Box::pin(self.handle.publisher(&self.connection, keeps_unclaimed))
+        };
+        self.publisher.get_or_try_init(open).await
+    }
+
+    pub(crate) fn has_publisher(&self) -> bool {
+        self.publisher.initialized()
+    }
+
+    /// With an empty group, the reader can only find offsets.
+    pub(crate) async fn reader(&self, group: &str, is_for_pulls: bool) -> Result<Arc<OpenReader>, Status> {
+        let mut readers = self.readers.lock().await;
+        if let Some(open) = readers.iter().find(|it| it.key.0 == group && it.key.1 == is_for_pulls) {
+            return Ok(open.clone());
+        }
+        let name = (!group.is_empty()).then(|| names::group(group)).transpose()?;
+        let handle = Box::pin(self.handle.reader(&self.connection, name)).await?;
+        readers.insert(
+            0,
+            Arc::new(OpenReader {
+                key: (group.to_owned(), is_for_pulls),
+                handle,
+                started: Default::default(),
+            }),
+        );
+        readers.truncate(READERS_MAX);
+        Ok(readers[0].clone())
     }
 
     pub(crate) async fn publish(&self, messages: &[Message]) -> Result<Published, Status> {

@@ -100,6 +100,11 @@ impl Coordinator {
                 self.ack_durably(key).await?;
                 self.delete_decision(key.id);
             }
+            Operation::ListTopics => {
+                let now_ms = self.clock.wall_ms();
+                self.expire(now_ms);
+                response.due = self.table.lock().list_topics(&request.topics, now_ms);
+            }
             Operation::ListDue => {
                 let now_ms = self.clock.wall_ms();
                 self.expire(now_ms);
@@ -112,7 +117,14 @@ impl Coordinator {
     async fn prepare(self: &Arc<Self>, request: &Request) -> Result<(), Status> {
         Code::TooManyRequests
             .unless(!self.table.lock().is_full(), "the namespace has 100000 open transactions")?;
-        let mut message = to_stored(*request.message.clone().unwrap_or_default());
+        Code::IllegalMessageId.unless(
+            !self.table.lock().is_decided(request.header.id),
+            "an ended transaction has this message id",
+        )?;
+        let mut message = match &request.message {
+            Some(message) => to_stored((**message).clone()),
+            None => geminga_broker_lease::decode(&request.entry)?.pop().unwrap_or_default(),
+        };
         message.properties.push((HEADER_PROPERTY.to_owned(), request.header.to_text()));
         let options = PublishOptions { is_local: true, ..PublishOptions::default() };
         let batch = geminga_broker_lease::encode(&[message], options, self.clock.wall_ms())?;
@@ -147,8 +159,9 @@ impl Coordinator {
             self.delete_decision(key.id);
             return Err(unknown());
         };
+        let checks = self.table.lock().get(key)?.checks;
         self.decisions.write(vec![(row_key(key.id), Some(sequence.to_row()))]).await?;
-        Ok(Response { entry, sequence: Some(sequence), ..Response::default() })
+        Ok(Response { entry, sequence: Some(sequence), checks, ..Response::default() })
     }
 
     async fn finish(self: &Arc<Self>, key: &Header, sequence: Sequence) -> Result<(), Status> {

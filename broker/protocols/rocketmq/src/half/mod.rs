@@ -14,7 +14,7 @@ mod router;
 mod sweeper;
 mod table;
 
-pub(crate) use record::{Header, Sequence, decode_entry};
+pub(crate) use record::{Sequence, checker, decode_entry};
 pub(crate) use requests::{Due, Operation, Request};
 pub(crate) use router::HalfMessages;
 pub(crate) use sweeper::HalfSweeper;

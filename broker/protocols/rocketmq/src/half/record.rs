@@ -3,11 +3,12 @@
 //!
 //! | Record | Place | Fields after the version |
 //! |---|---|---|
-//! | [`Header`] | the message's last property, `rocketmq.half` | id, time of the first check, interval, most checks, topic |
+//! | [`Header`] | the message's last property, `rocketmq.half` | id, time of the first check, interval, most checks, topic, and from Remoting the producer group |
 //! | [`Sequence`] | a row whose key is the id (8 bytes, big endian) | partition, producer, number |
 
 use bytes::Bytes;
 use geminga_broker_lease::Message;
+use std::borrow::Cow;
 
 pub(super) const HEADER_PROPERTY: &str = "rocketmq.half";
 
@@ -27,13 +28,20 @@ pub(crate) struct Header {
     /// The name of the message's topic within the namespace.
     #[prost(string, tag = "5")]
     pub(crate) topic: String,
+    /// The producer group that gets the check-backs. Empty for gRPC, where any producer of the topic does.
+    #[prost(string, tag = "6")]
+    pub(crate) group: String,
 }
 
 impl Header {
     pub(super) fn to_text(&self) -> String {
         format!(
             "1 {} {} {} {} {}",
-            self.id, self.first_check_ms, self.interval_ms, self.max_checks, self.topic
+            self.id,
+            self.first_check_ms,
+            self.interval_ms,
+            self.max_checks,
+            checker(&self.topic, &self.group)
         )
     }
 
@@ -45,8 +53,14 @@ impl Header {
             interval_ms: fields.next()?.parse().ok()?,
             max_checks: fields.next()?.parse().ok()?,
             topic: fields.next()?.to_owned(),
+            group: fields.next().unwrap_or_default().to_owned(),
         })
     }
+}
+
+/// Names the producers that can decide a transaction.
+pub(crate) fn checker<'a>(topic: &'a str, group: &str) -> Cow<'a, str> {
+    if group.is_empty() { topic.into() } else { format!("{topic} {group}").into() }
 }
 
 /// Returns the header and the message without it, or `None` if the entry is not a half message.
@@ -97,7 +111,19 @@ mod tests {
 
     #[test]
     fn the_records_match_their_golden_text() {
-        let header = Header { id: 2, first_check_ms: 3, interval_ms: 4, max_checks: 5, topic: "t".into() };
+        let header = Header {
+            id: 2,
+            first_check_ms: 3,
+            interval_ms: 4,
+            max_checks: 5,
+            topic: "t".into(),
+            group: String::new(),
+        };
+        let of_group = Header { group: "g".into(), ..header.clone() };
+        assert_eq!(
+            (of_group.to_text(), Header::parse("1 2 3 4 5 t g")),
+            ("1 2 3 4 5 t g".into(), Some(of_group))
+        );
         assert_eq!(header.to_text(), "1 2 3 4 5 t");
         assert_eq!((Header::parse("1 2 3 4 5 t"), Header::parse("2 2 3 4 5 t")), (Some(header), None));
         let sequence = Sequence::first(2, 6);

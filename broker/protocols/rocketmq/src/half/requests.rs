@@ -6,21 +6,23 @@ use bytes::Bytes;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
 pub(crate) enum Operation {
-    /// Returns the entry of an open transaction.
+    /// Returns the entry of an open transaction. From cluster level 7 on, the topic may be empty.
     Read = 0,
-    /// Stores `message` under `header`.
+    /// Stores `message` or `entry` under `header`.
     Prepare = 1,
     /// Stores the decision. Returns the entry and its sequence, or neither if the commit is already finished.
     Commit = 2,
     /// Ends a commit whose message was published under `sequence`.
     Finish = 3,
     RollBack = 4,
-    /// Lists the transactions of `topics` that `broker` must check now.
+    /// Lists the transactions of the [checkers](super::checker) in `topics` that `broker` must check now.
     ListDue = 5,
     /// Lists some open transactions of the header's topic. Release 0.2 takes it for `Read`, and finds no transaction.
     ListOpen = 6,
     /// Ends a transaction of a deleted topic, even if its commit has begun.
     Discard = 7,
+    /// Lists the topics for which the producer groups in `topics` have checks due. Needs cluster level 7.
+    ListTopics = 8,
 }
 
 #[derive(Clone, prost::Message)]
@@ -45,6 +47,9 @@ pub(crate) struct Request {
     /// The id of the asking broker's process.
     #[prost(uint64, tag = "8")]
     pub(crate) broker: u64,
+    /// A message in its stored form. Needs cluster level 7.
+    #[prost(bytes = "bytes", tag = "9")]
+    pub(crate) entry: Bytes,
 }
 
 impl Request {
@@ -66,6 +71,9 @@ pub(crate) struct Response {
     pub(crate) sequence: Option<Sequence>,
     #[prost(message, repeated, tag = "5")]
     pub(crate) due: Vec<Due>,
+    /// For `Commit`, the check-backs so far.
+    #[prost(uint32, tag = "6")]
+    pub(crate) checks: u32,
 }
 
 /// A transaction whose check is due.
@@ -81,4 +89,6 @@ pub(crate) struct Due {
     /// Its commit was interrupted, and must be finished without asking a producer.
     #[prost(bool, tag = "4")]
     pub(crate) is_committed: bool,
+    #[prost(string, tag = "5")]
+    pub(crate) group: String,
 }

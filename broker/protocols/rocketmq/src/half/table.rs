@@ -1,6 +1,6 @@
 //! The transactions of a namespace as a state machine. The first decision is final. No I/O.
 
-use super::record::{Header, Sequence};
+use super::record::{Header, Sequence, checker};
 use super::requests::Due;
 use crate::wire::{Code, Status};
 use geminga_common::ids::Position;
@@ -28,7 +28,7 @@ pub(super) struct Transaction {
     /// Its entries. A repeated request can store a second copy.
     pub(super) positions: Vec<Position>,
     pub(super) state: State,
-    checks: u32,
+    pub(super) checks: u32,
     next_check_ms: u64,
     /// The brokers that have been given the current check.
     asked: Vec<u64>,
@@ -69,9 +69,12 @@ impl Table {
         transaction.state == State::Undecided
     }
 
-    /// The transaction with the id and topic of `key`.
+    /// The transaction with the id of `key`, and with its topic if it has one.
     pub(super) fn get(&mut self, key: &Header) -> Result<&mut Transaction, Status> {
-        self.by_id.get_mut(&key.id).filter(|it| it.header.topic == key.topic).ok_or_else(unknown)
+        self.by_id
+            .get_mut(&key.id)
+            .filter(|it| key.topic.is_empty() || it.header.topic == key.topic)
+            .ok_or_else(unknown)
     }
 
     /// Decides to commit. Returns the message's sequence, or `None` if it is already published.
@@ -160,9 +163,28 @@ impl Table {
         expired
     }
 
+    /// Whether a transaction with this id is known to be decided.
+    pub(super) fn is_decided(&self, id: u64) -> bool {
+        self.by_id.get(&id).is_some_and(|it| it.state != State::Undecided)
+    }
+
+    /// The topics for which checks of these groups have begun or are due. It uses up no check.
+    pub(super) fn list_topics(&self, groups: &[String], now_ms: u64) -> Vec<Due> {
+        let groups: HashSet<_> = groups.iter().collect();
+        let is_due = |it: &&Transaction| {
+            it.is_open() && it.header.first_check_ms <= now_ms && groups.contains(&it.header.group)
+        };
+        let pairs: HashSet<_> =
+            self.by_id.values().filter(is_due).map(|it| (&it.header.topic, &it.header.group)).collect();
+        pairs
+            .into_iter()
+            .map(|(topic, group)| Due { topic: topic.clone(), group: group.clone(), ..Due::default() })
+            .collect()
+    }
+
     /// Gives each check once to every broker that has producers of the topic. Without producers, none is used up.
     pub(super) fn list_due(&mut self, topics: &[String], broker: u64, now_ms: u64) -> Vec<Due> {
-        let topics: HashSet<_> = topics.iter().collect();
+        let topics: HashSet<_> = topics.iter().map(String::as_str).collect();
         let check = |it: &mut Transaction| {
             if it.next_check_ms <= now_ms {
                 (it.checks, it.next_check_ms) = (it.checks + 1, now_ms + u64::from(it.header.interval_ms));
@@ -173,9 +195,13 @@ impl Table {
             }
             it.asked.push(broker);
             let is_committed = it.state != State::Undecided;
-            Some(Due { topic: it.header.topic.clone(), id: it.header.id, check: it.checks, is_committed })
+            let Header { id, topic, group, .. } = it.header.clone();
+            Some(Due { topic, id, check: it.checks, is_committed, group })
         };
-        let open = self.by_id.values_mut().filter(|it| it.is_open() && topics.contains(&it.header.topic));
+        let open = self
+            .by_id
+            .values_mut()
+            .filter(|it| it.is_open() && topics.contains(&*checker(&it.header.topic, &it.header.group)));
         open.filter_map(check).take(DUE_MAX).collect()
     }
 }
@@ -186,7 +212,14 @@ mod tests {
     use geminga_common::ids::{EntryId, LedgerId};
 
     fn prepare(table: &mut Table, id: u64) -> Header {
-        let header = Header { id, first_check_ms: 10, interval_ms: 5, max_checks: 2, topic: "t".into() };
+        let header = Header {
+            id,
+            first_check_ms: 10,
+            interval_ms: 5,
+            max_checks: 2,
+            topic: "t".into(),
+            group: String::new(),
+        };
         table.insert(header.clone(), Position::new(LedgerId(1), EntryId(id)), State::Undecided);
         header
     }

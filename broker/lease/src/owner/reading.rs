@@ -1,0 +1,246 @@
+//! Serves the reads by index of one link, and keeps the position of its subscription.
+
+use crate::entry::deliveries;
+use crate::error::{LeaseError, Result};
+use crate::link::{Command, CursorRequest, Open, Outlet, ReadRequest, Request, Response};
+use crate::types::{Delivery, Fetch, Fetched};
+use geminga_broker_core::filter::Filter;
+use geminga_broker_core::format::NATIVE;
+use geminga_broker_core::mailbox::{Inbox, Mailbox, mailbox};
+use geminga_broker_core::session::{Logs, SharedLog};
+use geminga_broker_core::topic::{Bounds, IndexedCursor, LogQuery, LogReader, ReadEntry};
+use geminga_broker_core::{Session, TopicError};
+use geminga_common::clock::Clock;
+use geminga_common::names::SubscriptionName;
+use std::collections::VecDeque;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The bytes of one read. A fetch that takes less leaves the rest for the next.
+const READ_BYTES: usize = 256 << 10;
+/// A fetch ends after its filter has rejected this many bytes.
+const REJECTED_BYTES_MAX: usize = 4 << 20;
+const WAIT_MAX: Duration = Duration::from_secs(60);
+const ADVANCE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A request for the subscription, with its id if it is answered. `None` ends the link.
+type CursorJob = Option<(Option<u64>, CursorRequest)>;
+
+pub(super) async fn serve(
+    (session, open, clock): (&Session, &Open, &dyn Clock),
+    (log, subscription): (&SharedLog, Option<SubscriptionName>),
+    inbox: Inbox<Option<Command>>,
+    outlet: &Outlet,
+) -> Result<()> {
+    let (reader, cursor) = match subscription {
+        Some(name) => (log.reader().await?, Some(Logs(session).cursor(&open.topic, name).await?)),
+        None => (Logs(session).describe(&open.topic).await?, None),
+    };
+    let (entries, messages, filter) = Default::default();
+    let mut reading =
+        Reading { reader, clock, partition: open.partition, entries, messages, span: 0..0, filter };
+    let (jobs, taken) = mailbox();
+    // A commit waits for a write, which must not hold up the reads.
+    let (read, kept) = (reading.run(&inbox, &jobs, outlet), keep_position(cursor.as_ref(), &taken, outlet));
+    tokio::try_join!(read, kept).map(drop)
+}
+
+/// A temporary error ends the link, so that the handle repeats the request.
+fn answer(outlet: &Outlet, id: Option<u64>, result: Result<Response>) -> Result<()> {
+    match result {
+        Err(error) if error.is_temporary() => return Err(error),
+        result => id.into_iter().zip([result]).for_each(|(id, result)| outlet.answer(id, result)),
+    }
+    Ok(())
+}
+
+async fn keep_position(
+    cursor: Option<&IndexedCursor>,
+    jobs: &Inbox<CursorJob>,
+    outlet: &Outlet,
+) -> Result<()> {
+    let (mut batch, mut last_commit) = (Vec::new(), None);
+    loop {
+        jobs.take(&mut batch).await;
+        for job in batch.drain(..) {
+            let Some(((id, request), cursor)) = job.zip(cursor) else { return Ok(()) };
+            let result = apply(cursor, request, &mut last_commit).await;
+            answer(outlet, id, result.map(Response::Number).map_err(LeaseError::from))?;
+        }
+    }
+}
+
+/// Clients repeat their last commit every few seconds. That is ignored, so it does not undo the work of an operator.
+async fn apply(
+    cursor: &IndexedCursor,
+    request: CursorRequest,
+    last_commit: &mut Option<u64>,
+) -> std::result::Result<Option<u64>, TopicError> {
+    let index = match request {
+        CursorRequest::Committed => {
+            *last_commit = None;
+            return Ok(cursor.progress().await?.map(|it| it.start));
+        }
+        CursorRequest::StartAt(_) if cursor.exists().await? => return Ok(None),
+        CursorRequest::StartAt(index) => return cursor.start_at(index).await.map(|()| None),
+        CursorRequest::Commit(index) | CursorRequest::Advance(index) => index,
+    };
+    if *last_commit != Some(index) {
+        match cursor.progress().await? {
+            None => cursor.start_at(index).await?,
+            Some(progress) if progress.start <= index => cursor.advance_to(index).await?,
+            Some(_) if matches!(request, CursorRequest::Commit(_)) => cursor.move_to(index).await?,
+            Some(_) => return Ok(None),
+        }
+        *last_commit = Some(index);
+    }
+    Ok(None)
+}
+
+struct Reading<'a> {
+    reader: LogReader,
+    clock: &'a dyn Clock,
+    partition: u32,
+    /// The rest of the last read: the decoded messages, and the entries after them.
+    messages: VecDeque<Delivery>,
+    entries: VecDeque<ReadEntry>,
+    /// The indexes that this rest covers.
+    span: std::ops::Range<u64>,
+    /// The latest filter, with its text.
+    filter: Option<(String, Filter)>,
+}
+
+impl Reading<'_> {
+    async fn run(
+        &mut self,
+        inbox: &Inbox<Option<Command>>,
+        jobs: &Mailbox<CursorJob>,
+        outlet: &Outlet,
+    ) -> Result<()> {
+        let (mut batch, mut waiting, mut advance_at) =
+            (Vec::new(), Vec::<(u64, Fetch, Instant)>::new(), Instant::now());
+        loop {
+            let deadline = waiting.iter().map(|it| it.2).min();
+            tokio::select! {
+                biased;
+                () = inbox.take(&mut batch) => {}
+                () = self.reader.changed(), if deadline.is_some() => {}
+                () = sleep_until(deadline.unwrap_or(advance_at)), if deadline.is_some() => {}
+            }
+            let now = Instant::now();
+            for command in batch.drain(..) {
+                let Some((id, Request::Read(request))) = command else {
+                    jobs.put(None);
+                    return Ok(());
+                };
+                match request {
+                    ReadRequest::Cursor(request) => jobs.put(Some((Some(id), request))),
+                    ReadRequest::Fetch(fetch) => {
+                        if let Some(index) = fetch.commit.filter(|_| now >= advance_at) {
+                            jobs.put(Some((None, CursorRequest::Advance(index))));
+                            advance_at = now + ADVANCE_INTERVAL;
+                        }
+                        let until = now + fetch.wait.min(WAIT_MAX);
+                        waiting.push((id, fetch, until));
+                    }
+                    request => answer(outlet, Some(id), Box::pin(self.find(&request)).await)?,
+                }
+            }
+            for (id, fetch, until) in std::mem::take(&mut waiting) {
+                match self.fetch(&fetch, until <= now).await.transpose() {
+                    Some(result) => answer(outlet, Some(id), result.map(Response::Fetched))?,
+                    None => waiting.push((id, fetch, until)),
+                }
+            }
+        }
+    }
+
+    async fn find(&self, request: &ReadRequest) -> Result<Response> {
+        let (first, end) = (self.reader.first_index().await?, self.reader.bounds().await?.stable);
+        Ok(match *request {
+            ReadRequest::IndexAt(ms) => {
+                Response::Number(Some(self.reader.index_stored_at(ms).await?.min(end).max(first)))
+            }
+            _ => Response::Fetched(Fetched { first, end, ..Fetched::default() }),
+        })
+    }
+
+    /// `None` if the fetch must wait for messages.
+    async fn fetch(&mut self, fetch: &Fetch, is_due: bool) -> Result<Option<Fetched>> {
+        let mut bounds = self.reader.recent_bounds().ok_or_else(LeaseError::not_ready)?;
+        if fetch.from > bounds.stable || (is_due && fetch.from == bounds.stable) {
+            bounds = self.reader.bounds().await?;
+        }
+        let Bounds { first, stable: end, .. } = bounds;
+        let mut fetched = Fetched { deliveries: Vec::new(), next: fetch.from, first, end };
+        if (first..end).contains(&fetch.from) {
+            self.collect(fetch, &mut fetched).await?;
+            let Bounds { first, stable, .. } = self.reader.peek_bounds();
+            // Retention may have hidden the first messages during the read.
+            fetched.first = if fetched.next == fetch.from { first } else { fetched.first };
+            fetched.end = end.max(stable);
+        }
+        let is_at_end = fetched.next == fetch.from && (fetched.first..=fetched.end).contains(&fetch.from);
+        Ok((is_due || !is_at_end).then_some(fetched))
+    }
+
+    async fn collect(&mut self, fetch: &Fetch, fetched: &mut Fetched) -> Result<()> {
+        if self.filter.as_ref().map(|(text, _)| text) != fetch.filter.as_ref() {
+            let parsed = fetch.filter.as_deref().map(Filter::parse).transpose();
+            self.filter = fetch.filter.clone().zip(parsed.map_err(TopicError::InvalidFilter)?);
+        }
+        if self.span.start != fetch.from {
+            (self.messages, self.entries, self.span) =
+                (VecDeque::new(), VecDeque::new(), fetch.from..fetch.from);
+        }
+        let (mut taken, mut rejected) = (0, 0);
+        while fetched.deliveries.len() < fetch.messages_max as usize && rejected < REJECTED_BYTES_MAX {
+            let Some(next) = self.messages.front() else {
+                if self.refill(fetched.deliveries.is_empty()).await? { continue } else { break }
+            };
+            let size = next.message.size();
+            let is_selected = self.filter.as_ref().is_none_or(|(_, it)| it.matches(&next.message));
+            if is_selected && taken > 0 && taken + size > fetch.bytes_max {
+                break;
+            }
+            *if is_selected { &mut taken } else { &mut rejected } += size;
+            self.span.start = next.index + 1;
+            fetched.deliveries.extend(self.messages.pop_front().filter(|_| is_selected));
+        }
+        fetched.next = self.span.start;
+        Ok(())
+    }
+
+    /// Decodes the next entry, or else reads more. Returns `false` if there is nothing more for now.
+    async fn refill(&mut self, may_pause: bool) -> Result<bool> {
+        if let Some(read) = self.entries.pop_front() {
+            match deliveries(&read, self.partition) {
+                Ok(all) => self.messages.extend(all.filter(|it| it.index >= self.span.start)),
+                Err(error) => {
+                    Box::pin(self.reader.set_aside(vec![(read.position, error.to_string())])).await?
+                }
+            }
+            return Ok(true);
+        }
+        self.span.start = self.span.end;
+        match self
+            .reader
+            .paused_until()
+            .map(|at| at.saturating_sub(self.clock.mono()))
+            .filter(|it| !it.is_zero())
+        {
+            Some(pause) if may_pause => sleep(pause).await,
+            Some(_) => return Ok(false),
+            None => {}
+        }
+        let query = LogQuery {
+            from: self.span.end,
+            bytes_max: READ_BYTES,
+            committed_only: true,
+            prefers_compacted: false,
+        };
+        let read = self.reader.read(query, NATIVE).await?;
+        (self.entries, self.span.end) = (read.entries.into(), read.next);
+        Ok(!self.span.is_empty())
+    }
+}

@@ -1,0 +1,124 @@
+//! The messages between a connection and the coordinator of a group. Add new fields and variants only at the end.
+
+use super::locks::Queue;
+use geminga_broker_core::rpc::{self, Channel, Kind, Message, Opening, Requests, RouteError};
+use geminga_broker_core::table::{ShardId, Table};
+use geminga_broker_core::{Core, Session, TopicError};
+use geminga_common::names::NamespaceName;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Opens a stream. A member belongs to its group while the stream lasts.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Join {
+    pub(super) namespace: NamespaceName,
+    pub(super) group: String,
+    /// The client id, unless the client only asks.
+    pub(super) member: Option<String>,
+    /// The member had a stream before, so the others may be about to return too.
+    pub(super) is_return: bool,
+}
+
+impl Join {
+    pub(super) fn shard(&self) -> ShardId {
+        ShardId::of(&self.namespace, Table::RocketMqGroups, &self.group)
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Request {
+    Members,
+    /// With the id of the client.
+    Lock(String, Vec<Queue>),
+    Unlock(String, Vec<Queue>),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Answer {
+    /// Empty while the members return after a move.
+    pub(crate) members: Vec<String>,
+    pub(crate) locked: Vec<Queue>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Notice {
+    Answer(u64, Answer),
+    MembersChanged,
+}
+
+impl Message for Request {}
+
+impl Message for Notice {}
+
+impl Opening for Join {
+    const KIND: Kind = Kind::RocketMqGroup;
+    type Command = (u64, Request);
+    type Notice = Notice;
+}
+
+/// Called when a group's members have changed. It must not wait.
+type OnChange = Box<dyn Fn() + Send>;
+
+struct State(Join, Option<OnChange>);
+
+impl rpc::Client for State {
+    type Router = Session;
+    type Open = Join;
+    type Request = (Request, oneshot::Sender<Answer>);
+    type Error = ();
+
+    /// Clients wait no longer.
+    const RETRY_TIMEOUT: Option<Duration> = Some(Duration::from_secs(3));
+
+    fn opening(&self) -> Join {
+        self.0.clone()
+    }
+
+    fn command(&mut self, id: u64, (request, _): &mut Self::Request) -> Result<(u64, Request), ()> {
+        Ok((id, request.clone()))
+    }
+
+    fn receive(&mut self, requests: &mut Requests<Self>, notice: Notice) -> Result<(), ()> {
+        self.0.is_return = true;
+        match notice {
+            Notice::Answer(id, answer) => requests
+                .remove(id)
+                .into_iter()
+                .zip([answer])
+                .for_each(|((_, reply), it)| drop(reply.send(it))),
+            Notice::MembersChanged => self.1.iter().for_each(|notify| notify()),
+        }
+        Ok(())
+    }
+
+    fn error(&self, _: RouteError<TopicError>) {}
+
+    fn standing(&self) -> Option<Duration> {
+        self.0.member.as_ref().map(|_| Duration::ZERO)
+    }
+}
+
+/// A client's way to the coordinator of a group, wherever that moves.
+pub(crate) struct GroupLink(Channel<State>);
+
+impl GroupLink {
+    /// With `member`, the client belongs to the group until the link is dropped.
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        namespace: &NamespaceName,
+        group: &str,
+        member: Option<(String, OnChange)>,
+    ) -> Self {
+        let (member, on_change) = member.unzip();
+        let join = Join { namespace: namespace.clone(), group: group.to_owned(), member, is_return: false };
+        Self(Channel::new(Session::internal(core, namespace), join.shard().into(), State(join, on_change)))
+    }
+
+    pub(crate) async fn call(&self, request: Request) -> Result<Answer, TopicError> {
+        let (reply, answer) = oneshot::channel();
+        self.0.push((request, reply));
+        answer.await.map_err(|_| TopicError::NotReady)
+    }
+}

@@ -1,0 +1,199 @@
+//! The event loop of a connection. All its requests run in its task, so responses that are ready together share one write.
+
+use super::context::Context;
+use super::dispatch::{self, Response};
+use super::error::ResponseCode;
+use super::frame::{Command, HEADER_BYTES_MAX, Malformed, frame_size};
+use super::output::Output;
+use super::transactions;
+use crate::calls::{Check, CheckBack};
+use crate::grpc::Budgets;
+use crate::login::Peer;
+use bytes::{BufMut as _, BytesMut};
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use geminga_common::budget::{Budget, Permit};
+use geminga_common::connections::ConnectionPermit;
+use geminga_common::tls::Stream;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+
+/// RocketMQ's limit. A larger `max_message_size` raises it.
+const FRAME_BYTES_MAX: usize = 16 << 20;
+const READ_BYTES: usize = 16 << 10;
+/// Only frames above this size count against the broker's budget.
+const LARGE_BYTES: usize = 64 << 10;
+/// The connection stops reading at this many unanswered requests, at this many of their bytes, or of unsent bytes.
+const REQUESTS_MAX: usize = 16 << 10;
+const REQUEST_BYTES_MAX: usize = 16 << 20;
+const UNSENT_BYTES_MAX: usize = 4 << 20;
+/// Clients send a heartbeat every 30 s. A connection is closed after a whole interval without a request.
+const IDLE_INTERVAL: Duration = Duration::from_secs(120);
+/// The connection is closed after this many failed logins in a row.
+const REFUSALS_MAX: u32 = 32;
+/// How long requests continue after their connection has ended. A client may close it right after a one-way request.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The check-backs, the budgets, and the broker's budget for clients that are not authenticated.
+type Shared = (Arc<CheckBack>, Budgets, Budget);
+
+struct Connection<'a> {
+    context: &'a Context,
+    input: BytesMut,
+    /// The size of the frame that is arriving, once that is known, and its charge.
+    arriving: (usize, Option<Permit>),
+    /// Each returns the size of its frame.
+    requests: FuturesUnordered<BoxFuture<'a, (usize, Response)>>,
+    request_bytes: usize,
+    output: Output,
+    refusals: u32,
+    is_active: bool,
+}
+
+/// Serves a connection whose first byte is already read.
+pub(crate) async fn serve(
+    peer: Peer,
+    (check_back, budgets, anonymous): Shared,
+    addresses: [SocketAddr; 2],
+    (first, stream): (u8, Stream),
+    permit: &ConnectionPermit,
+) {
+    let ((notices, sent_notices), (checks, sent_checks)) = (mpsc::channel(64), mpsc::channel(1));
+    let [remote, local] = addresses.map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()));
+    let (closed, (commits, callers)) = (peer.deps.core.tasks().token().child_token(), Default::default());
+    let _ends_logins = closed.clone().drop_guard();
+    let context = Context {
+        peer,
+        check_back,
+        remote: remote.to_string(),
+        local,
+        budget: budgets.connection,
+        notices,
+        checks,
+        closed,
+        commits,
+        callers,
+    };
+    let (arriving, requests, request_bytes, output, refusals, is_active) = Default::default();
+    let mut connection = Connection {
+        context: &context,
+        input: [first][..].into(),
+        arriving,
+        requests,
+        request_bytes,
+        output,
+        refusals,
+        is_active,
+    };
+    if let Err(Malformed(reason)) =
+        connection.run(stream, (sent_notices, sent_checks), [&anonymous, &budgets.broker], permit).await
+    {
+        context.warn(0, &ResponseCode::SystemError.with(format!("{reason}; closing the connection")));
+    }
+    context.closed.cancel();
+    let _finished_or_not = timeout(FINISH_TIMEOUT, connection.requests.count()).await;
+}
+
+impl Connection<'_> {
+    async fn run(
+        &mut self,
+        stream: Stream,
+        (mut notices, mut checks): (mpsc::Receiver<Command>, mpsc::Receiver<Box<Check>>),
+        budgets: [&Budget; 2],
+        permit: &ConnectionPermit,
+    ) -> Result<(), Malformed> {
+        let ((mut reader, mut writer), context) = (stream.into_split(), self.context);
+        let (mut idle, mut closed) = (
+            pin!(sleep(context.peer.deps.core.config().handshake_timeout())),
+            pin!(context.closed.cancelled()),
+        );
+        let (mut is_authenticated, mut charging) = (false, None::<BoxFuture<'_, Permit>>);
+        while self.refusals < REFUSALS_MAX {
+            self.start_requests()?;
+            if !is_authenticated && !context.callers.is_empty() {
+                is_authenticated = true;
+                permit.set_active();
+            }
+            if self.arriving.0 > LARGE_BYTES && self.arriving.1.is_none() && charging.is_none() {
+                charging = Some(budgets[usize::from(is_authenticated)].take(self.arriving.0 as u64).boxed());
+            }
+            let (has_room, may_read) =
+                (self.output.len() < UNSENT_BYTES_MAX, self.has_room() && charging.is_none());
+            let missing = self.arriving.0.saturating_sub(self.input.len());
+            if may_read && self.input.capacity() - self.input.len() < missing.max(READ_BYTES / 4) {
+                self.input.reserve(missing.max(READ_BYTES));
+            }
+            let mut space = (&mut self.input).limit(missing.max(LARGE_BYTES));
+            tokio::select! {
+                biased;
+                Some(done) = self.requests.next() => self.finish(done),
+                written = self.output.write(&mut writer), if self.output.has_work() => {
+                    // A client that closes with unread responses may have sent further requests.
+                    if written.is_err() {
+                        self.output = Output::default();
+                    }
+                }
+                () = &mut closed => break,
+                () = &mut idle => {
+                    if !(std::mem::take(&mut self.is_active) && is_authenticated) {
+                        break;
+                    }
+                    idle.as_mut().reset(Instant::now() + IDLE_INTERVAL);
+                }
+                Some(notice) = notices.recv(), if has_room => self.output.push(notice, None),
+                Some(check) = checks.recv(), if has_room => self.output.push(transactions::check_request(context, *check), None),
+                Some(charge) = async { Some(charging.as_mut()?.await) } => (self.arriving.1, charging) = (Some(charge), None),
+                read = reader.read_buf(&mut space), if may_read => if !matches!(read, Ok(1..)) { break },
+            }
+        }
+        Ok(())
+    }
+
+    fn has_room(&self) -> bool {
+        self.requests.len() < REQUESTS_MAX
+            && self.request_bytes < REQUEST_BYTES_MAX
+            && self.output.len() < UNSENT_BYTES_MAX
+    }
+
+    fn start_requests(&mut self) -> Result<(), Malformed> {
+        let context = self.context;
+        let bytes_max = FRAME_BYTES_MAX.max(context.peer.deps.core.config().max_message() + HEADER_BYTES_MAX);
+        loop {
+            self.arriving.0 = frame_size(&self.input, bytes_max)?.unwrap_or(0);
+            if self.arriving.0 == 0 || self.arriving.0 > self.input.len() {
+                return Ok(());
+            }
+            let (size, charge) = std::mem::take(&mut self.arriving);
+            let request = Command::decode(self.input.split_to(size).freeze())?;
+            if size > LARGE_BYTES {
+                // Otherwise the connection would keep the large buffer.
+                self.input = self.input[..].into();
+            }
+            if !request.is_response() {
+                (self.request_bytes, self.is_active) = (self.request_bytes + size, true);
+                self.requests.push(Box::pin(async move {
+                    let _charge = charge;
+                    (size, dispatch::run(context, request).await)
+                }));
+            }
+        }
+    }
+
+    fn finish(&mut self, first: (usize, Response)) {
+        let mut next = Some(first);
+        while let Some((size, Response { command, charge, is_unauthenticated })) = next {
+            self.request_bytes -= size;
+            self.refusals = if is_unauthenticated { self.refusals + 1 } else { 0 };
+            if let Some(command) = command {
+                self.output.push(command, charge);
+            }
+            next = self.requests.next().now_or_never().flatten();
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! A consumer group as one client's heartbeats describe it.
+
+use super::error::{ResponseCode, Result};
+use crate::filter;
+use crate::groups::GroupLink;
+use crate::wire::{FilterExpression, FilterType};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+pub(super) const RETRY_PREFIX: &str = "%RETRY%";
+pub(super) const DEAD_LETTER_PREFIX: &str = "%DLQ%";
+
+/// The selector of an expression whose type is `TAG`, `SQL92` or empty.
+pub(super) fn selector(kind: &str, expression: &str) -> Result<Option<String>> {
+    ResponseCode::InvalidFilter
+        .unless(matches!(kind, "" | "TAG" | "SQL92"), "a filter's type is TAG or SQL92")?;
+    let kind = if kind == "SQL92" { FilterType::Sql } else { FilterType::Tag };
+    Ok(filter::selector(&FilterExpression { r#type: kind.into(), expression: expression.to_owned() })?)
+}
+
+pub(super) struct Subscription {
+    /// Rises when the client changes its filter.
+    pub(super) version: i64,
+    /// The error is the remark for pulls.
+    pub(super) selector: std::result::Result<Option<String>, String>,
+}
+
+/// Outlasts the heartbeats.
+pub(super) struct Membership {
+    pub(super) link: GroupLink,
+    pub(super) client_id: String,
+    /// The client has asked for queue locks.
+    pub(super) is_orderly: AtomicBool,
+}
+
+pub(super) struct Consumer {
+    pub(super) membership: Arc<Membership>,
+    /// A push consumer in clustering mode, which also reads its group's retry topic.
+    pub(super) has_retries: bool,
+    /// By topic.
+    pub(super) subscriptions: HashMap<String, Subscription>,
+}

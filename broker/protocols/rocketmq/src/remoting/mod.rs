@@ -1,0 +1,29 @@
+//! The Remoting protocol. One port is both the name server and the broker, and every route names this broker.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `frame`, `error` | frames with JSON or binary headers; response codes |
+//! | `message`, `record` | sent messages in the broker's terms; the form in which clients receive them |
+//! | `connection`, `output` | the event loop; unsent frames |
+//! | `context`, `consumer` | the callers of a connection, and their groups |
+//! | `dispatch` | selects the handler of a request |
+//! | `topics`, `send`, `transactions`, `pull`, `offsets`, `retries`, `members` | the handlers |
+
+mod connection;
+mod consumer;
+mod context;
+mod dispatch;
+mod error;
+pub(crate) mod frame;
+mod members;
+pub(crate) mod message;
+mod offsets;
+mod output;
+mod pull;
+mod record;
+mod retries;
+mod send;
+mod topics;
+mod transactions;
+
+pub(crate) use connection::serve;

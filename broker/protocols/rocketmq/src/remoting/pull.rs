@@ -1,0 +1,120 @@
+//! Pulls, which read a queue from an offset. An offset is the index of a message in its partition.
+
+use super::consumer::{Consumer, RETRY_PREFIX, selector};
+use super::context::{Caller, Context};
+use super::error::{ResponseCode, Result};
+use super::frame::{Command, Fields};
+use super::record::{self, Locator, Place};
+use super::retries;
+use crate::client::{OpenReader, OpenTopic};
+use crate::message::{REAL_TOPIC, identified, property};
+use crate::metrics::Counter;
+use crate::settings::APPEND_WHEN_DUE;
+use crate::validation::BATCH_MAX;
+use geminga_broker_lease::{Delivery, Fetch, Fetched};
+use geminga_common::budget::Permit;
+use std::time::Duration;
+
+const HAS_COMMIT: i32 = 1;
+const MAY_WAIT: i32 = 2;
+const HAS_FILTER: i32 = 4;
+const HAS_CLASS_FILTER: i32 = 8;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// About the size of a record without its body and its user's properties.
+const USUAL_HEAD_BYTES: usize = 256;
+
+/// A pull has its filter, or else the client's last heartbeat has it.
+fn filter_of(fields: &Fields, flags: i32, consumer: Option<&Consumer>) -> Result<Option<String>> {
+    ResponseCode::InvalidFilter.unless(flags & HAS_CLASS_FILTER == 0, "class filters are not supported")?;
+    if flags & HAS_FILTER != 0 {
+        return selector(fields.get("expressionType"), fields.get("subscription"));
+    }
+    let subscription = consumer.and_then(|it| it.subscriptions.get(fields.get("topic")));
+    let subscription = subscription.ok_or_else(|| {
+        ResponseCode::SubscriptionNotFound.with("no heartbeat on this connection has named the topic")
+    })?;
+    let is_current = subscription.version >= fields.optional("subVersion")?.unwrap_or(0);
+    ResponseCode::SubscriptionOutdated.unless(is_current, "the last heartbeat has an older filter")?;
+    subscription.selector.clone().map_err(|reason| ResponseCode::InvalidFilter.with(reason))
+}
+
+fn fetch_of(fields: &Fields, consumer: Option<&Consumer>) -> Result<Fetch> {
+    let (flags, limit) = (fields.required::<i32>("sysFlag")?, |name| {
+        fields.optional::<i64>(name).map(|it| it.filter(|it| *it > 0))
+    });
+    Ok(Fetch {
+        from: fields.required::<i64>("queueOffset")?.max(0) as u64,
+        messages_max: limit("maxMsgNums")?.unwrap_or(1).min(BATCH_MAX as i64) as u32,
+        bytes_max: limit("maxMsgBytes")?.map_or(usize::MAX, |it| it as usize).min(RESPONSE_BYTES_MAX),
+        wait: Duration::from_millis(
+            limit("suspendTimeoutMillis")?.filter(|_| flags & MAY_WAIT != 0).unwrap_or(0) as u64,
+        ),
+        filter: filter_of(fields, flags, consumer)?,
+        commit: limit("commitOffset")?.filter(|_| flags & HAS_COMMIT != 0).map(|it| it as u64),
+    })
+}
+
+/// Prepares a queue for a client's first pull. A push consumer's subscription keeps the messages from then on.
+async fn start(topic: &OpenTopic, reader: &OpenReader, queue: u32, position: Option<u64>) -> Result<()> {
+    topic.handle.default_property(APPEND_WHEN_DUE, "true").await?;
+    if let Some(index) = position {
+        reader.handle.start_at(queue, index).await.map_err(|error| topic.failed(error))?;
+    }
+    reader.started.lock().insert(queue);
+    Ok(())
+}
+
+pub(super) async fn pull(
+    cx: &Context,
+    caller: &Caller,
+    request: &Command,
+    charge: &mut Option<Permit>,
+) -> Result<Command> {
+    let (fields, group) = (&request.fields, request.fields.get("consumerGroup"));
+    let (topic, queue, consumer) =
+        (caller.topic(fields.get("topic"))?, fields.required("queueId")?, caller.consumer(group));
+    let (fetch, reader) = (fetch_of(fields, consumer.as_deref())?, topic.reader(group, true).await?);
+    let (from, has_retries) = (fetch.from, consumer.is_some_and(|it| it.has_retries));
+    if !reader.started.lock().contains(&queue) {
+        Box::pin(start(&topic, &reader, queue, Some(fetch.commit.unwrap_or(from)).filter(|_| has_retries)))
+            .await?;
+    }
+    let Some(fetched) = cx.closed.run_until_cancelled(reader.handle.fetch(queue, fetch)).await else {
+        return Ok(Command::default());
+    };
+    let Fetched { mut deliveries, next, first, end } = fetched.map_err(|error| topic.failed(error))?;
+    if has_retries {
+        let now_ms = caller.client.now_ms();
+        let is_early = |it: &mut Delivery| {
+            it.message.deliver_at_ms > Some(now_ms) && property(&it.message, REAL_TOPIC).is_none()
+        };
+        let early: Vec<_> = deliveries.extract_if(.., is_early).collect();
+        if !early.is_empty() {
+            Box::pin(retries::defer(caller, group, &topic, early)).await?;
+        }
+    }
+    let (code, next) = match from.clamp(first, end.max(first)) {
+        moved if moved != from => (ResponseCode::OffsetMoved, moved),
+        _ if !deliveries.is_empty() => (ResponseCode::Success, next),
+        _ if next > from => (ResponseCode::NoMatchingMessage, next),
+        _ => (ResponseCode::NoNewMessage, next),
+    };
+    let mut response =
+        Command::success().with("nextBeginOffset", next).with("minOffset", first).with("maxOffset", end);
+    let bytes = deliveries.iter().map(|it| it.message.payload.len() + USUAL_HEAD_BYTES).sum::<usize>();
+    *charge = cx.closed.run_until_cancelled(cx.budget.take(bytes as u64)).await;
+    cx.peer.deps.metrics.count(Counter::Sent, deliveries.len());
+    let (mut body, name) = (Vec::with_capacity(bytes), topic.resource.name.as_str());
+    let (is_retry, cluster) =
+        (name.strip_prefix(RETRY_PREFIX) == Some(group), &cx.peer.deps.core.config().cluster);
+    for delivery @ Delivery { index, publish_ms: stored_ms, .. } in deliveries {
+        let offset = Locator { is_retry, queue, index }.to_offset();
+        record::put(
+            &mut body,
+            &identified(delivery),
+            &Place { cluster, host: cx.local, topic: name, queue, index, offset, stored_ms, is_half: false },
+        );
+    }
+    (response.code, response.body) = (code as i32, body.into());
+    Ok(response.with("suggestWhichBrokerId", 0))
+}

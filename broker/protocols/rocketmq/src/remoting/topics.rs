@@ -1,0 +1,166 @@
+//! The name server's routes, and the creation of topics. A queue is a partition.
+
+use super::consumer::RETRY_PREFIX;
+use super::context::{Caller, Context};
+use super::error::{Refusal, ResponseCode, Result};
+use super::frame::Command;
+use crate::client::OpenTopic;
+use crate::settings::{APPEND_WHEN_DUE, MESSAGE_TYPE, Properties, TopicSettings};
+use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
+use geminga_broker_catalog::{NamespaceError, PartitionedTopicMetadata, Retention, TopicRecord};
+use geminga_broker_core::TopicError;
+use geminga_broker_core::session::Admin;
+use geminga_broker_lease::LeaseError;
+use serde_json::{Value, json};
+
+/// Clients tell queues apart by the broker's name, so all brokers have the same.
+pub(super) const BROKER_NAME: &str = "geminga";
+/// Producers take the route of this topic for those that do not exist yet.
+const TEMPLATE_TOPIC: &str = "TBW102";
+const TEMPLATE_QUEUES: u32 = 8;
+const READ_WRITE: u32 = 6;
+/// RocketMQ's default. Broadcasting consumers and seeks rely on it.
+pub(super) const RETENTION_MINUTES: i32 = 72 * 60;
+
+fn broker(cx: &Context) -> Value {
+    let address = &cx.peer.deps.address;
+    json!({ "cluster": cx.peer.deps.core.config().cluster, "brokerName": BROKER_NAME, "brokerAddrs": { "0": address } })
+}
+
+pub(super) fn cluster(cx: &Context) -> Command {
+    let name = &cx.peer.deps.core.config().cluster;
+    Command::with_json(
+        &json!({ "brokerAddrTable": { BROKER_NAME: broker(cx) }, "clusterAddrTable": { name: [BROKER_NAME] } }),
+    )
+}
+
+/// The partition count that the namespace prescribes for new topics. Fails if it does not create topics on first use.
+fn automatic_count(caller: &Caller, topic: &OpenTopic) -> Result<Option<u32>> {
+    let rule =
+        caller.client.deps.core.catalog().auto_creation(topic.name.namespace()).ok().filter(|it| it.allowed);
+    let missing = || {
+        ResponseCode::TopicNotFound
+            .with(format!("topic {} does not exist, and is not created on first use", topic.name))
+    };
+    Ok(rule.ok_or_else(missing)?.partitions)
+}
+
+/// `None` if the topic does not exist.
+async fn queue_count(topic: &OpenTopic) -> Result<Option<u32>> {
+    match topic.handle.partitions(false).await {
+        Err(LeaseError::TopicNotFound(_)) => Ok(None),
+        count => Ok(Some(count?.max(1))),
+    }
+}
+
+pub(super) async fn route(cx: &Context, caller: &Caller, request: &Command) -> Result<Command> {
+    let name = request.fields.get("topic");
+    let topic = caller.topic(name)?;
+    let (queues, permissions) = if name == TEMPLATE_TOPIC {
+        (automatic_count(caller, &topic)?.unwrap_or(TEMPLATE_QUEUES), READ_WRITE | 1)
+    } else {
+        // The first heartbeat creates a retry topic. Without a route now, the client would find it only after 30 s.
+        let count = queue_count(&topic).await?.or(name.starts_with(RETRY_PREFIX).then_some(1));
+        (
+            count.ok_or_else(|| {
+                ResponseCode::TopicNotFound.with(format!("topic {} does not exist", topic.name))
+            })?,
+            READ_WRITE,
+        )
+    };
+    let queues = json!({
+        "brokerName": BROKER_NAME, "readQueueNums": queues, "writeQueueNums": queues, "perm": permissions, "topicSysFlag": 0,
+    });
+    Ok(Command::with_json(
+        &json!({ "brokerDatas": [broker(cx)], "queueDatas": [queues], "filterServerTable": {} }),
+    ))
+}
+
+/// Does nothing if the topic exists.
+async fn store(
+    caller: &Caller,
+    admin: &Admin,
+    topic: &OpenTopic,
+    queues: u32,
+    mut properties: Properties,
+    retains: bool,
+) -> Result<()> {
+    properties.insert(APPEND_WHEN_DUE.to_owned(), "true".to_owned());
+    let (metadata, mut record) =
+        (PartitionedTopicMetadata::new(queues, None, properties), TopicRecord::default());
+    record.policies.retention = Some(Retention { time_minutes: RETENTION_MINUTES, size_mb: -1 });
+    let record = Some(&record).filter(|_| retains && !caller.client.session.keeps_entries(&topic.name));
+    match admin.namespaces().create_partitioned_record(&topic.name, &metadata, record).await {
+        Ok(()) | Err(NamespaceError::TopicExists(_)) => Ok(()),
+        Err(error) => Err(TopicError::namespace(&topic.name, error).into()),
+    }
+}
+
+fn admin(caller: &Caller, topic: &OpenTopic, operation: TopicOperation) -> Result<Admin> {
+    Ok(caller.client.session.admin(Permission::Topic(operation), &Resource::Topic(topic.name.clone()))?)
+}
+
+/// Creates a missing topic for a producer, which has assumed the smaller of `wanted` and the template's queue count.
+pub(super) async fn ensure(caller: &Caller, topic: &OpenTopic, wanted: u32) -> Result<()> {
+    if queue_count(topic).await?.is_none() {
+        let queues = automatic_count(caller, topic)?.unwrap_or(wanted.clamp(1, TEMPLATE_QUEUES));
+        admin(caller, topic, TopicOperation::Produce)?;
+        store(
+            caller,
+            &admin(caller, topic, TopicOperation::AutoCreate)?,
+            topic,
+            queues,
+            Properties::new(),
+            true,
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+/// Creates a group's retry or dead-letter topic, as RocketMQ does even if it creates no other topic.
+pub(super) async fn ensure_for_group(
+    caller: &Caller,
+    topic: &OpenTopic,
+    operation: TopicOperation,
+) -> Result<()> {
+    if !topic.has_publisher() && queue_count(topic).await?.is_none() {
+        store(caller, &admin(caller, topic, operation)?, topic, 1, Properties::new(), false).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn create(caller: &Caller, request: &Command) -> Result<Command> {
+    let (fields, invalid) = (&request.fields, |text: &str| ResponseCode::InvalidParameter.with(text));
+    let (topic, queues) = (caller.topic(fields.get("topic"))?, fields.required::<u32>("writeQueueNums")?);
+    let namespace = Resource::Namespace(topic.name.namespace().clone());
+    let admin =
+        caller.client.session.admin(Permission::Namespace(NamespaceOperation::CreateTopic), &namespace)?;
+    if fields.required::<u32>("readQueueNums")? != queues
+        || fields.required::<u32>("perm")? & READ_WRITE != READ_WRITE
+    {
+        return Err(invalid("all queues of a topic can be read and written"));
+    }
+    let attribute = |text: &str| {
+        let kind = text
+            .strip_prefix("+message.type=")
+            .ok_or_else(|| invalid("the only attribute is message.type"))?;
+        Ok::<_, Refusal>((MESSAGE_TYPE.to_owned(), kind.to_owned()))
+    };
+    let mut properties: Properties = fields
+        .get("attributes")
+        .split(',')
+        .filter(|it| !it.is_empty())
+        .map(attribute)
+        .collect::<Result<_>>()?;
+    properties.retain(|_, kind| kind != "MIXED");
+    TopicSettings::parse(properties.clone())?;
+    store(caller, &admin, &topic, queues, properties.clone(), true).await?;
+    let (count, stored) = (queue_count(&topic).await?, topic.handle.properties()?);
+    if count != Some(queues) || properties.iter().any(|(name, value)| stored.get(name) != Some(value)) {
+        return Err(invalid(
+            "the topic exists with another queue count or message type. Change it through the REST API",
+        ));
+    }
+    Ok(Command::default())
+}

@@ -1,0 +1,33 @@
+<!-- RocketMQ's Remoting client. tests/benchmarks/rocketmq_client.py sets remoting-client.version. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>geminga.test</groupId>
+  <artifactId>remoting-client</artifactId>
+  <version>1</version>
+  <packaging>pom</packaging>
+  <dependencies>
+    <dependency>
+      <groupId>org.apache.rocketmq</groupId>
+      <artifactId>rocketmq-client</artifactId>
+      <version>${remoting-client.version}</version>
+    </dependency>
+  </dependencies>
+  <profiles>
+    <profile>
+      <id>separate-acl</id>
+      <activation>
+        <property>
+          <name>remoting-client.version</name>
+          <value>4.9.8</value>
+        </property>
+      </activation>
+      <dependencies>
+        <dependency>
+          <groupId>org.apache.rocketmq</groupId>
+          <artifactId>rocketmq-acl</artifactId>
+          <version>${remoting-client.version}</version>
+        </dependency>
+      </dependencies>
+    </profile>
+  </profiles>
+</project>

@@ -1,0 +1,30 @@
+<!-- The jars of SpringApp.java. e2e/rocketmq/test_remoting_clients.py sets rocketmq-spring.version. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>geminga.local</groupId>
+  <artifactId>spring-rocketmq</artifactId>
+  <version>1</version>
+  <packaging>pom</packaging>
+  <dependencyManagement>
+    <dependencies>
+      <dependency>
+        <groupId>org.springframework.boot</groupId>
+        <artifactId>spring-boot-dependencies</artifactId>
+        <version>3.5.16</version>
+        <type>pom</type>
+        <scope>import</scope>
+      </dependency>
+    </dependencies>
+  </dependencyManagement>
+  <dependencies>
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter</artifactId>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.rocketmq</groupId>
+      <artifactId>rocketmq-spring-boot-starter</artifactId>
+      <version>${rocketmq-spring.version}</version>
+    </dependency>
+  </dependencies>
+</project>

@@ -1,0 +1,87 @@
+"""Remoting's requests one by one, and messages that cross to gRPC. These cases also pass on Apache RocketMQ."""
+
+import time
+import zlib
+from random import Random
+
+import pytest
+
+from benchmarks import remoting as wire
+from benchmarks.remoting import Remoting
+from harness.names import payloads, unique
+from harness.waiting import wait_until
+
+from .clients import Client, Consumer, bodies
+from .servers import Target
+
+
+def test_a_pull_outside_the_queue_names_the_nearest_offset(remoting: Remoting, other_remoting: Remoting, topic: str) -> None:
+    assert [remoting.publish(topic, body, TAGS="a")["queueOffset"] for body in payloads(3)] == ["0", "1", "2"]
+    assert [it.body for it in other_remoting.read_queue("group", topic, 2, offset=1)] == payloads(3)[1:]
+    answers = [
+        other_remoting.pull("group", topic, offset, wait_ms=0, tags=tags) for offset, tags in ((3, "*"), (9, "*"), (0, "b"))
+    ]
+    assert [(it.code, it.fields["nextBeginOffset"], it.fields["maxOffset"]) for it in answers] == [
+        (code, "3", "3") for code in (wire.NO_NEW_MESSAGE, wire.OFFSET_MOVED, wire.NO_MATCH)
+    ]
+
+
+def test_members_and_locks_are_shared_by_all_brokers(remoting: Remoting, other_remoting: Remoting, topic: str) -> None:
+    group = unique("group")
+    remoting.join(group, topic)
+    assert remoting.notice(wire.MEMBERS_CHANGED).fields["consumerGroup"] == group
+    other_remoting.join(group, topic)
+    remoting.notice(wire.MEMBERS_CHANGED)
+    assert remoting.members(group) == {remoting.client_id, other_remoting.client_id}
+    assert (remoting.lock(group, topic, 0), other_remoting.lock(group, topic, 0, 1)) == ({0}, {1})
+    remoting.lock(group, topic, 0, 1, code=wire.UNLOCK)
+    assert (other_remoting.lock(group, topic, 0), remoting.lock(group, topic, 0, 1)) == ({0}, set())
+    other_remoting.close()
+    wait_until(lambda: remoting.members(group) == {remoting.client_id}, "the second member has left")
+    assert remoting.lock(group, topic, 0) == set()
+
+
+def test_one_way_messages_outlast_their_connection(target: Target, other_remoting: Remoting, topic: str) -> None:
+    with Remoting(target.remoting_addresses[0]) as sender:
+        sender.sendall(b"".join(sender.frame(wire.SEND, it, wire.ONE_WAY, **sender.send_fields(topic)) for it in payloads(200)))
+    assert sorted(it.body for it in other_remoting.read_queue("group", topic, 200)) == sorted(payloads(200))
+
+
+def test_messages_cross_between_remoting_and_grpc(remoting: Remoting, client: Client, topic: str, consumer: Consumer) -> None:
+    consumer.poll()
+    sent = remoting.publish(topic, b"classic", TAGS="t", KEYS="k l", PGROUP="hidden", shop="7")
+    (message,) = consumer.consume(1)
+    system = message.system_properties
+    assert (message.body, dict(message.user_properties), system.tag, system.keys) == (b"classic", {"shop": "7"}, "t", ["k", "l"])
+    assert (system.message_id, system.born_host) == (sent["transactionId"], "127.0.0.1")
+    receipt = client.send(topic, b"new", {"shop": "8"}, tag="u", keys=["m", "n"], born_host="host")
+    (record,) = remoting.read_queue("group", topic, 1, offset=1)
+    expected = {"UNIQ_KEY": receipt.message_id, "TAGS": "u", "KEYS": "m n", "shop": "8", "__BORNHOST": "host"}
+    assert (record.body, record.offset) == (b"new", receipt.offset) and record.properties.items() >= expected.items()
+
+
+@pytest.mark.parametrize("kind", ["DELAY"])
+def test_timed_messages_of_grpc_reach_remoting_when_they_are_due(
+    remoting: Remoting, client: Client, topic: str, consumer: Consumer
+) -> None:
+    consumer.poll()
+    assert remoting.pull("group", topic, 0, wait_ms=0).code == wire.NO_NEW_MESSAGE
+    client.send_delayed(topic, b"in an hour", 3600)
+    client.recall(topic, client.send_delayed(topic, b"recalled", 4))
+    due = time.time() + 5
+    client.send_delayed(topic, b"due", 5)
+    assert [it.body for it in remoting.read_queue("group", topic, 1)] == [b"due"] and time.time() > due - 1
+    assert bodies(consumer.consume(1) + consumer.poll()) == [b"due"]
+
+
+def test_an_unknown_request_has_its_code(remoting: Remoting) -> None:
+    response = remoting.attempt(9999)
+    assert (response.code, response.remark) == (wire.NOT_SUPPORTED, " request type 9999 not supported")
+
+
+def test_a_large_compressed_message(remoting: Remoting, other_remoting: Remoting, topic: str, is_reference: bool) -> None:
+    body = Random(1).randbytes(150_000)
+    remoting.publish(topic, zlib.compress(body), system_flags=1)
+    (record,) = other_remoting.read_queue("group", topic, 1)
+    # Geminga stores it uncompressed, and says so in the record's flags.
+    assert (zlib.decompress(record.body) if is_reference else record.body) == body
