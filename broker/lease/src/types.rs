@@ -118,6 +118,8 @@ pub struct Fetch {
     pub messages_max: u32,
     /// The most bytes. Only the first message may exceed it.
     pub bytes_max: usize,
+    /// A larger message is set aside.
+    pub message_bytes_max: Option<usize>,
     /// How long to wait at the end of the partition.
     pub wait: Duration,
     /// A selector.

@@ -84,7 +84,10 @@ final class ConsumerCases {
     static void clustering(Case test) throws Exception {
         DefaultMQProducer producer = test.producer();
         List<DefaultMQPushConsumer> consumers = List.of(test.subscriber("group", test.topic), test.subscriber("group", test.topic));
-        List<BlockingQueue<MessageExt>> received = List.of(Case.start(consumers.get(0)), Case.start(consumers.get(1)));
+        BlockingQueue<MessageExt> first = Case.start(consumers.get(0));
+        // Otherwise it could have two queues on its way to four.
+        Case.await("the first has all queues", () -> queuesOf(consumers.get(0), test.topic) == 4);
+        List<BlockingQueue<MessageExt>> received = List.of(first, Case.start(consumers.get(1)));
         Case.await("the queues are shared", () -> consumers.stream().allMatch(it -> queuesOf(it, test.topic) == 2));
         send(test, producer, 10, 18);
         List<MessageExt> all = Case.drain(received.get(0), 4);

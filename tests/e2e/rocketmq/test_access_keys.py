@@ -36,6 +36,9 @@ def test_every_request_needs_its_signature(secure: Server) -> None:
         assert client.response().code == wire.NO_PERMISSION
         for client.key in ((name, "wrong"), ("unknown", SECRET), None):
             assert client.attempt(wire.ROUTE, topic=topic).code == wire.NO_PERMISSION
+            # A Java producer hides that refusal, takes the template's route, and reports the refusal of its send.
+            assert client.attempt(wire.ROUTE, topic="TBW102").code == 0
+            assert client.attempt(wire.SEND, b"x", **client.send_fields(topic)).code == wire.NO_PERMISSION
         client.key = (token("app"), "unused")
         assert [it.body for it in client.read_queue("group", topic, 1)] == [b"signed"]
 

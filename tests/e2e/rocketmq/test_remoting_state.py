@@ -8,6 +8,7 @@ from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import pulsar
 import pytest
@@ -18,6 +19,7 @@ from benchmarks.rocketmq_admin import GemingaAdmin
 from harness.cluster import BROKERS, Cluster
 from harness.names import TOPICS, payloads, unique
 from harness.presets import variables
+from harness.rest import request
 from harness.server import PLAIN_PORTS, Server
 from harness.waiting import TIMEOUT_S, wait_until
 
@@ -60,6 +62,48 @@ def test_a_new_topic_has_four_queues_and_keeps_its_messages(server: Server, remo
     route = json.loads(remoting.call(wire.ROUTE, topic=topic).body)
     assert (route["queueDatas"][0]["writeQueueNums"], route["brokerDatas"][0]["brokerAddrs"]) == (4, {"0": server.address})
     assert server.rest("GET", f"{TOPICS}/{topic}/retention")["retentionTimeInMinutes"] == 72 * 60
+
+
+def test_existing_topics_and_dead_letters_get_a_retention_unless_they_have_one(server: Server, remoting: Remoting) -> None:
+    sent, pulled, own = topics = [GemingaAdmin(server.rest).topic(unique("topic")) for _ in range(3)]
+    server.rest("POST", f"{TOPICS}/{own}/retention", {"retentionTimeInMinutes": 0, "retentionSizeInMB": 0})
+    remoting.pull("group", pulled, 0)
+    remoting.publish(own, b"x")
+    remoting.publish(sent, b"x")
+    group = unique("group")
+    (record,) = remoting.read_queue(group, sent, 1)
+    remoting.call(wire.SEND_BACK, group=group, originTopic=sent, offset=record.log_offset, delayLevel=-1)
+    minutes = [server.rest("GET", f"{TOPICS}/{it}/retention")["retentionTimeInMinutes"] for it in (*topics, f"%25DLQ%25{group}")]
+    assert minutes == [72 * 60, 72 * 60, 0, 72 * 60]
+
+
+def test_a_send_creates_a_deleted_topic_again(server: Server, remoting: Remoting) -> None:
+    remoting.publish(topic := unique("topic"), b"old")
+    server.rest("DELETE", f"{TOPICS}/{topic}/partitions?force=true")
+    assert remoting.publish(topic, b"new")["queueOffset"] == "0"
+
+
+def test_a_consumer_is_connected_to_its_subscription(server: Server, topic: str) -> None:
+    def stats() -> Any:
+        return server.rest("GET", f"{TOPICS}/{topic}/stats")["subscriptions"][group]
+
+    with Remoting(server.address) as remoting:
+        remoting.join(group := unique("group"), topic)
+        remoting.publish(topic, b"x")
+        remoting.read_queue(group, topic, 1)
+        remoting.call(wire.COMMIT_OFFSET, consumerGroup=group, topic=topic, queueId=0, commitOffset=1)
+        wait_until(lambda: remoting.pull(group, topic, 1) and stats()["msgOutCounter"] == 1, "the stats count the message")
+        assert len(stats()["consumers"]) == 1 and stats()["lastAckedTimestamp"] > 0
+        assert request(server.http, "DELETE", f"/admin/v2/{TOPICS}/{topic}/subscription/{group}")[0] == 412
+    wait_until(lambda: not stats()["consumers"], "the consumer has left")
+
+
+def test_a_message_that_no_frame_can_hold_is_set_aside(remoting: Remoting, native: pulsar.Client, topic: str) -> None:
+    producer = native.create_producer(topic, chunking_enabled=True)
+    remoting.publish(topic, b"before")
+    producer.send(bytes(17 << 20))
+    producer.send(b"after")
+    assert [it.body[:9] for it in remoting.read_queue("group", topic, 2)] == [b"before", b"after"]
 
 
 def test_a_client_creates_a_topic_once(remoting: Remoting) -> None:

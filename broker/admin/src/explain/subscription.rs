@@ -94,6 +94,9 @@ impl Rules<'_> {
         let readers = match self.sub.name.as_str() {
             HOLD_SUBSCRIPTION => "MQTT sessions".to_owned(),
             ROCKETMQ_SUBSCRIPTION => "undecided RocketMQ transactions".to_owned(),
+            _ if self.sub.consumers.first().is_some_and(|it| it.reads_by_offset) => {
+                format!("{} reading by offset", count(self.sub.connected, "consumer"))
+            }
             _ if self.sub.consumers.is_empty() && self.sub.connected > 0 => {
                 format!("a queue with {}", count(self.sub.connected, "consumer"))
             }

@@ -15,6 +15,7 @@
 //! | `compaction` | the compacted view |
 //! | `transactions` | the transactions that use the topic, and the coordinator that it may host |
 //! | `delay_index` | the stored index of delayed entries |
+//! | `offset_readers` | the consumers that bypass a subscription's dispatcher |
 //! | `quota_rollover` | early rollover near the tenant's storage quota |
 //! | `inactivity` | when an inactive topic is deleted |
 //! | `non_persistent`, `memory_log` | how a non-persistent topic differs, and its log |
@@ -43,6 +44,7 @@ mod memory_log;
 mod message;
 pub(crate) mod non_persistent;
 mod offloader;
+mod offset_readers;
 mod publisher;
 mod quota_rollover;
 pub mod replicator;
@@ -73,7 +75,7 @@ pub(crate) use offloader::restore;
 pub use request::*;
 pub use sink::*;
 pub(crate) use subscriptions::expiry_ms;
-pub use subscriptions::indexed_cursor::{CursorProgress, IndexedCursor};
+pub use subscriptions::indexed_cursor::{CursorProgress, IndexedCursor, Presence};
 pub use subscriptions::leased::{LeasedTopic, Start};
 pub(crate) use subscriptions::queue_cursor::is_reserved;
 pub use subscriptions::queue_cursor::{CursorStatus, QueueCursor, QueueEntry};

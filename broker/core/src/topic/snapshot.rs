@@ -175,6 +175,8 @@ pub struct ConsumerSnapshot {
     /// Rates per second, in the order of [`SubscriptionSnapshot::rates`].
     pub rates: [f64; 5],
     pub metadata: BTreeMap<String, String>,
+    /// It reads the log itself, and only commits its position.
+    pub reads_by_offset: bool,
 }
 
 /// The stats that a consumer can request about itself.

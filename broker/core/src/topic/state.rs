@@ -7,6 +7,7 @@ use super::delay_index::DelayIndex;
 use super::indexed::batch_index::BatchIndex;
 use super::indexed::bounds::Readers;
 use super::log::TopicLog;
+use super::offset_readers::OffsetReaders;
 use super::retention::LogStart;
 use super::set_aside::SetAside;
 use super::storage_rates::StorageMeter;
@@ -70,6 +71,7 @@ pub(super) struct TopicState {
     pub(super) batches: Option<Box<BatchIndex>>,
     /// `None` while no client reads by message index.
     pub(super) readers: Option<Readers>,
+    pub(super) offset_readers: OffsetReaders,
     /// `None` until a transaction uses the topic.
     pub(super) transactions: Option<Box<Buffer<Reply<Response>>>>,
     pub(super) storage_meter: StorageMeter,
@@ -103,6 +105,7 @@ impl TopicState {
             transactions: None,
             batches: None,
             readers: None,
+            offset_readers: OffsetReaders::default(),
             storage_meter: StorageMeter::default(),
             resume,
             side_changes: HashMap::new(),

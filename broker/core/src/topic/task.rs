@@ -597,7 +597,9 @@ impl TopicTask {
 
     /// Whether a producer or consumer other than a replicator is connected.
     pub(super) fn has_clients(&self) -> bool {
-        self.publisher.has_local_producers() || self.subscriptions.consumer_count() > 0
+        self.publisher.has_local_producers()
+            || self.subscriptions.consumer_count() > 0
+            || !self.topic.offset_readers.is_empty()
     }
 
     fn append(&mut self) {

@@ -8,11 +8,12 @@ use geminga_broker_core::filter::Filter;
 use geminga_broker_core::format::NATIVE;
 use geminga_broker_core::mailbox::{Inbox, Mailbox, mailbox};
 use geminga_broker_core::session::{Logs, SharedLog};
-use geminga_broker_core::topic::{Bounds, IndexedCursor, LogQuery, LogReader, ReadEntry};
+use geminga_broker_core::topic::{Bounds, Client, IndexedCursor, LogQuery, LogReader, Presence, ReadEntry};
 use geminga_broker_core::{Session, TopicError};
 use geminga_common::clock::Clock;
 use geminga_common::names::SubscriptionName;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -21,6 +22,7 @@ const READ_BYTES: usize = 256 << 10;
 /// A fetch ends after its filter has rejected this many bytes.
 const REJECTED_BYTES_MAX: usize = 4 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(60);
+const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 const ADVANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request for the subscription, with its id if it is answered. `None` ends the link.
@@ -28,7 +30,7 @@ type CursorJob = Option<(Option<u64>, CursorRequest)>;
 
 pub(super) async fn serve(
     (session, open, clock): (&Session, &Open, &dyn Clock),
-    (log, subscription): (&SharedLog, Option<SubscriptionName>),
+    (log, subscription, client): (&SharedLog, Option<SubscriptionName>, Arc<dyn Client>),
     inbox: Inbox<Option<Command>>,
     outlet: &Outlet,
 ) -> Result<()> {
@@ -36,9 +38,20 @@ pub(super) async fn serve(
         Some(name) => (log.reader().await?, Some(Logs(session).cursor(&open.topic, name).await?)),
         None => (Logs(session).describe(&open.topic).await?, None),
     };
-    let (entries, messages, filter) = Default::default();
-    let mut reading =
-        Reading { reader, clock, partition: open.partition, entries, messages, span: 0..0, filter };
+    let ((entries, messages, filter, unreported), presence) =
+        (Default::default(), cursor.as_ref().map(|it| it.presence(client)));
+    let mut reading = Reading {
+        reader,
+        clock,
+        partition: open.partition,
+        entries,
+        messages,
+        span: 0..0,
+        filter,
+        presence,
+        unreported,
+        report_at: Instant::now(),
+    };
     let (jobs, taken) = mailbox();
     // A commit waits for a write, which must not hold up the reads.
     let (read, kept) = (reading.run(&inbox, &jobs, outlet), keep_position(cursor.as_ref(), &taken, outlet));
@@ -88,7 +101,7 @@ async fn apply(
     if *last_commit != Some(index) {
         match cursor.progress().await? {
             None => cursor.start_at(index).await?,
-            Some(progress) if progress.start <= index => cursor.advance_to(index).await?,
+            Some(progress) if progress.start <= index => cursor.advance(progress.start..index).await?,
             Some(_) if matches!(request, CursorRequest::Commit(_)) => cursor.move_to(index).await?,
             Some(_) => return Ok(None),
         }
@@ -108,6 +121,10 @@ struct Reading<'a> {
     span: std::ops::Range<u64>,
     /// The latest filter, with its text.
     filter: Option<(String, Filter)>,
+    presence: Option<Presence>,
+    /// The messages and bytes that the subscription's stats lack.
+    unreported: (u64, u64),
+    report_at: Instant,
 }
 
 impl Reading<'_> {
@@ -120,7 +137,8 @@ impl Reading<'_> {
         let (mut batch, mut waiting, mut advance_at) =
             (Vec::new(), Vec::<(u64, Fetch, Instant)>::new(), Instant::now());
         loop {
-            let deadline = waiting.iter().map(|it| it.2).min();
+            let report_at = (self.unreported.0 > 0 && !waiting.is_empty()).then_some(self.report_at);
+            let deadline = waiting.iter().map(|it| it.2).chain(report_at).min();
             tokio::select! {
                 biased;
                 () = inbox.take(&mut batch) => {}
@@ -146,11 +164,17 @@ impl Reading<'_> {
                     request => answer(outlet, Some(id), Box::pin(self.find(&request)).await)?,
                 }
             }
+            let has_fetches = !waiting.is_empty();
             for (id, fetch, until) in std::mem::take(&mut waiting) {
                 match self.fetch(&fetch, until <= now).await.transpose() {
                     Some(result) => answer(outlet, Some(id), result.map(Response::Fetched))?,
                     None => waiting.push((id, fetch, until)),
                 }
+            }
+            if let Some(presence) = self.presence.as_ref().filter(|_| has_fetches && now >= self.report_at) {
+                let (messages, bytes) = std::mem::take(&mut self.unreported);
+                presence.report(messages, bytes);
+                self.report_at = now + REPORT_INTERVAL;
             }
         }
     }
@@ -199,7 +223,13 @@ impl Reading<'_> {
                 if self.refill(fetched.deliveries.is_empty()).await? { continue } else { break }
             };
             let size = next.message.size();
-            let is_selected = self.filter.as_ref().is_none_or(|(_, it)| it.matches(&next.message));
+            let mut is_selected = self.filter.as_ref().is_none_or(|(_, it)| it.matches(&next.message));
+            if let Some(max) = fetch.message_bytes_max.filter(|max| is_selected && size > *max) {
+                let reason =
+                    format!("the message is larger than the {max} bytes that the reader's protocol allows");
+                Box::pin(self.reader.set_aside(vec![(next.receipt.id.0, reason)])).await?;
+                is_selected = false;
+            }
             if is_selected && taken > 0 && taken + size > fetch.bytes_max {
                 break;
             }
@@ -208,6 +238,8 @@ impl Reading<'_> {
             fetched.deliveries.extend(self.messages.pop_front().filter(|_| is_selected));
         }
         fetched.next = self.span.start;
+        self.unreported =
+            (self.unreported.0 + fetched.deliveries.len() as u64, self.unreported.1 + taken as u64);
         Ok(())
     }
 

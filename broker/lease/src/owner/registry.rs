@@ -79,7 +79,7 @@ impl Owners {
             Role::Read(ref name) => {
                 reading::serve(
                     (session, open, &**self.core.clock()),
-                    (&log, name.clone()),
+                    (&log, name.clone(), self.client(open)),
                     commands.1,
                     outlet,
                 )

@@ -70,7 +70,9 @@ pub(in crate::topic) fn delete(
     if let Err(error) = replication::check_name(&name) {
         return reply.send(Err(error));
     }
-    if !force && subs.get(&name).is_some_and(|sub| !sub.consumers.is_empty()) {
+    if !force
+        && subs.get(&name).is_some_and(|sub| sub.consumers.len() + topic.offset_readers.count(&name) > 0)
+    {
         let text = "Subscription has active connected consumers";
         return reply.send(Err(TopicError::Precondition(text.to_owned())));
     }

@@ -115,7 +115,8 @@ impl Expiry {
                 return;
             }
             let now = topic.now();
-            let is_idle = sub.consumers.is_empty() && sub.work.is_none();
+            let is_idle =
+                sub.consumers.is_empty() && sub.work.is_none() && topic.offset_readers.count(&sub.name) == 0;
             sub.idle.since_ms = is_idle.then(|| sub.idle.since_ms.unwrap_or(now.wall_ms));
             let due = sub.idle.since_ms.zip(expiry_ms).map(|(since, expiry)| self.due(since, expiry, now));
             if due.is_some_and(|due| due <= now.mono) {

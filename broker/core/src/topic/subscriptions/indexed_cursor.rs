@@ -9,17 +9,21 @@ use super::table::Subscriptions;
 use super::unclaimed::UNCLAIMED_SUBSCRIPTION;
 use super::work::{WorkProtocol, WorkQueue};
 use crate::error::TopicError;
+use crate::quota::Amount;
 use crate::reply::Reply;
+use crate::topic::continuation::Resume;
 use crate::topic::indexed::{bounds, read::locate};
 use crate::topic::message::Message;
 use crate::topic::state::TopicState;
-use crate::topic::{AckedId, AdminRequest, SeekTarget, TopicHandle};
+use crate::topic::{AckedId, AdminRequest, Client, SeekTarget, TopicHandle};
 use geminga_broker_dispatch::work::Queue;
 use geminga_broker_storage::cursor::LOST_CURSORS;
 use geminga_broker_storage::cursor::state::bits_in_use;
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
+use std::sync::Arc;
 
 /// How far a subscription has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -28,6 +32,41 @@ pub struct CursorProgress {
     pub start: u64,
     /// The number of unacknowledged messages.
     pub lag: u64,
+}
+
+/// A consumer of a subscription, until it is dropped.
+pub struct Presence {
+    subscriptions: Resume<Subscriptions>,
+    name: SubscriptionName,
+    client: Arc<dyn Client>,
+}
+
+impl Presence {
+    /// Counts the messages and bytes that the client has read since its last report.
+    pub fn report(&self, messages: u64, bytes: u64) {
+        let (name, client) = (self.name.clone(), self.client.clone());
+        self.subscriptions.run(move |subs, topic| {
+            let now = topic.now();
+            // This also makes the topic look at the subscription's idle time.
+            if let Some(sub) = subs.by_name.get_mut(&name).filter(|_| messages > 0) {
+                sub.traffic.add([messages, bytes, 0, 0, 0], now.mono);
+                sub.counters.last_consumed_ms = now.wall_ms;
+                sub.counters.messages_out += messages;
+                sub.counters.bytes_out += bytes;
+            }
+            topic.offset_readers.report(name, client, Amount { messages, bytes }, (now.mono, now.wall_ms));
+        });
+    }
+}
+
+impl Drop for Presence {
+    fn drop(&mut self) {
+        let (name, client) = (self.name.clone(), self.client.id());
+        self.subscriptions.run(move |subs, topic| {
+            let _starts_its_idle_time = subs.by_name.get_mut(&name);
+            topic.offset_readers.remove(name, client);
+        });
+    }
 }
 
 /// One subscription, for as long as its topic stays loaded. It need not exist.
@@ -132,9 +171,19 @@ impl IndexedCursor {
         self.seek(at, bits).await
     }
 
-    /// Acknowledges the messages below `index`, and waits until that is durable. The consumers stay connected.
-    pub async fn advance_to(&self, index: u64) -> Result<(), TopicError> {
-        let (position, ack_set) = self.find(index).await?;
+    /// Lets a client that reads by index count as a consumer, from its first report on.
+    #[must_use]
+    pub fn presence(&self, client: Arc<dyn Client>) -> Presence {
+        Presence {
+            subscriptions: self.handle.resume(Message::Subscriptions),
+            name: self.name.clone(),
+            client,
+        }
+    }
+
+    /// Acknowledges the messages up to the end of the range, and waits until that is durable. The consumers stay connected.
+    pub async fn advance(&self, indexes: Range<u64>) -> Result<(), TopicError> {
+        let (position, ack_set) = self.find(indexes.end).await?;
         let acknowledged = self.ask(move |subs, topic, name, reply| {
             let Some(sub) = subs.by_name.get_mut(&name).filter(|it| it.is_durable()) else {
                 return reply.send(Err(not_found(&name)));
@@ -150,6 +199,9 @@ impl IndexedCursor {
                     topic,
                     &AckedId { position, batch_size: bits_in_use(&ack_set), ack_set },
                 );
+            }
+            if !indexes.is_empty() {
+                sub.count_acks(None, indexes.end - indexes.start, topic.now());
             }
             sub.writes.receipts.push(reply);
             acks::after_change(sub, &mut subs.durable, topic, old_floor, topic.now());

@@ -129,6 +129,7 @@ fn consumer_snapshot(
         chunk_rate: consumer.chunks.rates(now)[0],
         rates: consumer.traffic.rates(now),
         metadata: consumer.spec.metadata.clone(),
+        reads_by_offset: false,
     }
 }
 
@@ -152,7 +153,9 @@ pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> Subs
     let throttled_by = delay.map(|(scope, _)| scope);
     let throttled =
         throttled_by.map(|scope| format!("delivery is slowed by the limit {}", scope.dispatch_limit()));
-    let dispatcher_wait = || sub.wait_reason(topic).map(|reason| reason.to_string());
+    let readers = topic.offset_readers.count(&sub.name);
+    let wait_reason = sub.wait_reason(topic).filter(|it| readers == 0 || *it != WaitReason::NoConsumer);
+    let dispatcher_wait = || wait_reason.map(|reason| reason.to_string());
     SubscriptionSnapshot {
         name: sub.name.clone(),
         mode: sub.mode,
@@ -161,7 +164,8 @@ pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> Subs
         backlog: sub.acks.backlog(log),
         backlog_messages: super::unacked_runs::estimate(sub, topic),
         needs_compacted: super::browse::is_only_compacted(topic, sub.acks.floor()),
-        connected: sub.consumers.len() as u64 + sub.work.as_ref().map_or(0, |it| it.further_clients()),
+        connected: (sub.consumers.len() + readers) as u64
+            + sub.work.as_ref().map_or(0, |it| it.further_clients()),
         floor,
         mark_delete: mark_delete(sub, topic),
         dead_letters: sub.work.as_ref().map_or(0, |it| it.stats().dying),
@@ -190,7 +194,7 @@ pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> Subs
         last_floor_ms: sub.counters.last_floor_ms,
         active_consumer: active.map(|consumer| consumer.spec.name.clone()),
         wait: sub.read_backoff.wait_reason().or(throttled).or_else(dispatcher_wait),
-        wait_reason: sub.wait_reason(topic),
+        wait_reason,
         pending_ack: super::transactional::oldest_claim(sub, topic),
         read_error: sub.read_backoff.wait_reason(),
         throttled_by,
@@ -200,6 +204,7 @@ pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> Subs
             .consumers
             .iter()
             .map(|(key, consumer)| consumer_snapshot(sub, *key, consumer, now))
+            .chain(topic.offset_readers.snapshots(&sub.name, now))
             .collect(),
     }
 }

@@ -88,7 +88,7 @@ impl OpenTopic {
         }
     }
 
-    pub(super) fn is_stale(&self) -> bool {
+    pub(crate) fn is_stale(&self) -> bool {
         self.is_stale.load(Relaxed)
     }
 

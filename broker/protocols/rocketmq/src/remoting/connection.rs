@@ -3,7 +3,7 @@
 use super::context::Context;
 use super::dispatch::{self, Response};
 use super::error::ResponseCode;
-use super::frame::{Command, HEADER_BYTES_MAX, Malformed, frame_size};
+use super::frame::{Command, Malformed, frame_size};
 use super::output::Output;
 use super::transactions;
 use crate::calls::{Check, CheckBack};
@@ -24,7 +24,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-/// RocketMQ's limit. A larger `max_message_size` raises it.
+/// RocketMQ's limit.
 const FRAME_BYTES_MAX: usize = 16 << 20;
 const READ_BYTES: usize = 16 << 10;
 /// Only frames above this size count against the broker's budget.
@@ -163,9 +163,9 @@ impl Connection<'_> {
 
     fn start_requests(&mut self) -> Result<(), Malformed> {
         let context = self.context;
-        let bytes_max = FRAME_BYTES_MAX.max(context.peer.deps.core.config().max_message() + HEADER_BYTES_MAX);
+
         loop {
-            self.arriving.0 = frame_size(&self.input, bytes_max)?.unwrap_or(0);
+            self.arriving.0 = frame_size(&self.input, FRAME_BYTES_MAX)?.unwrap_or(0);
             if self.arriving.0 == 0 || self.arriving.0 > self.input.len() {
                 return Ok(());
             }

@@ -94,6 +94,8 @@ impl Callers {
 fn signed(request: &Command) -> impl Iterator<Item = &[u8]> {
     let mut fields: Vec<_> = request.fields.iter().filter(|it| it.0 != SIGNATURE).collect();
     fields.sort_unstable();
+    // A binary header has the fields of a signed send twice.
+    fields.dedup();
     fields.into_iter().map(|it| it.1.as_bytes()).chain([&request.body[..]])
 }
 

@@ -43,6 +43,13 @@ pub(super) async fn run(cx: &Context, request: Command) -> Response {
     let is_unauthenticated = matches!(&caller, Err(refusal) if refusal.0 == ResponseCode::NoPermission);
     let result = match caller {
         Ok(caller) => handle(cx, &caller, &request, &mut charge).await,
+        Err(_)
+            if is_unauthenticated
+                && request.code == ROUTE
+                && request.fields.get("topic") == topics::TEMPLATE_TOPIC =>
+        {
+            Ok(topics::default_template(cx))
+        }
         Err(refusal) => Err(refusal),
     };
     // Clients ask for the routes of topics that do not exist yet.

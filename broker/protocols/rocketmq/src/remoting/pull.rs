@@ -4,12 +4,12 @@ use super::consumer::{Consumer, RETRY_PREFIX, selector};
 use super::context::{Caller, Context};
 use super::error::{ResponseCode, Result};
 use super::frame::{Command, Fields};
-use super::record::{self, Locator, Place};
-use super::retries;
+use super::message::PROPERTY_BYTES_MAX;
+use super::record::{self, BODY_BYTES_MAX, Locator, Place};
+use super::{retries, topics};
 use crate::client::{OpenReader, OpenTopic};
 use crate::message::{REAL_TOPIC, identified, property};
 use crate::metrics::Counter;
-use crate::settings::APPEND_WHEN_DUE;
 use crate::validation::BATCH_MAX;
 use geminga_broker_lease::{Delivery, Fetch, Fetched};
 use geminga_common::budget::Permit;
@@ -46,6 +46,7 @@ fn fetch_of(fields: &Fields, consumer: Option<&Consumer>) -> Result<Fetch> {
         from: fields.required::<i64>("queueOffset")?.max(0) as u64,
         messages_max: limit("maxMsgNums")?.unwrap_or(1).min(BATCH_MAX as i64) as u32,
         bytes_max: limit("maxMsgBytes")?.map_or(usize::MAX, |it| it as usize).min(RESPONSE_BYTES_MAX),
+        message_bytes_max: Some(BODY_BYTES_MAX + PROPERTY_BYTES_MAX),
         wait: Duration::from_millis(
             limit("suspendTimeoutMillis")?.filter(|_| flags & MAY_WAIT != 0).unwrap_or(0) as u64,
         ),
@@ -55,8 +56,14 @@ fn fetch_of(fields: &Fields, consumer: Option<&Consumer>) -> Result<Fetch> {
 }
 
 /// Prepares a queue for a client's first pull. A push consumer's subscription keeps the messages from then on.
-async fn start(topic: &OpenTopic, reader: &OpenReader, queue: u32, position: Option<u64>) -> Result<()> {
-    topic.handle.default_property(APPEND_WHEN_DUE, "true").await?;
+async fn start(
+    caller: &Caller,
+    topic: &OpenTopic,
+    reader: &OpenReader,
+    queue: u32,
+    position: Option<u64>,
+) -> Result<()> {
+    topics::adopt(caller, topic).await?;
     if let Some(index) = position {
         reader.handle.start_at(queue, index).await.map_err(|error| topic.failed(error))?;
     }
@@ -76,8 +83,14 @@ pub(super) async fn pull(
     let (fetch, reader) = (fetch_of(fields, consumer.as_deref())?, topic.reader(group, true).await?);
     let (from, has_retries) = (fetch.from, consumer.is_some_and(|it| it.has_retries));
     if !reader.started.lock().contains(&queue) {
-        Box::pin(start(&topic, &reader, queue, Some(fetch.commit.unwrap_or(from)).filter(|_| has_retries)))
-            .await?;
+        Box::pin(start(
+            caller,
+            &topic,
+            &reader,
+            queue,
+            Some(fetch.commit.unwrap_or(from)).filter(|_| has_retries),
+        ))
+        .await?;
     }
     let Some(fetched) = cx.closed.run_until_cancelled(reader.handle.fetch(queue, fetch)).await else {
         return Ok(Command::default());
@@ -93,14 +106,13 @@ pub(super) async fn pull(
             Box::pin(retries::defer(caller, group, &topic, early)).await?;
         }
     }
-    let (code, next) = match from.clamp(first, end.max(first)) {
+    let (code, mut next) = match from.clamp(first, end.max(first)) {
         moved if moved != from => (ResponseCode::OffsetMoved, moved),
         _ if !deliveries.is_empty() => (ResponseCode::Success, next),
         _ if next > from => (ResponseCode::NoMatchingMessage, next),
         _ => (ResponseCode::NoNewMessage, next),
     };
-    let mut response =
-        Command::success().with("nextBeginOffset", next).with("minOffset", first).with("maxOffset", end);
+    let mut response = Command::success().with("minOffset", first).with("maxOffset", end);
     let bytes = deliveries.iter().map(|it| it.message.payload.len() + USUAL_HEAD_BYTES).sum::<usize>();
     *charge = cx.closed.run_until_cancelled(cx.budget.take(bytes as u64)).await;
     cx.peer.deps.metrics.count(Counter::Sent, deliveries.len());
@@ -108,13 +120,19 @@ pub(super) async fn pull(
     let (is_retry, cluster) =
         (name.strip_prefix(RETRY_PREFIX) == Some(group), &cx.peer.deps.core.config().cluster);
     for delivery @ Delivery { index, publish_ms: stored_ms, .. } in deliveries {
-        let offset = Locator { is_retry, queue, index }.to_offset();
+        let (offset, length) = (Locator { is_retry, queue, index }.to_offset(), body.len());
         record::put(
             &mut body,
             &identified(delivery),
             &Place { cluster, host: cx.local, topic: name, queue, index, offset, stored_ms, is_half: false },
         );
+        // Bodies that gRPC's producers have compressed grow here.
+        if length > 0 && body.len() > BODY_BYTES_MAX {
+            body.truncate(length);
+            next = index;
+            break;
+        }
     }
     (response.code, response.body) = (code as i32, body.into());
-    Ok(response.with("suggestWhichBrokerId", 0))
+    Ok(response.with("nextBeginOffset", next).with("suggestWhichBrokerId", 0))
 }

@@ -20,7 +20,8 @@ const BORN_HOST_V6: i32 = 16;
 const STORE_HOST_V6: i32 = 32;
 /// Counts the properties of another protocol's message that a record cannot hold.
 const OMITTED: &str = "rocketmq.omitted-properties";
-const UNPACKED_BYTES_MAX: usize = 15 << 20;
+/// A client closes its connection at a frame above 16 MiB.
+pub(super) const BODY_BYTES_MAX: usize = 15 << 20;
 
 /// Takes the place of RocketMQ's commit log offset, by which a client names a message that it returns.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -93,10 +94,9 @@ fn set_length(out: &mut [u8], at: usize, bytes: usize, length: usize) {
 }
 
 pub(super) fn put(out: &mut Vec<u8>, message: &Message, place: &Place<'_>) {
-    let unpacked = property(message, ENCODING).and_then(|_| {
-        read_limited(flate2::bufread::GzDecoder::new(&message.payload[..]), UNPACKED_BYTES_MAX)
-    });
-    let unpacked = unpacked.filter(|it| it.len() <= UNPACKED_BYTES_MAX);
+    let unpacked = property(message, ENCODING)
+        .and_then(|_| read_limited(flate2::bufread::GzDecoder::new(&message.payload[..]), BODY_BYTES_MAX));
+    let unpacked = unpacked.filter(|it| it.len() <= BODY_BYTES_MAX);
     let (body, kind) = (unpacked.as_ref().unwrap_or(&message.payload), property(message, TYPE));
     let born = property(message, BORN_ADDRESS).and_then(|it| it.parse().ok()).unwrap_or(place.host);
     let flags = [

@@ -5,7 +5,7 @@ use super::context::{Caller, Context};
 use super::error::{ResponseCode, Result};
 use super::frame::Command;
 use super::message::{REAL_QUEUE, Sent, apply_delay, from_batch};
-use super::record::{Locator, OffsetId, REGION};
+use super::record::{BODY_BYTES_MAX, Locator, OffsetId, REGION};
 use super::topics::{self, BROKER_NAME};
 use super::{retries, transactions};
 use crate::calls::{append_when_due, cancel};
@@ -16,6 +16,7 @@ use base64::prelude::{BASE64_URL_SAFE, Engine as _};
 use geminga_broker_lease::{Message, PublishOptions};
 use geminga_common::rng::Rng;
 use std::fmt::{self, Display};
+use std::sync::Arc;
 
 const DEFAULT_QUEUES: u32 = 4;
 
@@ -85,7 +86,7 @@ struct Stored {
 }
 
 fn read_messages(cx: &Context, request: &Command, names: &Names) -> Result<Vec<Message>> {
-    let (fields, body_max) = (&request.fields, cx.peer.deps.core.config().max_message());
+    let (fields, body_max) = (&request.fields, cx.peer.deps.core.config().max_message().min(BODY_BYTES_MAX));
     let sent = Sent {
         properties: fields.get(names.properties),
         flag: fields.required(names.flag)?,
@@ -134,9 +135,27 @@ pub(super) async fn send(
     request: &Command,
     has_long_names: bool,
 ) -> Result<Command> {
-    let (fields, names) = (&request.fields, if has_long_names { &LONG } else { &SHORT });
-    let (mut topic, mut messages) =
-        (caller.topic(fields.get(names.topic))?, read_messages(cx, request, names)?);
+    let names = if has_long_names { &LONG } else { &SHORT };
+    let name = request.fields.get(names.topic);
+    let topic = caller.topic(name)?;
+    let was_open = topic.has_publisher();
+    match send_to(cx, caller, request, names, topic.clone()).await {
+        // The topic may have been deleted since the last send, and then this one creates it.
+        Err(_) if was_open && topic.is_stale() => {
+            Box::pin(send_to(cx, caller, request, names, caller.topic(name)?)).await
+        }
+        result => result,
+    }
+}
+
+async fn send_to(
+    cx: &Context,
+    caller: &Caller,
+    request: &Command,
+    names: &Names,
+    mut topic: Arc<OpenTopic>,
+) -> Result<Command> {
+    let (fields, mut messages) = (&request.fields, read_messages(cx, request, names)?);
     let assumed = fields.optional(names.default_queues)?.unwrap_or(DEFAULT_QUEUES);
     if let Some(group) = fields.get(names.topic).strip_prefix(RETRY_PREFIX) {
         ResponseCode::MessageIllegal.unless(messages.len() == 1, "a retry topic takes no batches")?;

@@ -16,11 +16,12 @@ use serde_json::{Value, json};
 /// Clients tell queues apart by the broker's name, so all brokers have the same.
 pub(super) const BROKER_NAME: &str = "geminga";
 /// Producers take the route of this topic for those that do not exist yet.
-const TEMPLATE_TOPIC: &str = "TBW102";
+pub(super) const TEMPLATE_TOPIC: &str = "TBW102";
 const TEMPLATE_QUEUES: u32 = 8;
 const READ_WRITE: u32 = 6;
 /// RocketMQ's default. Broadcasting consumers and seeks rely on it.
 pub(super) const RETENTION_MINUTES: i32 = 72 * 60;
+const RETENTION: Retention = Retention { time_minutes: RETENTION_MINUTES, size_mb: -1 };
 
 fn broker(cx: &Context) -> Value {
     let address = &cx.peer.deps.address;
@@ -68,12 +69,42 @@ pub(super) async fn route(cx: &Context, caller: &Caller, request: &Command) -> R
             READ_WRITE,
         )
     };
+    Ok(route_of(cx, queues, permissions))
+}
+
+/// Anyone may have it. A producer whose login has failed then sends, and so learns the reason.
+pub(super) fn default_template(cx: &Context) -> Command {
+    route_of(cx, TEMPLATE_QUEUES, READ_WRITE | 1)
+}
+
+fn route_of(cx: &Context, queues: u32, permissions: u32) -> Command {
     let queues = json!({
         "brokerName": BROKER_NAME, "readQueueNums": queues, "writeQueueNums": queues, "perm": permissions, "topicSysFlag": 0,
     });
-    Ok(Command::with_json(
+    Command::with_json(
         &json!({ "brokerDatas": [broker(cx)], "queueDatas": [queues], "filterServerTable": {} }),
-    ))
+    )
+}
+
+/// A retry topic has only one group, whose subscription keeps its messages.
+fn needs_retention(caller: &Caller, topic: &OpenTopic) -> bool {
+    !topic.name.local().starts_with(RETRY_PREFIX) && !caller.client.session.keeps_entries(&topic.name)
+}
+
+/// Gives an existing topic RocketMQ's retention and handling of delays, when Remoting first uses it.
+pub(super) async fn adopt(caller: &Caller, topic: &OpenTopic) -> Result<()> {
+    if !topic.handle.properties()?.contains_key(APPEND_WHEN_DUE) && needs_retention(caller, topic) {
+        let retain = |record: &mut TopicRecord| {
+            record.policies.retention.get_or_insert(RETENTION);
+            Ok(())
+        };
+        let updated = admin(caller, topic, TopicOperation::Lookup)?
+            .namespaces()
+            .update_topic_record(&topic.name, retain)
+            .await;
+        updated.map_err(|error| TopicError::namespace(&topic.name, error))?;
+    }
+    Ok(topic.handle.default_property(APPEND_WHEN_DUE, "true").await?)
 }
 
 /// Does nothing if the topic exists.
@@ -83,13 +114,12 @@ async fn store(
     topic: &OpenTopic,
     queues: u32,
     mut properties: Properties,
-    retains: bool,
 ) -> Result<()> {
     properties.insert(APPEND_WHEN_DUE.to_owned(), "true".to_owned());
     let (metadata, mut record) =
         (PartitionedTopicMetadata::new(queues, None, properties), TopicRecord::default());
-    record.policies.retention = Some(Retention { time_minutes: RETENTION_MINUTES, size_mb: -1 });
-    let record = Some(&record).filter(|_| retains && !caller.client.session.keeps_entries(&topic.name));
+    record.policies.retention = Some(RETENTION);
+    let record = Some(&record).filter(|_| needs_retention(caller, topic));
     match admin.namespaces().create_partitioned_record(&topic.name, &metadata, record).await {
         Ok(()) | Err(NamespaceError::TopicExists(_)) => Ok(()),
         Err(error) => Err(TopicError::namespace(&topic.name, error).into()),
@@ -105,17 +135,12 @@ pub(super) async fn ensure(caller: &Caller, topic: &OpenTopic, wanted: u32) -> R
     if queue_count(topic).await?.is_none() {
         let queues = automatic_count(caller, topic)?.unwrap_or(wanted.clamp(1, TEMPLATE_QUEUES));
         admin(caller, topic, TopicOperation::Produce)?;
-        store(
-            caller,
-            &admin(caller, topic, TopicOperation::AutoCreate)?,
-            topic,
-            queues,
-            Properties::new(),
-            true,
-        )
-        .await?;
+        store(caller, &admin(caller, topic, TopicOperation::AutoCreate)?, topic, queues, Properties::new())
+            .await
+    } else {
+        admin(caller, topic, TopicOperation::Produce)?;
+        adopt(caller, topic).await
     }
-    Ok(())
 }
 
 /// Creates a group's retry or dead-letter topic, as RocketMQ does even if it creates no other topic.
@@ -125,7 +150,7 @@ pub(super) async fn ensure_for_group(
     operation: TopicOperation,
 ) -> Result<()> {
     if !topic.has_publisher() && queue_count(topic).await?.is_none() {
-        store(caller, &admin(caller, topic, operation)?, topic, 1, Properties::new(), false).await?;
+        store(caller, &admin(caller, topic, operation)?, topic, 1, Properties::new()).await?;
     }
     Ok(())
 }
@@ -155,7 +180,7 @@ pub(super) async fn create(caller: &Caller, request: &Command) -> Result<Command
         .collect::<Result<_>>()?;
     properties.retain(|_, kind| kind != "MIXED");
     TopicSettings::parse(properties.clone())?;
-    store(caller, &admin, &topic, queues, properties.clone(), true).await?;
+    store(caller, &admin, &topic, queues, properties.clone()).await?;
     let (count, stored) = (queue_count(&topic).await?, topic.handle.properties()?);
     if count != Some(queues) || properties.iter().any(|(name, value)| stored.get(name) != Some(value)) {
         return Err(invalid(
