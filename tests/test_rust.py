@@ -32,7 +32,7 @@ GROUPS = {
 FROZEN_ETCD = r"^(e2e::)?cluster::.*frozen"
 # With --long these tests run once more, with further seeds.
 MORE_SEEDS = r"^(broker|network)_sim::no_schedule"
-INJECTED_BUGS, MIN_INJECTED_BUGS = r"museum|injected_bugs", 28
+INJECTED_BUGS, MIN_INJECTED_BUGS = r"museum|injected_bugs", 29
 BINARIES = cargo.built_binaries()
 # pytest alone builds nothing, and so collects nothing here.
 __test__ = bool(BINARIES)

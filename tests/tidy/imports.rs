@@ -12,6 +12,7 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-offload", "common proto"),
     // From here to the core, no crate may import `proto`, which keeps Pulsar wire commands out of them.
     ("geminga-broker-storage", "common bookie-client offload"),
+    ("geminga-broker-wal", "common bookie-client offload"),
     ("geminga-broker-dispatch", "common"),
     ("geminga-broker-catalog", "common bookie-client broker-storage"),
     ("geminga-broker-schema", "common broker-catalog"),

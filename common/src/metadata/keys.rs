@@ -27,6 +27,8 @@
 //! | `mirror/{tenant}/{ns}` | the Kafka cluster that a namespace copies, with the login there |
 //! | `revoked/{id}` | a revoked token, by the SHA-256 of its header and claims |
 //! | `usage/{broker}/{tenant}` | a tenant's traffic, connections and stored bytes on one broker; leased |
+//! | `wal/{id}`, `walopen/{id}` | a write-ahead log on object storage; empty, while that accepts new ledgers |
+//! | `walref/{id}/{ledger}`, `walgc/{id}/{order}` | empty, while the log must keep the ledger; objects of the log to delete |
 //! | `pt/{tenant}/{ns}/{topic}` | partition count |
 //! | `np/{tenant}/{ns}/{topic}` | the existence of a non-persistent topic that is not partitioned |
 //! | `tp/{tenant}/{ns}/{topic}` | policies and properties of one topic, shared by its partitions |
@@ -59,6 +61,7 @@
 mod deletions;
 mod logins;
 mod storage;
+mod wal;
 
 use super::Record;
 use crate::ids::{BookieId, LedgerId};

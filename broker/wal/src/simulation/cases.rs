@@ -1,0 +1,98 @@
+//! Scripted cases for request counts, progress and damage, with 100 ms for each request.
+
+use super::actors::{append, create_ledger};
+use super::world::{World, small_config};
+use crate::objects::Objects;
+use crate::{Config, Fenced, Wal, WalError, recover};
+use geminga_common::ids::{EntryId, LedgerId};
+use geminga_common::tasks::OnFailure;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const LEDGER: LedgerId = LedgerId(0);
+
+async fn start(config: Config, ledgers: u64) -> (Arc<World>, Arc<Wal>) {
+    let world = World::new(1, config, 50..51);
+    let wal = Wal::create(&world.deps(), &world.tasks, "writer").await;
+    for id in 0..ledgers {
+        assert!(create_ledger(&world, &wal, LedgerId(id)).await);
+    }
+    (world, wal)
+}
+
+async fn elapse(ms: u64) {
+    sleep(Duration::from_millis(ms)).await;
+}
+
+fn count(world: &World, name: &str) -> u64 {
+    world.state.lock().report.counts.get(name).copied().unwrap_or(0)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_thousand_ledgers_share_ten_puts_a_second_and_an_idle_log_makes_no_request() {
+    let (world, wal) = start(Config::default(), 1000).await;
+    for ms in 0..5000 {
+        append(&world, &wal, LedgerId(ms % 1000), 1);
+        assert!(count(&world, "acknowledged") + 205 >= ms);
+        elapse(1).await;
+    }
+    elapse(120_000).await;
+    assert_eq!(
+        (count(&world, "acknowledged"), count(&world, "log PUTs"), world.record().floor),
+        (5000, 51, 51)
+    );
+    let requests = || count(&world, "object store requests") + count(&world, "metadata requests");
+    let before = requests();
+    elapse(3_600_000).await;
+    assert_eq!(requests(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_overtakes_a_writer_that_never_rests() {
+    let (world, wal) = start(Config::default(), 1).await;
+    let (writing, writer) = (world.clone(), wal.clone());
+    world.tasks.spawn("write", OnFailure::StopProcess, async move {
+        loop {
+            append(&writing, &writer, LEDGER, 1);
+            elapse(10).await;
+        }
+    });
+    elapse(1000).await;
+    let started = Instant::now();
+    let reader = recover(&world.deps(), wal.id()).await.unwrap();
+    assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
+    world.check_end(LEDGER, &reader);
+    assert_eq!(
+        (wal.append(LEDGER, Vec::new()), world.state.lock().report.violation.take()),
+        (Err(Fenced), None)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_the_metadata_store_acknowledgements_continue_until_memory_is_full() {
+    let (world, wal) = start(small_config(), 1).await;
+    world.state.lock().is_metadata_down = true;
+    append(&world, &wal, LEDGER, 1000);
+    elapse(60_000).await;
+    assert!((50..200).contains(&count(&world, "acknowledged")));
+    world.state.lock().is_metadata_down = false;
+    assert_eq!((wal.flush().await, count(&world, "acknowledged")), (Ok(()), 1000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_object_is_reported_and_never_ends_a_ledger() {
+    let (world, wal) = start(Config::default(), 1).await;
+    let (deps, flip) = (world.deps(), |bytes: &mut Vec<u8>| *bytes.last_mut().unwrap() ^= 1);
+    append(&world, &wal, LEDGER, 3);
+    elapse(1000).await;
+    let log = Objects { deps: &deps, wal: wal.id() }.log_key(0);
+    world.blobs.tamper(&log, flip);
+    assert_eq!(recover(&deps, wal.id()).await.err(), Some(WalError::Corrupt(log.clone())));
+    world.blobs.tamper(&log, flip);
+    let reader = recover(&deps, wal.id()).await.unwrap();
+    assert_eq!(reader.read(LEDGER, EntryId(1)).await.unwrap().len(), 2);
+    let segment = reader.at().key(reader.manifest().segments[0].name);
+    world.blobs.tamper(&segment, flip);
+    assert_eq!(reader.read(LEDGER, EntryId(0)).await, Err(WalError::Corrupt(segment)));
+}

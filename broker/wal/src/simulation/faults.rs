@@ -1,0 +1,197 @@
+//! Stores that delay, fail and reorder requests, and processes that pause and crash.
+
+use super::world::World;
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, poll_fn};
+use geminga_common::clock::Clock as _;
+use geminga_common::metadata::{
+    MetaError, MetaFuture, MetadataStore, Record, Txn, TxnOutcome, memory::MemoryStore,
+};
+use geminga_common::tasks::{OnFailure, Scheduler};
+use geminga_offload::blob::{BlobError, BlobStore, ListedObject, Part, StoreFuture, UploadId};
+use parking_lot::Mutex;
+use std::ops::Range;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// A request that has failed for its sender arrives at most this late.
+pub(super) const LATE_MS_MAX: u64 = 2500;
+
+/// Stops the tasks of a process. A crash is a pause without an end.
+#[derive(Debug, Default)]
+pub(super) struct Pause(Mutex<Option<Vec<Waker>>>);
+
+impl Pause {
+    pub(super) fn begin(&self) {
+        self.0.lock().get_or_insert_default();
+    }
+
+    pub(super) fn end(&self) {
+        self.0.lock().take().into_iter().flatten().for_each(Waker::wake);
+    }
+}
+
+impl Scheduler for Pause {
+    fn wrap(self: Arc<Self>, _: &str, mut task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(poll_fn(move |cx| {
+            if let Some(wakers) = &mut *self.0.lock() {
+                wakers.push(cx.waker().clone());
+                return Poll::Pending;
+            }
+            task.poll_unpin(cx)
+        }))
+    }
+}
+
+/// Sends a request, which arrives whatever happens to its sender. `None` if the sender sees a failure.
+fn request<T: Send + 'static>(
+    world: &Arc<World>,
+    apply: impl FnOnce(Arc<World>) -> BoxFuture<'static, T> + Send + 'static,
+) -> BoxFuture<'static, Option<T>> {
+    let world = world.clone();
+    Box::pin(async move {
+        let fault = world.has_fault().then(|| world.below(4));
+        let [mut there, mut back] = [world.latency(), world.latency()];
+        if matches!(fault, Some(2 | 3)) {
+            there = Duration::from_millis(world.below(LATE_MS_MAX));
+        }
+        if fault == Some(1) && world.below(3) == 0 {
+            back = Duration::from_millis(world.below(8000));
+        }
+        let ((sender, answer), inner) = (tokio::sync::oneshot::channel(), world.clone());
+        if fault != Some(0) {
+            world.tasks.spawn("request", OnFailure::StopProcess, async move {
+                sleep(there).await;
+                drop(sender.send(apply(inner).await));
+            });
+        }
+        let result =
+            if matches!(fault, Some(0 | 2)) { None } else { answer.await.ok().filter(|_| fault != Some(1)) };
+        sleep(back).await;
+        result
+    })
+}
+
+pub(super) struct FaultyBlobs(pub(super) Arc<World>);
+
+impl FaultyBlobs {
+    fn call<T: Send + 'static>(
+        &self,
+        key: &str,
+        apply: impl for<'a> FnOnce(&'a World, &'a str) -> StoreFuture<'a, T> + Send + 'static,
+    ) -> StoreFuture<'static, T> {
+        self.0.count("object store requests", 1);
+        let (key, failed) =
+            (key.to_owned(), BlobError::Failed { key: key.to_owned(), reason: "simulated".into() });
+        request(&self.0, move |world| async move { apply(&world, &key).await }.boxed())
+            .map(|it| it.unwrap_or(Err(failed)))
+            .boxed()
+    }
+}
+
+impl BlobStore for FaultyBlobs {
+    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
+        self.0.count("log PUTs", 1);
+        // S3 answers 409 if another request for the key is in progress, even if that one fails.
+        self.call(key, |world, key| {
+            if world.has_fault() { async { Ok(false) }.boxed() } else { world.blobs.create(key, bytes) }
+        })
+    }
+
+    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> StoreFuture<'a, ()> {
+        self.call(key, move |world, key| match world.clock.wall_ms() {
+            now_ms if now_ms <= until_ms => world.blobs.put(key, bytes, until_ms),
+            _ => async move { Err(BlobError::Refused { key: key.into(), reason: "expired".into() }) }.boxed(),
+        })
+    }
+
+    fn size<'a>(&'a self, key: &'a str) -> StoreFuture<'a, u64> {
+        self.call(key, |world, key| world.blobs.size(key))
+    }
+
+    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
+        self.call(key, |world, key| world.blobs.range(key, range))
+    }
+
+    fn remove<'a>(&'a self, key: &'a str) -> StoreFuture<'a, ()> {
+        // Most deletions are of names that were never used. Faults in all of them would stop every sweep.
+        if self.0.blobs.keys().iter().all(|it| it != key) {
+            return async { Ok(()) }.boxed();
+        }
+        self.call(key, |world, key| world.blobs.remove(key))
+    }
+
+    fn get_small<'a>(&'a self, _: &'a str) -> StoreFuture<'a, Bytes> {
+        unreachable!("the log reads ranges")
+    }
+
+    fn begin<'a>(&'a self, _: &'a str, _: u64) -> StoreFuture<'a, UploadId> {
+        unreachable!("the log has no multipart uploads")
+    }
+
+    fn part<'a>(&'a self, _: &'a str, _: &'a UploadId, _: usize, _: Vec<Bytes>) -> StoreFuture<'a, Part> {
+        unreachable!("the log has no multipart uploads")
+    }
+
+    fn complete<'a>(&'a self, _: &'a str, _: &'a UploadId, _: Vec<Part>) -> StoreFuture<'a, ()> {
+        unreachable!("the log has no multipart uploads")
+    }
+
+    fn uploads<'a>(&'a self, _: &'a str) -> StoreFuture<'a, Vec<(String, UploadId)>> {
+        unreachable!("the log has no multipart uploads")
+    }
+
+    fn abort<'a>(&'a self, _: &'a str, _: &'a UploadId) -> StoreFuture<'a, ()> {
+        unreachable!("the log has no multipart uploads")
+    }
+
+    fn list<'a>(&'a self, _: &'a str, _: Option<&'a str>, _: usize) -> StoreFuture<'a, Vec<ListedObject>> {
+        unreachable!("the log never lists objects")
+    }
+}
+
+pub(super) struct FaultyMeta {
+    pub(super) world: Arc<World>,
+    pub(super) inner: Arc<MemoryStore>,
+}
+
+impl FaultyMeta {
+    fn call<T: Send + 'static>(
+        &self,
+        apply: impl FnOnce(Arc<World>) -> MetaFuture<'static, T> + Send + 'static,
+    ) -> MetaFuture<'static, T> {
+        self.world.count("metadata requests", 1);
+        if self.world.state.lock().is_metadata_down {
+            return async { Err(MetaError::Unavailable("simulated".into())) }.boxed();
+        }
+        request(&self.world, apply)
+            .map(|it| it.unwrap_or(Err(MetaError::Unknown("simulated".into()))))
+            .boxed()
+    }
+}
+
+impl MetadataStore for FaultyMeta {
+    geminga_common::delegate_store!(inner: watch leases pace);
+
+    fn get<'a>(&'a self, key: &'a str) -> MetaFuture<'a, Option<Record>> {
+        let key = key.to_owned();
+        self.call(|world| async move { world.meta.get(&key).await }.boxed())
+    }
+
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> MetaFuture<'a, Vec<Record>> {
+        let (prefix, after) = (prefix.to_owned(), after.map(str::to_owned));
+        self.call(move |world| async move { world.meta.list(&prefix, after.as_deref(), limit).await }.boxed())
+    }
+
+    fn txn(&self, txn: Txn) -> MetaFuture<'_, TxnOutcome> {
+        self.call(|world| async move { world.commit(txn).await }.boxed())
+    }
+}

@@ -1,0 +1,307 @@
+//! The writer of a write-ahead log: stores log objects, acknowledges their entries in order, and flushes them to segments.
+
+use crate::buffer::{Buffer, Listener};
+use crate::change::{self, Change};
+use crate::collector::{Plan, mergeable};
+use crate::deps::Deps;
+use crate::error::{Fenced, WalError};
+use crate::format;
+use crate::injected_bugs::{InjectedBug, active};
+use crate::manifest::Manifest;
+use crate::metadata;
+use crate::objects::{LogObject, Objects};
+use crate::reader::Reader;
+use crate::record::{CHANGE_OBJECTS_MAX, Garbage, Name, Numbers, State, WINDOW, WalId, WalRecord};
+use crate::recovery::recover;
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::FuturesOrdered;
+use geminga_bookie_client::entry::Entry;
+use geminga_common::ids::{EntryId, LedgerId};
+use geminga_common::metadata::{Compare, Op, Txn};
+use geminga_common::tasks::{OnFailure, TaskGroup};
+use parking_lot::Mutex;
+use prost::Message as _;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use tokio::sync::{Notify, SetOnce, watch};
+use tokio::time::{Instant, sleep_until};
+
+/// The calls that acknowledge the entries of each log object in flight, oldest first.
+type Receipts = VecDeque<Vec<(Listener, EntryId)>>;
+
+/// An open log. Its task runs until the log is fenced or closed, or the task group stops.
+pub struct Wal {
+    deps: Arc<Deps>,
+    reader: Reader,
+    buffer: Mutex<Buffer>,
+    /// `None` once the writer has stopped.
+    floor: watch::Sender<Option<u64>>,
+    wants_collection: AtomicBool,
+    wake_sender: Notify,
+    wake_flusher: Notify,
+    stop: Notify,
+    sealed: SetOnce<Result<(), WalError>>,
+}
+
+impl Wal {
+    /// Creates a log with a random id. `writer` names the process in its record. It waits for both stores without a limit.
+    pub async fn create(deps: &Arc<Deps>, tasks: &TaskGroup, writer: &str) -> Arc<Self> {
+        let at = Objects { deps, wal: WalId(deps.random()) };
+        let (manifest, key) = (change::new_uploader(at), deps.keys.wal(at.wal.0));
+        let manifest_bytes = at.put(manifest, &Manifest::default().to_object(at.wal, manifest)).await;
+        let (uploaders, writer) = (vec![manifest.plus(1)], writer.to_owned());
+        let record = WalRecord { manifest, manifest_bytes, uploaders, writer, ..WalRecord::default() };
+        let ops = vec![Op::put(&key, record.encode_to_vec()), Op::put(deps.keys.open_wal(at.wal.0), "")];
+        metadata::commit(at, Txn { compares: vec![Compare::Absent(key)], ops }).await;
+        let (buffer, wants_collection, wake_sender, wake_flusher, stop, sealed) = Default::default();
+        let (deps, reader, floor) = (deps.clone(), Reader::new(deps, at.wal), watch::Sender::new(Some(0)));
+        let this = Arc::new(Self {
+            deps,
+            reader,
+            buffer,
+            floor,
+            wants_collection,
+            wake_sender,
+            wake_flusher,
+            stop,
+            sealed,
+        });
+        let (running, stop) = (this.clone(), tasks.token());
+        tasks.spawn("write-ahead log", OnFailure::StopProcess, async move {
+            stop.run_until_cancelled(running.run(manifest.plus(1))).await;
+        });
+        this
+    }
+
+    /// The log's id.
+    #[must_use]
+    pub fn id(&self) -> WalId {
+        self.reader.at().wal
+    }
+
+    /// The condition and the write that belong in the transaction that creates a ledger. The log keeps the ledger's entries
+    /// until the written key is deleted.
+    #[must_use]
+    pub fn reference(&self, ledger: LedgerId) -> (Compare, Op) {
+        let keys = &self.deps.keys;
+        (Compare::Exists(keys.open_wal(self.id().0)), Op::put(keys.wal_reference(self.id().0, ledger), ""))
+    }
+
+    /// Starts a new ledger, whose [reference](Self::reference) is committed.
+    ///
+    /// # Errors
+    /// The log is fenced or closed.
+    pub fn open(&self, ledger: LedgerId, listener: Listener) -> Result<(), Fenced> {
+        self.buffer.lock().open(ledger, listener)
+    }
+
+    /// Queues a ledger's next entries. The caller must limit the bytes that are not yet acknowledged.
+    ///
+    /// # Errors
+    /// The log is fenced or closed, or the ledger is released or drained.
+    pub fn append(&self, ledger: LedgerId, entries: Vec<Entry>) -> Result<(), Fenced> {
+        if self.buffer.lock().append(&self.deps.config, ledger, entries)? {
+            self.wake_sender.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Ends a ledger's appends. Its queued entries are still stored and acknowledged.
+    pub fn release(&self, ledger: LedgerId) {
+        self.buffer.lock().release(ledger);
+    }
+
+    /// Ends a ledger's appends on behalf of another owner, and flushes it. Its listener is then called with [`Fenced`].
+    ///
+    /// # Errors
+    /// The log is fenced, and the other owner must [`recover`] it.
+    pub async fn drain(&self, ledger: LedgerId) -> Result<(), Fenced> {
+        let listener = self.buffer.lock().release(ledger);
+        let flushed = self.flush().await;
+        listener.inspect(|it| it(Err(Fenced)));
+        flushed
+    }
+
+    /// Completes when every broker can read all entries that were appended before the call.
+    ///
+    /// # Errors
+    /// The log is fenced.
+    pub async fn flush(&self) -> Result<(), Fenced> {
+        let (wanted, mut floor) = (self.buffer.lock().want_flush(), self.floor.subscribe());
+        self.wake_flusher.notify_one();
+        let reached =
+            floor.wait_for(|it| it.is_none_or(|floor| floor >= wanted)).await.map_err(|_| Fenced)?;
+        reached.map(drop).ok_or(Fenced)
+    }
+
+    /// Starts a garbage collection. Call it some time after ledgers were deleted.
+    pub fn collect(&self) {
+        self.wants_collection.store(true, Relaxed);
+        self.wake_flusher.notify_one();
+    }
+
+    /// Returns consecutive acknowledged entries from `first` on, at least one.
+    ///
+    /// # Errors
+    /// As [`Reader::read`].
+    pub async fn read(&self, ledger: LedgerId, first: EntryId) -> Result<Vec<Entry>, WalError> {
+        let pieces = self.buffer.lock().find(ledger, first.0, self.deps.config.run_bytes);
+        let entries = pieces.iter().map_while(format::entries).flatten();
+        let entries: Vec<_> = entries.skip_while(|it| it.id < first).collect();
+        if entries.is_empty() { self.reader.read(ledger, first).await } else { Ok(entries) }
+    }
+
+    /// Stores the queued entries, and seals the log.
+    ///
+    /// # Errors
+    /// As [`recover`].
+    pub async fn close(&self) -> Result<(), WalError> {
+        self.buffer.lock().close();
+        let _or_fenced = self.flush().await;
+        self.stop.notify_one();
+        self.sealed.wait().await.clone()
+    }
+
+    async fn run(&self, first: Name) {
+        let (at, mut next_name, mut receipts) = (self.reader.at(), first, Receipts::new());
+        tokio::select! {
+            biased;
+            () = self.stop.notified() => {}
+            () = self.send(&mut receipts) => {}
+            () = self.maintain(&mut next_name) => {}
+        }
+        let (listeners, unflushed) = {
+            let mut buffer = self.buffer.lock();
+            (buffer.fail(), Numbers::of_log(buffer.floor..buffer.next))
+        };
+        self.floor.send_replace(None);
+        receipts.into_iter().flatten().map(|it| it.0).chain(listeners).for_each(|it| it(Err(Fenced)));
+        let sealed = match recover(&self.deps, at.wal).await {
+            Ok(_) | Err(WalError::NoRecord) => {
+                change::abandon(at, Numbers::starting_at(next_name, CHANGE_OBJECTS_MAX), Some(unflushed))
+                    .await
+            }
+            Err(error) => Err(error),
+        };
+        if let Err(error) = &sealed {
+            tracing::error!(wal = at.wal.0, %error, "cannot seal the write-ahead log");
+        }
+        let _set_only_here = self.sealed.set(sealed);
+    }
+
+    /// Completes when the log is fenced.
+    async fn send(&self, receipts: &mut Receipts) {
+        let (config, mut puts, mut due_at) = (&self.deps.config, FuturesOrdered::new(), Instant::now());
+        loop {
+            while puts.len() < WINDOW
+                && let Some((mut number, batch)) =
+                    { self.buffer.lock().take(config, due_at <= Instant::now()) }
+            {
+                number += u64::from(active(InjectedBug::SkipNumber) && number > 2);
+                let (object, receipt) = batch.encode(self.id(), number);
+                puts.push_back(self.store(number, object));
+                receipts.push_back(receipt);
+                due_at = Instant::now() + config.log_interval;
+            }
+            let can_send = puts.len() < WINDOW && self.buffer.lock().can_send(config);
+            tokio::select! {
+                biased;
+                Some(stored) = puts.next() => {
+                    let Ok(object) = stored else { return };
+                    self.buffer.lock().keep(config, &object, Instant::now());
+                    self.wake_flusher.notify_one();
+                    receipts.pop_front().into_iter().flatten().for_each(|(listener, last)| listener(Ok(last)));
+                }
+                () = self.wake_sender.notified() => {}
+                () = sleep_until(due_at), if can_send => {}
+            }
+        }
+    }
+
+    /// Repeats the same bytes under the same number until they, or a seal, are known to be there.
+    async fn store(&self, number: u64, object: Bytes) -> Result<Bytes, Fenced> {
+        let (at, mut refusals) = (self.reader.at(), 0);
+        while !at.create(number, &object).await && !active(InjectedBug::TrustConflict) {
+            match at.read_log(number).await {
+                Ok(LogObject::Data(stored)) if stored == object => break,
+                Ok(LogObject::Absent) => {
+                    self.deps.back_off(refusals, "a log object conflicts with another request").await
+                }
+                Ok(LogObject::Seal) => return Err(Fenced),
+                Ok(LogObject::Data(_)) | Err(_) => {
+                    tracing::error!(key = at.log_key(number), "a log object is not what its writer stored");
+                    return Err(Fenced);
+                }
+            }
+            refusals += 1;
+        }
+        Ok(object)
+    }
+
+    /// Flushes and collects, until the log is fenced.
+    async fn maintain(&self, next_name: &mut Name) {
+        loop {
+            let flush_at = self.buffer.lock().flush_time(&self.deps.config);
+            let is_flush_due = flush_at.is_some_and(|it| it <= Instant::now());
+            if is_flush_due && self.flush_once(next_name).await.is_err() {
+                return;
+            }
+            if self.wants_collection.swap(false, Relaxed) {
+                if self.collect_once(next_name).await.is_err() {
+                    return;
+                }
+            } else if !is_flush_due {
+                tokio::select! {
+                    biased;
+                    () = self.wake_flusher.notified() => {}
+                    () = sleep_until(flush_at.unwrap_or_else(Instant::now)), if flush_at.is_some() => {}
+                }
+            }
+        }
+    }
+
+    async fn flush_once(&self, next_name: &mut Name) -> Result<(), Fenced> {
+        let (pieces, floor) = self.buffer.lock().unflushed();
+        let claimed = if active(InjectedBug::FloorPastUnflushed) { self.buffer.lock().next } else { floor };
+        let manifest = Manifest { floor: claimed, segments: self.reader.manifest().segments.clone() };
+        let garbage = Garbage::default();
+        self.commit(
+            next_name,
+            Change { state: State::Open, first: *next_name, manifest, pieces, generation: 1, garbage },
+        )
+        .await?;
+        self.buffer.lock().flushed(floor);
+        self.floor.send_replace(Some(floor));
+        self.wake_sender.notify_one();
+        self.wants_collection.fetch_or(mergeable(&self.reader.manifest()).is_some(), Relaxed);
+        Ok(())
+    }
+
+    async fn collect_once(&self, next_name: &mut Name) -> Result<(), Fenced> {
+        let (at, manifest) = (self.reader.at(), self.reader.manifest());
+        let Some(plan) = Plan::new(&self.deps.config, &manifest, metadata::references(at).await) else {
+            return Ok(());
+        };
+        match plan.prepare(at, State::Open, *next_name).await {
+            Ok(change) => {
+                self.commit(next_name, change).await.map(|()| self.wants_collection.store(true, Relaxed))
+            }
+            Err(error) => {
+                tracing::warn!(wal = at.wal.0, %error, "cannot rewrite a segment of the write-ahead log");
+                Ok(())
+            }
+        }
+    }
+
+    async fn commit(&self, next_name: &mut Name, change: Change) -> Result<(), Fenced> {
+        let outcome = change::apply(self.reader.at(), change).await;
+        if !outcome.is_current {
+            return Err(Fenced);
+        }
+        *next_name = next_name.plus(outcome.names.count);
+        self.reader.publish(&outcome.record, outcome.uploaded);
+        Ok(())
+    }
+}
