@@ -36,7 +36,8 @@ pub struct Message {
 
 impl Message {
     /// About how many bytes of memory the message occupies.
-    pub(crate) fn size(&self) -> usize {
+    #[must_use]
+    pub fn size(&self) -> usize {
         let property = |(name, value): &(String, String)| 2 * size_of::<String>() + name.len() + value.len();
         let text =
             self.properties.iter().map(property).sum::<usize>() + self.key.as_ref().map_or(0, String::len);

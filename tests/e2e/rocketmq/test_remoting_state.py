@@ -106,6 +106,17 @@ def test_a_message_that_no_frame_can_hold_is_set_aside(remoting: Remoting, nativ
     assert [it.body[:9] for it in remoting.read_queue("group", topic, 2)] == [b"before", b"after"]
 
 
+def test_pipelined_sends_share_entries_by_key_and_keep_their_order(server: Server, remoting: Remoting, topic: str) -> None:
+    remoting.publish(topic, b"first")
+    sent = [(body * (1 + 9000 * (nth % 50 == 7)), f"key{nth // 20}") for nth, body in enumerate(payloads(200))]
+    remoting.sendall(b"".join(remoting.frame(wire.SEND, body, **remoting.send_fields(topic, KEYS=key)) for body, key in sent))
+    offsets = {it.fields["transactionId"]: int(it.fields["queueOffset"]) for it in (remoting.response() for _ in sent)}
+    received = remoting.read_queue("group", topic, len(sent), offset=1)
+    assert [(it.body, it.properties["KEYS"]) for it in received] == sent
+    assert {it.properties["UNIQ_KEY"]: it.offset for it in received} == offsets
+    assert 10 < server.rest("GET", f"{TOPICS}/{topic}/internalStats")["numberOfEntries"] < 100
+
+
 def test_a_client_creates_a_topic_once(remoting: Remoting) -> None:
     topic = unique("topic")
     answers = [

@@ -1,5 +1,6 @@
 //! The state that the calls of one client share.
 
+mod bursts;
 mod renewals;
 mod state;
 mod topics;

@@ -1,5 +1,6 @@
 //! The publisher and the groups that a client has open on a topic, so that calls need no set-up.
 
+use super::bursts::Bursts;
 use crate::names;
 use crate::settings::{GroupSettings, TopicSettings};
 use crate::timers::TimerWriter;
@@ -54,6 +55,7 @@ pub(crate) struct OpenTopic {
     /// The session of a Remoting client.
     remoting: Option<Session>,
     publisher: OnceCell<Publisher>,
+    pub(crate) bursts: Bursts,
     pub(crate) timer_writer: TimerWriter,
     /// Most recently opened first.
     readers: Mutex<Vec<Arc<OpenReader>>>,
@@ -72,7 +74,7 @@ impl OpenTopic {
         catalog_changes: watch::Receiver<u64>,
         remoting: Option<Session>,
     ) -> Self {
-        let (publisher, timer_writer, readers, groups, is_stale) = Default::default();
+        let (publisher, bursts, timer_writer, readers, groups, is_stale) = Default::default();
         Self {
             resource,
             name,
@@ -80,6 +82,7 @@ impl OpenTopic {
             connection,
             remoting,
             publisher,
+            bursts,
             timer_writer,
             readers,
             groups,

@@ -127,7 +127,11 @@ impl Connection<'_> {
                 (self.output.len() < UNSENT_BYTES_MAX, self.has_room() && charging.is_none());
             let missing = self.arriving.0.saturating_sub(self.input.len());
             if may_read && self.input.capacity() - self.input.len() < missing.max(READ_BYTES / 4) {
-                self.input.reserve(missing.max(READ_BYTES));
+                self.input.reserve(missing.max(if self.request_bytes > READ_BYTES {
+                    LARGE_BYTES
+                } else {
+                    READ_BYTES
+                }));
             }
             let mut space = (&mut self.input).limit(missing.max(LARGE_BYTES));
             tokio::select! {
@@ -163,7 +167,6 @@ impl Connection<'_> {
 
     fn start_requests(&mut self) -> Result<(), Malformed> {
         let context = self.context;
-
         loop {
             self.arriving.0 = frame_size(&self.input, FRAME_BYTES_MAX)?.unwrap_or(0);
             if self.arriving.0 == 0 || self.arriving.0 > self.input.len() {
@@ -179,7 +182,7 @@ impl Connection<'_> {
                 (self.request_bytes, self.is_active) = (self.request_bytes + size, true);
                 self.requests.push(Box::pin(async move {
                     let _charge = charge;
-                    (size, dispatch::run(context, request).await)
+                    (size, dispatch::run(context, &request).await)
                 }));
             }
         }

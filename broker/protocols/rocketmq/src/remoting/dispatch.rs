@@ -38,11 +38,11 @@ pub(super) struct Response {
     pub(super) is_unauthenticated: bool,
 }
 
-pub(super) async fn run(cx: &Context, request: Command) -> Response {
-    let (caller, mut charge) = (cx.caller(&request).await, None);
+pub(super) async fn run(cx: &Context, request: &Command) -> Response {
+    let (caller, mut charge) = (cx.caller(request).await, None);
     let is_unauthenticated = matches!(&caller, Err(refusal) if refusal.0 == ResponseCode::NoPermission);
     let result = match caller {
-        Ok(caller) => handle(cx, &caller, &request, &mut charge).await,
+        Ok(caller) => handle(cx, &caller, request, &mut charge).await,
         Err(_)
             if is_unauthenticated
                 && request.code == ROUTE

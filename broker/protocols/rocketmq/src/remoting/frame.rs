@@ -33,25 +33,39 @@ pub(crate) struct Malformed(pub(crate) &'static str);
 #[derive(Clone, Default, PartialEq, Debug)]
 pub(crate) struct Fields {
     text: String,
-    /// The start of each name, the start of its value, and the end of that.
-    bounds: Vec<[usize; 3]>,
+    /// The start of each name, the start of its value, the end of that, and the name's [`tag`].
+    bounds: Vec<[u32; 4]>,
+}
+
+/// Tells most names apart in one comparison.
+fn tag(name: &[u8]) -> u32 {
+    (name.len() as u32) << 8 | u32::from(name.first().copied().unwrap_or(0))
 }
 
 impl Fields {
+    /// Adds the field that ends with the text.
+    fn end_field(&mut self, name: usize, value: usize) {
+        let tag = tag(&self.text.as_bytes()[name..value]);
+        self.bounds.push([name as u32, value as u32, self.text.len() as u32, tag]);
+    }
+
+    fn field(&self, &[name, value, end, _]: &[u32; 4]) -> (&str, &str) {
+        (&self.text[name as usize..value as usize], &self.text[value as usize..end as usize])
+    }
+
     fn with_capacity(bytes: usize) -> Self {
         Self { text: String::with_capacity(bytes), bounds: Vec::with_capacity(16) }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.bounds.iter().map(|&[name, value, end]| (&self.text[name..value], &self.text[value..end]))
+        self.bounds.iter().map(|it| self.field(it))
     }
 
     /// Empty if the field is missing.
     pub(crate) fn get(&self, name: &str) -> &str {
-        let is_named = |it: &&[usize; 3]| {
-            it[1] - it[0] == name.len() && self.text.as_bytes()[it[0]..it[1]].iter().eq(name.as_bytes())
-        };
-        self.bounds.iter().find(is_named).map_or("", |it| &self.text[it[1]..it[2]])
+        let tag = tag(name.as_bytes());
+        let is_named = |it: &&[u32; 4]| it[3] == tag && (name.len() == 1 || self.field(it).0 == name);
+        self.bounds.iter().find(is_named).map_or("", |it| &self.text[it[1] as usize..it[2] as usize])
     }
 
     pub(super) fn optional<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
@@ -69,7 +83,7 @@ impl Fields {
         let start = self.text.len();
         self.text.push_str(name);
         let _never_fails = write!(self.text, "{value}");
-        self.bounds.push([start, start + name.len(), self.text.len()]);
+        self.end_field(start, start + name.len());
     }
 }
 
@@ -128,7 +142,7 @@ impl<'de> Visitor<'de> for Fields {
             }
             let value = self.text.len();
             if map.next_value_seed(Append(&mut self.text))? {
-                self.bounds.push([name, value, self.text.len()]);
+                self.end_field(name, value);
             } else {
                 self.text.truncate(name);
             }
@@ -139,7 +153,7 @@ impl<'de> Visitor<'de> for Fields {
 
 impl<'de> Deserialize<'de> for Fields {
     fn deserialize<D: Deserializer<'de>>(input: D) -> std::result::Result<Self, D::Error> {
-        input.deserialize_map(Self::with_capacity(256))
+        input.deserialize_map(Self::with_capacity(384))
     }
 }
 

@@ -56,15 +56,19 @@ pub(super) struct OffsetId(pub(super) SocketAddr, pub(super) u64);
 
 impl fmt::Display for OffsetId {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut put = |bytes: &[u8]| {
+            let mut text = [0; 32];
+            for (digits, byte) in text.as_chunks_mut().0.iter_mut().zip(bytes) {
+                *digits = [byte >> 4, byte & 15].map(|it| b"0123456789ABCDEF"[usize::from(it)]);
+            }
+            out.write_str(str::from_utf8(&text[..2 * bytes.len()]).map_err(|_| fmt::Error)?)
+        };
         match self.0.ip() {
-            IpAddr::V4(ip) => write!(
-                out,
-                "{:016X}{:016X}",
-                u64::from(ip.to_bits()) << 32 | u64::from(self.0.port()),
-                self.1
-            ),
-            IpAddr::V6(ip) => write!(out, "{:032X}{:08X}{:016X}", ip.to_bits(), self.0.port(), self.1),
+            IpAddr::V4(ip) => put(&ip.octets())?,
+            IpAddr::V6(ip) => put(&ip.octets())?,
         }
+        put(&u32::from(self.0.port()).to_be_bytes())?;
+        put(&self.1.to_be_bytes())
     }
 }
 
@@ -154,7 +158,9 @@ fn put_properties(out: &mut Vec<u8>, message: &Message, place: &Place<'_>, is_pa
     let (start, mut omitted, kind) = (out.len(), 0, property(message, TYPE));
     let mut put = |out: &mut Vec<u8>, name: &str, value: &str, reserve: usize| {
         let fits = out.len() - start + name.len() + value.len() + reserve <= PROPERTY_BYTES_MAX;
-        if fits && [name, value].iter().all(|it| !it.bytes().any(|byte| matches!(byte, 1 | 2))) {
+        if fits
+            && [name, value].iter().all(|it| !it.bytes().fold(false, |any, byte| any | matches!(byte, 1 | 2)))
+        {
             out.put_slice(name.as_bytes());
             out.put_u8(NAME_END as u8);
             out.put_slice(value.as_bytes());

@@ -13,12 +13,13 @@ use crate::client::OpenTopic;
 use crate::message::{ID, is_timed, property, set_property};
 use crate::metrics::Counter;
 use base64::prelude::{BASE64_URL_SAFE, Engine as _};
-use geminga_broker_lease::{Message, PublishOptions};
+use geminga_broker_lease::Message;
 use geminga_common::rng::Rng;
 use std::fmt::{self, Display};
 use std::sync::Arc;
 
 const DEFAULT_QUEUES: u32 = 4;
+const BURST_BYTES_MAX: usize = 32 << 10;
 
 /// The names of a request's fields.
 struct Names {
@@ -173,12 +174,12 @@ async fn send_to(
     let mut response =
         Command::success().with("queueId", queue).with("MSG_REGION", REGION).with("TRACE_ON", true);
     // A batch may have an id of its own.
-    let batch_id =
-        fields.get(names.properties).split_once("UNIQ_KEY\u{1}").and_then(|it| it.1.split('\u{2}').next());
-    if let Some(id) = batch_id.or(property(&messages[0], ID).filter(|_| fields.get(names.is_batch) != "true"))
-    {
-        response.fields.put("transactionId", id);
-    }
+    let id = if fields.get(names.is_batch) == "true" {
+        fields.get(names.properties).split_once("UNIQ_KEY\u{1}").and_then(|it| it.1.split('\u{2}').next())
+    } else {
+        property(&messages[0], ID)
+    };
+    id.into_iter().for_each(|id| response.fields.put("transactionId", id));
     let stored = if transactions::is_half(&messages[0]) {
         let id = Box::pin(transactions::begin(
             cx,
@@ -206,10 +207,9 @@ async fn store(caller: &Caller, topic: &OpenTopic, queue: u32, mut messages: Vec
         recall_handle,
     };
     let Some(due_ms) = messages[0].deliver_at_ms else {
-        let options = PublishOptions { partition: Some(queue), ..PublishOptions::default() };
-        let published = topic.publisher().await?.publish(&messages, options);
-        drop(messages);
-        return Ok(stored(published.await.map_err(|error| topic.failed(error))?.index, None));
+        let bytes_max = BURST_BYTES_MAX.min(caller.client.deps.core.config().max_message() / 8);
+        let published = topic.bursts.publish(topic.publisher().await?, (queue, messages), bytes_max);
+        return Ok(stored(published.await.map_err(|error| topic.failed(error))?, None));
     };
     let mut message = messages.remove(0);
     set_property(&mut message, REAL_QUEUE, queue);
