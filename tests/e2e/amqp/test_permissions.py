@@ -20,7 +20,10 @@ from .clients import ACCESS_REFUSED, Amqp, Channel
 from .management import ALL, Api
 
 # Any role may call these. They show only what it has access to.
-OPEN = r"overview|whoami|cluster-name|health/.*|vhosts|queues|exchanges|bindings|policies|connections|channels|consumers"
+OPEN = (
+    r"overview|whoami|cluster-name|health/.*|vhosts|queues(/detailed)?|exchanges|bindings|policies"
+    r"|connections(/username/.*)?|channels|consumers"
+)
 EMPTY = r".*(parameters|operator-policies|-limits|topic-permissions|feature-flags).*"
 
 
