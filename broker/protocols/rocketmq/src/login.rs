@@ -7,7 +7,7 @@ use geminga_common::names::{NamespaceName, TenantName};
 use geminga_common::tls::PeerCertificate;
 use std::sync::Arc;
 
-/// What is known about a connection before its first request.
+/// A connection's client, certificate and default namespace, before authentication.
 pub(crate) struct Peer {
     pub(crate) deps: Arc<Deps>,
     /// The connection as stats and the tenant's quota see it.

@@ -54,7 +54,7 @@ impl Coordinator for GroupShard {
 }
 
 impl GroupShard {
-    /// Returns the time at which the member must be told to fetch the list.
+    /// Returns when to notify the member that the member list has changed.
     fn join(&self, join: &Join, stream: u64, member: (String, Sender<Notice>)) -> Instant {
         let (mut groups, now) = (self.groups.lock(), Instant::now());
         let complete_at = if join.is_return { now + RETURN_TIME } else { now };
