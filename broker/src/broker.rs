@@ -83,6 +83,12 @@ impl Broker {
         self.core.follow_bookies(registry, timeouts);
     }
 
+    /// The protocol-neutral core.
+    #[must_use]
+    pub fn core(&self) -> &Core {
+        &self.core
+    }
+
     /// Starts the background tasks, and serves clients on the bound listeners.
     pub fn serve(&self, mut listeners: Listeners, limits: ConnectionLimits) {
         let (core, tasks, limiters) = (&self.core, self.core.tasks(), PortLimiters::new(limits));

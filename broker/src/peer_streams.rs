@@ -40,7 +40,7 @@ impl StreamTransport for LinkStreams {
             };
             let _permit = self.permit().ok_or_else(|| CallError::NotSent(full()))?;
             let stream = self.link.open_stream(service, address, &header).await?;
-            Ok(Box::new(CountedStream { stream, _permit }) as PeerStream)
+            Ok(Box::new(self.link.meter(address).wrap(CountedStream { stream, _permit })) as PeerStream)
         })
     }
 }

@@ -52,6 +52,11 @@ id!(
     "topic"
 );
 id!(
+    /// The random id of a write-ahead log on object storage.
+    WalId,
+    "write-ahead log"
+);
+id!(
     /// The fencing term of a ledger: 1 at creation, and raised by every recovery and every resumed writer.
     Term,
     "term"

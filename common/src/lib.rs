@@ -20,6 +20,7 @@
 //! | [`tls`] | TLS for listeners and outgoing connections; certificate generation |
 //! | [`watched_files`] | values that are reloaded when their files change |
 //! | [`metrics`] | Prometheus encoding, histograms, process metrics |
+//! | [`zones`] | the bytes that cross availability zones |
 //! | [`trace`] | spans for distributed tracing |
 //! | [`log_limit`] | rate limiting for log lines |
 //! | [`ports`] | free ports for processes that must restart on the same port |
@@ -51,5 +52,6 @@ pub mod tls;
 pub mod trace;
 pub mod watched_files;
 pub mod watermark;
+pub mod zones;
 
 pub use geminga_buffer_pool as buffer_pool;

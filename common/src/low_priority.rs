@@ -94,19 +94,39 @@ impl LowPriorityPool {
     /// # Errors
     /// If the runtime cannot be created.
     pub fn new(tasks: &TaskGroup, name: &'static str, threads: usize) -> std::io::Result<Self> {
-        let nice = pool_nice();
+        Self::start(tasks, name, threads, Some(pool_nice()))
+    }
+
+    /// Like [`Self::new`], but at the caller's priority, for bulk work that some acknowledgements wait for.
+    ///
+    /// # Errors
+    /// If the runtime cannot be created.
+    pub fn at_normal_priority(
+        tasks: &TaskGroup,
+        name: &'static str,
+        threads: usize,
+    ) -> std::io::Result<Self> {
+        Self::start(tasks, name, threads, None)
+    }
+
+    fn start(
+        tasks: &TaskGroup,
+        name: &'static str,
+        threads: usize,
+        nice: Option<i32>,
+    ) -> std::io::Result<Self> {
+        let lower = move || nice.into_iter().for_each(set_nice);
         let mut builder =
             if threads > 1 { Builder::new_multi_thread() } else { Builder::new_current_thread() };
         if threads > 1 {
             builder.worker_threads(threads);
         }
-        let runtime =
-            builder.thread_name(name).on_thread_start(move || set_nice(nice)).enable_all().build()?;
+        let runtime = builder.thread_name(name).on_thread_start(lower).enable_all().build()?;
         let pool = Pool { threads: runtime.handle().clone(), running: Arc::default() };
         let (stop, running) = (tasks.token(), pool.running.clone());
         tasks.thread(name, OnFailure::StopProcess, move || {
             // A single-threaded runtime runs on this thread, for which `on_thread_start` is not called.
-            set_nice(nice);
+            lower();
             serve(runtime, async move {
                 stop.cancelled().await;
                 let done = async {

@@ -100,6 +100,7 @@ class Disruptions(ExitStack):
         self.cluster.spread_bundles()
         self.under_load(partial(self.cluster.freeze, *BROKERS))
         self.settle()
-        self.under_load(partial(self.cluster.kill, "bookie-0"))
-        self.cluster.start_bookie("bookie-0")
-        self.settle()
+        if self.cluster.bookies:
+            self.under_load(partial(self.cluster.kill, "bookie-0"))
+            self.cluster.start_bookie("bookie-0")
+            self.settle()

@@ -19,7 +19,7 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-broker-auth", "common broker-catalog"),
     ("geminga-broker-rpc", "common"),
     ("geminga-broker-cluster", "common bookie-client broker-storage broker-catalog broker-rpc"),
-    ("geminga-broker-core", "BASE offload broker-storage broker-rpc"),
+    ("geminga-broker-core", "BASE offload broker-storage broker-wal broker-rpc"),
     ("geminga-broker-queue", "BASE proto broker-core"),
     ("geminga-broker-lease", "BASE proto broker-core"),
     ("geminga-broker-pulsar", "BASE proto broker-core broker-rpc"),
@@ -38,7 +38,7 @@ const MAY: &[(&str, &str)] = &[
         "BASE proto broker-storage broker-core broker-rpc broker-lease broker-pulsar broker-kafka broker-mqtt \
          broker-amqp broker-nsq broker-rocketmq broker-admin",
     ),
-    ("geminga-recovery", "common bookie-client offload broker-storage broker-catalog"),
+    ("geminga-recovery", "common bookie-client offload broker-storage broker-wal broker-catalog"),
     (
         "geminga-sim",
         "BASE proto bookie broker-storage broker-core broker-queue broker-lease broker-pulsar broker-kafka \

@@ -20,7 +20,8 @@ use crate::record::{ClosedLedger, Fragment, LedgerAttributes};
 use crate::registry::suspects::Suspect;
 use crate::rpc::{IdRange, LastEntry, ReadClass};
 use futures::future::BoxFuture;
-use geminga_common::ids::{EntryId, LedgerId, Term};
+use geminga_common::error::Code;
+use geminga_common::ids::{EntryId, LedgerId, Term, WalId};
 use geminga_common::metadata::{Compare, MetaError, Op, Revision};
 use std::sync::Arc;
 
@@ -33,6 +34,53 @@ pub struct NewEntry {
     pub payload: Payload,
 }
 
+/// Where a ledger's entries are stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum StorageClass {
+    /// On bookies.
+    #[default]
+    Bookkeeper,
+    /// In a write-ahead log on object storage.
+    Object,
+}
+
+impl StorageClass {
+    /// The name in policies and settings.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Bookkeeper => "bookkeeper",
+            Self::Object => "object",
+        }
+    }
+
+    /// The class with this name.
+    #[must_use]
+    pub fn parse(name: &str) -> Option<Self> {
+        [Self::Bookkeeper, Self::Object].into_iter().find(|it| it.name() == name)
+    }
+}
+
+/// How a new ledger is stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Target {
+    /// On bookies, with this quorum.
+    Bookies(QuorumSpec),
+    /// In this process's write-ahead log.
+    ObjectStore,
+}
+
+impl Target {
+    /// The storage class of such ledgers.
+    #[must_use]
+    pub fn class(self) -> StorageClass {
+        match self {
+            Self::Bookies(_) => StorageClass::Bookkeeper,
+            Self::ObjectStore => StorageClass::Object,
+        }
+    }
+}
+
 /// The metadata transaction that creates a ledger. Commit `compares` and `ops`, then call
 /// [`Ledgers::writer`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,8 +89,10 @@ pub struct CreatePlan {
     pub id: LedgerId,
     /// The new ledger's ensemble size, write quorum and ack quorum.
     pub quorum: QuorumSpec,
-    /// First fragment: the chosen ensemble.
+    /// First fragment: the chosen ensemble. It has no members on object storage.
     pub fragment: Fragment,
+    /// The write-ahead log of a ledger on object storage.
+    pub wal: Option<WalId>,
     /// Identifies the topic or cursor log to which the new ledger belongs.
     pub attributes: Arc<LedgerAttributes>,
     /// Transaction conditions: the ledger has no metadata record yet, and its id is above the range of old
@@ -52,6 +102,25 @@ pub struct CreatePlan {
     pub ops: Vec<Op>,
     /// The creator's ownership, if a later owner may resume the ledger.
     pub resumable: Option<Ownership>,
+}
+
+impl CreatePlan {
+    /// Returns the information needed to read the new ledger.
+    #[must_use]
+    pub fn view(&self) -> LedgerView {
+        let fragments = self.wal.is_none().then(|| self.fragment.clone()).into_iter().collect();
+        LedgerView { id: self.id, quorum: self.quorum, fragments, wal: self.wal }
+    }
+}
+
+/// The object store cannot serve a ledger now.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
+#[error("{reason}")]
+pub struct StoreFailure {
+    /// The error code.
+    pub code: Code,
+    /// What has failed.
+    pub reason: String,
 }
 
 /// The metadata transaction that closes a ledger. Commit `compares` and `ops`, and store `closed` in the same
@@ -77,6 +146,9 @@ pub enum CreateError {
         /// Number of writable bookies needed: the ack quorum.
         needed: usize,
     },
+    /// The process has no write-ahead log on object storage.
+    #[error("cannot create a ledger on object storage: {0}")]
+    ObjectStore(StoreFailure),
 }
 
 /// Why an append failed. An error reported in [`Progress::failed`] is permanent for that writer.
@@ -99,6 +171,9 @@ pub enum AppendError {
     /// A bookie's disk is full, and no other bookie can replace it.
     #[error("a bookie's disk is full, and no other bookie can replace it")]
     DiskFull,
+    /// The write-ahead log has stored nothing for too long. The outcome of pending appends is unknown.
+    #[error("the write-ahead log on object storage has not accepted writes in time")]
+    Stalled,
     /// The writer was closed.
     #[error("cannot append: the ledger's writer is closed")]
     Closed,
@@ -125,6 +200,9 @@ pub enum ReadError {
     /// The only copy of these entries was lost, and an operator has accepted the loss.
     #[error("entries {} to {} are permanently lost", .0.first, .0.last)]
     Lost(IdRange),
+    /// The entry is in a write-ahead log that cannot be read now.
+    #[error("entry {0} cannot be read: {1}")]
+    ObjectStore(EntryId, StoreFailure),
 }
 
 /// Why a recovery did not close its ledger.
@@ -142,6 +220,9 @@ pub enum RecoverError {
     /// string describes the location of the corruption.
     #[error("cannot recover ledger {0}: {1}; {ONLY_COPY_DAMAGED}")]
     Damaged(LedgerId, String),
+    /// The ledger is in a write-ahead log that cannot be recovered now.
+    #[error("cannot recover ledger {0} yet: {1}")]
+    ObjectStore(LedgerId, StoreFailure),
     /// Other recoveries kept changing the ledger record or fencing this one.
     #[error("recovery of ledger {0} was superseded by another recovery")]
     Superseded(LedgerId),
@@ -162,13 +243,15 @@ pub struct LedgerView {
     pub quorum: QuorumSpec,
     /// The ledger's fragments (ranges of entries that share an ensemble), ordered by first entry id.
     pub fragments: Vec<Fragment>,
+    /// The write-ahead log of a ledger on object storage, which has no fragments.
+    pub wal: Option<WalId>,
 }
 
 impl ClosedLedger {
     /// Returns the information needed to read this ledger.
     #[must_use]
     pub fn view(&self) -> LedgerView {
-        LedgerView { id: self.id, quorum: self.quorum, fragments: self.fragments.clone() }
+        LedgerView { id: self.id, quorum: self.quorum, fragments: self.fragments.clone(), wal: self.wal }
     }
 }
 
@@ -179,6 +262,14 @@ pub struct WriterEvent {
     /// The ledger whose writer must receive the event.
     pub ledger: LedgerId,
     pub(crate) kind: crate::writer::EventKind,
+}
+
+impl WriterEvent {
+    /// An event that only makes the writer's owner look at its progress.
+    #[must_use]
+    pub fn wake(ledger: LedgerId) -> Self {
+        Self { ledger, kind: crate::writer::EventKind::Wake }
+    }
 }
 
 /// The callback that receives a ledger writer's events. It is called from any thread, and must only queue the
@@ -231,6 +322,8 @@ impl Progress {
 pub trait Writer: Send {
     /// Returns the id of the ledger being written.
     fn ledger(&self) -> LedgerId;
+    /// Returns where the ledger is stored.
+    fn class(&self) -> StorageClass;
     /// Returns the current fragments, for reading the open ledger.
     fn view(&self) -> LedgerView;
     /// Assigns consecutive ids to the entries, sends them and returns the first id. An entry is acknowledged
@@ -295,28 +388,36 @@ pub trait Ledgers: Send + Sync + 'static {
     /// Returns an unused id greater than `above`, from the block of ids that this process has reserved. Use
     /// it within [`ID_LIFETIME`].
     fn allocate_id(&self, above: Option<LedgerId>) -> BoxFuture<'static, Result<LedgerId, MetaError>>;
-    /// Chooses an ensemble for a new ledger and returns the metadata transaction that creates the ledger.
-    /// Nothing is written.
+    /// Completes when ledgers can be planned for `target`, which is at once unless a write-ahead log must be started.
+    fn prepare(&self, _target: Target) -> BoxFuture<'static, Result<(), CreateError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+    /// Chooses where a new ledger is stored and returns the metadata transaction that creates the ledger.
+    /// Nothing is written. Call [`Ledgers::prepare`] first.
     ///
     /// # Errors
-    /// Too few writable bookies.
+    /// See [`CreateError`].
     fn plan_create(&self, id: LedgerId, attributes: LedgerAttributes) -> Result<CreatePlan, CreateError> {
-        self.plan_create_with(id, attributes, self.default_quorum(), None)
+        self.plan_create_with(id, attributes, self.default_target(), None)
     }
-    /// As [`Ledgers::plan_create`], with another quorum than the default. With `resumable`, the creator's
+    /// As [`Ledgers::plan_create`], with another target than the default. With `resumable`, the creator's
     /// ownership, a later owner may [resume](Ledgers::resume) the ledger. Its close must then be committed under the guard.
     ///
     /// # Errors
-    /// Too few writable bookies.
+    /// See [`CreateError`].
     fn plan_create_with(
         &self,
         id: LedgerId,
         attributes: LedgerAttributes,
-        quorum: QuorumSpec,
+        target: Target,
         resumable: Option<Ownership>,
     ) -> Result<CreatePlan, CreateError>;
-    /// The quorum of new ledgers that no persistence policy applies to.
+    /// The quorum of new ledgers on bookies that no persistence policy applies to.
     fn default_quorum(&self) -> QuorumSpec;
+    /// The target of new ledgers that no persistence policy applies to.
+    fn default_target(&self) -> Target {
+        Target::Bookies(self.default_quorum())
+    }
     /// Returns the writer for a new ledger, once the transaction in `plan` has been committed at `revision`.
     fn writer(&self, plan: CreatePlan, revision: Revision, events: WriterEvents) -> Box<dyn Writer>;
     /// Fences a ledger that a former owner left open, and returns a writer that continues it. Commit its close under the

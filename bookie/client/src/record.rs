@@ -4,7 +4,7 @@
 use crate::injected_bugs::{InjectedBug, active};
 use crate::quorum::{QuorumSpec, SlotSet};
 use crate::rpc::BookieRef;
-use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, Term, TopicId};
+use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, Term, TopicId, WalId};
 use geminga_common::metadata::{Compare, Op, Revision, Txn};
 use std::sync::Arc;
 
@@ -68,6 +68,7 @@ impl LedgerRecord {
             quorum: self.quorum,
             fragments: self.fragments.clone(),
             repair: self.repair.clone(),
+            wal: None,
         })
     }
 }
@@ -156,6 +157,8 @@ pub struct ClosedLedger {
     pub fragments: Vec<Fragment>,
     /// Entry ranges that may be under-replicated.
     pub repair: Vec<RepairRange>,
+    /// The write-ahead log of a ledger on object storage. Such a ledger has no fragments, and the quorum 1/1/1.
+    pub wal: Option<WalId>,
 }
 
 impl ClosedLedger {
@@ -164,8 +167,8 @@ impl ClosedLedger {
     #[must_use]
     pub fn differs_only_by_repair(&self, other: &Self) -> bool {
         let shape = |l: &Self| l.fragments.iter().map(|f| (f.first, f.ensemble.len())).collect::<Vec<_>>();
-        (self.id, self.last, self.length, self.term, self.quorum)
-            == (other.id, other.last, other.length, other.term, other.quorum)
+        (self.id, self.last, self.length, self.term, self.quorum, self.wal)
+            == (other.id, other.last, other.length, other.term, other.quorum, other.wal)
             && shape(self) == shape(other)
     }
 }
@@ -211,7 +214,12 @@ impl LedgerRecord {
     /// Returns the information needed to read this ledger.
     #[must_use]
     pub fn view(&self) -> crate::ledgers::LedgerView {
-        crate::ledgers::LedgerView { id: self.id, quorum: self.quorum, fragments: self.fragments.clone() }
+        crate::ledgers::LedgerView {
+            id: self.id,
+            quorum: self.quorum,
+            fragments: self.fragments.clone(),
+            wal: None,
+        }
     }
 }
 

@@ -28,6 +28,7 @@ pub(super) const NAMESPACE: &[&str] = &[
     "offloadThreshold",
     "offloadThresholdInSeconds",
     "persistence",
+    "preferredZone",
     "properties",
     "publishRate",
     "replicatorDispatchRate",

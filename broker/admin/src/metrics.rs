@@ -10,6 +10,7 @@ mod stored;
 mod tenants;
 mod topics;
 mod transactions;
+mod wal;
 
 use super::stats::TopicStats;
 use crate::state::Rest;
@@ -75,6 +76,9 @@ fn render(
     transactions::add(&mut page, &labels, stats);
     rest.backend.0.add_metrics(&mut page, &labels);
     offload::add_broker(&mut page, &labels, rest);
+    if let Some(stats) = rest.backend.0.cluster().wal_stats() {
+        wal::add(&mut page, &labels, &stats);
+    }
     if let Some(stats) = rest.backend.0.cluster().repairs() {
         cluster::add_repair(&mut page, &labels, &stats);
     }

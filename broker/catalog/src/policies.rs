@@ -130,6 +130,9 @@ policies! {
     /// Anti-affinity group.
     #[serde(rename = "namespaceAntiAffinityGroup")]
     namespace_anti_affinity_group: String = "Option::deserialize",
+    /// The zone whose brokers serve the namespace while it has any.
+    #[serde(rename = "preferredZone")]
+    preferred_zone: String = "Option::deserialize",
     /// Whether dispatch waits when acknowledgement state cannot be stored.
     #[serde(rename = "dispatcherPauseOnAckStatePersistentEnabled")]
     dispatcher_pause_on_ack_state_persistent: bool = "Option::deserialize",
@@ -257,6 +260,7 @@ impl Default for Policies {
             deduplication_snapshot_interval_seconds: None,
             resource_group_name: None,
             namespace_anti_affinity_group: None,
+            preferred_zone: None,
             dispatcher_pause_on_ack_state_persistent: None,
             auth_policies: AuthPolicies::default(),
             acls: Acls::default(),

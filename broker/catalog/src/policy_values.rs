@@ -4,6 +4,7 @@
 //! interprets these values.
 
 use crate::lenient_json;
+use geminga_bookie_client::ledgers::{StorageClass, Target};
 use geminga_bookie_client::quorum::QuorumSpec;
 use serde::{Deserialize, Serialize};
 
@@ -195,9 +196,27 @@ pub struct Persistence {
 }
 
 impl Persistence {
-    /// The quorum that the policy sets. `None` if its numbers do not form one.
+    /// The storage class that the policy names, if it is a known one.
+    #[must_use]
+    pub fn class(&self) -> Option<StorageClass> {
+        StorageClass::parse(self.storage_class.as_deref()?)
+    }
+
+    /// How the policy stores ledgers on a broker with this default class. `None` if its numbers form no quorum.
+    #[must_use]
+    pub fn target(&self, default_class: StorageClass) -> Option<Target> {
+        match self.class().unwrap_or(default_class) {
+            StorageClass::Bookkeeper => self.quorum().map(Target::Bookies),
+            StorageClass::Object => Some(Target::ObjectStore),
+        }
+    }
+
+    /// The quorum that the policy sets. `None` if its numbers do not form one, or it names the class `object`.
     #[must_use]
     pub fn quorum(&self) -> Option<QuorumSpec> {
+        if self.class() == Some(StorageClass::Object) {
+            return None;
+        }
         let [ensemble, write, ack] = [self.ensemble, self.write_quorum, self.ack_quorum].map(u32::try_from);
         QuorumSpec::new(ensemble.ok()?, write.ok()?, ack.ok()?).ok()
     }

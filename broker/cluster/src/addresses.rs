@@ -35,6 +35,8 @@ pub struct Addresses {
     pub relay: bool,
     /// The URLs for clients that ask for a listener by name.
     pub listeners: AdvertisedListeners,
+    /// The availability zone, or empty.
+    pub zone: String,
 }
 
 /// The URLs of a broker's TLS ports.

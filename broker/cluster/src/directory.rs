@@ -29,6 +29,9 @@ pub struct Peer {
     /// Its named listeners.
     #[serde(default)]
     pub listeners: AdvertisedListeners,
+    /// Its availability zone, or empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub zone: String,
 }
 
 impl Peer {
@@ -36,7 +39,7 @@ impl Peer {
     #[must_use]
     pub fn new(addresses: &Addresses, link: String, process: u64) -> Self {
         let (tls, listeners) = (addresses.tls.clone(), addresses.listeners.clone());
-        Self { member: addresses.member(), link, process, tls, listeners }
+        Self { member: addresses.member(), link, process, tls, listeners, zone: addresses.zone.clone() }
     }
 
     /// Encodes the record that is stored under `link/{broker}`.
@@ -101,6 +104,12 @@ impl Directory {
     #[must_use]
     pub fn all(&self) -> Vec<Arc<Peer>> {
         self.peers.collect_under("", |_, peer| Some(peer.clone()))
+    }
+
+    /// The zone of the broker whose link has this address.
+    #[must_use]
+    pub fn zone_at(&self, link: &str) -> Option<String> {
+        self.peers.collect_under("", |_, peer| (peer.link == link).then(|| peer.zone.clone())).pop()
     }
 
     /// A receiver that is notified when a broker joins or leaves.

@@ -146,12 +146,22 @@ impl Cluster {
     /// The fragments of a ledger that is open, or that its topic has not yet recorded as closed.
     pub(crate) async fn fragments_of(&self, ledger: LedgerId) -> Result<Vec<Fragment>, TopicError> {
         let stored = self.storage.metadata.get(&self.storage.keys.ledger(ledger)).await;
-        let stored = stored.map_err(|error| TopicError::Metadata(error.code(), error.to_string()))?;
+        let failed = |error: MetaError| TopicError::Metadata(error.code(), error.to_string());
+        let (stored, in_log) = (stored.map_err(failed)?, self.storage.keys.wal_ledger(ledger));
+        if stored.is_none() && self.storage.metadata.get(&in_log).await.map_err(failed)?.is_some() {
+            return Ok(Vec::new());
+        }
         // The topic has closed the ledger since it was asked.
         let record = LedgerRecord::decode(&stored.ok_or(TopicError::NotReady)?.value);
         Ok(record
             .map_err(|error| TopicError::Metadata(Code::RECORD_UNREADABLE, error.to_string()))?
             .fragments)
+    }
+
+    /// What this broker has done with write-ahead logs on object storage; `None` if it has used none.
+    #[must_use]
+    pub fn wal_stats(&self) -> Option<crate::WalStats> {
+        self.storage.ledgers.stats()
     }
 
     /// Drains, racks and affinity groups; `None` on a standalone server.

@@ -1,5 +1,6 @@
 //! A broker's settings. `docs/reference/configuration.md` is generated from the doc comments of the fields.
 
+use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_cluster::placement::BalancerConfig;
 use geminga_broker_dispatch::DispatchConfig;
 use geminga_common::config::ByteSize;
@@ -43,6 +44,15 @@ pub struct Config {
     /// to 1 TiB. A smaller window shortens the wait of the others. A larger one raises a busy tenant's
     /// throughput, which is about one window per write latency.
     pub publish_window: ByteSize,
+    /// Where topics without a persistence policy, and the positions of all subscriptions, are stored. With `object`,
+    /// which needs `offload.url`, a cluster needs no bookies. Set the same value on all brokers.
+    pub storage_class: DefaultClass,
+    /// Like `publish_budget`, for topics of the storage class `object`. As many bytes again stay in memory after they
+    /// are stored.
+    pub object_publish_budget: ByteSize,
+    /// Milliseconds between two writes to the object store, unless 8 MiB are waiting, 1 to 5000. A longer time saves
+    /// requests, and delays the receipts of the storage class `object`.
+    pub object_write_interval_ms: u64,
     /// Size of the cache of recent messages for tailing consumers, 0 to 1 TiB. 0 disables the cache.
     pub cache: ByteSize,
     /// Keep-alive interval in milliseconds, 100 to 300000. A client that is silent for two intervals is
@@ -99,6 +109,16 @@ fn deserialize_optional_name<'de, D: serde::Deserializer<'de>>(from: D) -> Resul
     }
 }
 
+/// A storage class.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DefaultClass {
+    /// On bookies.
+    Bookkeeper,
+    /// In the object store.
+    Object,
+}
+
 /// The finest label of topic metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -118,6 +138,9 @@ impl Default for Config {
             is_message_size_explicit: false,
             publish_budget: ByteSize(64 << 20),
             publish_window: ByteSize(512 << 10),
+            storage_class: DefaultClass::Bookkeeper,
+            object_publish_budget: ByteSize(256 << 20),
+            object_write_interval_ms: 100,
             cache: ByteSize(32 << 20),
             keep_alive_ms: 30_000,
             liveness_timeout_ms: 5_000,
@@ -155,6 +178,15 @@ impl Config {
         if self.replication_name.is_empty() { &self.cluster } else { &self.replication_name }
     }
 
+    /// The class of ledgers that no persistence policy applies to.
+    #[must_use]
+    pub fn default_class(&self) -> StorageClass {
+        match self.storage_class {
+            DefaultClass::Bookkeeper => StorageClass::Bookkeeper,
+            DefaultClass::Object => StorageClass::Object,
+        }
+    }
+
     /// Checks every range.
     ///
     /// # Errors
@@ -173,6 +205,14 @@ impl Config {
         let budget_min = self.max_message_size.0;
         check("publish_budget", self.publish_budget.0, budget_min, SIZE_MAX, "max_message_size to 1 TiB")?;
         check("publish_window", self.publish_window.0, 4 << 10, SIZE_MAX, "4 KiB to 1 TiB")?;
+        check(
+            "object_publish_budget",
+            self.object_publish_budget.0,
+            budget_min,
+            4 << 30,
+            "max_message_size to 4 GiB",
+        )?;
+        check("object_write_interval_ms", self.object_write_interval_ms, 1, 5000, "1 to 5000")?;
         check("cache", self.cache.0, 0, SIZE_MAX, "0 to 1 TiB")?;
         check("keep_alive_ms", self.keep_alive_ms, 100, 300_000, "100 to 300000")?;
         check("liveness_timeout_ms", self.liveness_timeout_ms, 10, 60_000, "10 to 60000")?;

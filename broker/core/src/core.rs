@@ -10,9 +10,11 @@ use crate::error::TopicError;
 use crate::groups::GroupSource;
 use crate::health::HealthCheck;
 use crate::inventory::Inventory;
+use crate::level::LevelWatch;
 use crate::maintenance;
 use crate::membership::Members;
 use crate::mirrors::MirrorControl;
+use crate::object_class;
 use crate::policies::PolicyResolver;
 use crate::quota::Quotas;
 use crate::size_limits::SizeLimits;
@@ -22,6 +24,7 @@ use crate::topics::Topics;
 use crate::transaction_router::TransactionRouter;
 use crate::usage::UsageTracker;
 use futures::future::BoxFuture;
+use geminga_bookie_client::ledgers::StoreFailure;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_broker_auth::Gate;
@@ -32,7 +35,10 @@ use geminga_broker_cluster::{Addresses, Assignment, Directory};
 use geminga_broker_rpc::{Opaque, Rpc};
 use geminga_broker_schema::SchemaRegistry;
 use geminga_common::clock::Clock;
+use geminga_common::error::Code;
+use geminga_common::metadata::MetaError;
 use geminga_common::metadata::cluster_level::Level;
+use geminga_common::metadata::keys::Keys;
 use geminga_common::names::NamespaceName;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
@@ -105,8 +111,7 @@ impl Core {
 
     async fn assemble(config: Config, deps: Deps, plugins: Plugins) -> Result<Arc<Self>, NamespaceError> {
         let namespaces = start_catalog(&config, &deps).await?;
-        let storage = Arc::new(Storage::new(&config, &deps));
-        let peers = Directory::start(&deps.metadata, storage.keys.clone(), &deps.tasks).await?;
+        let (storage, peers, rpc) = connect(&config, &deps).await?;
         let (ownership, lost) = Ownership::start(ownership_deps(&deps, &storage), &deps.tasks);
         let _read_again_later = storage.level.refresh(Level::TOPIC_STATE).await;
         let context = Arc::new(TopicContext {
@@ -139,8 +144,6 @@ impl Core {
         let gate = deps.security.clone().map(start_gate);
         let assignment =
             Assignment::start(&deps.metadata, storage.keys.clone(), ownership.clone(), &deps.tasks).await?;
-        let rpc =
-            Rpc::new(deps.boot, Box::new(Members(peers.clone(), storage.level.clone())), deps.tasks.clone());
         let assigner = deps.link.clone().map(|link| {
             rpc.link.get_or_init(|| link);
             let (id, clock) = (ownership.member().id.clone(), deps.clock.clone());
@@ -184,6 +187,8 @@ impl Core {
     pub fn start_maintenance(&self) {
         maintenance::start(&self.topics, &self.usage, self.in_cluster, self.bookies_settled.clone());
         self.cluster.start_repair();
+        let cluster = self.cluster.clone();
+        maintenance::start_logs(&self.topics, move || cluster.repairs().is_none_or(|repairs| repairs.leader));
         if self.balancing.in_cluster() {
             let cluster = self.cluster.clone();
             let is_leader = move || cluster.repairs().is_some_and(|repairs| repairs.leader);
@@ -197,7 +202,7 @@ impl Core {
     }
 
     /// Hands the bundles over to other brokers, if there are any. Then unloads the remaining topics, closes
-    /// the cursor logs and ends the lease. Returns `false` if unloading and closing did not finish within `limit`.
+    /// the cursor logs and the write-ahead log, and ends the lease. Returns `false` if unloading and closing did not finish within `limit`.
     pub async fn drain(&self, limit: Duration) -> bool {
         let topics = &self.topics;
         if tokio::time::timeout(HANDOVER_TIMEOUT, self.balancing.leave()).await.is_err() {
@@ -209,6 +214,7 @@ impl Core {
                 handle.unload().await;
             }
             topics.cursor_logs.close_all().await;
+            topics.storage.ledgers.close().await;
         };
         let in_time = tokio::time::timeout(limit, unload).await.is_ok();
         topics.cursor_logs.clear();
@@ -314,6 +320,19 @@ impl Core {
         self.topics.context.level.require(needed, feature).await
     }
 
+    /// Checks that this broker can store ledgers of the storage class `object`.
+    ///
+    /// # Errors
+    /// The cluster level is too low, or the object store is not configured, is unreachable or ignores `If-None-Match`.
+    pub async fn check_object_class(&self) -> Result<(), StoreFailure> {
+        let level = self.require_level(Level::EXTENDED_STATE, "the storage class `object`").await;
+        level.map_err(|error| match error {
+            TopicError::Metadata(code, reason) => StoreFailure { code, reason },
+            other => StoreFailure { code: Code::PRECONDITION_FAILED, reason: other.to_string() },
+        })?;
+        self.topics.storage.ledgers.probe().await
+    }
+
     /// Whether the cluster level was at least `needed` when it was last read.
     #[must_use]
     pub fn has_level(&self, needed: Level) -> bool {
@@ -349,6 +368,16 @@ impl Core {
     pub fn size_limits(&self) -> &SizeLimits {
         &self.size_limits
     }
+}
+
+/// Connects to the storage and to the other brokers.
+async fn connect(config: &Config, deps: &Deps) -> Result<(Arc<Storage>, Directory, Arc<Rpc>), MetaError> {
+    let keys = Arc::new(Keys::new(&config.cluster));
+    let level = Arc::new(LevelWatch::new(deps.metadata.clone(), keys.clone()));
+    let peers = Directory::start(&deps.metadata, keys.clone(), &deps.tasks).await?;
+    let rpc = Rpc::new(deps.boot, Box::new(Members(peers.clone(), level.clone())), deps.tasks.clone());
+    let ledgers = object_class::start(config, deps, &keys, (&peers, &rpc)).await?;
+    Ok((Arc::new(Storage::new(config, deps, keys, level, ledgers)), peers, rpc))
 }
 
 fn ownership_deps(deps: &Deps, storage: &Storage) -> ownership::Deps {

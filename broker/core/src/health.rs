@@ -1,4 +1,4 @@
-//! The health check: reads the metadata store, writes a message to the bookies and reads it back.
+//! The health check: reads the metadata store, writes a message in the default storage class and reads it back.
 //!
 //! The message goes to a temporary ledger instead of a topic. A topic has one owner, so checking through one would test only
 //! that broker, and would make all others unhealthy while it is down. The ledger's tombstone is committed together with the
@@ -114,6 +114,8 @@ async fn check(storage: Arc<Storage>) -> Result<(), Unhealthy> {
 }
 
 async fn round_trip(deps: &ml::Deps) -> Result<(), Unhealthy> {
+    let not_created = |error| Unhealthy::new(error_codes::create(&error), error);
+    deps.ledgers.prepare(deps.ledgers.default_target()).await.map_err(not_created)?;
     let id = deps.ledgers.allocate_id(None).await?;
     let attributes = LedgerAttributes {
         kind: LedgerKind::TopicData,
@@ -124,10 +126,8 @@ async fn round_trip(deps: &ml::Deps) -> Result<(), Unhealthy> {
         owner_epoch: deps.owner_epoch,
         first_index: MessageIndex(0),
     };
-    let plan = deps.ledgers.plan_create(id, attributes);
-    let plan = plan.map_err(|error| Unhealthy::new(Code::NOT_ENOUGH_BOOKIES, error))?;
-    let view = LedgerView { id, quorum: plan.quorum, fragments: vec![plan.fragment.clone()] };
-    let mut ledger = TemporaryLedger { deps, view, writer: None };
+    let plan = deps.ledgers.plan_create(id, attributes).map_err(not_created)?;
+    let mut ledger = TemporaryLedger { deps, view: plan.view(), writer: None };
     let message = Bytes::from(format!("health check {id}"));
     ledger.write(plan, message.clone()).await?;
     let read = deps.ledgers.read(&ledger.view, EntryId(0), EntryId(0), message.len(), ReadClass::Tail).await;
@@ -184,12 +184,12 @@ impl TemporaryLedger<'_> {
         }
     }
 
-    /// Describes the ledger for its tombstone. Deletion uses only the id and the bookies; the other fields
+    /// Describes the ledger for its tombstone. Deletion uses only the id and the location; the other fields
     /// are placeholders.
     fn for_deletion(&self) -> ClosedLedger {
-        let LedgerView { id, quorum, fragments } =
+        let LedgerView { id, quorum, fragments, wal } =
             self.writer.as_ref().map_or_else(|| self.view.clone(), |writer| writer.view());
-        ClosedLedger { id, last: None, length: 0, term: Term(1), quorum, fragments, repair: Vec::new() }
+        ClosedLedger { id, last: None, length: 0, term: Term(1), quorum, fragments, repair: Vec::new(), wal }
     }
 }
 

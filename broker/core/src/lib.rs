@@ -20,6 +20,7 @@
 //! | [`bridge`] | published messages that one protocol passes to another |
 //! | [`groups`], [`inventory`] | consumer groups, sessions and queues, for administration |
 //! | [`idle`] | when cached state can leave memory |
+//! | `object_class` | the write-ahead log on object storage, and the calls about it |
 //! | `membership` | the running brokers, for [`rpc`] |
 //! | `policies`, [`quota`] | the policies in effect on a topic; limits that topics share |
 //! | [`transaction`], [`replication`] | the state machines of transactions and of replicated subscriptions |
@@ -56,6 +57,7 @@ mod message_estimate;
 mod meter;
 mod metrics;
 pub mod mirrors;
+mod object_class;
 mod policies;
 pub mod quota;
 pub mod quota_exchange;
@@ -87,6 +89,7 @@ pub use deps::{Deps, IsDiskFull, LowestEntryLimit, Plugins};
 pub use error::TopicError;
 pub use escaped_names::escaped_topic;
 pub use geminga_broker_rpc as rpc;
+pub use geminga_broker_wal::Stats as WalStats;
 pub use health::Unhealthy;
 pub use message_estimate::MessageEstimate;
 pub use policies::{Exceeded, schema_compatibility};

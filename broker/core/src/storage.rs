@@ -3,10 +3,10 @@
 use crate::config::Config;
 use crate::deps::Deps;
 use crate::level::LevelWatch;
-use geminga_bookie_client::ledgers::Ledgers;
 use geminga_broker_cluster::ownership::{GatedStore, Grant};
 use geminga_broker_storage::cursor;
 use geminga_broker_storage::managed_ledger::{self as ml, CacheBudget, side::SideWriters};
+use geminga_broker_wal::Router;
 use geminga_common::clock::Clock;
 use geminga_common::ids::OwnerEpoch;
 use geminga_common::metadata::cluster_level::Level;
@@ -32,7 +32,7 @@ pub(crate) struct Storage {
     /// Notified when a ledger deletion could not be finished, which leaves a tombstone.
     pub(crate) tombstones_left: Arc<Notify>,
     side_writers: Arc<SideWriters>,
-    ledgers: Arc<dyn Ledgers>,
+    pub(crate) ledgers: Arc<Router>,
     tier: Option<Arc<Tier>>,
     pub(crate) cache: Arc<CacheBudget>,
     topic_ids: Arc<ml::TopicIds>,
@@ -42,19 +42,24 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    pub(crate) fn new(config: &Config, deps: &Deps) -> Self {
-        let keys = Arc::new(Keys::new(&config.cluster));
+    pub(crate) fn new(
+        config: &Config,
+        deps: &Deps,
+        keys: Arc<Keys>,
+        level: Arc<LevelWatch>,
+        ledgers: Arc<Router>,
+    ) -> Self {
         Self {
             metadata: deps.metadata.clone(),
             gated: Arc::new(GatedStore::new(deps.metadata.clone(), deps.session.clone())),
-            level: Arc::new(LevelWatch::new(deps.metadata.clone(), keys.clone())),
+            level,
             keys,
             lease: deps.session.clone(),
             clock: deps.clock.clone(),
             tasks: deps.tasks.clone(),
             tombstones_left: Arc::default(),
             side_writers: SideWriters::new(deps.addresses.member().id),
-            ledgers: deps.ledgers.clone(),
+            ledgers,
             tier: deps.tier.clone(),
             cache: CacheBudget::new(config.cache.0 as usize),
             topic_ids: Arc::default(),

@@ -4,7 +4,7 @@
 //! sizes of the bundles that it tracks. It rewrites only the records that have changed, and watches those of
 //! other brokers, so a quiet tenant causes no work.
 
-pub use crate::quota::activity::Activity;
+pub use crate::quota::activity::{Activity, StorageActivity};
 use crate::quota::storage::Size;
 use crate::topic::TopicHandle;
 use crate::topics::Topics;
@@ -32,6 +32,9 @@ pub struct TenantUsage {
     /// Traffic and connections.
     #[serde(flatten)]
     pub activity: Activity,
+    /// Bytes and requests by storage class.
+    #[serde(flatten)]
+    pub storage: StorageActivity,
     /// Bytes on bookies or in the object store, without replicas.
     pub storage_size: u64,
     /// The part of `storageSize` that is in the object store.
@@ -45,6 +48,8 @@ pub struct TenantUsage {
 #[serde(default)]
 struct Report {
     activity: Activity,
+    #[serde(skip_serializing_if = "StorageActivity::is_empty")]
+    storage: StorageActivity,
     /// The ownership epoch and the size of each bundle, by its name.
     bundles: BTreeMap<String, (u64, Size)>,
 }
@@ -173,7 +178,8 @@ impl UsageTracker {
     pub(crate) async fn in_cluster(&self, tenant: &TenantName) -> Result<TenantUsage, MetaError> {
         let elsewhere = self.refresh(tenant).await?;
         let mut usage = self.usage(tenant);
-        usage.activity.add(elsewhere);
+        usage.activity.add(elsewhere.0);
+        usage.storage.add(elsewhere.1);
         Ok(usage)
     }
 
@@ -189,14 +195,29 @@ impl UsageTracker {
         let partitioned = own_namespaces.iter().flat_map(|name| namespaces.partitioned_topics(name));
         TenantUsage {
             activity: quotas.activity(tenant),
+            storage: self.storage_activity(tenant),
             storage_size: size.stored,
             offloaded_storage_size: size.offloaded,
             topics: size.topics + partitioned.map(|(_, count)| u64::from(count)).sum::<u64>(),
         }
     }
 
+    fn storage_activity(&self, tenant: &TenantName) -> StorageActivity {
+        let context = &self.topics.context;
+        let [bookkeeper_bytes_in, object_bytes_in] = context.quotas.bytes_by_class(tenant);
+        let used =
+            context.tier.as_ref().map(|tier| tier.meters.usage_of(tenant.as_str())).unwrap_or_default();
+        StorageActivity {
+            bookkeeper_bytes_in,
+            object_bytes_in,
+            object_log_puts: (used.log_puts_millionths + 500_000) / 1_000_000,
+            offload_requests: used.requests.iter().sum(),
+            offload_bytes: used.sent + used.received,
+        }
+    }
+
     /// Brings the sizes of a tenant's bundles up to date. Returns its activity on the other brokers.
-    async fn refresh(&self, tenant: &TenantName) -> Result<Activity, MetaError> {
+    async fn refresh(&self, tenant: &TenantName) -> Result<(Activity, StorageActivity), MetaError> {
         let (storage, table) = (&self.topics.storage, &self.topics.context.quotas.storage);
         let elsewhere = self.apply_known(tenant);
         for (bundle, epoch) in table.unscanned(tenant) {
@@ -218,7 +239,7 @@ impl UsageTracker {
     }
 
     /// Applies the assignment of a tenant's bundles and the reports of other brokers, and returns their activity.
-    fn apply_known(&self, tenant: &TenantName) -> Activity {
+    fn apply_known(&self, tenant: &TenantName) -> (Activity, StorageActivity) {
         // The lock also keeps a concurrent call from applying older figures after newer ones.
         let (reports, quotas, bundles) =
             (self.elsewhere.lock(), &self.topics.context.quotas, &self.topics.bundles);
@@ -227,10 +248,11 @@ impl UsageTracker {
         let existing: HashSet<Bundle> = namespaces.iter().flat_map(|it| boundaries.list(it)).collect();
         let assigned = existing.iter().filter_map(|it| bundles.assignment.get(it));
         quotas.storage.assign(tenant, &assigned.map(|it| (it.bundle, it.epoch)).collect());
-        let mut elsewhere = Activity::default();
+        let (mut elsewhere, mut storage) = (Activity::default(), StorageActivity::default());
         for report in reports.get(tenant).into_iter().flatten().filter_map(|it| decode::<Report>(&it.1).ok())
         {
             elsewhere.add(report.activity);
+            storage.add(report.storage);
             for (bundle, (epoch, size)) in report.bundles {
                 if let Some(bundle) = Bundle::parse(&bundle).ok().and_then(|it| existing.get(&it)) {
                     quotas.storage.reported(bundle, OwnerEpoch(epoch), size);
@@ -239,7 +261,7 @@ impl UsageTracker {
         }
         quotas.storage.retain(tenant, |bundle| existing.contains(bundle) || boundaries.contains(bundle));
         quotas.set_elsewhere(tenant, elsewhere.connections);
-        elsewhere
+        (elsewhere, storage)
     }
 
     /// `None` if there is nothing to report.
@@ -247,7 +269,8 @@ impl UsageTracker {
         let quotas = &self.topics.context.quotas;
         let bundles = quotas.storage.own_bundles(tenant).into_iter();
         let bundles = bundles.map(|(bundle, epoch, size)| (bundle.to_string(), (epoch.0, size))).collect();
-        let report = Report { activity: quotas.activity(tenant), bundles };
+        let report =
+            Report { activity: quotas.activity(tenant), storage: self.storage_activity(tenant), bundles };
         (report != Report::default()).then(|| encode(&report)[..].into())
     }
 

@@ -454,6 +454,12 @@ impl Config {
         if self.threads == 0 { cores().div_ceil(4) } else { self.threads }
     }
 
+    /// The time allowed for an object that is uploaded in one request.
+    #[must_use]
+    pub fn small_timeout(&self) -> Duration {
+        Duration::from_secs(self.attempt_timeout_s.min(120))
+    }
+
     /// Returns how long an object is kept after its ledger leaves the topic, in ms. At least `settle_s`, so
     /// that a delayed retry of an upload request cannot recreate the object.
     #[must_use]

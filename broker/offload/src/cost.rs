@@ -59,6 +59,8 @@ pub struct Usage {
     pub sent: u64,
     /// Response body bytes read.
     pub received: u64,
+    /// The tenant's share, by size, of the PUTs of log objects, in millionths. `requests` does not include them.
+    pub log_puts_millionths: u64,
 }
 
 /// One tenant's counters of object store requests and bytes.
@@ -67,6 +69,7 @@ pub struct Account {
     requests: [AtomicU64; 6],
     sent: AtomicU64,
     received: AtomicU64,
+    log_puts_millionths: AtomicU64,
 }
 
 impl Account {
@@ -81,12 +84,18 @@ impl Account {
         self.received.fetch_add(bytes, Ordering::Relaxed);
     }
 
+    /// Counts a part of a log object's PUT.
+    pub fn share_log_put(&self, millionths: u32) {
+        self.log_puts_millionths.fetch_add(millionths.into(), Ordering::Relaxed);
+    }
+
     fn bill(&self) -> Usage {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Usage {
             requests: std::array::from_fn(|kind| get(&self.requests[kind])),
             sent: get(&self.sent),
             received: get(&self.received),
+            log_puts_millionths: get(&self.log_puts_millionths),
         }
     }
 }
@@ -122,6 +131,10 @@ impl Accounts {
         tenants.entry(tenant.to_owned()).or_default().clone()
     }
 
+    pub(crate) fn usage_of(&self, tenant: &str) -> Usage {
+        self.tenants.lock().get(tenant).map(|account| account.bill()).unwrap_or_default()
+    }
+
     /// Returns the usage of each tenant, sorted by name. Tenants without usage are omitted.
     pub(crate) fn usage_by_tenant(&self) -> Vec<(String, Usage)> {
         let tenants = self.tenants.lock();
@@ -145,8 +158,11 @@ mod tests {
         let bills = accounts.usage_by_tenant();
         assert_eq!(bills.len(), TENANTS_MAX + 1);
         let of = |name: &str| bills.iter().find(|(tenant, _)| tenant == name).map(|(_, bill)| *bill);
-        assert_eq!(of("tenant-0"), Some(Usage { requests: [1, 0, 0, 0, 0, 0], sent: 3, received: 7 }));
-        assert_eq!(of(UNKNOWN), Some(Usage { requests: [5, 0, 1, 0, 0, 0], sent: 15, received: 0 }));
+        assert_eq!(
+            of("tenant-0"),
+            Some(Usage { requests: [1, 0, 0, 0, 0, 0], sent: 3, received: 7, ..Usage::default() })
+        );
+        assert_eq!(of(UNKNOWN), Some(Usage { requests: [5, 0, 1, 0, 0, 0], sent: 15, ..Usage::default() }));
     }
 
     #[test]

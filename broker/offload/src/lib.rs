@@ -60,4 +60,4 @@ pub mod writer;
 
 pub use config::Config;
 pub use store_name::StoreName;
-pub use tier::{OpenError, Tier};
+pub use tier::{LogStore, OpenError, Tier};

@@ -213,6 +213,18 @@ impl Meters {
         self.0.accounts.usage_by_tenant()
     }
 
+    /// A tenant's usage counters.
+    #[must_use]
+    pub fn for_tenant(&self, tenant: &str) -> Arc<Account> {
+        self.0.accounts.of(tenant)
+    }
+
+    /// One tenant's object store usage since the process started.
+    #[must_use]
+    pub fn usage_of(&self, tenant: &str) -> Usage {
+        self.0.accounts.usage_of(tenant)
+    }
+
     /// Returns the usage counters of a topic's tenant, or the `unknown` counters if the topic is `None` or
     /// not loaded.
     pub(crate) fn account(&self, topic: Option<TopicId>) -> Arc<Account> {
@@ -327,7 +339,7 @@ mod tests {
         meters.account(None).request(Kind::Get, 0);
         let _again = meters.for_topic(TopicId(1), "a");
         meters.account(Some(TopicId(1))).received(5);
-        let of_a = Usage { requests: [1, 1, 0, 0, 0, 0], sent: 10, received: 5 };
+        let of_a = Usage { requests: [1, 1, 0, 0, 0, 0], sent: 10, received: 5, ..Usage::default() };
         let of_unknown = Usage { requests: [0, 1, 0, 0, 1, 0], ..Usage::default() };
         assert_eq!(meters.usage_by_tenant(), [("a".to_owned(), of_a), (UNKNOWN.to_owned(), of_unknown)]);
     }

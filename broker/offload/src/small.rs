@@ -7,9 +7,6 @@ use crate::writer::ObjectLayout;
 use bytes::Bytes;
 use geminga_common::checksum::crc32c;
 
-/// The time from planning a small object to the end of its upload, unless `attempt_timeout_s` is shorter.
-pub(crate) const TIMEOUT_S: u64 = 120;
-
 /// The size and checksum for the reference to an object.
 #[must_use]
 pub fn shape_of(bytes: &[u8]) -> ObjectLayout {

@@ -1,7 +1,7 @@
 //! [`Tier`], the broker's entry point to tiered storage.
 
 use crate::blob::store::{self, SetUpError};
-use crate::blob::{BlobError, BlobStore, MeasuredStore, Stores, ThrottleStats};
+use crate::blob::{BlobError, BlobStore, MeasuredStore, StoreCalls, Stores, ThrottleStats};
 use crate::config::Config;
 use crate::disk_cache::{DiskCache, Settings};
 use crate::identity::StoreMismatch;
@@ -95,6 +95,31 @@ pub struct Tier {
     guarded: Vec<(StoreName, Arc<GuardedStore>)>,
 }
 
+/// A second client of the default store, for the write-ahead log. Offloading and its reads do not delay it.
+pub struct LogStore {
+    /// The store.
+    pub blobs: Arc<dyn BlobStore>,
+    /// The threads on which its requests run.
+    pub pool: LowPriorityPool,
+    /// Counts its requests.
+    pub meters: Meters,
+}
+
+/// Opens a store without contacting it. `calls` records the latency of its calls.
+fn open_guarded(
+    (name, config): (StoreName, &Config),
+    cluster: &str,
+    (clock, meta): (&Arc<dyn Clock>, &Arc<dyn MetadataStore>),
+    (meters, calls): (&Meters, &Arc<StoreCalls>),
+    pool: &LowPriorityPool,
+) -> Result<Arc<GuardedStore>, OpenError> {
+    let inner = store::open(config, clock.clone(), meters, pool.clone())
+        .map_err(|error| OpenError::SetUp(name, Box::new(error)))?;
+    let store = Arc::new(MeasuredStore { inner, calls: calls.clone(), clock: clock.clone() });
+    let place = StoreLocation { cluster: cluster.to_owned(), here: config.location(), store: name };
+    Ok(Arc::new(GuardedStore::new(store, meta.clone(), clock.clone(), Rng::from_system(), place)))
+}
+
 /// Checks a store's identity for at most [`CHECK_MAX`], without claiming an unused store.
 async fn check(guarded: &GuardedStore, config: &Config) -> Result<(), BlobError> {
     let late = BlobError::Failed { key: config.location(), reason: "timed out".to_owned() };
@@ -151,13 +176,8 @@ impl Tier {
             LowPriorityPool::new(tasks, "object store", config.threads()).map_err(OpenError::Threads)?;
         let (mut stores, mut guarded) = (Stores::default(), Vec::new());
         for (name, config) in config.each_store() {
-            let inner = store::open(&config, clock.clone(), &meters, pool.clone())
-                .map_err(|error| OpenError::SetUp(name, Box::new(error)))?;
             let store =
-                Arc::new(MeasuredStore { inner, calls: meters.calls().clone(), clock: clock.clone() });
-            let place = StoreLocation { cluster: cluster.to_owned(), here: config.location(), store: name };
-            let store =
-                Arc::new(GuardedStore::new(store, meta.clone(), clock.clone(), Rng::from_system(), place));
+                open_guarded((name, &config), cluster, (&clock, &meta), (&meters, meters.calls()), &pool)?;
             stores.0.insert(name, store.clone());
             guarded.push((name, store));
         }
@@ -243,6 +263,27 @@ impl Tier {
             clock,
             guarded: Vec::new(),
         }
+    }
+
+    /// Opens a second client of the default store, without contacting it.
+    ///
+    /// # Errors
+    /// Its credentials have become invalid, or its threads cannot be started.
+    pub fn open_log_store(
+        &self,
+        meta: &Arc<dyn MetadataStore>,
+        tasks: &TaskGroup,
+    ) -> Result<LogStore, OpenError> {
+        let (Store { config, blobs, .. }, meters) =
+            (&self.stores[&StoreName::DEFAULT], Meters::new(self.clock.clone()));
+        if self.guarded.is_empty() {
+            return Ok(LogStore { blobs: blobs.clone(), pool: LowPriorityPool::inline(), meters });
+        }
+        let pool = LowPriorityPool::at_normal_priority(tasks, "write-ahead log", config.threads());
+        let (pool, counters) = (pool.map_err(OpenError::Threads)?, (&meters, self.meters.calls()));
+        let blobs =
+            open_guarded((StoreName::DEFAULT, config), &self.cluster, (&self.clock, meta), counters, &pool)?;
+        Ok(LogStore { blobs, pool, meters })
     }
 
     /// The store for a tenant's new objects. Any but the default one needs cluster level 7.
@@ -394,8 +435,7 @@ impl Tier {
     #[must_use]
     pub fn plan_small(&self, tenant: &str, owner_epoch: OwnerEpoch) -> Option<Attempt> {
         let (id, begun_ms) = (self.offloader(tenant).new_attempt_id(), self.clock.wall_ms());
-        let timeout_s = self.config.attempt_timeout_s.min(small::TIMEOUT_S);
-        let settled_ms = begun_ms + (timeout_s + self.config.settle_s) * 1000;
+        let settled_ms = begun_ms + (self.config.small_timeout().as_secs() + self.config.settle_s) * 1000;
         Some(Attempt {
             id,
             begun_ms,

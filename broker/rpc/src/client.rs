@@ -6,8 +6,9 @@ use crate::pool::Pool;
 use crate::transport::{CallError, PeerLink, Transfer};
 use bytes::Bytes;
 use geminga_common::tls::{self, Stream};
+use geminga_common::zones::{FindMeter, Meter};
 use std::io::ErrorKind;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
@@ -26,13 +27,25 @@ impl CallError {
 pub struct Link {
     pub(crate) identity: Arc<Identity>,
     pool: Arc<Pool>,
+    meters: Arc<OnceLock<FindMeter>>,
 }
 
 impl Link {
     /// Creates the link. Connections are opened on demand.
     #[must_use]
     pub fn new(identity: Identity) -> Self {
-        Self { identity: Arc::new(identity), pool: Arc::default() }
+        Self { identity: Arc::new(identity), pool: Arc::default(), meters: Arc::default() }
+    }
+
+    /// Counts the bytes of all later requests and streams. Only the first call has an effect.
+    pub fn set_meters(&self, find: FindMeter) {
+        self.meters.get_or_init(|| find);
+    }
+
+    /// The meter for a stream from [`Self::open_stream`].
+    #[must_use]
+    pub fn meter(&self, address: &str) -> Meter {
+        self.meters.get().map(|find| find(address)).unwrap_or_default()
     }
 
     /// Sends a request once to the broker whose link listens on `address`, and returns the response.
@@ -54,6 +67,7 @@ impl Link {
             None => self.connect(address, service, deadline).await?,
         };
         let exchange = async {
+            let mut stream = self.meter(address).wrap(&mut stream);
             frame::write(&mut stream, request).await?;
             frame::read(&mut stream, PAYLOAD_MAX).await
         };

@@ -25,6 +25,7 @@ pub enum Kind {
     KafkaClient,
     RocketMqGroup,
     RocketMqTimers,
+    WalDrain,
 }
 
 /// A client that a broker has authenticated. It is believed without proof, so accept it only from the link.

@@ -3,7 +3,7 @@
 use crate::cursor::{self, Failed, WriteError};
 use crate::managed_ledger::side::SideError;
 use crate::managed_ledger::{self as ml, PoisonReason, ReadError};
-use geminga_bookie_client::ledgers::{self, AppendError, RecoverError};
+use geminga_bookie_client::ledgers::{self, AppendError, CreateError, RecoverError};
 use geminga_common::error::{Code, Coded};
 
 /// The code of a failed append.
@@ -13,7 +13,16 @@ pub fn append(error: &AppendError) -> Code {
         AppendError::NotEnoughBookies => Code::NOT_ENOUGH_BOOKIES,
         AppendError::TooLarge { .. } => Code::MESSAGE_TOO_LARGE,
         AppendError::Fenced => Code::LEDGER_FENCED,
+        AppendError::Stalled => Code::OBJECT_STORE_UNAVAILABLE,
         AppendError::Closed => Code::PERSISTENCE,
+    }
+}
+
+/// The code of a ledger that could not be created.
+pub fn create(error: &CreateError) -> Code {
+    match error {
+        CreateError::NotEnoughBookies { .. } => Code::NOT_ENOUGH_BOOKIES,
+        CreateError::ObjectStore(failure) => failure.code,
     }
 }
 
@@ -23,6 +32,7 @@ fn recover(error: &RecoverError) -> Code {
         RecoverError::NoRecord(_) => Code::LEDGER_NOT_FOUND,
         RecoverError::Superseded(_) | RecoverError::NotOwner(_) => Code::LEDGER_FENCED,
         RecoverError::Undecided(..) => Code::NOT_ENOUGH_BOOKIES,
+        RecoverError::ObjectStore(_, failure) => failure.code,
         RecoverError::Damaged(..) => Code::ONLY_COPY_DAMAGED,
     }
 }
@@ -36,6 +46,7 @@ impl Coded for WriteError {
             Self::Busy => Code::TOO_MANY_REQUESTS,
             Self::Failed(Failed::Writer(error)) => append(error),
             Self::Failed(Failed::Lost) => Code::NOT_OWNER,
+            Self::Failed(Failed::NoLedger(error)) => create(error),
             Self::Failed(Failed::Unavailable) => Code::NOT_ENOUGH_BOOKIES,
             Self::Failed(Failed::Closed) => Code::SUBSCRIPTION_FENCED,
         }
@@ -50,6 +61,7 @@ impl Coded for cursor::OpenError {
             Self::Read { error: geminga_bookie_client::ledgers::ReadError::Damaged(..), .. } => {
                 Code::ONLY_COPY_DAMAGED
             }
+            Self::Read { error: ledgers::ReadError::ObjectStore(_, failure), .. } => failure.code,
             Self::Read { .. } => Code::PERSISTENCE,
             Self::Chain(_) | Self::NotOurs(..) | Self::Replay(_) => Code::RECORD_UNREADABLE,
             Self::Lost => Code::NOT_OWNER,
@@ -113,9 +125,10 @@ impl Coded for SideError {
         match self {
             Self::Metadata(error) => error.code(),
             Self::NotOwner => Code::TOPIC_FENCED,
-            Self::Create(_) => Code::NOT_ENOUGH_BOOKIES,
+            Self::Create(error) => create(error),
             Self::Append(error) => append(error),
             Self::Read(_, ledgers::ReadError::Unavailable(_)) => Code::PERSISTENCE,
+            Self::Read(_, ledgers::ReadError::ObjectStore(_, failure)) => failure.code,
             Self::Read(..) | Self::Corrupt => Code::DATA_LOSS,
         }
     }

@@ -1,7 +1,7 @@
 //! The entries that the writer of a log holds in memory, from their append until their flush. No I/O.
 
 use crate::deps::Config;
-use crate::error::Fenced;
+use crate::error::{Fenced, Stopped};
 use crate::format::{self, HEADER_LEN, Kind, Piece};
 use crate::record::WalId;
 use bytes::Bytes;
@@ -11,8 +11,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Receives the last entry of a ledger that is durable with all earlier ones, or the end of the log. It must not block.
-pub type Listener = Arc<dyn Fn(Result<EntryId, Fenced>) + Send + Sync>;
+/// A ledger's part of an acknowledged log object.
+#[derive(Clone, Copy)]
+pub(crate) struct Receipt {
+    /// This entry and all earlier ones are durable.
+    pub(crate) last: EntryId,
+    /// The ledger's share of the object's size, in millionths.
+    pub(crate) share: u32,
+}
+
+/// Receives a ledger's receipts, or the end of its appends. It must not block.
+pub(crate) type Listener = Arc<dyn Fn(Result<Receipt, Stopped>) + Send + Sync>;
 
 /// The entries of a future log object.
 #[derive(Default)]
@@ -23,12 +32,14 @@ pub(crate) struct Batch {
 
 impl Batch {
     /// The object, and the calls that acknowledge its entries.
-    pub(crate) fn encode(self, wal: WalId, number: u64) -> (Bytes, Vec<(Listener, EntryId)>) {
+    pub(crate) fn encode(self, wal: WalId, number: u64) -> (Bytes, Vec<(Listener, Receipt)>) {
         let mut object = format::header(Kind::Log, wal, number, self.bytes, &[]);
         object.reserve_exact(self.bytes);
         let encode = |(ledger, (listener, entries)): (_, (_, Vec<Entry>))| {
+            let start = object.len();
             entries.iter().for_each(|entry| format::put_entry(&mut object, ledger, entry));
-            Some((listener, entries.last()?.id))
+            let share = ((object.len() - start) as u64 * 1_000_000 / self.bytes as u64) as u32;
+            Some((listener, Receipt { last: entries.last()?.id, share }))
         };
         let receipts = self.ledgers.into_iter().filter_map(encode).collect();
         (object.into(), receipts)
@@ -47,7 +58,9 @@ struct Stored {
 pub(crate) struct Buffer {
     /// The ledgers that accept appends, each with its next entry.
     open: BTreeMap<LedgerId, (Listener, u64)>,
-    is_closed: bool,
+    /// Ledgers that were drained while they were not open. Their creator may be about to open them.
+    barred: BTreeSet<LedgerId>,
+    pub(crate) is_closed: bool,
     /// Not yet sent. Only the last one grows.
     waiting: VecDeque<Batch>,
     /// The number of the first waiting batch.
@@ -55,14 +68,14 @@ pub(crate) struct Buffer {
     /// The number of the first stored object.
     pub(crate) floor: u64,
     stored: VecDeque<Stored>,
-    stored_bytes: usize,
+    pub(crate) stored_bytes: usize,
     /// The floors that callers wait for.
     wanted: BTreeSet<u64>,
 }
 
 impl Buffer {
     pub(crate) fn open(&mut self, ledger: LedgerId, listener: Listener) -> Result<(), Fenced> {
-        if self.is_closed || self.open.contains_key(&ledger) {
+        if self.is_closed || self.barred.remove(&ledger) || self.open.contains_key(&ledger) {
             return Err(Fenced);
         }
         self.open.insert(ledger, (listener, 0));
@@ -71,6 +84,13 @@ impl Buffer {
 
     pub(crate) fn release(&mut self, ledger: LedgerId) -> Option<Listener> {
         self.open.remove(&ledger).map(|it| it.0)
+    }
+
+    /// Like [`Self::release`], but also for a ledger that is not open yet.
+    pub(crate) fn bar(&mut self, ledger: LedgerId) -> Option<Listener> {
+        let listener = self.release(ledger);
+        self.barred.extend(listener.is_none().then_some(ledger));
+        listener
     }
 
     /// Refuses all further appends.
@@ -112,9 +132,18 @@ impl Buffer {
         self.waiting.front().is_some_and(|it| it.bytes >= config.log_bytes)
     }
 
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// The floor at which everything that was appended is flushed.
+    pub(crate) fn end(&self) -> u64 {
+        self.next + self.waiting.len() as u64
+    }
+
     /// Whether a batch waits, and the unflushed objects leave memory for it.
     pub(crate) fn can_send(&self, config: &Config) -> bool {
-        !self.waiting.is_empty() && self.stored_bytes < 2 * config.flush_bytes
+        self.has_waiting() && self.stored_bytes < 2 * config.flush_bytes
     }
 
     /// The next batch with its number, if it is full or `is_due`.
@@ -139,7 +168,7 @@ impl Buffer {
 
     /// Asks for a flush of everything that was appended, and returns the floor that shows its completion.
     pub(crate) fn want_flush(&mut self) -> u64 {
-        let floor = self.next + self.waiting.len() as u64;
+        let floor = self.end();
         if floor > self.floor {
             self.wanted.insert(floor);
         }

@@ -8,10 +8,12 @@ use crate::manifest::{Manifest, Run, Segment};
 use crate::metadata;
 use crate::objects::Objects;
 use crate::record::{Garbage, Name, Numbers, State, WalId, WalRecord};
+use crate::recovery::recover;
 use futures::future::try_join_all;
 use geminga_common::ids::LedgerId;
-use geminga_common::metadata::Op;
+use geminga_common::metadata::{Op, Record};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 const MERGED_SEGMENTS: usize = 8;
 /// Bounds the size of a garbage record.
@@ -106,11 +108,11 @@ impl<'a> Plan<'a> {
 }
 
 /// Does one step of garbage collection on a sealed log, and deletes the log after its last ledger. Returns whether
-/// there was anything to do. The writer of an open log [collects](crate::Wal::collect) it itself.
+/// there was anything to do. The writer of an open log collects it itself.
 ///
 /// # Errors
 /// The log does not exist, or an object is missing or corrupt.
-pub async fn collect(deps: &Deps, wal: WalId) -> Result<bool, WalError> {
+pub(crate) async fn collect(deps: &Deps, wal: WalId) -> Result<bool, WalError> {
     let at = Objects { deps, wal };
     let record = metadata::load(at).await?;
     if record.state() != State::Sealed {
@@ -137,6 +139,24 @@ pub async fn collect(deps: &Deps, wal: WalId) -> Result<bool, WalError> {
         change::abandon(at, outcome.names, None).await?;
     }
     Ok(true)
+}
+
+/// Finishes the recovery and the garbage collection that a `waldue` key asks for, and deletes the key. It leaves an
+/// open log to its writer.
+pub(crate) async fn attend(deps: &Arc<Deps>, wal: WalId, due: &Record) -> Result<(), WalError> {
+    let work = async {
+        match metadata::load(Objects { deps, wal }).await?.state() {
+            State::Open => return Ok(false),
+            State::Recovering => drop(recover(deps, wal).await?),
+            State::Sealed => {}
+        }
+        while collect(deps, wal).await? {}
+        Ok(true)
+    };
+    match work.await {
+        Ok(true) | Err(WalError::NoRecord) => Ok(metadata::clear_due(&*deps.meta, due).await?),
+        other => other.map(drop),
+    }
 }
 
 /// Waits for the sweep first, so that no delayed transaction can create the record again.

@@ -1,15 +1,19 @@
 //! The dependencies and settings of write-ahead logs.
 
-use geminga_common::clock::Clock;
+use crate::run_cache::RunCache;
+use geminga_common::clock::{Clock, Mono};
 use geminga_common::log_limit::LogLimiter;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::retry::Backoff;
 use geminga_common::rng::Rng;
 use geminga_offload::blob::BlobStore;
+use geminga_offload::key::cluster_prefix;
 use parking_lot::Mutex;
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 /// For calls to both stores.
@@ -32,6 +36,8 @@ pub struct Config {
     pub run_bytes: usize,
     /// If a ledger has less than this in a flush, its entries go to a segment that is merged later.
     pub short_bytes: usize,
+    /// The writer stops if entries have waited this long without any acknowledgement.
+    pub stall_timeout: Duration,
     /// The store refuses a segment or manifest that arrives this long after it was signed.
     pub request_lifetime: Duration,
     /// Garbage is kept this long. It must exceed `request_lifetime` by the clock skew and the duration of a request.
@@ -48,33 +54,57 @@ impl Default for Config {
             segment_bytes: 16 << 20,
             run_bytes: 1 << 20,
             short_bytes: 64 << 10,
+            stall_timeout: Duration::from_secs(30),
             request_lifetime: Duration::from_secs(60),
             settle: Duration::from_secs(18 * 60),
         }
     }
 }
 
+/// What this process has done since it started.
+#[derive(Default)]
+pub(crate) struct Counters {
+    pub(crate) log_objects: AtomicU64,
+    pub(crate) flushes: AtomicU64,
+    pub(crate) recoveries: AtomicU64,
+}
+
 /// What all operations on write-ahead logs need.
 pub struct Deps {
-    /// The object store. It must honour `If-None-Match`.
-    pub blobs: Arc<dyn BlobStore>,
+    /// It must honour `If-None-Match`.
+    pub(crate) blobs: Arc<dyn BlobStore>,
     /// The prefix of the cluster's objects.
-    pub prefix: String,
-    /// The metadata store.
-    pub meta: Arc<dyn MetadataStore>,
-    /// The cluster's metadata keys.
-    pub keys: Keys,
-    /// The clock.
-    pub clock: Arc<dyn Clock>,
-    /// The source of ids and of the jitter of retries.
-    pub rng: Mutex<Rng>,
+    pub(crate) prefix: String,
+    pub(crate) meta: Arc<dyn MetadataStore>,
+    pub(crate) keys: Keys,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) config: Config,
+    /// Copies and checksums entries, so that the threads of other topics do not.
+    pub(crate) pool: LowPriorityPool,
+    pub(crate) rng: Mutex<Rng>,
     /// Limits the warnings about failed calls.
-    pub log: LogLimiter,
-    /// Sizes and times.
-    pub config: Config,
+    pub(crate) log: LogLimiter,
+    pub(crate) last_failure: Mutex<Option<(Mono, String)>>,
+    pub(crate) runs: RunCache,
+    pub(crate) counters: Counters,
 }
 
 impl Deps {
+    /// All work runs on the caller's threads.
+    #[must_use]
+    pub fn new(
+        cluster: &str,
+        blobs: Arc<dyn BlobStore>,
+        meta: Arc<dyn MetadataStore>,
+        clock: Arc<dyn Clock>,
+        config: Config,
+    ) -> Self {
+        let (prefix, keys, rng) =
+            (cluster_prefix(cluster), Keys::new(cluster), Mutex::new(Rng::from_system()));
+        let (pool, log, last_failure, runs, counters) = Default::default();
+        Self { blobs, prefix, meta, keys, clock, config, pool, rng, log, last_failure, runs, counters }
+    }
+
     pub(crate) fn random(&self) -> u64 {
         self.rng.lock().next_u64()
     }
@@ -88,6 +118,7 @@ impl Deps {
         if let Some(suppressed) = self.log.admit(self.clock.mono()) {
             tracing::warn!(%error, suppressed, "a request of the write-ahead log failed; retrying");
         }
+        *self.last_failure.lock() = Some((self.clock.mono(), error.to_string()));
         let delay = BACKOFF.delay(failure, &mut self.rng.lock());
         tokio::time::sleep(delay).await;
     }

@@ -75,6 +75,11 @@ pub(crate) fn body(object: &Bytes, kind: Kind, wal: WalId, number: u64) -> Optio
     (stored == header(kind, wal, number, body.len(), checked)).then(|| object.slice(HEADER_LEN..))
 }
 
+/// Whether a header names this kind. Nothing is verified.
+pub(crate) fn has_kind(header: &[u8], kind: Kind) -> bool {
+    header.get(5) == Some(&(kind as u8))
+}
+
 pub(crate) fn seal(wal: WalId, number: u64) -> Bytes {
     header(Kind::Seal, wal, number, 0, &[]).into()
 }

@@ -5,7 +5,9 @@ use crate::manifest::Manifest;
 use crate::objects::Objects;
 use crate::record::{Garbage, State, WalRecord};
 use bytes::Bytes;
-use geminga_common::metadata::{Compare, MetaError, Op, Txn, TxnOutcome, list_all_keys};
+use geminga_common::metadata::{
+    Compare, MetaError, MetadataStore, Op, Record, Txn, TxnOutcome, list_all_keys,
+};
 use prost::Message as _;
 use std::collections::BTreeSet;
 
@@ -31,8 +33,12 @@ pub(crate) async fn commit(at: Objects<'_>, txn: Txn) -> bool {
 async fn load_stored(at: Objects<'_>) -> Result<(WalRecord, Bytes), WalError> {
     let key = at.deps.keys.wal(at.wal.0);
     let value = persist(at, || at.deps.meta.get(&key)).await.ok_or(WalError::NoRecord)?.value;
-    let record = WalRecord::decode(&value[..]).ok().filter(|it| State::try_from(it.state).is_ok());
-    Ok((record.ok_or(WalError::Corrupt(key))?, value))
+    Ok((decode(&key, &value)?, value))
+}
+
+pub(crate) fn decode(key: &str, value: &[u8]) -> Result<WalRecord, WalError> {
+    let record = WalRecord::decode(value).ok().filter(|it| State::try_from(it.state).is_ok());
+    record.ok_or_else(|| WalError::Corrupt(key.to_owned()))
 }
 
 pub(crate) async fn load(at: Objects<'_>) -> Result<WalRecord, WalError> {
@@ -85,6 +91,12 @@ pub(crate) async fn references(at: Objects<'_>) -> BTreeSet<u64> {
 pub(crate) async fn has_garbage(at: Objects<'_>) -> bool {
     let prefix = at.deps.keys.wal_garbage_prefix(at.wal.0);
     !persist(at, || at.deps.meta.list_keys(&prefix, None, 1)).await.is_empty()
+}
+
+/// Deletes a `waldue` key, unless it was written again since it was read.
+pub(crate) async fn clear_due(meta: &dyn MetadataStore, due: &Record) -> Result<(), MetaError> {
+    let compares = vec![Compare::ModRevision(due.key.clone(), due.mod_revision)];
+    meta.txn(Txn { compares, ops: vec![Op::delete(&due.key)] }).await.map(drop)
 }
 
 /// Schedules garbage for the time when all requests for it have arrived or expired.

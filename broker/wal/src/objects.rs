@@ -39,13 +39,30 @@ impl From<BlobError> for WalError {
     }
 }
 
+/// The key of an object under the cluster's prefix. Log objects have the uploader 0.
+pub(crate) fn key(prefix: &str, wal: WalId, Name { uploader, number }: Name) -> String {
+    match uploader {
+        0 => format!("{prefix}/wal/{:016x}/log/{number:020}", wal.0),
+        _ => format!("{prefix}/wal/{:016x}/{uploader:016x}/{number:020}", wal.0),
+    }
+}
+
+/// The inverse of [`key`].
+pub(crate) fn parse_key(prefix: &str, text: &str) -> Option<(WalId, Name)> {
+    let (wal, name) = text.strip_prefix(prefix)?.strip_prefix("/wal/")?.split_once('/')?;
+    let (uploader, number) = name.split_once('/')?;
+    let name =
+        Name { uploader: u64::from_str_radix(uploader, 16).unwrap_or(0), number: number.parse().ok()? };
+    Some((WalId(u64::from_str_radix(wal, 16).ok()?), name)).filter(|it| key(prefix, it.0, it.1) == text)
+}
+
 impl Objects<'_> {
     pub(crate) fn log_key(self, number: u64) -> String {
-        format!("{}/wal/{:016x}/log/{number:020}", self.deps.prefix, self.wal.0)
+        self.key(Name { uploader: 0, number })
     }
 
     pub(crate) fn key(self, name: Name) -> String {
-        format!("{}/wal/{:016x}/{:016x}/{:020}", self.deps.prefix, self.wal.0, name.uploader, name.number)
+        key(&self.deps.prefix, self.wal, name)
     }
 
     /// Repeats a request until the store answers it. Fails only if the object is missing or too short.
@@ -61,7 +78,11 @@ impl Objects<'_> {
             match tokio::time::timeout(allowed, request()).await.map(|it| it.map_err(WalError::from)) {
                 Ok(Err(error @ WalError::Unavailable(_))) => self.deps.back_off(failures, error).await,
                 Ok(result) => return result,
-                Err(_) => limit = timeouts.next_delay(),
+                Err(_) => {
+                    let failure = format!("the object store did not answer within {allowed:?}");
+                    *self.deps.last_failure.lock() = Some((self.deps.clock.mono(), failure));
+                    limit = timeouts.next_delay();
+                }
             }
             failures += 1;
         }

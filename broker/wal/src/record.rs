@@ -1,5 +1,6 @@
 //! The metadata records of a write-ahead log, as protobuf. Field numbers are never reused.
 
+pub(crate) use geminga_common::ids::WalId;
 use prost::{Enumeration, Message};
 use std::ops::Range;
 
@@ -7,10 +8,6 @@ use std::ops::Range;
 pub(crate) const CHANGE_OBJECTS_MAX: u64 = 64;
 /// The most log objects that are sent and not yet acknowledged.
 pub(crate) const WINDOW: usize = 16;
-
-/// The random id of a write-ahead log.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct WalId(pub u64);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Enumeration)]
 pub(crate) enum State {
@@ -57,6 +54,16 @@ pub(crate) struct WalRecord {
     /// The process that writes the log.
     #[prost(string, tag = "7")]
     pub(crate) writer: String,
+}
+
+/// The record of an open ledger.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct OpenLedger {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) wal: u64,
+    /// Encoded `LedgerAttributes`.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) attributes: bytes::Bytes,
 }
 
 /// Consecutive numbers of one uploader, or of log objects.
@@ -122,6 +129,10 @@ mod tests {
         assert_eq!(
             hex(record.encode_to_vec()),
             "080210031a0b090100000000000000100220042a0b090100000000000000100230053a0162"
+        );
+        assert_eq!(
+            hex(OpenLedger { wal: 1, attributes: "a".into() }.encode_to_vec()),
+            "090100000000000000120161"
         );
         let (manifest, uploads) = (Some(name), vec![Numbers::starting_at(name, 8)]);
         let garbage =

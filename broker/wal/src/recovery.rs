@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use geminga_common::metadata::Op;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -27,7 +28,7 @@ const PARALLEL_READS: usize = 32;
 ///
 /// # Errors
 /// The log does not exist, or an object that it needs is missing or corrupt. It stays unsealed.
-pub async fn recover(deps: &Arc<Deps>, wal: WalId) -> Result<Reader, WalError> {
+pub(crate) async fn recover(deps: &Arc<Deps>, wal: WalId) -> Result<Reader, WalError> {
     let at = Objects { deps, wal };
     let (mut record, deadline) = (metadata::load(at).await?, Instant::now() + HEAD_START);
     while record.state() == State::Recovering && Instant::now() < deadline {
@@ -37,7 +38,7 @@ pub async fn recover(deps: &Arc<Deps>, wal: WalId) -> Result<Reader, WalError> {
     let freeze = |record: &mut WalRecord| {
         (record.state() == State::Open).then(|| {
             record.set_state(State::Recovering);
-            vec![Op::delete(deps.keys.open_wal(wal.0))]
+            vec![Op::delete(deps.keys.open_wal(wal.0)), Op::put(deps.keys.due_wal(wal.0), "")]
         })
     };
     if record.state() == State::Open {
@@ -45,7 +46,10 @@ pub async fn recover(deps: &Arc<Deps>, wal: WalId) -> Result<Reader, WalError> {
     }
     while record.state() != State::Sealed {
         let attempt = match seal(at, &record).await {
-            Ok(Some((record, manifest))) => return Ok(Reader::with(deps, wal, &record, manifest)),
+            Ok(Some((record, manifest))) => {
+                deps.counters.recoveries.fetch_add(1, Relaxed);
+                return Ok(Reader::with(deps, wal, &record, manifest));
+            }
             other => other,
         };
         // After another recovery's commit, the sweep may delete what this one has been reading.

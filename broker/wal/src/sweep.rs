@@ -20,7 +20,7 @@ const PARALLEL_DELETES: usize = 16;
 ///
 /// # Errors
 /// The records cannot be listed.
-pub async fn sweep(deps: &Deps) -> Result<usize, MetaError> {
+pub(crate) async fn sweep(deps: &Deps) -> Result<usize, MetaError> {
     let prefix = deps.keys.all_wal_garbage_prefix();
     let (mut pages, mut blocked, mut remaining) = (Pages::new(&*deps.meta, &prefix), None, 0);
     while let Some(page) = pages.next().await? {
@@ -73,6 +73,8 @@ async fn remove(at: Objects<'_>, stored: &Record) -> Result<bool, WalError> {
         garbage.logs_unless_seals.iter().flat_map(|it| it.names()).map(|it| at.log_key(it.number)).collect();
     stream::iter(keys).map(Ok).try_for_each_concurrent(PARALLEL_DELETES, unless_seal).await?;
     blobs.check_identity().await?;
-    let txn = Txn { compares: Vec::new(), ops: vec![Op::delete(&stored.key)] };
-    at.deps.meta.txn(txn).await.map(|_| true).map_err(|error| WalError::Unavailable(error.to_string()))
+    // A sealed log is deleted only after its garbage.
+    let ops = vec![Op::delete(&stored.key), Op::put(at.deps.keys.due_wal(at.wal.0), "")];
+    at.deps.meta.txn(Txn { compares: Vec::new(), ops }).await?;
+    Ok(true)
 }

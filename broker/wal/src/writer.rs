@@ -1,16 +1,16 @@
 //! The writer of a write-ahead log: stores log objects, acknowledges their entries in order, and flushes them to segments.
 
-use crate::buffer::{Buffer, Listener};
+use crate::buffer::{Buffer, Listener, Receipt};
 use crate::change::{self, Change};
 use crate::collector::{Plan, mergeable};
 use crate::deps::Deps;
-use crate::error::{Fenced, WalError};
+use crate::error::{Fenced, Stopped, WalError};
 use crate::format;
 use crate::injected_bugs::{InjectedBug, active};
 use crate::manifest::Manifest;
 use crate::metadata;
 use crate::objects::{LogObject, Objects};
-use crate::reader::Reader;
+use crate::reader::{Reader, select};
 use crate::record::{CHANGE_OBJECTS_MAX, Garbage, Name, Numbers, State, WINDOW, WalId, WalRecord};
 use crate::recovery::recover;
 use bytes::Bytes;
@@ -23,22 +23,28 @@ use geminga_common::tasks::{OnFailure, TaskGroup};
 use parking_lot::Mutex;
 use prost::Message as _;
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::{Instant, sleep_until};
 
 /// The calls that acknowledge the entries of each log object in flight, oldest first.
-type Receipts = VecDeque<Vec<(Listener, EntryId)>>;
+type Receipts = VecDeque<Vec<(Listener, Receipt)>>;
 
 /// An open log. Its task runs until the log is fenced or closed, or the task group stops.
-pub struct Wal {
+pub(crate) struct Wal {
     deps: Arc<Deps>,
-    reader: Reader,
+    pub(crate) reader: Arc<Reader>,
     buffer: Mutex<Buffer>,
     /// `None` once the writer has stopped.
     floor: watch::Sender<Option<u64>>,
+    /// The later of the last acknowledgement and the start of the wait. `None` while no entry waits.
+    waiting_since: Mutex<Option<Instant>>,
     wants_collection: AtomicBool,
+    /// Log objects below this number may have entries of deleted ledgers, so a collection follows their flush.
+    collect_below: AtomicU64,
     wake_sender: Notify,
     wake_flusher: Notify,
     stop: Notify,
@@ -47,44 +53,56 @@ pub struct Wal {
 
 impl Wal {
     /// Creates a log with a random id. `writer` names the process in its record. It waits for both stores without a limit.
-    pub async fn create(deps: &Arc<Deps>, tasks: &TaskGroup, writer: &str) -> Arc<Self> {
+    pub(crate) async fn create(deps: &Arc<Deps>, tasks: &TaskGroup, writer: &str) -> Arc<Self> {
         let at = Objects { deps, wal: WalId(deps.random()) };
         let (manifest, key) = (change::new_uploader(at), deps.keys.wal(at.wal.0));
         let manifest_bytes = at.put(manifest, &Manifest::default().to_object(at.wal, manifest)).await;
         let (uploaders, writer) = (vec![manifest.plus(1)], writer.to_owned());
         let record = WalRecord { manifest, manifest_bytes, uploaders, writer, ..WalRecord::default() };
-        let ops = vec![Op::put(&key, record.encode_to_vec()), Op::put(deps.keys.open_wal(at.wal.0), "")];
+        let ops =
+            vec![Op::put(&key, record.encode_to_vec()), Op::put(deps.keys.open_wal(at.wal.0), record.writer)];
         metadata::commit(at, Txn { compares: vec![Compare::Absent(key)], ops }).await;
         let (buffer, wants_collection, wake_sender, wake_flusher, stop, sealed) = Default::default();
-        let (deps, reader, floor) = (deps.clone(), Reader::new(deps, at.wal), watch::Sender::new(Some(0)));
+        let (deps, reader, floor) =
+            (deps.clone(), Arc::new(Reader::new(deps, at.wal)), watch::Sender::new(Some(0)));
         let this = Arc::new(Self {
             deps,
             reader,
             buffer,
             floor,
+            waiting_since: Mutex::default(),
             wants_collection,
+            collect_below: AtomicU64::new(0),
             wake_sender,
             wake_flusher,
             stop,
             sealed,
         });
-        let (running, stop) = (this.clone(), tasks.token());
+        let (running, stop, pool) = (this.clone(), tasks.token(), this.deps.pool.clone());
         tasks.spawn("write-ahead log", OnFailure::StopProcess, async move {
-            stop.run_until_cancelled(running.run(manifest.plus(1))).await;
+            stop.run_until_cancelled(pool.run(async move { running.run(manifest.plus(1)).await })).await;
         });
         this
     }
 
     /// The log's id.
-    #[must_use]
-    pub fn id(&self) -> WalId {
+    pub(crate) fn id(&self) -> WalId {
         self.reader.at().wal
+    }
+
+    /// Whether it accepts new ledgers, as far as this process knows.
+    pub(crate) fn is_open(&self) -> bool {
+        !self.buffer.lock().is_closed
+    }
+
+    /// The time for which entries have waited without an acknowledgement, and the size of the unflushed log objects.
+    pub(crate) fn backlog(&self) -> (Duration, usize) {
+        (self.waiting_since.lock().map_or(Duration::ZERO, |it| it.elapsed()), self.buffer.lock().stored_bytes)
     }
 
     /// The condition and the write that belong in the transaction that creates a ledger. The log keeps the ledger's entries
     /// until the written key is deleted.
-    #[must_use]
-    pub fn reference(&self, ledger: LedgerId) -> (Compare, Op) {
+    pub(crate) fn reference(&self, ledger: LedgerId) -> (Compare, Op) {
         let keys = &self.deps.keys;
         (Compare::Exists(keys.open_wal(self.id().0)), Op::put(keys.wal_reference(self.id().0, ledger), ""))
     }
@@ -93,7 +111,7 @@ impl Wal {
     ///
     /// # Errors
     /// The log is fenced or closed.
-    pub fn open(&self, ledger: LedgerId, listener: Listener) -> Result<(), Fenced> {
+    pub(crate) fn open(&self, ledger: LedgerId, listener: Listener) -> Result<(), Fenced> {
         self.buffer.lock().open(ledger, listener)
     }
 
@@ -101,7 +119,7 @@ impl Wal {
     ///
     /// # Errors
     /// The log is fenced or closed, or the ledger is released or drained.
-    pub fn append(&self, ledger: LedgerId, entries: Vec<Entry>) -> Result<(), Fenced> {
+    pub(crate) fn append(&self, ledger: LedgerId, entries: Vec<Entry>) -> Result<(), Fenced> {
         if self.buffer.lock().append(&self.deps.config, ledger, entries)? {
             self.wake_sender.notify_one();
         }
@@ -109,18 +127,18 @@ impl Wal {
     }
 
     /// Ends a ledger's appends. Its queued entries are still stored and acknowledged.
-    pub fn release(&self, ledger: LedgerId) {
+    pub(crate) fn release(&self, ledger: LedgerId) {
         self.buffer.lock().release(ledger);
     }
 
-    /// Ends a ledger's appends on behalf of another owner, and flushes it. Its listener is then called with [`Fenced`].
+    /// Ends the appends of ledgers on behalf of another owner, and flushes them. Their listeners then get an error.
     ///
     /// # Errors
     /// The log is fenced, and the other owner must [`recover`] it.
-    pub async fn drain(&self, ledger: LedgerId) -> Result<(), Fenced> {
-        let listener = self.buffer.lock().release(ledger);
+    pub(crate) async fn drain(&self, ledgers: &[LedgerId]) -> Result<(), Fenced> {
+        let listeners: Vec<_> = ledgers.iter().filter_map(|it| self.buffer.lock().bar(*it)).collect();
         let flushed = self.flush().await;
-        listener.inspect(|it| it(Err(Fenced)));
+        listeners.iter().for_each(|it| it(Err(Stopped::Fenced)));
         flushed
     }
 
@@ -128,7 +146,7 @@ impl Wal {
     ///
     /// # Errors
     /// The log is fenced.
-    pub async fn flush(&self) -> Result<(), Fenced> {
+    pub(crate) async fn flush(&self) -> Result<(), Fenced> {
         let (wanted, mut floor) = (self.buffer.lock().want_flush(), self.floor.subscribe());
         self.wake_flusher.notify_one();
         let reached =
@@ -137,27 +155,35 @@ impl Wal {
     }
 
     /// Starts a garbage collection. Call it some time after ledgers were deleted.
-    pub fn collect(&self) {
+    pub(crate) fn collect(&self) {
+        self.collect_below.store(self.buffer.lock().end(), Relaxed);
         self.wants_collection.store(true, Relaxed);
         self.wake_flusher.notify_one();
     }
 
-    /// Returns consecutive acknowledged entries from `first` on, at least one.
-    ///
-    /// # Errors
-    /// As [`Reader::read`].
-    pub async fn read(&self, ledger: LedgerId, first: EntryId) -> Result<Vec<Entry>, WalError> {
-        let pieces = self.buffer.lock().find(ledger, first.0, self.deps.config.run_bytes);
-        let entries = pieces.iter().map_while(format::entries).flatten();
-        let entries: Vec<_> = entries.skip_while(|it| it.id < first).collect();
-        if entries.is_empty() { self.reader.read(ledger, first).await } else { Ok(entries) }
+    /// As [`Reader::read`], but also for acknowledged entries that are not flushed.
+    pub(crate) async fn read(
+        &self,
+        ledger: LedgerId,
+        ids: RangeInclusive<EntryId>,
+        bytes_max: usize,
+    ) -> Result<Vec<Entry>, WalError> {
+        let pieces = self.buffer.lock().find(ledger, ids.start().0, bytes_max.max(1));
+        let entries = select(pieces.iter().map_while(format::entries).flatten(), &ids, bytes_max);
+        if entries.is_empty() { self.reader.read(ledger, ids, bytes_max).await } else { Ok(entries) }
+    }
+
+    /// Stops the writer, which would otherwise notice a recovery only at its next write.
+    pub(crate) fn stop(&self) {
+        self.buffer.lock().close();
+        self.stop.notify_one();
     }
 
     /// Stores the queued entries, and seals the log.
     ///
     /// # Errors
     /// As [`recover`].
-    pub async fn close(&self) -> Result<(), WalError> {
+    pub(crate) async fn close(&self) -> Result<(), WalError> {
         self.buffer.lock().close();
         let _or_fenced = self.flush().await;
         self.stop.notify_one();
@@ -166,18 +192,19 @@ impl Wal {
 
     async fn run(&self, first: Name) {
         let (at, mut next_name, mut receipts) = (self.reader.at(), first, Receipts::new());
-        tokio::select! {
+        let cause = tokio::select! {
             biased;
-            () = self.stop.notified() => {}
-            () = self.send(&mut receipts) => {}
-            () = self.maintain(&mut next_name) => {}
-        }
+            () = self.stop.notified() => Stopped::Fenced,
+            cause = self.send(&mut receipts) => cause,
+            () = self.maintain(&mut next_name) => Stopped::Fenced,
+        };
+        tracing::info!(wal = format!("{:016x}", at.wal.0), ?cause, "the write-ahead log has stopped");
         let (listeners, unflushed) = {
             let mut buffer = self.buffer.lock();
             (buffer.fail(), Numbers::of_log(buffer.floor..buffer.next))
         };
         self.floor.send_replace(None);
-        receipts.into_iter().flatten().map(|it| it.0).chain(listeners).for_each(|it| it(Err(Fenced)));
+        receipts.into_iter().flatten().map(|it| it.0).chain(listeners).for_each(|it| it(Err(cause)));
         let sealed = match recover(&self.deps, at.wal).await {
             Ok(_) | Err(WalError::NoRecord) => {
                 change::abandon(at, Numbers::starting_at(next_name, CHANGE_OBJECTS_MAX), Some(unflushed))
@@ -191,8 +218,8 @@ impl Wal {
         let _set_only_here = self.sealed.set(sealed);
     }
 
-    /// Completes when the log is fenced.
-    async fn send(&self, receipts: &mut Receipts) {
+    /// Completes when the log is fenced or has stalled.
+    async fn send(&self, receipts: &mut Receipts) -> Stopped {
         let (config, mut puts, mut due_at) = (&self.deps.config, FuturesOrdered::new(), Instant::now());
         loop {
             while puts.len() < WINDOW
@@ -206,16 +233,22 @@ impl Wal {
                 due_at = Instant::now() + config.log_interval;
             }
             let can_send = puts.len() < WINDOW && self.buffer.lock().can_send(config);
+            let is_waiting = !puts.is_empty() || self.buffer.lock().has_waiting();
+            let since = is_waiting.then(|| self.waiting_since.lock().unwrap_or_else(Instant::now));
+            *self.waiting_since.lock() = since;
             tokio::select! {
                 biased;
                 Some(stored) = puts.next() => {
-                    let Ok(object) = stored else { return };
+                    let Ok(object) = stored else { return Stopped::Fenced };
+                    *self.waiting_since.lock() = None;
+                    self.deps.counters.log_objects.fetch_add(1, Relaxed);
                     self.buffer.lock().keep(config, &object, Instant::now());
                     self.wake_flusher.notify_one();
-                    receipts.pop_front().into_iter().flatten().for_each(|(listener, last)| listener(Ok(last)));
+                    receipts.pop_front().into_iter().flatten().for_each(|(listener, receipt)| listener(Ok(receipt)));
                 }
                 () = self.wake_sender.notified() => {}
                 () = sleep_until(due_at), if can_send => {}
+                () = sleep_until(since.unwrap_or(due_at) + config.stall_timeout), if is_waiting => return Stopped::Stalled,
             }
         }
     }
@@ -272,10 +305,12 @@ impl Wal {
             Change { state: State::Open, first: *next_name, manifest, pieces, generation: 1, garbage },
         )
         .await?;
+        let has_deleted = self.buffer.lock().floor < self.collect_below.load(Relaxed);
         self.buffer.lock().flushed(floor);
+        self.deps.counters.flushes.fetch_add(1, Relaxed);
         self.floor.send_replace(Some(floor));
         self.wake_sender.notify_one();
-        self.wants_collection.fetch_or(mergeable(&self.reader.manifest()).is_some(), Relaxed);
+        self.wants_collection.fetch_or(has_deleted || mergeable(&self.reader.manifest()).is_some(), Relaxed);
         Ok(())
     }
 

@@ -300,6 +300,9 @@ codes! {
         [Recovery](../operations/recovery.md).";
     6015 CLUSTER_LEVEL_UNSUPPORTED: "this build is too old for the cluster level", pulsar 0, http 500, grpc 9,
         retry false, advice "Upgrade this node. See [Upgrades](../operations/upgrades.md).";
+    6016 OBJECT_STORE_UNCONDITIONAL: "the object store ignores conditional writes", pulsar 2, http 412, grpc 9,
+        retry false, advice "The storage class `object` needs a store that honours `If-None-Match`. See \
+        [Storage classes](../operations/storage-classes.md).";
     7001 AUTHENTICATION: "authentication failed", pulsar 3, http 401, grpc 16,
         retry false, advice "The message says what is wrong with the credentials. See \
         [Security](../operations/security.md).";

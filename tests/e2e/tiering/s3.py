@@ -154,6 +154,7 @@ class Proxy:
       ("kill", "soon", ms)  it is answered, the kill follows so many milliseconds behind
       "503"               refused without being looked at                   "lost"     carried out, the connection ends unanswered
       "truncate"          carried out, half of the answer's body comes      "slow"     the answer comes in trickles
+      ("late", seconds)   it arrives so much later                          "unconditional"  it arrives without If-None-Match
     With `tls`, a context of Python's ssl, it speaks https to Geminga.
     """
 
@@ -211,11 +212,14 @@ class Proxy:
         if fate == "503":
             text = b"<Error><Code>SlowDown</Code><Message>injected</Message></Error>"
             return self.answer(request, 503, {}, text, None)
+        if fate and fate[0] == "late":
+            time.sleep(fate[1])
         upstream = http.client.HTTPConnection("127.0.0.1", self.upstream, timeout=60)
         try:
             upstream.putrequest(request.command, request.path, skip_host=True, skip_accept_encoding=True)
             for name, value in request.headers.items():
-                upstream.putheader(name, value)
+                if fate != "unconditional" or name.lower() != "if-none-match":
+                    upstream.putheader(name, value)
             upstream.endheaders(body)
             answer = upstream.getresponse()
             text = answer.read()

@@ -48,6 +48,8 @@ async fn read(sim: &Sim, client: &Client, rng: &mut Rng, view: &LedgerView, last
         Err(ReadError::NoSuchEntry(id)) => check.broken(format!("{id} of {} is said not to exist", view.id)),
         Err(ReadError::Lost(ids)) => check.broken(format!("{ids:?} of {} is said to be lost", view.id)),
         // Only the in-process transport returns `Damaged`, for a ledger with a single copy.
-        Err(ReadError::Unavailable(_) | ReadError::Damaged(..)) => check.seen.unavailable += 1,
+        Err(ReadError::Unavailable(_) | ReadError::Damaged(..) | ReadError::ObjectStore(..)) => {
+            check.seen.unavailable += 1
+        }
     }
 }

@@ -46,7 +46,7 @@ impl Topic {
         out.put_u64(self.epoch);
         out.put_u64(self.current);
         for closed in &self.closed {
-            let ClosedLedger { id, last, length, term, quorum, fragments, repair } = closed.clone();
+            let ClosedLedger { id, last, length, term, quorum, fragments, repair, .. } = closed.clone();
             let state = LedgerState::Closed { last, length };
             let attributes = Arc::new(attributes(0, 0));
             let record = LedgerRecord {

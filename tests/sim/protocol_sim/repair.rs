@@ -169,6 +169,7 @@ impl Look<'_> {
             quorum: record.quorum,
             fragments,
             repair,
+            wal: None,
         };
         let mut now = earlier.clone();
         for job in plan::needs(&earlier, |member| self.standings.of(member)).jobs {

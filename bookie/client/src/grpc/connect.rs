@@ -4,6 +4,7 @@ use super::link::{HandshakeLog, Link, MutualTls};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use geminga_common::tls;
+use geminga_common::zones::FindMeter;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use std::error::Error as _;
@@ -35,6 +36,14 @@ impl Connector {
     /// Creates a connector that calls `connect` for each connection, in the Tokio runtime of the gRPC client.
     pub fn new(connect: impl Fn(String) -> Connected + Send + Sync + 'static) -> Self {
         Self(Arc::new(connect))
+    }
+
+    /// Counts the bytes of its connections.
+    pub(super) fn metered(self, find: FindMeter) -> Self {
+        Self::new(move |address| {
+            let meter = find(&address);
+            (self.0)(address).map(|pipe| Ok(Box::new(meter.wrap(pipe?)) as Box<dyn Pipe>)).boxed()
+        })
     }
 
     /// Creates a connector for TCP. With `tls`, a bookie's certificate must name the host in its address.

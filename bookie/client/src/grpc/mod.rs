@@ -127,6 +127,12 @@ impl Config {
             seed: None,
         }
     }
+
+    /// Connects over TCP with the current settings, and counts the bytes.
+    #[must_use]
+    pub fn metered(self, find: geminga_common::zones::FindMeter) -> Self {
+        Self { connector: Some(Connector::tcp(self.tls.clone(), self.connect_timeout).metered(find)), ..self }
+    }
 }
 
 /// Configuration and runtime handles shared by all connections.

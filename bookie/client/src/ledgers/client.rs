@@ -3,8 +3,8 @@
 
 use super::ids::IdBlocks;
 use super::{
-    CreateError, CreatePlan, LedgerView, Ledgers, ReadError, RecoverError, Recovered, Resumed, Writer,
-    WriterEvents, read,
+    CreateError, CreatePlan, LedgerView, Ledgers, ReadError, RecoverError, Recovered, Resumed, StoreFailure,
+    Target, Writer, WriterEvents, read,
 };
 use crate::entry::Entry;
 use crate::ownership::Ownership;
@@ -18,6 +18,7 @@ use crate::writer::state::{ChangeOutcome, Limits, State};
 use crate::writer::{LedgerWriter, open_record};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Revision, Txn, TxnOutcome};
@@ -242,9 +243,14 @@ impl Ledgers for LedgerClient {
         &self,
         id: LedgerId,
         attributes: LedgerAttributes,
-        quorum: QuorumSpec,
+        target: Target,
         resumable: Option<Ownership>,
     ) -> Result<CreatePlan, CreateError> {
+        let Target::Bookies(quorum) = target else {
+            let (code, reason) =
+                (Code::OBJECT_STORE_NOT_CONFIGURED, "this client has only bookies".to_owned());
+            return Err(CreateError::ObjectStore(StoreFailure { code, reason }));
+        };
         let placement = &*self.inner.placement;
         let ledger = Scope { owner: &attributes.owner, quorum };
         let found = placement.place(ledger, quorum.ensemble() as usize, &[], &[]);
@@ -261,6 +267,7 @@ impl Ledgers for LedgerClient {
             id,
             quorum,
             fragment,
+            wal: None,
             attributes: Arc::new(attributes),
             compares: vec![
                 Compare::Absent(key.clone()),

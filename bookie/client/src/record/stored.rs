@@ -111,6 +111,9 @@ struct PbLedger {
     op_id: u64,
     #[prost(bool, tag = "11")]
     resumable: bool,
+    /// Only in a closed ledger, instead of fragments.
+    #[prost(fixed64, optional, tag = "12")]
+    wal: Option<u64>,
 }
 
 fn plus_one(id: Option<u64>) -> u64 {
@@ -262,6 +265,7 @@ impl ClosedLedger {
             attributes: None,
             op_id: 0,
             resumable: false,
+            wal: self.wal.map(|wal| wal.0),
         })
     }
 
@@ -275,8 +279,13 @@ impl ClosedLedger {
             return Err(DecodeError::Impossible("state"));
         }
         let quorum = quorum_in(stored.quorum)?;
-        let fragments = fragments_in(quorum, stored.fragments)?;
+        let fragments = match stored.wal {
+            None => fragments_in(quorum, stored.fragments)?,
+            Some(_) if stored.fragments.is_empty() && stored.repair.is_empty() => Vec::new(),
+            Some(_) => return Err(DecodeError::Impossible("fragments")),
+        };
         Ok(Self {
+            wal: stored.wal.map(WalId),
             id: LedgerId(stored.id),
             last: last_in(stored.last_plus_one, &fragments)?,
             length: stored.length,
@@ -309,6 +318,7 @@ impl LedgerRecord {
             attributes: Some(attributes_out(&self.attributes)),
             op_id: self.op_id.0,
             resumable: self.resumable,
+            wal: None,
         })
     }
 

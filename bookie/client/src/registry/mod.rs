@@ -60,6 +60,13 @@ impl View {
         self.settings.racks.get(id).and_then(|rack| rack.labels(&own)).unwrap_or(own)
     }
 
+    /// Returns the zone of the bookie at `host:port`.
+    #[must_use]
+    pub fn zone_at(&self, address: &str) -> Option<String> {
+        let id = self.bookies.keys().find(|id| self.address(id).as_deref() == Some(address))?;
+        Some(self.labels(id).zone)
+    }
+
     /// Returns the bookies that are being drained or have been drained.
     pub fn draining(&self) -> impl Iterator<Item = BookieRef> + '_ {
         self.bookies.iter().filter_map(|(id, known)| {

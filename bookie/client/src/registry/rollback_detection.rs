@@ -195,7 +195,7 @@ async fn is_given_up(meta: &dyn MetadataStore, keys: &Keys, bookie: &BookieId) -
 /// # Errors
 /// The metadata store returned an error. Some bookies may still be waiting; it is safe to call this again.
 pub async fn accept(meta: &dyn MetadataStore, keys: &Keys, all: &[Waiting]) -> Result<(), MetaError> {
-    let Some(highest) = all.iter().map(|one| one.saw.ledger).max() else { return Ok(()) };
+    let highest = all.iter().map(|one| one.saw.ledger).max().unwrap_or_default();
     let next = next_unleased(meta, &keys.ids()).await?;
     let passed = LedgerId(highest.max(next).0.saturating_add(SKIPPED_IDS));
     let older = Op::put(keys.rollback_boundary(), watermark_value(passed));

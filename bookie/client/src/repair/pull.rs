@@ -70,7 +70,7 @@ pub async fn pull(
         *member = None;
     }
     let fragments = vec![Fragment { first: EntryId(0), ensemble }];
-    let view = LedgerView { id: request.ledger, quorum: request.quorum, fragments };
+    let view = LedgerView { id: request.ledger, quorum: request.quorum, fragments, wal: None };
     let presence = sink.presence(request.ledger, request.ids).await?;
     let hedge = Hedge::default();
     let mut done = Replicated { next: None, entries: 0, bytes: 0 };

@@ -49,6 +49,8 @@ pub(crate) enum EventKind {
     /// The retry timer fired: failed bookies may rejoin the ensemble, and the writer tries to fill empty
     /// positions.
     Readmit,
+    /// The progress of a ledger on object storage has changed.
+    Wake,
 }
 
 /// The writer of an open ledger. It performs the bookie calls and metadata writes that the writer state
@@ -292,9 +294,12 @@ impl Writer for LedgerWriter {
         self.state.ledger()
     }
 
+    fn class(&self) -> crate::ledgers::StorageClass {
+        crate::ledgers::StorageClass::Bookkeeper
+    }
+
     fn view(&self) -> LedgerView {
-        let record = self.state.record();
-        LedgerView { id: record.id, quorum: record.quorum, fragments: record.fragments.clone() }
+        self.state.record().view()
     }
 
     fn append(&mut self, entries: Vec<NewEntry>) -> Result<EntryId, AppendError> {
@@ -319,6 +324,7 @@ impl Writer for LedgerWriter {
                     self.state.on_change(outcome, &mut self.effects);
                     self.check_draining();
                 }
+                EventKind::Wake => {}
                 EventKind::Readmit => {
                     self.readmit_due = false;
                     self.state.on_readmit(&mut self.effects);

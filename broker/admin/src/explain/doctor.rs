@@ -8,7 +8,9 @@ use crate::bookie_status::BookieStatus;
 use crate::human::{count, size};
 use crate::response::RestResult;
 use crate::state::Rest;
+use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_cluster::ownership::Member;
+use geminga_broker_core::WalStats;
 use geminga_broker_storage::repair::RepairStats;
 use geminga_common::metadata::StoreSize;
 use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
@@ -22,6 +24,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_millis(4500);
 pub(crate) const BROKER_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time for the checks on one broker.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(3500);
+/// A write-ahead log has stalled if it has acknowledged nothing for this long.
+const WAL_STALL: Duration = Duration::from_secs(6);
 const SCAN_POLL: Duration = Duration::from_millis(50);
 
 fn list_bookies() -> Option<String> {
@@ -52,8 +56,10 @@ pub(crate) async fn this_broker(rest: &Rest, explain: Explain) -> Diagnosis {
     }
     if let Some(error) = health {
         let text = format!("Broker {name} cannot write a message and read it back: {error}.");
-        findings.push(finding("broker_unhealthy", Critical, text, list_bookies()));
+        let command = list_bookies().filter(|_| rest.backend.0.default_class() == StorageClass::Bookkeeper);
+        findings.push(finding("broker_unhealthy", Critical, text, command));
     }
+    findings.extend(rest.backend.0.cluster().wal_stats().and_then(|stats| write_ahead_log(&name, &stats)));
     if let Some(degraded) = rest.backend.0.cluster().placement().and_then(|placement| placement.degraded) {
         let text = format!("Broker {name} last placed a ledger on only {degraded}.");
         findings.push(finding("placement_degraded", Warning, text, list_bookies()));
@@ -76,6 +82,21 @@ async fn failure(
         Ok(result) => result.err().map(|error| error.to_string()),
         Err(_) => Some(format!("no answer within {} s", CHECK_TIMEOUT.as_secs_f32())),
     }
+}
+
+fn write_ahead_log(broker: &str, stats: &WalStats) -> Option<Finding> {
+    let cause = stats.failure.as_ref().map(|it| format!(": {it}")).unwrap_or_default();
+    if stats.waiting >= WAL_STALL {
+        let text = format!(
+            "The write-ahead log of broker {broker} has stored nothing for {} s{cause}.",
+            stats.waiting.as_secs()
+        );
+        return Some(finding("wal_stalled", Critical, text, None));
+    }
+    // Object stores fail single requests routinely.
+    let text =
+        format!("The write-ahead log of broker {broker} has repeated a request in the last minute{cause}.");
+    stats.failure.is_some().then(|| finding("wal_retries", Info, text, None))
 }
 
 fn repair(stats: &RepairStats) -> Option<Finding> {
@@ -168,6 +189,7 @@ pub(crate) fn cluster(
         }
     };
     let checked = match bookies.len() as u64 {
+        0 if brokers.len() > 1 => format!("Checked {}.", count(brokers.len() as u64, "broker")),
         0 => "The server writes a message and reads it back.".to_owned(),
         n => format!("Checked {} and {}.", count(brokers.len() as u64, "broker"), count(n, "bookie")),
     };

@@ -26,6 +26,8 @@ pub(super) struct Facts {
     pub(super) rules: RulesSnapshot,
     pub(super) now_ms: u64,
     pub(super) is_storage_stalled: bool,
+    /// Why a request of the broker's write-ahead log has failed recently.
+    pub(super) wal_failure: Option<String>,
     /// The time of each subscription's oldest unacknowledged entry, if it could be read.
     oldest_ms: BTreeMap<SubscriptionName, u64>,
 }
@@ -47,6 +49,7 @@ impl Facts {
             rules: backend.request(name, None, AdminRequest::Rules).await?,
             now_ms: backend.0.clock().wall_ms(),
             is_storage_stalled: is_stalled(backend, name, &topic).await?,
+            wal_failure: backend.0.cluster().wal_stats().and_then(|it| it.failure),
             topic,
             oldest_ms: BTreeMap::new(),
         };

@@ -2,6 +2,7 @@
 
 use super::facts::{Facts, STALL_TIME, finding};
 use crate::human::{count, duration, size};
+use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_core::quota::RateScope;
 use geminga_broker_core::topic::snapshot::Exceeded;
 use geminga_proto::admin::Finding;
@@ -23,7 +24,11 @@ pub(super) fn explain(facts: &Facts) -> Vec<Finding> {
                 publishing.rates[0]
             ),
         };
-        findings.push(finding("publishing", Severity::Ok, text, None));
+        let wait = match facts.rules.storage_class {
+            StorageClass::Bookkeeper => "",
+            StorageClass::Object => " Each receipt waits for a write to the object store.",
+        };
+        findings.push(finding("publishing", Severity::Ok, text + wait, None));
     }
     findings
 }
@@ -72,9 +77,14 @@ fn storage_fails(facts: &Facts) -> Option<Finding> {
     } else {
         return None;
     };
-    let text = format!(
-        "Producers wait for storage: {reason}. Bookies or the metadata store are down, full or slow."
-    );
+    let cause = match (facts.rules.storage_class, &facts.wal_failure) {
+        (StorageClass::Bookkeeper, _) => "Bookies or the metadata store are down, full or slow".to_owned(),
+        (StorageClass::Object, None) => "The object store or the metadata store is down or slow".to_owned(),
+        (StorageClass::Object, Some(failure)) => {
+            format!("A request of the write-ahead log has failed: {failure}")
+        }
+    };
+    let text = format!("Producers wait for storage: {reason}. {cause}.");
     Some(finding("storage_stalled", Critical, text, Some("geminga admin doctor".to_owned())))
 }
 

@@ -2,6 +2,7 @@
 
 use super::facts::{Facts, finding};
 use crate::human::{count, duration, shell_word, size};
+use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_catalog::reserved::PROTOCOL_SUBSCRIPTIONS;
 use geminga_broker_storage::managed_ledger::Retention;
 use geminga_common::ids::Position;
@@ -19,7 +20,12 @@ pub(super) fn explain(facts: &Facts) -> Vec<Finding> {
         finding("under_replicated", Warning, text, doctor())
     });
     let offload = topic.offload.wait.as_ref().map(|reason| {
-        let text = format!("Data stays on the bookies because offloading is delayed: {reason}.");
+        let place = if facts.rules.storage_class == StorageClass::Object {
+            "in the write-ahead log"
+        } else {
+            "on the bookies"
+        };
+        let text = format!("Data stays {place} because offloading is delayed: {reason}.");
         finding("offload_delayed", Warning, text, doctor())
     });
     let set_aside = topic.set_aside.as_ref().map(|it| {

@@ -18,6 +18,16 @@ const TENANT: &[Metric<TenantUsage>] = &[
     Metric::counter("geminga_tenant_out_bytes_total", "Bytes delivered by this broker.", |u| {
         u.activity.bytes_out as f64
     }),
+    Metric::counter(
+        "geminga_tenant_object_in_bytes_total",
+        "Bytes published on this broker to topics of the class object.",
+        |u| u.storage.object_bytes_in as f64,
+    ),
+    Metric::counter(
+        "geminga_tenant_object_log_puts_total",
+        "The tenant's share of this broker's log objects.",
+        |u| u.storage.object_log_puts as f64,
+    ),
     Metric::gauge(
         "geminga_tenant_connections",
         "Connections to this broker with a producer or consumer.",

@@ -7,9 +7,10 @@ use crate::extract::KnownNamespace;
 use crate::maps::JsonMap;
 use crate::query::{Query, QueryKind};
 use crate::request::{Request, typed};
-use crate::response::{Json, NoContent, RestError, RestResult};
+use crate::response::{Json, NoContent, RestError, RestResult, Retry};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
+use geminga_bookie_client::ledgers::{StorageClass, StoreFailure};
 use geminga_bookie_client::quorum::{ENSEMBLE_MAX, QuorumSpec};
 use geminga_bookie_client::registry::View;
 use geminga_bookie_client::registry::record::Labels;
@@ -17,6 +18,7 @@ use geminga_bookie_client::registry::settings::{Affinity, Rack};
 use geminga_broker_auth::Permission;
 use geminga_broker_catalog::Persistence;
 use geminga_broker_cluster::bookies::{BookieAdmin, BookieError, find};
+use geminga_common::error::Code;
 use geminga_common::ids::BookieId;
 use geminga_common::names::NamespaceName;
 use schemars::JsonSchema;
@@ -173,13 +175,31 @@ async fn remove_affinity(rest: &Rest, _: &Request, namespace: &KnownNamespace) -
     Ok(NoContent)
 }
 
-/// Refuses a persistence policy that the bookies of `namespace` cannot fulfil. `None` checks the default quorum,
+/// Refuses a persistence policy that the object store, or the bookies of `namespace`, cannot fulfil. `None` checks the default quorum,
 /// which applies once the namespace's policy is removed.
 pub(super) async fn check_persistence(
     rest: &Rest,
     namespace: &NamespaceName,
     policy: Option<&Persistence>,
 ) -> RestResult<()> {
+    let class = match policy.and_then(|it| it.storage_class.as_deref()).filter(|it| !it.is_empty()) {
+        Some(name) => StorageClass::parse(name).ok_or_else(|| {
+            RestError::bad_request(format!(
+                "the storage class is {name:?}; expected `bookkeeper` or `object`"
+            ))
+        })?,
+        None => rest.backend.0.default_class(),
+    };
+    if class == StorageClass::Object {
+        return rest.backend.0.check_object_class().await.map_err(|StoreFailure { code, reason }| {
+            let text = format!("{code}: {reason}");
+            if code == Code::OBJECT_STORE_UNAVAILABLE {
+                RestError::unavailable(Retry::Never, text)
+            } else {
+                RestError::precondition(text)
+            }
+        });
+    }
     let ensemble = policy.map(checked_quorum).transpose()?.map(QuorumSpec::ensemble);
     match (rest.backend.0.cluster().bookie_admin(), ensemble) {
         (Some(admin), _) => Ok(admin.check_ensemble(namespace, ensemble).await?),
@@ -193,9 +213,6 @@ pub(super) async fn check_persistence(
 }
 
 fn checked_quorum(policy: &Persistence) -> RestResult<QuorumSpec> {
-    if policy.storage_class.as_deref().is_some_and(|class| !["", "bookkeeper"].contains(&class)) {
-        return Err(RestError::not_implemented("managedLedgerStorageClassName"));
-    }
     let invalid = || RestError::bad_request(format!("the ensemble may have at most {ENSEMBLE_MAX} bookies"));
     policy.quorum().ok_or_else(invalid)
 }
@@ -206,5 +223,7 @@ pub(super) fn default_persistence(rest: &Rest) -> Value {
         rest.backend.0.cluster().bookie_admin().map_or(QuorumSpec::SINGLE, BookieAdmin::default_quorum);
     let [ensemble, write_quorum, ack_quorum] =
         [quorum.ensemble(), quorum.write(), quorum.ack()].map(u32::cast_signed);
-    json!(Persistence { ensemble, write_quorum, ack_quorum, mark_delete_rate_max: 0.0, storage_class: None })
+    let class = Some(rest.backend.0.default_class()).filter(|class| *class != StorageClass::default());
+    let storage_class = class.map(|class| class.name().to_owned());
+    json!(Persistence { ensemble, write_quorum, ack_quorum, mark_delete_rate_max: 0.0, storage_class })
 }

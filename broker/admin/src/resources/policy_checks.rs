@@ -2,6 +2,7 @@
 
 use crate::response::RestError;
 use crate::state::Rest;
+use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_catalog::{TopicType, lenient_json};
 use serde_json::Value;
 
@@ -24,6 +25,7 @@ pub(super) enum Check {
     Retention,
     Persistence,
     AutoTopicCreation,
+    Zone,
 }
 
 /// Validates a new value of a policy against the policy's rule.
@@ -61,13 +63,16 @@ pub(super) fn check(rest: &Rest, rule: Check, value: &Value) -> Result<(), RestE
                 field("bookkeeperWriteQuorum")?,
                 field("bookkeeperAckQuorum")?,
             );
-            if e >= w && w >= a && a > 0 {
+            let is_object = value["managedLedgerStorageClassName"] == StorageClass::Object.name();
+            if (e >= w && w >= a && a > 0) || (is_object && [e, w, a] == [0; 3]) {
                 return Ok(());
             }
             Err(RestError::bad_request(format!(
                 "Bookkeeper Ensemble ({e}) >= WriteQuorum ({w}) >= AckQuorum ({a})"
             )))
         }
+        Check::Zone if value.as_str().is_some_and(|zone| (1..=255).contains(&zone.len())) => Ok(()),
+        Check::Zone => Err(RestError::bad_request("the zone must be a string of 1 to 255 bytes")),
         Check::AutoTopicCreation => check_auto_topic_creation(value),
     }
 }

@@ -44,6 +44,7 @@ pub(super) const NAMESPACE: &[Row] = &[
     row::<i32>("messageTTL", "message_ttl_in_seconds", Check::Ttl),
     row::<Stored<Retention>>("retention", "retention_policies", Check::Retention),
     row::<Stored<Persistence>>("persistence", "persistence", Check::Persistence),
+    row::<String>("preferredZone", "preferredZone", Check::Zone),
     row::<bool>("deduplication", "deduplicationEnabled", Check::Any),
     Row {
         check: Check::NotNegative("interval"),

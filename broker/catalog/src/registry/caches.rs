@@ -40,6 +40,8 @@ pub(crate) struct Caches {
     pub(crate) scopes: Arc<Feed<Scope>>,
     /// The group of each namespace that is in an anti-affinity group.
     pub(crate) anti_affinity: Arc<Mutex<BTreeMap<NamespaceName, String>>>,
+    /// The zone of each namespace that prefers one.
+    pub(crate) preferred_zones: Arc<Mutex<Arc<BTreeMap<NamespaceName, String>>>>,
     pub(crate) namespace_deletions: watch::Sender<()>,
     pub(crate) tombstones: Arc<RecordCache<()>>,
     pub(crate) deleted: Arc<Feed<Deleted>>,
@@ -71,6 +73,7 @@ impl Caches {
             logins_version: Arc::default(),
             scopes: Arc::default(),
             anti_affinity: Arc::default(),
+            preferred_zones: Arc::default(),
             namespace_deletions: watch::Sender::default(),
             tombstones: RecordCache::with_decoder(keys.deletions_prefix(), |_| Ok(())),
             deleted: Arc::default(),
@@ -116,9 +119,15 @@ impl Caches {
         self.report(&self.groups, keys, |_, _| Some(Scope::Cluster));
         self.report(&self.settings, keys, |_, _| Some(Scope::Cluster));
         self.report(&self.clusters, keys, |_, _| Some(Scope::Cluster));
-        let (keys, groups) = (keys.clone(), self.anti_affinity.clone());
+        let (keys, groups, zones) = (keys.clone(), self.anti_affinity.clone(), self.preferred_zones.clone());
         self.namespaces.observe(move |key, _, new| {
             let Some(name) = keys.namespace_of_key(key) else { return };
+            let (zone, zones) = (new.and_then(|it| it.preferred_zone.as_ref()), &mut *zones.lock());
+            match zone {
+                _ if zone == zones.get(&name) => {}
+                Some(zone) => _ = Arc::make_mut(zones).insert(name.clone(), zone.clone()),
+                None => _ = Arc::make_mut(zones).remove(&name),
+            }
             match new.and_then(|it| it.namespace_anti_affinity_group.clone()).filter(|it| !it.is_empty()) {
                 Some(group) => groups.lock().insert(name, group),
                 None => groups.lock().remove(&name),

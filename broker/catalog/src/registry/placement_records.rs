@@ -76,6 +76,12 @@ impl PlacementRecords<'_> {
         groups
     }
 
+    /// The zone of each namespace that prefers one.
+    #[must_use]
+    pub fn preferred_zones(&self) -> Arc<BTreeMap<NamespaceName, String>> {
+        self.0.caches().preferred_zones.lock().clone()
+    }
+
     /// Changes the policies by compare-and-set; `change` may run several times. If it returns an error,
     /// nothing is written and that error is the inner result.
     ///

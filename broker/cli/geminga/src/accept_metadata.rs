@@ -1,5 +1,5 @@
 //! `geminga admin accept-metadata`: reports which bookies have detected a metadata rollback, lets them
-//! resume, and finds the ledgers that have moved since the backup.
+//! resume, and finds the ledgers and the manifests of write-ahead logs that have moved since the backup.
 
 use crate::cli::AcceptMetadataArgs;
 use crate::config::{self, broker::Config};
@@ -11,13 +11,17 @@ use geminga_bookie_client::record::OpId;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::rollback_detection::{self, Waiting};
 use geminga_bookie_client::repair::locate::{Locator, wait_for_bookies};
+use geminga_common::clock::SystemClock;
 use geminga_common::error::{Code, Coded};
+use geminga_common::metadata::clusters;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
+use geminga_offload::{OpenError, Tier};
 use geminga_recovery::rollback::{self, AcceptError, RelocateError, Relocation};
 use std::fmt::Write as _;
 use std::io::Write as _;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// Reports the metadata rollback that bookies detected, and accepts it if `--yes` was given.
@@ -31,7 +35,11 @@ pub(crate) async fn main(args: AcceptMetadataArgs) -> anyhow::Result<()> {
     };
     let all = rollback_detection::waiting(meta, &keys).await.map_err(failed)?;
     let mut out = std::io::stdout();
-    if all.is_empty() {
+    // Without bookies, nothing detects a rollback, so one is assumed.
+    let has_bookies = clusters::has_bookies(meta, &storage.cluster).await.map_err(failed)?;
+    let is_assumed =
+        !has_bookies && !meta.list_keys(&keys.object_store(), None, 1).await.map_err(failed)?.is_empty();
+    if all.is_empty() && !is_assumed {
         writeln!(out, "no bookie of cluster {} has detected a metadata rollback", storage.cluster)?;
         return match rollback::require_no_brokers(meta, &keys).await {
             // An earlier run may have been interrupted, or have missed a bookie.
@@ -52,8 +60,41 @@ pub(crate) async fn main(args: AcceptMetadataArgs) -> anyhow::Result<()> {
         let doing = format!("accepting the metadata of cluster {}", storage.cluster);
         failure::coded(error.code(), format_args!("{doing}: {error}"))
     })?;
+    if is_assumed {
+        adopt_logs(&storage, &tasks).await?;
+        return Ok(writeln!(out, "accepted: start the brokers")?);
+    }
     writeln!(out, "accepted: running bookies resume within seconds, and stopped ones when they start")?;
     relocate(&args, &storage, &all, &tasks).await
+}
+
+const AGAIN: &str = "repeat this command before you start the brokers";
+
+async fn adopt_logs(storage: &Storage, tasks: &TaskGroup) -> anyhow::Result<()> {
+    let Storage { metadata, cluster, offload, .. } = storage;
+    let logs = metadata.list_keys(&Keys::new(cluster).wals_prefix(), None, 1).await;
+    if logs.with_context(|| format!("GM-5001: cannot list the write-ahead logs; {AGAIN}"))?.is_empty() {
+        return Ok(());
+    }
+    let (clock, unopened) = (SystemClock::shared(), |error: OpenError| {
+        failure::coded(error.code(), format_args!("{error}; {AGAIN}"))
+    });
+    let tier =
+        Tier::open(offload, cluster, clock.clone(), metadata.clone(), tasks).await.map_err(unopened)?;
+    let tier = tier.with_context(|| {
+        format!("GM-6012: the cluster has write-ahead logs. Set offload.url, and {AGAIN}")
+    })?;
+    let blobs = tier.open_log_store(metadata, tasks).map_err(unopened)?.blobs;
+    let deps = Arc::new(rollback::WalDeps::new(
+        cluster,
+        blobs,
+        metadata.clone(),
+        clock,
+        rollback::WalConfig::default(),
+    ));
+    let count = rollback::adopt_manifests(&deps).await;
+    let count = count.map_err(|error| failure::coded(error.code(), format_args!("{error}; {AGAIN}")))?;
+    Ok(writeln!(std::io::stdout(), "brought {count} write-ahead logs up to date")?)
 }
 
 async fn relocate(
@@ -62,7 +103,7 @@ async fn relocate(
     waiting: &[Waiting],
     tasks: &TaskGroup,
 ) -> anyhow::Result<()> {
-    const AGAIN: &str = "repeat this command before you start the brokers";
+    adopt_logs(storage, tasks).await?;
     let (keys, mut out) = (Keys::new(&storage.cluster), std::io::stdout());
     writeln!(out, "searching the bookies for ledgers that have moved")?;
     let config: Config = config::load("broker", args.config.as_deref(), &[])?;
@@ -92,7 +133,12 @@ async fn relocate(
 }
 
 fn report(all: &[Waiting]) -> String {
-    let mut text = String::from("the metadata is older than the version that these bookies have seen:\n");
+    let mut text = String::from(match all {
+        [] => {
+            "the cluster has no bookies, so it cannot detect a rollback. Continue only if the metadata was restored.\n"
+        }
+        _ => "the metadata is older than the version that these bookies have seen:\n",
+    });
     for Waiting { bookie, saw, known } in all {
         let since = |ms| httpdate::fmt_http_date(SystemTime::UNIX_EPOCH + Duration::from_millis(ms));
         let known = if *known == 0 {
@@ -111,7 +157,8 @@ fn report(all: &[Waiting]) -> String {
          - Topics, subscriptions and ledgers created later are forgotten. Bookies keep their data.\n\
          - Messages that were acknowledged since then may be lost.\n\
          - A subscription positioned in a ledger that was deleted since then waits until you skip it ahead.\n\
-         - A topic whose open ledger was offloaded since then cannot be opened.\n\
+         - A topic whose open ledger was offloaded since then cannot be opened. In the storage class `object`\n  \
+         it opens without that ledger's messages.\n\
          - Every topic gets the subscription `lost-cursors`, which retains all messages until deleted.\n",
     );
     text

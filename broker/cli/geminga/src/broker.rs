@@ -12,7 +12,7 @@ use crate::memory::MemoryLimit;
 use crate::{compaction, config, failure, level_check, metadata, process, telemetry};
 use anyhow::Context as _;
 use geminga_bookie_client::grpc::GrpcBookies;
-use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
+use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps, StorageClass};
 use geminga_bookie_client::placement::zones::ZonePlacement;
 use geminga_bookie_client::registry::{Registry, rollback_detection};
 use geminga_bookie_client::rollback::RollbackBookies;
@@ -27,8 +27,10 @@ use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::cluster_level::{self as level, Level};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::session::{self, Session};
+use geminga_common::metrics::{self, Labels};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{TaskGroup, run_main};
+use geminga_common::zones::ZoneTraffic;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,7 +61,10 @@ pub(crate) fn main(args: BrokerArgs) -> anyhow::Result<()> {
 
 fn load(args: &BrokerArgs) -> anyhow::Result<Config> {
     let metadata = config::table_of(&[("url", args.metadata.clone().map(Into::into))]);
+    let service = config::table_of(&[("storage_class", args.storage_class.clone().map(Into::into))]);
     let flags = [
+        ("service", Some(service.into())),
+        ("zone", args.zone.clone().map(Into::into)),
         ("cluster", args.cluster.clone().map(Into::into)),
         ("metadata", Some(metadata.into())),
         ("bind", args.bind.clone().map(Into::into)),
@@ -78,11 +83,17 @@ fn load(args: &BrokerArgs) -> anyhow::Result<Config> {
 async fn run(config: Config) -> anyhow::Result<()> {
     let mut signals = process::StopSignals::listen()?;
     let (tasks, base_tasks) = (TaskGroup::new(), TaskGroup::new());
+    let (traffic, labels) = (ZoneTraffic::new(&config.zone), Labels::cluster(&config.cluster));
+    let counted = traffic.clone();
+    let _metrics = metrics::register(move |page| counted.add_to(page, &labels));
     let start = async {
         let metadata = metadata::open(&config.metadata, &config.cluster, &base_tasks).await?;
-        metadata::check_cluster_name(&metadata, &config.cluster, metadata::Expect::Bookies).await;
+        if config.service.default_class() == StorageClass::Bookkeeper {
+            metadata::check_cluster_name(&metadata, &config.cluster, metadata::Expect::Bookies).await;
+        }
         let measured = MeasuredStore::wrap(metadata.clone(), &config.cluster, SystemClock::shared());
-        let (broker, addresses, session) = start_broker(&config, measured, &tasks, &base_tasks).await?;
+        let (broker, addresses, session) =
+            start_broker(&config, measured, &traffic, &tasks, &base_tasks).await?;
         let identity = (Keys::new(&config.cluster), addresses.member().id);
         compaction::start(&config.etcd_compaction, metadata.clone(), identity, SystemClock::shared(), &tasks);
         broker.announced().await;
@@ -153,25 +164,19 @@ async fn take_lease(
     Ok(session)
 }
 
-async fn start_broker(
+async fn connect_bookies(
     config: &Config,
-    metadata: Arc<dyn MetadataStore>,
+    (metadata, session): (&Arc<dyn MetadataStore>, &Session),
+    (registry, traffic): (&Registry, &Arc<ZoneTraffic>),
+    name: &str,
     tasks: &TaskGroup,
-    base_tasks: &TaskGroup,
-) -> anyhow::Result<(Arc<Broker>, Addresses, Session)> {
-    let clock = SystemClock::shared();
-    let security = config.client_ports().security(&clock)?;
-    let (mut listeners, addresses) = config.client_ports().listen().await?;
-    let addresses = Addresses { relay: config.relay, listeners: config.advertised_listeners()?, ..addresses };
-    let link = BoundLink::bind(&config.client_ports(), config.link_port).await?;
-    let peer = Peer::new(&addresses, link.address.clone(), Rng::from_system().next_u64());
-    let (keys, member) = (Keys::new(&config.cluster), addresses.member());
-    let session = take_lease(config, &metadata, &clock, &peer, base_tasks).await?;
-    let (_, link) = listeners.link.insert(link.join(&*metadata, &config.cluster).await?);
-    let registry = Registry::start(metadata.clone(), keys.clone(), tasks)
-        .await
-        .context("GM-5001: listing the bookies")?;
-    let rpc = GrpcBookies::new(config.bookie_client(&member.id)?, registry.resolve(), tasks.clone());
+) -> anyhow::Result<(LedgerClient, geminga_broker::repair::BookieAccess)> {
+    let (keys, bookies) = (Keys::new(&config.cluster), registry.clone());
+    let mut client = config.bookie_client(name)?;
+    if !config.zone.is_empty() {
+        client = client.metered(traffic.meters("bookie", move |address| bookies.view().zone_at(address)));
+    }
+    let rpc = GrpcBookies::new(client, registry.resolve(), tasks.clone());
     let quorum = config.quorum()?;
     let health = Some(rpc.health().clone());
     let placement = ZonePlacement::new(registry.clone(), health, quorum.write(), Rng::from_system());
@@ -185,7 +190,7 @@ async fn start_broker(
     };
     let ledgers = LedgerClient::new(LedgerClientDeps {
         placement,
-        rpc: with_rollback_handling(rpc, &*metadata, &keys, config.offload.enabled()).await?,
+        rpc: with_rollback_handling(rpc, &**metadata, &keys, config.offload.enabled()).await?,
         meta: Arc::new(GatedStore::new(metadata.clone(), session.clone())),
         keys,
         quorum,
@@ -194,6 +199,35 @@ async fn start_broker(
         rng: Rng::from_system(),
         tasks: tasks.clone(),
     });
+    Ok((ledgers, repair))
+}
+
+async fn start_broker(
+    config: &Config,
+    metadata: Arc<dyn MetadataStore>,
+    traffic: &Arc<ZoneTraffic>,
+    tasks: &TaskGroup,
+    base_tasks: &TaskGroup,
+) -> anyhow::Result<(Arc<Broker>, Addresses, Session)> {
+    let clock = SystemClock::shared();
+    let security = config.client_ports().security(&clock)?;
+    let (mut listeners, addresses) = config.client_ports().listen().await?;
+    let addresses = Addresses {
+        relay: config.relay,
+        listeners: config.advertised_listeners()?,
+        zone: config.zone.clone(),
+        ..addresses
+    };
+    let link = BoundLink::bind(&config.client_ports(), config.link_port).await?;
+    let peer = Peer::new(&addresses, link.address.clone(), Rng::from_system().next_u64());
+    let (keys, member) = (Keys::new(&config.cluster), addresses.member());
+    let session = take_lease(config, &metadata, &clock, &peer, base_tasks).await?;
+    let (_, link) = listeners.link.insert(link.join(&*metadata, &config.cluster).await?);
+    let registry = Registry::start(metadata.clone(), keys.clone(), tasks)
+        .await
+        .context("GM-5001: listing the bookies")?;
+    let (ledgers, repair) =
+        connect_bookies(config, (&metadata, &session), (&registry, traffic), &member.id, tasks).await?;
     let gated = Arc::new(GatedStore::new(metadata.clone(), session.clone()));
     let tier =
         geminga_offload::Tier::open(&config.offload, &config.service.cluster, clock.clone(), gated, tasks)
@@ -219,6 +253,12 @@ async fn start_broker(
         repair: Some(repair),
     };
     let broker = Broker::start(config.service.clone(), deps).await.context("starting the broker")?;
+    if let Err(error) = process::check_default_class(&broker).await {
+        session.end().await;
+        return Err(error);
+    }
+    let peers = broker.core().peers().clone();
+    link.set_meters(traffic.meters("broker", move |address| peers.zone_at(address)));
     broker.follow_bookies(&registry, config.absence_timeouts());
     broker.serve(listeners, process::connection_limits());
     Ok((broker, addresses, session))

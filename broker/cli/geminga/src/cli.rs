@@ -147,6 +147,13 @@ pub(crate) struct BrokerArgs {
     /// Ensemble size, write quorum and ack quorum of new ledgers. Default `3/3/2`.
     #[arg(long)]
     pub(crate) quorum: Option<String>,
+    /// Where topics are stored by default. With `object`, which needs `offload.url`, the cluster needs no bookies.
+    /// Default `bookkeeper`.
+    #[arg(long, value_parser = ["bookkeeper", "object"])]
+    pub(crate) storage_class: Option<String>,
+    /// Availability zone.
+    #[arg(long)]
+    pub(crate) zone: Option<String>,
     /// Configuration file (TOML, table `[broker]`).
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,

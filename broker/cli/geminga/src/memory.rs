@@ -47,6 +47,8 @@ impl MemoryLimit {
         // A larger budget would only lengthen the queues to the bookies.
         let range = config.max_message_size.0..=config.publish_budget.0;
         self.fit(&format!("{table}.publish_budget"), &mut config.publish_budget, 16, range);
+        let range = config.max_message_size.0..=config.object_publish_budget.0;
+        self.fit(&format!("{table}.object_publish_budget"), &mut config.object_publish_budget, 16, range);
     }
 
     /// Sizes the caches of a bookie's store, whose settings are in `table`.

@@ -269,6 +269,21 @@ impl StopSignals {
     }
 }
 
+/// Refuses to start with the default storage class `object` unless the object store supports it. A store that is only
+/// unavailable is checked again before its first use.
+pub(crate) async fn check_default_class(broker: &Broker) -> anyhow::Result<()> {
+    if broker.core().config().default_class() != geminga_bookie_client::ledgers::StorageClass::Object {
+        return Ok(());
+    }
+    match broker.core().check_object_class().await {
+        Err(error) if error.code == Code::OBJECT_STORE_UNAVAILABLE => {
+            tracing::warn!(code = %error.code, %error, "cannot check the object store; no message is accepted until it answers");
+            Ok(())
+        }
+        result => result.map_err(|error| failure::coded(error.code, error)),
+    }
+}
+
 /// Unloads topics, stops `tasks`, and then stops `base_tasks`, which they depend on. Each phase has a
 /// deadline, and tasks that miss it are logged.
 pub(crate) async fn stop(broker: &Arc<Broker>, tasks: &TaskGroup, base_tasks: &TaskGroup) {

@@ -364,6 +364,7 @@ async fn start_broker(
         repair: None,
     };
     let broker = Broker::start(config.broker.clone(), deps).await.context("starting the broker")?;
+    process::check_default_class(&broker).await?;
     broker.serve(listeners, process::connection_limits());
     Ok((broker, addresses))
 }

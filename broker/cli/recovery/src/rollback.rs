@@ -2,6 +2,7 @@
 //! restoring a backup. Bookies detect the rollback themselves and wait until an operator accepts it.
 
 pub use geminga_broker_storage::repair::{RelocateError, Relocation};
+pub use geminga_broker_wal::{Config as WalConfig, Deps as WalDeps, adopt_manifests};
 
 use crate::running_brokers::live_brokers;
 use geminga_bookie_client::registry::rollback_detection::{self, Waiting};

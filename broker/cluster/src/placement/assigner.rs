@@ -23,8 +23,13 @@ use std::time::Duration;
 /// How long a choice counts as if the chosen broker owned the bundle. The watch reports the owner by then.
 const CHOICE_LIFETIME: Duration = Duration::from_secs(2);
 
-/// The placement policies, the anti-affinity groups and the running brokers.
-type Constraints = (Arc<PlacementPolicies>, BTreeMap<String, Vec<NamespaceName>>, Vec<Arc<Peer>>);
+/// The placement policies, the anti-affinity groups, the running brokers and the preferred zones.
+type Constraints = (
+    Arc<PlacementPolicies>,
+    BTreeMap<String, Vec<NamespaceName>>,
+    Vec<Arc<Peer>>,
+    Arc<BTreeMap<NamespaceName, String>>,
+);
 
 #[derive(Default)]
 struct Estimates {
@@ -68,9 +73,10 @@ impl Assigner {
     /// after a change of the rules or the brokers.
     pub fn misplaced(&self, ownership: &Ownership) -> Vec<Bundle> {
         let (records, (known, bundles)) = (self.namespaces.placement(), &mut *self.misplaced.lock());
-        let current = (records.get(), records.anti_affinity_groups(), self.peers.all());
+        let current =
+            (records.get(), records.anti_affinity_groups(), self.peers.all(), records.preferred_zones());
         if *known != current {
-            let (rules, peers) = (Rules::current(&self.namespaces), &current.2);
+            let (rules, peers) = (Rules::current(&self.namespaces).with_zones(&current.2), &current.2);
             let brokers: Vec<_> = peers.iter().map(|peer| (peer.member.name(), 0.0)).collect();
             *bundles = ownership.bundles();
             bundles.retain(|it| {
@@ -101,7 +107,7 @@ impl Assigner {
             let estimates = self.estimates.lock();
             peers.iter().map(|peer| (peer.member.name(), estimates.of(peer).cpu_percent)).collect()
         };
-        let eligible = Rules::current(&self.namespaces).eligible(namespace, &brokers);
+        let eligible = Rules::current(&self.namespaces).with_zones(&peers).eligible(namespace, &brokers);
         eligible.into_iter().map(|index| peers[index].clone()).collect()
     }
 

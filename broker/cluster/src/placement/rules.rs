@@ -1,13 +1,15 @@
-//! The brokers that may serve a namespace, according to isolation policies and anti-affinity groups.
+//! The brokers that may serve a namespace, according to isolation policies, preferred zones and anti-affinity groups.
 //!
 //! The answer does not depend on where bundles are now. Every broker therefore computes the same one, and
 //! moving a bundle never makes another one misplaced.
 
+use crate::Peer;
 use geminga_broker_catalog::{IsolationPolicy, Namespaces, PlacementPolicies, whole_name_pattern};
 use geminga_common::names::NamespaceName;
 use regex::Regex;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
 
 /// A running broker: its name (`Member::name`) and its CPU use in percent.
 pub(super) type Broker<'a> = (&'a str, f64);
@@ -59,6 +61,9 @@ pub struct Rules {
     /// The failure domain of each broker that has one.
     domains: BTreeMap<String, String>,
     groups: Vec<Vec<NamespaceName>>,
+    preferred_zones: Arc<BTreeMap<NamespaceName, String>>,
+    /// The zone of each broker.
+    zones: BTreeMap<String, String>,
 }
 
 impl Rules {
@@ -66,7 +71,17 @@ impl Rules {
     #[must_use]
     pub fn current(namespaces: &Namespaces) -> Self {
         let records = namespaces.placement();
-        Self::new(&records.get(), records.anti_affinity_groups().into_values().collect())
+        let groups = records.anti_affinity_groups().into_values().collect();
+        Self { preferred_zones: records.preferred_zones(), ..Self::new(&records.get(), groups) }
+    }
+
+    /// Adds the zones of these brokers, without which no zone is preferred.
+    #[must_use]
+    pub fn with_zones(self, peers: &[Arc<Peer>]) -> Self {
+        Self {
+            zones: peers.iter().map(|it| (it.member.name().to_owned(), it.zone.clone())).collect(),
+            ..self
+        }
     }
 
     pub(super) fn new(policies: &PlacementPolicies, groups: Vec<Vec<NamespaceName>>) -> Self {
@@ -76,6 +91,7 @@ impl Rules {
             isolation: policies.isolation.iter().map(Isolation::new).collect(),
             domains: domains.collect(),
             groups,
+            ..Self::default()
         }
     }
 
@@ -101,7 +117,13 @@ impl Rules {
 
     /// The indexes of the brokers that may serve the namespace.
     pub fn eligible(&self, namespace: &NamespaceName, brokers: &[Broker<'_>]) -> Vec<usize> {
-        let allowed = self.isolate(namespace, brokers);
+        let mut allowed = self.isolate(namespace, brokers);
+        if let Some(zone) = self.preferred_zones.get(namespace) {
+            let is_in_zone = |index: &usize| self.zones.get(brokers[*index].0) == Some(zone);
+            if allowed.iter().any(is_in_zone) {
+                allowed.retain(is_in_zone);
+            }
+        }
         let Some(group) = self.groups.iter().find(|group| group.contains(namespace)) else { return allowed };
         // A broker without a failure domain is a domain of its own.
         let mut domains = BTreeMap::<&str, Vec<usize>>::new();

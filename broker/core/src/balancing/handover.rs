@@ -32,7 +32,7 @@ impl Handover<'_> {
         let (namespace, name) = (&self.bundle.namespace, peer.member.name());
         if !self.assigner.eligible(namespace, &BTreeSet::new()).contains(&peer) {
             return Err(BundleError::Refused(format!(
-                "an isolation policy or anti-affinity group keeps namespace {namespace} off broker {name}"
+                "a preferred zone, isolation policy or anti-affinity group keeps namespace {namespace} off broker {name}"
             )));
         }
         self.check_ready(&peer).await.map(|()| peer)

@@ -60,7 +60,8 @@ impl Leader {
         let bundle_count = |name: &NamespaceName| {
             Some(namespaces.boundaries().of(name).filter(|_| may_split)?.ranges().count())
         };
-        let (rules, config) = (Rules::current(namespaces), &topics.context.config.balancer);
+        let (rules, config) =
+            (Rules::current(namespaces).with_zones(&peers), &topics.context.config.balancer);
         let actions = self.balancer.round(&plan::Cluster {
             brokers: &reports,
             rules: &rules,

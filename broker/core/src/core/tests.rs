@@ -56,6 +56,7 @@ async fn write_tombstone(cluster: &TestCluster, bookies: &[BookieRef]) -> String
             ensemble: bookies.iter().cloned().map(Some).collect(),
         }],
         repair: Vec::new(),
+        wal: None,
     };
     let key = keys().tombstone(ledger.id);
     write(cluster, vec![Op::put(key.clone(), encode_tombstone(&ledger, TopicId(1), 1))]).await;

@@ -149,6 +149,13 @@ pub(crate) async fn apply_policies(topics: &Arc<Topics>) -> Result<(), MetaError
     stats.failure().map_or(Ok(()), |reason| Err(MetaError::Unavailable(reason)))
 }
 
+/// Starts the garbage collection of write-ahead logs. While `is_leader` holds, it includes those of dead brokers.
+pub(crate) fn start_logs(topics: &Topics, is_leader: impl Fn() -> bool + Send + Sync + 'static) {
+    let ledgers = topics.storage.ledgers.clone();
+    let maintain = async move { ledgers.maintain(is_leader).await };
+    spawn(topics, "write-ahead logs", OnFailure::StopProcess, &topics.context.draining, maintain);
+}
+
 /// Starts the balancer, which acts while `is_leader` holds, and the detection of dead brokers.
 pub(crate) fn start_balancing(
     topics: &Topics,

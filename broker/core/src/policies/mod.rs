@@ -9,7 +9,7 @@ pub(crate) use resolver::PolicyResolver;
 pub use resolver::schema_compatibility;
 
 use crate::quota::Rate;
-use geminga_bookie_client::quorum::QuorumSpec;
+use geminga_bookie_client::ledgers::{StorageClass, Target};
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_catalog::{
     Cleanup, DispatchRate, InactiveDeleteMode, QuotaPolicy, SchemaCompatibility, SubscribeRate,
@@ -197,8 +197,10 @@ pub(crate) struct TopicPolicies {
     pub(crate) compaction_threshold: Option<u64>,
     /// Set if the topic has configs that refine its policies.
     pub(crate) cleanup: Option<Box<Cleanup>>,
-    /// The quorum of new ledgers, unless the broker's default applies.
-    pub(crate) quorum: Option<QuorumSpec>,
+    /// How new ledgers are stored, unless the broker's default applies.
+    pub(crate) target: Option<Target>,
+    /// The class of new ledgers, also if it is the broker's default.
+    pub(crate) storage_class: StorageClass,
 }
 
 impl TopicPolicies {

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::config::Config;
 use crate::quota::Rate;
+use geminga_bookie_client::ledgers::{StorageClass, Target};
 use geminga_broker_catalog::{
     self as catalog, BacklogQuotaType, BrokerSettings, Cleanup, InactiveDeleteMode, Namespaces, Policies,
     QuotaPolicy, ReadPriority, SchemaAutoUpdate, SchemaCompatibility, SubscriptionTypeName, reserved,
@@ -32,6 +33,7 @@ pub(crate) struct PolicyResolver {
     cluster: String,
     dispatch: DispatchConfig,
     cursor_write_interval: Duration,
+    default_class: StorageClass,
     offload_lag_ms: u64,
     offload_together: CompoundPolicy,
 }
@@ -43,6 +45,7 @@ impl PolicyResolver {
             cluster: config.cluster.clone(),
             dispatch: config.dispatch(),
             cursor_write_interval: config.cursor_write_interval(),
+            default_class: config.default_class(),
             offload_lag_ms: tier.map_or(0, |tier| tier.config.deletion_lag_s * 1000),
             offload_together: tier.map_or(CompoundPolicy::default(), |tier| tier.config.compound_policy()),
         }
@@ -64,6 +67,8 @@ impl PolicyResolver {
         let compaction_threshold =
             positive(levels.first(|t| t.compaction_threshold, |n| n.compaction_threshold));
         let mirror = records.topic.as_ref().and_then(|it| it.mirror.as_ref());
+        let target_of = |policy: &Option<catalog::Persistence>| policy.as_ref()?.target(self.default_class);
+        let target = levels.first(|t| target_of(&t.persistence), |n| target_of(&n.persistence));
         let mut policies = TopicPolicies {
             is_mirror: mirror.is_some_and(|it| !it.is_promoted()),
             promoted_at: mirror.and_then(|it| it.end_of(name.partition_index()?)).unwrap_or(0),
@@ -93,7 +98,8 @@ impl PolicyResolver {
             deduplication: levels.deduplication().filter(|_| name.is_persistent()),
             compaction_threshold,
             cleanup: None,
-            quorum: levels.first(|t| t.persistence.as_ref()?.quorum(), |n| n.persistence.as_ref()?.quorum()),
+            target,
+            storage_class: target.map_or(self.default_class, Target::class),
         };
         let inherited = levels.namespace.and_then(|n| n.retention_policies);
         if let Some(cleanup) =
@@ -308,6 +314,7 @@ impl Levels<'_> {
             lag_ms: enabled(lag_ms).unwrap_or(default_lag_ms),
             before: None,
             again: None,
+            through: None,
             uploading: None,
             compound_policy,
         }

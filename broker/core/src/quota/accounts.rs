@@ -1,7 +1,7 @@
 //! This broker's limiters and counters for each tenant and resource group.
 
 use super::activity::Activity;
-use super::budget::{BudgetShare, PublishBudget};
+use super::budget::{BudgetShares, PublishBudget};
 use super::connections::Connections;
 use super::limiter::{Amount, Rate, RateLimiter, SharedLimiter, Tokens};
 use super::limits::RateScope;
@@ -10,6 +10,7 @@ use super::recent::Marker;
 use super::storage::StorageTable;
 use crate::client::Client;
 use crate::config::Config;
+use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_catalog::{Namespaces, ResourceGroup, TenantLimit, TenantQuota};
 use geminga_common::clock::Clock;
 use geminga_common::names::{NamespaceName, TenantName};
@@ -36,7 +37,9 @@ struct TenantAccount {
     /// Messages and bytes in each [`Direction`] since the broker started.
     traffic: [[AtomicU64; 2]; 2],
     /// Opened for the first producer.
-    budget: OnceLock<BudgetShare>,
+    budget: OnceLock<BudgetShares>,
+    /// Bytes published to persistent topics of each storage class.
+    stored: [AtomicU64; 2],
     connections: Connections,
     /// The tenant's connections to other brokers, from their latest reports.
     connections_elsewhere: AtomicU64,
@@ -48,7 +51,8 @@ struct TenantAccount {
 pub(crate) struct Quotas {
     namespaces: Namespaces,
     clock: Arc<dyn Clock>,
-    budget: PublishBudget,
+    /// For each storage class.
+    budgets: [PublishBudget; 2],
     tenants: Mutex<HashMap<TenantName, Arc<TenantAccount>>>,
     groups: Mutex<HashMap<String, Arc<Limiters>>>,
     pub(crate) storage: StorageTable,
@@ -60,9 +64,12 @@ pub(crate) struct Quotas {
 
 impl Quotas {
     pub(crate) fn new(namespaces: Namespaces, config: &Config, clock: Arc<dyn Clock>) -> Self {
-        let budget = PublishBudget::new(config.publish_budget.0, config.publish_window.0, clock.clone());
+        // The object store answers slowly, so a tenant needs a far larger window there.
+        let object = config.object_publish_budget.0;
+        let limits = [(config.publish_budget.0, config.publish_window.0), (object, object / 4)];
+        let budgets = limits.map(|(limit, window)| PublishBudget::new(limit, window, clock.clone()));
         let (tenants, groups, storage, peers, other_brokers) = Default::default();
-        Self { namespaces, clock, budget, tenants, groups, storage, peers, other_brokers }
+        Self { namespaces, clock, budgets, tenants, groups, storage, peers, other_brokers }
     }
 
     /// Returns the limits that the topics of a namespace share with others, set to the cached records. Call
@@ -84,13 +91,14 @@ impl Quotas {
         let (quota, account) = (self.namespaces.quotas().of_tenant(name), tenants.entry(name.clone()));
         let account = account.or_insert_with(|| {
             let marker = Arc::new(self.storage.recent.marker(name));
-            let (limiters, traffic, budget, connections_elsewhere, admission) = Default::default();
+            let (limiters, traffic, budget, stored, connections_elsewhere, admission) = Default::default();
             let connections = Connections::new(marker.clone());
             Arc::new(TenantAccount {
                 marker,
                 limiters,
                 traffic,
                 budget,
+                stored,
                 connections,
                 connections_elsewhere,
                 admission,
@@ -171,8 +179,12 @@ impl Quotas {
     }
 
     /// A tenant's access to the publish budget.
-    pub(crate) fn budget_of(&self, tenant: &TenantName) -> BudgetShare {
-        self.tenant(tenant).0.budget.get_or_init(|| self.budget.share()).clone()
+    pub(crate) fn budget_of(&self, tenant: &TenantName) -> BudgetShares {
+        self.tenant(tenant)
+            .0
+            .budget
+            .get_or_init(|| Arc::new(self.budgets.each_ref().map(PublishBudget::share)))
+            .clone()
     }
 
     /// Checks the tenant's connection quota for a new producer or consumer. Its connection counts for as long
@@ -219,6 +231,15 @@ impl Quotas {
         self.tenants.lock().get(tenant).map(activity).unwrap_or_default()
     }
 
+    /// The bytes that a tenant has published on this broker to topics of each storage class.
+    pub(crate) fn bytes_by_class(&self, tenant: &TenantName) -> [u64; 2] {
+        self.tenants
+            .lock()
+            .get(tenant)
+            .map(|it| it.stored.each_ref().map(|bytes| bytes.load(Relaxed)))
+            .unwrap_or_default()
+    }
+
     /// Records how many connections a tenant has to other brokers.
     pub(crate) fn set_elsewhere(&self, tenant: &TenantName, connections: u64) {
         let is_known = self.tenants.lock().contains_key(tenant);
@@ -229,7 +250,12 @@ impl Quotas {
 
     pub(crate) fn clear_traffic(&self, tenant: &TenantName) {
         if let Some(account) = self.tenants.lock().get(tenant) {
-            account.traffic.iter().flatten().for_each(|counter| counter.store(0, Relaxed));
+            account
+                .traffic
+                .iter()
+                .flatten()
+                .chain(&account.stored)
+                .for_each(|counter| counter.store(0, Relaxed));
             account.marker.mark();
         }
     }
@@ -265,6 +291,10 @@ impl SharedQuotas {
         messages.fetch_add(amount.messages, Relaxed);
         bytes.fetch_add(amount.bytes, Relaxed);
         self.tenant.marker.mark();
+    }
+
+    pub(crate) fn count_stored(&self, class: StorageClass, bytes: u64) {
+        self.tenant.stored[class as usize].fetch_add(bytes, Relaxed);
     }
 
     fn limiters(&self, direction: Direction) -> impl Iterator<Item = (RateScope, &SharedLimiter)> {

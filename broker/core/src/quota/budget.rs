@@ -184,6 +184,10 @@ impl Drop for AccountHandle {
     }
 }
 
+/// A tenant's access to the budget of each storage class. They are separate, so that a slow object store delays no topic
+/// on bookies.
+pub(crate) type BudgetShares = Arc<[BudgetShare; 2]>;
+
 /// One tenant's access to the publish budget. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct BudgetShare(Arc<AccountHandle>);

@@ -30,7 +30,7 @@ pub(crate) mod storage;
 mod tests;
 
 pub(crate) use accounts::{Direction, Quotas, SharedQuotas};
-pub(crate) use budget::{BudgetShare, PublishPermit};
+pub(crate) use budget::{BudgetShares, PublishPermit};
 pub(crate) use limiter::{Amount, Rate, RateLimiter, Unit, Wait};
 pub use limits::RateScope;
 pub(crate) use publish_rates::PublishRates;

@@ -3,7 +3,9 @@
 //! A sender is charged at once, and then waits until the debt from before its charge is paid. Senders therefore
 //! pass in the order of their arrival, except that small batches can overtake the debt of a large one.
 
+use super::budget::{BudgetShare, BudgetShares};
 use super::{Amount, Direction, Rate, RateLimiter, RateScope, SharedQuotas};
+use geminga_bookie_client::ledgers::StorageClass;
 use geminga_common::clock::{Clock, Mono};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -39,6 +41,8 @@ impl State {
 pub(crate) struct PublishRates {
     clock: Arc<dyn Clock>,
     is_set: AtomicBool,
+    /// The topic's storage class is `object`, which selects its publish budget.
+    is_object: AtomicBool,
     state: Mutex<State>,
     changed: Notify,
 }
@@ -66,7 +70,17 @@ impl Drop for Charge<'_> {
 
 impl PublishRates {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, is_set: AtomicBool::new(false), state: Mutex::default(), changed: Notify::new() }
+        let (is_set, is_object, state, changed) = Default::default();
+        Self { clock, is_set, is_object, state, changed }
+    }
+
+    pub(crate) fn set_class(&self, class: StorageClass) {
+        self.is_object.store(class == StorageClass::Object, Relaxed);
+    }
+
+    /// The tenant's share of the publish budget that the topic uses now.
+    pub(crate) fn budget<'a>(&self, shares: &'a BudgetShares) -> &'a BudgetShare {
+        &shares[usize::from(self.is_object.load(Relaxed))]
     }
 
     /// Sets the limits. If a rate has changed, the senders that wait are charged again.

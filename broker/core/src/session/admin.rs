@@ -14,6 +14,7 @@ use crate::topic::{AdminRequest, TopicHandle};
 use crate::unloaded_stats::UnloadedTopics;
 use crate::usage::TenantUsage;
 use futures::StreamExt as _;
+use geminga_bookie_client::ledgers::{StorageClass, StoreFailure};
 use geminga_broker_auth::{Gate, RefusalCounts};
 use geminga_broker_catalog::{Namespaces, NonPersistentRecords};
 use geminga_broker_cluster::ownership::{BundleOwner, Member};
@@ -232,6 +233,17 @@ impl Admin {
             };
         let bookies = fragments.iter().flat_map(|fragment| &fragment.ensemble).flatten();
         Ok(bookies.map(|bookie| bookie.id.to_string()).collect::<BTreeSet<_>>().into_iter().collect())
+    }
+
+    /// The class of ledgers that no persistence policy applies to.
+    #[must_use]
+    pub fn default_class(&self) -> StorageClass {
+        self.core.config().default_class()
+    }
+
+    /// See [`Core::check_object_class`].
+    pub async fn check_object_class(&self) -> Result<(), StoreFailure> {
+        self.core.check_object_class().await
     }
 
     /// Loads a topic, and creates it if its namespace allows auto-creation.

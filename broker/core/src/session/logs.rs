@@ -173,7 +173,7 @@ impl Appender {
         let amount = Amount { messages: batch.messages.into(), bytes: batch.payload.len() as u64 };
         let has_overtaken =
             rates.is_set() && !self.is_closed() && rates.admit(amount, options.continues_request).await;
-        let permit = budget.take(amount.bytes).await;
+        let permit = rates.budget(budget).take(amount.bytes).await;
         topic.append(
             (*key, self.role.clone()),
             batch,

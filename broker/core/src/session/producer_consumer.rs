@@ -4,7 +4,7 @@
 //! results arrive through a sink or a [`Reply`]. Dropping a handle does not detach the client. Its owner must
 //! call `close`, unless the sink has reported `closed`.
 
-use crate::quota::{Amount, BudgetShare, PublishRates};
+use crate::quota::{Amount, BudgetShares, PublishRates};
 use crate::replication::Marker;
 use crate::reply::Reply;
 use crate::topic::snapshot::ConsumerStats;
@@ -27,7 +27,7 @@ const SEND_OVERHEAD: usize = 256;
 pub struct Producer {
     pub(super) topic: TopicHandle,
     pub(super) key: ProducerKey,
-    pub(super) budget: BudgetShare,
+    pub(super) budget: BudgetShares,
     pub(super) rates: Arc<PublishRates>,
     /// The producer's name, which is generated if the client gave none.
     pub name: Arc<str>,
@@ -47,7 +47,7 @@ impl Producer {
         topic: TopicHandle,
         admitted: Admitted,
         schema_version: Option<SchemaVersion>,
-        budget: BudgetShare,
+        budget: BudgetShares,
         rates: Arc<PublishRates>,
     ) -> Self {
         let Admitted { key, name, topic_epoch, last_sequence_id, ready } = admitted;
@@ -112,7 +112,7 @@ impl Producer {
     ) {
         let sends = entries.len() + usize::from(rejection.is_some());
         let bytes = entries.iter().map(|entry| entry.payload.len()).sum::<usize>() + sends * SEND_OVERHEAD;
-        let permit = self.budget.take(bytes as u64).await;
+        let permit = self.rates.budget(&self.budget).take(bytes as u64).await;
         self.topic.publish(self.key, transaction, entries, rejection, permit);
     }
 

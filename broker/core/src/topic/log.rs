@@ -1,6 +1,5 @@
 //! The storage of one topic, as the topic's task uses it.
 
-use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_storage::cursor::{Log, Span};
 use geminga_broker_storage::managed_ledger::{
@@ -95,8 +94,6 @@ topic_log! {
     fn read(&mut self, from: Position, limit: ReadLimit, class: ReadClass) -> ReadOutcome;
     fn read_at(&mut self, positions: &[Position], bytes_max: usize) -> ReadOutcome;
     fn find_by_time(&mut self, time_ms: u64) -> Token;
-    /// Sets the quorum of new ledgers. `None` selects the broker's default.
-    fn set_quorum(&mut self, quorum: Option<QuorumSpec>);
     fn set_batch(&mut self, at: Position, messages: u32);
 
     /// Deletes ledgers below `floor` that retention does not keep. A trim that is already in progress uses

@@ -8,7 +8,6 @@ use super::log::TopicLog;
 use super::message::Message;
 use crate::mailbox::Mailbox;
 use geminga_bookie_client::entry::Header;
-use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_storage::cursor::{Log, Span};
 use geminga_broker_storage::managed_ledger::{
@@ -237,8 +236,6 @@ impl TopicLog for MemoryLog {
     fn find_by_time(&mut self, _: u64) -> Token {
         self.complete(|token| Output::Found { token, result: Ok(None) })
     }
-
-    fn set_quorum(&mut self, _: Option<QuorumSpec>) {}
 
     fn set_batch(&mut self, _: Position, _: u32) {}
 

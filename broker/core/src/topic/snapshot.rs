@@ -78,6 +78,7 @@ pub struct RulesSnapshot {
     pub expire_after_ms: Option<u64>,
     pub evict_above_bytes: Option<u64>,
     pub retention: ml::Retention,
+    pub storage_class: geminga_bookie_client::ledgers::StorageClass,
     /// Entries from this position on are kept for a compaction.
     pub compaction_hold: Option<Position>,
     rates: Rates,
@@ -94,6 +95,7 @@ impl RulesSnapshot {
             expire_after_ms: policies.backlog.expire_after_ms(),
             evict_above_bytes: policies.backlog.evict_above_bytes(),
             retention: policies.backlog.retention,
+            storage_class: topic.storage_class(),
             compaction_hold: topic.compaction_hold(),
             rates: policies.rates.clone(),
         }

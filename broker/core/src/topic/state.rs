@@ -19,6 +19,7 @@ use crate::reply::Reply;
 use crate::topic::conversion::{self, Origin};
 use crate::transaction::Response;
 use crate::transaction::buffer::Buffer;
+use geminga_bookie_client::ledgers::StorageClass;
 use geminga_bookie_client::record::Fragment;
 use geminga_broker_catalog::TenantLimit;
 use geminga_broker_storage::cursor::{AttachmentKey, Attachments};
@@ -191,6 +192,11 @@ impl TopicState {
             last = self.log.previous_position(first)?;
         }
         Some(last)
+    }
+
+    /// The class of new ledgers. A non-persistent topic counts as `Bookkeeper`.
+    pub(super) fn storage_class(&self) -> StorageClass {
+        if self.name.is_persistent() { self.policies.storage_class } else { StorageClass::Bookkeeper }
     }
 
     pub(super) fn has_open_transactions(&self) -> bool {
@@ -386,8 +392,8 @@ impl TopicState {
 
 /// Applies the policies that the log itself carries out.
 pub(super) fn configure_log(log: &mut dyn TopicLog, policies: &TopicPolicies) {
-    log.set_quorum(policies.quorum);
     if let Some(ledgers) = log.ledgers() {
+        ledgers.set_target(policies.target);
         ledgers.set_object_store_first(policies.reads_object_store_first);
     }
 }

@@ -15,6 +15,7 @@ use super::{BlobError, BlobStore, ListedObject, Part, StoreFuture, UploadId};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use geminga_common::clock::Clock;
+use geminga_common::rng::Rng;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use parking_lot::Mutex;
@@ -130,9 +131,19 @@ impl BlobStore for Directory {
     #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
         async move {
-            let root = self.root.clone();
-            Self::blocking(key, move || std::fs::create_dir_all(root)).await?;
-            requests::create(&self.files(key).await?, Path::from(key), key, bytes).await
+            // Only the first claim of the store creates the directory. Later it would hide an unmounted file system.
+            if self.found.lock().is_none() {
+                let root = self.root.clone();
+                Self::blocking(key, move || std::fs::create_dir_all(root)).await?;
+            }
+            // Other processes may create the same key, so the temporary name is random.
+            let (root, name, number) =
+                (self.verified_root(key).await?, key.to_owned(), Rng::from_system().next_u64());
+            Self::blocking(key, move || {
+                let staged = StagedFile::create(&root, &name, number)?;
+                staged.append(&[bytes]).and_then(|()| staged.complete_unless_present())
+            })
+            .await
         }
         .boxed()
     }

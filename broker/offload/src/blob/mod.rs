@@ -145,8 +145,8 @@ pub trait BlobStore: Send + Sync + 'static {
     fn throttled(&self) -> ThrottleStats {
         ThrottleStats::default()
     }
-    /// Stores an object unless the key exists (`If-None-Match`). Returns whether this call created it. Used
-    /// only for the identity object, which marks the store as this cluster's.
+    /// Stores an object unless the key exists (`If-None-Match`). Returns whether this call is known to have
+    /// created it. `false` does not prove that the key exists, because S3 also refuses concurrent requests.
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool>;
     /// Reads a whole object of at most [`SMALL_MAX`] bytes.
     fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes>;

@@ -2,7 +2,7 @@
 //! directory that was checked, even if its path leads elsewhere by then. The calls block.
 
 use bytes::Bytes;
-use rustix::fs::{AtFlags, Mode, OFlags, mkdirat, openat, renameat, unlinkat};
+use rustix::fs::{AtFlags, Mode, OFlags, linkat, mkdirat, openat, renameat, unlinkat};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::{ErrorKind, Result, Write as _};
@@ -60,6 +60,21 @@ impl StagedFile {
     pub(super) fn complete(&self) -> Result<()> {
         self.file.sync_all()?;
         renameat(self.parent(), &self.temporary, self.parent(), &self.name)?;
+        self.sync_directories()
+    }
+
+    /// Like [`Self::complete`], but leaves an existing file in place and then returns false.
+    pub(super) fn complete_unless_present(&self) -> Result<bool> {
+        self.file.sync_all()?;
+        let is_new = match linkat(self.parent(), &self.temporary, self.parent(), &self.name, AtFlags::empty())
+        {
+            Err(Errno::EXIST) => false,
+            linked => linked.map(|()| true)?,
+        };
+        self.sync_directories().map(|()| is_new)
+    }
+
+    fn sync_directories(&self) -> Result<()> {
         // A concurrent upload may have created any of them without having synced it yet.
         self.directories.iter().rev().try_for_each(File::sync_all)
     }

@@ -11,13 +11,14 @@ use geminga_broker_rpc::{Link, Rpc, Service};
 use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};
 use geminga_common::error::Code;
 use geminga_common::tls::{PeerCertificate, ReadHalf, Stream, WriteHalf};
+use geminga_common::zones::Meter;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -117,6 +118,7 @@ impl Relay {
         let peer = self.core.peers().all().into_iter().find(is_target);
         let (process, header) =
             (peer.as_ref().map_or(0, |it| it.process), origin.encode(self.core.process()));
+        let meter = peer.as_ref().map(|it| self.link.meter(&it.link)).unwrap_or_default();
         let stream = match peer {
             Some(peer) => tokio::select! {
                 stream = self.link.open_stream(Service::Relay, &peer.link, &header) => stream.map_err(unreachable)?,
@@ -128,7 +130,7 @@ impl Relay {
         frame.put_u32(connect.len() as u32 + 4);
         frame.put_u32(connect.len() as u32);
         frame.put_slice(connect);
-        Ok(Upstream { stream, pending: frame, permit, rpc: self.core.rpc().clone(), process })
+        Ok(Upstream { stream, meter, pending: frame, permit, rpc: self.core.rpc().clone(), process })
     }
 
     /// Connects to the Pulsar port of a broker of release 0.1. That release would not authorize the client.
@@ -154,6 +156,7 @@ fn is_named(url: &str, target: &str) -> bool {
 /// The connection to the broker that serves a relayed client.
 pub(crate) struct Upstream {
     stream: Stream,
+    meter: Meter,
     /// The bytes that were read from the client before it was relayed.
     pub(crate) pending: Vec<u8>,
     permit: ConnectionPermit,
@@ -174,6 +177,7 @@ impl Upstream {
     /// broker leaves the cluster.
     pub(crate) async fn run(self, from_client: ReadHalf, to_client: WriteHalf, keep_alive: Duration) {
         let (from_broker, to_broker) = self.stream.into_split();
+        let (from_broker, to_broker) = (self.meter.clone().wrap(from_broker), self.meter.wrap(to_broker));
         // The broker may stop reading for long, to apply back-pressure.
         let mut up = pin!(copy((&self.pending[..]).chain(from_client), to_broker, Duration::MAX));
         // While a write to the client is blocked, the end of the broker's connection would go unnoticed.
@@ -188,7 +192,11 @@ impl Upstream {
 }
 
 /// Copies until `from` ends or fails, and then shuts `to` down.
-async fn copy(mut from: impl AsyncRead + Unpin, mut to: WriteHalf, write_limit: Duration) -> io::Result<()> {
+async fn copy(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    write_limit: Duration,
+) -> io::Result<()> {
     let mut buffer = Vec::with_capacity(BUFFER);
     while let Ok(1..) = from.read_buf(&mut buffer).await {
         let write = async {

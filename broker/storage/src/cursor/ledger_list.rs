@@ -182,6 +182,7 @@ mod tests {
             quorum: QuorumSpec::new(1, 1, 1).unwrap(),
             fragments: vec![Fragment { first: EntryId(0), ensemble: vec![None] }],
             repair: Vec::new(),
+            wal: None,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Errors of an open managed ledger.
 
-use geminga_bookie_client::ledgers::AppendError;
+use geminga_bookie_client::ledgers::{AppendError, CreateError};
 use geminga_bookie_client::record as ledger_record;
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, Position};
@@ -81,8 +81,8 @@ pub enum AppendFailure {
     #[error(transparent)]
     Writer(#[from] AppendError),
     /// No ledger could be created. Nothing was sent, and the managed ledger stays usable.
-    #[error("too few writable bookies for a new ledger")]
-    NoBookies,
+    #[error(transparent)]
+    NoLedger(CreateError),
     /// The metadata store timed out. Nothing was sent, and the managed ledger stays usable.
     #[error("metadata store is unavailable")]
     MetadataUnavailable,

@@ -9,7 +9,7 @@ use super::state::{Segment, State};
 use geminga_bookie_client::ledgers::{WriterEvent, WriterEvents};
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::ids::{LedgerId, Position};
-use geminga_common::metadata::{MetaError, Revision};
+use geminga_common::metadata::Revision;
 use std::sync::Arc;
 
 /// Queues an event for the topic's task. Called from any thread; must not block.
@@ -28,7 +28,7 @@ pub struct Event(pub(super) EventKind);
 #[derive(Debug)]
 pub(super) enum EventKind {
     Writer(WriterEvent),
-    Allocated(Result<LedgerId, MetaError>),
+    Allocated(Result<LedgerId, AppendFailure>),
     Committed(Outcome),
     Fetched(Fetched),
     Points {

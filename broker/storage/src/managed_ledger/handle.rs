@@ -20,7 +20,7 @@ use super::refresh::{BookieReader, LastRefresh};
 use super::side::{SideChange, SideFactory, SideLedger, SideObject, SideReader};
 use super::state::State;
 use super::write_path::{Life, WritePath};
-use geminga_bookie_client::quorum::QuorumSpec;
+use geminga_bookie_client::ledgers::Target;
 use geminga_bookie_client::registry::suspects::Suspect;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::ids::{LedgerId, Position};
@@ -225,10 +225,10 @@ impl ManagedLedger {
         }
     }
 
-    /// Sets the quorum of ledgers that are created from now on. `None` selects the broker's default. An open
-    /// ledger that is still empty is replaced.
-    pub fn set_quorum(&mut self, quorum: Option<QuorumSpec>) {
-        self.writes.set_quorum(&self.cx, quorum);
+    /// Sets how ledgers are stored from now on. `None` selects the broker's default. The open ledger is replaced if it
+    /// is still empty, or has another storage class.
+    pub fn set_target(&mut self, target: Option<Target>) {
+        self.writes.set_target(&self.cx, target);
     }
 
     /// Sets whether offloaded ledgers are read from the object store even while bookies hold them.
@@ -265,8 +265,8 @@ impl ManagedLedger {
     /// Returns the means to write side ledgers, which [`Self::change_side`] then adds to the topic.
     #[must_use]
     pub fn side_factory(&self) -> SideFactory {
-        let (attributes, quorum) = (self.cx.attributes(self.state()), self.writes.tail.next_quorum(&self.cx));
-        SideFactory { deps: self.cx.deps.clone(), attributes, quorum }
+        let (attributes, target) = (self.cx.attributes(self.state()), self.writes.tail.next_target(&self.cx));
+        SideFactory { deps: self.cx.deps.clone(), attributes, target }
     }
 
     /// Adds and deletes side ledgers atomically.

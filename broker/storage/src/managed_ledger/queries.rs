@@ -239,7 +239,11 @@ impl ManagedLedger {
             .is_some_and(|it| it.progress().copies != ReplicationStatus::RepairDue);
         let is_quiet = is_healthy && writes.appends.queued() == 0 && !state.roll_due(rolls, Mono::ZERO);
         state.open().filter(|_| is_quiet).map_or(Mono::ZERO, |open| {
-            open.last_sent.saturating_add(rolls.idle_close).min(open.created.saturating_add(rolls.roll_age))
+            let at = open
+                .last_sent
+                .saturating_add(rolls.idle_close)
+                .min(open.created.saturating_add(rolls.roll_age));
+            writes.tail.class_roll_time(&self.cx, state).map_or(at, |by_class| by_class.min(at))
         })
     }
 
@@ -406,6 +410,7 @@ impl ManagedLedger {
         let (run, end_bytes) =
             (list.run_from(list.unarchived()), list.start().bytes + self.state().totals().1);
         let Some(last) = run.last() else { return Due::default() };
+        let rules = &rules.with_object_class(self.state().segments(), now_ms);
         let selected = run.iter().rfind(|it| rules.selects(it, end_bytes - it.before.bytes, now_ms));
         let through = selected.map_or(0, |it| it.number() + 1).max(list.layout().offload_end);
         self.list_reads.offload_through.set(through);

@@ -181,6 +181,9 @@ impl LedgerSource {
             LedgerReadError::Damaged(id, _) => {
                 ReadError::Corrupt(Position::new(self.ledger, id), e.to_string())
             }
+            LedgerReadError::ObjectStore(id, failure) => {
+                ReadError::ObjectStore(Position::new(self.ledger, id), failure.code, failure.reason)
+            }
             LedgerReadError::Lost(ids) => ReadError::Lost(Position::new(self.ledger, ids.first), ids.last),
         })?;
         let runs_on = (first.0..).zip(&entries).all(|(id, e)| e.id.0 == id && e.id <= last);

@@ -2,17 +2,19 @@
 
 use super::commit::BACKOFF;
 use super::context::Context;
+use super::error::AppendFailure;
 use super::event::{Event, EventKind, writer_events};
 use super::state::State;
 use crate::early_rollover::RepairRoll;
+use futures::FutureExt as _;
 use geminga_bookie_client::ledgers::{
-    AppendError, ClosePlan, CreatePlan, ID_LIFETIME, ReplicationStatus, Writer,
+    AppendError, ClosePlan, CreateError, CreatePlan, ID_LIFETIME, ReplicationStatus, StorageClass, Target,
+    Writer,
 };
-use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_common::clock::Mono;
 use geminga_common::ids::LedgerId;
 use geminga_common::log_limit::LogLimiter;
-use geminga_common::metadata::{MetaError, Revision};
+use geminga_common::metadata::Revision;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::OnFailure;
 use std::task::Poll;
@@ -22,6 +24,9 @@ use std::time::Duration;
 const LAFR_WAIT: Duration = Duration::from_secs(1);
 /// How long the open ledger stays in use after a failed rollover, before the next attempt.
 const ROLL_RETRY: Duration = Duration::from_secs(5);
+/// A ledger on object storage closes once it has both this size and this age. That bounds its part of the write-ahead
+/// log's manifest, which every flush rewrites.
+const OBJECT_ROLL: (u64, Duration) = (16 << 20, Duration::from_secs(600));
 
 #[derive(Debug, Default, PartialEq, Eq)]
 enum NextId {
@@ -47,8 +52,8 @@ pub(super) struct Tail {
     /// The open ledger's writer. `None` while no ledger is open.
     pub(super) writer: Option<Box<dyn Writer>>,
     pub(super) counters: TailCounters,
-    /// The quorum of new ledgers, if a policy overrides the default.
-    pub(super) quorum: Option<QuorumSpec>,
+    /// How new ledgers are stored, if a policy overrides the default.
+    pub(super) target: Option<Target>,
     next_id: NextId,
     /// When the open ledger stopped taking entries in order to close.
     sealed: Option<Mono>,
@@ -86,6 +91,16 @@ impl Tail {
         self.repair_roll.is_due(now)
     }
 
+    /// When the open ledger must close because of its storage class.
+    pub(super) fn class_roll_time(&self, cx: &Context, state: &State) -> Option<Mono> {
+        let (class, open) = (self.writer.as_ref()?.class(), state.open()?);
+        if class != self.next_target(cx).class() {
+            return Some(Mono::ZERO);
+        }
+        (class == StorageClass::Object && open.confirmed_bytes >= OBJECT_ROLL.0)
+            .then(|| open.created + OBJECT_ROLL.1)
+    }
+
     /// Records that a rollover was started because the open ledger is under-replicated.
     pub(super) fn rolling_for_repair(&mut self, cx: &Context, state: &State, now: Mono) {
         let ledger = state.open().map(|open| open.id.0);
@@ -119,8 +134,11 @@ impl Tail {
 
     /// The id for the next ledger. If none is ready, requests one and returns `None`.
     pub(super) fn next_id(&mut self, cx: &Context, state: &State) -> Option<LedgerId> {
+        let is_prepared = || cx.deps.ledgers.prepare(self.next_target(cx)).now_or_never() == Some(Ok(()));
         match self.next_id {
-            NextId::Ready(id, since) if cx.deps.clock.mono() < since + ID_LIFETIME => return Some(id),
+            NextId::Ready(id, since) if cx.deps.clock.mono() < since + ID_LIFETIME && is_prepared() => {
+                return Some(id);
+            }
             NextId::Ready(..) => self.next_id = NextId::Unknown,
             NextId::Unknown | NextId::Requested => {}
         }
@@ -128,14 +146,14 @@ impl Tail {
         None
     }
 
-    /// Starts allocating the next ledger's id, unless one is ready or already requested.
+    /// Starts allocating the next ledger's id and preparing its storage, unless one is ready or already requested.
     pub(super) fn request_id(&mut self, cx: &Context, state: &State) {
         if self.next_id != NextId::Unknown {
             return;
         }
         self.next_id = NextId::Requested;
         let (ledgers, clock) = (cx.deps.ledgers.clone(), cx.deps.clock.clone());
-        let (above, events) = (state.highest_ledger(), cx.events.clone());
+        let (above, events, target) = (state.highest_ledger(), cx.events.clone(), self.next_target(cx));
         let until = clock.mono() + cx.deps.config.metadata_deadline;
         let stop = cx.deps.tasks.token();
         cx.deps.tasks.spawn("ledger id", OnFailure::StopProcess, async move {
@@ -150,38 +168,43 @@ impl Tail {
                     () = tokio::time::sleep(retries.next_delay()) => {}
                 }
             };
+            let result = match result {
+                Ok(id) => ledgers.prepare(target).await.map(|()| id).map_err(AppendFailure::NoLedger),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot allocate a ledger id");
+                    Err(AppendFailure::MetadataUnavailable)
+                }
+            };
             events(Event(EventKind::Allocated(result)));
         });
     }
 
-    /// Stores the result of an id allocation. Returns whether it succeeded.
-    pub(super) fn on_allocated(&mut self, cx: &Context, result: Result<LedgerId, MetaError>) -> bool {
-        self.next_id = match result {
-            Ok(id) => NextId::Ready(id, cx.deps.clock.mono()),
-            Err(error) => {
-                tracing::warn!(topic = %cx.topic.as_str(), %error, "cannot allocate a ledger id");
-                NextId::Unknown
-            }
-        };
-        self.next_id != NextId::Unknown
+    /// Stores the result of an id allocation.
+    pub(super) fn on_allocated(&mut self, cx: &Context, id: Option<LedgerId>) {
+        self.next_id = id.map_or(NextId::Unknown, |id| NextId::Ready(id, cx.deps.clock.mono()));
     }
 
-    /// Chooses the ensemble of the next ledger. Returns `None` if too few bookies are writable.
-    pub(super) fn plan_create(&mut self, cx: &Context, state: &State, id: LedgerId) -> Option<CreatePlan> {
+    /// Chooses where the next ledger is stored.
+    pub(super) fn plan_create(
+        &mut self,
+        cx: &Context,
+        state: &State,
+        id: LedgerId,
+    ) -> Result<CreatePlan, CreateError> {
         let resumable = ((cx.deps.may_page)() && !cx.deps.guard.is_empty()).then(|| cx.deps.ownership());
         let plan =
-            cx.deps.ledgers.plan_create_with(id, cx.attributes(state), self.next_quorum(cx), resumable);
+            cx.deps.ledgers.plan_create_with(id, cx.attributes(state), self.next_target(cx), resumable);
         if let Err(error) = &plan
             && let Some(suppressed) = self.no_ledger.admit(cx.deps.clock.mono())
         {
             tracing::warn!(topic = %cx.topic.as_str(), %error, suppressed, "cannot create a new ledger");
         }
-        plan.ok()
+        plan
     }
 
-    /// The quorum of ledgers that are created now.
-    pub(super) fn next_quorum(&self, cx: &Context) -> QuorumSpec {
-        self.quorum.unwrap_or_else(|| cx.deps.ledgers.default_quorum())
+    /// How ledgers that are created now are stored.
+    pub(super) fn next_target(&self, cx: &Context) -> Target {
+        self.target.unwrap_or_else(|| cx.deps.ledgers.default_target())
     }
 
     /// Records a failed ledger creation. An open ledger takes entries again, and its rollover is postponed.

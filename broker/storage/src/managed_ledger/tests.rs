@@ -266,11 +266,13 @@ async fn a_ledger_that_is_opened_early_takes_the_first_append_or_is_dropped() {
 async fn a_quorum_that_is_set_before_the_first_append_applies_to_it() {
     let rig = Rig::new(small());
     let mut owner = rig.open().await;
-    owner.ml.set_quorum(geminga_bookie_client::quorum::QuorumSpec::new(1, 1, 1).ok());
+    owner.ml.set_target(Some(geminga_bookie_client::ledgers::Target::Bookies(
+        geminga_bookie_client::quorum::QuorumSpec::SINGLE,
+    )));
     open_early(&mut owner).await;
     // This change is in flight and delays the rollover.
     owner.ml.set_topic_epoch(2);
-    owner.ml.set_quorum(None);
+    owner.ml.set_target(None);
     let ledger = owner.append(0..1).await[0].ledger;
     let token = owner.ml.close();
     owner.changed(token).await.unwrap();
@@ -356,6 +358,7 @@ fn closed(id: u64, entries: u64) -> ClosedLedger {
             ensemble: MemoryBookies::new(1).refs().into_iter().map(Some).collect(),
         }],
         repair: Vec::new(),
+        wal: None,
     }
 }
 

@@ -18,10 +18,9 @@ use super::jobs::Job;
 use super::state::{Change, OpenTail};
 use super::tail::Tail;
 use super::tombstones;
-use geminga_bookie_client::ledgers::{ClosePlan, WriterEvent};
-use geminga_bookie_client::quorum::QuorumSpec;
+use geminga_bookie_client::ledgers::{ClosePlan, Target, WriterEvent};
 use geminga_common::ids::{LedgerId, Position};
-use geminga_common::metadata::{MetaError, Txn};
+use geminga_common::metadata::Txn;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::OnFailure;
 use std::collections::VecDeque;
@@ -55,7 +54,7 @@ pub(super) struct WritePath {
     pub(super) background: Background,
     /// A ledger is to be opened although no entry waits for it.
     opens_early: bool,
-    /// The open ledger is empty and has an outdated quorum, so entries wait for its rollover.
+    /// The open ledger has an outdated storage class, or is empty and has an outdated quorum, so entries wait for its rollover.
     awaits_roll: bool,
     /// The metadata transaction in flight, and the requested change, if any, that it completes.
     committing: Option<(PendingUpdate, Option<Job>)>,
@@ -117,11 +116,13 @@ impl WritePath {
         }
     }
 
-    pub(super) fn set_quorum(&mut self, cx: &Context, quorum: Option<QuorumSpec>) {
-        let is_changed = std::mem::replace(&mut self.tail.quorum, quorum) != quorum;
+    pub(super) fn set_target(&mut self, cx: &Context, target: Option<Target>) {
+        let is_changed = std::mem::replace(&mut self.tail.target, target) != target;
         let is_opening = self.committing.as_ref().is_some_and(|(pending, _)| pending.update.create.is_some());
         let is_empty = self.record.state.open().map_or(is_opening, |open| open.sent == 0);
-        if is_changed && is_empty && self.life == Life::Alive && (cx.deps.may_change)() {
+        let class = self.tail.next_target(cx).class();
+        let has_other_class = self.tail.writer.as_ref().is_some_and(|writer| writer.class() != class);
+        if is_changed && (is_empty || has_other_class) && self.life == Life::Alive && (cx.deps.may_change)() {
             self.awaits_roll = true;
             self.jobs.push_back(Job::Roll(None));
             self.advance_and_wake(cx);
@@ -205,12 +206,13 @@ impl WritePath {
         self.advance_and_wake(cx);
     }
 
-    /// Queues a rollover if the open ledger is idle, full, old or under-replicated.
+    /// Queues a rollover if the open ledger is idle, full, old, under-replicated or of an outdated storage class.
     pub(super) fn roll_if_due(&mut self, cx: &Context) {
         let now = cx.deps.clock.mono();
         let CommittedRecord { state, rolls, .. } = &self.record;
         let repair = self.tail.repair_is_due(now, &mut self.rng);
-        let due = repair || state.idle(rolls, now) || state.roll_due(rolls, now);
+        let by_class = self.tail.class_roll_time(cx, state).is_some_and(|at| at <= now);
+        let due = repair || by_class || state.idle(rolls, now) || state.roll_due(rolls, now);
         let quiet = self.appends.queued() == 0 && self.jobs.is_empty();
         if due && quiet && self.life == Life::Alive && !self.tail.roll_is_postponed(cx) {
             self.jobs.push_back(Job::Roll(None));
@@ -244,11 +246,14 @@ impl WritePath {
         }
     }
 
-    pub(super) fn on_allocated(&mut self, cx: &Context, result: Result<LedgerId, MetaError>) {
-        let allocated = self.tail.on_allocated(cx, result);
-        self.opens_early &= allocated;
-        if !allocated && self.life != Life::Dead && self.appends.queued() > 0 {
-            self.creation_failed(cx, AppendFailure::MetadataUnavailable);
+    pub(super) fn on_allocated(&mut self, cx: &Context, result: Result<LedgerId, AppendFailure>) {
+        self.tail.on_allocated(cx, result.as_ref().ok().copied());
+        self.opens_early &= result.is_ok();
+        if let Err(error) = result
+            && self.life != Life::Dead
+            && self.appends.queued() > 0
+        {
+            self.creation_failed(cx, error);
         }
     }
 
@@ -493,9 +498,12 @@ impl WritePath {
     fn open_next_ledger(&mut self, cx: &Context) -> bool {
         let Some(id) = self.tail.next_id(cx, &self.record.state) else { return false };
         self.opens_early = false;
-        let Some(plan) = self.tail.plan_create(cx, &self.record.state, id) else {
-            self.creation_failed(cx, AppendFailure::NoBookies);
-            return true;
+        let plan = match self.tail.plan_create(cx, &self.record.state, id) {
+            Ok(plan) => plan,
+            Err(error) => {
+                self.creation_failed(cx, AppendFailure::NoLedger(error));
+                return true;
+            }
         };
         // Plan the close last, because it stops the writer permanently.
         let Poll::Ready(close) = self.poll_close(cx) else { return false };

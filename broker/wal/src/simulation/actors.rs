@@ -1,12 +1,18 @@
 //! The processes of a run: a writer, and brokers that read, recover, collect and sweep. They pause and crash at random.
 
 use super::faults::Pause;
-use super::world::{Report, World, entry, small_config};
-use crate::record::State;
-use crate::{Deps, Reader, Wal, WalError, WalId, collect, recover, sweep};
+use super::world::{READ_BYTES, Report, World, entry, from, small_config};
+use crate::buffer::Receipt;
+use crate::collector::{attend, collect};
+use crate::reader::Reader;
+use crate::record::{State, WalId};
+use crate::recovery::recover;
+use crate::sweep::sweep;
+use crate::writer::Wal;
+use crate::{Deps, WalError};
 use geminga_common::clock::Clock as _;
-use geminga_common::ids::{EntryId, LedgerId};
-use geminga_common::metadata::{Op, Txn, TxnOutcome};
+use geminga_common::ids::LedgerId;
+use geminga_common::metadata::{MetadataStore as _, Op, Txn, TxnOutcome};
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +37,8 @@ pub(super) async fn create_ledger(world: &Arc<World>, wal: &Wal, ledger: LedgerI
     }
     world.ledger(ledger, |_| ());
     let world = world.clone();
-    let listener = move |result: Result<EntryId, _>| {
-        let Ok(last) = result else { return world.count("fenced", 1) };
+    let listener = move |result: Result<Receipt, _>| {
+        let Ok(Receipt { last, .. }) = result else { return world.count("fenced", 1) };
         let known = world.ledger(ledger, |it| {
             std::mem::replace(it, super::world::Ledger { acknowledged: last.0 + 1, ..*it })
         });
@@ -91,7 +97,7 @@ async fn operate(world: Arc<World>, wal: Arc<Wal>) {
         let Some((ledger, known)) = any_ledger(&world) else { continue };
         match world.below(60) {
             0 => drop(wal.close().await),
-            1..4 if wal.drain(ledger).await.is_ok() => {
+            1..4 if wal.drain(&[ledger]).await.is_ok() => {
                 let reader = Reader::new(&world.direct_deps(), wal.id());
                 if reader.refresh().await.is_ok() {
                     world.check_end(ledger, &reader);
@@ -100,7 +106,7 @@ async fn operate(world: Arc<World>, wal: Arc<Wal>) {
             4..20 if wal.flush().await.is_ok() => world.ledger(ledger, |it| it.flushed = known.appended),
             _ if known.acknowledged > 0 => {
                 let first = world.below(known.acknowledged);
-                world.check_read(ledger, first, wal.read(ledger, EntryId(first)).await);
+                world.check_read(ledger, first, wal.read(ledger, from(first), READ_BYTES).await);
             }
             _ => {}
         }
@@ -112,7 +118,7 @@ async fn read(world: Arc<World>, reader: Reader) {
         nap(&world, 3000).await;
         if let Some((ledger, known)) = any_ledger(&world).filter(|it| it.1.flushed > 0) {
             let first = world.below(known.flushed);
-            world.check_read(ledger, first, reader.read(ledger, EntryId(first)).await);
+            world.check_read(ledger, first, reader.read(ledger, from(first), READ_BYTES).await);
             world.count("foreign reads", 1);
         }
     }
@@ -210,7 +216,7 @@ pub(super) async fn run(seed: u64) -> Report {
 }
 
 /// Reads everything after the last pause has ended, and then deletes everything.
-async fn finish(world: &Arc<World>, wal: WalId) {
+pub(super) async fn finish(world: &Arc<World>, wal: WalId) {
     sleep(Duration::from_secs(90)).await;
     let (deps, ledgers) = (world.direct_deps(), world.live_ledgers());
     while sweep(&deps).await != Ok(0) {
@@ -233,6 +239,9 @@ async fn finish(world: &Arc<World>, wal: WalId) {
     }
     while (collect(&deps, wal).await, sweep(&deps).await) != (Err(WalError::NoRecord), Ok(0)) {
         sleep(Duration::from_secs(1)).await;
+    }
+    if let Some(due) = world.meta.get(&world.keys.due_wal(wal.0)).await.unwrap() {
+        attend(&deps, wal, &due).await.unwrap();
     }
     world.check_leaks().await;
 }

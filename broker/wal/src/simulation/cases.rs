@@ -2,8 +2,11 @@
 
 use super::actors::{append, create_ledger};
 use super::world::{World, small_config};
+use crate::error::Fenced;
 use crate::objects::Objects;
-use crate::{Config, Fenced, Wal, WalError, recover};
+use crate::recovery::recover;
+use crate::writer::Wal;
+use crate::{Config, WalError};
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
@@ -74,10 +77,22 @@ async fn without_the_metadata_store_acknowledgements_continue_until_memory_is_fu
     let (world, wal) = start(small_config(), 1).await;
     world.state.lock().is_metadata_down = true;
     append(&world, &wal, LEDGER, 1000);
-    elapse(60_000).await;
+    elapse(20_000).await;
     assert!((50..200).contains(&count(&world, "acknowledged")));
     world.state.lock().is_metadata_down = false;
     assert_eq!((wal.flush().await, count(&world, "acknowledged")), (Ok(()), 1000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_log_fails_its_ledgers_and_keeps_what_it_has_acknowledged() {
+    let (world, wal) = start(small_config(), 1).await;
+    world.state.lock().is_metadata_down = true;
+    append(&world, &wal, LEDGER, 1000);
+    elapse(35_000).await;
+    assert_eq!((count(&world, "fenced"), wal.is_open()), (1, false));
+    world.state.lock().is_metadata_down = false;
+    world.check_end(LEDGER, &recover(&world.deps(), wal.id()).await.unwrap());
+    assert_eq!(world.state.lock().report.violation, None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -91,8 +106,11 @@ async fn a_damaged_object_is_reported_and_never_ends_a_ledger() {
     assert_eq!(recover(&deps, wal.id()).await.err(), Some(WalError::Corrupt(log.clone())));
     world.blobs.tamper(&log, flip);
     let reader = recover(&deps, wal.id()).await.unwrap();
-    assert_eq!(reader.read(LEDGER, EntryId(1)).await.unwrap().len(), 2);
+    assert_eq!(reader.read(LEDGER, EntryId(1)..=EntryId(2), usize::MAX).await.unwrap().len(), 2);
     let segment = reader.at().key(reader.manifest().segments[0].name);
     world.blobs.tamper(&segment, flip);
-    assert_eq!(reader.read(LEDGER, EntryId(0)).await, Err(WalError::Corrupt(segment)));
+    assert_eq!(
+        recover(&world.deps(), wal.id()).await.unwrap().read(LEDGER, EntryId(0)..=EntryId(2), 0).await,
+        Err(WalError::Corrupt(segment))
+    );
 }

@@ -24,6 +24,16 @@ pub(super) const LATE_MS_MAX: u64 = 2500;
 #[derive(Debug, Default)]
 pub(super) struct Pause(Mutex<Option<Vec<Waker>>>);
 
+thread_local! {
+    /// The process whose task is being polled.
+    static RUNNING: std::cell::Cell<Option<Arc<Pause>>> = const { std::cell::Cell::new(None) };
+}
+
+/// The explorer's faults: those of [`request`], and a pause of its sender.
+const SCRIPTED_FAULTS: u64 = 5;
+/// Longer than a recovery's head start, and than the time for which garbage is kept.
+const SCRIPTED_PAUSE: Duration = Duration::from_secs(8);
+
 impl Pause {
     pub(super) fn begin(&self) {
         self.0.lock().get_or_insert_default();
@@ -41,7 +51,10 @@ impl Scheduler for Pause {
                 wakers.push(cx.waker().clone());
                 return Poll::Pending;
             }
-            task.poll_unpin(cx)
+            RUNNING.set(Some(self.clone()));
+            let poll = task.poll_unpin(cx);
+            RUNNING.take();
+            poll
         }))
     }
 }
@@ -49,16 +62,28 @@ impl Scheduler for Pause {
 /// Sends a request, which arrives whatever happens to its sender. `None` if the sender sees a failure.
 fn request<T: Send + 'static>(
     world: &Arc<World>,
+    is_explored: bool,
     apply: impl FnOnce(Arc<World>) -> BoxFuture<'static, T> + Send + 'static,
 ) -> BoxFuture<'static, Option<T>> {
     let world = world.clone();
     Box::pin(async move {
-        let fault = world.has_fault().then(|| world.below(4));
+        let scripted = is_explored.then(|| world.scripted(SCRIPTED_FAULTS)).flatten();
+        let fault = scripted.or_else(|| world.has_fault().then(|| world.below(4)));
+        if let Some(pause) =
+            RUNNING.take().inspect(|it| RUNNING.set(Some(it.clone()))).filter(|_| fault == Some(4))
+        {
+            pause.begin();
+            world.tasks.spawn(
+                "pause",
+                OnFailure::StopProcess,
+                sleep(SCRIPTED_PAUSE).map(move |()| pause.end()),
+            );
+        }
         let [mut there, mut back] = [world.latency(), world.latency()];
         if matches!(fault, Some(2 | 3)) {
-            there = Duration::from_millis(world.below(LATE_MS_MAX));
+            there = Duration::from_millis(scripted.map_or_else(|| world.below(LATE_MS_MAX), |_| LATE_MS_MAX));
         }
-        if fault == Some(1) && world.below(3) == 0 {
+        if fault == Some(1) && scripted.is_none() && world.below(3) == 0 {
             back = Duration::from_millis(world.below(8000));
         }
         let ((sender, answer), inner) = (tokio::sync::oneshot::channel(), world.clone());
@@ -86,7 +111,9 @@ impl FaultyBlobs {
         self.0.count("object store requests", 1);
         let (key, failed) =
             (key.to_owned(), BlobError::Failed { key: key.to_owned(), reason: "simulated".into() });
-        request(&self.0, move |world| async move { apply(&world, &key).await }.boxed())
+        // A recovery reads far ahead, where the explorer's writer never gets.
+        let is_explored = key.split_once("/log/").is_none_or(|it| it.1.parse::<u64>().unwrap() < 5);
+        request(&self.0, is_explored, move |world| async move { apply(&world, &key).await }.boxed())
             .map(|it| it.unwrap_or(Err(failed)))
             .boxed()
     }
@@ -97,7 +124,11 @@ impl BlobStore for FaultyBlobs {
         self.0.count("log PUTs", 1);
         // S3 answers 409 if another request for the key is in progress, even if that one fails.
         self.call(key, |world, key| {
-            if world.has_fault() { async { Ok(false) }.boxed() } else { world.blobs.create(key, bytes) }
+            if world.scripted(1).is_some() || world.has_fault() {
+                async { Ok(false) }.boxed()
+            } else {
+                world.blobs.create(key, bytes)
+            }
         })
     }
 
@@ -167,7 +198,7 @@ impl FaultyMeta {
         if self.world.state.lock().is_metadata_down {
             return async { Err(MetaError::Unavailable("simulated".into())) }.boxed();
         }
-        request(&self.world, apply)
+        request(&self.world, true, apply)
             .map(|it| it.unwrap_or(Err(MetaError::Unknown("simulated".into()))))
             .boxed()
     }

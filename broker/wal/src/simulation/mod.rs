@@ -5,21 +5,31 @@
 //! | `faults` | stores that delay, fail and reorder requests; processes that pause and crash |
 //! | `world` | the shared state of a run, and the checks |
 //! | `actors` | what the processes of a run do |
+//! | `explorer` | one history with every combination of a few faults |
 //! | `cases` | scripted cases |
 //!
 //! `GEMINGA_SEEDS=first..end` selects the seeds.
 
 mod actors;
 mod cases;
+mod explorer;
 mod faults;
 mod world;
 
 use std::ops::Range;
 use world::Report;
 
+fn in_simulated_time<T>(work: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .unwrap()
+        .block_on(work)
+}
+
 fn run(seed: u64) -> Report {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.unwrap().block_on(actors::run(seed))
+    in_simulated_time(actors::run(seed))
 }
 
 fn seeds(default: Range<u64>) -> Range<u64> {

@@ -3,8 +3,10 @@
 use super::faults::{FaultyBlobs, FaultyMeta, LATE_MS_MAX};
 use crate::format::HEADER_LEN;
 use crate::objects::Objects;
-use crate::record::WalRecord;
-use crate::{Config, Deps, Reader, WalError, WalId, recover};
+use crate::reader::Reader;
+use crate::record::{WalId, WalRecord};
+use crate::recovery::recover;
+use crate::{Config, Deps, WalError};
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Entry, Header, Kind};
 use geminga_common::clock::{Clock, Mono};
@@ -22,6 +24,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// More than one short run.
+pub(super) const READ_BYTES: usize = 300;
+
+pub(super) fn from(first: u64) -> std::ops::RangeInclusive<EntryId> {
+    EntryId(first)..=EntryId(u64::MAX)
+}
 
 pub(super) struct SimClock(Instant);
 
@@ -66,6 +75,16 @@ pub(super) struct State {
     /// A process has crashed after the log was sealed, so it may have left objects that nothing names.
     pub(super) may_leak: bool,
     pub(super) report: Report,
+    /// Only the explorer has one.
+    pub(super) script: Option<Script>,
+}
+
+#[derive(Default)]
+pub(super) struct Script {
+    /// The fault at each of these steps.
+    pub(super) faults: Vec<(usize, u64)>,
+    /// How many faults were possible at each step so far.
+    pub(super) choices: Vec<u64>,
 }
 
 pub(super) struct World {
@@ -134,6 +153,14 @@ impl World {
         has_fault
     }
 
+    /// Takes a step at which the explorer may choose one of so many faults.
+    pub(super) fn scripted(&self, choices: u64) -> Option<u64> {
+        let mut state = self.state.lock();
+        let script = state.script.as_mut()?;
+        script.choices.push(choices);
+        script.faults.iter().find(|it| it.0 + 1 == script.choices.len()).map(|it| it.1)
+    }
+
     /// One way.
     pub(super) fn latency(&self) -> Duration {
         let range = self.state.lock().latency_ms.clone();
@@ -159,9 +186,8 @@ impl World {
     }
 
     fn deps_on(&self, blobs: Arc<dyn BlobStore>, meta: Arc<dyn MetadataStore>) -> Arc<Deps> {
-        let (keys, clock, config) = (self.keys.clone(), self.clock.clone(), self.config.clone());
         let rng = Rng::seeded(self.below(u64::MAX)).into();
-        Arc::new(Deps { blobs, prefix: "c".into(), meta, keys, clock, rng, log: Default::default(), config })
+        Arc::new(Deps { rng, ..Deps::new("c", blobs, meta, self.clock.clone(), self.config.clone()) })
     }
 
     pub(super) fn deps(self: &Arc<Self>) -> Arc<Deps> {
@@ -227,7 +253,8 @@ impl World {
             let (mut next, end) =
                 (0, reader.last_entry(*ledger).map_or(0, |it| it.0 + 1).max(known.acknowledged));
             while next < end
-                && let Some(count) = self.check_read(*ledger, next, reader.read(*ledger, EntryId(next)).await)
+                && let Some(count) =
+                    self.check_read(*ledger, next, reader.read(*ledger, from(next), READ_BYTES).await)
             {
                 next += count;
             }

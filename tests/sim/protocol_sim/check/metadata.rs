@@ -85,6 +85,7 @@ impl Checker {
                 quorum: record.quorum,
                 fragments: record.fragments.clone(),
                 repair: Vec::new(),
+                wal: None,
             };
             self.closed(closed);
         }

@@ -29,7 +29,12 @@ async fn world(holders: &[usize]) -> (MemoryBookies, LedgerView) {
     }
     let ensemble = bookies.refs().into_iter().map(Some).collect();
     let quorum = QuorumSpec::new(3, 3, 2).unwrap();
-    let view = LedgerView { id: LEDGER, quorum, fragments: vec![Fragment { first: EntryId(0), ensemble }] };
+    let view = LedgerView {
+        id: LEDGER,
+        quorum,
+        fragments: vec![Fragment { first: EntryId(0), ensemble }],
+        wal: None,
+    };
     (bookies, view)
 }
 

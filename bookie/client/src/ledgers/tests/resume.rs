@@ -13,8 +13,8 @@ async fn acquire(w: &World, epoch: u64) -> Ownership {
 }
 
 async fn create(w: &World, owner: &Ownership, texts: &[&str]) -> Open {
-    let (id, quorum) = (w.client.allocate_id(None).await.unwrap(), w.client.default_quorum());
-    let plan = w.client.plan_create_with(id, attributes(), quorum, Some(owner.clone())).unwrap();
+    let (id, target) = (w.client.allocate_id(None).await.unwrap(), w.client.default_target());
+    let plan = w.client.plan_create_with(id, attributes(), target, Some(owner.clone())).unwrap();
     let revision = commit(w, plan.compares.clone(), plan.ops.clone()).await;
     let (tx, events) = mpsc::channel(100);
     let mut open =

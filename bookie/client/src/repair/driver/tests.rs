@@ -37,6 +37,7 @@ fn ledger(members: Vec<Option<BookieRef>>, repair: Vec<RepairRange>) -> ClosedLe
         quorum: QuorumSpec::new(3, 3, 2).unwrap(),
         fragments: vec![Fragment { first: EntryId(0), ensemble: members }],
         repair,
+        wal: None,
     }
 }
 

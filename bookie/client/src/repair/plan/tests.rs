@@ -31,6 +31,7 @@ fn ledger(
         quorum: QuorumSpec::new(3, 3, 2).unwrap(),
         fragments: fragments.iter().map(fragment).collect(),
         repair: repair.iter().map(range).collect(),
+        wal: None,
     }
 }
 

@@ -69,6 +69,11 @@ const TRAFFIC: &[Column] = &[
     ("Offloaded", "offloadedStorageSize", size),
     ("Messages in", "msgInCounter", text),
     ("Bytes in", "bytesInCounter", size),
+    ("Bytes in, class bookkeeper", "bookkeeperBytesIn", size),
+    ("Bytes in, class object", "objectBytesIn", size),
+    ("Log PUTs, class object", "objectLogPuts", text),
+    ("Offload requests", "offloadRequests", text),
+    ("Offload traffic", "offloadBytes", size),
     ("Messages out", "msgOutCounter", text),
     ("Bytes out", "bytesOutCounter", size),
 ];

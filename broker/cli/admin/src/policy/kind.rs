@@ -21,6 +21,7 @@ pub(super) enum Kind {
     Switch,
     OneOf(Names),
     SomeOf(Names),
+    Name,
     Words,
     Pairs,
     /// Another kind, or a word that stands for a special number, such as `unlimited` for -1.
@@ -73,6 +74,7 @@ impl Kind {
                 names.iter().find(is_meant).map(|(_, json)| (*json).into()).ok_or_else(invalid)
             }
             Self::SomeOf(names) => words(text).map(|word| Self::OneOf(names).parse(word)).collect(),
+            Self::Name => Ok(text.into()),
             Self::Words => Ok(words(text).collect()),
             Self::Pairs => {
                 let pair =
@@ -96,7 +98,7 @@ impl Kind {
             Self::SomeOf(names) => Some(
                 items(value).iter().map(|it| Self::OneOf(names).format(it)).collect::<Vec<_>>().join(","),
             ),
-            Self::Count | Self::Decimal | Self::Words | Self::Pairs => None,
+            Self::Count | Self::Decimal | Self::Name | Self::Words | Self::Pairs => None,
         };
         formatted.unwrap_or_else(|| text(value))
     }
@@ -110,6 +112,7 @@ impl Kind {
             Self::Switch => "on|off".to_owned(),
             Self::OneOf(names) => names.iter().map(|(name, _)| *name).collect::<Vec<_>>().join("|"),
             Self::SomeOf(names) => Self::OneOf(names).syntax() + ",...",
+            Self::Name => "NAME".to_owned(),
             Self::Words => "NAME,...".to_owned(),
             Self::Pairs => "NAME=VALUE,...".to_owned(),
         }

@@ -65,6 +65,7 @@ pub(crate) static POLICIES: &[Policy] = &[
         .put()
         .fixed(),
     both("persistence", "persistence", fields(PERSISTENCE)),
+    namespace("preferred-zone", "preferredZone", Single(Kind::Name)),
     both("offload", "offloadPolicies", fields(OFFLOAD)),
     namespace("offload-threshold", "offloadThreshold", Single(Or(&BYTES, "off", -1))).put().fixed(),
     namespace("offload-age", "offloadThresholdInSeconds", Single(Or(&SECONDS, "off", -1))).put().fixed(),
@@ -130,9 +131,15 @@ const AUTO_TOPICS: &[Field] = &[
 ];
 const AUTO_SUBSCRIPTIONS: &[Field] = &[Field("enabled", "allowAutoSubscriptionCreation", Switch, Required)];
 const PERSISTENCE: &[Field] = &[
-    Field("ensemble", "bookkeeperEnsemble", Count, Required),
-    Field("write-quorum", "bookkeeperWriteQuorum", Count, Required),
-    Field("ack-quorum", "bookkeeperAckQuorum", Count, Required),
+    Field("ensemble", "bookkeeperEnsemble", Count, Omitted),
+    Field("write-quorum", "bookkeeperWriteQuorum", Count, Omitted),
+    Field("ack-quorum", "bookkeeperAckQuorum", Count, Omitted),
+    Field(
+        "class",
+        "managedLedgerStorageClassName",
+        OneOf(&[("bookkeeper", "bookkeeper"), ("object", "object")]),
+        Omitted,
+    ),
     Field("mark-delete-rate", "managedLedgerMaxMarkDeleteRate", Decimal, Omitted),
 ];
 const OFFLOAD: &[Field] = &[

@@ -72,9 +72,9 @@ pub(crate) struct UpArgs {
     /// on. The port flags apply to the first; the others get free ports.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
     brokers: Option<u16>,
-    /// Number of bookies at the first start, 1 to 9. Default 3. The quorum is 3/3/2, or lower with fewer than
-    /// three bookies.
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
+    /// Number of bookies at the first start, 0 to 9. Default 3. The quorum is 3/3/2, or lower with fewer than
+    /// three bookies. With 0, topics are stored in the object store of `--config`, or else in `DIR/bucket`.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(0..=9))]
     bookies: Option<u16>,
     /// Configuration file (TOML) for the brokers and the bookies, for example with a `[broker.offload]` table.
     /// This command overrides its ports, metadata URL and quorum. The path is remembered for later starts.

@@ -176,7 +176,13 @@ fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> 
                 // The configured TLS ports belong to the first broker.
                 command.args(["--pulsar-tls-port", "0", "--https-port", "0"]);
             }
-            let copies = cluster.copies();
+            if !cluster.has_bookies_by_default() {
+                command.args(["--storage-class", "object"]);
+            }
+            if let Some(url) = settings::own_bucket(dir, cluster)? {
+                command.env(crate::config::variable_of("broker.offload.url"), url);
+            }
+            let copies = cluster.copies().max(1);
             let acks = (copies / 2 + 1).min(copies);
             command.args(["--quorum", &format!("{copies}/{copies}/{acks}")]);
             configured(&mut command);

@@ -32,6 +32,13 @@ pub(super) fn configured(config: &Table, key: &str) -> Option<Value> {
     (!is_empty).then_some(value)
 }
 
+/// The object store of a cluster that has neither bookies nor a configured store.
+pub(super) fn own_bucket(dir: &Path, cluster: &Cluster) -> Result<Option<String>> {
+    let is_needed =
+        !cluster.has_bookies_by_default() && configured(&shared(cluster)?, "broker.offload.url").is_none();
+    Ok(is_needed.then(|| format!("file://{}", dir.join("bucket").display())))
+}
+
 /// Rejects a configuration file that is invalid or would make the bookies share a directory.
 pub(super) fn check(file: &Path) -> Result<()> {
     let settings = read(file)?;
@@ -56,6 +63,9 @@ pub(super) fn write_for_admin(dir: &Path, cluster: &Cluster) -> Result<()> {
     let mut settings = shared(cluster)?;
     let broker = table(&mut settings, "broker");
     broker.insert("cluster".into(), Value::String(process::CLUSTER.into()));
+    if let Some(url) = own_bucket(dir, cluster)? {
+        table(broker, "offload").insert("url".into(), Value::String(url));
+    }
     let metadata = table(broker, "metadata");
     metadata.insert("url".into(), Value::String(cluster.metadata_url()));
     if let Some(security) = Security::of(dir, cluster)? {

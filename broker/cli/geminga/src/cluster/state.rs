@@ -216,7 +216,11 @@ impl Cluster {
         for number in self.count(kind)..count {
             self.copies = Some(self.copies());
             let (name, port) = (kind.name(number), self.unused_port()?);
-            let at = self.processes.iter().rposition(|p| p.kind == kind).map_or(0, |last| last + 1);
+            let at = self
+                .processes
+                .iter()
+                .rposition(|p| p.kind == kind || p.kind == Kind::Etcd)
+                .map_or(0, |last| last + 1);
             self.processes.insert(
                 at,
                 Process {
@@ -245,9 +249,9 @@ impl Cluster {
         self.processes.remove(n);
     }
 
-    /// The first process of a kind; every cluster has one of each.
+    /// The first process of a kind other than `Bookie`.
     pub(super) fn of(&self, kind: Kind) -> &Process {
-        self.processes.iter().find(|p| p.kind == kind).expect("every cluster has etcd, a bookie and a broker")
+        self.processes.iter().find(|p| p.kind == kind).expect("every cluster has etcd and a broker")
     }
 
     /// The URL of an HTTP port of one of the processes.
@@ -297,6 +301,11 @@ impl Cluster {
     /// The brokers' ensemble size and write quorum. Scaling does not change it, so that all brokers agree.
     pub(super) fn copies(&self) -> usize {
         self.copies.unwrap_or_else(|| self.count(Kind::Bookie).min(3))
+    }
+
+    /// `false` if the cluster began without bookies. Those that are added later only serve persistence policies.
+    pub(super) fn has_bookies_by_default(&self) -> bool {
+        self.copies() > 0
     }
 
     /// Rejects a value of `flag` that differs from the number of processes of this kind.

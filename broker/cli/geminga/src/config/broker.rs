@@ -40,6 +40,8 @@ pub(crate) struct Config {
     /// Further URLs of this broker, for clients that set a listener name. Each entry has the form
     /// `name:scheme://host:port`, with the scheme `pulsar`, `pulsar+ssl`, `http` or `https`. No port is opened.
     pub(crate) advertised_listeners: Vec<String>,
+    /// Availability zone, at most 255 bytes. Namespaces can prefer one, and the bytes to nodes in other zones are counted.
+    pub(crate) zone: String,
     /// Log filter: a level, or directives such as `info,geminga_broker=debug`.
     pub(crate) log: String,
     /// Format of the log: `text`, or `json` for one JSON object per line.
@@ -94,6 +96,7 @@ impl Default for Config {
             link_port: 0,
             relay: false,
             advertised_listeners: Vec::new(),
+            zone: String::new(),
             log: "info".to_owned(),
             log_format: LogFormat::Text,
             otlp_endpoint: String::new(),
@@ -166,6 +169,11 @@ impl Config {
         self.quorum()?;
         self.advertised_listeners()?;
         self.etcd_compaction.validate()?;
+        anyhow::ensure!(
+            self.zone.len() <= 255,
+            "GM-6004: zone has {} bytes; it may have 255",
+            self.zone.len()
+        );
         self.service.validate().map_err(|error| {
             failure::coded(Code::CONFIG_INVALID, format_args!("[broker.service] {error}"))
         })?;

@@ -20,7 +20,7 @@ use geminga_offload::format::FormatError;
 use geminga_offload::identity::{IdentityRecord, Step, decide, read_identity};
 use geminga_offload::verify::{self, ObjectError};
 use geminga_offload::writer::LedgerTotals;
-use geminga_offload::{key, small};
+use geminga_offload::{StoreName, key, small};
 use references::{Reference, References, StoredLedger, references};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +46,12 @@ pub async fn fsck(
     let (lists, mut report) = (Lists::new(meta, cluster, stores), Report::default());
     let mut names = references(&lists, &mut report).await?;
     names.keys().try_for_each(|name| blobs_of(stores, *name).map(drop))?;
-    for (store, listing) in stores.iter().zip(listings) {
+    for (store, mut listing) in stores.iter().zip(listings) {
+        if store.name == StoreName::DEFAULT {
+            report.add_logs(
+                geminga_broker_wal::check((meta, &*store.blobs), cluster, &mut listing.0, read_back).await?,
+            );
+        }
         compare(store, listing, &names.remove(&store.name).unwrap_or_default(), read_back, &mut report)
             .await?;
     }

@@ -1,5 +1,6 @@
 //! The findings and errors of `storage fsck`.
 
+use geminga_broker_wal::{Checked, WalError};
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::LedgerId;
 use geminga_common::metadata::MetaError;
@@ -20,6 +21,9 @@ pub enum FsckError {
     /// The object store is unreachable or refuses the request.
     #[error("{_0}{}", next_step(.0))]
     Blob(#[from] BlobError),
+    /// The write-ahead logs cannot be read.
+    #[error("cannot check the write-ahead logs: {0}")]
+    Wal(#[from] WalError),
     /// The metadata record with the bucket's identity cannot be decoded.
     #[error("cannot decode the object store's identity record {0}: {1}. Use a build as new as the brokers'")]
     Identity(String, IdentityDecodeError),
@@ -31,6 +35,7 @@ impl Coded for FsckError {
             FsckError::Meta(error) => error.code(),
             FsckError::Wrong(refusal) => refusal.code(),
             FsckError::Blob(error) => error.code(),
+            FsckError::Wal(error) => error.code(),
             FsckError::Identity(..) => Code::RECORD_UNREADABLE,
         }
     }
@@ -128,6 +133,9 @@ pub enum Finding {
         /// The id of the multipart upload.
         id: String,
     },
+    /// An object or record of a write-ahead log is missing or corrupt.
+    #[error("damaged: {0}")]
+    Wal(WalError),
     /// A metadata record cannot be decoded. Its objects are reported as unknown.
     #[error("unreadable record: {record}: {why}; its objects are reported as unknown")]
     Unreadable {
@@ -147,6 +155,7 @@ impl Coded for Finding {
             Finding::TooNew { .. } => Code::FORMAT_TOO_NEW,
             Finding::Unknown { .. } => Code::OBJECT_UNKNOWN,
             Finding::UnknownUpload { .. } => Code::UPLOAD_UNKNOWN,
+            Finding::Wal(error) => error.code(),
             Finding::Unreadable { .. } => Code::RECORD_UNREADABLE,
         }
     }
@@ -197,6 +206,16 @@ pub struct Report {
     pub to_be_removed: usize,
     /// The discrepancies between the bucket and the metadata.
     pub findings: Vec<Finding>,
+}
+
+impl Report {
+    pub(super) fn add_logs(&mut self, logs: Checked) {
+        self.referenced += logs.referenced;
+        self.bytes += logs.bytes;
+        self.under_way += logs.under_way;
+        self.to_be_removed += logs.to_be_removed;
+        self.findings.extend(logs.problems.into_iter().map(Finding::Wal));
+    }
 }
 
 impl fmt::Display for Report {

@@ -116,6 +116,7 @@ impl Publisher {
 
     pub(super) fn policies_changed(&mut self, topic: &mut TopicState) {
         self.rates.configure(topic.policies.rates.publish, Some(topic.quotas.clone()));
+        self.rates.set_class(topic.storage_class());
         if let Some(ledgers) = topic.log.ledgers().filter(|_| self.appends.is_empty()) {
             ledgers.skip_to_index(topic.policies.promoted_at);
         }
@@ -411,6 +412,9 @@ impl Publisher {
         self.counters.bytes += amount.bytes;
         self.traffic.add([amount.messages, amount.bytes], now);
         topic.quotas.count(Direction::Publish, amount);
+        if topic.name.is_persistent() {
+            topic.quotas.count_stored(topic.storage_class(), amount.bytes);
+        }
         if let Some(deduplication) = &mut self.deduplication {
             deduplication.count_bytes(amount.bytes);
         }
@@ -540,7 +544,7 @@ impl Publisher {
     pub(super) fn append_failed(&mut self, topic: &mut TopicState, count: u32, error: &AppendFailure) {
         let code = match error {
             AppendFailure::Writer(error) => error_codes::append(error),
-            AppendFailure::NoBookies => Code::NOT_ENOUGH_BOOKIES,
+            AppendFailure::NoLedger(error) => error_codes::create(error),
             _ => Code::PERSISTENCE,
         };
         let text = format!("{code}: {error}; no receipt was given, send it again");
@@ -559,7 +563,7 @@ impl Publisher {
         }
         // The topic survives these two failures, so a waiting producer can take over. After any other failure
         // the topic ends, and closes its waiting producers too.
-        let survives = matches!(error, AppendFailure::NoBookies | AppendFailure::MetadataUnavailable);
+        let survives = matches!(error, AppendFailure::NoLedger(_) | AppendFailure::MetadataUnavailable);
         self.pending.is_in_doubt |= !survives;
         self.finish_answered_runs(topic);
         if survives {

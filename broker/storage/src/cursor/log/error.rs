@@ -1,7 +1,7 @@
 //! Errors of an open cursor log.
 
 use crate::cursor::record::{CursorId, PROPERTIES_MAX};
-use geminga_bookie_client::ledgers::AppendError;
+use geminga_bookie_client::ledgers::{AppendError, CreateError};
 
 /// Why a log is poisoned, that is, permanently failed. A request that gets this error has an unknown outcome
 /// until the log is opened again.
@@ -16,6 +16,9 @@ pub enum Failed {
     /// The metadata store or the bookies could not be reached when the cursor log needed a new ledger.
     #[error("cannot create a cursor log ledger: bookies or the metadata store are unavailable")]
     Unavailable,
+    /// The cursor log's first ledger could not be created.
+    #[error("cursor log cannot be written: {0}")]
+    NoLedger(CreateError),
     /// The log was closed or its process is stopping.
     #[error("cursor log is closed")]
     Closed,

@@ -377,7 +377,11 @@ impl Worker {
     /// Allocates the next ledger's id and chooses its ensemble. On failure, returns `None` if there is an
     /// open ledger that can stay in use, and otherwise retries.
     async fn prepare(&mut self) -> Result<Option<CreatePlan>, Failed> {
+        let ledgers = self.store.deps.ledgers.clone();
         for nth in 0..ATTEMPTS {
+            if self.writer.is_none() {
+                ledgers.prepare(ledgers.default_target()).await.map_err(Failed::NoLedger)?;
+            }
             match self.store.deps.ledgers.allocate_id(self.store.chain().last()).await {
                 Ok(id) => match self.store.deps.ledgers.plan_create(id, self.attributes(id)) {
                     Ok(plan) => return Ok(Some(plan)),

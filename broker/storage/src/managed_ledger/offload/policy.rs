@@ -22,13 +22,34 @@ pub struct Rules {
     pub before: Option<LedgerId>,
     /// All ledgers up to this one were offloaded before and must be uploaded again.
     pub again: Option<LedgerId>,
+    /// All ledgers up to this one are offloaded, because it is in a write-ahead log.
+    pub through: Option<LedgerId>,
     /// The first and last ledger of the upload that this broker is running.
     pub uploading: Option<(LedgerId, LedgerId)>,
     /// The rule for packing small ledgers into one object.
     pub compound_policy: CompoundPolicy,
 }
 
+/// The longest time for which a closed ledger stays in its write-ahead log. Consumers usually let it be trimmed by then,
+/// which saves the upload.
+const WAL_DELAY_MS: u64 = 60_000;
+
 impl Rules {
+    /// Adds the rule for the storage class `object`. It includes older ledgers, so that the offloaded ones stay consecutive.
+    pub(in crate::managed_ledger) fn with_object_class(&self, segments: &[Segment], now_ms: u64) -> Self {
+        let newest = segments.iter().rfind(|it| self.leaves_wal_ms(it).is_some_and(|at_ms| at_ms <= now_ms));
+        Self { through: self.through.max(newest.map(Segment::id)), ..*self }
+    }
+
+    fn leaves_wal_ms(&self, segment: &Segment) -> Option<u64> {
+        segment.ledger().wal.map(|_| segment.closed_ms + self.lag_ms.min(WAL_DELAY_MS))
+    }
+
+    /// How long a ledger keeps its first copy after its upload.
+    fn lag_ms_of(&self, segment: &Segment) -> u64 {
+        if segment.ledger().wal.is_some() { 0 } else { self.lag_ms }
+    }
+
     /// Whether a topic that is not loaded and has these closed ledgers has any offload work to do now.
     pub fn has_due(&self, segments: &[Segment], now_ms: u64) -> bool {
         let due = due(segments, 0, self, now_ms, |_| None);
@@ -39,6 +60,7 @@ impl Rules {
     pub(in crate::managed_ledger) fn selects(&self, segment: &Segment, behind: u64, now_ms: u64) -> bool {
         self.bytes_max.is_some_and(|max| behind > max)
             || self.age_max_ms.is_some_and(|age| segment.closed_ms.saturating_add(age) <= now_ms)
+            || self.through.is_some_and(|last| segment.id() <= last)
             || self.is_asked(segment.id())
     }
 
@@ -86,7 +108,7 @@ pub fn due(
     now_ms: u64,
     retry_at: impl Fn(LedgerId) -> Option<u64>,
 ) -> Due {
-    let mut due = Due::default();
+    let (mut due, rules) = (Due::default(), &rules.with_object_class(segments, now_ms));
     let mut wake = |at_ms: u64| due.wake_ms = Some(due.wake_ms.map_or(at_ms, |wake| wake.min(at_ms)));
     let end_bytes = open_bytes + segments.last().map_or(0, |last| last.after().bytes);
     // The ledgers of one upload attempt share an object and must be finished together.
@@ -101,16 +123,16 @@ pub fn due(
             OffloadState::Prepared(attempt) if !rules.is_uploading(segment.id()) => {
                 interrupted.entry(attempt.id).or_default().push(segment.id());
             }
-            OffloadState::Committed(_, at_ms) if at_ms.saturating_add(rules.lag_ms) <= now_ms => {
+            OffloadState::Committed(_, at_ms) if at_ms.saturating_add(rules.lag_ms_of(segment)) <= now_ms => {
                 due.releases.push(segment.id());
             }
-            OffloadState::Committed(_, at_ms) => wake(at_ms.saturating_add(rules.lag_ms)),
+            OffloadState::Committed(_, at_ms) => wake(at_ms.saturating_add(rules.lag_ms_of(segment))),
             OffloadState::Bookies => {
                 let old_at = rules.age_max_ms.map(|age| segment.closed_ms.saturating_add(age));
                 if rules.selects(segment, behind, now_ms) {
                     goes = Some(rules.is_asked(segment.id()));
                 } else {
-                    old_at.into_iter().for_each(&mut wake);
+                    old_at.into_iter().chain(rules.leaves_wal_ms(segment)).for_each(&mut wake);
                 }
             }
             OffloadState::Prepared(_) | OffloadState::Released(_) => {}

@@ -6,7 +6,7 @@ use crate::managed_ledger::history::LedgerList;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_bookie_client::record::Fragment;
-use geminga_common::ids::{EntryId, LedgerId, MessageIndex};
+use geminga_common::ids::{EntryId, LedgerId, MessageIndex, WalId};
 use geminga_common::ids::{OwnerEpoch, Term};
 use geminga_offload::config::{COMPOUND_LEDGERS_MAX, CompoundPolicy};
 use geminga_offload::key::AttemptId;
@@ -20,6 +20,7 @@ const NOTHING: Rules = Rules {
     lag_ms: 100,
     before: None,
     again: None,
+    through: None,
     uploading: None,
     compound_policy: CompoundPolicy { below: 0, size: 0, age_ms: 0 },
 };
@@ -39,6 +40,7 @@ fn chain() -> Vec<Segment> {
         quorum: QuorumSpec::SINGLE,
         fragments: vec![Fragment { first: EntryId(0), ensemble: vec![None] }],
         repair: Vec::new(),
+        wal: None,
     };
     let segments = (1..=4).filter_map(|id| Segment::new(closed(id), MessageIndex(id), 0, id * 1000));
     LedgerList::of(segments.collect()).segments().to_vec()
@@ -202,4 +204,20 @@ fn a_failed_upload_blocks_no_newer_ledger_and_is_retried_alone_after_its_backoff
     // The failed upload is not retried during a manual offload, or when no offload threshold is set.
     assert_eq!(due_at(&chain, &Rules { before: Some(LedgerId(5)), ..rules }, 7000), Due::default());
     assert_eq!(due_at(&chain, &TOGETHER, 6999), Due::default());
+}
+
+#[test]
+fn a_ledger_leaves_its_write_ahead_log_after_a_minute_with_all_older_ones() {
+    let mut chain = chain();
+    let in_log = ClosedLedger { wal: Some(WalId(7)), fragments: Vec::new(), ..chain[1].ledger().clone() };
+    chain[1] = Segment::new(in_log, MessageIndex(2), 0, 2000).unwrap();
+    let rules = Rules { lag_ms: 3_600_000, ..NOTHING };
+    let early = due(&chain, 0, &rules, 61_999);
+    assert_eq!((early.upload, early.wake_ms), (Vec::new(), Some(62_000)));
+    assert_eq!(due(&chain, 0, &rules, 62_000).upload, [LedgerId(1)]);
+    chain[0].offload = OffloadState::Committed(object(), 62_000);
+    assert_eq!(due(&chain, 0, &rules, 62_000).upload, [LedgerId(2)]);
+    chain[1].offload = OffloadState::Committed(object(), 62_000);
+    let last = due(&chain, 0, &rules, 62_000);
+    assert_eq!((last.upload, last.releases), (Vec::new(), vec![LedgerId(2)]));
 }

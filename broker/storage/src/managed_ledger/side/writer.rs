@@ -7,8 +7,7 @@ use crate::codec::put_varint;
 use crate::managed_ledger::deps::Deps;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Header, Kind};
-use geminga_bookie_client::ledgers::{NewEntry, Progress, Writer, WriterEvent};
-use geminga_bookie_client::quorum::QuorumSpec;
+use geminga_bookie_client::ledgers::{NewEntry, Progress, StorageClass, Target, Writer, WriterEvent};
 use geminga_bookie_client::record::LedgerAttributes;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex};
 use geminga_common::metadata::{Compare, Op, Txn, TxnOutcome};
@@ -21,6 +20,8 @@ use tokio::sync::Notify;
 const ENTRY_BYTES_MAX: usize = 60 << 10;
 /// The most unacknowledged entries. This limits both memory and the delay for the bookies' other writes.
 const WINDOW: u64 = 16;
+/// The same on object storage, where an acknowledgement takes far longer.
+const OBJECT_WINDOW: u64 = 256;
 /// How long a complete ledger waits for slow replicas. Repair copies what they still lack afterwards.
 const SETTLE_MAX: Duration = Duration::from_secs(1);
 
@@ -29,7 +30,7 @@ const SETTLE_MAX: Duration = Duration::from_secs(1);
 pub struct SideFactory {
     pub(in crate::managed_ledger) deps: Deps,
     pub(in crate::managed_ledger) attributes: LedgerAttributes,
-    pub(in crate::managed_ledger) quorum: QuorumSpec,
+    pub(in crate::managed_ledger) target: Target,
 }
 
 impl SideFactory {
@@ -40,7 +41,8 @@ impl SideFactory {
     pub async fn create(&self) -> Result<SideWriter, SideError> {
         let deps = &self.deps;
         let id = deps.ledgers.allocate_id(None).await?;
-        let plan = deps.ledgers.plan_create_with(id, self.attributes.clone(), self.quorum, None)?;
+        deps.ledgers.prepare(self.target).await?;
+        let plan = deps.ledgers.plan_create_with(id, self.attributes.clone(), self.target, None)?;
         let (registration, key) = (deps.side_writers.register(id), deps.keys.side_writer(id));
         let mut txn = Txn { compares: [&deps.guard[..], &plan.compares].concat(), ops: plan.ops.clone() };
         txn.ops.push(Op::put(key.clone(), deps.side_writers.broker()));
@@ -171,9 +173,10 @@ impl SideWriter {
             timestamp_ms: self.timestamp_ms,
             bytes_before: 0,
         };
+        let window = if self.writer.class() == StorageClass::Object { OBJECT_WINDOW } else { WINDOW };
         while !bytes.is_empty() {
             let sent = self.entries;
-            self.wait(|progress| progress.lac.map_or(0, |lac| lac.0 + 1) + WINDOW > sent).await?;
+            self.wait(|progress| progress.lac.map_or(0, |lac| lac.0 + 1) + window > sent).await?;
             let payload = bytes.split_to(bytes.len().min(ENTRY_BYTES_MAX)).into();
             self.writer.append(vec![NewEntry { header, payload }])?;
             self.entries += 1;

@@ -1,0 +1,1 @@
+"""The storage class `object`, and clusters without bookies."""

@@ -1,0 +1,40 @@
+"""A real S3 server whose PUTs take 100 ms longer."""
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+from unittest import mock
+
+from e2e.tiering.s3 import BUCKET, KEYS, S3, Proxy
+
+PUT_DELAY_S = 0.1
+
+
+def slow_puts(kind, _number):
+    return ("late", PUT_DELAY_S) if kind == "put" else None
+
+
+class Store(NamedTuple):
+    server: S3
+    proxy: Proxy
+
+    @property
+    def url(self) -> str:
+        """For `presets.object_class`."""
+        return f"http://127.0.0.1:{self.proxy.port}/{BUCKET}"
+
+
+@contextmanager
+def slow_store(root: Path, checks_signatures: bool = True) -> Iterator[Store]:
+    """Child processes inherit its keys."""
+    server = S3(root).start({} if checks_signatures else {"GEMINGA_TEST_S3_OPEN": "1"})
+    proxy = Proxy(server.port)
+    proxy.set(slow_puts)
+    try:
+        with mock.patch.dict(os.environ, KEYS):
+            yield Store(server, proxy)
+    finally:
+        proxy.stop()
+        server.stop()
