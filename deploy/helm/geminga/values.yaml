@@ -5,6 +5,8 @@ insecure: false
 
 # The cluster's name. It is part of every metadata key and cannot change.
 cluster: geminga
+# Where topics are stored by default. With "object", which needs offload.url, bookie.replicas may be 0.
+storageClass: bookkeeper
 # Ensemble size, write quorum and ack quorum.
 quorum: 3/3/2
 log: info

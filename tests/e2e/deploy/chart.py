@@ -32,6 +32,8 @@ REFUSED = {
     "externalEtcd.endpoints={https://a:2379}": "Set etcd.bundled=false",
     "clusterTls.secretName=geminga-tls": "is also used for clients",
     "bookie.replicas=2": "bookie.replicas is 2, but quorum 3/3/2 needs 3 bookies",
+    "bookie.replicas=0": "bookie.replicas is 0",
+    "storageClass=object": "Set offload.url",
     "quorum=2/3/2": "ensemble size >= write quorum >= ack quorum",
     "quorum=3/3/0": "quorum",
     "etcd.replicas=2": "replicas",
@@ -205,11 +207,13 @@ def secure_release(installer: Installer) -> None:
 
 
 def external_release(installer: Installer, bucket: Container, keys: dict[str, str]) -> None:
-    """The previous release's etcd as an external one, S3, and a client in the cluster that connects to each broker."""
+    """The previous release's etcd as an external one, S3 instead of bookies, and a client that connects to each broker."""
     sandbox = installer.sandbox
     endpoints = [f"https://geminga-etcd-{index}.geminga-etcd.secure.svc.cluster.local:2379" for index in range(3)]
     values = {
         "cluster": "second",
+        "storageClass": "object",
+        "bookie": {"replicas": 0},
         "etcd": {"bundled": False},
         "externalEtcd": {
             "endpoints": endpoints,
@@ -222,7 +226,11 @@ def external_release(installer: Installer, bucket: Container, keys: dict[str, st
     installer.make_secrets("second", "external")
     installer.api.call("api/v1/namespaces/external/secrets", {"metadata": {"name": "s3"}, "stringData": keys})
     sandbox.execute(bucket, *bucket.command)
+    refused(
+        "A cluster cannot be renamed", "upgrade", "second", CHART, "--namespace=external", "--reuse-values", "--set=cluster=other"
+    )
     pods = installer.start("external")
+    assert not pods.component("bookie")
     sandbox.join_network()
     client = installer.client("second-geminga-broker.external.svc.cluster.local")
     client.round_trip("inside")

@@ -31,8 +31,9 @@ def wait_until_healthy(sandbox: Sandbox, node: Container, service: Service) -> N
     eventually(lambda: sandbox.execute(node, *(word.replace("127.0.0.1", node.address) for word in command)))
 
 
-def load() -> dict[str, Any]:
-    return json.loads(run("docker-compose", "-f", ROOT / "deploy/compose/compose.yaml", "config", "--format", "json"))
+def load(*overrides: str) -> dict[str, Any]:
+    files = [f"--file={ROOT}/deploy/compose/{name}" for name in ("compose.yaml", *overrides)]
+    return json.loads(run("docker-compose", *files, "config", "--format", "json"))
 
 
 def start_s3(sandbox: Sandbox, project: dict[str, Any]) -> Container:
@@ -98,3 +99,18 @@ def check(sandbox: Sandbox) -> None:
 
     for name in ("broker-1", "broker-2", "bookie-1", "bookie-2", "bookie-3"):
         running[name].stop()
+    check_without_bookies(sandbox)
+
+
+def check_without_bookies(sandbox: Sandbox) -> None:
+    """Uses the running etcd and S3 server, under another cluster name."""
+    project = load("without-bookies.yaml")
+    services = project["services"]
+    assert sorted(services) == ["broker-1", "broker-2", "etcd", "s3", "s3-bucket"] and "build" in services["broker-1"]
+    assert all(sorted(services[name]["depends_on"]) == ["etcd", "s3-bucket"] for name in ("broker-1", "broker-2"))
+    broker = container(sandbox, project, "broker-1")
+    broker.environment["GEMINGA_BROKER_CLUSTER"] = "second"
+    running = sandbox.start(broker)
+    wait_until_healthy(sandbox, broker, services["broker-1"])
+    Client(f"pulsar://{broker.address}:6650", f"http://{broker.address}:8080").round_trip("object")
+    running.stop()

@@ -97,6 +97,7 @@ rocketmq_address: {{ if and $v.rocketmq.enabled $v.rocketmq.externalAddress }}{{
 link_port: 6670
 relay: {{ or $v.broker.relay $v.external.enabled }}
 quorum: {{ quote $v.quorum }}
+service.storage_class: {{ if eq (toString $v.storageClass) "object" }}object{{ end }}
 tls.cert_file: {{ if $v.tls.secretName }}/run/geminga/tls/tls.crt{{ end }}
 tls.key_file: {{ if $v.tls.secretName }}/run/geminga/tls/tls.key{{ end }}
 tls.ca_file: {{ if $v.tls.clientCaSecretName }}/run/geminga/client-ca/ca.crt{{ end }}

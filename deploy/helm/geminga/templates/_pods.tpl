@@ -114,7 +114,12 @@ spec:
 
 {{/* Not empty unless gatedRollout is false. The value is missing after an upgrade from chart 0.2 with --reuse-values. */}}
 {{- define "geminga.gatesRollout" -}}
-{{ if ne (toString .Values.gatedRollout) "false" }}true{{ end }}
+{{ if and (ne (toString .Values.gatedRollout) "false") (include "geminga.statefulSets" . | fromJsonArray) }}true{{ end }}
+{{- end }}
+
+{{/* The components that have a StatefulSet, in the order of their updates, as JSON. */}}
+{{- define "geminga.statefulSets" -}}
+{{ compact (list (ternary "etcd" "" .Values.etcd.bundled) (ternary "" "bookie" (empty .Values.bookie.replicas))) | toJson }}
 {{- end }}
 
 {{- define "geminga.updateStrategy" -}}

@@ -1,3 +1,4 @@
+{{- if .Values.bookie.replicas }}
 {{- $bookie := list . "bookie" }}
 {{- $config := include "geminga.config" $bookie }}
 {{- $values := .Values.bookie }}
@@ -94,3 +95,4 @@ spec:
     {{- include "geminga.claim" (list "data" $values.data) | nindent 4 }}
 ---
 {{ include "geminga.disruptionBudget" $bookie }}
+{{- end }}

@@ -20,6 +20,8 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   {{- include "geminga.metadata" $broker | nindent 2 }}
+  annotations:
+    geminga/cluster: {{ quote .Values.cluster }}
 spec:
   {{- if not $values.autoscaling.enabled }}
   replicas: {{ $values.replicas }}

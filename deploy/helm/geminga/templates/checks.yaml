@@ -15,7 +15,9 @@
 {{- if or (gt $write $ensemble) (gt (index $quorum 2 | atoi) $write) }}
   {{- fail (printf "quorum is %s, but needs ensemble size >= write quorum >= ack quorum, such as 3/3/2." $v.quorum) }}
 {{- end }}
-{{- if lt (int $v.bookie.replicas) $ensemble }}
+{{- if eq (toString $v.storageClass) "object" }}
+  {{- if not $v.offload.url }}{{ fail "storageClass is object, but there is no store. Set offload.url." }}{{ end }}
+{{- else if lt (int $v.bookie.replicas) $ensemble }}
   {{- fail (printf "bookie.replicas is %d, but quorum %s needs %d bookies. Add bookies or lower the quorum." (int $v.bookie.replicas) $v.quorum $ensemble) }}
 {{- end }}
 
@@ -76,10 +78,11 @@
 {{- end }}
 
 {{- /* Changes that would cut an installed cluster off from its metadata. `helm template` cannot look these up. */}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (print $name "-bookie") }}
+{{- $bookies := lookup "apps/v1" "StatefulSet" .Release.Namespace (print $name "-bookie") }}
+{{- with $bookies | default (lookup "apps/v1" "Deployment" .Release.Namespace (print $name "-broker")) }}
   {{- $installed := dig "metadata" "annotations" "geminga/cluster" $v.cluster . }}
   {{- if ne $installed $v.cluster }}
-    {{- fail (printf "cluster is %s, but the installed bookies belong to %s. A cluster cannot be renamed." $v.cluster $installed) }}
+    {{- fail (printf "cluster is %s, but the installed nodes belong to %s. A cluster cannot be renamed." $v.cluster $installed) }}
   {{- end }}
 {{- end }}
 {{- with and $v.etcd.bundled (lookup "apps/v1" "StatefulSet" .Release.Namespace (print $name "-etcd")) }}

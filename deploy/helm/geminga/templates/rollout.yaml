@@ -4,7 +4,7 @@
 {{- $sets := list }}
 {{- $pods := list }}
 {{- $manifests := "" }}
-{{- range $component := .Values.etcd.bundled | ternary (list "etcd" "bookie") (list "bookie") }}
+{{- range $component := include "geminga.statefulSets" . | fromJsonArray }}
   {{- $set := printf "%s-%s" (include "geminga.name" $) $component }}
   {{- $sets = append $sets $set }}
   {{- range until (int (get $.Values $component).replicas) }}{{ $pods = append $pods (printf "%s-%d" $set .) }}{{ end }}

@@ -1,6 +1,6 @@
 {{- $values := .Values.serviceMonitor }}
 {{- if $values.enabled }}
-{{- range $component := compact (list "broker" "bookie" (ternary "etcd" "" .Values.etcd.bundled)) }}
+{{- range $component := prepend (include "geminga.statefulSets" . | fromJsonArray) "broker" }}
 {{- $broker := eq $component "broker" }}
 ---
 apiVersion: monitoring.coreos.com/v1
