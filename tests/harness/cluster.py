@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from . import tools
 from .names import NAMESPACE, unique
+from .object_class import object_class
 from .ports import free_port
 from .processes import assert_no_panic, read_ready_line
 from .rest import call, metric, request
@@ -53,7 +54,7 @@ class Cluster:
         self.binary, self.directory = os.path.abspath(binary), Path(directory).absolute()
         self.etcd = os.path.abspath(etcd or tools.etcd())
         self.name, self.bookies, self.broker_ports = name, bookies, list(dict.fromkeys(broker_ports))
-        self.settings = dict(settings or {})
+        self.settings = object_class("broker", directory) | dict(settings or {})
         self.config_flags = ["--config", os.path.abspath(config)] if config else []
         self.running: dict[str, subprocess.Popen[str]] = {}  # The child processes.
         self.ports: dict[tuple[str, str], int] = defaultdict(self.unused_port)

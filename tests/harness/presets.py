@@ -1,12 +1,11 @@
 """The configurations of servers and clusters that several features use."""
 
-import os
-import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from .cluster import BROKERS, Cluster
+from .object_class import OBJECT_STORE, object_class
 from .ports import port_names, tls_port_names
 from .security import token, write_files
 from .server import PLAIN_PORTS, TLS_PORTS, Server
@@ -23,8 +22,6 @@ advertised_host = "localhost"
 tls = {{ cert_file = "{root}/server.pem", key_file = "{root}/server.key", ca_file = "{root}/ca.pem" }}
 auth = {{ token_secret_key_file = "{root}/secret.key", super_users = ["admin"] }}
 """
-# If set, `standalone` and `two_brokers` store everything there, without bookies. See `object_class`.
-OBJECT_STORE = os.environ.get("GEMINGA_TEST_OBJECT_STORE", "")
 # The cases place the bundles themselves.
 NO_BALANCING = {f"GEMINGA_BROKER_SERVICE_BALANCER_AUTO_{action}": "false" for action in ("MOVE", "SPLIT")}
 # So small that a short run crosses journal files, flushes, ledger rolls and cursor snapshots many times.
@@ -54,16 +51,6 @@ def variables(table: str, **keys: str) -> dict[str, str]:
     return {f"GEMINGA_{table}_{key}".upper(): value for key, value in keys.items()}
 
 
-def object_class(role: str, store: str) -> dict[str, str]:
-    """The variables of a `broker` or `standalone` that keeps everything under a new prefix in `store`: ENDPOINT/BUCKET."""
-    if not store:
-        return {}
-    endpoint, bucket = store.rsplit("/", 1)
-    service = "broker_service" if role == "broker" else "standalone_broker"
-    offload = variables(f"{role}_offload", url=f"s3://{bucket}/{uuid.uuid4()}", endpoint=endpoint)
-    return offload | variables(service, storage_class="object")
-
-
 def write_config(root: Path, text: str) -> Path:
     (root / "geminga.toml").write_text(text)
     return root / "geminga.toml"
@@ -77,8 +64,7 @@ def standalone(binary: str, root: Path, protocols: str = "", *flags: str, secure
         ports += [*tls_port_names(protocols), *TLS_PORTS]
     (root / "bucket").mkdir()
     config = write_config(root, (SECURE_CONFIG if secure else CONFIG).format(root=root))
-    environment = object_class("standalone", OBJECT_STORE)
-    return Server(binary, root / "data", config, None, flags, ports, environment, token("admin") if secure else "")
+    return Server(binary, root / "data", config, flags=flags, ports=ports, token=token("admin") if secure else "")
 
 
 def tls_only(binary: str, root: Path, more_config: str = "") -> Server:
@@ -91,7 +77,7 @@ def tls_only(binary: str, root: Path, more_config: str = "") -> Server:
 @contextmanager
 def two_brokers(binary: str, root: Path, protocols: str, lease_ms: int = 6000, store: str = OBJECT_STORE) -> Iterator[Cluster]:
     """The brokers always have a Kafka port too."""
-    settings = SMALL_FILES | NO_BALANCING | variables("broker", lease_ms=str(lease_ms)) | object_class("broker", store)
+    settings = SMALL_FILES | NO_BALANCING | variables("broker", lease_ms=str(lease_ms)) | object_class("broker", root, store)
     ports = [*port_names(protocols), *PLAIN_PORTS, "kafka"]
     with Cluster(binary, root, bookies=0 if store else 3, settings=settings, broker_ports=ports) as cluster:
         cluster.start(len(BROKERS))

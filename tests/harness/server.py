@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from .names import unique
+from .object_class import object_class
 from .ports import free_port
 from .processes import assert_no_panic, read_ready_line
 from .rest import Admin
@@ -38,7 +39,8 @@ class Server:
     ) -> None:
         self.binary, self.data_dir, self.config = str(binary), str(data_dir), config
         self.root, self.log = Path(data_dir).parent, Path(log or f"{data_dir}.log")
-        self.flags, self.environment, self.token = list(flags), dict(environment or {}), token
+        self.flags, self.token = list(flags), token
+        self.environment = object_class("standalone", data_dir) | dict(environment or {})
         self.port_of = {name: free_port() for name in ports}
         self.ready_line = self.url = self.http = ""
         self.starts: list[float] = []  # The duration of each start, in seconds.

@@ -22,7 +22,7 @@ class Store(NamedTuple):
 
     @property
     def url(self) -> str:
-        """For `presets.object_class`."""
+        """For `harness.object_class`."""
         return f"http://127.0.0.1:{self.proxy.port}/{BUCKET}"
 
 

@@ -11,7 +11,8 @@ import pytest
 
 from e2e.topics.context import Context, Record
 from harness.cluster import BROKERS, Cluster
-from harness.presets import SMALL_FILES, object_class, two_brokers, variables
+from harness.object_class import object_class
+from harness.presets import SMALL_FILES, two_brokers, variables
 from harness.rest import metric
 from harness.waiting import wait_until
 
@@ -73,7 +74,7 @@ def test_kills_pauses_and_moves_lose_and_reorder_nothing(binary, store, tmp_path
 
 
 def test_an_idle_cluster_makes_no_request(binary, store, tmp_path):
-    settings = object_class("broker", store.url) | variables("broker_offload", sweep_interval_s="1")
+    settings = object_class("broker", tmp_path, store.url) | variables("broker_offload", sweep_interval_s="1")
     with Cluster(binary, tmp_path, bookies=0, settings=settings) as cluster:
         cluster.start(1)
         with closing(Context(cluster.url, cluster.http, "public/idle", tmp_path)) as context:
@@ -87,7 +88,7 @@ def test_a_store_that_ignores_conditions_is_refused(binary, s3, tmp_path):
     # The condition is signed, so only a server that checks no signature lets a proxy remove it.
     with slow_store(tmp_path / "s3", checks_signatures=False) as store:
         store.proxy.set(lambda *_: "unconditional")
-        cluster = Cluster(binary, tmp_path, bookies=0, settings=object_class("broker", store.url))
+        cluster = Cluster(binary, tmp_path, bookies=0, settings=object_class("broker", tmp_path, store.url))
         with cluster, pytest.raises(RuntimeError, match="GM-6016"):
             cluster.start(1)
 
