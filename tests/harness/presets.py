@@ -13,7 +13,7 @@ from .server import PLAIN_PORTS, TLS_PORTS, Server
 # Small enough that most cases cross ledger boundaries.
 CONFIG = """
 [standalone]
-broker = {{ ledger_entries = 10, max_message_size = "1MiB" }}
+broker = {{ ledger_entries = {entries}, max_message_size = "1MiB" }}
 offload = {{ url = "file://{root}/bucket", deletion_lag_s = 0 }}
 """
 SECURE_CONFIG = """
@@ -63,7 +63,8 @@ def standalone(binary: str, root: Path, protocols: str = "", *flags: str, secure
         write_files(root)
         ports += [*tls_port_names(protocols), *TLS_PORTS]
     (root / "bucket").mkdir()
-    config = write_config(root, (SECURE_CONFIG if secure else CONFIG).format(root=root))
+    entries = 100 if OBJECT_STORE else 10  # There, each ledger waits for its own PUTs.
+    config = write_config(root, (SECURE_CONFIG if secure else CONFIG).format(root=root, entries=entries))
     return Server(binary, root / "data", config, flags=flags, ports=ports, token=token("admin") if secure else "")
 
 

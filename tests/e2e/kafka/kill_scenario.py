@@ -9,7 +9,7 @@ from collections import Counter
 from functools import partial
 from typing import Any
 
-from confluent_kafka import TopicPartition
+from confluent_kafka import KafkaError, TopicPartition
 
 from e2e.durability.scenario import package_records
 from harness.cluster import BROKERS, Cluster
@@ -41,6 +41,9 @@ class KillScenario:
     def consume(self) -> int:
         """Takes the records that have arrived, and returns the total so far."""
         for message in self.member.consume(10_000, 0):
+            # librdkafka reports this if the coordinator moves during the first offset fetch, and repeats the fetch.
+            if (error := message.error()) and error.code() == KafkaError.NOT_COORDINATOR:
+                continue
             record, received = record_of(message), self.received[message.partition() or 0]
             assert message.offset() == len(received), f"the group got offset {message.offset()}, not {len(received)}"
             received.append(record)

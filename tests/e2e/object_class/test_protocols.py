@@ -9,7 +9,7 @@ import pytest
 from harness.tools import TESTS
 
 pytestmark = pytest.mark.slow(3)
-FEATURES = ["topics", "transactions", "kafka", "mqtt", "amqp", "nsq", "rocketmq", "mixed"]
+FEATURES = ["pulsar", "topics", "transactions", "kafka", "mqtt", "amqp", "nsq", "rocketmq", "mixed"]
 SAMPLE = ["mixed/test_all_pairs.py", "mixed/test_hidden_messages.py", "kafka/test_transactions.py", "topics/test_compaction.py"]
 
 
@@ -18,7 +18,7 @@ def run(store, tmp_path, paths, tier):
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     done = subprocess.run(
         [*command, *(str(TESTS / "e2e" / path) for path in paths)],
-        env=environment | {"GEMINGA_TEST_OBJECT_STORE": store.url},
+        env=environment | {"GEMINGA_TEST_OBJECT_STORE": store.url, "GEMINGA_TEST_TIMEOUT_S": "180"},
         capture_output=True,
         text=True,
     )

@@ -241,6 +241,12 @@ impl Admin {
         self.core.config().default_class()
     }
 
+    /// The class of a topic's new ledgers. The topic need not exist.
+    #[must_use]
+    pub fn storage_class(&self, topic: &TopicName) -> StorageClass {
+        self.core.topics.context.policies.resolve(topic).storage_class
+    }
+
     /// See [`Core::check_object_class`].
     pub async fn check_object_class(&self) -> Result<(), StoreFailure> {
         self.core.check_object_class().await

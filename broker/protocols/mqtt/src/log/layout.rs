@@ -2,6 +2,7 @@
 //! that moved to another partition would lose its order and its retained message.
 
 use super::types::LogError;
+use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_catalog::{NamespaceError, Namespaces};
 use geminga_broker_dispatch::hashing::murmur3_31;
 use geminga_common::names::{Domain, NamespaceName, TopicName};
@@ -11,7 +12,6 @@ use std::time::Duration;
 
 pub(super) const TOPIC: &str = geminga_broker_catalog::reserved::MQTT_TOPIC;
 const COUNT_PROPERTY: &str = "mqtt.partitions";
-const PARTITIONS_DEFAULT: u32 = 4;
 /// Every session shard reads every partition.
 const PARTITIONS_MAX: u32 = 64;
 /// How often and how long to wait for this broker's copy of a record that another broker has written.
@@ -44,10 +44,14 @@ impl Layout {
         Some(Self { id: record.incarnation.unwrap_or(0) ^ u64::from(partitions), partitions })
     }
 
-    pub(super) async fn find_or_create(namespaces: &Namespaces, topic: &TopicName) -> Result<Self, LogError> {
+    pub(super) async fn find_or_create(
+        namespaces: &Namespaces,
+        topic: &TopicName,
+        class: StorageClass,
+    ) -> Result<Self, LogError> {
         for _ in 0..CACHE_WAITS.0 {
             if Self::find(namespaces, topic).is_none() {
-                record_count(namespaces, topic).await?;
+                record_count(namespaces, topic, default_count(class)).await?;
             }
             match Self::find(namespaces, topic) {
                 Some(layout) => return Ok(layout),
@@ -72,10 +76,22 @@ fn recorded_count(properties: &BTreeMap<String, String>, partitions: u32) -> Opt
     (1..=partitions.min(PARTITIONS_MAX)).contains(&count).then_some(count)
 }
 
-async fn record_count(namespaces: &Namespaces, topic: &TopicName) -> Result<(), NamespaceError> {
+fn default_count(class: StorageClass) -> u32 {
+    match class {
+        StorageClass::Bookkeeper => 4,
+        // A connection waits for a write at each change of partition, which would allow only a few messages a second.
+        StorageClass::Object => 1,
+    }
+}
+
+async fn record_count(
+    namespaces: &Namespaces,
+    topic: &TopicName,
+    default: u32,
+) -> Result<(), NamespaceError> {
     let Some(partitions) = namespaces.partition_count(topic) else {
-        let properties = [(COUNT_PROPERTY.to_owned(), PARTITIONS_DEFAULT.to_string())].into();
-        return match namespaces.create_partitioned(topic, PARTITIONS_DEFAULT, properties).await {
+        let properties = [(COUNT_PROPERTY.to_owned(), default.to_string())].into();
+        return match namespaces.create_partitioned(topic, default, properties).await {
             Err(NamespaceError::TopicExists(_)) if namespaces.topic_stored(topic).await? => {
                 Err(NamespaceError::NotPartitioned(topic.clone()))
             }

@@ -54,7 +54,7 @@ impl Partitions {
         let (namespace, create) = (topic.namespace(), Permission::Namespace(NamespaceOperation::CreateTopic));
         let admin = Session::internal(&self.core, namespace)
             .admin(create, &Resource::Namespace(namespace.clone()))?;
-        Layout::find_or_create(admin.namespaces(), topic).await
+        Layout::find_or_create(admin.namespaces(), topic, admin.storage_class(topic)).await
     }
 
     pub(in crate::log) async fn answer(

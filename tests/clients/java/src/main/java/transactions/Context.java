@@ -24,7 +24,7 @@ import org.apache.pulsar.client.api.transaction.Transaction;
 /** A topic for one transaction test, with clients of two ordinary roles and of a super user. */
 record Context(PulsarClient client, PulsarClient otherRole, PulsarAdmin admin, String topic) {
     /** The limit for anything that must happen. Only a failing test waits this long. */
-    static final int TIMEOUT_S = 60;
+    static final int TIMEOUT_S = Math.max(60, Integer.parseInt(System.getenv().getOrDefault("GEMINGA_TEST_TIMEOUT_S", "0")));
     static final String SUBSCRIPTION = "sub";
     private static final Scanner DRIVER = new Scanner(System.in);
 
