@@ -205,8 +205,9 @@ impl UsageTracker {
     fn storage_activity(&self, tenant: &TenantName) -> StorageActivity {
         let context = &self.topics.context;
         let [bookkeeper_bytes_in, object_bytes_in] = context.quotas.bytes_by_class(tenant);
-        let used =
-            context.tier.as_ref().map(|tier| tier.meters.usage_of(tenant.as_str())).unwrap_or_default();
+        // The objects of a deleted tenant are still being removed.
+        let tier = context.tier.as_ref().filter(|_| self.namespaces().tenant(tenant).is_some());
+        let used = tier.map(|tier| tier.meters.usage_of(tenant.as_str())).unwrap_or_default();
         StorageActivity {
             bookkeeper_bytes_in,
             object_bytes_in,

@@ -89,6 +89,11 @@ impl Account {
         self.log_puts_millionths.fetch_add(millionths.into(), Ordering::Relaxed);
     }
 
+    fn clear(&self) {
+        let counters = self.requests.iter().chain([&self.sent, &self.received, &self.log_puts_millionths]);
+        counters.for_each(|counter| counter.store(0, Ordering::Relaxed));
+    }
+
     fn bill(&self) -> Usage {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Usage {
@@ -129,6 +134,10 @@ impl Accounts {
             return self.unknown.clone();
         }
         tenants.entry(tenant.to_owned()).or_default().clone()
+    }
+
+    pub(crate) fn clear(&self, tenant: &str) {
+        self.tenants.lock().get(tenant).into_iter().for_each(|account| account.clear());
     }
 
     pub(crate) fn usage_of(&self, tenant: &str) -> Usage {

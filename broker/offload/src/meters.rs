@@ -219,6 +219,11 @@ impl Meters {
         self.0.accounts.of(tenant)
     }
 
+    /// Resets the usage counters of a deleted tenant.
+    pub fn clear_usage(&self, tenant: &str) {
+        self.0.accounts.clear(tenant);
+    }
+
     /// One tenant's object store usage since the process started.
     #[must_use]
     pub fn usage_of(&self, tenant: &str) -> Usage {

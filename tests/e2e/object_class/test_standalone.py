@@ -3,6 +3,7 @@
 import subprocess
 from contextlib import closing
 
+import pulsar
 import pytest
 
 from e2e.topics.context import Context, Record
@@ -71,6 +72,21 @@ def test_the_class_changes_in_both_directions_under_load_and_through_kills(binar
             server.restart()
             load.await_progress()
         assert list(dict.fromkeys(int(it.value) for it in context.read(topic))) == list(range(load.sent))
+
+
+def test_a_tenant_that_is_created_again_has_no_usage(binary, tmp_path):
+    with start(binary, tmp_path, "object") as server:
+        namespace = server.create_tenant("billed")
+        tenant, topic = server.rest("GET", "tenants/billed"), f"persistent/{namespace}/orders"
+        with closing(pulsar.Client(server.url)) as client:
+            producer = client.create_producer(f"persistent://{namespace}/orders")
+            for _ in range(3):
+                producer.send(bytes(10_000))
+        assert server.rest("GET", "tenants/billed/usage")["objectLogPuts"] > 0
+        for path in (f"{topic}?force=true", f"namespaces/{namespace}", "tenants/billed"):
+            server.rest("DELETE", path)
+        server.rest("PUT", "tenants/billed", tenant)
+        wait_until(lambda: server.rest("GET", "tenants/billed/usage")["objectLogPuts"] == 0, "the usage starts again")
 
 
 def test_policies_are_checked(binary, tmp_path):

@@ -111,6 +111,9 @@ pub(super) async fn clear_usage(topics: Arc<Topics>) {
     topics.bundles.namespaces.incarnations().deleted_tenants().forward(&deleted, |it| Some(it.clone()));
     loop {
         deleted.wait().await;
-        deleted.take().iter().for_each(|tenant| topics.context.quotas.clear_traffic(tenant));
+        for tenant in deleted.take() {
+            topics.context.tier.iter().for_each(|tier| tier.meters.clear_usage(tenant.as_str()));
+            topics.context.quotas.clear_traffic(&tenant);
+        }
     }
 }
