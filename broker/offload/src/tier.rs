@@ -35,6 +35,9 @@ use tokio::sync::Semaphore;
 
 /// How long startup waits for the check that the object store belongs to this cluster.
 pub const CHECK_MAX: Duration = Duration::from_secs(3);
+/// The requests per second that throttling leaves to a write-ahead log. It has its own backoff, and after an outage its
+/// producers wait for a recovery of up to 1200 requests.
+const LOG_RATE_FLOOR: f64 = 300.0;
 
 /// The configured object store cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -111,9 +114,9 @@ fn open_guarded(
     cluster: &str,
     (clock, meta): (&Arc<dyn Clock>, &Arc<dyn MetadataStore>),
     (meters, calls): (&Meters, &Arc<StoreCalls>),
-    pool: &LowPriorityPool,
+    (pool, rate_floor): (&LowPriorityPool, f64),
 ) -> Result<Arc<GuardedStore>, OpenError> {
-    let inner = store::open(config, clock.clone(), meters, pool.clone())
+    let inner = store::open_with_rate_floor(config, clock.clone(), meters, pool.clone(), rate_floor)
         .map_err(|error| OpenError::SetUp(name, Box::new(error)))?;
     let store = Arc::new(MeasuredStore { inner, calls: calls.clone(), clock: clock.clone() });
     let place = StoreLocation { cluster: cluster.to_owned(), here: config.location(), store: name };
@@ -176,8 +179,13 @@ impl Tier {
             LowPriorityPool::new(tasks, "object store", config.threads()).map_err(OpenError::Threads)?;
         let (mut stores, mut guarded) = (Stores::default(), Vec::new());
         for (name, config) in config.each_store() {
-            let store =
-                open_guarded((name, &config), cluster, (&clock, &meta), (&meters, meters.calls()), &pool)?;
+            let store = open_guarded(
+                (name, &config),
+                cluster,
+                (&clock, &meta),
+                (&meters, meters.calls()),
+                (&pool, 0.0),
+            )?;
             stores.0.insert(name, store.clone());
             guarded.push((name, store));
         }
@@ -281,8 +289,13 @@ impl Tier {
         }
         let pool = LowPriorityPool::at_normal_priority(tasks, "write-ahead log", config.threads());
         let (pool, counters) = (pool.map_err(OpenError::Threads)?, (&meters, self.meters.calls()));
-        let blobs =
-            open_guarded((StoreName::DEFAULT, config), &self.cluster, (&self.clock, meta), counters, &pool)?;
+        let blobs = open_guarded(
+            (StoreName::DEFAULT, config),
+            &self.cluster,
+            (&self.clock, meta),
+            counters,
+            (&pool, LOG_RATE_FLOOR),
+        )?;
         Ok(LogStore { blobs, pool, meters })
     }
 

@@ -86,6 +86,12 @@ pub async fn check(
     Ok(result)
 }
 
+/// Whether a listed object may hold entries of a log. `None` if it belongs to no log.
+#[must_use]
+pub fn may_hold_entries(cluster: &str, key: &str, size: u64) -> Option<bool> {
+    parse_key(&cluster_prefix(cluster), key).map(|_| size > HEADER_LEN as u64)
+}
+
 fn is_under_way(record: &WalRecord, name: Name) -> bool {
     match name.uploader {
         0 => record.state() != State::Sealed && name.number >= record.floor,

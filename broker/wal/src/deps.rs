@@ -19,6 +19,9 @@ use std::time::Duration;
 /// For calls to both stores.
 pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(2));
 
+/// A failed request explains a wait for this long.
+pub(crate) const FAILURE_LIFETIME: Duration = Duration::from_secs(60);
+
 /// Sizes and times.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -85,6 +88,8 @@ pub struct Deps {
     /// Limits the warnings about failed calls.
     pub(crate) log: LogLimiter,
     pub(crate) last_failure: Mutex<Option<(Mono, String)>>,
+    /// The first and the latest failure of the object store since its last answer.
+    pub(crate) outage: Mutex<Option<(Mono, Mono)>>,
     pub(crate) runs: RunCache,
     pub(crate) counters: Counters,
 }
@@ -101,8 +106,22 @@ impl Deps {
     ) -> Self {
         let (prefix, keys, rng) =
             (cluster_prefix(cluster), Keys::new(cluster), Mutex::new(Rng::from_system()));
-        let (pool, log, last_failure, runs, counters) = Default::default();
-        Self { blobs, prefix, meta, keys, clock, config, pool, rng, log, last_failure, runs, counters }
+        let (pool, log, last_failure, outage, runs, counters) = Default::default();
+        Self {
+            blobs,
+            prefix,
+            meta,
+            keys,
+            clock,
+            config,
+            pool,
+            rng,
+            log,
+            last_failure,
+            outage,
+            runs,
+            counters,
+        }
     }
 
     pub(crate) fn random(&self) -> u64 {
@@ -111,6 +130,20 @@ impl Deps {
 
     pub(crate) fn wall_ms_after(&self, duration: Duration) -> u64 {
         self.clock.wall_ms() + duration.as_millis() as u64
+    }
+
+    /// Records that a request to the object store has failed.
+    pub(crate) fn store_failed(&self, reason: String) {
+        let (now, mut outage) = (self.clock.mono(), self.outage.lock());
+        let first = outage.filter(|(_, latest)| now < *latest + FAILURE_LIFETIME).map_or(now, |it| it.0);
+        *outage = Some((first, now));
+        *self.last_failure.lock() = Some((now, reason));
+    }
+
+    /// For how long all requests to the object store have failed.
+    pub(crate) fn outage(&self) -> Duration {
+        let current = self.outage.lock().filter(|(_, latest)| self.clock.mono() < *latest + FAILURE_LIFETIME);
+        current.map_or(Duration::ZERO, |(first, latest)| latest.saturating_sub(first))
     }
 
     /// Waits before a call is repeated. `failure` counts from 0.

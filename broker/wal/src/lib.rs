@@ -37,7 +37,7 @@ mod simulation;
 mod sweep;
 mod writer;
 
-pub use check::{Checked, check};
+pub use check::{Checked, check, may_hold_entries};
 pub use deps::{Config, Deps};
 pub use error::WalError;
 pub use ledgers::{Host, Peers, Router, Stats};

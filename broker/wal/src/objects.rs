@@ -76,11 +76,16 @@ impl Objects<'_> {
         loop {
             let allowed = limit + limit * (bytes / SLOW_BYTES_PER_SECOND) as u32;
             match tokio::time::timeout(allowed, request()).await.map(|it| it.map_err(WalError::from)) {
-                Ok(Err(error @ WalError::Unavailable(_))) => self.deps.back_off(failures, error).await,
-                Ok(result) => return result,
+                Ok(Err(error @ WalError::Unavailable(_))) => {
+                    self.deps.store_failed(error.to_string());
+                    self.deps.back_off(failures, error).await
+                }
+                Ok(result) => {
+                    *self.deps.outage.lock() = None;
+                    return result;
+                }
                 Err(_) => {
-                    let failure = format!("the object store did not answer within {allowed:?}");
-                    *self.deps.last_failure.lock() = Some((self.deps.clock.mono(), failure));
+                    self.deps.store_failed(format!("the object store did not answer within {allowed:?}"));
                     limit = timeouts.next_delay();
                 }
             }

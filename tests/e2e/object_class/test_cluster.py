@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import time
 from contextlib import closing
+from functools import partial
 
 import pulsar
 import pytest
@@ -78,10 +79,19 @@ def test_an_idle_cluster_makes_no_request(binary, store, tmp_path):
     with Cluster(binary, tmp_path, bookies=0, settings=settings) as cluster:
         cluster.start(1)
         with closing(Context(cluster.url, cluster.http, "public/idle", tmp_path)) as context:
-            context.publish(context.topic(), RECORDS)
-            before = len(store.proxy.seen)
-            time.sleep(4)  # Several rounds of maintenance.
-            assert store.proxy.seen[before:] == []
+            topic = context.topic()
+            context.publish(topic, RECORDS)
+            context.unload(topic)
+            last = context.publish(topic, RECORDS)[-1]
+            context.call("PUT", f"{topic}/offload", {"ledgerId": last.ledger_id(), "entryId": 0, "partitionIndex": -1})
+            wait_until(lambda: context.call("GET", f"{topic}/offload")["status"] == "SUCCESS", "a ledger is offloaded")
+
+            def is_quiet():
+                before = len(store.proxy.seen)
+                time.sleep(6)  # Longer than the interval of any periodic work.
+                return store.proxy.seen[before:] == []
+
+            wait_until(is_quiet, "the requests end")
 
 
 def test_a_store_that_ignores_conditions_is_refused(binary, s3, tmp_path):
@@ -157,3 +167,5 @@ def test_a_namespace_prefers_a_zone_and_bytes_between_zones_are_counted(binary, 
                 assert (crossed(broker) - before >= 1_000_000) == (zone == "b")
             cluster.terminate(BROKERS[1])
             producer.send(b"another zone serves it")
+            doctor = partial(admin, cluster, "doctor", f"--http={cluster.http_url(BROKERS[0])}")
+            wait_until(lambda: 'prefers the zone "b"' in doctor()[1], "doctor reports it")

@@ -1,5 +1,6 @@
 """Both storage classes on one server, with a directory as the object store."""
 
+import shutil
 import subprocess
 from contextlib import closing
 
@@ -127,6 +128,29 @@ def test_a_failed_store_delays_only_its_own_topics_and_is_explained(binary, tmp_
                 (tmp_path / "unmounted").rename(bucket)
                 flood.flush()
             load.await_progress()
+
+
+def test_doctor_stays_critical_while_no_log_can_start(binary, tmp_path):
+    with start(binary, tmp_path) as server, connect(server) as context:
+        topic = context.topic()
+        context.call("POST", f"{topic}/persistence", OBJECT)
+        (tmp_path / "bucket").rename(tmp_path / "unmounted")
+        with closing(context.connect()) as client:
+            client.create_producer(topic, send_timeout_millis=0).send_async(b"waits", lambda *_: None)
+            wait_until(lambda: "has stored nothing" in geminga(server, "doctor", f"--http={server.http}")[1], "doctor reports it")
+            (tmp_path / "unmounted").rename(tmp_path / "bucket")
+            wait_until(lambda: metric(server.http, "geminga_wal_wait_seconds") == [0], "the wait ends")
+
+
+def test_a_rebuild_reports_the_messages_in_logs_as_not_restored(binary, tmp_path):
+    with start(binary, tmp_path, "object") as server, connect(server) as context:
+        context.publish(context.topic(), RECORDS)
+    shutil.rmtree(server.data_dir)
+    with pytest.raises(RuntimeError, match="GM-6010"):
+        server.start()
+    place = ("--role=standalone", f"--config={server.config}", f"--data-dir={server.data_dir}")
+    status, text = geminga(server, "storage", "rebuild", "--dry-run", *place)
+    assert status == 3 and text.count("not offloaded") == 1 and "spare" not in text, text
 
 
 @pytest.mark.full

@@ -112,7 +112,7 @@ def outage(context, disk, topic, log, leave):
     wait_until(lambda: waiting(context, topic), "a release waits")
     reason = wait_until(lambda: stats(context, topic).get("offloadWaitReason"), "the reason is told")
     check("GM-6011: " in reason and "file system is mounted" in reason, f"stats: {reason}")
-    said = [line for line in log().splitlines() if "bookie copies" in line and "GM-6011" in line]
+    said = [line for line in log().splitlines() if "first copies" in line and "GM-6011" in line]
     check(said and "WARN" in said[-1], "the log tells it")
     wait_until(lambda: metric(context, topic, "brk_ledgeroffloader_write_storage_error_total") > failed, "uploads fail")
     time.sleep(8)

@@ -69,6 +69,13 @@ pub(crate) async fn this_broker(rest: &Rest, explain: Explain) -> Diagnosis {
         sleep(SCAN_POLL).await;
     }
     findings.extend(repairs().and_then(|stats| repair(&stats)));
+    // Only one broker reports it.
+    if repairs().is_some()
+        && let [(namespace, zone), ..] = &rest.backend.0.zones_without_brokers()[..]
+    {
+        let text = format!("Namespace {namespace} prefers the zone {zone:?}, which has no running broker.");
+        findings.push(finding("zone_without_brokers", Warning, text, None));
+    }
     findings.extend(topics);
     Diagnosis { findings }
 }

@@ -13,7 +13,7 @@ const WAL: &[Metric<WalStats>] = &[
     }),
     Metric::gauge(
         "geminga_wal_wait_seconds",
-        "Time for which entries have waited without any acknowledgement.",
+        "Time for which entries have waited without any acknowledgement, or the store has failed.",
         |s| s.waiting.as_secs_f64(),
     ),
     Metric::counter("geminga_wal_sent_bytes_total", "Bytes sent to the object store.", |s| {

@@ -67,8 +67,9 @@ pub(super) fn check(rest: &Rest, rule: Check, value: &Value) -> Result<(), RestE
             if (e >= w && w >= a && a > 0) || (is_object && [e, w, a] == [0; 3]) {
                 return Ok(());
             }
+            let hint = if a == 0 { " > 0. Set all three, or remove the policy" } else { "" };
             Err(RestError::bad_request(format!(
-                "Bookkeeper Ensemble ({e}) >= WriteQuorum ({w}) >= AckQuorum ({a})"
+                "Bookkeeper Ensemble ({e}) >= WriteQuorum ({w}) >= AckQuorum ({a}){hint}"
             )))
         }
         Check::Zone if value.as_str().is_some_and(|zone| (1..=255).contains(&zone.len())) => Ok(()),

@@ -247,6 +247,14 @@ impl Admin {
         self.core.topics.context.policies.resolve(topic).storage_class
     }
 
+    /// The namespaces whose preferred zone has no running broker, with that zone.
+    #[must_use]
+    pub fn zones_without_brokers(&self) -> Vec<(NamespaceName, String)> {
+        let (peers, preferred) = (self.core.peers().all(), self.namespaces().placement().preferred_zones());
+        let unserved = preferred.iter().filter(|(_, zone)| peers.iter().all(|peer| peer.zone != **zone));
+        unserved.map(|(namespace, zone)| (namespace.clone(), zone.clone())).collect()
+    }
+
     /// See [`Core::check_object_class`].
     pub async fn check_object_class(&self) -> Result<(), StoreFailure> {
         self.core.check_object_class().await

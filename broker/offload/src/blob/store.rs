@@ -25,6 +25,17 @@ pub fn open(
     meters: &Meters,
     pool: LowPriorityPool,
 ) -> Result<Arc<dyn BlobStore>, SetUpError> {
+    open_with_rate_floor(config, clock, meters, pool, 0.0)
+}
+
+/// Like [`open`], but throttling always allows `floor` requests per second.
+pub(crate) fn open_with_rate_floor(
+    config: &Config,
+    clock: Arc<dyn Clock>,
+    meters: &Meters,
+    pool: LowPriorityPool,
+    floor: f64,
+) -> Result<Arc<dyn BlobStore>, SetUpError> {
     reject_secrets(config)?;
     if !config.endpoint.is_empty() {
         endpoint(&config.endpoint)?;
@@ -48,7 +59,7 @@ pub fn open(
         return Err(SetUpError::Credentials(why));
     }
     let counted = Metered::new(meters.clone(), bucket, &config.endpoint, pool.clone());
-    let connector = ThrottledConnector::new(clock.clone(), Arc::new(counted));
+    let connector = ThrottledConnector::new(clock.clone(), Arc::new(counted)).with_floor(floor);
     let store: Arc<dyn BlobStore> = match scheme {
         "s3" => Arc::new(s3::open(config, at, clock, connector, pool)?),
         "gs" => Arc::new(gcs::open(config, at, clock, connector)?),

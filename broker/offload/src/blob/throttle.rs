@@ -53,6 +53,8 @@ pub struct ThrottleStats {
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     rate: Option<f64>,
+    /// Replaces [`RATE_MIN`] if it is higher.
+    floor: f64,
     /// Earliest time for the next request.
     next: Mono,
     /// End of the pause that `Retry-After` asked for.
@@ -107,7 +109,7 @@ impl Throttle {
         }
         self.rise(now);
         let seen = self.sent.0.max(self.sent.1) as f64 / WINDOW.as_secs_f64();
-        self.rate = Some((self.rate.unwrap_or(seen).min(seen) * DECREASE).max(RATE_MIN));
+        self.rate = Some((self.rate.unwrap_or(seen).min(seen) * DECREASE).max(RATE_MIN).max(self.floor));
         (self.cut, self.raised) = (Some(now), now);
     }
 
@@ -160,6 +162,12 @@ impl ThrottledConnector {
     /// Wraps the HTTP connector `to`, so that its requests slow down when the object store throttles them.
     pub(super) fn new(clock: Arc<dyn Clock>, to: Arc<dyn HttpConnector>) -> Self {
         Self { to, throttle: Arc::default(), clock }
+    }
+
+    /// Never limits the rate below this many requests per second.
+    pub(super) fn with_floor(self, rate: f64) -> Self {
+        self.throttle.lock().floor = rate;
+        self
     }
 
     pub(super) fn stats(&self) -> ThrottleStats {
@@ -260,6 +268,13 @@ mod tests {
         let mut throttle = Throttle::default();
         assert!((0..1000).all(|ms| throttle.reserve(at(ms)).is_zero()));
         assert_eq!(throttle.stats(at(1000)), ThrottleStats::default());
+    }
+
+    #[test]
+    fn the_rate_stays_above_its_floor_during_an_outage() {
+        let mut throttle = Throttle { floor: 200.0, ..Throttle::default() };
+        (0..30).for_each(|second| throttle.refused(at(second * 1000), None));
+        assert!((0..100).all(|_| throttle.reserve(at(30_000)) < Duration::from_millis(500)));
     }
 
     #[test]

@@ -483,6 +483,12 @@ impl ManagedLedger {
             .then(|| LedgerReader::new(self.sources().of(last.ledger), last.entry, LowPriorityPool::inline()))
     }
 
+    /// How long a closed ledger keeps its first copy after its upload.
+    #[must_use]
+    pub fn deletion_lag_ms(&self, ledger: LedgerId, rules: &super::offload::Rules) -> Option<u64> {
+        self.state().segment(ledger).map(|segment| rules.lag_ms_of(segment))
+    }
+
     /// The object of an offloaded ledger, to be verified before the ledger is deleted from bookies.
     #[must_use]
     pub fn offloaded_object(&self, ledger: LedgerId) -> Option<CommittedLedger> {

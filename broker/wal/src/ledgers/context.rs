@@ -1,6 +1,6 @@
 //! What a broker provides for its ledgers on object storage, and the store client, which is opened at its first use.
 
-use crate::deps::{Config, Deps};
+use crate::deps::{Config, Deps, FAILURE_LIFETIME};
 use crate::error::failure;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
@@ -16,9 +16,6 @@ use geminga_offload::meters::Meters;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// A failed request explains a timeout for this long.
-const FAILURE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The other processes that write logs, each named by its [`Host::name`].
 pub trait Peers: Send + Sync {

@@ -52,6 +52,9 @@ impl OwnLog {
         let started =
             self.starting.join(&self.cx.host.tasks, "start a write-ahead log", self.clone().start());
         self.cx.within(START_TIMEOUT, started).await.flatten().inspect_err(|error| {
+            if let Ok(deps) = self.cx.deps() {
+                deps.store_failed(error.reason.clone());
+            }
             if let Some(suppressed) = self.failures.admit(self.cx.host.clock.mono()) {
                 tracing::warn!(code = %error.code, %error, suppressed, "cannot start a write-ahead log");
             }

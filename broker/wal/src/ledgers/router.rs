@@ -42,7 +42,7 @@ pub struct Stats {
     pub recoveries: u64,
     /// The size of the log objects that it holds in memory.
     pub unflushed_bytes: u64,
-    /// The time for which entries have waited without any acknowledgement.
+    /// The time for which entries have waited without any acknowledgement, or all requests to the store have failed.
     pub waiting: Duration,
     /// Why a request to either store has failed in the last minute.
     pub failure: Option<String>,
@@ -106,7 +106,7 @@ impl Router {
             flushes: deps.counters.flushes.load(Relaxed),
             recoveries: deps.counters.recoveries.load(Relaxed),
             unflushed_bytes: unflushed as u64,
-            waiting,
+            waiting: waiting.max(deps.outage()),
             failure: self.cx.recent_failure(),
             usage: meters.usage_of(geminga_offload::cost::UNKNOWN),
         })

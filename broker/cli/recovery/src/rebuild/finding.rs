@@ -79,6 +79,15 @@ pub enum Finding {
         /// Total size of the earlier topic's ledgers, in bytes.
         bytes: u64,
     },
+    /// The objects of write-ahead logs, which only the metadata assigns to topics.
+    #[error(
+        "not offloaded: the write-ahead logs under wal/ have {bytes} bytes, which may include the only copy of \
+         acknowledged messages. Only a backup of the metadata restores them"
+    )]
+    Logs {
+        /// Their total size.
+        bytes: u64,
+    },
     /// An object in the bucket that the rebuild does not use.
     #[error("spare: {key}, {size} bytes: {why}; it remains in the bucket")]
     Spare {
@@ -104,7 +113,7 @@ impl Coded for Finding {
         match self {
             Finding::Damaged { .. } => Code::OBJECT_DAMAGED,
             Finding::TooNew { .. } => Code::FORMAT_TOO_NEW,
-            Finding::Hole { .. } => Code::LEDGERS_MISSING,
+            Finding::Hole { .. } | Finding::Logs { .. } => Code::LEDGERS_MISSING,
             Finding::Nameless { .. } | Finding::NotAttached { .. } => Code::TOPIC_NOT_REBUILT,
             Finding::Older { .. } | Finding::Spare { .. } => Code::OBJECT_UNKNOWN,
             Finding::Upload { .. } => Code::UPLOAD_UNKNOWN,

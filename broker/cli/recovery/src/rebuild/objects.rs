@@ -81,6 +81,8 @@ pub(super) enum Read {
     Unusable(ParsedKey, Finding),
     /// The key is not a valid object key.
     InvalidKey(Finding),
+    /// An object of a write-ahead log, with its size.
+    Log(u64),
     /// The object was deleted after the listing.
     Gone,
 }
@@ -93,6 +95,9 @@ pub(super) async fn read(
     size: u64,
     options: &Options,
 ) -> Result<Vec<Read>, BlobError> {
+    if let Some(has_entries) = geminga_broker_wal::may_hold_entries(cluster, &key, size) {
+        return Ok(has_entries.then_some(Read::Log(size)).into_iter().collect());
+    }
     let Some(named) = key::parse(cluster, &key) else {
         let why = "its key does not have the format of an offloaded ledger";
         return Ok(vec![Read::InvalidKey(Finding::Spare { key, size, why })]);

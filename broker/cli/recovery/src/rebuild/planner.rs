@@ -178,6 +178,10 @@ impl Inventory {
                 self.bad.push((named, finding));
             }
             Read::InvalidKey(finding) => plan.findings.push(finding),
+            Read::Log(size) => match plan.findings.first_mut() {
+                Some(Finding::Logs { bytes }) => *bytes += size,
+                _ => plan.findings.insert(0, Finding::Logs { bytes: size }),
+            },
             Read::Gone => {}
         }
     }

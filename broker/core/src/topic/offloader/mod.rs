@@ -292,7 +292,7 @@ impl Offloader {
             }
             Err(error) => {
                 let pause = self.uploads.failed(first, &error, now_ms);
-                tracing::warn!(topic = %name, %first, %last, %error, pause, "offload failed; the ledgers stay on bookies");
+                tracing::warn!(topic = %name, %first, %last, %error, pause, "offload failed; the ledgers keep their first copies");
             }
         }
     }
@@ -323,14 +323,16 @@ impl Offloader {
                 topic.log.set_batch(entry.position, topic.context.formats.batch_size(&entry))
             }
             CheckEvent::Checked(results) => {
-                let (lag_ms, mut changes) = (topic.policies.offload.lag_ms, Vec::new());
-                // One ledger that was trimmed during the check would fail the whole change.
-                for (ledger, result) in results.into_iter().filter(|(id, _)| topic.log.has_closed(*id)) {
+                let (rules, mut changes) = (topic.policies.offload, Vec::new());
+                for (ledger, result) in results {
+                    // One ledger that was trimmed during the check would fail the whole change.
+                    let lag_ms = topic.log.ledgers().and_then(|it| it.deletion_lag_ms(ledger, &rules));
+                    let Some(lag_ms) = lag_ms else { continue };
                     self.releases.checked(ledger, &result);
                     match result {
                         Ok(seen) => changes.push((ledger, Change::Release { seen, now_ms, lag_ms })),
                         Err(error) => {
-                            tracing::debug!(topic = %name, %ledger, code = %error.code(), %error, "cannot verify the offloaded ledger's object; keeping bookie copies");
+                            tracing::debug!(topic = %name, %ledger, code = %error.code(), %error, "cannot verify the offloaded ledger's object; keeping its first copy");
                         }
                     }
                 }
@@ -347,10 +349,10 @@ impl Offloader {
                 match self.releases.finished(now_ms) {
                     Some(Some(reason)) => tracing::warn!(
                         topic = %name, ledgers, reason,
-                        "keeping bookie copies of offloaded ledgers until their objects are verified in the store"
+                        "keeping the first copies of offloaded ledgers until their objects are verified in the store"
                     ),
                     Some(None) => {
-                        tracing::info!(topic = %name, "no object check is failing any longer; deletion of offloaded ledgers' bookie copies resumes")
+                        tracing::info!(topic = %name, "no object check is failing any longer; deletion of offloaded ledgers' first copies resumes")
                     }
                     None => {}
                 }

@@ -46,7 +46,7 @@ impl Rules {
     }
 
     /// How long a ledger keeps its first copy after its upload.
-    fn lag_ms_of(&self, segment: &Segment) -> u64 {
+    pub(in crate::managed_ledger) fn lag_ms_of(&self, segment: &Segment) -> u64 {
         if segment.ledger().wal.is_some() { 0 } else { self.lag_ms }
     }
 
