@@ -123,6 +123,7 @@ const POLICIES: &str = "
     offload-age | 2d
     offload-deletion-lag | 2h
     pause-on-ack-state | on
+    preferred-zone | eu-1a
     replication | standalone
     allowed-clusters | standalone
     properties | owner=ann";
