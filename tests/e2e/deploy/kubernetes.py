@@ -206,7 +206,7 @@ class Namespace:
         """Starts all pods and waits for their probes. One bookie and one broker first run once on 0.0.0.0."""
         for component in ("etcd", "bookie", "broker"):
             pods = self.component(component)
-            if component != "etcd":
+            if pods and component != "etcd":
                 trial = self.sandbox.start_unchanged(pods[0].container)
                 pods[0].probe()
                 trial.stop()
