@@ -15,6 +15,8 @@ use futures::{StreamExt as _, stream};
 use geminga_common::metadata::Txn;
 
 const PARALLEL_PUTS: usize = 8;
+/// The same for a writer, whose log objects must not wait behind its segments.
+const PARALLEL_PUTS_WHILE_OPEN: usize = 2;
 
 pub(crate) struct Change {
     /// The state in which the uploader may commit. A recovery's commit ends `Recovering`.
@@ -68,7 +70,8 @@ pub(crate) async fn apply(at: Objects<'_>, change: Change) -> Outcome {
     }
     // A manifest exists only after its segments.
     let put = |(name, object): (Name, Vec<_>)| async move { _ = at.put(name, &object).await };
-    stream::iter(objects).for_each_concurrent(PARALLEL_PUTS, put).await;
+    let parallel = if state == State::Open { PARALLEL_PUTS_WHILE_OPEN } else { PARALLEL_PUTS };
+    stream::iter(objects).for_each_concurrent(parallel, put).await;
     let manifest_bytes = at.put(name, &manifest.to_object(at.wal, name)).await;
     let commit = |record: &mut WalRecord| {
         let ignores_state = active(InjectedBug::FlushDuringRecovery) && state == State::Open;

@@ -9,6 +9,9 @@ use bytes::Bytes;
 /// Smaller pieces are copied together, so that a request has few chunks.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
+/// They go into buffers of up to this size, because one growing buffer would copy them several times.
+const COPY_BUFFER_BYTES: usize = 256 << 10;
+
 /// A segment and the chunks of its object.
 pub(crate) type Packed = (Segment, Vec<Bytes>);
 
@@ -70,6 +73,10 @@ impl Builder {
             }
         }
         if length <= COPIED_BYTES_MAX {
+            if self.copied.len() + length > self.copied.capacity() {
+                self.end_copy();
+                self.copied.reserve_exact(COPY_BUFFER_BYTES.min(self.length).max(COPIED_BYTES_MAX));
+            }
             self.copied.extend_from_slice(&piece.bytes);
         } else {
             self.end_copy();

@@ -104,7 +104,7 @@ impl<S: ObjectStore + MultipartStore> BlobStore for Bucket<S> {
             call.headers = self.create_headers.clone();
             call.body = payload(bytes);
             if self.checksums {
-                checksummed::add_checksum(&mut call);
+                checksummed::add_checksum(&mut call).await;
             }
             self.sender.call(call).await?;
             Ok(())

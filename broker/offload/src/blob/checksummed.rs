@@ -12,17 +12,28 @@ use md5::{Digest as _, Md5};
 /// How long a signature is valid if its request has no deadline. S3 tolerates 15 minutes of clock skew.
 pub(super) const VALID_MS: u64 = 15 * 60 * 1000;
 
+/// Other requests get a turn after this many bytes. Hashing the segments of a flush at once would stall a write-ahead log.
+const SLICE_BYTES: usize = 1 << 20;
+
 /// Adds a `Content-MD5` header with the checksum of the request's body.
-pub(super) fn add_checksum(call: &mut Call<'_>) {
-    let digest = call.body.iter().fold(Md5::new(), Md5::chain_update).finalize();
-    call.headers.push(("content-md5", base64::engine::general_purpose::STANDARD.encode(digest)));
+pub(super) async fn add_checksum(call: &mut Call<'_>) {
+    let (mut digest, mut since_yield) = (Md5::new(), 0);
+    for slice in call.body.iter().flat_map(|bytes| bytes.chunks(SLICE_BYTES)) {
+        digest.update(slice);
+        since_yield += slice.len();
+        if since_yield >= SLICE_BYTES {
+            since_yield = 0;
+            tokio::task::yield_now().await;
+        }
+    }
+    call.headers.push(("content-md5", base64::engine::general_purpose::STANDARD.encode(digest.finalize())));
 }
 
 /// Stores an object unless the key exists. Returns whether this call created the object.
 pub(super) async fn create(sender: &Sender, mut call: Call<'_>) -> Result<bool, BlobError> {
     let key = call.key.to_owned();
     call.headers.push(("if-none-match", "*".to_owned()));
-    add_checksum(&mut call);
+    add_checksum(&mut call).await;
     match sender.call(call).await {
         Ok(_) => Ok(true),
         // 409: another conditional write is in progress. Some stores return 304 instead of 412.
@@ -43,7 +54,7 @@ pub(super) async fn part(
 ) -> Result<Part, BlobError> {
     let key = call.key;
     call.query = vec![("partNumber", (number + 1).to_string()), ("uploadId", upload.0.clone())];
-    add_checksum(&mut call);
+    add_checksum(&mut call).await;
     let response = sender.call(call).await?;
     let tag = response.headers.get("etag").and_then(|tag| tag.to_str().ok());
     tag.map(|tag| Part(tag.to_owned())).ok_or_else(|| failed(key, "the response to a part has no ETag"))
