@@ -14,12 +14,13 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-broker-storage", "common bookie-client offload"),
     ("geminga-broker-wal", "common bookie-client offload"),
     ("geminga-broker-dispatch", "common"),
+    ("geminga-broker-backup", "common"),
     ("geminga-broker-catalog", "common bookie-client broker-storage"),
     ("geminga-broker-schema", "common broker-catalog"),
     ("geminga-broker-auth", "common broker-catalog"),
     ("geminga-broker-rpc", "common"),
     ("geminga-broker-cluster", "common bookie-client broker-storage broker-catalog broker-rpc"),
-    ("geminga-broker-core", "BASE offload broker-storage broker-wal broker-rpc"),
+    ("geminga-broker-core", "BASE offload broker-backup broker-storage broker-wal broker-rpc"),
     ("geminga-broker-queue", "BASE proto broker-core"),
     ("geminga-broker-lease", "BASE proto broker-core"),
     ("geminga-broker-pulsar", "BASE proto broker-core broker-rpc"),
@@ -31,7 +32,8 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-broker-websocket", "BASE proto broker-core broker-rpc"),
     (
         "geminga-broker-admin",
-        "BASE proto offload broker-storage broker-core broker-rpc broker-lease broker-websocket broker-amqp",
+        "BASE proto offload broker-backup broker-storage broker-core broker-rpc broker-lease broker-websocket \
+         broker-amqp",
     ),
     (
         "geminga-broker",
@@ -46,7 +48,7 @@ const MAY: &[(&str, &str)] = &[
     ),
     ("geminga-buffer-pool", ""),
     ("geminga-allocator", "buffer-pool"),
-    ("geminga-admin", "common proto"),
+    ("geminga-admin", "common proto offload broker-backup"),
     ("geminga-perf", "common proto admin"),
 ];
 /// What `BASE` stands for: the packages whose types appear in the interface of the core.

@@ -14,6 +14,7 @@ use geminga_broker_catalog::lenient_json;
 use geminga_common::error::Code;
 use geminga_common::http::ConnectionInfo;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TenantName, TopicName, percent_decode};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -41,6 +42,8 @@ pub(super) struct Request {
     pub(super) extensions: Extensions,
     body: Bytes,
     body_max: usize,
+    /// The unread body of a streamed route, until its handler takes it.
+    pub(super) stream: Mutex<Option<Body>>,
 }
 
 fn form_decode(text: &str) -> Option<String> {
@@ -83,6 +86,7 @@ impl Request {
             extensions: parts.extensions,
             body: Bytes::new(),
             body_max: BODY_BYTES_MAX,
+            stream: Mutex::default(),
         })
     }
 

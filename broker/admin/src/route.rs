@@ -35,6 +35,8 @@ pub(crate) struct Route {
     pub(crate) schema: RouteSchema,
     /// Running the request twice has the same effect as running it once.
     pub(crate) is_idempotent: bool,
+    /// The handler reads the body itself, without the usual limits.
+    pub(crate) streams_body: bool,
 }
 
 /// The OpenAPI description of a route.
@@ -122,7 +124,7 @@ impl Route {
     ) -> Self {
         let schema = RouteSchema { responses: (*handler).responses(), ..RouteSchema::default() };
         let (pattern, handler) = (Pattern::parse(pattern), Box::new(handler));
-        Self { method, pattern, permission, handler, schema, is_idempotent: true }
+        Self { method, pattern, permission, handler, schema, is_idempotent: true, streams_body: false }
     }
 
     /// A route that always fails: with the error of extracting `A` if there is one, otherwise with `error`.
@@ -155,6 +157,11 @@ impl Route {
     /// Marks a route whose request must not be repeated if it may have had its effect.
     pub(crate) fn not_idempotent(self) -> Self {
         Self { is_idempotent: false, ..self }
+    }
+
+    /// Leaves the body to the handler. Such a request is neither repeated nor forwarded.
+    pub(crate) fn streamed(self) -> Self {
+        Self { streams_body: true, ..self.not_idempotent() }
     }
 
     /// Lists the route in the OpenAPI document.

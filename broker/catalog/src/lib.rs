@@ -70,6 +70,7 @@ pub use policy_values::{
 };
 pub use record_cache::{RecordCache, UntypedCache};
 pub use registry::Namespaces;
+pub use registry::backup_holds::{BackupHolds, is_in_scope};
 pub use registry::boundaries::{Boundaries, has_bundle};
 pub use registry::cluster_records::{ClusterRecords, RemoteClusters};
 pub use registry::incarnations::Incarnations;
@@ -79,6 +80,7 @@ pub use registry::placement_records::{
     IsolationPolicy, PlacementPolicies, PlacementRecords, whole_name_pattern,
 };
 pub use registry::quota_records::{QuotaRecords, ResourceGroup, TenantQuota};
+pub use registry::restores::{RestoreRecord, Restores};
 pub use registry::settings::{BrokerSettings, SettingError, SettingRecords};
 pub use registry::sweep::{Deleted, Sweep, Sweeper};
 pub use registry::topics::Deletion;

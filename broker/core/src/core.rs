@@ -132,6 +132,7 @@ impl Core {
             tier: deps.tier.clone(),
             disk_full: Default::default(),
             transaction_transport: Default::default(),
+            recorded_commits: Default::default(),
             tables: Default::default(),
             publish_latency: Default::default(),
             metrics: Default::default(),

@@ -11,7 +11,8 @@ use geminga_broker_dispatch::ChunkRef;
 use geminga_broker_schema::SchemaVersion;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::TransactionId;
-use geminga_common::names::TopicName;
+use geminga_common::names::{NamespaceName, TopicName};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The format in which subscriptions and the admin API return entries.
@@ -157,6 +158,16 @@ pub trait EntryFormat: Send + Sync {
         None
     }
 
+    /// Adapts the rows of a shard from a backup to their new place. Returns false if a row is corrupt.
+    fn restore_rows(
+        &self,
+        _table: Table,
+        _rows: &mut BTreeMap<Bytes, Bytes>,
+        _to: &RestoredNamespace,
+    ) -> bool {
+        true
+    }
+
     /// Stores the retention that this format's readers need, for a topic that has such entries and no retention. `None`
     /// if they need none.
     fn adopt<'a>(
@@ -223,6 +234,18 @@ pub trait EntryFormat: Send + Sync {
         is_kept: &dyn Fn(u32) -> bool,
         removal: Removal,
     ) -> Result<Bytes, Opaque>;
+}
+
+/// What has changed for a namespace from a backup.
+pub struct RestoredNamespace {
+    /// Its name in the backup.
+    pub old: NamespaceName,
+    /// Its name now.
+    pub new: NamespaceName,
+    /// The old and the new storage id of each topic and partition, by local name.
+    pub topic_ids: BTreeMap<String, (u64, u64)>,
+    /// The time of the restore, in milliseconds since 1970.
+    pub now_ms: u64,
 }
 
 /// The formats that a broker knows.

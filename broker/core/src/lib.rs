@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`session`] | the entry point, which authorizes each operation |
 //! | [`state_table`], [`topology`], [`quota_exchange`] | services that protocols and the broker start on a core |
+//! | [`backup`] | the snapshot and the reads of a backup; the restore of a namespace |
 //! | `core` | assembles the parts; start and drain |
 //! | `maintenance`, [`balancing`], [`usage`] | background tasks; hand-over, split and failure detection; tenants' usage |
 //! | `transaction_router` | the delivery of requests about transactions |
@@ -26,6 +27,7 @@
 //! | [`transaction`], [`replication`] | the state machines of transactions and of replicated subscriptions |
 //! | [`mod@format`], [`filter`] | the trait through which the core parses entries; the language of filters |
 
+pub mod backup;
 pub mod balancing;
 mod bounds;
 pub mod bridge;

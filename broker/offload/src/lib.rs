@@ -22,6 +22,7 @@
 //! | [`release`] | the last check before bookie copies are deleted |
 //! | [`small`] | objects that are written and read whole |
 //! | [`sweep`] | deletes the objects that metadata lists as garbage |
+//! | [`protection`] | keeps the objects that backups refer to |
 //! | [`reader`] | reads entries: range requests, block cache, read-ahead |
 //! | [`disk_cache`] | optional block cache on local disk |
 //! | [`meters`] | metrics per topic |
@@ -42,6 +43,7 @@ pub mod meters;
 mod multipart_builder;
 pub mod offloader;
 mod part_buffer;
+pub mod protection;
 mod range_source;
 pub mod reader;
 pub mod release;

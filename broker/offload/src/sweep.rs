@@ -5,6 +5,7 @@ use crate::blob::{BlobError, BlobStore, Stores, discard};
 use crate::injected_bugs::{InjectedBug, active};
 use crate::key;
 use crate::meters::Meters;
+use crate::protection::Protections;
 use crate::state::Garbage;
 use crate::store_name::StoreName;
 use geminga_common::metadata::keys::Keys;
@@ -19,7 +20,7 @@ const PAGE: usize = 256;
 pub struct SweepReport {
     /// Scheduled deletions that were carried out, for both the object and its multipart uploads.
     pub removed: usize,
-    /// Scheduled deletions whose earliest time has not come yet.
+    /// Scheduled deletions whose earliest time has not come yet, or whose object a backup refers to.
     pub waiting: usize,
     /// Scheduled deletions that failed or whose record is unreadable. Their records are kept.
     pub failed: usize,
@@ -42,7 +43,7 @@ pub async fn sweep(
     let (mut swept, mut after) = (SweepReport::default(), None::<String>);
     // Whether each object store is this cluster's. Checked at most once, and only if there is something to
     // delete.
-    let mut usable = BTreeMap::new();
+    let (mut usable, mut protections) = (BTreeMap::new(), Protections::default());
     if active(InjectedBug::RemoveUnlisted)
         && let Ok(blobs) = stores.get(StoreName::DEFAULT)
     {
@@ -55,6 +56,9 @@ pub async fn sweep(
         for stored in &page {
             match Garbage::decode(&stored.value) {
                 Ok((garbage, ..)) if garbage.not_before_ms > now_ms => swept.waiting += 1,
+                Ok((_, topic, ledger)) if protections.cover((meta, keys), topic, ledger).await? => {
+                    swept.waiting += 1
+                }
                 Ok((garbage, topic, ledger)) => {
                     let Some(blobs) = usable_store(&mut usable, stores, garbage.store).await else {
                         swept.failed += 1;

@@ -303,6 +303,10 @@ codes! {
     6016 OBJECT_STORE_UNCONDITIONAL: "the object store ignores conditional writes", pulsar 2, http 412, grpc 9,
         retry false, advice "The storage class `object` needs a store that honours `If-None-Match`. See \
         [Storage classes](../operations/storage-classes.md).";
+    6017 BACKUP_DAMAGED: "a file of a backup is missing or corrupt", pulsar 0, http 400, grpc 15,
+        retry false, advice "Replace the file that the message names with a good copy, or use another backup. Later \
+        backups in the same place may need that file too, so start the next one in a new place. See \
+        [Backup and restore](../operations/backup.md).";
     7001 AUTHENTICATION: "authentication failed", pulsar 3, http 401, grpc 16,
         retry false, advice "The message says what is wrong with the credentials. See \
         [Security](../operations/security.md).";

@@ -42,6 +42,9 @@
 //! | `was/{id}/{bookie}` | a bookie that repair replaced in a ledger: its incarnation, 8 bytes, big endian |
 //! | `leader/repair` | the leader, which runs repair and balancing; leased |
 //! | `dob/{attempt}` | an object that is scheduled for deletion from the object store |
+//! | `hold/{id}` | the scope of a running backup, in which nothing is trimmed |
+//! | `keep/{topic id}/{id}` | the offloaded ledgers that the backups in one place refer to |
+//! | `restore/{tenant}/{ns}` | the origin of a namespace that is being restored, until its record exists |
 //! | `store` | the identity of the cluster's object store |
 //! | `store/{name}` | the identity of a named object store |
 //! | `older` | the highest ledger id from before an accepted metadata rollback |
@@ -58,6 +61,7 @@
 //! percent-encoded local name. Non-persistent topics get the suffix `~np`, which cannot occur in an encoded
 //! name.
 
+mod backups;
 mod deletions;
 mod logins;
 mod storage;

@@ -3,6 +3,7 @@
 pub(super) mod acls;
 mod applied_policies;
 pub(super) mod backlog_quotas;
+pub(super) mod backups;
 pub(super) mod bookies;
 pub(super) mod broker_settings;
 pub(super) mod broker_stats;

@@ -116,7 +116,11 @@ async fn dispatch(
     }
     let Some(route) = route else { return req.read_body(body).await.and(Err(RestError::unknown_path())) };
     let rest = dispatcher.authorize(session, route, &mut req)?;
-    req.read_body(body).await?;
+    if route.streams_body {
+        *req.stream.get_mut() = Some(body);
+    } else {
+        req.read_body(body).await?;
+    }
     // RabbitMQ's tools follow no redirects.
     let forwards = rest.forwarder.replaces_redirects() || req.uri.path().starts_with("/api/");
     let work = run_on_owner(route, &rest, method, &req, forwards);

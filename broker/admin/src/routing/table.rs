@@ -29,6 +29,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         openapi_routes(),
         unsupported_features::routes(),
         crate::resources::transactions::routes(),
+        crate::resources::backups::routes(),
         crate::resources::produce::routes(),
         crate::resources::websocket::routes(),
         crate::resources::registry::routes(),

@@ -23,6 +23,7 @@ pub(crate) async fn create_builtin(namespaces: &Namespaces) -> Result<(), Namesp
     for name in builtin_namespaces() {
         written.push((keys.tenant(name.tenant()), encode(&tenant), true));
         if namespaces.policies(&name).is_some()
+            || store.get(&keys.restore(&name)).await?.is_some()
             || (!incarnations.has_sweepers()
                 && incarnations.has_state(&name, incarnations.are_stored().await?).await?)
         {

@@ -1,6 +1,7 @@
 //! A broker's in-memory copies of the tenant, namespace, partitioned-topic and topic-policy records, and the
 //! tasks that keep them up to date.
 
+use super::backup_holds::Hold;
 use super::cluster_records::{ClusterRecords, RemoteClusters};
 use super::login_records::{RevokedToken, User};
 use super::placement_records::{PlacementPolicies, PlacementRecords};
@@ -35,6 +36,7 @@ pub(crate) struct Caches {
     pub(crate) clusters: Arc<RecordCache<RemoteClusters>>,
     pub(crate) users: Arc<RecordCache<User>>,
     pub(crate) revoked_tokens: Arc<RecordCache<RevokedToken>>,
+    pub(crate) holds: Arc<RecordCache<Hold>>,
     /// Counts the changes and deletions of users, and the revocations.
     pub(crate) logins_version: Arc<AtomicU64>,
     pub(crate) scopes: Arc<Feed<Scope>>,
@@ -70,6 +72,7 @@ impl Caches {
             clusters: RecordCache::new(ClusterRecords::key(keys)),
             users: RecordCache::new(keys.all_users_prefix()),
             revoked_tokens: RecordCache::new(keys.revoked_token("")),
+            holds: RecordCache::new(keys.backup_hold(None)),
             logins_version: Arc::default(),
             scopes: Arc::default(),
             anti_affinity: Arc::default(),
@@ -99,6 +102,7 @@ impl Caches {
         caches.clusters.start(store, tasks, notify()).await?;
         caches.users.start(store, tasks, notify()).await?;
         caches.revoked_tokens.start(store, tasks, notify()).await?;
+        caches.holds.start(store, tasks, || ()).await?;
         caches.tombstones.start(store, tasks, || ()).await?;
         Ok(caches)
     }

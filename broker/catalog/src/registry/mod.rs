@@ -9,6 +9,7 @@
 //! - Creating a namespace rewrites the tenant's record, and deleting a tenant compares the revision of that
 //!   record. So the deletion cannot miss a new namespace.
 
+pub(crate) mod backup_holds;
 mod bootstrap;
 pub(crate) mod boundaries;
 mod caches;
@@ -18,6 +19,7 @@ pub(crate) mod login_records;
 pub(crate) mod non_persistent;
 pub(crate) mod placement_records;
 pub(crate) mod quota_records;
+pub(crate) mod restores;
 pub(crate) mod settings;
 pub(crate) mod sweep;
 pub(crate) mod topics;
@@ -382,12 +384,16 @@ impl Namespaces {
         for _ in 0..ATTEMPTS {
             let tenant = self.store().get(&tenant_key).await?;
             let tenant = tenant.ok_or_else(|| NamespaceError::TenantNotFound(name.tenant().clone()))?;
+            if self.store().get(&self.keys().restore(name)).await?.is_some() {
+                return Err(NamespaceError::Refused(restores::UNFINISHED));
+            }
             // The tenant's revision also proves that the name was not used since this check.
             let incarnation = self.incarnations().prepare_namespace(name).await?;
             let value = encode(&Policies { incarnation, ..policies.clone() });
             let compares = vec![
                 Compare::ModRevision(tenant_key.clone(), tenant.mod_revision),
                 Compare::Absent(key.clone()),
+                Compare::Absent(self.keys().restore(name)),
             ];
             let ops =
                 vec![Op::put(tenant_key.clone(), tenant.value.clone()), Op::put(key.clone(), value.clone())];

@@ -44,7 +44,7 @@ impl Deleted {
     /// The conditions under which nothing has this name.
     fn unused(&self, keys: &Keys) -> Vec<Compare> {
         match self {
-            Self::Namespace(name) => vec![Compare::Absent(keys.namespace(name))],
+            Self::Namespace(name) => [keys.namespace(name), keys.restore(name)].map(Compare::Absent).into(),
             Self::Topic(name) => {
                 [existence_key(keys, name), keys.partitioned(name)].map(Compare::Absent).into()
             }

@@ -113,6 +113,18 @@ impl Client {
         self.parse(resource, &self.fetch(method, resource, Some(body)).await?)
     }
 
+    /// Sends a binary body, which `body` makes again after a redirect, and returns that of the answer.
+    pub(crate) async fn transfer(
+        &self,
+        (method, resource): (Method, &Resource),
+        timeout: Duration,
+        body: &(dyn Fn() -> reqwest::Body + Sync),
+    ) -> Result<bytes::Bytes> {
+        let response = self.send(method, resource, &|request| request.timeout(timeout).body(body())).await?;
+        let url = response.url().clone();
+        response.bytes().await.map_err(|error| not_answered(error, &url, self.is_source))
+    }
+
     pub(crate) async fn websocket(&self, resource: &Resource) -> Result<Socket> {
         let handshake = |request: RequestBuilder| {
             let request = request.header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "websocket");

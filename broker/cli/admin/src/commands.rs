@@ -6,7 +6,7 @@ use crate::admin::{
 };
 use crate::output::escape;
 use crate::session::{Connection, Options};
-use crate::{consume, context, import, produce};
+use crate::{backup, consume, context, import, produce};
 use anyhow::{Result, anyhow};
 use clap::{Args, Subcommand};
 use futures::future::LocalBoxFuture;
@@ -144,6 +144,12 @@ pub enum ClientCommand {
     ///
     /// Without --subscription, this reads the stored messages and changes nothing.
     Consume(WithArgs<consume::Args, Connection>),
+    /// Back up a running cluster or standalone server, and manage its backups.
+    Backup(WithVerb<backup::Verb>),
+    /// Restore namespaces from a backup into a running cluster or standalone server.
+    ///
+    /// A namespace appears only when it is complete. After an interruption, repeat the command to continue.
+    Restore(WithArgs<backup::RestoreArgs>),
     /// Save the URL and credentials of a cluster under a name.
     #[command(subcommand)]
     Context(context::Verb),
@@ -156,6 +162,8 @@ impl ClientCommand {
             match self {
                 Self::Produce(it) => it.args.run(&it.options.client()?).await,
                 Self::Consume(it) => it.args.run(&it.options.client()?).await,
+                Self::Backup(it) => it.verb.run(&it.options.open()?).await,
+                Self::Restore(it) => it.args.run(&it.options.open()?).await,
                 Self::Context(verb) => verb.run(),
             }
         };

@@ -5,6 +5,7 @@
 //! | `commands` | the entry points |
 //! | `admin` | one file per noun of `geminga admin` |
 //! | `import` | copying the metadata of another cluster |
+//! | `backup` | `geminga backup` and `geminga restore` |
 //! | `policy` | the table of policies, and the syntax of their values |
 //! | `produce`, `input` | publishing, and the lines that it reads |
 //! | `consume`, `sink` | consuming, and the lines that it writes |
@@ -15,6 +16,7 @@
 //! | `output`, `progress`, `units`, `position` | tables, progress bars, and values as people write them |
 
 mod admin;
+mod backup;
 mod client;
 mod commands;
 mod confirm;

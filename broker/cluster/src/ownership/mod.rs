@@ -31,7 +31,7 @@ mod tests;
 
 pub use gated_store::GatedStore;
 pub use locks::BundleLock;
-pub use record::{Member, Owner, decode_epoch};
+pub use record::{Member, Owner, decode_epoch, encode_epoch};
 
 use acquire::{Acquisition, BundleKeys, Candidate, Outcome};
 use driver::run;

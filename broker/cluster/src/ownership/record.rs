@@ -151,7 +151,7 @@ impl<'v> FieldReader<'v> {
 
 /// Encodes the epoch counter.
 #[must_use]
-pub(super) fn encode_epoch(epoch: OwnerEpoch) -> Bytes {
+pub fn encode_epoch(epoch: OwnerEpoch) -> Bytes {
     let mut out = BytesMut::with_capacity(9);
     out.put_u8(VERSION);
     out.put_u64(epoch.0);

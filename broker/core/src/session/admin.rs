@@ -1,6 +1,7 @@
 //! The administrative interface of the core.
 
 use super::transaction_admin::TransactionAdmin;
+use crate::backup::{Backups, Restore};
 use crate::balancing::Balancing;
 use crate::cluster::Cluster;
 use crate::core::Core;
@@ -59,6 +60,17 @@ impl Admin {
     #[must_use]
     pub fn namespaces(&self) -> &Namespaces {
         &self.core.topics.bundles.namespaces
+    }
+
+    /// The steps of a backup. Fails unless the cluster level allows them.
+    pub async fn backups(&self) -> Result<Backups<'_>, TopicError> {
+        self.require_level(Level::EXTENDED_STATE, "a backup").await.map(|()| Backups(&self.core.topics))
+    }
+
+    /// The steps of a namespace's restore. Fails unless the cluster level allows them.
+    pub async fn restore<'a>(&'a self, name: &'a NamespaceName) -> Result<Restore<'a>, TopicError> {
+        self.require_level(Level::EXTENDED_STATE, "a restore").await?;
+        Ok(Restore { topics: &self.core.topics, name })
     }
 
     /// Coordinators and their transactions.

@@ -36,6 +36,11 @@ impl Router {
     }
 
     /// The number of shards in memory.
+    /// Whether this broker runs the coordinators of a table.
+    pub(crate) fn hosts(&self, table: Table) -> bool {
+        self.host(table).is_some()
+    }
+
     pub(crate) fn loaded_count(&self) -> usize {
         Table::ALL.into_iter().filter_map(|table| self.host(table)).map(|host| host.loaded_count()).sum()
     }

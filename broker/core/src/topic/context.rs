@@ -11,12 +11,14 @@ use crate::quota::Quotas;
 use crate::table;
 use crate::topic::conversion::ConversionCache;
 use crate::transaction::Transport;
+use crate::transaction::recorded::RecordedCommits;
 use crate::unloaded_stats::UnloadedStats;
-use geminga_broker_catalog::Namespaces;
+use geminga_broker_catalog::{BackupHolds, Namespaces};
 use geminga_broker_schema::SchemaRegistry;
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metrics::LatencyHistogram;
+use geminga_common::names::TopicName;
 use geminga_common::tasks::TaskGroup;
 use geminga_offload::Tier;
 use parking_lot::Mutex;
@@ -24,6 +26,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
+
+/// The time between the checks whether a backup still holds a topic.
+const HOLD_CHECK_MS: u64 = 5000;
 
 /// The current time on the monotonic clock and on the wall clock.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +45,7 @@ pub(crate) struct TopicContext {
     /// Cancelled when the broker starts to shut down.
     pub(crate) draining: CancellationToken,
     pub(crate) policies: PolicyResolver,
-    /// Used only by replicators, for schemas, and to remove the metadata of a deleted topic.
+    /// Used only by replicators, for schemas, for backups, and to remove the metadata of a deleted topic.
     pub(crate) namespaces: Namespaces,
     pub(crate) schemas: SchemaRegistry,
     pub(crate) quotas: Quotas,
@@ -50,6 +55,7 @@ pub(crate) struct TopicContext {
     pub(crate) level: Arc<LevelWatch>,
     /// Set when the core starts, because it needs the table of topics.
     pub(crate) transaction_transport: OnceLock<Box<dyn Transport>>,
+    pub(crate) recorded_commits: RecordedCommits,
     pub(crate) tables: table::Router,
     /// Runs the work of compactions, so that it does not delay publishers.
     pub(crate) background: LowPriorityPool,
@@ -78,6 +84,12 @@ impl TopicContext {
 
     pub(crate) fn transactions(&self) -> &dyn Transport {
         &**self.transaction_transport.get().expect("set before any topic is loaded")
+    }
+
+    /// If a running backup needs a topic's ledgers as they are, the time at which to ask again.
+    pub(crate) fn held_until_ms(&self, topic: &TopicName) -> Option<u64> {
+        let now_ms = self.clock.wall_ms();
+        BackupHolds(&self.namespaces).cover(topic.namespace(), now_ms).then_some(now_ms + HOLD_CHECK_MS)
     }
 
     /// Returns a number that is unique within this process.

@@ -13,6 +13,7 @@
 //! | `retention` | TTL, backlog quotas, hiding of expired entries, trimming |
 //! | `offloader` | uploads to the object store, release of bookie copies |
 //! | `compaction` | the compacted view |
+//! | `export` | reads the stored entries for a backup |
 //! | `transactions` | the transactions that use the topic, and the coordinator that it may host |
 //! | `delay_index` | the stored index of delayed entries |
 //! | `offset_readers` | the consumers that bypass a subscription's dispatcher |
@@ -34,6 +35,7 @@ mod continuation;
 mod conversion;
 mod delay_index;
 pub(crate) mod disk_full;
+pub(crate) mod export;
 mod handle;
 mod idle;
 mod inactivity;

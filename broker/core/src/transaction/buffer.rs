@@ -11,6 +11,7 @@ use super::messages::{
 };
 use super::pending_acks::{Claims, Cursor, PendingAcks};
 use super::producer::ProducerTransaction;
+use super::recorded::UNDONE;
 use crate::injected_bugs::{InjectedBug, active};
 use geminga_broker_storage::cursor::transactions::{Key, Value};
 use geminga_broker_storage::cursor::{AckState, Batch, Holes};
@@ -96,6 +97,8 @@ impl<R> Buffer<R> {
                 _ => {}
             }
         }
+        let undone: Vec<_> = this.open().filter(|it| it.owner == UNDONE).map(|it| it.id).collect();
+        undone.into_iter().for_each(|id| this.end(id, Outcome::Abort));
         this
     }
 
@@ -332,6 +335,11 @@ impl<R> Buffer<R> {
     /// The transaction at [`Self::first_open`].
     pub(crate) fn blocking(&self) -> Option<&OpenTransaction> {
         self.get(self.holds.first()?.1)
+    }
+
+    /// A position at or before the first entry of an open transaction, if it may have written any.
+    pub(crate) fn writes_from(&self, id: TransactionId) -> Option<Position> {
+        self.open.get(&id)?.writes_from
     }
 
     pub(crate) fn hides(&self, position: Position) -> bool {

@@ -6,6 +6,7 @@
 //! | `coordinator` | gives out ids, records participants and decides |
 //! | `buffer` | the transactions that use one topic |
 //! | `producer` | the ids of Kafka's transactions |
+//! | `recorded` | the commits during the snapshot of a backup |
 //! | `aborted`, `pending_acks` | parts of the buffer: hidden entries, and acknowledgements before their commit |
 //!
 //! `topic::transactions` runs the state machines, and `transaction_router` carries their requests.
@@ -16,6 +17,7 @@ pub(crate) mod coordinator;
 mod messages;
 pub(crate) mod pending_acks;
 pub(crate) mod producer;
+pub(crate) mod recorded;
 #[cfg(test)]
 mod tests;
 

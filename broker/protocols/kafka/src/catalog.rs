@@ -40,7 +40,7 @@ pub(crate) fn topic_name(namespace: &NamespaceName, name: &str) -> Result<TopicN
 }
 
 /// A topic's id: the FNV-1a hash of its full name, then its incarnation. Groups store ids, so this must not change.
-fn topic_id(topic: &TopicName, incarnation: u64) -> Uuid {
+pub(crate) fn topic_id(topic: &TopicName, incarnation: u64) -> Uuid {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     // Without the top bit, the base64 form cannot start with a dash, which command lines read as a flag.
     Uuid::from_u64_pair(topic.as_str().bytes().fold(0xcbf2_9ce4_8422_2325, step) >> 1, incarnation)

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::{Header, Kind};
 use geminga_broker_catalog::{NamespaceError, Namespaces, kafka_configs};
+use geminga_broker_core::format::RestoredNamespace;
 use geminga_broker_core::format::{EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal};
-use geminga_broker_core::table::Table;
+use geminga_broker_core::table::{Rows, Table};
 use geminga_broker_core::topic::BatchSequence;
 use geminga_broker_core::transaction::ProducerTransaction;
 use geminga_common::ids::TransactionId;
@@ -63,6 +64,10 @@ impl EntryFormat for KafkaFormat {
 
     fn transaction_table(&self) -> Option<Table> {
         Some(Table::KafkaTransactions)
+    }
+
+    fn restore_rows(&self, table: Table, rows: &mut Rows, to: &RestoredNamespace) -> bool {
+        crate::restored_rows::adapt(table, rows, to).is_some()
     }
 
     fn adopt<'a>(

@@ -26,6 +26,7 @@ mod partition_error;
 mod produce;
 mod refusal;
 mod request;
+mod restored_rows;
 mod server;
 mod share;
 mod share_requests;

@@ -10,7 +10,7 @@ use crate::codec::{DecodeError, Properties};
 use bytes::Bytes;
 use geminga_common::ids::TopicId;
 use geminga_common::names::SubscriptionName;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Why a cursor log cannot be replayed. No part of it may be used then, because acks would be lost silently.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -76,6 +76,12 @@ impl Cursors {
     #[must_use]
     pub fn has_topic(&self, topic: TopicId) -> bool {
         self.names.contains_key(&topic) || self.attachments.contains_key(&topic)
+    }
+
+    /// The topics that have cursors or attachments.
+    #[must_use]
+    pub fn topics(&self) -> BTreeSet<TopicId> {
+        self.names.keys().chain(self.attachments.keys()).copied().collect()
     }
 
     /// The attachments of a topic.

@@ -10,6 +10,7 @@
 //! | [`transactions`] | The state of transactions in a cursor log, and its encoding |
 //! | [`ledger_list`] | The metadata record that lists a cursor log's ledgers |
 //! | [`log_state`] | All cursors of a bundle, with replay and snapshots |
+//! | `topic_cursors` | [`TopicCursors`], the part of one topic, as a backup stores it |
 //! | [`log`] | [`CursorLog`] and its task |
 //!
 //! Only [`log`] and [`open_cursor_logs`] do I/O.
@@ -23,6 +24,7 @@ pub mod log_view;
 mod open_ledgers;
 pub mod record;
 pub mod state;
+mod topic_cursors;
 pub mod transactions;
 pub mod trim_limit;
 
@@ -34,4 +36,5 @@ pub use log_view::{Log, Span};
 pub use open_ledgers::open_cursor_logs;
 pub use record::{AttachmentKey, CursorId, CursorImage};
 pub use state::{Ack, AckState, Acked, Batch, Delta, Run};
+pub use topic_cursors::TopicCursors;
 pub use trim_limit::DurableFloor;

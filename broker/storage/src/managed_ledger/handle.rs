@@ -128,7 +128,9 @@ impl ManagedLedger {
         self.maintain_list();
     }
 
-    pub(super) fn state(&self) -> &State {
+    /// The topic record, with the progress of the open ledger.
+    #[must_use]
+    pub fn state(&self) -> &State {
         &self.writes.record.state
     }
 

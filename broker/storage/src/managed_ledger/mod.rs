@@ -23,6 +23,7 @@
 //! | [`cache`] | The entry cache, with one budget for all topics |
 //! | [`offload`] | Which ledgers are due for offloading, and the reader for their upload |
 //! | [`side`] | Ledgers of derived data: the compacted view and the delay index |
+//! | [`import`] | Writing a topic from a backup |
 //! | [`state`] | Logic without I/O: the ledger list, position arithmetic, rollover and trim decisions |
 //! | [`record`] | Stored formats of the topic record and of tombstones |
 //! | `tombstones` | Deletion of trimmed ledgers |
@@ -45,6 +46,7 @@ mod find;
 pub mod fixture;
 mod handle;
 pub mod history;
+pub mod import;
 mod jobs;
 mod list_reads;
 mod list_writes;

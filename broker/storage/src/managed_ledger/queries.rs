@@ -11,7 +11,7 @@ use super::state::{Segment, ledger_before};
 use super::stats::{self, EntryTime, LedgerStats, LedgerWindow, Stats};
 use super::write_path::Life;
 use geminga_bookie_client::ledgers::ReplicationStatus;
-use geminga_bookie_client::record::Fragment;
+use geminga_bookie_client::record::{ClosedLedger, Fragment};
 use geminga_common::clock::Mono;
 use geminga_common::ids::{LedgerId, Position, TopicId};
 use geminga_common::low_priority::LowPriorityPool;
@@ -456,7 +456,7 @@ impl ManagedLedger {
             closed_ms: segment.closed_ms,
             owner_epoch: self.cx.deps.owner_epoch,
             attempt: 0,
-            record: segment.ledger().encode(),
+            record: ClosedLedger { id: ledger, ..segment.ledger().clone() }.encode(),
             derived: Default::default(),
         };
         let reader = LedgerReader::new(self.sources().of(ledger), segment.last(), tier.pool.clone());

@@ -68,6 +68,8 @@ struct StoredTopic {
     side_objects: Vec<StoredObject>,
     #[prost(message, optional, tag = "18")]
     layout: Option<StoredLayout>,
+    #[prost(uint64, optional, tag = "19")]
+    restored_through: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -151,6 +153,7 @@ pub fn encode(state: &State, op_id: u64) -> Bytes {
         op_id,
         segments,
         layout,
+        restored_through: state.restored_through.map(|id| id.0),
         open: open.map(|o| StoredOpen { id: o.id.0, first_index: o.first_index.0, created_ms: o.created_ms }),
         next_index: open.map_or(state.next_index.0, |o| o.first_index.0),
         topic_epoch: state.topic_epoch,
@@ -180,6 +183,7 @@ pub fn decode(bytes: &[u8]) -> Result<(State, u64), RecordError> {
     state.writer_epoch = OwnerEpoch(stored.writer_epoch);
     state.topic_epoch = stored.topic_epoch;
     state.terminated = stored.terminated;
+    state.restored_through = stored.restored_through.map(LedgerId);
     state.next_index = MessageIndex(stored.next_index);
     state.next_ordinal = stored.next_ordinal;
     state.last_stamp_ms = stored.last_stamp_ms;

@@ -72,7 +72,7 @@ impl BookieReader {
             None => {
                 let mut list = stored.state.list.clone();
                 self.deps.list_source(stored.state.list_id()).load_page(&mut list, known.id).await.ok()?;
-                list.get(known.id)?.ledger().view()
+                list.stored(known.id)?.ledger().view()
             }
         };
         if fresh {

@@ -35,6 +35,8 @@ pub struct Segment {
     /// Shared, because each change of the topic record copies the list.
     ledger: Arc<ClosedLedger>,
     last: EntryId,
+    /// Set for a ledger from a backup: the id that its positions keep. It is stored under another.
+    pub restored_id: Option<LedgerId>,
     /// The topic-wide index of the ledger's first message.
     pub first_index: MessageIndex,
     /// Timestamp of the ledger's first entry in ms. For a recovered ledger, a lower bound.
@@ -61,6 +63,7 @@ impl Segment {
         Some(Self {
             ledger: Arc::new(ledger),
             last,
+            restored_id: None,
             first_index,
             first_publish_ms,
             closed_ms,
@@ -75,10 +78,10 @@ impl Segment {
         &self.ledger
     }
 
-    /// The ledger's id.
+    /// The ledger's id in positions and in the keys of objects. Bookies know it by the id in [`Self::ledger`].
     #[must_use]
     pub fn id(&self) -> LedgerId {
-        self.ledger.id
+        self.restored_id.unwrap_or(self.ledger.id)
     }
 
     /// The id of the ledger's last entry.

@@ -135,6 +135,8 @@ pub struct State {
     pub side: Vec<SideLedger>,
     /// The copies of the topic's derived state in the object store.
     pub side_objects: Vec<SideObject>,
+    /// Set for a restored topic. Its cursors may name ledgers up to this one, so new ledgers need higher ids.
+    pub restored_through: Option<LedgerId>,
     /// The closed ledgers.
     pub list: LedgerList,
     open: Option<OpenTail>,
@@ -158,6 +160,7 @@ impl State {
             last_stamp_ms: 0,
             side: Vec::new(),
             side_objects: Vec::new(),
+            restored_through: None,
             list: LedgerList::default(),
             open: None,
         }
@@ -233,7 +236,9 @@ impl State {
     #[must_use]
     pub fn highest_ledger(&self) -> Option<LedgerId> {
         let open = self.open.as_ref().map(|o| o.id);
-        open.or(self.segments().last().map(Segment::id)).max(self.last.map(|p| p.ledger))
+        open.or(self.segments().last().map(Segment::id))
+            .max(self.last.map(|p| p.ledger))
+            .max(self.restored_through)
     }
 
     /// Applies a change of the topic record, such as a rollover or a trim, to this state.

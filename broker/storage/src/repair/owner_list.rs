@@ -76,7 +76,7 @@ impl OwnerList {
             Self::CursorLog(chain) => chain.closed.iter().find(|it| it.id == id),
             Self::Topic(state) => {
                 let side = || state.side.iter().map(|side| &side.ledger).find(|it| it.id == id);
-                state.segment(id).filter(|it| it.offload.on_bookies()).map(Segment::ledger).or_else(side)
+                state.list.stored(id).filter(|it| it.offload.on_bookies()).map(Segment::ledger).or_else(side)
             }
         }
     }
@@ -92,7 +92,7 @@ impl OwnerList {
 
     pub(super) fn page_of(&self, id: LedgerId) -> Option<u64> {
         let Self::Topic(state) = self else { return None };
-        Some(state.segment(id)?.number() / PAGE_LEDGERS).filter(|page| state.list.pages().contains(page))
+        Some(state.list.stored(id)?.number() / PAGE_LEDGERS).filter(|page| state.list.pages().contains(page))
     }
 
     /// The writes that replace the ledgers of the same ids. They always include the owner record, because its revision
@@ -108,7 +108,11 @@ impl OwnerList {
             }
             Self::Topic(mut state) => {
                 for ledger in ledgers {
-                    state.list.get_mut(ledger.id).into_iter().for_each(|it| it.set_repaired(ledger));
+                    let listed = state.list.stored(ledger.id).map(Segment::id);
+                    listed
+                        .and_then(|id| state.list.get_mut(id))
+                        .into_iter()
+                        .for_each(|it| it.set_repaired(ledger));
                 }
                 let record = Op::put(&owner.key, topic_record::with_ledgers(&owner.value, ledgers).ok()?);
                 let put = |page| {

@@ -132,7 +132,10 @@ impl Compactor {
     /// Starts an automatic compaction, or deletes an expired view, if that is due.
     pub(super) fn run(&mut self, topic: &mut TopicState) {
         if !topic.closing && self.wake_ms(topic).is_some_and(|at_ms| at_ms <= topic.wall_ms()) {
-            self.plan(topic, false);
+            match topic.context.held_until_ms(&topic.name) {
+                Some(until_ms) => self.next_ms = until_ms,
+                None => self.plan(topic, false),
+            }
         }
     }
 

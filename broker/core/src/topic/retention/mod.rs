@@ -170,12 +170,13 @@ impl Retention {
         let end = log.end();
         let oldest = subs.lowest_floor().map(|floor| log.settle(floor)).filter(|floor| *floor < end);
         let (floor, retention) = self.trim_limits(topic, subs);
+        let postponed = |at_ms| (at_ms <= now_ms).then(|| topic.context.held_until_ms(&topic.name)).flatten();
         View {
             now_ms,
             oldest,
             end,
             backlog_bytes: oldest.map_or(0, |floor| log.size_between(floor, end)),
-            trim_at_ms: log.next_trim_ms(floor, retention, now_ms),
+            trim_at_ms: log.next_trim_ms(floor, retention, now_ms).map(|at| postponed(at).unwrap_or(at)),
         }
     }
 
@@ -215,7 +216,8 @@ impl Retention {
     /// Also call it when the floor falls or retention grows, so that a trim in progress uses the new limits.
     pub(super) fn trim(&self, topic: &mut TopicState, subs: &Subscriptions) {
         let (floor, retention) = self.trim_limits(topic, subs);
-        topic.log.trim(floor, retention);
+        let held = topic.context.held_until_ms(&topic.name).map(|_| topic.log.first_position());
+        topic.log.trim(held.or(floor), retention);
     }
 
     /// Exempts all current entries from retention, and closes the open ledger so that it can be deleted.

@@ -9,7 +9,9 @@ use crate::topic::state::TopicState;
 use crate::topic::subscriptions::{Subscriptions, transactional};
 use crate::transaction::buffer::{self, Buffer};
 use crate::transaction::coordinator::{self, Coordinator};
-use crate::transaction::{CoordinatorStats, Outcome, Output, Request, Response};
+use crate::transaction::recorded::Commit;
+use crate::transaction::{BufferRequest, CoordinatorStats, Outcome, Output, Request, Response};
+use geminga_broker_catalog::BackupHolds;
 use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
 use geminga_broker_storage::cursor::transactions::{Key, Value};
 use geminga_broker_storage::cursor::{AttachmentKey, Attachments};
@@ -85,6 +87,12 @@ impl Transactions {
             Request::Buffer(request) => {
                 let buffer =
                     topic.transactions.get_or_insert_with(|| Box::new(Buffer::recover(Vec::new(), end)));
+                if let BufferRequest::End(id, Outcome::Commit) = request {
+                    let commit =
+                        Commit { topic: topic.log.topic_id(), id, writes_from: buffer.writes_from(id) };
+                    let is_live = |backup| BackupHolds(&topic.context.namespaces).is_live(backup, now_ms);
+                    topic.context.recorded_commits.add(&topic.name, commit, is_live);
+                }
                 buffer.handle(request, reply, end, now_ms);
             }
             Request::BufferStats(only) => {

@@ -63,6 +63,8 @@ pub(crate) fn new_producer_id(shard: u32) -> i64 {
 pub(crate) enum Call {
     /// Which of these transactions are finished? The core defines this form.
     Finished(Vec<TransactionId>),
+    /// Is a commit of this transaction being sent to its participants? The core defines this form too.
+    Committed { is_committed: TransactionId },
     /// May this producer commit offsets of a group? The answer is a `Result<TransactionId, i16>`.
     Verify { name: String, role: String, sender: Identity, group: String },
 }
@@ -255,6 +257,11 @@ impl state_table::Coordinator for Coordinator {
                         self.producers.lock().values().filter_map(Producer::unfinished).collect();
                     ids.retain(|id| !open.contains(id));
                     serde_json::to_vec(&ids)
+                }
+                Call::Committed { is_committed: id } => {
+                    let commits =
+                        |it: &Producer| (it.unfinished(), it.decision()) == (Some(id), Some(Outcome::Commit));
+                    serde_json::to_vec(&self.producers.lock().values().any(commits))
                 }
                 Call::Verify { name, role, sender, group } => serde_json::to_vec(
                     &self.verify(&name, &role, sender, &group).map_err(|error| error.code()),

@@ -132,6 +132,13 @@ impl Producer {
         Ok(self.current)
     }
 
+    /// Keeps only the owner and the timeout. The topics of a backup may know later epochs of the old producer id.
+    pub(crate) fn restart(&mut self, spare_id: i64, now_ms: u64) {
+        let Self { version, creator, role, timeout_ms, .. } = std::mem::take(self);
+        let current = Identity { id: spare_id, epoch: 0 };
+        *self = Self { version, current, creator, role, timeout_ms, started_ms: now_ms, ..Self::default() };
+    }
+
     /// Raises the epoch, and aborts the open transaction.
     fn fence(&mut self, spare_id: i64) {
         self.current.epoch += 1;

@@ -6,7 +6,7 @@ use super::open::{self, OpenError};
 use super::queue::{Command, Done, QueueFull, Reply, Shared, Subscriptions};
 use super::worker::Worker;
 use crate::codec::Properties;
-use crate::cursor::log_state::Attachments;
+use crate::cursor::log_state::{Attachments, Cursors};
 use crate::cursor::record::{ATTACHMENT_MAX, AttachmentKey, CursorId, CursorImage, PROPERTIES_MAX, Record};
 use crate::cursor::state::{Acked, Delta};
 use crate::cursor::transactions::Change;
@@ -68,6 +68,16 @@ impl CursorLog {
     pub async fn topic(&self, topic: TopicId) -> Result<(Subscriptions, Attachments), WriteError> {
         let (reply, answer) = oneshot::channel();
         self.push(Command::Query(topic, reply), 64)?;
+        answer.await.unwrap_or_else(|_| Err(self.failure().into()))
+    }
+
+    /// All cursors and attachments. Returns only after the returned state is durable.
+    ///
+    /// # Errors
+    /// The log has failed permanently.
+    pub async fn all(&self) -> Result<Cursors, WriteError> {
+        let (reply, answer) = oneshot::channel();
+        self.push(Command::All(reply), 0)?;
         answer.await.unwrap_or_else(|_| Err(self.failure().into()))
     }
 

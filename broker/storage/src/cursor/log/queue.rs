@@ -1,7 +1,7 @@
 //! The command queue between a cursor log's handles and its task.
 
 use super::error::{Failed, WriteError};
-use crate::cursor::log_state::Attachments;
+use crate::cursor::log_state::{Attachments, Cursors};
 use crate::cursor::record::{CursorId, CursorImage, Record};
 use crate::cursor::state::Delta;
 use geminga_bookie_client::ledgers::WriterEvent;
@@ -69,6 +69,7 @@ pub(super) enum Command {
     AttachAll(Vec<Record>, Reply),
     Ledgers(oneshot::Sender<Vec<(LedgerId, u64, u64)>>),
     Query(TopicId, oneshot::Sender<Result<(Subscriptions, Attachments), WriteError>>),
+    All(oneshot::Sender<Result<Cursors, WriteError>>),
     Close(Reply),
 }
 

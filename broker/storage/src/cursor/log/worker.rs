@@ -142,7 +142,7 @@ impl Worker {
             match command {
                 Command::Create { reply, .. } => drop(reply.send(Err(failed.clone().into()))),
                 Command::Query(_, reply) => drop(reply.send(Err(failed.clone().into()))),
-                Command::Ledgers(_) => {}
+                Command::Ledgers(_) | Command::All(_) => {}
                 Command::AttachAll(_, reply) | Command::Write(_, reply) | Command::Close(reply) => {
                     reply.send(Err(failed.clone().into()))
                 }
@@ -206,6 +206,10 @@ impl Worker {
             Command::Query(topic, reply) => {
                 let found = (self.cursors.of_topic(topic), self.cursors.attachments(topic));
                 batch.answers.push(Box::new(move |result| drop(reply.send(result.map(|()| found)))));
+            }
+            Command::All(reply) => {
+                let all = self.cursors.clone();
+                batch.answers.push(Box::new(move |result| drop(reply.send(result.map(|()| all)))));
             }
             Command::Close(reply) => batch.close = Some(reply),
             Command::AttachAll(records, reply) => {

@@ -33,6 +33,8 @@ pub(in crate::managed_ledger) struct StoredSegment {
     /// Absent if they follow from the previous ledger.
     #[prost(message, optional, tag = "6")]
     before: Option<Totals>,
+    #[prost(uint64, optional, tag = "7")]
+    restored_id: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -104,6 +106,7 @@ fn store_segments<'a>(segments: impl Iterator<Item = &'a Segment>, mut totals: T
         first_publish_ms: segment.first_publish_ms,
         closed_ms: segment.closed_ms,
         offload: segment.offload.encode(),
+        restored_id: segment.restored_id.map(|id| id.0),
         before: (std::mem::replace(&mut totals, segment.after()) != segment.before).then_some(segment.before),
     };
     segments.map(store).collect()
@@ -117,7 +120,7 @@ fn parse_segments(stored: Vec<StoredSegment>) -> Result<Vec<Segment>, RecordErro
             Segment::new(ledger, MessageIndex(it.first_index), it.first_publish_ms, it.closed_ms)
                 .ok_or(RecordError::Inconsistent("the topic record lists a closed ledger without entries"))?;
         (segment.offload, segment.before) = (parse_offload(it.offload)?, it.before.unwrap_or(totals));
-        totals = segment.after();
+        (totals, segment.restored_id) = (segment.after(), it.restored_id.map(LedgerId));
         Ok(segment)
     };
     stored.into_iter().map(parse).collect()

@@ -155,9 +155,15 @@ impl LedgerList {
         self.segments.binary_search_by_key(&ledger, Segment::id).ok().map(|at| &self.segments[at])
     }
 
-    /// A ledger that is in memory, for a repair.
+    /// A ledger that is in memory, for a change.
     pub fn get_mut(&mut self, ledger: LedgerId) -> Option<&mut Segment> {
         self.segments.binary_search_by_key(&ledger, Segment::id).ok().map(|at| &mut self.segments[at])
+    }
+
+    /// Like [`Self::get`], by the id under which a ledger is stored. These ids also increase along the list.
+    #[must_use]
+    pub fn stored(&self, id: LedgerId) -> Option<&Segment> {
+        self.segments.binary_search_by_key(&id, |it| it.ledger().id).ok().map(|at| &self.segments[at])
     }
 
     /// The ledgers on both sides of the gap that may hold the wanted ledger.
@@ -209,6 +215,21 @@ impl LedgerList {
     pub fn page_lookup(&self, ledger: LedgerId) -> Option<Lookup> {
         let missing = self.lookup(Wanted::Ledger(ledger)).filter(|lookup| !lookup.is_archived());
         missing.or_else(|| self.reload(self.get(ledger)?.number()))
+    }
+
+    /// Like [`Self::page_lookup`], by the id under which a ledger is stored.
+    pub(super) fn stored_page_lookup(&self, id: LedgerId) -> Option<Lookup> {
+        let at = self.segments.partition_point(|segment| segment.ledger().id <= id);
+        let before = &self.segments[at.checked_sub(1)?];
+        // Restored ledgers come first, and only their ids differ.
+        if before.restored_id.is_none() {
+            return self.page_lookup(id);
+        }
+        if before.ledger().id == id {
+            return self.reload(before.number());
+        }
+        let middle = before.number().midpoint(self.segments.get(at)?.number());
+        self.lookup(Wanted::Number(middle)).filter(|lookup| !lookup.is_archived())
     }
 
     /// Adds whole pages or a leaf. It keeps current pages, which may be newer than the read.

@@ -130,12 +130,12 @@ impl Source<'_> {
         Ok(())
     }
 
-    /// Reads the page that lists a ledger, if there is one.
+    /// Reads the page that lists the ledger with this stored id, if there is one.
     ///
     /// # Errors
     /// See [`ListError`].
     pub async fn load_page(&self, list: &mut LedgerList, ledger: LedgerId) -> Result<(), ListError> {
-        while let Some(lookup) = list.page_lookup(ledger) {
+        while let Some(lookup) = list.stored_page_lookup(ledger) {
             list.insert(self.find(&lookup).await?);
         }
         Ok(())

@@ -39,8 +39,15 @@ impl SideFactory {
     /// # Errors
     /// See [`SideError`].
     pub async fn create(&self) -> Result<SideWriter, SideError> {
+        self.create_above(None).await
+    }
+
+    pub(in crate::managed_ledger) async fn create_above(
+        &self,
+        id: Option<LedgerId>,
+    ) -> Result<SideWriter, SideError> {
         let deps = &self.deps;
-        let id = deps.ledgers.allocate_id(None).await?;
+        let id = deps.ledgers.allocate_id(id).await?;
         deps.ledgers.prepare(self.target).await?;
         let plan = deps.ledgers.plan_create_with(id, self.attributes.clone(), self.target, None)?;
         let (registration, key) = (deps.side_writers.register(id), deps.keys.side_writer(id));
@@ -182,6 +189,18 @@ impl SideWriter {
             self.entries += 1;
         }
         Ok(())
+    }
+
+    /// Appends entries with their own headers. Returns when all but the last `window` entries are durable.
+    pub(in crate::managed_ledger) async fn append_entries(
+        &mut self,
+        entries: Vec<NewEntry>,
+        window: u64,
+    ) -> Result<(), SideError> {
+        self.entries += entries.len() as u64;
+        self.writer.append(entries)?;
+        let sent = self.entries;
+        self.wait(|progress| progress.lac.map_or(0, |lac| lac.0 + 1) + window >= sent).await
     }
 
     async fn wait(&mut self, is_reached: impl Fn(&Progress) -> bool) -> Result<(), SideError> {

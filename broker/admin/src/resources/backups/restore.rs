@@ -1,0 +1,98 @@
+//! The routes of `geminga restore`.
+
+use super::backup::backups;
+use super::bodies::{Parts, Sealed, answer, failure};
+use crate::query::{Query, QueryKind};
+use crate::request::Request;
+use crate::resources::ledger_placement::check_persistence;
+use crate::response::{RestError, RestResult};
+use crate::route::{DELETE, GET, POST, PUT, Route};
+use crate::state::Rest;
+use geminga_broker_auth::Permission::SuperUser;
+use geminga_broker_backup::calls::{Part, RestoreNamespace};
+use geminga_broker_backup::image::TopicImage;
+use geminga_broker_core::backup::Restore;
+use geminga_common::names::{NamespaceName, TopicName};
+
+const ORIGIN: Query = Query::new("origin", QueryKind::Text, "Names the backup that is restored.");
+
+pub(super) fn routes() -> Vec<Route> {
+    let at = |path: &str| format!("/admin/v2/restore/namespaces/{{tenant}}/{{namespace}}{path}");
+    vec![
+        Route::new(PUT, "/admin/v2/restore/cluster", SuperUser, cluster)
+            .streamed()
+            .doc("Restore tenants and users (Geminga extension)"),
+        Route::new(GET, at(""), SuperUser, status)
+            .doc("Get the state of a namespace's restore (Geminga extension)"),
+        Route::new(PUT, at(""), SuperUser, begin)
+            .streamed()
+            .doc("Start to restore a namespace (Geminga extension)"),
+        Route::new(POST, at(""), SuperUser, finish)
+            .streamed()
+            .doc("Finish a namespace's restore (Geminga extension)"),
+        Route::new(DELETE, at(""), SuperUser, cancel).doc("Cancel a namespace's restore (Geminga extension)"),
+        Route::new(PUT, at("/{topic}"), SuperUser, topic)
+            .streamed()
+            .query(&[ORIGIN])
+            .doc("Start or continue to restore a topic (Geminga extension)"),
+        Route::new(POST, at("/{topic}"), SuperUser, upload)
+            .streamed()
+            .query(&[ORIGIN])
+            .doc("Restore ledgers of a topic (Geminga extension)"),
+    ]
+}
+
+async fn restore<'a>(rest: &'a Rest, name: &'a NamespaceName) -> RestResult<Restore<'a>> {
+    rest.backend.0.restore(name).await.map_err(failure)
+}
+
+async fn cluster(rest: &Rest, req: &Request, (): &()) -> RestResult<Sealed> {
+    let (request, _) = Parts::of(rest, req).next().await?;
+    answer(backups(rest).await?.restore_cluster(&request).await)
+}
+
+async fn status(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult<Sealed> {
+    answer(restore(rest, name).await?.status().await)
+}
+
+async fn begin(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult<Sealed> {
+    let ((request, _), restore) =
+        (Parts::of(rest, req).next::<RestoreNamespace>().await?, restore(rest, name).await?);
+    for policy in restore.persistence(&request).map_err(failure)? {
+        check_persistence(rest, name, Some(&policy)).await.map_err(|error| {
+            let advice =
+                "Pass --default-storage to restore without the policies for persistence and offloading";
+            RestError { reason: format!("{}. {advice}", error.reason.trim_end_matches('.')), ..error }
+        })?;
+    }
+    answer(if request.is_check { Ok(()) } else { restore.begin(&request).await })
+}
+
+async fn finish(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult<Sealed> {
+    let (request, _) = Parts::of(rest, req).next().await?;
+    answer(restore(rest, name).await?.finish(&request).await)
+}
+
+async fn cancel(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult<Sealed> {
+    answer(restore(rest, name).await?.cancel().await)
+}
+
+async fn topic(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Sealed> {
+    let ((image, _), origin) = (Parts::of(rest, req).next().await?, req.query(ORIGIN).unwrap_or_default());
+    answer(restore(rest, topic.namespace()).await?.topic(origin, topic, image).await)
+}
+
+/// The first part has a view if the others hold the entries of that.
+async fn upload(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Sealed> {
+    let (mut parts, origin) = (Parts::of(rest, req), req.query(ORIGIN).unwrap_or_default());
+    let (TopicImage { view, .. }, _) = parts.next().await?;
+    let mut upload =
+        restore(rest, topic.namespace()).await?.upload(origin, topic, view).await.map_err(failure)?;
+    loop {
+        let (Part { is_last }, body) = parts.next().await?;
+        upload.write(body).await.map_err(failure)?;
+        if is_last {
+            return answer(upload.finish().await);
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! The verbs of `geminga backup`. The doc comments here are the `--help` text.
+
+use super::create::Backup;
+use super::entries::Entries;
+use super::repository::Repository;
+use super::{prune, verify};
+use crate::output::Column;
+use crate::session::Session;
+use crate::units::{plural, size, text, time};
+use anyhow::Result;
+use geminga_broker_backup::image::{Manifest, ObjectStore};
+use geminga_common::names::{NamespaceName, TenantName};
+use serde_json::{Value, json};
+use std::num::NonZeroUsize;
+
+/// A verb of `geminga backup`.
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum Verb {
+    /// Take a backup. It copies only the messages that earlier backups in the same place lack.
+    Create {
+        #[command(flatten)]
+        place: Place,
+        #[command(flatten)]
+        scope: Scope,
+        /// Refer to offloaded ledgers instead of copying them, and protect their objects from deletion.
+        #[arg(long)]
+        refer_to_offloaded: bool,
+        /// Afterwards, delete all but this many backups.
+        #[arg(long, value_name = "COUNT")]
+        keep: Option<NonZeroUsize>,
+    },
+    /// List the backups in a place. It needs no broker.
+    List(Place),
+    /// Read a backup completely and check it, without restoring it. It needs no broker.
+    Verify {
+        #[command(flatten)]
+        place: Place,
+        #[command(flatten)]
+        source: Source,
+    },
+    /// Delete the oldest backups, and release the offloaded objects that only they refer to.
+    Prune {
+        #[command(flatten)]
+        place: Place,
+        /// The number of backups that stay.
+        #[arg(long, value_name = "COUNT")]
+        keep: usize,
+    },
+}
+
+/// Where backups are stored.
+#[derive(clap::Args, Clone, Debug)]
+pub struct Place {
+    /// A directory, `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`. Credentials come from
+    /// the environment, as for `offload.url`.
+    #[arg(value_name = "PLACE")]
+    url: String,
+    /// The endpoint of the bucket's service. Default: the provider's public one.
+    #[arg(long, value_name = "URL")]
+    endpoint: Option<String>,
+    /// The region of an S3 bucket. Default: `AWS_REGION`, else `us-east-1`.
+    #[arg(long)]
+    region: Option<String>,
+    /// Put the name of an S3 bucket in the host name. Newer AWS regions need this.
+    #[arg(long)]
+    virtual_hosted: bool,
+}
+
+impl Place {
+    pub(super) fn open(self) -> Result<Repository> {
+        let (endpoint, region) = (self.endpoint.unwrap_or_default(), self.region.unwrap_or_default());
+        Repository::open(ObjectStore { url: self.url, endpoint, region, path_style: !self.virtual_hosted })
+    }
+}
+
+/// A part of a cluster.
+#[derive(clap::Args, Clone, Debug)]
+pub struct Scope {
+    /// Only this tenant.
+    #[arg(long, value_parser = TenantName::parse, conflicts_with = "namespace")]
+    tenant: Option<TenantName>,
+    /// Only this namespace.
+    #[arg(long, value_name = "TENANT/NAMESPACE", value_parser = NamespaceName::parse)]
+    namespace: Option<NamespaceName>,
+}
+
+impl Scope {
+    /// A tenant, `tenant/namespace`, or empty for everything.
+    pub(super) fn text(&self) -> String {
+        let tenant = self.tenant.as_ref().map(TenantName::as_str);
+        tenant.or(self.namespace.as_ref().map(NamespaceName::as_str)).unwrap_or_default().to_owned()
+    }
+}
+
+/// Selects a backup.
+#[derive(clap::Args, Clone, Debug)]
+pub struct Source {
+    /// The backup, as `geminga backup list` shows it. Default: the newest.
+    #[arg(long, value_name = "ID")]
+    pub(super) backup: Option<String>,
+    /// Where the offloaded objects are that it refers to. Default: `offload.url` of the cluster that was backed up.
+    #[arg(long, value_name = "URL")]
+    offload_url: Option<String>,
+    /// The endpoint of that store. Default: `offload.endpoint` of that cluster.
+    #[arg(long, value_name = "URL")]
+    offload_endpoint: Option<String>,
+}
+
+impl Source {
+    pub(super) fn entries<'a>(&self, repository: &'a Repository, manifest: &Manifest) -> Entries<'a> {
+        let mut store = manifest.cluster.store.clone().unwrap_or_default();
+        store.url = self.offload_url.clone().unwrap_or(store.url);
+        store.endpoint = self.offload_endpoint.clone().unwrap_or(store.endpoint);
+        Entries::new(repository, store)
+    }
+}
+
+const COLUMNS: &[Column] = &[
+    ("BACKUP", "id", text),
+    ("BEGAN", "began", time),
+    ("NAMESPACES", "namespaces", text),
+    ("TOPICS", "topics", text),
+    ("SIZE", "bytes", size),
+    ("COPIED", "copiedBytes", size),
+];
+
+fn describe(id: &str, it: &Manifest) -> Value {
+    json!({
+        "id": id,
+        "began": it.began_ms,
+        "cluster": it.cluster.name,
+        "namespaces": it.cluster.namespaces.len(),
+        "topics": it.topics,
+        "bytes": it.bytes,
+        "copiedBytes": it.copied_bytes,
+    })
+}
+
+impl Verb {
+    pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
+        match self {
+            Self::Create { place, scope, refer_to_offloaded, keep } => {
+                let repository = place.open()?;
+                let (id, it) =
+                    Backup::start(client, &repository, scope.text(), refer_to_offloaded).await?.run().await?;
+                if let Some(keep) = keep {
+                    prune::run(client, &repository, keep.get()).await?;
+                }
+                out.show(&describe(&id, &it), || {
+                    let (all, copied) = (size(&it.bytes.into()), size(&it.copied_bytes.into()));
+                    format!("Created backup {id}: {} with {all}; copied {copied}", plural(it.topics, "topic"))
+                })
+            }
+            Self::List(place) => {
+                let (repository, mut rows) = (place.open()?, Vec::new());
+                for id in repository.backups().await? {
+                    rows.push(describe(&id, &repository.manifest(&id).await?));
+                }
+                out.list(&rows.into(), COLUMNS)
+            }
+            Self::Verify { place, source } => {
+                let repository = place.open()?;
+                let id = repository.select(source.backup.as_ref()).await?.pop().unwrap_or_default();
+                let (manifest, _) = (repository.manifest(&id).await?, repository.settings().await?);
+                let all: Vec<_> = (0..manifest.cluster.namespaces.len()).collect();
+                let entries = verify::run(&source.entries(&repository, &manifest), &id, &all).await?;
+                out.done(format_args!(
+                    "Backup {id} is intact: {}, {entries} entries",
+                    plural(manifest.topics, "topic")
+                ))
+            }
+            Self::Prune { place, keep } => {
+                let deleted = prune::run(client, &place.open()?, keep).await?;
+                out.done(format_args!("Deleted {}", plural(deleted as u64, "backup")))
+            }
+        }
+    }
+}

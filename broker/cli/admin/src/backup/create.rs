@@ -1,0 +1,246 @@
+//! Takes a backup: holds its scope, takes a snapshot, copies the entries, and writes the manifest last.
+
+use super::brokers::{call, exchange, resource};
+use super::copy::Copy;
+use super::repository::{Repository, log_chunks, streams, view_chunks};
+use super::tally::Tally;
+use super::{CONCURRENCY, snapshot};
+use crate::client::Client;
+use crate::error::coded;
+use crate::output::note;
+use crate::refusal::{status_of, unless};
+use crate::resource::Resource;
+use crate::units::now_ms;
+use anyhow::Result;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use geminga_broker_backup::calls::{Hold, Protection, Protections, Read};
+use geminga_broker_backup::image::{
+    ClusterImage, Manifest, NamespaceImage, RecordKind, Repository as Settings, Stream, TopicImage,
+};
+use geminga_common::error::Code;
+use geminga_common::names::NamespaceName;
+use geminga_common::rng::Rng;
+use reqwest::{Method, StatusCode};
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// A hold expires after two minutes.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
+/// How often a snapshot is taken if bundles keep moving. The chunks of earlier attempts are used.
+const ATTEMPTS: usize = 10;
+/// The most topics in one request for protection.
+const PROTECTIONS_MAX: usize = 1000;
+
+pub(super) struct Backup<'a> {
+    client: &'a Client,
+    repository: &'a Repository,
+    settings: Settings,
+    hold: Resource,
+    /// The last namespace whose entries are copied.
+    copied: RefCell<String>,
+}
+
+fn flags(settings: &Settings) -> String {
+    let scope = match settings.scope.as_str() {
+        "" => "neither --tenant nor --namespace".to_owned(),
+        scope if scope.contains('/') => format!("--namespace {scope}"),
+        scope => format!("--tenant {scope}"),
+    };
+    format!(
+        "{scope}, {} --refer-to-offloaded",
+        if settings.refers_to_offloaded { "and" } else { "and without" }
+    )
+}
+
+async fn cluster(client: &Client, scope: &str) -> Result<ClusterImage> {
+    let resource = Resource::cluster("backup/cluster").with("scope", scope);
+    let (image, _) = exchange::<ClusterImage>(client, (Method::GET, &resource), &()).await?;
+    let has_tenant = image.records.iter().any(|it| it.kind == i32::from(RecordKind::Tenant));
+    match scope.contains('/') {
+        true if image.namespaces.is_empty() => Err(coded(
+            Code::NAMESPACE_NOT_FOUND,
+            format_args!("namespace {scope} does not exist, or is the broker's own"),
+        )),
+        false if !has_tenant => {
+            Err(coded(Code::TENANT_NOT_FOUND, format_args!("tenant {scope} does not exist")))
+        }
+        _ => Ok(image),
+    }
+}
+
+impl<'a> Backup<'a> {
+    pub(super) async fn start(
+        client: &'a Client,
+        repository: &'a Repository,
+        scope: String,
+        refers_to_offloaded: bool,
+    ) -> Result<Self> {
+        // A wrong address or name must not fix the settings of a new place.
+        cluster(client, &scope).await?;
+        let mut rng = Rng::from_system();
+        let wanted = Settings { id: rng.next_u64() >> 1, scope, refers_to_offloaded };
+        let settings = repository.initialize(&wanted).await?;
+        if (Settings { id: wanted.id, ..settings.clone() }) != wanted {
+            let (url, flags) = (&repository.url, flags(&settings));
+            let text = format_args!(
+                "the backups in {url} were taken with {flags}. Do the same, or use another place"
+            );
+            return Err(coded(Code::PRECONDITION_FAILED, text));
+        }
+        let hold = Resource::cluster("backup/holds").at(rng.next_u64() >> 1);
+        Ok(Self { client, repository, settings, hold, copied: RefCell::default() })
+    }
+
+    /// Returns the id and the manifest of the new backup.
+    pub(super) async fn run(&self) -> Result<(String, Manifest)> {
+        let mut attempts = 1..ATTEMPTS;
+        let result = loop {
+            self.copied.take();
+            self.put_hold(false).await?;
+            let result = tokio::select! {
+                result = self.attempt() => result,
+                error = self.renew_hold() => Err(error),
+            };
+            match result {
+                Err(error)
+                    if status_of(&error) == Some(StatusCode::CONFLICT) && attempts.next().is_some() =>
+                {
+                    note(format_args!("Taking the snapshot again: {}", crate::refusal::reason_of(&error)));
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+                result => break result,
+            }
+        };
+        let _expires_anyway = exchange::<()>(self.client, (Method::DELETE, &self.hold), &()).await;
+        result
+    }
+
+    async fn put_hold(&self, is_renewal: bool) -> Result<()> {
+        let hold =
+            Hold { scope: self.settings.scope.clone(), copied: self.copied.borrow().clone(), is_renewal };
+        call(self.client, (Method::PUT, &self.hold), &hold).await
+    }
+
+    async fn renew_hold(&self) -> anyhow::Error {
+        loop {
+            tokio::time::sleep(RENEWAL_INTERVAL).await;
+            if let Err(error) = self.put_hold(true).await {
+                return error;
+            }
+        }
+    }
+
+    async fn attempt(&self) -> Result<(String, Manifest)> {
+        let (began_ms, scope) = (now_ms(), &self.settings.scope);
+        let cluster = super::retry::persist(|| cluster(self.client, scope)).await?;
+        let names: Vec<_> =
+            cluster.namespaces.iter().map(|it| NamespaceName::parse(it)).collect::<Result<_, _>>()?;
+        let mut images = snapshot::take(self.client, &self.hold, &names).await?;
+        let topics = images.iter_mut().flat_map(|it| &mut it.topics);
+        topics.for_each(|it| it.is_protected &= self.settings.refers_to_offloaded);
+        self.protect(&images).await?;
+        let copied_bytes = self.copy_all(&mut images).await?;
+        // A concurrent `prune` does not know this backup's topics yet.
+        self.protect(&images).await?;
+        // If the hold has lapsed, the chunks may lack entries that were trimmed since the snapshot.
+        self.put_hold(true).await?;
+        let topics = || images.iter().flat_map(|it| &it.topics);
+        let manifest = Manifest {
+            began_ms,
+            cluster: ClusterImage {
+                namespaces: images.iter().map(|it| it.name.clone()).collect(),
+                ..cluster
+            },
+            topics: topics().count() as u64,
+            bytes: topics().flat_map(streams).map(|it| it.1.bytes).sum(),
+            copied_bytes,
+        };
+        let began = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(began_ms));
+        let id = began.to_string().replace(['-', ':'], "");
+        self.repository.complete(&id, &manifest, &images).await.map(|()| (id, manifest))
+    }
+
+    async fn protect(&self, images: &[NamespaceImage]) -> Result<()> {
+        let topics = images.iter().flat_map(|it| &it.topics).filter(|it| it.is_protected);
+        let all: Vec<_> = topics
+            .map(|it| Protection { topic: it.id, first: it.first_object, last: it.log.end.ledger })
+            .collect();
+        for topics in all.chunks(PROTECTIONS_MAX) {
+            let request = Protections { topics: topics.to_vec(), releases_others: false };
+            call::<()>(
+                self.client,
+                (Method::POST, &Resource::cluster("backup/protections").at(self.settings.id)),
+                &request,
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// The streams of the latest backup, by their directories.
+    async fn earlier_streams(&self) -> Result<HashMap<String, Stream>> {
+        let Some(id) = self.repository.backups().await?.pop() else { return Ok(HashMap::new()) };
+        let (count, mut found) =
+            (self.repository.manifest(&id).await?.cluster.namespaces.len(), HashMap::new());
+        let mut images =
+            stream::iter(0..count).map(|nth| self.repository.namespace(&id, nth)).buffered(CONCURRENCY);
+        while let Some(image) = images.try_next().await? {
+            found
+                .extend(image.topics.iter().flat_map(streams).map(|(directory, it)| (directory, it.clone())));
+        }
+        Ok(found)
+    }
+
+    /// Returns the bytes that it has written.
+    async fn copy_all(&self, images: &mut [NamespaceImage]) -> Result<u64> {
+        let all = images.iter().flat_map(|it| &it.topics).flat_map(streams);
+        let (tally, mut written) = (Tally::new("Backed up", all.map(|it| it.1.bytes).sum()), 0);
+        let earlier = self.earlier_streams().await?;
+        for image in images {
+            let namespace = NamespaceName::parse(&image.name)?;
+            let copy = async |mut topic: TopicImage| {
+                let copied =
+                    unless(StatusCode::NOT_FOUND, self.copy(&namespace, &mut topic, &earlier, &tally).await)?;
+                if copied.is_none() {
+                    note(format_args!(
+                        "Leaving out {namespace}/{}, which was deleted during the backup",
+                        topic.name
+                    ));
+                }
+                anyhow::Ok(copied.map(|bytes| (topic, bytes)))
+            };
+            let mut copies =
+                stream::iter(std::mem::take(&mut image.topics)).map(copy).buffer_unordered(CONCURRENCY);
+            while let Some(copied) = copies.try_next().await? {
+                written += copied.as_ref().map_or(0, |it| it.1);
+                image.topics.extend(copied.map(|it| it.0));
+            }
+            self.copied.replace(image.name.clone());
+        }
+        Ok(written)
+    }
+
+    async fn copy(
+        &self,
+        namespace: &NamespaceName,
+        topic: &mut TopicImage,
+        earlier: &HashMap<String, Stream>,
+        tally: &Tally,
+    ) -> Result<u64> {
+        let read = Read { topic: topic.id, refers_to_offloaded: topic.is_protected, ..Read::default() };
+        let (resource, directory) = (resource("backup", namespace, Some(&topic.name)), log_chunks(topic));
+        let log =
+            Copy { client: self.client, topic: &resource, read, repository: self.repository, directory };
+        let (mut written, view_directory) = (0, topic.view.as_ref().map(|it| view_chunks(topic, &it.stream)));
+        if let Some((view, directory)) = topic.view.as_mut().zip(view_directory) {
+            let (copy, share) = (
+                Copy { read: Read { is_view: true, ..read }, directory, ..log },
+                tally.share(view.stream.bytes),
+            );
+            written += copy.run(&mut view.stream, earlier.get(&copy.directory), share).await?;
+        }
+        let share = tally.share(topic.log.bytes);
+        Ok(written + log.run(&mut topic.log, earlier.get(&log.directory), share).await?)
+    }
+}

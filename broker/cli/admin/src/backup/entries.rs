@@ -1,0 +1,155 @@
+//! Reads the entries of a stream from its chunks and from the offloaded objects that those refer to. It verifies every
+//! checksum, and that no entry is missing.
+
+use super::repository::{Repository, chunk_name, open_store};
+use super::retry::persist;
+use crate::error::coded;
+use anyhow::Result;
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use geminga_broker_backup::frames::{self, Entry, Frame};
+use geminga_broker_backup::image::{Chunk, ObjectStore, Offloaded, Stream};
+use geminga_common::error::{Code, Coded as _};
+use geminga_common::ids::{EntryId, LedgerId, Position};
+use geminga_offload::blob::BlobStore;
+use geminga_offload::format::block;
+use geminga_offload::state::OffloadState;
+use geminga_offload::verify::{self, ObjectError};
+use std::cell::OnceCell;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+/// The most chunks or ranges of one stream that are read at a time.
+const READ_AHEAD: usize = 2;
+/// The blocks of an offloaded ledger that start in the same range of this size are read together.
+const RANGE_BYTES: u64 = 8 << 20;
+
+/// Takes the next entries. `Break` ends the stream early.
+pub(super) trait Sink: AsyncFnMut(Vec<Entry>) -> Result<ControlFlow<()>> {}
+
+impl<F: AsyncFnMut(Vec<Entry>) -> Result<ControlFlow<()>>> Sink for F {}
+
+pub(super) struct Entries<'a> {
+    pub(super) repository: &'a Repository,
+    address: ObjectStore,
+    /// Opened on first use, because it needs credentials.
+    offloaded: OnceCell<Arc<dyn BlobStore>>,
+}
+
+impl<'a> Entries<'a> {
+    pub(super) fn new(repository: &'a Repository, address: ObjectStore) -> Self {
+        Self { repository, address, offloaded: OnceCell::new() }
+    }
+
+    /// Passes on the entries of a stream, from the ledger after `done` on.
+    pub(super) async fn read(
+        &self,
+        (directory, stream): (&str, &Stream),
+        done: Option<LedgerId>,
+        mut sink: impl Sink,
+    ) -> Result<()> {
+        let resumed = done.map(|ledger| Position::new(ledger.next(), EntryId(0)));
+        let range = resumed.unwrap_or(stream.start.get())..stream.end.get();
+        if range.is_empty() {
+            return Ok(());
+        }
+        let first = match resumed {
+            Some(start) => self.repository.chunk_after(directory, stream, start).await?,
+            None => stream.first_chunk,
+        };
+        let read = async |number| {
+            let name = chunk_name(directory, number);
+            self.repository.read::<Chunk>(&name).await.map(|(head, body)| (name, head, body))
+        };
+        let (mut chunks, mut covered) =
+            (stream::iter(first..stream.end_chunk).map(read).buffered(READ_AHEAD), range.start);
+        while covered < range.end {
+            let missing = || self.repository.damaged(&chunk_name(directory, stream.end_chunk), "missing");
+            let (name, head, body) = chunks.try_next().await?.ok_or_else(missing)?;
+            if head.start.get() > covered {
+                return Err(self
+                    .repository
+                    .damaged(&name, format_args!("the entries from {covered} on are missing")));
+            }
+            covered = head.end.get();
+            if self.read_chunk(&name, body, &range, &mut sink).await?.is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_chunk(
+        &self,
+        name: &str,
+        body: Bytes,
+        range: &Range<Position>,
+        sink: &mut impl Sink,
+    ) -> Result<ControlFlow<()>> {
+        let mut entries = Vec::new();
+        for frame in frames::decode(body).map_err(|error| self.repository.unreadable(name, error))? {
+            match frame {
+                Frame::Entry(entry) => entries.extend(range.contains(&entry.position).then_some(entry)),
+                Frame::Offloaded(it) if !range.contains(&Position::new(LedgerId(it.ledger), EntryId(0))) => {}
+                Frame::Offloaded(it) => {
+                    if sink(std::mem::take(&mut entries)).await?.is_break()
+                        || self.read_object(&it, range.end, sink).await?.is_break()
+                    {
+                        return Ok(ControlFlow::Break(()));
+                    }
+                }
+            }
+        }
+        sink(entries).await
+    }
+
+    async fn read_object(
+        &self,
+        it: &Offloaded,
+        end: Position,
+        sink: &mut impl Sink,
+    ) -> Result<ControlFlow<()>> {
+        if self.offloaded.get().is_none() {
+            _ = self.offloaded.set(open_store(self.address.clone())?);
+        }
+        let (key, ledger, state) =
+            (&it.key, LedgerId(it.ledger), OffloadState::decode(&it.state).unwrap_or_default());
+        let found = self.offloaded.get().zip(state.object());
+        let (blobs, object) = found.ok_or_else(|| self.repository.damaged(key, "invalid reference"))?;
+        let failed = |error: ObjectError| {
+            let is_damage = matches!(error.code(), Code::OBJECT_MISSING | Code::OBJECT_DAMAGED);
+            let text =
+                format_args!("cannot read {}/{key}, to which the backup refers: {error}", self.address.url);
+            coded(if is_damage { Code::BACKUP_DAMAGED } else { error.code() }, text)
+        };
+        let footer =
+            persist(|| async { verify::footer(&**blobs, key, ledger, object).await.map_err(failed) }).await?;
+        let read = async |rows: &[geminga_offload::format::footer::Row]| {
+            let (start, base, mut entries) = (rows[0].offset, object.base(), Vec::new());
+            let range = base + start..base + rows[rows.len() - 1].range().end;
+            let bytes =
+                persist(|| async { blobs.range(key, range.clone()).await.map_err(|it| failed(it.into())) })
+                    .await?;
+            for row in rows {
+                let block = bytes.slice((row.offset - start) as usize..(row.range().end - start) as usize);
+                let block = block::open_at(block, row)
+                    .map_err(|error| failed(ObjectError::Format { key: key.clone(), error }))?;
+                let entry = |it: block::Entry| Entry {
+                    position: Position::new(ledger, it.id),
+                    header: it.header,
+                    payload: it.payload,
+                };
+                entries.extend(block.into_iter().map(entry).filter(|it| it.position < end));
+            }
+            anyhow::Ok(entries)
+        };
+        let ranges = footer.rows.chunk_by(|a, b| a.offset / RANGE_BYTES == b.offset / RANGE_BYTES);
+        let mut batches = stream::iter(ranges).map(read).buffered(READ_AHEAD);
+        while let Some(entries) = batches.try_next().await? {
+            if sink(entries).await?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}

@@ -1,0 +1,244 @@
+//! The files of all backups in one directory or bucket. None is changed after it is written.
+//!
+//! | Name | Head |
+//! |---|---|
+//! | `repository` | [`Settings`] |
+//! | `backups/ID` | [`Manifest`]; written last |
+//! | `namespaces/ID/NUMBER` | [`NamespaceImage`], in the order of the manifest |
+//! | `topics/CREATED-TOPIC/log/NUMBER`, `topics/CREATED-TOPIC/view-LEDGER/NUMBER` | [`Chunk`]; shared by backups |
+
+use super::retry::persist;
+use crate::error::coded;
+use anyhow::Result;
+use bytes::Bytes;
+use geminga_broker_backup::file::{self, FIXED_LEN, FormatError};
+use geminga_broker_backup::image::{
+    Chunk, Manifest, NamespaceImage, ObjectStore, Repository as Settings, Stream, TopicImage,
+};
+use geminga_common::clock::SystemClock;
+use geminga_common::error::{Code, Coded as _};
+use geminga_common::ids::Position;
+use geminga_common::low_priority::LowPriorityPool;
+use geminga_offload::blob::{BlobError, BlobStore, StoreFuture, store};
+use geminga_offload::meters::Meters;
+use prost::Message;
+use std::sync::Arc;
+
+const SETTINGS: &str = "repository";
+const MANIFESTS: &str = "backups/";
+pub(super) const NAMESPACES: &str = "namespaces/";
+pub(super) const TOPICS: &str = "topics/";
+const PAGE: usize = 100_000;
+
+/// Opens a store with the credentials in the environment. A URL without a scheme is a directory.
+pub(super) fn open_store(
+    ObjectStore { url, endpoint, region, path_style }: ObjectStore,
+) -> Result<Arc<dyn BlobStore>> {
+    let url =
+        if url.contains("://") { url } else { format!("file://{}", std::path::absolute(&url)?.display()) };
+    let (config, clock) = (
+        geminga_offload::Config { url, endpoint, region, path_style, ..Default::default() },
+        SystemClock::shared(),
+    );
+    let opened = store::open(&config, clock.clone(), &Meters::new(clock), LowPriorityPool::inline());
+    opened.map_err(|error| coded(Code::CONFIG_INVALID, error))
+}
+
+pub(super) fn topic_directory(topic: &TopicImage) -> String {
+    format!("{TOPICS}{}-{}", topic.created_ms, topic.id)
+}
+
+/// The directory of the chunks of a topic's log.
+pub(super) fn log_chunks(topic: &TopicImage) -> String {
+    format!("{}/log", topic_directory(topic))
+}
+
+/// The same for its compacted view.
+pub(super) fn view_chunks(topic: &TopicImage, view: &Stream) -> String {
+    format!("{}/view-{}", topic_directory(topic), view.start.ledger)
+}
+
+/// The directory and the stream of a topic's log, and of its view.
+pub(super) fn streams(topic: &TopicImage) -> impl Iterator<Item = (String, &Stream)> {
+    let view = topic.view.as_ref().map(|it| (view_chunks(topic, &it.stream), &it.stream));
+    [(log_chunks(topic), &topic.log)].into_iter().chain(view)
+}
+
+pub(super) fn chunk_name(directory: &str, number: u64) -> String {
+    format!("{directory}/{number:012}")
+}
+
+fn namespace_name(backup: &str, nth: usize) -> String {
+    format!("{NAMESPACES}{backup}/{nth:06}")
+}
+
+pub(super) struct Repository {
+    blobs: Arc<dyn BlobStore>,
+    /// As the user has named it.
+    pub(super) url: String,
+}
+
+impl Repository {
+    pub(super) fn open(store: ObjectStore) -> Result<Self> {
+        Ok(Self { url: store.url.trim_end_matches('/').to_owned(), blobs: open_store(store)? })
+    }
+
+    pub(super) fn damaged(&self, name: &str, why: impl std::fmt::Display) -> anyhow::Error {
+        coded(Code::BACKUP_DAMAGED, format_args!("the backup is damaged: {}/{name}: {why}", self.url))
+    }
+
+    pub(super) fn unreadable(&self, name: &str, error: FormatError) -> anyhow::Error {
+        coded(error.code(), format_args!("cannot read the backup: {}/{name}: {error}", self.url))
+    }
+
+    /// `None` if the file does not exist.
+    async fn request<'a, T>(&self, name: &str, send: impl Fn() -> StoreFuture<'a, T>) -> Result<Option<T>> {
+        persist(|| async {
+            match send().await {
+                Ok(value) => Ok(Some(value)),
+                Err(BlobError::NotFound(_)) => Ok(None),
+                Err(BlobError::Truncated(_)) => Err(self.damaged(name, "wrong size")),
+                Err(error) => Err(coded(error.code(), format_args!("{}: {error}", self.url))),
+            }
+        })
+        .await
+    }
+
+    async fn start_of(&self, name: &str, size: u64) -> Result<Bytes> {
+        self.request(name, || self.blobs.range(name, 0..size))
+            .await?
+            .ok_or_else(|| self.damaged(name, "missing"))
+    }
+
+    async fn find<T: Message + Default>(&self, name: &str) -> Result<Option<(T, Bytes)>> {
+        let Some(size) = self.request(name, || self.blobs.size(name)).await? else { return Ok(None) };
+        let bytes = self.start_of(name, size.max(FIXED_LEN as u64)).await?;
+        file::open(name, &bytes).map(Some).map_err(|error| self.unreadable(name, error))
+    }
+
+    /// Reads and verifies a whole file.
+    pub(super) async fn read<T: Message + Default>(&self, name: &str) -> Result<(T, Bytes)> {
+        self.find(name).await?.ok_or_else(|| self.damaged(name, "missing"))
+    }
+
+    /// Reads only the head of a chunk.
+    pub(super) async fn find_chunk(&self, name: &str) -> Result<Option<Chunk>> {
+        let Some(fixed) = self.request(name, || self.blobs.range(name, 0..FIXED_LEN as u64)).await? else {
+            return Ok(None);
+        };
+        let (end, _) = file::ends(&fixed).map_err(|error| self.unreadable(name, error))?;
+        let start = self.start_of(name, end as u64).await?;
+        file::open_head(name, &start).map(Some).map_err(|error| self.unreadable(name, error))
+    }
+
+    /// The number of a stream's first chunk that ends after a position.
+    pub(super) async fn chunk_after(
+        &self,
+        directory: &str,
+        stream: &Stream,
+        position: Position,
+    ) -> Result<u64> {
+        let (mut low, mut high) = (stream.first_chunk, stream.end_chunk);
+        while low < high {
+            let name = chunk_name(directory, low.midpoint(high));
+            let chunk = self.find_chunk(&name).await?.ok_or_else(|| self.damaged(&name, "missing"))?;
+            if chunk.end.get() > position { high = low.midpoint(high) } else { low = low.midpoint(high) + 1 }
+        }
+        Ok(low)
+    }
+
+    /// Writes a file. Returns false if it existed.
+    pub(super) async fn create(&self, name: &str, head: &impl Message, body: &[u8]) -> Result<bool> {
+        let bytes = file::seal(name, head, body);
+        let create = || async {
+            // A refusal does not prove that the file exists.
+            let is_new = self.blobs.create(name, bytes.clone()).await?;
+            let unknown =
+                |_| BlobError::Failed { key: name.to_owned(), reason: "conflicting request".to_owned() };
+            if is_new { Ok(true) } else { self.blobs.size(name).await.map(|_| false).map_err(unknown) }
+        };
+        let missing = || coded(Code::OBJECT_STORE_REFUSED, format_args!("{} does not exist", self.url));
+        self.request(name, || Box::pin(create())).await?.ok_or_else(missing)
+    }
+
+    pub(super) async fn remove(&self, name: &str) -> Result<()> {
+        self.request(name, || self.blobs.remove(name)).await.map(drop)
+    }
+
+    /// The next names with a prefix, in order.
+    pub(super) async fn list(&self, prefix: &str, after: Option<&str>) -> Result<Vec<String>> {
+        let page = self.request(prefix, || self.blobs.list(prefix, after, PAGE)).await?;
+        Ok(page.into_iter().flatten().map(|it| it.key).collect())
+    }
+
+    /// Removes the temporary files that an interrupted backup has left in a directory.
+    pub(super) async fn remove_unfinished(&self, is_stale: impl Fn(&str) -> bool) -> Result<()> {
+        let found = if self.url.contains("://") && !self.url.starts_with("file://") {
+            None
+        } else {
+            self.request(TOPICS, || self.blobs.uploads(TOPICS)).await?
+        };
+        for (name, upload) in found.iter().flatten().filter(|it| is_stale(&it.0)) {
+            self.request(name, || self.blobs.abort(name, upload)).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn settings(&self) -> Result<Settings> {
+        Ok(self.read(SETTINGS).await?.0)
+    }
+
+    /// Stores the settings unless there are some, and returns those that apply.
+    pub(super) async fn initialize(&self, settings: &Settings) -> Result<Settings> {
+        if self.find::<Settings>(SETTINGS).await?.is_none() {
+            self.create(SETTINGS, settings, &[]).await?;
+        }
+        self.settings().await
+    }
+
+    /// The ids of the complete backups, oldest first.
+    pub(super) async fn backups(&self) -> Result<Vec<String>> {
+        Ok(self.list(MANIFESTS, None).await?.iter().map(|name| name[MANIFESTS.len()..].to_owned()).collect())
+    }
+
+    /// Like [`Self::backups`], but fails if there is none, or not the wanted one.
+    pub(super) async fn select(&self, wanted: Option<&String>) -> Result<Vec<String>> {
+        let mut ids = self.backups().await?;
+        ids.retain(|id| wanted.is_none_or(|it| it == id));
+        let what = wanted.map_or("complete backup".to_owned(), |id| format!("backup {id}"));
+        if ids.is_empty() {
+            Err(coded(Code::NOT_FOUND, format_args!("{} has no {what}", self.url)))
+        } else {
+            Ok(ids)
+        }
+    }
+
+    pub(super) async fn manifest(&self, backup: &str) -> Result<Manifest> {
+        Ok(self.read(&format!("{MANIFESTS}{backup}")).await?.0)
+    }
+
+    pub(super) async fn namespace(&self, backup: &str, nth: usize) -> Result<NamespaceImage> {
+        Ok(self.read(&namespace_name(backup, nth)).await?.0)
+    }
+
+    /// Stores a backup whose chunks are stored.
+    pub(super) async fn complete(
+        &self,
+        backup: &str,
+        manifest: &Manifest,
+        images: &[NamespaceImage],
+    ) -> Result<()> {
+        let numbered: Vec<_> = images.iter().enumerate().collect();
+        for batch in numbered.chunks(super::CONCURRENCY) {
+            let writes = batch
+                .iter()
+                .map(async |(nth, image)| self.create(&namespace_name(backup, *nth), *image, &[]).await);
+            futures::future::try_join_all(writes).await?;
+        }
+        self.create(&format!("{MANIFESTS}{backup}"), manifest, &[]).await.map(drop)
+    }
+
+    pub(super) async fn remove_manifest(&self, backup: &str) -> Result<()> {
+        self.remove(&format!("{MANIFESTS}{backup}")).await
+    }
+}

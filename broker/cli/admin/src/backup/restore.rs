@@ -1,0 +1,278 @@
+//! `geminga restore`: checks all target namespaces first, and then restores one after the other.
+
+use super::brokers::{call, exchange, resource};
+use super::commands::{Place, Scope, Source};
+use super::entries::Entries;
+use super::repository::Repository;
+use super::tally::Tally;
+use super::upload::Upload;
+use super::{CONCURRENCY, verify};
+use crate::client::Client;
+use crate::error::coded;
+use crate::output::note;
+use crate::position::Position;
+use crate::refusal::unless;
+use crate::resource::Resource;
+use crate::session::Session;
+use crate::units::plural;
+use anyhow::Result;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use geminga_broker_backup::calls::{RestoreCluster, RestoreNamespace, RestoreStatus};
+use geminga_broker_backup::image::{ClusterImage, Manifest, NamespaceImage, RecordKind};
+use geminga_common::error::Code;
+use geminga_common::names::{NamespaceName, TenantName, TopicName};
+use reqwest::{Method, StatusCode};
+
+/// Arguments of `geminga restore`.
+#[derive(clap::Args, Clone, Debug)]
+#[group(id = "restore")]
+pub struct Args {
+    #[command(flatten)]
+    place: Place,
+    #[command(flatten)]
+    source: Source,
+    #[command(flatten)]
+    scope: Scope,
+    /// A new name for the tenant or namespace that is restored.
+    #[arg(long = "as", value_name = "NAME")]
+    new_name: Option<String>,
+    /// Leave out the messages that were published after a time like 2026-05-01T12:00:00Z, or an age like 2h. The default
+    /// backup is then the first that began after it.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<u64>,
+    /// Delete namespaces of the same names with all their messages, and replace users and quotas. The backup is
+    /// verified first.
+    #[arg(long)]
+    overwrite: bool,
+    /// Leave out the policies for persistence and offloading, for a target with other storage.
+    #[arg(long)]
+    default_storage: bool,
+    /// Delete what an unfinished restore has written, instead of continuing it.
+    #[arg(long, conflicts_with_all = ["overwrite", "until", "default_storage"])]
+    abort: bool,
+}
+
+fn parse_time(text: &str) -> Result<u64, String> {
+    match Position::parse(text) {
+        Ok(Position::Time(ms)) => Ok(ms),
+        _ => Err("expected a time like 2026-05-01T12:00:00Z, or an age like 2h".to_owned()),
+    }
+}
+
+/// A namespace to restore.
+struct Target {
+    /// Its place in the manifest.
+    nth: usize,
+    name: NamespaceName,
+    origin: String,
+    status: RestoreStatus,
+}
+
+impl Target {
+    fn resource(&self) -> Resource {
+        resource("restore", &self.name, None)
+    }
+
+    /// Whether the name is taken by anything but an unfinished run of this restore.
+    fn is_taken(&self) -> bool {
+        self.status.is_used || self.status.unfinished.as_ref().is_some_and(|it| *it != self.origin)
+    }
+}
+
+/// Replaces the scope at the start of a name. `None` if the name is outside the scope.
+fn renamed(name: &str, (old, new): (&str, &str)) -> Option<String> {
+    let rest =
+        name.strip_prefix(old).filter(|rest| old.is_empty() || rest.is_empty() || rest.starts_with('/'))?;
+    Some(format!("{new}{rest}"))
+}
+
+impl Args {
+    pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
+        let repository = self.place.clone().open()?;
+        let (id, manifest) = self.choose(&repository).await?;
+        let old =
+            Some(self.scope.text()).filter(|it| !it.is_empty()).unwrap_or(repository.settings().await?.scope);
+        let scopes = (old.as_str(), self.new_scope(&old)?);
+        let mut targets = self.targets(client, &id, &manifest, scopes).await?;
+        if self.abort {
+            targets.retain(|it| it.status.unfinished.is_some());
+            for target in &targets {
+                delete(client, target).await?;
+            }
+            return out
+                .done(format_args!("Deleted {}", plural(targets.len() as u64, "unfinished namespace")));
+        }
+        let count = plural(targets.len() as u64, "namespace");
+        targets.retain(|it| {
+            let is_done = !self.overwrite && it.status.finished.as_ref() == Some(&it.origin);
+            is_done
+                .then(|| note(format_args!("Namespace {} was already restored from this backup", it.name)))
+                .is_none()
+        });
+        let entries = self.source.entries(&repository, &manifest);
+        let numbers: Vec<_> = targets.iter().map(|it| it.nth).collect();
+        self.check(client, &entries, (&id, &manifest), &targets).await?;
+        call::<()>(
+            client,
+            (Method::PUT, &Resource::cluster("restore/cluster")),
+            &self.cluster(&manifest, scopes),
+        )
+        .await?;
+        let tally = Tally::new("Restored", verify::total_bytes(&entries, &id, &numbers).await?);
+        let upload =
+            Upload { client, entries: &entries, tally: &tally, until_ms: self.until.unwrap_or(u64::MAX) };
+        for target in &targets {
+            let request = self.request(&manifest, target, repository.namespace(&id, target.nth).await?);
+            restore(&upload, target, &request).await?;
+        }
+        drop(tally);
+        out.done(format_args!("Restored {count} from backup {id}"))
+    }
+
+    async fn choose(&self, repository: &Repository) -> Result<(String, Manifest)> {
+        let (mut ids, mut chosen) = (repository.select(self.source.backup.as_ref()).await?, None);
+        while let Some(id) = ids.pop() {
+            let manifest = repository.manifest(&id).await?;
+            let is_late_enough = self.until.is_some_and(|until_ms| manifest.began_ms >= until_ms);
+            if is_late_enough || chosen.is_none() {
+                chosen = Some((id, manifest));
+            }
+            if !is_late_enough {
+                break;
+            }
+        }
+        Ok(chosen.unwrap_or_default())
+    }
+
+    fn new_scope<'a>(&'a self, old: &'a str) -> Result<&'a str> {
+        let Some(new) = &self.new_name else { return Ok(old) };
+        let checked = match old {
+            "" => return Err(coded(Code::BAD_REQUEST, "--as needs --tenant or --namespace")),
+            _ if old.contains('/') => NamespaceName::parse(new).map(drop),
+            _ => TenantName::parse(new).map(drop),
+        };
+        checked
+            .map(|()| new.as_str())
+            .map_err(|error| coded(Code::INVALID_NAME, format_args!("--as: {error}")))
+    }
+
+    async fn targets(
+        &self,
+        client: &Client,
+        id: &str,
+        manifest: &Manifest,
+        scopes: (&str, &str),
+    ) -> Result<Vec<Target>> {
+        let (until, mut targets) =
+            (self.until.map(|ms| format!(" until {ms}")).unwrap_or_default(), Vec::new());
+        for (nth, old) in manifest.cluster.namespaces.iter().enumerate() {
+            let Some(name) = renamed(old, scopes) else { continue };
+            let name = NamespaceName::parse(&name).map_err(|error| coded(Code::INVALID_NAME, error))?;
+            let (status, _) = exchange(client, (Method::GET, &resource("restore", &name, None)), &()).await?;
+            targets.push(Target { nth, name, origin: format!("{id} {old}{until}"), status });
+        }
+        let is_tenant =
+            manifest.cluster.records.iter().any(|it| it.kind() == RecordKind::Tenant && it.name == scopes.0);
+        if targets.is_empty() && !is_tenant {
+            return Err(coded(Code::NOT_FOUND, format_args!("backup {id} does not include {}", scopes.0)));
+        }
+        Ok(targets)
+    }
+
+    /// Refuses the restore before it has changed anything.
+    async fn check(
+        &self,
+        client: &Client,
+        entries: &Entries<'_>,
+        (id, manifest): (&str, &Manifest),
+        targets: &[Target],
+    ) -> Result<()> {
+        let taken: Vec<_> = targets.iter().filter(|it| it.is_taken()).collect();
+        if let Some(Target { name, status, .. }) = taken.first().filter(|_| !self.overwrite) {
+            let state = match &status.unfinished {
+                Some(origin) => format!("has an unfinished restore of {origin}. Pass --abort to delete that"),
+                None => "already exists. Pass --as to restore under another name".to_owned(),
+            };
+            return Err(coded(
+                Code::CONFLICT,
+                format_args!("namespace {name} {state}, or --overwrite to replace it"),
+            ));
+        }
+        for target in targets {
+            let image = entries.repository.namespace(id, target.nth).await?;
+            let request = self.request(
+                manifest,
+                target,
+                NamespaceImage { records: image.records, ..Default::default() },
+            );
+            call::<()>(
+                client,
+                (Method::PUT, &target.resource()),
+                &RestoreNamespace { is_check: true, ..request },
+            )
+            .await?;
+        }
+        verify::run(entries, id, &taken.iter().map(|it| it.nth).collect::<Vec<_>>()).await.map(drop)
+    }
+
+    /// A single namespace needs only its tenant.
+    fn cluster(&self, manifest: &Manifest, (old, new): (&str, &str)) -> RestoreCluster {
+        let (only_creates_tenants, mut records) = (old.contains('/'), manifest.cluster.records.clone());
+        let tenants = (old.split('/').next().unwrap_or_default(), new.split('/').next().unwrap_or_default());
+        records.retain_mut(|it| match it.kind() {
+            RecordKind::TenantQuota | RecordKind::User if only_creates_tenants => false,
+            kind if kind.is_of_tenant() => renamed(&it.name, tenants).map(|name| it.name = name).is_some(),
+            _ => true,
+        });
+        let image = ClusterImage { records, ..ClusterImage::default() };
+        RestoreCluster { image, overwrites: self.overwrite && !only_creates_tenants, only_creates_tenants }
+    }
+
+    fn request(&self, manifest: &Manifest, target: &Target, image: NamespaceImage) -> RestoreNamespace {
+        RestoreNamespace {
+            origin: target.origin.clone(),
+            cluster: manifest.cluster.name.clone(),
+            image,
+            uses_default_storage: self.default_storage,
+            overwrites: self.overwrite,
+            is_check: false,
+        }
+    }
+}
+
+async fn restore(upload: &Upload<'_>, target: &Target, request: &RestoreNamespace) -> Result<()> {
+    if target.is_taken() {
+        delete(upload.client, target).await?;
+    }
+    call::<()>(upload.client, (Method::PUT, &target.resource()), request).await?;
+    let topics = request.image.topics.iter().map(async |topic| {
+        upload
+            .run(&resource("restore", &target.name, Some(&topic.name)).with("origin", &target.origin), topic)
+            .await
+    });
+    stream::iter(topics).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+    call(upload.client, (Method::POST, &target.resource()), request).await
+}
+
+/// Deletes a namespace with its topics, whether it exists or is being restored.
+async fn delete(client: &Client, target: &Target) -> Result<()> {
+    call::<()>(client, (Method::DELETE, &target.resource()), &()).await?;
+    let RestoreStatus { partitioned, others, .. } =
+        call(client, (Method::GET, &target.resource()), &()).await?;
+    for (names, suffix) in [(partitioned, Some("partitions")), (others, None)] {
+        let deletions = names.iter().map(async |name| {
+            let topic = suffix
+                .into_iter()
+                .fold(Resource::topic(&TopicName::parse(name)?), |it, suffix| it.at(suffix));
+            unless(StatusCode::NOT_FOUND, client.call(Method::DELETE, &topic.with("force", true)).await)
+                .map(drop)
+        });
+        stream::iter(deletions).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+    }
+    client.call(Method::DELETE, &Resource::namespace(&target.name)).await.map_err(|error| {
+        error.context(coded(
+            Code::CONFLICT,
+            format_args!("cannot replace {}; stop its clients and try again", target.name),
+        ))
+    })
+}

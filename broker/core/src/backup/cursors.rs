@@ -1,0 +1,82 @@
+//! Builds the cursor logs of a restored namespace. Under another name, its topics hash into other bundles. No I/O.
+
+use super::errors::invalid;
+use crate::error::TopicError;
+use crate::format::{EntryFormats, RestoredNamespace};
+use crate::table::{ShardId, Slots, Table};
+use crate::transaction::aborted;
+use geminga_broker_backup::image::{CursorState, NamespaceImage, TopicImage};
+use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_storage::cursor::log_state::Cursors;
+use geminga_broker_storage::cursor::transactions::{Key, Value};
+use geminga_broker_storage::cursor::{AttachmentKey, Holes, TopicCursors};
+use geminga_common::ids::{LedgerId, TopicId};
+use geminga_common::names::{Bundle, Bundles, Domain, TopicName};
+use std::collections::BTreeMap;
+
+/// The cursors of each bundle that has a topic or a shard with rows.
+pub(super) fn of_bundles(
+    image: &NamespaceImage,
+    restored: &RestoredNamespace,
+    bundles: &Bundles,
+    formats: &EntryFormats,
+) -> Result<BTreeMap<Bundle, Cursors>, TopicError> {
+    let mut logs = BTreeMap::<_, Cursors>::new();
+    let mut add = |name: &TopicName, id, own: TopicCursors| {
+        own.add_to(logs.entry(bundles.bundle_of(name)).or_default(), id).map_err(invalid)
+    };
+    for topic in &image.topics {
+        let name = TopicName::new(Domain::Persistent, restored.new.clone(), &topic.name).map_err(invalid)?;
+        add(&name, TopicId(restored.topic_ids[&topic.name].1), of_topic(topic)?)?;
+    }
+    for state in &image.shards {
+        let mut shards = Table::ALL.into_iter().flat_map(|table| ShardId::all(&restored.new, table));
+        let shard =
+            shards.find(|it| it.topic_id().0 == state.id).ok_or_else(|| invalid("unknown state table"))?;
+        add(&shard.placement(), shard.topic_id(), of_shard(state, &shard, restored, formats)?)?;
+    }
+    Ok(logs)
+}
+
+fn of_topic(image: &TopicImage) -> Result<TopicCursors, TopicError> {
+    let mut own = TopicCursors::decode(&image.cursors).map_err(invalid)?;
+    own.subscriptions.retain(|(name, ..)| !is_replicator(name.as_str()));
+    own.attachments.extend(TopicCursors::decode(&image.transactions).map_err(invalid)?.attachments);
+    let mut hidden = Holes::default();
+    for lost in &image.log.last_chunk.lost {
+        hidden.insert_range(
+            LedgerId(lost.first.ledger),
+            lost.first.entry..lost.first.entry.saturating_add(lost.count),
+        );
+    }
+    if hidden.is_empty() {
+        return Ok(own);
+    }
+    for (key, stored) in &own.attachments {
+        if let AttachmentKey::Transaction(key @ Key::Aborted(_)) = key
+            && let Value::Aborted(entries) = Value::decode(*key, stored).map_err(invalid)?
+        {
+            hidden.merge(&entries);
+        }
+    }
+    let blocks = aborted::stored(&hidden).into_iter();
+    own.attachments
+        .extend(blocks.filter_map(|(key, value)| Some((AttachmentKey::Transaction(key), value?.encode()))));
+    Ok(own)
+}
+
+fn of_shard(
+    state: &CursorState,
+    shard: &ShardId,
+    restored: &RestoredNamespace,
+    formats: &EntryFormats,
+) -> Result<TopicCursors, TopicError> {
+    let (_, mut rows) =
+        Slots::load(TopicCursors::decode(&state.entries).map_err(invalid)?.attachments, shard)?;
+    if !formats.0.iter().all(|format| format.restore_rows(shard.table, &mut rows, restored)) {
+        return Err(invalid(format_args!("{shard:?} has a corrupt row")));
+    }
+    let mut slots = Slots::default();
+    let attachments = rows.into_iter().map(|(key, value)| slots.apply((key, Some(value)))).collect();
+    Ok(TopicCursors { subscriptions: Vec::new(), attachments })
+}

@@ -1,0 +1,23 @@
+//! The brokers' part of backups and restores. The command line drives both; `docs/internals/backup.md` describes the steps.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `steps` | [`Backups`]: holds, records and chunks |
+//! | `snapshot` | the three rounds in which a bundle's owner takes its snapshot |
+//! | `records` | the metadata records of namespaces and tenants, in both directions |
+//! | `restore` | [`Restore`]: the steps that create a namespace |
+//! | `upload` | [`Upload`]: turns frames into ledgers |
+//! | `cursors` | the cursor logs of a restored namespace |
+//! | `errors` | conversions to [`crate::TopicError`] |
+
+mod cursors;
+mod errors;
+mod records;
+mod restore;
+mod snapshot;
+mod steps;
+mod upload;
+
+pub use restore::Restore;
+pub use steps::Backups;
+pub use upload::Upload;
