@@ -9,6 +9,7 @@ mod imports;
 mod layers;
 mod length_limits;
 mod licences;
+mod manual;
 
 use anyhow::{Context as _, Result, ensure};
 use std::path::{Path, PathBuf};
@@ -117,6 +118,14 @@ fn files_and_functions_are_short() -> Result<()> {
         println!("over 600 lines: {warning}");
     }
     none("too long, or the ratchet is out of date", &failures)
+}
+
+#[test]
+fn the_manual_is_short() -> Result<()> {
+    let names = files()?.into_iter().filter(|name| manual::is_counted(name));
+    let pages = names.map(|name| read(&name)).collect::<Result<Vec<_>>>()?;
+    ensure!(pages.len() > 50, "the manual has {} pages only", pages.len());
+    manual::check_length(&pages)
 }
 
 #[test]

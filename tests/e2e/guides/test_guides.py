@@ -16,7 +16,7 @@ JAVA_PROGRAMS = {"pipeline": "Pipeline.java", "flink": "flink/src/main/java/Runn
 # The tests of MQTT and AMQP run these, with the clients that they need.
 PROTOCOL_PROGRAMS = {"telemetry.py", "task_queue.py"}
 # These pages show code, but have no program beside them.
-PAGES_WITHOUT_PROGRAM = {"filters", "getting-started", "non-persistent-topics", "transactions"}
+PAGES_WITHOUT_PROGRAM = {"filters", "getting-started", "non-persistent-topics"}
 
 
 def commands(binary: str, url: str, http: str, scratch: str) -> dict[str, list[str]]:
