@@ -5,6 +5,7 @@ import random
 import socket
 from pathlib import Path
 
+USUAL_PORTS = {"pulsar": 6650, "kafka": 9092, "mqtt": 1883, "amqp": 5672, "nsq": 4150, "rocketmq": 8081}
 FIRST = 10_000
 # A port stays reserved until this process exits or has picked this many more. Each reservation is an open file.
 _reservations: collections.deque[socket.socket] = collections.deque(maxlen=128)

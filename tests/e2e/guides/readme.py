@@ -13,7 +13,7 @@ from harness.tools import REPOSITORY as ROOT
 
 BLOCK = re.compile(r"<!-- run: (\w+) -->\n```\w+\n(.*?)```", re.S)
 NEEDS = {"python": [], "java": ["java", "mvn"], "go": ["go"], "rust": ["cargo", "protoc"]}
-PAGES = {"README.md": ["python"], "docs/guides/getting-started.md": list(NEEDS)}
+GETTING_STARTED = "docs/guides/getting-started.md"
 CARGO = """[package]
 name = "quickstart"
 version = "0.0.0"

@@ -98,6 +98,10 @@ pub(crate) struct StandaloneArgs {
     pub(crate) advertised_host: Option<String>,
     #[command(flatten)]
     pub(crate) ports: PortArgs,
+    /// Also serve Kafka, MQTT, AMQP, NSQ and RocketMQ on their usual ports, and with `--secure` on their usual
+    /// TLS ports. A flag or setting for a single port wins.
+    #[arg(long)]
+    pub(crate) all_protocols: bool,
     /// Turn on TLS and authentication, and close the plain ports. A CA, a certificate and a token for the
     /// super user `admin` are generated in `DATA-DIR/security`, unless the configuration has its own.
     #[arg(long)]

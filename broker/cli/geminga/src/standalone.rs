@@ -50,8 +50,8 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
         log_format: config.log_format,
         otlp_endpoint: &config.otlp_endpoint,
     })?;
-    config.broker.is_message_size_explicit =
-        config::is_set(&config::read_table(args.config.as_deref())?, "standalone.broker.max_message_size");
+    let file = config::read_table(args.config.as_deref())?;
+    config.broker.is_message_size_explicit = config::is_set(&file, "standalone.broker.max_message_size");
     if let Some(limit) = MemoryLimit::detect(args.config.as_deref())?.map(MemoryLimit::halved) {
         limit.fit_broker("standalone.broker", &mut config.broker);
         limit.fit_offload("standalone.offload", &mut config.offload);
@@ -62,6 +62,9 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
     let generated = config.secure.then(|| secure::Defaults::apply(&dir, &mut config.tls, &mut config.auth));
     if !config.auth.is_enabled() && SecurityDir::within(&dir).exists() {
         tracing::warn!("this data directory was used with --secure, but authentication is off now");
+    }
+    if config.all_protocols {
+        open_usual_ports(&mut config, &args, &file)?;
     }
     config.client_ports().validate()?;
     config::check_auth_table(&config.client_ports(), "broker", args.config.as_deref())?;
@@ -81,6 +84,7 @@ fn load(args: &StandaloneArgs) -> anyhow::Result<Config> {
         ("data_dir", args.data_dir.as_ref().map(|path| path.to_string_lossy().into_owned().into())),
         ("bind", args.bind.clone().map(Into::into)),
         ("advertised_host", args.advertised_host.clone().map(Into::into)),
+        ("all_protocols", args.all_protocols.then_some(toml::Value::Boolean(true))),
         ("secure", args.secure.then_some(toml::Value::Boolean(true))),
         ("log", args.log.clone().map(Into::into)),
         ("log_format", args.log_format.map(Into::into)),
@@ -100,6 +104,16 @@ fn load(args: &StandaloneArgs) -> anyhow::Result<Config> {
          and --https-port"
     );
     Ok(config)
+}
+
+/// Applies `all_protocols`. The certificate must be final, because it decides whether TLS ports are opened.
+fn open_usual_ports(config: &mut Config, args: &StandaloneArgs, file: &toml::Table) -> anyhow::Result<()> {
+    let flags = config::table_of(&args.ports.keys());
+    let is_set = |key: &str| flags.contains_key(key) || config::is_set(file, &format!("standalone.{key}"));
+    config
+        .ports
+        .open_usual(config.tls.server().is_some(), &is_set)
+        .map_err(|reason| failure::coded(Code::CONFIG_INVALID, format_args!("[standalone] {reason}")))
 }
 
 /// Opens the metadata of a stopped standalone server for an admin command.

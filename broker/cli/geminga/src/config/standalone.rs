@@ -21,6 +21,9 @@ pub(crate) struct Config {
     pub(crate) advertised_host: String,
     #[serde(flatten)]
     pub(crate) ports: PortSettings,
+    /// Open the usual port of each protocol whose port is not set: without TLS if `plain_ports` is true, and with
+    /// TLS if there is a certificate. A port that is set to -1 stays closed.
+    pub(crate) all_protocols: bool,
     /// Turn on TLS and authentication, and make `plain_ports` false by default. A CA, a certificate and a
     /// token for the super user `admin` are generated in `data_dir`, unless `tls` and `auth` name other files.
     pub(crate) secure: bool,
@@ -62,6 +65,7 @@ impl Default for Config {
             bind: IpAddr::from([127, 0, 0, 1]),
             advertised_host: String::new(),
             ports: PortSettings::default(),
+            all_protocols: false,
             secure: false,
             log: "info".to_owned(),
             log_format: LogFormat::Text,

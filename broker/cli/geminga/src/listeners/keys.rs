@@ -21,6 +21,17 @@ pub(crate) static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
     keys
 });
 
+/// The usual port for TLS. `None` if the plain port also serves TLS.
+fn usual_tls_port(protocol: Protocol) -> Option<u16> {
+    match protocol {
+        Protocol::Kafka => Some(9093),
+        Protocol::Mqtt => Some(8883),
+        Protocol::Amqp => Some(5671),
+        Protocol::NsqHttp => Some(4152),
+        Protocol::Nsq | Protocol::RocketMq => None,
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeyKind {
     Port,
@@ -40,6 +51,17 @@ impl Key {
     fn new(protocol: Protocol, kind: KeyKind, name: &str) -> Self {
         let value_name = if kind == KeyKind::Namespace { "tenant/namespace" } else { name }.to_uppercase();
         Self { protocol, kind, name: name.to_owned(), flag: name.replace('_', "-"), value_name }
+    }
+
+    /// The port that `all_protocols` gives this key, if the server has ports of its kind.
+    pub(super) fn usual_port(&self, allows_plain: bool, has_certificate: bool) -> Option<u16> {
+        match self.kind {
+            KeyKind::Port => {
+                (allows_plain || self.protocol.has_one_port()).then(|| self.protocol.spec().usual_port)
+            }
+            KeyKind::TlsPort => usual_tls_port(self.protocol).filter(|_| has_certificate),
+            KeyKind::Namespace => None,
+        }
     }
 
     /// The flag that sets this key. Its id is the key's name.

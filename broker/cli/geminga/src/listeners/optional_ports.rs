@@ -85,11 +85,14 @@ impl OptionalPorts<'_> {
         if [self.plain, self.tls] == [PORT_OFF; 2] {
             return Ok(None);
         }
-        let bind = async |port: i32| match u16::try_from(port) {
-            Ok(port) => process::listen(ip, port).await.map(Some),
+        // With `all_protocols`, the user has not named the port, so the error names its flag.
+        let bind = async |port: i32, has_tls: bool| match u16::try_from(port) {
+            Ok(port) => process::listen(ip, port).await.map(Some).map_err(|error| {
+                anyhow::anyhow!("{error}. {} sets this port", self.protocol.port_flag(has_tls))
+            }),
             Err(_) => Ok(None),
         };
-        let (plain, tls) = (bind(self.plain).await?, bind(self.tls).await?);
+        let (plain, tls) = (bind(self.plain, false).await?, bind(self.tls, true).await?);
         let namespace = NamespaceName::parse(self.namespace)?;
         let mut ports = ProtocolPorts::new(self.protocol, plain, tls, advertised_host, namespace)?;
         if let Some((host, port)) = self.address().map_err(anyhow::Error::msg)? {

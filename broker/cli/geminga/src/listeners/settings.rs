@@ -71,6 +71,43 @@ impl PortSettings {
         [self.pulsar_tls_port, self.https_port]
     }
 
+    /// Gives each protocol its usual ports, except for the keys that the user has set.
+    pub(crate) fn open_usual(
+        &mut self,
+        has_certificate: bool,
+        is_set: &dyn Fn(&str) -> bool,
+    ) -> Result<(), String> {
+        let mut taken = self.protocols.ports.clone();
+        if self.plain_ports {
+            taken.extend([("pulsar_port", self.pulsar_port.into()), ("http_port", self.http_port.into())]);
+        }
+        if has_certificate {
+            taken.extend([
+                ("pulsar_tls_port", self.pulsar_tls_port.into()),
+                ("https_port", self.https_port.into()),
+            ]);
+        }
+        for key in &*KEYS {
+            let Some(usual) = key.usual_port(self.plain_ports, has_certificate).map(i32::from) else {
+                continue;
+            };
+            let name = &*key.name;
+            if is_set(name) {
+                if self.protocols.ports[name] == PORT_OFF {
+                    tracing::warn!("{name} is set to -1, so all_protocols does not open port {usual}");
+                }
+            } else if let Some((other, _)) = taken.iter().find(|(_, port)| **port == usual) {
+                let flag = key.protocol.port_flag(key.kind == KeyKind::TlsPort);
+                return Err(format!(
+                    "{other} is {usual}, which all_protocols needs for {name}. Pass {flag} with another port"
+                ));
+            } else {
+                self.protocols.ports.insert(name, usual);
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn optional(&self) -> [OptionalPorts<'_>; Protocol::ALL.len()] {
         let ProtocolSettings { ports, namespaces } = &self.protocols;
         Protocol::ALL.map(|protocol| OptionalPorts {
