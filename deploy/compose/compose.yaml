@@ -1,6 +1,7 @@
 # A cluster for development: etcd, three bookies, two brokers and an S3 server.
 #   docker compose up --build --wait
-# Clients use pulsar://localhost:6650 and http://localhost:8080, or the second broker's ports 6660 and 8090.
+# The first broker publishes each protocol on its usual port, such as pulsar://localhost:6650 and http://localhost:8080.
+# The second broker's ports are higher by 10.
 # Nothing is encrypted or authenticated, so the ports are published on the host's loopback address only.
 name: geminga
 
@@ -38,7 +39,7 @@ x-bookie: &bookie
 
 x-broker: &broker
   <<: *node
-  environment:
+  environment: &broker-environment
     <<: *s3-keys
     # Large non-durable AMQP queues use temporary files.
     TMPDIR: /var/lib/geminga
@@ -102,13 +103,38 @@ services:
   broker-1:
     <<: *broker
     command: [broker, --config=/etc/geminga/geminga.toml, --advertised-host=broker-1]
-    ports: ["127.0.0.1:6650:6650", "127.0.0.1:8080:8080"]
+    environment:
+      <<: *broker-environment
+      # Kafka and Remoting clients connect to the addresses that the broker names, so these are the host's.
+      GEMINGA_BROKER_KAFKA_LISTENERS: host:kafka://localhost:9092?bind=9094
+      GEMINGA_BROKER_ROCKETMQ_ADDRESS: localhost:8081
+    ports:
+      - 127.0.0.1:6650:6650 # Pulsar
+      - 127.0.0.1:8080:8080 # HTTP, with the console, the Schema Registry and RabbitMQ's management API
+      - 127.0.0.1:9092:9094 # Kafka
+      - 127.0.0.1:1883:1883 # MQTT
+      - 127.0.0.1:5672:5672 # AMQP
+      - 127.0.0.1:4150:4150 # NSQ
+      - 127.0.0.1:4151:4151 # NSQ's HTTP
+      - 127.0.0.1:8081:8081 # RocketMQ
     volumes: ["broker-1:/var/lib/geminga"]
 
   broker-2:
     <<: *broker
     command: [broker, --config=/etc/geminga/geminga.toml, --advertised-host=broker-2]
-    ports: ["127.0.0.1:6660:6650", "127.0.0.1:8090:8080"]
+    environment:
+      <<: *broker-environment
+      GEMINGA_BROKER_KAFKA_LISTENERS: host:kafka://localhost:9102?bind=9094
+      GEMINGA_BROKER_ROCKETMQ_ADDRESS: localhost:8091
+    ports:
+      - 127.0.0.1:6660:6650
+      - 127.0.0.1:8090:8080
+      - 127.0.0.1:9102:9094
+      - 127.0.0.1:1893:1883
+      - 127.0.0.1:5682:5672
+      - 127.0.0.1:4160:4150
+      - 127.0.0.1:4161:4151
+      - 127.0.0.1:8091:8081
     volumes: ["broker-2:/var/lib/geminga"]
 
 configs:

@@ -10,6 +10,10 @@ from typing import Any
 
 import pulsar
 
+from e2e.mixed.test_all_pairs import TOPIC, exchange_messages
+from harness.names import TOPICS
+from harness.ports import USUAL_PORTS
+
 from .sandbox import Container, Sandbox, eventually
 
 
@@ -55,6 +59,14 @@ class Client:
             client.create_producer(topic).send(topic.encode())
             assert consumer.receive(30_000).data() == topic.encode()
         client.close()
+
+    def use_all_protocols(self, port_offset: int = 0) -> None:
+        """Writes and reads with each protocol, on localhost's usual ports plus an offset."""
+        topic = f"{self.http}/admin/v2/{TOPICS}/{TOPIC}/partitions"
+        request(topic, "PUT", 1)
+        exchange_messages(lambda protocol: f"localhost:{USUAL_PORTS[protocol] + port_offset}")
+        assert request(f"http://localhost:{4151 + port_offset}/ping") == "OK"
+        request(f"{topic}?force=true", "DELETE")
 
 
 def offload(sandbox: Sandbox, broker: Container, topic: str, *flags: str) -> None:

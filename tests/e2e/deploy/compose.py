@@ -2,6 +2,7 @@
 
 import json
 import re
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ from .clients import Client, offload
 from .sandbox import ROOT, Container, Sandbox, eventually, forward, run
 
 Service = dict[str, Any]
+BOOKIE_PORTS = {3181, 8000}
 
 
 def container(sandbox: Sandbox, project: dict[str, Any], name: str) -> Container:
@@ -42,19 +44,36 @@ def start_s3(sandbox: Sandbox, project: dict[str, Any]) -> Container:
     return container(sandbox, project, "s3-bucket")
 
 
+def ready_ports(sandbox: Sandbox, node: Container) -> set[int]:
+    lines = re.findall(r"^ready: .*\n", (sandbox.logs / node.name).read_text(), re.MULTILINE)
+    assert lines, f"{node.name} is not ready"
+    return {int(port) for port in re.findall(r"://\S+:(\d+)", lines[-1])}
+
+
 def check_standalone(sandbox: Sandbox) -> None:
     """The `docker run` command of docs/guides/install.md."""
-    (documented,) = re.findall(
-        r"^docker run -v \w+:(\S+) .* (\S+) \\\n(.*)", (ROOT / "docs/guides/install.md").read_text(), re.MULTILINE
-    )
-    volume, name, arguments = documented
+    page = (ROOT / "docs/guides/install.md").read_text().replace("\\\n", "")
+    ((volume, options, name, arguments),) = re.findall(r"^docker run -v \w+:(\S+) (.*) (geminga:\S+) (.*)", page, re.MULTILINE)
+    ranges = re.findall(r"-p 127\.0\.0\.1:((\d+)-?(\d*)):\1\b", options)
+    published = {port for _, first, last in ranges for port in range(int(first), int(last or first) + 1)}
     base, volumes = image.find(sandbox, name), {volume: sandbox.directory("volumes/standalone")}
     server = Container("standalone", "127.0.0.1", base.entrypoint + arguments.split(), base.files, volumes, {}, base.directory)
     process = sandbox.start_unchanged(server)
     client = Client("pulsar://localhost:6650", "http://localhost:8080")
     eventually(lambda: client.admin("brokers/health"))
     client.round_trip("standalone")
+    client.use_all_protocols()
     process.stop()
+    assert published == ready_ports(sandbox, server)
+
+    # With both kinds of port, the server opens every port that it has.
+    secure = replace(server, name="secure", command=[*server.command, "--secure"])
+    secure.environment = {"GEMINGA_STANDALONE_PLAIN_PORTS": "true"}
+    process = sandbox.start_unchanged(secure)
+    eventually(lambda: ready_ports(sandbox, secure))
+    process.stop()
+    exposed = {int(port) for line in image.instructions("EXPOSE") for port in line.split()}
+    assert exposed == ready_ports(sandbox, secure) | BOOKIE_PORTS
 
 
 def check(sandbox: Sandbox) -> None:
@@ -94,6 +113,7 @@ def check(sandbox: Sandbox) -> None:
         client.round_trip(f"host{number}")
         assert len(json.loads(client.admin("brokers/compose"))) == 2
         assert json.loads(client.admin("persistent/public/default/host0-0/stats"))["msgInCounter"] == 1
+        client.use_all_protocols(port_offset=10 * number)
     clients[0].admin("persistent/public/default/host0-0/unload", "PUT")
     offload(sandbox, nodes["broker-1"], "host0-0", "--http=http://broker-1:8080")
 
