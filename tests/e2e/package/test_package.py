@@ -1,13 +1,17 @@
-"""Packages a binary, unpacks the tarball and the .deb, and sends a message through each with the example configuration."""
+"""Packages a binary, unpacks or installs the tarball and the .deb, and sends a message through each."""
 
 import os
+import platform
+import shutil
 import socket
 import subprocess
+from pathlib import Path
 
 import pulsar
 import pytest
 
 from harness import tools
+from harness.processes import run
 from harness.server import Server
 
 pytestmark = [pytest.mark.full, pytest.mark.slow(2)]
@@ -82,3 +86,24 @@ def test_the_deb_creates_the_user_and_the_configuration(packages, tmp_path):
     assert config.read_text() == "# edited"
     subprocess.check_call([*dpkg, "--purge", "geminga"])
     assert not config.parent.exists() and (root / "var/lib/geminga/data").exists()
+
+
+@pytest.mark.long
+def test_the_deb_runs_on_a_minimal_debian(packages, tmp_path):
+    """The package is built against this machine's libraries, so the root has the same release."""
+    system = platform.freedesktop_os_release()
+    if os.getuid() != 0 or system["ID"] != "debian":
+        raise tools.NotPossible("debootstrap needs root, and the package needs a Debian machine")
+    tools.require("bwrap", "debootstrap")
+    root = tmp_path / "root"
+    inside = ["bwrap", "--bind", root, "/", "--dev", "/dev", "--proc", "/proc", "--unshare-pid", "--die-with-parent"]
+    inside += ["--clearenv", "--setenv", "PATH", "/usr/sbin:/usr/bin", "--setenv", "DEBIAN_FRONTEND", "noninteractive"]
+    try:
+        # debootstrap's mounts end with the namespace.
+        run("unshare", "--mount", "debootstrap", "--variant=minbase", system["VERSION_CODENAME"], root)
+        shutil.copy(packages[1], root / "tmp/geminga.deb")
+        shutil.copy("/etc/hosts", root / "etc/hosts")
+        run(*inside, "apt-get", "install", "-qy", "--no-install-recommends", "/tmp/geminga.deb")
+        run(*inside, "--unshare-net", "bash", "-c", Path(__file__).with_name("installed.sh").read_text())
+    finally:
+        shutil.rmtree(root, ignore_errors=True)
