@@ -1,0 +1,1 @@
+"""`geminga backup` and `geminga restore`."""
