@@ -28,7 +28,7 @@ gatedRollout: true
 
 # TLS for clients. It closes the brokers' plain ports, unless plainPorts is set.
 tls:
-  # A secret with tls.crt and tls.key, and ca.crt if the ServiceMonitor is enabled.
+  # A secret with tls.crt and tls.key, and ca.crt for the ServiceMonitor and backups.
   secretName: ""
   # A secret with ca.crt. Clients may then authenticate with a certificate of that CA.
   clientCaSecretName: ""
@@ -182,6 +182,26 @@ offload:
   # pathStyle, encryptionKey (an S3 KMS key) and credentialsSecretName. Without a secret it uses the credentials above.
   # - {name: acme, url: "s3://acme-history/geminga", tenants: [acme], credentialsSecretName: acme-keys}
   stores: []
+
+# Backups of everything to a bucket. They are enabled by schedule.
+backup:
+  # In the format of cron, such as "0 * * * *".
+  schedule: ""
+  # s3://bucket/prefix, gs://bucket/prefix or az://container/prefix
+  url: ""
+  region: ""
+  endpoint: ""
+  # The number of backups that stay.
+  keep: 30
+  # A secret whose keys become environment variables, or a service account that may write to the bucket.
+  credentialsSecretName: ""
+  serviceAccountName: ""
+  # With authentication: a secret with the token of a super user, as token.
+  tokenSecretName: ""
+  # More flags of `geminga backup create`, such as --refer-to-offloaded.
+  extraArgs: []
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
 
 # One address for clients outside Kubernetes.
 external:

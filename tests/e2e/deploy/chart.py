@@ -45,6 +45,9 @@ REFUSED = {
     "offload.url=file:///tier": "url",
     "serviceMonitor.enabled=true,serviceMonitor.tokenSecretName=": "needs serviceMonitor.tokenSecretName",
     "bookies.replicas=4": "bookies",
+    "backup.schedule=@daily": "needs backup.url",
+    "backup.url=s3://backups": "Set backup.schedule",
+    "backup.schedule=@daily,backup.url=s3://backups": "need backup.tokenSecretName",
 }
 
 # The optional fields that the running releases do not use, for the API server to validate.
@@ -221,6 +224,13 @@ def external_release(installer: Installer, bucket: Container, keys: dict[str, st
             "clientCertSecretName": "geminga-cluster-tls",
         },
         "offload": {"url": "s3://geminga/second", "endpoint": "http://s3:8333", "credentialsSecretName": "s3"},
+        "backup": {
+            "schedule": "@daily",
+            "url": "s3://geminga/backups",
+            "endpoint": "http://s3:8333",
+            "credentialsSecretName": "s3",
+            "tokenSecretName": "admin",
+        },
     }
     installer.install("second", "external", SECURE, installer.values("external", values))
     installer.make_secrets("second", "external")
@@ -239,6 +249,13 @@ def external_release(installer: Installer, bucket: Container, keys: dict[str, st
     broker = pods.component("broker")[0].container
     broker.environment["GEMINGA_TOKEN"] = client.token
     offload(sandbox, broker, "inside-0", f"--http={client.http}", "--tls-ca-file=/run/geminga/tls/ca.crt")
+
+    # The broker's container has the same files and variables as the job's.
+    (job,) = json.loads(installer.api.call("apis/batch/v1/namespaces/external/cronjobs"))["items"]
+    (container,) = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+    sandbox.execute(broker, "geminga", *container["args"])
+    listed = sandbox.execute(broker, "geminga", "backup", "list", "s3://geminga/backups", "--endpoint=http://s3:8333", "-o=json")
+    assert len(json.loads(listed)) == 1, listed
     pods.stop()
 
 

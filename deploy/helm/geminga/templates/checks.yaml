@@ -58,6 +58,15 @@
 {{- if and $v.serviceMonitor.enabled $authenticates (not (and $v.serviceMonitor.tokenSecretName $v.auth.metricsRoles)) }}
   {{- fail "with authentication, the ServiceMonitor needs serviceMonitor.tokenSecretName, with the token of a role in auth.metricsRoles." }}
 {{- end }}
+{{- with $v.backup }}
+  {{- if and .schedule (not (and .url .keep)) }}
+    {{- fail "backup.schedule needs backup.url and backup.keep." }}
+  {{- else if and .url (not .schedule) }}
+    {{- fail "backup has a url, but would never run. Set backup.schedule." }}
+  {{- else if and .schedule $authenticates (not .tokenSecretName) }}
+    {{- fail "with authentication, backups need backup.tokenSecretName, with the token of a super user." }}
+  {{- end }}
+{{- end }}
 
 {{- if not $v.insecure }}
   {{- $gaps := list }}
