@@ -9,6 +9,7 @@
 use crate::clock::{Clock, Mono};
 use crate::error::Code;
 use crate::log_limit::LogLimiter;
+use crate::open_connection::OpenConnection;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -63,7 +64,9 @@ pub struct ConnectionLimiter {
     refused: AtomicU64,
     /// The eviction signals of the connections that wait for their client, oldest first.
     idle: Mutex<BTreeMap<u64, CancellationToken>>,
-    next_idle_key: AtomicU64,
+    /// Numbers the connections, and their keys in `idle`.
+    next_key: AtomicU64,
+    by_number: Mutex<BTreeMap<u64, Arc<OpenConnection>>>,
     /// The parent of all eviction signals. It is cancelled while the port is suspended.
     suspended: Mutex<CancellationToken>,
     refusal_log: LogLimiter,
@@ -74,25 +77,34 @@ pub struct ConnectionLimiter {
 #[derive(Debug)]
 pub struct ConnectionPermit {
     limiter: Arc<ConnectionLimiter>,
-    evicted: CancellationToken,
+    connection: Arc<OpenConnection>,
     /// The connection's last key in [`ConnectionLimiter::idle`], or 0.
     idle_key: AtomicU64,
 }
 
 impl ConnectionPermit {
-    fn new(limiter: Arc<ConnectionLimiter>) -> Self {
+    fn new(limiter: Arc<ConnectionLimiter>, address: SocketAddr, now: Mono) -> Self {
         let evicted = limiter.suspended.lock().child_token();
-        let permit = Self { limiter, evicted, idle_key: AtomicU64::new(0) };
+        let number = limiter.next_key.fetch_add(1, Ordering::Relaxed);
+        let connection = Arc::new(OpenConnection::new(number, address, now, evicted));
+        limiter.by_number.lock().insert(number, connection.clone());
+        let permit = Self { limiter, connection, idle_key: AtomicU64::new(0) };
         permit.set_idle();
         permit
     }
 
+    /// The connection as administrators see it.
+    #[must_use]
+    pub fn connection(&self) -> &Arc<OpenConnection> {
+        &self.connection
+    }
+
     /// Marks the connection as waiting for its client, so that a new connection may replace it.
     pub fn set_idle(&self) {
-        let key = self.limiter.next_idle_key.fetch_add(1, Ordering::Relaxed);
+        let key = self.limiter.next_key.fetch_add(1, Ordering::Relaxed);
         let mut idle = self.limiter.idle.lock();
         idle.remove(&self.idle_key.swap(key, Ordering::Relaxed));
-        idle.insert(key, self.evicted.clone());
+        idle.insert(key, self.connection.evicted.clone());
     }
 
     /// Marks the connection as in use, so that it is not replaced.
@@ -102,18 +114,19 @@ impl ConnectionPermit {
 
     /// Tells the holder to close the connection.
     pub fn evict(&self) {
-        self.evicted.cancel();
+        self.connection.evicted.cancel();
     }
 
     /// Completes when the holder must close the connection at once, such as when a new one has replaced it.
     pub async fn evicted(&self) {
-        self.evicted.cancelled().await;
+        self.connection.evicted.cancelled().await;
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.set_active();
+        self.limiter.by_number.lock().remove(&self.connection.number);
         self.limiter.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -141,7 +154,8 @@ impl ConnectionLimiter {
             open: AtomicUsize::new(0),
             refused: AtomicU64::new(0),
             idle: Mutex::default(),
-            next_idle_key: AtomicU64::new(1),
+            next_key: AtomicU64::new(1),
+            by_number: Mutex::default(),
             suspended: Mutex::default(),
             refusal_log: LogLimiter::default(),
             failure_log: LogLimiter::default(),
@@ -197,7 +211,7 @@ impl ConnectionLimiter {
             return None;
         }
         if self.open.fetch_add(1, Ordering::Relaxed) < self.max {
-            return Some(ConnectionPermit::new(self.clone()));
+            return Some(ConnectionPermit::new(self.clone(), address, now));
         }
         self.refused.fetch_add(1, Ordering::Relaxed);
         if let Some(suppressed) = self.refusal_log.admit(now) {
@@ -217,7 +231,19 @@ impl ConnectionLimiter {
             return None;
         };
         oldest.cancel();
-        Some(ConnectionPermit::new(self.clone()))
+        Some(ConnectionPermit::new(self.clone(), address, now))
+    }
+
+    /// The open connections, oldest first.
+    #[must_use]
+    pub fn connections(&self) -> Vec<Arc<OpenConnection>> {
+        self.by_number.lock().values().cloned().collect()
+    }
+
+    /// The open connection with this number.
+    #[must_use]
+    pub fn connection(&self, number: u64) -> Option<Arc<OpenConnection>> {
+        self.by_number.lock().get(&number).cloned()
     }
 
     /// Returns the port's current connection counts.
@@ -277,9 +303,9 @@ mod tests {
         let before = admit().unwrap();
         limiter.resume();
         limiter.suspend();
-        assert!(before.evicted.is_cancelled() && admit().is_none());
+        assert!(before.connection.evicted.is_cancelled() && admit().is_none());
         limiter.resume();
-        assert!(!admit().unwrap().evicted.is_cancelled());
+        assert!(!admit().unwrap().connection.evicted.is_cancelled());
     }
 
     #[test]
@@ -300,6 +326,9 @@ mod tests {
         held[0].set_active();
         held[1].set_idle();
         let _new = limiter.admit(address, Mono::ZERO).unwrap();
-        assert_eq!(held.each_ref().map(|permit| permit.evicted.is_cancelled()), [false, false, true]);
+        assert_eq!(
+            held.each_ref().map(|permit| permit.connection.evicted.is_cancelled()),
+            [false, false, true]
+        );
     }
 }

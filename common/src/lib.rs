@@ -16,6 +16,7 @@
 //! | [`batching`] | combining concurrent calls to a server into one request |
 //! | [`checksum`] | CRC32C over several slices |
 //! | [`listener`], [`connections`] | listening ports with optional TLS; their connection limits |
+//! | [`open_connection`], [`byte_meter`] | the client of a connection, for administrators; its bytes |
 //! | [`http`] | an HTTP server with a connection limit and a header read timeout |
 //! | [`tls`] | TLS for listeners and outgoing connections; certificate generation |
 //! | [`watched_files`] | values that are reloaded when their files change |
@@ -28,6 +29,7 @@
 
 pub mod batching;
 pub mod budget;
+pub mod byte_meter;
 pub mod checksum;
 pub mod clock;
 pub mod config;
@@ -44,6 +46,7 @@ pub mod metadata;
 pub mod metrics;
 pub mod museum;
 pub mod names;
+pub mod open_connection;
 pub mod ports;
 pub mod retry;
 pub mod rng;

@@ -1,16 +1,17 @@
-// The console's theme, confirmations, keyboard shortcut and live charts. The pages work without it.
+// The console's theme, confirmations, keyboard shortcut and charts. The pages work without it.
 "use strict";
 
 const POLL_MS = 2000;
-const WINDOW_MS = 60000;
+const LIVE_MS = 60000;
+const HISTORY_MS = 10000;
 const REFRESH_MS = 5000;
 
 /**
  * @typedef {[number | null, number]} Bucket A latency's upper bound in seconds, and its count.
- * @typedef {{messagesIn: number, messagesOut: number, backlogMessages: number}} Activity
+ * @typedef {{messagesIn: number, messagesOut: number, throughputIn: number, throughputOut: number, backlogMessages: number}} Activity
  * @typedef {{id: string, error?: string, activity: Activity, publishLatency: Bucket[]}} Broker
  * @typedef {{time: number, activity: Activity, brokers: Broker[]}} Sample
- * @typedef {{time: number, values: (number | null)[]}} Point
+ * @typedef {{time: number, charts: Record<string, (number | null)[]>}} Point
  */
 
 document.documentElement.dataset.theme = localStorage.getItem("theme") ?? "";
@@ -55,7 +56,9 @@ function measure(before, now) {
       buckets[index] = [upper, (buckets[index]?.[1] ?? 0) + Math.max(0, count - old.publishLatency[index][1])];
     });
   }
-  return { rate: rates, latency: [percentile(buckets, 0.5), percentile(buckets, 0.99)], backlog: [now.activity.backlogMessages] };
+  const { throughputIn, throughputOut, backlogMessages } = now.activity;
+  const latency = [percentile(buckets, 0.5), percentile(buckets, 0.99)];
+  return { rate: rates, throughput: [throughputIn, throughputOut], latency, backlog: [backlogMessages] };
 }
 
 /**
@@ -72,53 +75,140 @@ function shape(name, attributes, text = "") {
 
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 
+const LABELS = { rate: ["in", "out"], throughput: ["in", "out"], latency: ["median", "p99"], backlog: ["messages"] };
+
 /**
+ * @param {string} id
+ * @param {number} value
+ */
+function format(id, value) {
+  if (id !== "throughput") return compact.format(value);
+  const power = Math.min(4, Math.max(0, Math.floor(Math.log10(value) / 3)));
+  return `${compact.format(value / 1000 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
+}
+
+/**
+ * Splits a series where it has no value, or the brokers have no sample.
+ * @param {Point[]} points
+ * @param {(point: Point) => number | null} valueOf
+ */
+function runs(points, valueOf) {
+  /** @type {[number, number][][]} */
+  const all = [[]];
+  points.forEach((point, index) => {
+    const value = valueOf(point);
+    if (value === null || (index > 0 && point.time - points[index - 1].time > 3 * HISTORY_MS)) all.push([]);
+    if (value !== null) all[all.length - 1].push([point.time, value]);
+  });
+  return all.filter((run) => run.length > 0);
+}
+
+/**
+ * The legend has the newest values, or those under the pointer.
  * @param {string} id
  * @param {string[]} labels
  * @param {Point[]} points
+ * @param {number} range
+ * @param {number | null} pointer Its horizontal position in the window, if it is over this chart.
  */
-function draw(id, labels, points) {
-  const last = points[points.length - 1];
-  const highest = Math.max(0, ...points.flatMap((point) => point.values.map((value) => value ?? 0))) || 1;
+function draw(id, labels, points, range, pointer) {
+  const svg = document.querySelector(`#${id} svg`);
+  if (!svg) return;
+  const { left: origin, width, height } = svg.getBoundingClientRect();
+  const [left, right, bottom, end] = [54, width - 2, height - 22, points[points.length - 1].time];
+  const highest = Math.max(0, ...points.flatMap((point) => point.charts[id].map((value) => value ?? 0))) || 1;
   const step = 10 ** Math.floor(Math.log10(highest));
   const top = Math.ceil(highest / step) * step;
-  const y = (/** @type {number} */ value) => 148 - (138 * value) / top;
+  const x = (/** @type {number} */ time) => right - ((right - left) * (end - time)) / range;
+  const y = (/** @type {number} */ value) => bottom - ((bottom - 8) * value) / top;
+  const clock = (/** @type {number} */ time) => new Date(time).toISOString().slice(11, range > LIVE_MS ? 16 : 19);
   const shapes = [0, top / 2, top].flatMap((value) => [
-    shape("line", { x1: 40, x2: 358, y1: y(value), y2: y(value) }),
-    shape("text", { x: 34, y: y(value) + 4, "text-anchor": "end" }, compact.format(value)),
+    shape("line", { x1: left, x2: right, y1: y(value), y2: y(value) }),
+    shape("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, format(id, value)),
   ]);
-  shapes.push(shape("text", { x: 40, y: 165 }, "1 min ago"), shape("text", { x: 358, y: 165, "text-anchor": "end" }, "now"));
+  const tick = range / (range > LIVE_MS && range < 3600000 ? 5 : 4);
+  for (let time = end - (end % tick); time > end - range; time -= tick) {
+    if (x(time) < right - 24) shapes.push(shape("text", { x: x(time), y: height - 4, "text-anchor": "middle" }, clock(time)));
+  }
+  const distance = (/** @type {Point} */ point) => Math.abs(x(point.time) - (pointer === null ? right : pointer - origin));
+  const shown = points.reduce((best, point) => (distance(point) < distance(best) ? point : best));
   const legend = labels.map((label, index) => {
-    const line = points.flatMap(({ time, values }) => {
-      const value = values[index];
-      return value === null ? [] : [[358 - (318 * (last.time - time)) / WINDOW_MS, y(value)]];
-    });
-    const area = line.length ? [[line[0][0], y(0)], ...line, [line[line.length - 1][0], y(0)]] : [];
     const style = `series-${index}`;
-    shapes.push(shape("polygon", { class: style, points: area.join(" ") }), shape("polyline", { class: style, points: line.join(" ") }));
-    const [entry, value] = [document.createElement("span"), last.values[index]];
+    for (const run of runs(points, (point) => point.charts[id][index])) {
+      // The repeated first point makes a single value visible as a dot.
+      const line = [run[0], ...run].map(([time, value]) => [x(time), y(value)]);
+      const area = [[line[0][0], bottom], ...line, [line[line.length - 1][0], bottom]];
+      shapes.push(shape("polygon", { class: style, points: area.join(" ") }), shape("polyline", { class: style, points: line.join(" ") }));
+    }
+    const [entry, value] = [document.createElement("span"), shown.charts[id][index]];
     entry.className = style;
-    entry.textContent = `${value === null ? "no" : compact.format(value)} ${label}`;
+    entry.textContent = `${value === null ? "no" : format(id, value)} ${label}`;
     return entry;
   });
-  document.querySelector(`#${id} svg`)?.replaceChildren(...shapes);
+  if (pointer !== null) {
+    shapes.push(shape("line", { class: "pointer", x1: x(shown.time), x2: x(shown.time), y1: 8, y2: bottom }));
+    legend.push(Object.assign(document.createElement("small"), { textContent: `${new Date(shown.time).toISOString().slice(11, 19)} UTC` }));
+  }
+  svg.replaceChildren(...shapes);
   document.querySelector(`#${id} .legend`)?.replaceChildren(...legend);
 }
 
-/** @param {HTMLElement} warning Shown while the server does not answer. */
+/** @param {string} name */
+function load(name) {
+  return fetch(`/console/${name}.json`).then((response) => response.json()).catch(() => null);
+}
+
+/**
+ * @param {Record<string, number>} it A sample of the brokers' history.
+ * @returns {Point}
+ */
+function recorded(it) {
+  const [rate, throughput] = [[it.rateIn, it.rateOut], [it.throughputIn, it.throughputOut]];
+  return { time: it.time, charts: { rate, throughput, latency: [it.latencyMedianMs, it.latencyP99Ms], backlog: [it.backlogMessages] } };
+}
+
+/**
+ * Draws the brokers' history, or the live values that this page has measured.
+ * @param {HTMLElement} warning Shown while a broker does not answer.
+ */
 async function runCharts(warning) {
-  const labels = { rate: ["in", "out"], latency: ["median", "p99"], backlog: ["messages"] };
   /** @type {Sample[]} */
   let samples = [];
+  /** @type {Point[]} */
+  let history = [];
+  /** @type {PointerEvent | null} */
+  let pointer = null;
+  let [loaded, isWhole] = [0, true];
+  const redraw = () => {
+    const range = Number(document.querySelector("[data-range][aria-pressed=true]")?.getAttribute("data-range"));
+    const live = samples.slice(1).map((now, index) => ({ time: now.time, charts: measure(samples[index], now) }));
+    // The browser's clock may differ from the brokers', so the newest value follows the history directly.
+    const newest = live.slice(-1).map((point) => ({ ...point, time: history.length ? history[history.length - 1].time + POLL_MS : point.time }));
+    const all = range > LIVE_MS ? [...history, ...newest] : live;
+    const points = all.filter(({ time }) => time >= all[all.length - 1].time - range);
+    for (const [id, labels] of points.length ? Object.entries(LABELS) : []) {
+      draw(id, labels, points, range, pointer && document.querySelector(`#${id}:hover`) ? pointer.clientX : null);
+    }
+  };
+  const buttons = document.querySelectorAll("[data-range]");
+  buttons.forEach((button) => button.addEventListener("click", () => {
+    buttons.forEach((other) => other.setAttribute("aria-pressed", String(other === button)));
+    redraw();
+  }));
+  for (const type of ["pointermove", "pointerleave"]) {
+    document.querySelector(".charts")?.addEventListener(type, (event) => {
+      pointer = type === "pointermove" && event instanceof PointerEvent ? event : null;
+      redraw();
+    });
+  }
+  addEventListener("resize", redraw);
   for (;;) {
     if (!document.hidden) {
-      const answer = await fetch("/console/live.json").then((response) => response.json()).catch(() => null);
-      warning.hidden = answer !== null;
-      if (answer) samples = [...samples.filter(({ time }) => time > Date.now() - WINDOW_MS - POLL_MS), { ...answer, time: Date.now() }];
-      const measured = samples.slice(1).map((now, index) => ({ time: now.time, ...measure(samples[index], now) }));
-      for (const id of /** @type {const} */ (["rate", "latency", "backlog"])) {
-        if (measured.length) draw(id, labels[id], measured.map((point) => ({ time: point.time, values: point[id] })));
-      }
+      const [answer, past] = await Promise.all([load("live"), Date.now() - loaded >= HISTORY_MS ? load("history") : null]);
+      if (past) [history, loaded, isWhole] = [past.samples.map(recorded), Date.now(), Object.keys(past.unreachableBrokers).length === 0];
+      if (answer) samples = [...samples.filter(({ time }) => time > Date.now() - LIVE_MS - POLL_MS), { ...answer, time: Date.now() }];
+      warning.hidden = answer !== null && isWhole;
+      redraw();
     }
     await new Promise((resolve) => setTimeout(resolve, samples.length === 1 && warning.hidden ? POLL_MS / 4 : POLL_MS));
   }

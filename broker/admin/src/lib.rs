@@ -18,6 +18,7 @@
 //! | `explain`, `browse` | explain and doctor; browsing and redrive |
 //! | `human`, `paths` | numbers, sizes and durations for people; the paths of outgoing requests |
 //! | `stats`, `partitioned_stats` | stats in Pulsar's JSON format, and their sum over partitions |
+//! | `history` | the traffic of the last hour |
 //! | `metrics` | the Prometheus metrics page |
 //! | `enforced_policies` | the policies that the broker enforces |
 //! | `message`, `message_headers` | a stored entry as a response body and headers |
@@ -41,6 +42,7 @@ mod forward;
 pub mod fuzz;
 mod group_load;
 mod header_case;
+mod history;
 mod human;
 mod maps;
 mod message;

@@ -67,6 +67,11 @@ impl RestError {
         Self::new(StatusCode::BAD_REQUEST, reason)
     }
 
+    /// A 400 response with its error code.
+    pub(super) fn invalid(reason: impl std::fmt::Display) -> Self {
+        Self::bad_request(format!("{}: {reason}", geminga_common::error::Code::BAD_REQUEST))
+    }
+
     pub(super) fn not_found(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, reason)
     }

@@ -1,11 +1,13 @@
 //! The HTTP server of a broker.
 
 use crate::concurrent::join_all;
+use crate::resources::history::record;
 use crate::routing::dispatch::{self, Dispatcher};
 use crate::topic_calls::TopicCalls;
 use futures::future::BoxFuture;
 use geminga_broker_amqp::AmqpServer;
 use geminga_broker_core::Core;
+use geminga_broker_core::session::Admin;
 use geminga_common::connections::{ConnectionLimiter, PortLimiters};
 use geminga_common::http::{HEAD_TIMEOUT, serve};
 use geminga_common::listener::Listener;
@@ -38,11 +40,16 @@ impl HttpServer {
     /// Serves on bound listeners until `stop` is cancelled, then finishes the requests in progress.
     pub fn serve(self, listeners: Vec<Listener>, stop: CancellationToken) -> BoxFuture<'static, ()> {
         let clock = self.dispatcher.core.clock().clone();
+        let (dispatcher, stopped) = (self.dispatcher.clone(), stop.clone());
+        let recording = async move {
+            let Dispatcher { core, history, limiters, .. } = &*dispatcher;
+            stopped.run_until_cancelled(record(history, &Admin::of_broker(core), &limiters.pulsar)).await;
+        };
         let router = dispatch::router(self.dispatcher.clone()).merge(crate::console::router(self.dispatcher));
         let ports = listeners.into_iter().map(move |listener| {
             serve(listener, self.limiter.clone(), clock.clone(), router.clone(), HEAD_TIMEOUT, stop.clone())
         });
         let served = join_all(ports);
-        Box::pin(async { drop(served.await) })
+        Box::pin(async { drop(tokio::join!(served, recording)) })
     }
 }

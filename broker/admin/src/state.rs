@@ -3,6 +3,7 @@
 use crate::backend::Backend;
 use crate::browse::RunningRedrives;
 use crate::forward::Forwarder;
+use crate::history;
 use crate::request::Request;
 use geminga_broker_amqp::AmqpServer;
 use geminga_broker_catalog::Namespaces;
@@ -25,6 +26,7 @@ pub(crate) struct Rest {
     pub(crate) schemas: SchemaRegistry,
     pub(crate) backend: Backend,
     pub(crate) redrives: RunningRedrives,
+    pub(crate) history: history::History,
     pub(crate) forwarder: Forwarder,
     pub(crate) clock: Arc<dyn Clock>,
     /// The URL of the metadata store, shown by `/admin/v2/brokers/internal-configuration`.

@@ -1,5 +1,6 @@
-//! The MQTT sessions and the AMQP queues and exchanges of a namespace, as the admin API shows them.
+//! The MQTT sessions and retained messages, and the AMQP queues and exchanges of a namespace, as the admin API shows them.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -20,6 +21,87 @@ pub struct MqttSession {
     pub pending: u64,
     /// Messages that were sent and are not acknowledged.
     pub in_flight: u64,
+}
+
+/// A retained MQTT message.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RetainedMessage {
+    /// The topic name.
+    pub name: String,
+    /// 0, 1 or 2.
+    pub qos: u8,
+    /// When it arrived, in milliseconds since 1970.
+    pub publish_time: u64,
+    /// When it expires; null if it never does.
+    pub expiry_time: Option<u64>,
+    /// The publisher's client id.
+    pub client_id: String,
+    /// The user properties and the content type.
+    pub properties: BTreeMap<String, String>,
+    /// The payload.
+    #[serde(flatten)]
+    pub preview: Preview,
+}
+
+/// The start of a payload.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct Preview {
+    /// Up to 16 KiB of the payload.
+    pub value: String,
+    /// `text`, or `base64` if the payload is not UTF-8.
+    pub encoding: &'static str,
+    /// The size of the whole payload in bytes.
+    pub size: usize,
+    /// Whether `value` was cut.
+    pub truncated: bool,
+}
+
+impl Preview {
+    /// Copies the start of a payload.
+    #[must_use]
+    pub fn of(payload: &[u8]) -> Self {
+        let length = payload.len().min(16 << 10);
+        let (value, encoding) = match str::from_utf8(payload) {
+            Ok(text) => (text[..text.floor_char_boundary(length)].to_owned(), "text"),
+            Err(_) => (BASE64_STANDARD.encode(&payload[..length]), "base64"),
+        };
+        Self { value, encoding, size: payload.len(), truncated: length < payload.len() }
+    }
+}
+
+/// A message that waits in an AMQP queue.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct QueuedMessage {
+    /// The exchange to which it was published.
+    pub exchange: String,
+    /// Its routing key.
+    pub routing_key: String,
+    /// When it arrived, in milliseconds since 1970.
+    pub publish_time: u64,
+    /// Whether it may have been delivered before.
+    pub redelivered: bool,
+    /// For a dead letter, the queue that it has left last.
+    pub dead_lettered_from: Option<String>,
+    /// Why it has left that queue.
+    pub dead_letter_reason: Option<String>,
+    /// Its properties and headers as text, without the history of a dead letter.
+    pub properties: BTreeMap<String, String>,
+    /// The body.
+    #[serde(flatten)]
+    pub preview: Preview,
+}
+
+/// The result of redriving the first messages of an AMQP queue.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct QueueRedrive {
+    /// The number of messages for each destination queue.
+    pub redriven: BTreeMap<String, u64>,
+    /// The number of messages that stay, for each reason.
+    pub skipped: BTreeMap<String, u64>,
+    /// The messages that were ready at the start, and were not examined.
+    pub remaining: u64,
 }
 
 /// An AMQP queue.
@@ -63,6 +145,8 @@ pub struct AmqpExchange {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AmqpBinding {
+    /// Tells it from the other bindings between the same two ends.
+    pub id: String,
     /// The name of the queue or exchange that receives the messages.
     pub destination: String,
     /// Whether the destination is an exchange.

@@ -15,6 +15,9 @@ pub struct Page {
     pub from: String,
     /// The most items.
     pub limit: usize,
+    /// Selects names in the protocol's own syntax. It is set only for sources that have one.
+    #[serde(default)]
+    pub filter: Option<String>,
 }
 
 /// A protocol's items of one kind, on all brokers. Callers are authorized, and the cluster level is sufficient.

@@ -56,6 +56,11 @@ impl SchemaRegistry {
         Subjects::new(namespaces, namespace, self.check_slots.clone())
     }
 
+    /// The local names of a namespace's topics that have a schema, sorted. A schema that was just deleted may count.
+    pub async fn topics(&self, namespace: &NamespaceName) -> Result<Vec<String>, SchemaError> {
+        Ok(self.store.topics(namespace).await?.into_iter().collect())
+    }
+
     /// The newest schema of a topic.
     pub fn latest<'a>(
         &'a self,

@@ -12,11 +12,11 @@ use geminga_broker_catalog::{DecodeError, decode, encode};
 use geminga_common::checksum::crc32c;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{
-    Compare, MetaError, MetadataStore, Op, Revision, TXN_OPS_MAX, Txn, TxnOutcome,
+    Compare, MetaError, MetadataStore, Op, Revision, TXN_OPS_MAX, Txn, TxnOutcome, list_all_keys,
 };
-use geminga_common::names::TopicName;
+use geminga_common::names::{NamespaceName, TopicName, percent_decode};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The list of a topic's schema versions.
@@ -68,6 +68,16 @@ impl Store {
             Some(record) => Head { revision: Some(record.mod_revision), ..decode(&record.value)? },
             None => Head::default(),
         })
+    }
+
+    /// The topics of a namespace that have a version record.
+    pub(crate) async fn topics(&self, namespace: &NamespaceName) -> Result<BTreeSet<String>, SchemaError> {
+        let prefix = self.keys.schemas_prefix(namespace);
+        let listed = list_all_keys(&*self.metadata, &prefix).await?;
+        Ok(listed
+            .iter()
+            .filter_map(|it| percent_decode(it.key.strip_prefix(&prefix)?.split_once('/')?.0))
+            .collect())
     }
 
     /// Reads a version record, whether or not the head lists it.

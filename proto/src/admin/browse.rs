@@ -23,6 +23,12 @@ pub enum ValueEncoding {
 pub struct BrowsedMessage {
     /// `ledger:entry:partition`, followed by `:index` in a batch. The partition is -1 if there is none.
     pub id: String,
+    /// The partition as Kafka clients number it: 0 in a non-partitioned topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition: Option<u32>,
+    /// The message's index in its partition, which is its offset for Kafka clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offset: Option<u64>,
     /// The producer's time of publication, in milliseconds since 1970.
     pub publish_time: u64,
     /// The time that the application has set, in milliseconds since 1970.

@@ -1,10 +1,12 @@
 //! JSON bodies of the admin REST API that both the broker and the CLI use.
 
+mod arguments;
 mod browse;
 mod diagnosis;
 mod internal_stats;
 mod overview;
 
+pub use arguments::parse_argument;
 pub use browse::{
     BrowsedMessage, MessagePage, REDRIVE_SUBSCRIPTION, RedriveRequest, RedriveResult, ValueEncoding,
 };

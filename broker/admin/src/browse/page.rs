@@ -3,7 +3,7 @@
 use super::cursor::Cursor;
 use super::scan::{Found, Scan, Selection};
 use crate::api::ApiError;
-use crate::backend::Backend;
+use crate::backend::{Backend, api_error};
 use crate::maps::CollectMap as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -24,6 +24,8 @@ const STEP_BACK_MAX: u64 = 256;
 #[derive(Clone, Copy)]
 pub(crate) enum Start {
     At(Cursor),
+    /// The page starts at this index of the partition.
+    Offset(u64),
     /// The page holds the newest messages.
     Latest,
 }
@@ -64,6 +66,14 @@ impl Collected {
         self.1 += size;
     }
 
+    fn offer(&mut self, found: Found, request: &PageRequest<'_>) -> ControlFlow<()> {
+        if self.is_full(request.limit) {
+            return ControlFlow::Break(());
+        }
+        self.push(found, request);
+        ControlFlow::Continue(())
+    }
+
     fn is_full(&self, limit: usize) -> bool {
         self.0.len() >= limit || self.1 >= PAGE_BYTES_MAX
     }
@@ -90,15 +100,15 @@ pub(crate) async fn read_page(
     }
     let mut timed_out = false;
     let stop = match request.start {
-        Start::At(from) => {
-            let collect = |found| {
-                if page.is_full(request.limit) {
-                    return ControlFlow::Break(());
-                }
-                page.push(found, request);
-                ControlFlow::Continue(())
+        Start::At(from) => scan.forward(from.max(first), None, |found| page.offer(found, request)).await?,
+        Start::Offset(offset) => {
+            let located = async { backend.0.topic(topic).await?.locate(offset).await };
+            let position = located.await.map_err(|error| api_error(topic, None, error))?;
+            let collect = |found: Found| match found.offset < offset {
+                true => ControlFlow::Continue(()),
+                false => page.offer(found, request),
             };
-            scan.forward(from.max(first), None, collect).await?
+            scan.forward(Cursor { position, ..first }.max(first), None, collect).await?
         }
         Start::Latest => {
             let last = Position::new(LedgerId(i64::MAX as u64), EntryId(0));
@@ -174,7 +184,7 @@ async fn newest(
     Ok((page, false))
 }
 
-fn render(Found { message, unreadable }: Found, value_bytes_max: usize) -> BrowsedMessage {
+fn render(Found { message, offset, unreadable }: Found, value_bytes_max: usize) -> BrowsedMessage {
     let (metadata, payload) = (message.metadata, message.payload);
     let length = payload.len().min(value_bytes_max);
     let (value, encoding) = match str::from_utf8(&payload) {
@@ -183,6 +193,8 @@ fn render(Found { message, unreadable }: Found, value_bytes_max: usize) -> Brows
     };
     BrowsedMessage {
         id: message.id.to_string(),
+        partition: Some(message.id.partition.unwrap_or(0)),
+        offset: Some(offset),
         publish_time: metadata.publish_time,
         event_time: metadata.event_time.filter(|ms| *ms > 0),
         value: (unreadable.is_none() && !metadata.null_value()).then_some(value),

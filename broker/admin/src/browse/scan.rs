@@ -65,6 +65,8 @@ impl Selection {
 /// A message that meets the selection.
 pub(super) struct Found {
     pub(super) message: Received,
+    /// The index in its partition.
+    pub(super) offset: u64,
     /// Why the payload is not the message's value.
     pub(super) unreadable: Option<String>,
 }
@@ -185,6 +187,7 @@ impl<'a> Scan<'a> {
         ack_set: Vec<u64>,
     ) -> Result<Box<dyn Iterator<Item = Found> + Send>, ApiError> {
         let (position, partition) = (read.position, self.topic.partition_index());
+        let first = read.indexes().start;
         let mut shared =
             MessageMetadata { publish_time: read.entry.header.timestamp_ms, ..Default::default() };
         let mut entry = self.parse(read, ack_set);
@@ -208,14 +211,15 @@ impl<'a> Scan<'a> {
             Ok(messages) => Box::new(messages.map(move |mut message| {
                 message.metadata.producer_name.clone_from(&shared.producer_name);
                 message.metadata.schema_version.clone_from(&shared.schema_version);
-                Found { message, unreadable: encrypted.clone() }
+                let offset = first + message.id.batch.map_or(0, |(index, _)| u64::from(index));
+                Found { message, offset, unreadable: encrypted.clone() }
             })),
             Err(reason) => {
                 let id =
                     MessageId { partition, entry: WireId(position.ledger.0, position.entry.0), batch: None };
                 let (chunks, payload) = Default::default();
                 let message = Received { id, chunks, redelivery_count: 0, metadata: shared, payload };
-                Box::new(std::iter::once(Found { message, unreadable: Some(reason) }))
+                Box::new(std::iter::once(Found { message, offset: first, unreadable: Some(reason) }))
             }
         })
     }

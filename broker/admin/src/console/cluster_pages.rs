@@ -1,13 +1,16 @@
-//! The data of the pages about the cluster: overview, tenants, brokers and bookies.
+//! The data of the pages about the cluster: overview, explain, tenants, brokers and bookies.
 
+use super::group_pages::group_path;
+use super::inventory_pages::{QUEUES, SESSIONS};
 use super::render::Outcome;
+use super::topic_pages::choose_namespace;
 use super::visit::{PAGE_ROWS, Visit, section};
 use crate::concurrent::join_all;
 use crate::forward::Call;
+use crate::paths;
 use crate::response::RestResult;
 use axum::http::Method;
-use geminga_broker_auth::{Permission, Resource};
-use geminga_common::names::percent_encode;
+use geminga_common::names::{Domain, TopicName, percent_encode};
 use serde_json::json;
 
 /// The bundles of a broker that has more are only counted.
@@ -21,10 +24,24 @@ pub(super) async fn overview(visit: &Visit<'_>) -> RestResult<Outcome> {
     Ok(Outcome::Page("overview", json!({ "overview": section(overview), "doctor": section(doctor) })))
 }
 
+pub(super) async fn explain(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let ((known, namespace), mut diagnosis) = (choose_namespace(visit)?, None);
+    if let Some(name) = visit.field("name") {
+        let target = match visit.required("kind")? {
+            "topic" => {
+                paths::topic(&TopicName::new(Domain::Persistent, visit.namespace()?, name)?) + "/explain"
+            }
+            "queue" => QUEUES.item(visit, "/explain", name)?,
+            "session" => SESSIONS.item(visit, "/explain", name)?,
+            _ => group_path(visit, name)? + "/explain",
+        };
+        diagnosis = Some(section(visit.get(&target).await));
+    }
+    Ok(Outcome::Page("explain", json!({ "namespaces": known, "namespace": namespace, "explain": diagnosis })))
+}
+
 pub(super) async fn tenants(visit: &Visit<'_>) -> RestResult<Outcome> {
-    let admin = visit.metadata()?;
-    let mut names = admin.namespaces().tenants();
-    names.retain(|name| visit.session.allows(Permission::TenantAdmin, &Resource::Tenant(name.clone())));
+    let (admin, names) = (visit.metadata()?, visit.own_tenants()?);
     let row = async |name: &geminga_common::names::TenantName| {
         let encoded = percent_encode(name.as_str());
         let get = async |target: String| section(visit.get(&target).await);

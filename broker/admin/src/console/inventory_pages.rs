@@ -1,24 +1,75 @@
-//! The data of the pages about MQTT sessions, and AMQP queues and exchanges.
+//! The lists of MQTT sessions, retained messages, AMQP queues and exchanges, and the page of a session.
 
 use super::render::Outcome;
 use super::topic_pages::choose_namespace;
 use super::visit::{PAGE_ROWS, Visit, section};
 use crate::paths;
-use crate::response::RestResult;
-use geminga_common::names::{NamespaceName, percent_encode};
-use serde_json::json;
+use crate::response::{RestError, RestResult};
+use axum::http::Method;
+use geminga_common::error::Code;
+use geminga_common::names::NamespaceName;
+use serde_json::{Value, json};
 
-/// A page of the REST collection `route`, with one more row at which the next page starts.
-pub(super) async fn list(visit: &Visit<'_>, template: &'static str, route: &str) -> RestResult<Outcome> {
-    let (known, namespace) = choose_namespace(visit)?;
-    let query =
-        format!("from={}&limit={}", percent_encode(visit.field("start").unwrap_or_default()), PAGE_ROWS + 1);
+/// A REST collection below a namespace, and the page that lists it.
+pub(super) struct Collection {
+    route: &'static str,
+    page: &'static str,
+}
+
+pub(super) const SESSIONS: Collection = Collection { route: "mqttSessions", page: "sessions" };
+pub(super) const RETAINED: Collection = Collection { route: "mqttRetained", page: "retained" };
+pub(super) const QUEUES: Collection = Collection { route: "amqpQueues", page: "queues" };
+pub(super) const EXCHANGES: Collection = Collection { route: "amqpExchanges", page: "exchanges" };
+
+impl Collection {
+    /// The target of an operation on one item.
+    pub(super) fn item(&self, visit: &Visit<'_>, operation: &str, name: &str) -> RestResult<String> {
+        visit.in_namespace(&format!("/{}{operation}{}", self.route, paths::query([("name", Some(name))])))
+    }
+
+    /// The item that the request names.
+    pub(super) async fn find(&self, visit: &Visit<'_>) -> RestResult<Value> {
+        let name = visit.required("name")?;
+        let query = paths::query([("from", Some(name)), ("limit", Some("1"))]);
+        let page = visit.get(&visit.in_namespace(&format!("/{}{query}", self.route))?).await?;
+        let missing =
+            || RestError::not_found(format!("{}: {name:?} is not among the {}", Code::NOT_FOUND, self.page));
+        page.get(0).filter(|it| it["name"] == name).cloned().ok_or_else(missing)
+    }
+}
+
+/// A page of a collection, with one more row at which the next page starts.
+pub(super) async fn list(visit: &Visit<'_>, of: &Collection) -> RestResult<Outcome> {
+    let ((known, namespace), limit) = (choose_namespace(visit)?, (PAGE_ROWS + 1).to_string());
+    let query = paths::query([
+        ("from", visit.field("start")),
+        ("filter", visit.field("filter")),
+        ("limit", Some(&*limit)),
+    ]);
     let rows = match &namespace {
         Some(namespace) => {
-            section(visit.get(&format!("{}/{route}?{query}", paths::namespace(namespace))).await)
+            section(visit.get(&format!("{}/{}{query}", paths::namespace(namespace), of.route)).await)
         }
         None => json!({ "error": "You may not list any namespace." }),
     };
     let namespace = namespace.as_ref().map_or("", NamespaceName::as_str);
-    Ok(Outcome::Page(template, json!({ "namespaces": known, "namespace": namespace, "rows": rows })))
+    let types = geminga_broker_amqp::exchange_types();
+    Ok(Outcome::Page(
+        of.page,
+        json!({ "namespaces": known, "namespace": namespace, "rows": rows, "types": types }),
+    ))
+}
+
+pub(super) async fn session(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let session = SESSIONS.find(visit).await?;
+    let explain = section(visit.get(&SESSIONS.item(visit, "/explain", visit.required("name")?)?).await);
+    Ok(Outcome::Page(
+        "session",
+        json!({ "namespace": visit.namespace()?, "session": session, "explain": explain }),
+    ))
+}
+
+pub(super) async fn delete(visit: &Visit<'_>, of: &Collection) -> RestResult<Outcome> {
+    visit.call(Method::DELETE, &of.item(visit, "", visit.required("name")?)?, None).await?;
+    Ok(visit.done(of.page, &["filter"], "deleted"))
 }

@@ -5,18 +5,23 @@
 //! |---|---|
 //! | `visit` | one request: its fields, its user, and REST calls on that user's behalf |
 //! | `login` | the session cookie, signing in and out |
-//! | `cluster_pages`, `topic_pages`, `group_pages`, `inventory_pages` | the data of each page |
-//! | `actions` | what the forms do |
+//! | `cluster_pages`, `topic_pages`, `actions` | the pages about the cluster and topics, and what their forms do |
+//! | `connection_pages`, `group_pages`, `schema_pages`, `access_pages` | the pages and forms of each subject |
+//! | `inventory_pages`, `queue_pages` | those of MQTT and AMQP |
 //! | `render` | templates, static files and response headers |
 //!
 //! The templates, the style sheet and the script are in the crate's `console` directory.
 
+mod access_pages;
 mod actions;
 mod cluster_pages;
+mod connection_pages;
 mod group_pages;
 mod inventory_pages;
 mod login;
+mod queue_pages;
 mod render;
+mod schema_pages;
 mod topic_pages;
 mod visit;
 
@@ -27,9 +32,10 @@ use crate::routing::dispatch::Dispatcher;
 use axum::Router;
 use axum::extract::{Extension, State};
 use axum::http::{Method, StatusCode};
-use axum::routing::any;
+use axum::routing::{any, get};
 use geminga_common::error::Code;
 use geminga_common::http::ConnectionInfo;
+use inventory_pages::{EXCHANGES, QUEUES, RETAINED, SESSIONS};
 use render::Outcome;
 use serde_json::json;
 use std::sync::Arc;
@@ -39,8 +45,12 @@ pub(crate) fn router(dispatcher: Arc<Dispatcher>) -> Router {
     let paths = ["/console", "/console/", "/console/{*page}"];
     paths
         .into_iter()
-        .fold(Router::new(), |router, path| router.route(path, any(handle)))
+        .fold(Router::new().route("/", get(home)), |router, path| router.route(path, any(handle)))
         .with_state(dispatcher)
+}
+
+async fn home() -> HttpResponse {
+    render::respond(Ok(Outcome::redirect("/console/".to_owned())), json!({}))
 }
 
 async fn handle(
@@ -87,27 +97,69 @@ async fn serve(
     }
     let visit = &Visit { dispatcher, connection, session, req };
     *frame = visit.frame().await;
-    match (is_post, page.as_str()) {
-        (false, "") => cluster_pages::overview(visit).await,
-        (false, "live.json") => Ok(Outcome::Json(visit.get("/admin/v2/overview").await?)),
-        (false, "tenants") => cluster_pages::tenants(visit).await,
-        (false, "brokers") => cluster_pages::brokers(visit).await,
-        (false, "bookies") => cluster_pages::bookies(visit).await,
-        (false, "topics") => topic_pages::list(visit).await,
-        (false, "topic") => topic_pages::detail(visit).await,
-        (false, "messages") => topic_pages::messages(visit).await,
-        (false, "publish") => topic_pages::publish_form(visit).await,
-        (false, "dead-letters") => topic_pages::dead_letters(visit, None).await,
-        (false, "groups") => group_pages::list(visit).await,
-        (false, "sessions") => inventory_pages::list(visit, "sessions", "mqttSessions").await,
-        (false, "queues") => inventory_pages::list(visit, "queues", "amqpQueues").await,
-        (false, "exchanges") => inventory_pages::list(visit, "exchanges", "amqpExchanges").await,
-        (false, "group") => group_pages::detail(visit).await,
-        (true, "topics") => actions::create_topic(visit).await,
-        (true, "publish") => actions::publish(visit).await,
-        (true, "seek") => actions::seek(visit).await,
-        (true, "dead-letters") => actions::redrive(visit).await,
-        (true, "bookies") => actions::drain(visit).await,
-        _ => Err(RestError::not_found("The console has no such page.")),
+    if is_post { Box::pin(act(visit, &page)).await } else { Box::pin(show(visit, &page)).await }
+}
+
+fn no_such_page() -> RestResult<Outcome> {
+    Err(RestError::not_found("The console has no such page."))
+}
+
+async fn show(visit: &Visit<'_>, page: &str) -> RestResult<Outcome> {
+    match page {
+        "" => cluster_pages::overview(visit).await,
+        "live.json" => Ok(Outcome::Json(visit.get("/admin/v2/overview").await?)),
+        "history.json" => Ok(Outcome::Json(visit.get("/admin/v2/history").await?)),
+        "explain" => cluster_pages::explain(visit).await,
+        "tenants" => cluster_pages::tenants(visit).await,
+        "brokers" => cluster_pages::brokers(visit).await,
+        "bookies" => cluster_pages::bookies(visit).await,
+        "connections" => connection_pages::list(visit).await,
+        "topics" => topic_pages::list(visit).await,
+        "topic" => topic_pages::detail(visit).await,
+        "messages" => topic_pages::messages(visit).await,
+        "publish" => topic_pages::publish_form(visit).await,
+        "dead-letters" => topic_pages::dead_letters(visit, None).await,
+        "schemas" => schema_pages::list(visit).await,
+        "schema" => schema_pages::detail(visit, None).await,
+        "groups" => group_pages::list(visit).await,
+        "group" => group_pages::detail(visit, None).await,
+        "sessions" => inventory_pages::list(visit, &SESSIONS).await,
+        "session" => inventory_pages::session(visit).await,
+        "retained" => inventory_pages::list(visit, &RETAINED).await,
+        "queues" => inventory_pages::list(visit, &QUEUES).await,
+        "queue" => queue_pages::queue(visit, None).await,
+        "exchanges" => inventory_pages::list(visit, &EXCHANGES).await,
+        "exchange" => queue_pages::exchange(visit).await,
+        "access" => access_pages::show(visit).await,
+        _ => no_such_page(),
+    }
+}
+
+async fn act(visit: &Visit<'_>, form: &str) -> RestResult<Outcome> {
+    match form {
+        "topics" => actions::create_topic(visit).await,
+        "publish" => actions::publish(visit).await,
+        "seek" => actions::seek(visit).await,
+        "dead-letters" => actions::redrive(visit).await,
+        "bookies" => actions::drain(visit).await,
+        "connections/close" => connection_pages::close(visit).await,
+        "schema" => schema_pages::upload(visit).await,
+        "schema/delete" => schema_pages::delete(visit).await,
+        "group" => group_pages::reset(visit).await,
+        "group/delete" => group_pages::delete(visit).await,
+        "session/delete" => inventory_pages::delete(visit, &SESSIONS).await,
+        "retained/delete" => inventory_pages::delete(visit, &RETAINED).await,
+        "queues" => queue_pages::declare_queue(visit).await,
+        "queue" => queue_pages::purge_or_redrive(visit).await,
+        "queue/delete" => inventory_pages::delete(visit, &QUEUES).await,
+        "exchanges" => queue_pages::declare_exchange(visit).await,
+        "exchange/delete" => inventory_pages::delete(visit, &EXCHANGES).await,
+        "bindings" => queue_pages::bind(visit).await,
+        "bindings/delete" => queue_pages::unbind(visit).await,
+        "users" => access_pages::change_user(visit).await,
+        "grants" => access_pages::grant(visit).await,
+        "acls" => access_pages::add_acl(visit).await,
+        "acls/delete" => access_pages::remove_acl(visit).await,
+        _ => no_such_page(),
     }
 }

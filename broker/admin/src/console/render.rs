@@ -28,6 +28,7 @@ static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
         0.05..10.0 => format!("{value:.1}"),
         _ => human::number(whole(value)),
     });
+    templates.add_filter("count", |value: u64, noun: &str| human::count(value, noun));
     templates.add_filter("size", move |bytes: f64| human::size(whole(bytes)));
     templates.add_filter("duration", |seconds: u64| human::duration(seconds.saturating_mul(1000)));
     templates
@@ -50,6 +51,16 @@ static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
         "sessions.html",
         "queues.html",
         "exchanges.html",
+        "exchange.html",
+        "queue.html",
+        "session.html",
+        "retained.html",
+        "connections.html",
+        "schemas.html",
+        "schema.html",
+        "access.html",
+        "explain.html",
+        "amqp.html",
         "messages.html",
         "publish.html",
         "dead-letters.html"

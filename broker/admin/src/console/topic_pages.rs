@@ -84,8 +84,11 @@ pub(super) async fn detail(visit: &Visit<'_>) -> RestResult<Outcome> {
 fn page_query(visit: &Visit<'_>, default_start: &str) -> RestResult<String> {
     let (id, since) = (visit.field("id").map(str::trim), visit.time("since")?.map(|ms| ms.to_string()));
     let start = if since.is_some() { "earliest" } else { visit.field("start").unwrap_or(default_start) };
+    let (partition, offset) = (visit.field("partition"), visit.field("at"));
+    let at =
+        partition.or(offset).map(|_| format!("{}@{}", partition.unwrap_or_default(), offset.unwrap_or("0")));
     Ok(paths::query([
-        ("from", id.or(visit.field("from")).or(Some(start))),
+        ("from", id.or(at.as_deref()).or(visit.field("from")).or(Some(start))),
         ("since", since.as_deref()),
         ("key", visit.field("key")),
         ("filter", visit.field("filter")),

@@ -1,7 +1,9 @@
 //! One request to the console: its fields, its user, and REST calls on that user's behalf.
 
+use super::render::Outcome;
 use crate::forward::{self, Call};
 use crate::maps::CollectMap as _;
+use crate::paths;
 use crate::request::Request;
 use crate::response::{RestError, RestResult};
 use crate::routing::dispatch::{self, Dispatcher};
@@ -12,7 +14,7 @@ use geminga_broker_core::Session;
 use geminga_broker_core::session::Admin;
 use geminga_broker_websocket::producer_message::parse_iso;
 use geminga_common::http::ConnectionInfo;
-use geminga_common::names::TopicName;
+use geminga_common::names::{NamespaceName, TenantName, TopicName};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -34,6 +36,35 @@ impl Visit<'_> {
 
     pub(super) fn required(&self, name: &str) -> RestResult<&str> {
         self.field(name).ok_or_else(|| RestError::bad_request(format!("The field \"{name}\" is empty.")))
+    }
+
+    pub(super) fn namespace(&self) -> RestResult<NamespaceName> {
+        Ok(NamespaceName::parse(self.required("namespace")?)?)
+    }
+
+    /// The path of the request's namespace in the REST API, followed by `suffix`.
+    pub(super) fn in_namespace(&self, suffix: &str) -> RestResult<String> {
+        Ok(paths::namespace(&self.namespace()?) + suffix)
+    }
+
+    /// A field that holds a whole number.
+    pub(super) fn number<T: std::str::FromStr>(&self, name: &str) -> RestResult<Option<T>> {
+        let invalid =
+            |_| RestError::invalid(format_args!("the field \"{name}\" is not a valid whole number"));
+        self.field(name).map(|text| text.trim().parse().map_err(invalid)).transpose()
+    }
+
+    /// Shows a page with one of the notices in `base.html`. It keeps the namespace, and the fields in `kept`.
+    pub(super) fn done(&self, page: &str, kept: &[&str], notice: &str) -> Outcome {
+        let fields = kept.iter().chain(&["namespace"]).map(|name| (*name, self.field(name)));
+        Outcome::redirect(format!("/console/{page}{}", paths::query(fields.chain([("done", Some(notice))]))))
+    }
+
+    /// The tenants that the user administers.
+    pub(super) fn own_tenants(&self) -> RestResult<Vec<TenantName>> {
+        let mut names = self.metadata()?.namespaces().tenants();
+        names.retain(|name| self.session.allows(Permission::TenantAdmin, &Resource::Tenant(name.clone())));
+        Ok(names)
     }
 
     pub(super) fn topic(&self) -> RestResult<TopicName> {

@@ -5,6 +5,7 @@
 //! | `facts` | collects the state of one topic |
 //! | `subscription`, `replication`, `producers`, `storage` | pure rules from that state to findings |
 //! | `groups` | the consumer groups of a topic |
+//! | `inventory` | AMQP queues and MQTT sessions |
 //! | `links` | the broken links between nodes |
 //! | `doctor`, `topic_checks` | the checks of the cluster, and of a broker's topics |
 //!
@@ -13,6 +14,7 @@
 pub(crate) mod doctor;
 mod facts;
 pub(crate) mod groups;
+pub(crate) mod inventory;
 pub(crate) mod links;
 mod producers;
 mod replication;
@@ -54,7 +56,12 @@ pub(crate) fn unavailable(topic: &TopicName, reason: &str) -> Finding {
     Finding { topic: Some(topic.to_string()), ..finding }
 }
 
-fn sort_by_severity(findings: &mut [Finding]) {
+/// A remark that belongs to no topic.
+pub(crate) fn remark(cause: &str, text: String) -> Finding {
+    finding(cause, Severity::Info, text, None)
+}
+
+pub(crate) fn sort_by_severity(findings: &mut [Finding]) {
     findings.sort_by_key(|finding| Reverse(finding.severity));
 }
 

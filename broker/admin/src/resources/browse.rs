@@ -20,7 +20,8 @@ use tokio::time::Instant;
 const FROM: Query = Query::new(
     "from",
     QueryKind::Text,
-    "`earliest` (the default), `latest` for the newest messages, a message id, or `next` of the previous page.",
+    "`earliest` (the default), `latest` for the newest messages, a message id, `PARTITION@OFFSET`, or `next` of the \
+     previous page.",
 );
 const SINCE: Query =
     Query::new("since", QueryKind::Integer, "Skip messages before this time, in milliseconds since 1970.");
@@ -92,6 +93,26 @@ async fn dead_letters(
     Browser { is_dead_letters: true, ..browser }.page(topic).await.map(Json)
 }
 
+/// The partition and the offset in `PARTITION@OFFSET`. The first may be empty unless the topic is partitioned.
+fn parse_offset(
+    topic: &TopicName,
+    count: Option<u32>,
+    partition: &str,
+    offset: &str,
+) -> RestResult<(TopicName, u64)> {
+    let offset =
+        offset.parse().map_err(|_| RestError::invalid("the offset must be a whole number from 0"))?;
+    let own = topic.partition_index().unwrap_or(0);
+    match (count, partition.parse::<u32>()) {
+        (Some(count), Ok(index)) if index < count => Ok((topic.partition(index), offset)),
+        (Some(count), _) => {
+            Err(RestError::invalid(format_args!("an offset needs a partition from 0 to {}", count - 1)))
+        }
+        (None, index) if partition.is_empty() || index == Ok(own) => Ok((topic.clone(), offset)),
+        (None, _) => Err(RestError::invalid(format_args!("{topic} has only partition {own}"))),
+    }
+}
+
 fn size_of(message: &BrowsedMessage) -> usize {
     message.value.as_ref().map_or(0, String::len)
 }
@@ -113,6 +134,11 @@ impl<'a> Browser<'a> {
     async fn page(&self, topic: &TopicName) -> RestResult<MessagePage> {
         require_persistent(topic)?;
         let count = partitions_of(self.rest, topic);
+        if let Some((partition, offset)) = self.req.query(FROM).and_then(|from| from.split_once('@')) {
+            let (topic, offset) = parse_offset(topic, count, partition, offset)?;
+            let owners = if count.is_some() { FanOut::new(self.rest) } else { FanOut::single(self.rest) };
+            return self.partition(owners, &topic, Start::Offset(offset), self.limit).await;
+        }
         let start = match self.req.query(FROM) {
             None | Some("earliest") => {
                 Start::At(Cursor::start(count.map_or(topic.partition_index(), |_| Some(0))))
@@ -123,7 +149,7 @@ impl<'a> Browser<'a> {
         match (count, start) {
             (None, _) => self.partition(FanOut::single(self.rest), topic, start, self.limit).await,
             (Some(count), Start::At(from)) => self.in_turn(topic, count, from).await,
-            (Some(count), Start::Latest) => self.newest(topic, count).await,
+            (Some(count), _) => self.newest(topic, count).await,
         }
     }
 
@@ -136,6 +162,7 @@ impl<'a> Browser<'a> {
     ) -> RestResult<MessagePage> {
         let from = match start {
             Start::At(cursor) => cursor.to_string(),
+            Start::Offset(offset) => format!("@{offset}"),
             Start::Latest => "latest".to_owned(),
         };
         let read = async |subscription: Option<&SubscriptionName>| {

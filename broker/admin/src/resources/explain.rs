@@ -14,7 +14,7 @@ use crate::response::{Json, RestError, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{Permission, TopicOperation};
-use geminga_common::names::SubscriptionName;
+use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::admin::Diagnosis;
 
 const SUBSCRIPTION: Query =
@@ -37,9 +37,20 @@ async fn explain_topic(
     KnownTopic(topic): &KnownTopic,
 ) -> RestResult<Json<Diagnosis>> {
     let subscription = req.query(SUBSCRIPTION).map(SubscriptionName::parse).transpose()?;
-    let only = subscription.as_ref();
+    diagnose(rest, None, topic, subscription.as_ref(), req.flag(WITH_GROUPS)).await.map(Json)
+}
+
+/// Explains a topic, or only its subscription or consumer group of one name. Without `reach`, a non-partitioned topic
+/// of another broker is answered with a redirect.
+pub(super) async fn diagnose<'a>(
+    rest: &'a Rest,
+    reach: Option<FanOut<'a>>,
+    topic: &TopicName,
+    only: Option<&'a SubscriptionName>,
+    with_groups: bool,
+) -> RestResult<Diagnosis> {
     let parts = each_target(rest, topic, |owners, target| async move {
-        match owners.explain(&target, only).await {
+        match reach.unwrap_or(owners).explain(&target, only).await {
             Ok(part) => Ok(Some(part.findings)),
             Err(ApiError::SubscriptionNotFound { .. }) => Ok(None),
             Err(ApiError::TopicNotFound(_)) if is_partition(rest, &target) => {
@@ -52,15 +63,15 @@ async fn explain_topic(
         }
     });
     let mut parts: Vec<_> = parts.await?.into_iter().flatten().collect();
-    if req.flag(WITH_GROUPS) {
+    if with_groups {
         let groups = explain::groups::explain(&rest.backend, topic, only).await;
         parts.extend((!groups.is_empty()).then_some(groups));
     }
-    match subscription {
+    match only.cloned() {
         Some(subscription) if parts.is_empty() => {
             Err(RestError::from(ApiError::SubscriptionNotFound { topic: topic.clone(), subscription }))
         }
-        _ => Ok(Json(explain::merge(topic, parts))),
+        _ => Ok(explain::merge(topic, parts)),
     }
 }
 

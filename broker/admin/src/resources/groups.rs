@@ -2,20 +2,24 @@
 //!
 //! A group is as visible as a subscription's stats, and deleting it needs access to the subscription of its name.
 
-use super::{namespace_path, topic_path};
+use super::{namespace_path, require_level, topic_path};
 use crate::api::ApiError;
 use crate::extract::{KnownNamespace, KnownTopic};
 use crate::query::{Query, QueryKind};
-use crate::request::Request;
+use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
-use crate::route::{DELETE, GET, Route};
+use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
-use geminga_broker_auth::{NamespaceOperation, Permission, TopicOperation};
+use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_core::TopicError;
-use geminga_broker_core::groups::{Deletion, GroupQuery, GroupState, GroupStatus};
+use geminga_broker_core::groups::{
+    Deletion, GroupQuery, GroupState, GroupStatus, OffsetChange, ResetPlan, ResetRefusal, ResetTarget,
+};
+use geminga_common::error::Code;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// A broker that combines the answers of partitions turns this off, and asks the coordinators once.
@@ -32,6 +36,17 @@ pub(crate) fn routes() -> Vec<Route> {
             .doc("Get the members, offsets and lag of a Kafka consumer group (Geminga extension)"),
         Route::new(DELETE, &one, Permission::Namespace(NamespaceOperation::Unsubscribe), delete)
             .doc("Delete a Kafka consumer group that has no members (Geminga extension)"),
+        Route::new(
+            POST,
+            format!("{one}/reset"),
+            Permission::Namespace(NamespaceOperation::ClearBacklog),
+            reset,
+        )
+        .body::<ResetRequest>()
+        .not_idempotent()
+        .doc(
+            "Reset the offsets of a Kafka group that has no members, or count the effect (Geminga extension)",
+        ),
         Route::new(GET, topic_path("/groups"), Permission::Topic(TopicOperation::GetStats), list_of_topic)
             .doc("List the Kafka consumer groups of a topic, with their lag in it (Geminga extension)"),
     ]
@@ -61,7 +76,33 @@ struct GroupDetails {
     lag: Option<u64>,
 }
 
-fn unavailable(error: TopicError) -> ApiError {
+/// A reset of a group's offsets.
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct ResetRequest {
+    to: ResetTarget,
+    /// The full name of a topic or partition. Default: all topics for which the group has an offset.
+    topic: Option<String>,
+    /// Count the effect, and change nothing. This also works while the group has members.
+    #[serde(default)]
+    dry_run: bool,
+}
+
+/// The effect of a reset.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct ResetResult {
+    dry_run: bool,
+    /// The members that must leave before the reset.
+    members: usize,
+    /// The stored messages that the group will never read.
+    skipped: u64,
+    /// The messages that it will read again.
+    repeated: u64,
+    partitions: Vec<OffsetChange>,
+}
+
+pub(super) fn unavailable(error: TopicError) -> ApiError {
     match error {
         TopicError::NotReady => ApiError::Moving("a group coordinator is unavailable; try again".to_owned()),
         error => ApiError::Unavailable(format!("cannot load consumer groups: {error}")),
@@ -69,7 +110,7 @@ fn unavailable(error: TopicError) -> ApiError {
 }
 
 fn not_found(group: &SubscriptionName) -> RestError {
-    RestError::not_found(format!("Consumer group {group} does not exist"))
+    RestError::not_found(format!("{}: Consumer group {group} does not exist", Code::NOT_FOUND))
 }
 
 async fn summaries(
@@ -119,6 +160,47 @@ async fn delete(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestR
             "Consumer group {name} has members. Stop its consumers first"
         ))),
     }
+}
+
+async fn reset(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult<Json<ResetResult>> {
+    let (name, ResetRequest { to, topic, dry_run }) = (req.subscription()?, typed(req.json_required()?)?);
+    let (groups, namespace) = (rest.backend.0.groups(), &namespace.name);
+    let only = topic.as_deref().map(TopicName::parse).transpose()?;
+    if let Some(other) = only.as_ref().filter(|it| it.namespace() != namespace) {
+        return Err(RestError::invalid(format_args!("{other} is not in the group's namespace {namespace}")));
+    }
+    require_level(rest, Level::EXTENDED_STATE, "resetting offsets").await?;
+    let precondition =
+        |text| RestError::precondition(format!("{}: group {name} {text}", Code::PRECONDITION_FAILED));
+    let refused = |refusal| match refusal {
+        ResetRefusal::NotFound => not_found(&name),
+        ResetRefusal::UnknownTopic(topic) => RestError::not_found(format!(
+            "{}: {topic} does not exist, or Kafka clients cannot read it",
+            Code::TOPIC_NOT_FOUND
+        )),
+        ResetRefusal::HasMembers => precondition("has members. Stop its consumers first"),
+        ResetRefusal::Full => precondition("has a full coordinator. Delete unused groups first"),
+    };
+    let plan = groups.plan_reset(namespace, name.as_str(), only, to).await.map_err(unavailable)?;
+    let ResetPlan { members, changes } = plan.map_err(refused)?;
+    if changes.is_empty() {
+        return Err(precondition("has no offset to move. Name a topic, and a position other than a shift"));
+    }
+    for change in &changes {
+        let resource = Resource::Subscription(change.topic.clone(), name.clone());
+        let allowed = rest.session.check(Permission::Topic(TopicOperation::ResetCursor), &resource);
+        allowed.map_err(|refusal| ApiError::Forbidden(refusal.to_string()))?;
+    }
+    if !dry_run {
+        groups
+            .reset(namespace, name.as_str(), changes.clone())
+            .await
+            .map_err(unavailable)?
+            .map_err(refused)?;
+    }
+    let (skipped, repeated) =
+        (changes.iter().map(|it| it.skipped).sum(), changes.iter().map(|it| it.repeated).sum());
+    Ok(Json(ResetResult { dry_run, members, skipped, repeated, partitions: changes }))
 }
 
 /// The warning in the stats of a topic that has consumer groups and no retention.

@@ -1,4 +1,4 @@
-//! MQTT sessions, and AMQP queues and exchanges. Any broker answers, by asking the coordinators.
+//! MQTT sessions and retained messages, and AMQP queues and exchanges. Any broker answers, by asking the coordinators.
 //!
 //! They belong to many roles, so only the tenant's administrators see them. Their names may hold any character,
 //! and are therefore passed in the query.
@@ -12,9 +12,10 @@ use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, Route};
 use crate::state::Rest;
 use geminga_broker_auth::Permission;
-use geminga_broker_catalog::inventory::{AmqpExchange, AmqpQueue, MqttSession};
+use geminga_broker_catalog::inventory::{AmqpExchange, AmqpQueue, MqttSession, RetainedMessage};
 use geminga_broker_core::TopicError;
 use geminga_broker_core::inventory::Page;
+use geminga_common::error::Code;
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1000;
@@ -22,14 +23,22 @@ const PAGE_MAX: usize = 1000;
 const FROM: Query = Query::new("from", QueryKind::Text, "The lowest name to list.");
 const LIMIT: Query =
     Query::new("limit", QueryKind::Integer, "The most items to list, up to 1000. Default 100.");
-const NAME: Query = Query::new("name", QueryKind::Text, "The name or client id. Required.");
+const FILTER: Query = Query::new(
+    "filter",
+    QueryKind::Text,
+    "An MQTT topic filter. The default, `#`, leaves out names that start with `$`.",
+);
+pub(super) const NAME: Query = Query::new("name", QueryKind::Text, "The name or client id. Required.");
 
 pub(crate) fn routes() -> Vec<Route> {
-    let [sessions, queues, exchanges] =
-        ["/mqttSessions", "/amqpQueues", "/amqpExchanges"].map(namespace_path);
+    let [sessions, retained, queues, exchanges] =
+        ["/mqttSessions", "/mqttRetained", "/amqpQueues", "/amqpExchanges"].map(namespace_path);
     let admin = Permission::TenantAdmin;
     let lists = [
         Route::new(GET, &sessions, admin, list::<MqttSession>).doc("List MQTT sessions (Geminga extension)"),
+        Route::new(GET, &retained, admin, list::<RetainedMessage>)
+            .query(&[FILTER])
+            .doc("List retained MQTT messages (Geminga extension)"),
         Route::new(GET, &queues, admin, list::<AmqpQueue>).doc("List AMQP queues (Geminga extension)"),
         Route::new(GET, &exchanges, admin, list::<AmqpExchange>)
             .doc("List AMQP exchanges and their bindings (Geminga extension)"),
@@ -37,6 +46,8 @@ pub(crate) fn routes() -> Vec<Route> {
     let deletions = [
         Route::new(DELETE, &sessions, admin, delete::<MqttSession>)
             .doc("Delete an MQTT session and disconnect its client (Geminga extension)"),
+        Route::new(DELETE, &retained, admin, delete::<RetainedMessage>)
+            .doc("Delete a retained MQTT message (Geminga extension)"),
         Route::new(DELETE, &queues, admin, delete::<AmqpQueue>)
             .doc("Delete an AMQP queue and its messages (Geminga extension)"),
         Route::new(DELETE, &exchanges, admin, delete::<AmqpExchange>)
@@ -46,20 +57,44 @@ pub(crate) fn routes() -> Vec<Route> {
     lists.chain(deletions.map(|route| route.query(&[NAME]))).collect()
 }
 
-trait Item: Sized + 'static {
+pub(super) trait Item: Sized + 'static {
     const NOUN: &str;
+    const HAS_FILTER: bool = false;
+
+    fn name(&self) -> &str;
+}
+
+impl Item for RetainedMessage {
+    const NOUN: &str = "Retained message";
+    const HAS_FILTER: bool = true;
+
+    fn name(&self) -> &str {
+        &self.name
+    }
 }
 
 impl Item for MqttSession {
     const NOUN: &str = "MQTT session";
+
+    fn name(&self) -> &str {
+        &self.name
+    }
 }
 
 impl Item for AmqpQueue {
     const NOUN: &str = "AMQP queue";
+
+    fn name(&self) -> &str {
+        &self.name
+    }
 }
 
 impl Item for AmqpExchange {
     const NOUN: &str = "AMQP exchange";
+
+    fn name(&self) -> &str {
+        &self.name
+    }
 }
 
 fn failure(error: TopicError) -> RestError {
@@ -70,8 +105,31 @@ fn failure(error: TopicError) -> RestError {
     }
 }
 
+pub(super) fn required(req: &Request, parameter: Query) -> RestResult<&str> {
+    let missing = || RestError::invalid(format_args!("the query parameter {} is missing", parameter.name));
+    req.query(parameter).ok_or_else(missing)
+}
+
+fn missing<T: Item>(name: &str) -> RestError {
+    RestError::not_found(format!("{}: {} {name:?} does not exist", Code::NOT_FOUND, T::NOUN))
+}
+
+/// The item that the request names.
+pub(super) async fn find<T: Item>(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult<T> {
+    let name = required(req, NAME)?;
+    let source = rest.backend.0.inventory::<T>().await.map_err(failure)?.ok_or_else(|| missing::<T>(name))?;
+    let page = Page { from: name.to_owned(), limit: 1, filter: None };
+    let mut found = source.list(&namespace.name, page).await.map_err(failure)?;
+    found.pop().filter(|it| it.name() == name).ok_or_else(|| missing::<T>(name))
+}
+
 async fn list<T: Item>(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult<Json<Vec<T>>> {
+    let filter = req.query(FILTER).map(str::to_owned);
+    if filter.is_some() && !T::HAS_FILTER {
+        return Err(RestError::invalid("only retained messages have a filter"));
+    }
     let page = Page {
+        filter,
         from: req.query(FROM).unwrap_or_default().to_owned(),
         limit: req.number_up_to(LIMIT, PAGE_MAX)?.unwrap_or(PAGE_DEFAULT),
     };
@@ -82,10 +140,9 @@ async fn list<T: Item>(rest: &Rest, req: &Request, namespace: &KnownNamespace) -
 }
 
 async fn delete<T: Item>(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult {
-    let name =
-        req.query(NAME).ok_or_else(|| RestError::bad_request("The query parameter name is missing"))?;
+    let name = required(req, NAME)?;
     match rest.backend.0.inventory::<T>().await.map_err(failure)? {
         Some(source) if source.delete(&namespace.name, name).await.map_err(failure)? => Ok(NoContent),
-        _ => Err(RestError::not_found(format!("{} {name:?} does not exist", T::NOUN))),
+        _ => Err(missing::<T>(name)),
     }
 }

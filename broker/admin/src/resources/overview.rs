@@ -17,6 +17,7 @@ use crate::route::{GET, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_catalog::DomainMode;
+use geminga_broker_core::session::Admin;
 use geminga_broker_core::topic::snapshot::Snapshot;
 use geminga_broker_core::unloaded_stats::UnloadedTopic;
 use geminga_broker_storage::managed_ledger::LedgerWindow;
@@ -96,8 +97,9 @@ fn session_activity(subscribers: u64) -> Activity {
     Activity { connected_consumers: subscribers, mqtt_subscribers: subscribers, ..Activity::default() }
 }
 
-async fn this_broker(rest: &Rest) -> ClusterOverview {
-    let (admin, mut total) = (&rest.backend.0, Activity::default());
+/// The topics, groups and sessions that this broker reports.
+pub(super) async fn broker_activity(admin: &Admin) -> Activity {
+    let mut total = Activity::default();
     let (loaded, unloaded) = admin.reported_topics(None).await;
     let (unanswered, groups) = tokio::join!(
         admin.snapshot_each(loaded, |_, topic| total += activity(&topic)),
@@ -107,6 +109,12 @@ async fn this_broker(rest: &Rest) -> ClusterOverview {
     groups.iter().flat_map(|(_, groups)| groups).for_each(|group| total += group_load::of_group(group));
     admin.session_consumers().into_iter().for_each(|(_, count)| total += session_activity(count));
     total.backlog_is_estimate |= unanswered > 0 || unloaded.incomplete.is_some();
+    total
+}
+
+async fn this_broker(rest: &Rest) -> ClusterOverview {
+    let (admin, total) = (&rest.backend.0, broker_activity(&rest.backend.0).await);
+    rest.history.set_backlog(total.backlog_messages);
     let bucket = |(bound, count): &(f64, u64)| (bound.is_finite().then_some(*bound), *count);
     let broker = BrokerOverview {
         id: admin.cluster().member().name().to_owned(),
@@ -156,7 +164,7 @@ struct TopicRange<'a> {
     last: Option<&'a str>,
 }
 
-fn listed_name(rest: &Rest, topic: &TopicName) -> TopicName {
+pub(super) fn listed_name(rest: &Rest, topic: &TopicName) -> TopicName {
     let is_partition = topic.partition_index().is_some() && rest.namespaces.partition_count(topic).is_some();
     if is_partition { topic.base() } else { topic.clone() }
 }

@@ -1,6 +1,7 @@
 //! Schemas of topics.
 
-use super::Properties;
+use super::{Properties, namespace_path};
+use crate::extract::KnownNamespace;
 use crate::query::Query;
 use crate::record_schemas::Stored;
 use crate::request::{Request, number};
@@ -9,13 +10,13 @@ use crate::route::{ANY, DELETE, GET, POST, Route};
 use crate::state::Rest;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use geminga_broker_auth::{Permission, TopicOperation};
+use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_catalog::{Deleted, SchemaCompatibility};
 use geminga_broker_core::schema_compatibility;
 use geminga_broker_schema::{
     SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema, join_key_value, split_key_value,
 };
-use geminga_common::names::TopicName;
+use geminga_common::names::{Domain, TopicName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -46,6 +47,19 @@ pub(crate) fn routes() -> Vec<Route> {
             Authenticated,
         ),
         Route::refuse::<TopicName>(ANY, at("/*"), Authenticated, RestError::unknown_path()),
+    ]
+}
+
+/// This route must precede those of policies, which match any path below a namespace.
+pub(crate) fn namespace_routes() -> Vec<Route> {
+    vec![
+        Route::new(
+            GET,
+            namespace_path("/schemas"),
+            Permission::Namespace(NamespaceOperation::GetTopics),
+            topics,
+        )
+        .doc("List the local names of the topics that have a schema (Geminga extension)"),
     ]
 }
 
@@ -123,6 +137,16 @@ impl From<SchemaVersion> for VersionNumber {
     fn from(version: SchemaVersion) -> Self {
         Self { version: version.0 as i64 }
     }
+}
+
+async fn topics(rest: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult<Json<Vec<String>>> {
+    let mut names = rest.schemas.topics(&namespace.name).await?;
+    names.retain(|local| {
+        TopicName::new(Domain::Persistent, namespace.name.clone(), local).is_ok_and(|it| {
+            rest.session.allows(Permission::Topic(TopicOperation::GetMetadata), &Resource::Topic(it))
+        })
+    });
+    Ok(Json(names))
 }
 
 async fn latest(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<SchemaInfo>> {

@@ -5,6 +5,7 @@ use super::{gzip, table};
 use crate::backend::Backend;
 use crate::browse::RunningRedrives;
 use crate::forward::{Call, Forwarder, envelope};
+use crate::history::History;
 use crate::request::{Request, path_segments};
 use crate::response::{HttpResponse, RestError, RestResult, Retry, empty_response};
 use crate::route::{ResponseFuture, Route};
@@ -29,7 +30,8 @@ use std::sync::Arc;
 pub(crate) struct Dispatcher {
     pub(crate) core: Arc<Core>,
     metadata_url: Arc<str>,
-    limiters: PortLimiters,
+    pub(crate) limiters: PortLimiters,
+    pub(crate) history: History,
     redrives: RunningRedrives,
     amqp: AmqpServer,
     failure_log: LogLimiter,
@@ -42,8 +44,16 @@ impl Dispatcher {
         limiters: PortLimiters,
         amqp: AmqpServer,
     ) -> Arc<Self> {
-        let (redrives, failure_log) = Default::default();
-        Arc::new(Self { core, metadata_url: metadata_url.into(), limiters, redrives, amqp, failure_log })
+        let (history, redrives, failure_log) = Default::default();
+        Arc::new(Self {
+            core,
+            metadata_url: metadata_url.into(),
+            limiters,
+            history,
+            redrives,
+            amqp,
+            failure_log,
+        })
     }
 
     fn authorize(&self, session: Session, route: &'static Route, req: &mut Request) -> RestResult<Rest> {
@@ -58,6 +68,7 @@ impl Dispatcher {
             schemas: admin.schemas().clone(),
             backend: Backend(admin),
             redrives: self.redrives.clone(),
+            history: self.history.clone(),
             forwarder: Forwarder { core: self.core.clone() },
             clock: self.core.clock().clone(),
             metadata_url: self.metadata_url.clone(),

@@ -7,7 +7,7 @@ use geminga_broker_core::groups::*;
 use geminga_broker_core::testing::auth::secure_core;
 use geminga_broker_core::testing::{TestCluster, TestCore, topic};
 use geminga_broker_core::{Config, Core, MetricsLevel, Plugins, TopicError};
-use geminga_common::names::NamespaceName;
+use geminga_common::names::{NamespaceName, TopicName};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
@@ -63,6 +63,27 @@ impl GroupSource for Source {
             _ => Deletion::NotFound,
         };
         ready(Ok(deletion)).boxed()
+    }
+
+    fn plan_reset(
+        &self,
+        _: &NamespaceName,
+        name: &str,
+        _: Option<TopicName>,
+        _: ResetTarget,
+    ) -> BoxFuture<'_, Result<Result<ResetPlan, ResetRefusal>, TopicError>> {
+        let plan =
+            ResetPlan { members: 0, changes: vec![OffsetChange::new(topic("t"), Some(3), 10, (0, 10))] };
+        ready(Ok(if name == "x" { Err(ResetRefusal::NotFound) } else { Ok(plan) })).boxed()
+    }
+
+    fn reset(
+        &self,
+        _: &NamespaceName,
+        _: &str,
+        _: Vec<OffsetChange>,
+    ) -> BoxFuture<'_, Result<Result<(), ResetRefusal>, TopicError>> {
+        ready(Ok(Err(ResetRefusal::HasMembers))).boxed()
     }
 }
 
@@ -123,6 +144,22 @@ async fn groups_are_listed_described_and_deleted() {
         ])
         .await;
     assert!(get(&server, "/metrics/").await.contains("pulsar_version_info"));
+}
+
+#[tokio::test]
+async fn a_dry_run_counts_and_an_invalid_reset_is_refused() {
+    let (server, _source) = start(Config::default()).await;
+    let [reset, missing] = ["g", "x"].map(|name| format!("{GROUPS}/{name}/reset"));
+    server
+        .table(&[
+            ("POST", &reset, r#"{"to":"latest","dryRun":true}"#, 200, r#""skipped":7,"repeated":0"#),
+            ("POST", &reset, r#"{"to":"latest"}"#, 412, "has members"),
+            ("POST", &reset, r#"{"to":"latest","dry_run":true}"#, 400, "unknown field"),
+            ("POST", &reset, r#"{"to":{"offset":-1}}"#, 400, "invalid request body"),
+            ("POST", &reset, r#"{"to":"latest","topic":"other/ns/t"}"#, 400, "not in the group's namespace"),
+            ("POST", &missing, r#"{"to":"earliest"}"#, 404, "does not exist"),
+        ])
+        .await;
 }
 
 #[tokio::test]

@@ -1,10 +1,11 @@
 //! The trait that a protocol with consumer groups implements, and the place where it registers.
 
+use super::reset::{OffsetChange, ResetPlan, ResetRefusal, ResetTarget};
 use super::status::{Deletion, GroupQuery, GroupStatus};
 use crate::error::TopicError;
 use futures::future::BoxFuture;
 use geminga_common::clock::Mono;
-use geminga_common::names::NamespaceName;
+use geminga_common::names::{NamespaceName, TopicName};
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -38,6 +39,23 @@ pub trait GroupSource: Send + Sync {
         namespace: &'a NamespaceName,
         group: &'a str,
     ) -> BoxFuture<'a, Result<Deletion, TopicError>>;
+
+    /// Finds the effect of a reset on one topic or partition, or else on all that the group has offsets for.
+    fn plan_reset<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
+        group: &'a str,
+        only: Option<TopicName>,
+        target: ResetTarget,
+    ) -> BoxFuture<'a, Result<Result<ResetPlan, ResetRefusal>, TopicError>>;
+
+    /// Stores the offsets of a plan, if the group has no members. It may be repeated.
+    fn reset<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
+        group: &'a str,
+        changes: Vec<OffsetChange>,
+    ) -> BoxFuture<'a, Result<Result<(), ResetRefusal>, TopicError>>;
 }
 
 #[derive(Default)]

@@ -30,6 +30,7 @@ pub(crate) mod storage;
 mod tests;
 
 pub(crate) use accounts::{Direction, Quotas, SharedQuotas};
+pub use activity::Activity;
 pub(crate) use budget::{BudgetShares, PublishPermit};
 pub(crate) use limiter::{Amount, Rate, RateLimiter, Unit, Wait};
 pub use limits::RateScope;

@@ -37,8 +37,8 @@ const SNAPSHOT_CONCURRENCY: usize = 64;
 /// How long [`Admin::snapshot_all`] waits for the next answer before it leaves out the remaining topics.
 const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Unrestricted access to topics and metadata. Only [`crate::Session::admin`] creates it, after an authorization
-/// check, and its holder must use it only for the operation that was checked.
+/// Unrestricted access to topics and metadata. For a client, only [`crate::Session::admin`] creates it, after an
+/// authorization check, and its holder must use it only for the operation that was checked.
 #[derive(Clone)]
 pub struct Admin {
     core: Arc<Core>,
@@ -53,6 +53,12 @@ impl Admin {
 
     pub(super) fn new(core: Arc<Core>) -> Self {
         Self { core }
+    }
+
+    /// Access for the broker's own statistics. No request of a client may use it.
+    #[must_use]
+    pub fn of_broker(core: &Arc<Core>) -> Self {
+        Self::new(core.clone())
     }
 
     /// Tenants, namespaces, policies and partition counts.
@@ -153,6 +159,13 @@ impl Admin {
     #[must_use]
     pub fn tenant_usage_on_broker(&self) -> BTreeMap<TenantName, TenantUsage> {
         self.core.usage.on_broker()
+    }
+
+    /// The traffic on this broker of the tenants that were active in the last few seconds.
+    #[must_use]
+    pub fn recent_activity(&self) -> Vec<(TenantName, crate::quota::Activity)> {
+        let quotas = &self.core.topics.context.quotas;
+        quotas.storage.recent.list().into_iter().map(|it| (it.clone(), quotas.activity(&it))).collect()
     }
 
     /// The broker's clock.

@@ -4,7 +4,10 @@
 
 use crate::core::Core;
 use crate::error::TopicError;
-use crate::groups::{Deletion, Detail, GroupQuery, GroupSource, GroupStatus, LocalGroups};
+use crate::groups::{
+    Deletion, Detail, GroupQuery, GroupSource, GroupStatus, LocalGroups, OffsetChange, ResetPlan,
+    ResetRefusal, ResetTarget,
+};
 use futures::StreamExt as _;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{NamespaceName, TopicName};
@@ -70,6 +73,29 @@ impl GroupAdmin<'_> {
     pub async fn delete(self, namespace: &NamespaceName, group: &str) -> Result<Deletion, TopicError> {
         let Some(source) = self.source().await? else { return Ok(Deletion::NotFound) };
         source.delete(namespace, group).await
+    }
+
+    /// See [`GroupSource::plan_reset`].
+    pub async fn plan_reset(
+        self,
+        namespace: &NamespaceName,
+        group: &str,
+        only: Option<TopicName>,
+        target: ResetTarget,
+    ) -> Result<Result<ResetPlan, ResetRefusal>, TopicError> {
+        let Some(source) = self.source().await? else { return Ok(Err(ResetRefusal::NotFound)) };
+        source.plan_reset(namespace, group, only, target).await
+    }
+
+    /// See [`GroupSource::reset`].
+    pub async fn reset(
+        self,
+        namespace: &NamespaceName,
+        group: &str,
+        changes: Vec<OffsetChange>,
+    ) -> Result<Result<(), ResetRefusal>, TopicError> {
+        let Some(source) = self.source().await? else { return Ok(Err(ResetRefusal::NotFound)) };
+        source.reset(namespace, group, changes).await
     }
 
     /// The groups that this broker coordinates. If measuring their lag is slow, this returns the previous

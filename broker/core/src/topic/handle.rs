@@ -108,6 +108,11 @@ impl TopicHandle {
         super::task::resume(&self.mailbox, wrap)
     }
 
+    /// Finds the entry that holds a message index, or else the next entry, in the log or in the compacted view.
+    pub async fn locate(&self, index: u64) -> Result<geminga_common::ids::Position, TopicError> {
+        super::indexed::read::locate(&self.resume(Message::Reader), index).await
+    }
+
     /// Prepares the topic for [`Self::append`].
     pub(crate) async fn index_batches(&self) -> Result<(), TopicError> {
         let (reply, ready) = Reply::channel();

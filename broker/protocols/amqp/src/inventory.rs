@@ -41,6 +41,7 @@ fn describe_binding(binding: &Binding) -> AmqpBinding {
     let (Destination::Queue(destination) | Destination::Exchange(destination)) = binding.destination.clone();
     let to_exchange = matches!(binding.destination, Destination::Exchange(_));
     AmqpBinding {
+        id: binding.properties_key(),
         destination,
         to_exchange,
         routing_key: binding.key.clone(),

@@ -25,6 +25,6 @@ mod writer;
 pub use declarations::{DEFAULT_TYPE_PROPERTY, exchange_types};
 pub use format::AmqpFormat;
 pub use management::{
-    Connections, Exchanges, Management, ManagementError, Messages, Policies, QueueDeletion, Queues,
+    Backlog, Connections, Exchanges, Management, ManagementError, Messages, Policies, QueueDeletion, Queues,
 };
 pub use server::AmqpServer;

@@ -3,6 +3,7 @@
 use crate::wire::Arguments;
 use geminga_broker_auth::Principal;
 use geminga_common::names::NamespaceName;
+use geminga_common::open_connection::OpenConnection;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,6 +45,17 @@ pub(crate) struct Connection {
     pub(crate) parts: Listing<(u16, u64), Option<Consumer>>,
     /// Set to the reason when an administrator closes it.
     pub(crate) closed: SetOnce<String>,
+}
+
+impl Connection {
+    /// Describes the client in the list that all protocols share.
+    pub(crate) fn describe(&self, open: &OpenConnection) {
+        let property = |name| self.terms.client_properties.table().text(name).unwrap_or_default();
+        open.set_name(property("connection_name"));
+        open.set_software(format!("{} {}", property("product"), property("version")).trim());
+        open.add_namespace(&self.namespace);
+        open.identify("amqp", &self.principal.role());
+    }
 }
 
 pub(crate) type Connections = Listing<u64, Arc<Connection>>;

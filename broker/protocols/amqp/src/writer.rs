@@ -4,6 +4,7 @@ use crate::error::{Exception, ReplyCode};
 use crate::wire::{FRAME_MIN, Output};
 use amq_protocol::protocol::connection::{AMQPMethod, Blocked, Unblocked};
 use futures::FutureExt as _;
+use geminga_common::byte_meter::Metered;
 use geminga_common::tls::WriteHalf;
 use std::pin::{Pin, pin};
 use std::time::Duration;
@@ -31,14 +32,14 @@ pub(crate) struct Writer {
     pub(crate) out: Output,
     /// Whether the client understands `connection.blocked`.
     pub(crate) announces_blocking: bool,
-    socket: WriteHalf,
+    socket: Metered<WriteHalf>,
     ticks: Interval,
     sends_heartbeats: bool,
     needs_flush: bool,
 }
 
 impl Writer {
-    pub(crate) fn new(socket: WriteHalf) -> Self {
+    pub(crate) fn new(socket: Metered<WriteHalf>) -> Self {
         Self {
             out: Output::new(FRAME_MIN),
             announces_blocking: false,

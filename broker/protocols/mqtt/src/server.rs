@@ -97,7 +97,9 @@ impl MqttServer {
         permit: &'a ConnectionPermit,
         default_namespace: &'a NamespaceName,
     ) -> BoxFuture<'a, ()> {
-        self.serve_duplex(stream.peer_certificate(), Box::new(stream), address, permit, default_namespace)
+        let (certificate, stream) =
+            (stream.peer_certificate(), permit.connection().meter.clone().wrap(stream));
+        self.serve_duplex(certificate, Box::new(stream), address, permit, default_namespace)
     }
 
     /// Like [`Self::serve`], for any byte stream.
@@ -156,6 +158,11 @@ impl MqttServer {
             .inspect_err(|error| deps.warn(namespace, error))?;
         let peer: Arc<dyn Client> = Arc::new(Peer { id: core.next_id(), address: address.clone() });
         let quota = access.identity.admit(namespace.tenant(), &peer).await?;
+        let listed = arrival.permit.connection();
+        listed.set_name(&connect.client_id);
+        listed.set_software(if connect.version == Version::V5 { "MQTT 5" } else { "MQTT 3" });
+        listed.add_namespace(namespace);
+        listed.identify("mqtt", &access.identity.principal().role());
 
         let applicant = Box::new(Applicant { connect, access, address });
         let route =

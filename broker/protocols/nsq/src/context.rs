@@ -59,6 +59,14 @@ impl<'a> Context<'a> {
         self.core().access_changes().is_some()
     }
 
+    /// Lists the connection for administrators.
+    pub(crate) fn identify(self, session: &Session, software: &str) {
+        let listed = self.permit.connection();
+        listed.set_software(software);
+        listed.add_namespace(self.namespace);
+        listed.identify("nsq", &session.principal().role());
+    }
+
     pub(crate) async fn topic(self, session: &Session, name: &Name) -> Result<Topic, LeaseError> {
         self.core().require_level(Level::QUEUES, "the NSQ protocol").await?;
         Ok(self.shared.leases.topic(session, &name.topic(self.namespace)))

@@ -105,10 +105,11 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin, p
     let (abort, (writer_alive, writer_ended)) = (CancellationToken::new(), tokio::sync::oneshot::channel());
     let (aborted, pool, writing_to) =
         (abort.clone().cancelled_owned(), shared.catch_up.clone(), peer.clone());
+    let meter = permit.connection().meter.clone();
     let _abort_on_return = abort.drop_guard();
     core.tasks().spawn(format!("writer {address}"), OnFailure::Log, async move {
         tokio::select! {
-            socket = writer::drain(&writing_to, write_half, &pool) => drop(writer_alive.send(socket)),
+            socket = writer::drain(&writing_to, write_half, meter, &pool) => drop(writer_alive.send(socket)),
             () = aborted => writing_to.outbox.close(),
         }
     });
@@ -117,6 +118,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin, p
             core: core.clone(),
             session: Session::unauthenticated(core.clone(), address.to_string().into()),
             peer: peer.clone(),
+            listed: permit.connection().clone(),
         },
         input: Input::new(),
         partial_frame: PartialFrame::new(shared.partial_frames.clone()),
@@ -210,7 +212,8 @@ impl Connection<'_> {
                 () = tokio::time::sleep(check_again.unwrap_or_default()), if check_again.is_some() => {}
                 read = self.input.read(socket), if reading => match read {
                     Ok(0) => return End::ClosedByPeer,
-                    Ok(_) => {
+                    Ok(bytes) => {
+                        self.cx.listed.meter.received(bytes);
                         if let Err(end) = self.handle_read().await {
                             return end;
                         }

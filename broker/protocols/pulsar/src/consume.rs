@@ -93,7 +93,7 @@ async fn create(cx: &Context, command: &wire::CommandSubscribe) -> Result<Consum
         schema: command.schema.as_ref().map(|schema| schemas::from_wire(cx, schema)),
     };
     let spec = spec(&cx.peer, &name, command, cx.core.exposes_entry_metadata())?;
-    cx.session.subscribe(&name, spec, &options).await
+    cx.session.subscribe(&name, spec, &options).await.inspect(|_| cx.listed.add_namespace(name.namespace()))
 }
 
 pub(crate) fn spec(

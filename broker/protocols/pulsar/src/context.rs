@@ -5,6 +5,7 @@ use crate::relay::{RelayError, Upstream};
 use geminga_broker_auth::AuthError;
 use geminga_broker_core::{Core, Session, TopicError};
 use geminga_common::names::TopicName;
+use geminga_common::open_connection::OpenConnection;
 use geminga_common::tasks::OnFailure;
 use geminga_proto::decode::DecodeError;
 use geminga_proto::frame::FrameError;
@@ -17,6 +18,7 @@ pub(crate) struct Context {
     pub(crate) core: Arc<Core>,
     pub(crate) session: Session,
     pub(crate) peer: Arc<Peer>,
+    pub(crate) listed: Arc<OpenConnection>,
 }
 
 impl Context {

@@ -60,6 +60,8 @@ pub(crate) fn accept(cx: &Context, connect: wire::CommandConnect, max_message_si
         "" => ClientRoute::MaybeListener,
         _ => ClientRoute::Proxied,
     };
+    cx.listed.set_software(&connect.client_version);
+    cx.listed.identify("pulsar", &cx.session.principal().role());
     cx.peer.set_handshake(Handshake {
         route,
         library: ClientLibrary::parse(&connect.client_version),

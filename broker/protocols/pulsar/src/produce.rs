@@ -90,7 +90,9 @@ async fn create(cx: &Context, command: wire::CommandProducer) -> Result<(), Topi
             .is_some_and(|handshake| handshake.supports_partial_producer),
     };
     let schema = command.schema.as_ref().map(|schema| schemas::from_wire(cx, schema));
-    sink.register(cx.session.producer(&name, spec, schema.as_ref()).await?);
+    let producer = cx.session.producer(&name, spec, schema.as_ref()).await?;
+    cx.listed.add_namespace(name.namespace());
+    sink.register(producer);
     Ok(())
 }
 

@@ -12,6 +12,7 @@
 use crate::outbox::Batch;
 use crate::peer::{Peer, ProducerSlot};
 use bytes::Buf as _;
+use geminga_common::byte_meter::Meter;
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tls::WriteHalf;
 use std::io::IoSlice;
@@ -42,6 +43,7 @@ const POOL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A socket and what is to be written to it.
 struct Writer {
     socket: WriteHalf,
+    meter: Meter,
     batch: Batch,
     /// The total bytes written to the socket. The connection's outgoing queue shares this counter.
     written: Arc<AtomicU64>,
@@ -50,10 +52,15 @@ struct Writer {
 /// Writes a connection's outgoing queue to its socket until the connection closes or fails. `catch_up` is the
 /// low-priority thread pool that writes to consumers that are far behind. Returns the socket if
 /// [`Peer::keep_socket`] was called.
-pub(crate) async fn drain(peer: &Peer, socket: WriteHalf, catch_up: &LowPriorityPool) -> Option<WriteHalf> {
+pub(crate) async fn drain(
+    peer: &Peer,
+    socket: WriteHalf,
+    meter: Meter,
+    catch_up: &LowPriorityPool,
+) -> Option<WriteHalf> {
     let outbox = &peer.outbox;
     let is_plain = matches!(socket, WriteHalf::Plain(_));
-    let mut writer = Writer { socket, batch: Batch::default(), written: outbox.written.clone() };
+    let mut writer = Writer { socket, meter, batch: Batch::default(), written: outbox.written.clone() };
     while outbox.take(&mut writer.batch).await {
         let Batch { bytes, catching_up, .. } = writer.batch;
         if is_plain && catching_up && bytes >= POOL_BATCH_MIN && !publishes(peer) {
@@ -110,6 +117,7 @@ impl Writer {
             if written == 0 {
                 return Err(std::io::ErrorKind::WriteZero.into());
             }
+            self.meter.sent(written);
             self.written.fetch_add(written as u64, Ordering::Relaxed);
             while let Some(front) = slices.front_mut() {
                 if written < front.len() {
@@ -173,7 +181,8 @@ mod tests {
         }
         peer.outbox.finish();
         let pool = LowPriorityPool::inline();
-        let (mut writing, mut got) = (std::pin::pin!(drain(&peer, socket, &pool)), Vec::new());
+        let (mut writing, mut got) =
+            (std::pin::pin!(drain(&peer, socket, Meter::default(), &pool)), Vec::new());
         loop {
             let done = futures::poll!(writing.as_mut()).is_ready();
             tokio::task::yield_now().await;
@@ -222,7 +231,7 @@ mod tests {
         let mut got = Vec::new();
         let writing = async {
             begins.await.unwrap();
-            let mut writing = std::pin::pin!(drain(&peer, socket, &pool).fuse());
+            let mut writing = std::pin::pin!(drain(&peer, socket, Meter::default(), &pool).fuse());
             for _ in 0..100 {
                 let _done_or_not = futures::poll!(writing.as_mut());
                 tokio::task::yield_now().await;
@@ -259,7 +268,7 @@ mod tests {
         let batch: Vec<u8> = (0..8_000_000u32).map(|n| (n / 1000) as u8).collect();
         let slices = batch.chunks(10_000).map(Bytes::copy_from_slice).collect();
         let batch_of = Batch { slices, bytes: batch.len(), catching_up: true };
-        let writer = Writer { socket, batch: batch_of, written: Arc::default() };
+        let writer = Writer { socket, meter: Meter::default(), batch: batch_of, written: Arc::default() };
         // The client is not reading yet.
         let mut writer = writer.write_for(Duration::from_millis(20), POOL_WRITE_MAX).await.unwrap();
         let before = writer.written.load(Ordering::Relaxed) as usize;

@@ -51,7 +51,7 @@ impl Connection<'_> {
             .max_pending_accept_reset_streams(STREAMS_MAX as usize)
             .max_header_list_size(HEADER_BYTES_MAX)
             .initial_window_size(STREAM_WINDOW)
-            .handshake::<_, Bytes>(stream);
+            .handshake::<_, Bytes>(self.peer.listed.meter.clone().wrap(stream));
         let login_time = self.peer.deps.core.config().handshake_timeout();
         let mut idle = pin!(sleep(login_time));
         let Ok(Ok(mut http)) = timeout(login_time, handshake).await else { return };
@@ -132,14 +132,18 @@ impl Connection<'_> {
                 unused.ok_or_else(|| Code::TooManyRequests.with("a connection may have 64 clients"))?;
             clients.remove(unused).1.ended.cancel();
         }
-        let client = Arc::new(Client::new(
-            self.peer.deps.clone(),
-            login.session().clone(),
-            self.peer.client.clone(),
-            namespace,
-            // Release 1.0 of the Node client sends `HTTP`.
-            if matches!(language, "HTTP" | "NODE_JS") { Kind::Node } else { Kind::Grpc },
-        ));
+        let client = Arc::new(
+            Client::new(
+                self.peer.deps.clone(),
+                login.session().clone(),
+                self.peer.client.clone(),
+                namespace,
+                // Release 1.0 of the Node client sends `HTTP`.
+                if matches!(language, "HTTP" | "NODE_JS") { Kind::Node } else { Kind::Grpc },
+            )
+            .listed_on(&self.peer.listed, format!("gRPC {language}").trim_end()),
+        );
+        self.peer.listed.set_name(id);
         clients.push((identity.map(str::to_owned), client.clone()));
         let watched = client.clone();
         let task = async move {

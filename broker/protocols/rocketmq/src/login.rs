@@ -4,6 +4,7 @@ use crate::client::Deps;
 use geminga_broker_auth::{Credentials, signed_credentials};
 use geminga_broker_core::topic::Client;
 use geminga_common::names::{NamespaceName, TenantName};
+use geminga_common::open_connection::OpenConnection;
 use geminga_common::tls::PeerCertificate;
 use std::sync::Arc;
 
@@ -12,6 +13,8 @@ pub(crate) struct Peer {
     pub(crate) deps: Arc<Deps>,
     /// The connection as stats and the tenant's quota see it.
     pub(crate) client: Arc<dyn Client>,
+    /// The connection as administrators see it.
+    pub(crate) listed: Arc<OpenConnection>,
     pub(crate) certificate: Option<PeerCertificate>,
     /// The namespace of clients that name none.
     pub(crate) namespace: NamespaceName,

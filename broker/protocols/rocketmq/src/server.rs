@@ -96,6 +96,7 @@ impl RocketMqServer {
             let peer = Peer {
                 deps: self.deps.clone(),
                 client: self.deps.leases.client(&address.to_string(), "rocketmq"),
+                listed: permit.connection().clone(),
                 certificate: stream.peer_certificate(),
                 namespace: namespace.clone(),
             };

@@ -86,7 +86,7 @@ struct Checked {
 
 impl Checked {
     async fn new(handshake: Handshake<'_>, needs: Vec<(Permission, Resource)>) -> Result<Self, Failure> {
-        let Handshake { gateway, headers, upgrade, .. } = handshake;
+        let Handshake { gateway, headers, upgrade, topic, .. } = handshake;
         let has = |name, value: &str| {
             headers.get(name).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(value.as_bytes()))
         };
@@ -119,6 +119,10 @@ impl Checked {
             .map_or(Ok(()), AccessMonitor::check)
             .map_err(|refusal| Failure::new(StatusCode::FORBIDDEN, refusal))?;
         let (accept_key, permit) = (derive_accept_key(key.as_bytes()), gateway.admit()?);
+        let listed = permit.connection();
+        listed.set_software(text(header::USER_AGENT).unwrap_or_default());
+        listed.add_namespace(topic.namespace());
+        listed.identify("websocket", &gateway.session.principal().role());
         Ok(Self { gateway, upgrade, accept_key, permit, monitor })
     }
 
@@ -128,12 +132,16 @@ impl Checked {
         let (stop, keep_alive) = (gateway.core.tasks().token(), gateway.core.config().keep_alive_interval());
         gateway.core.tasks().spawn("websocket", OnFailure::Log, async move {
             let Some(Ok(stream)) = stop.run_until_cancelled(upgrade).await else { return };
-            let mut socket = Socket::new(stream, connection.message_bytes_max(), keep_alive).await;
+            let meter = permit.connection().meter.clone();
+            let mut socket = Socket::new(stream, meter, connection.message_bytes_max(), keep_alive).await;
             let close = tokio::select! {
                 close = connection.run(&mut socket) => close,
                 Some(reason) = OptionFuture::from(monitor.map(AccessMonitor::lost)) => Close::new(CloseCode::Policy, reason),
                 () = stop.cancelled() => Close::new(CloseCode::Away, "the broker is stopping"),
-                () = permit.evicted() => Close::new(CloseCode::Away, "the broker is cut off from its cluster"),
+                () = permit.evicted() => Close::new(CloseCode::Away, match permit.connection().is_closed() {
+                    true => "an administrator has closed the connection",
+                    false => "the broker is cut off from its cluster",
+                }),
             };
             // Detach first, so that a client that reconnects after the close finds its subscription free.
             stop.run_until_cancelled(connection.close()).await;

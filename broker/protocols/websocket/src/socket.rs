@@ -2,6 +2,7 @@
 
 use crate::error::Failure;
 use futures::{SinkExt as _, StreamExt as _};
+use geminga_common::byte_meter::{Meter, Metered};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
@@ -71,7 +72,7 @@ impl From<Error> for Close {
 }
 
 pub(super) struct Socket {
-    stream: WebSocketStream<TokioIo<Upgraded>>,
+    stream: WebSocketStream<Metered<TokioIo<Upgraded>>>,
     /// The bytes that were queued since the queue was last empty.
     unwritten: usize,
     pings: Interval,
@@ -80,13 +81,20 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    pub(super) async fn new(stream: Upgraded, message_bytes_max: usize, keep_alive: Duration) -> Self {
+    pub(super) async fn new(
+        stream: Upgraded,
+        meter: Meter,
+        message_bytes_max: usize,
+        keep_alive: Duration,
+    ) -> Self {
         let config = WebSocketConfig::default()
             .read_buffer_size(BUFFER_BYTES)
             .write_buffer_size(BUFFER_BYTES)
             .max_message_size(Some(message_bytes_max))
             .max_frame_size(Some(message_bytes_max));
-        let stream = WebSocketStream::from_raw_socket(TokioIo::new(stream), Role::Server, Some(config)).await;
+        let stream =
+            WebSocketStream::from_raw_socket(meter.wrap(TokioIo::new(stream)), Role::Server, Some(config))
+                .await;
         let mut pings = tokio::time::interval_at(Instant::now() + keep_alive, keep_alive);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self { stream, unwritten: 0, pings, active_at: Instant::now() }

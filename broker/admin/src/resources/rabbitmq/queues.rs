@@ -82,7 +82,7 @@ async fn delete(_: &Rest, req: &Request, host: &Management) -> RestResult {
 }
 
 async fn purge(_: &Rest, req: &Request, host: &Management) -> RestResult {
-    Ok(amqp::Queues(host).purge(&name(req, "name")?).await.map(|()| NoContent)?)
+    Ok(amqp::Queues(host).purge(&name(req, "name")?).await.map(|_| NoContent)?)
 }
 
 async fn messages(rest: &Rest, req: &Request, _: &()) -> Answer {

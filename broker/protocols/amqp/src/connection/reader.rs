@@ -6,6 +6,7 @@ use crate::writer::disconnected;
 use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::connection::AMQPMethod;
 use bytes::{Buf as _, BytesMut};
+use geminga_common::byte_meter::Metered;
 use geminga_common::tls::ReadHalf;
 use tokio::io::AsyncReadExt as _;
 
@@ -15,12 +16,12 @@ const READ_MAX: usize = 128 << 10;
 pub(super) struct Reader {
     pub(super) input: BytesMut,
     pub(super) frame_max: usize,
-    socket: ReadHalf,
+    socket: Metered<ReadHalf>,
     last_read: usize,
 }
 
 impl Reader {
-    pub(super) fn new(socket: ReadHalf, frame_max: usize) -> Self {
+    pub(super) fn new(socket: Metered<ReadHalf>, frame_max: usize) -> Self {
         Self { input: BytesMut::new(), frame_max, socket, last_read: 0 }
     }
 

@@ -66,7 +66,9 @@ pub(crate) async fn serve(
     let (core, certificate, counted) =
         (&vhosts.core, stream.peer_certificate(), vhosts.metrics.connections.clone());
     let (is_tls, (read_half, write_half)) = (matches!(stream, Stream::Tls(_)), stream.into_split());
-    let (mut reader, mut writer) = (Reader::new(read_half, LOGIN_FRAME_MAX), Writer::new(write_half));
+    let meter = &permit.connection().meter;
+    let mut reader = Reader::new(meter.clone().wrap(read_half), LOGIN_FRAME_MAX);
+    let mut writer = Writer::new(meter.clone().wrap(write_half));
     let mut method = (0, 0);
     let served: BoxFuture<'_, Result<(), Exception>> = Box::pin(async {
         let handshake = timeout(
@@ -92,6 +94,7 @@ pub(crate) async fn serve(
             parts: Default::default(),
             closed: Default::default(),
         });
+        listed.describe(permit.connection());
         let _listed = vhosts.connections.insert(core.next_id(), listed.clone());
         let mut cx = Context::new(vhosts, &vhost, &mut writer, access, &listed);
         cx.quirks = quirks;

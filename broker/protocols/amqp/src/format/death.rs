@@ -24,6 +24,16 @@ fn deaths(headers: Table<'_>) -> impl Iterator<Item = Value<'_>> {
     headers.get(DEATHS).into_iter().flat_map(Value::items)
 }
 
+/// The table about the most recent death. Clients can write the header, so it counts only if the broker has.
+pub(crate) fn last_death<'a>(message: &Message<'a>) -> Option<Table<'a>> {
+    deaths(message.parsed_properties().headers()).next().filter(|_| message.is_dead_letter).map(Value::table)
+}
+
+/// Whether a header belongs to the history of a dead letter.
+pub(crate) fn is_death_header(name: &str) -> bool {
+    name == DEATHS || FIRST.contains(&name) || LAST.contains(&name)
+}
+
 /// The queues that a dead letter has left since a client last rejected it. Entering one again would be a loop.
 pub(crate) fn cycle_queues(headers: Table<'_>) -> impl Iterator<Item = &str> {
     let automatic = deaths(headers).map(Value::table).take_while(|it| it.text("reason") != Some("rejected"));

@@ -5,7 +5,7 @@ mod death;
 mod entry;
 mod records;
 
-pub(crate) use death::{Death, cycle_queues};
+pub(crate) use death::{Death, cycle_queues, is_death_header, last_death};
 pub(crate) use entry::Message;
 
 use crate::wire::Fields;

@@ -5,18 +5,7 @@ use crate::declarations::new_exchange;
 use crate::error::Exception;
 use crate::topology::{Binding, Destination, Exchange, Request};
 use geminga_broker_auth::TopicOperation;
-use geminga_broker_dispatch::hashing::murmur3_31;
-use geminga_common::names::percent_encode;
 use serde_json::{Value as Json, json};
-
-/// The name of a binding among those of its two ends.
-fn properties_key(binding: &Binding) -> String {
-    match (percent_encode(&binding.key).replace("%20", "+"), binding.arguments.is_empty()) {
-        (key, true) if !key.is_empty() => key,
-        (_, true) => "~".to_owned(),
-        (key, false) => format!("{key}~{:x}", murmur3_31(&binding.arguments.0)),
-    }
-}
 
 /// Parses `source`, `destination`, `destination_type`, `routing_key` and `arguments`.
 fn parse_binding(body: &Json) -> Result<Binding> {
@@ -87,7 +76,7 @@ impl Exchanges<'_> {
         json!({
             "vhost": self.0.name, "source": binding.source, "destination": destination, "destination_type": kind,
             "routing_key": binding.key, "arguments": binding.arguments.table().to_json(),
-            "properties_key": properties_key(binding),
+            "properties_key": binding.properties_key(),
         })
     }
 
@@ -122,7 +111,7 @@ impl Exchanges<'_> {
     pub async fn bind(self, body: &Json) -> Result<String> {
         let binding = parse_binding(body)?;
         self.check_destination(&binding).await?;
-        self.0.change(Request::Bind(binding.clone())).await.map(|_| properties_key(&binding))
+        self.0.change(Request::Bind(binding.clone())).await.map(|_| binding.properties_key())
     }
 
     /// Removes the binding with these ends and this `properties_key`.
@@ -130,7 +119,7 @@ impl Exchanges<'_> {
         let ends = parse_binding(ends)?;
         self.check_destination(&ends).await?;
         let is_it = |it: &Binding| {
-            it.source == ends.source && it.destination == ends.destination && properties_key(it) == key
+            it.source == ends.source && it.destination == ends.destination && it.properties_key() == key
         };
         let found = self.0.read(|topology| {
             topology

@@ -60,7 +60,7 @@ fn encode_properties(given: &Json) -> Result<Vec<u8>> {
 }
 
 /// RabbitMQ writes an empty object as `[]`.
-fn describe_properties(properties: &Properties<'_>) -> Json {
+pub(super) fn describe_properties(properties: &Properties<'_>) -> Json {
     let describe = |(property, header): (Property, &str)| {
         let bytes = properties.get(property)?;
         let value = match property {

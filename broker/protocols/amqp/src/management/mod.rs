@@ -5,14 +5,17 @@
 //! |---|---|
 //! | `queues`, `exchanges`, `policies` | declarations, and bindings with their exchanges |
 //! | `messages` | publishing and getting |
+//! | `backlog` | peeking at the messages of a queue, and redriving dead letters |
 //! | `connections` | the connections, channels and consumers of this broker |
 
+mod backlog;
 mod connections;
 mod exchanges;
 mod messages;
 mod policies;
 mod queues;
 
+pub use backlog::Backlog;
 pub use connections::Connections;
 pub use exchanges::Exchanges;
 pub use messages::Messages;

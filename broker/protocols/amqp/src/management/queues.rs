@@ -3,7 +3,7 @@
 use super::{Management, Result, arguments, call, flag, short};
 use crate::declarations::check_queue;
 use crate::error::Exception;
-use crate::topology::{Queue, QueueEntry, QueueType, Request, Topology};
+use crate::topology::{Destination, Queue, QueueEntry, QueueType, Request, Topology};
 use futures::StreamExt as _;
 use geminga_broker_queue::{Flow, Stats};
 use geminga_common::rng::Rng;
@@ -120,9 +120,17 @@ impl Queues<'_> {
         call(self.0.vhost.declare(&queue, 0)).await.map(|(entry, _)| entry.declared.id == queue.id)
     }
 
-    /// Removes the ready messages.
-    pub async fn purge(self, name: &str) -> Result<()> {
-        call(self.0.vhost.handle(&*self.0.readable(name).await?).purge()).await.map(drop)
+    /// Removes the ready messages, and returns their number.
+    pub async fn purge(self, name: &str) -> Result<u64> {
+        call(self.0.vhost.handle(&*self.0.readable(name).await?).purge()).await
+    }
+
+    /// The number of bindings that lead to a queue, without that of the default exchange.
+    pub async fn bindings(self, name: &str) -> Result<usize> {
+        let destination = Destination::Queue(name.to_owned());
+        self.0
+            .read(|topology| Ok(topology.bindings().filter(|it| it.destination == destination).count()))
+            .await
     }
 
     /// Deletes a queue. An exclusive one needs an administrator.

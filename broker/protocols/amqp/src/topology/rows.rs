@@ -12,6 +12,8 @@
 
 use crate::wire::{Arguments, put_short};
 use geminga_broker_core::table::RowChange;
+use geminga_broker_dispatch::hashing::murmur3_31;
+use geminga_common::names::percent_encode;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -120,6 +122,17 @@ pub(crate) struct Binding {
     pub(crate) destination: Destination,
     pub(crate) key: String,
     pub(crate) arguments: Arguments,
+}
+
+impl Binding {
+    /// Its name among the bindings of its two ends.
+    pub(crate) fn properties_key(&self) -> String {
+        match (percent_encode(&self.key).replace("%20", "+"), self.arguments.is_empty()) {
+            (key, true) if !key.is_empty() => key,
+            (_, true) => "~".to_owned(),
+            (key, false) => format!("{key}~{:x}", murmur3_31(&self.arguments.0)),
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -10,6 +10,7 @@ use geminga_broker_auth::{AuthError, Credentials, Principal};
 use geminga_broker_core::Core;
 use geminga_broker_core::session::WatchedLogin;
 use geminga_common::connections::ConnectionPermit;
+use geminga_common::open_connection::OpenConnection;
 use geminga_common::tls::PeerCertificate;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{
@@ -63,6 +64,16 @@ impl<'a> Access<'a> {
         }
     }
 
+    /// `None` for a relayed client, which the relaying broker lists.
+    pub(super) fn listed(&self) -> Option<&OpenConnection> {
+        self.permit.map(|permit| &**permit.connection())
+    }
+
+    fn establish(&mut self, cx: &Context) {
+        self.is_established = true;
+        self.listed().inspect(|it| it.add_namespace(&cx.namespace));
+    }
+
     pub(super) fn expects_bare_token(&self) -> bool {
         self.exchange.as_ref().is_some_and(|exchange| exchange.is_bare)
     }
@@ -74,7 +85,7 @@ impl<'a> Access<'a> {
         }
         if !self.is_established {
             self.log_in_without_sasl(cx).await?;
-            self.is_established = true;
+            self.establish(cx);
         }
         Ok(())
     }
@@ -156,7 +167,7 @@ impl<'a> Access<'a> {
             }
         };
         let expires_ms = self.log_in(cx, presented).await?;
-        self.is_established = true;
+        self.establish(cx);
         Ok((answer, expires_ms))
     }
 
@@ -176,6 +187,7 @@ impl<'a> Access<'a> {
         }
         (cx.session, cx.namespace) = (login.session().clone(), namespace);
         self.permit.inspect(|it| it.set_active());
+        self.listed().inspect(|it| it.identify("kafka", &cx.session.principal().role()));
         let expires_ms = login.expires_ms();
         self.verified.send_replace(Some(login));
         Ok(expires_ms)

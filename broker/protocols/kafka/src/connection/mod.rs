@@ -107,7 +107,8 @@ pub(crate) async fn serve(
     let (core, ports, address) = (server.0.core.clone(), server.1.clone(), origin.1);
     let (_open, (access, logins)) =
         (ports.metrics.count_connection(), Access::new(stream.peer_certificate(), permit));
-    let (read, write) = stream.into_split();
+    let ((read, write), meter) = (stream.into_split(), &permit.connection().meter);
+    let (read, write) = (meter.clone().wrap(read), meter.clone().wrap(write));
     let mut connection = Connection::new(server, (Box::new(read), Box::new(write)), origin, access);
     let peer = connection.peer.clone();
     let end = tokio::select! {
@@ -269,6 +270,7 @@ impl<'a> Connection<'a> {
         if cx.client_id.as_bytes() != request.client_id {
             // A copy, so that the id does not keep the frame in memory.
             cx.client_id = String::from_utf8_lossy(&request.client_id).into_owned().into();
+            self.access.listed().inspect(|it| it.set_name(&cx.client_id));
         }
         if matches!(request.api.handler, Handler::Produce) {
             let _busy = peer.begin_request();
@@ -350,6 +352,7 @@ impl<'a> Connection<'a> {
             Handler::ApiVersions => {
                 let request: ApiVersionsRequest = wire::decode(body, version)?;
                 peer.set_software(&request.client_software_name, &request.client_software_version);
+                access.listed().inspect(|it| it.set_software(cx.client.version()));
                 access.try_without_sasl(cx).await;
                 (wire::encode(&apis::versions(), version), Ok(()))
             }

@@ -1,18 +1,20 @@
 //! Finds the coordinator of a group, and carries requests to the coordinators on other brokers as JSON.
 
 use super::coordinator::GroupCoordinator;
-use super::report;
 use super::state::group::Group;
 use super::state::limits::ID_BYTES_MAX;
 use super::state::rows::{NamedPartition, OffsetRow};
 use super::state::step::{GroupResult, Step};
+use super::{report, reset};
 use crate::catalog::Catalog;
 use crate::configs::Configs;
 use crate::configs::groups::GroupSettings;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, try_join_all};
 use geminga_broker_cluster::ownership::Member;
-use geminga_broker_core::groups::{Deletion, GroupQuery, GroupSource, GroupStatus};
+use geminga_broker_core::groups::{
+    Deletion, GroupQuery, GroupSource, GroupStatus, OffsetChange, ResetPlan, ResetRefusal, ResetTarget,
+};
 use geminga_broker_core::idle::Held;
 use geminga_broker_core::state_table::{Coordinator, Idle, StateTable};
 use geminga_broker_core::table::{ShardId, Table};
@@ -53,6 +55,15 @@ enum Request {
     CopyOffsets {
         group: String,
         offsets: Vec<CopiedOffset>,
+    },
+    PlanReset {
+        group: String,
+        only: Option<TopicName>,
+        target: ResetTarget,
+    },
+    Reset {
+        group: String,
+        changes: Vec<OffsetChange>,
     },
 }
 
@@ -147,6 +158,12 @@ impl Coordinator for GroupCoordinator {
                 }
                 Request::Configure { group, change } => {
                     self.run(&group, |group, step| Ok(encode(&change.apply(group, step)))).await
+                }
+                Request::PlanReset { group, only, target } => {
+                    Box::pin(reset::plan(&self, &group, only, target)).await.map(|it| encode(&it))
+                }
+                Request::Reset { group, changes } => {
+                    Box::pin(reset::store(&self, &group, changes)).await.map(|it| encode(&it))
                 }
                 Request::ListConfigured => Ok(encode(&self.configured())),
                 Request::CopyOffsets { group, offsets } => {
@@ -391,5 +408,26 @@ impl GroupSource for Groups {
         Box::pin(
             async move { self.call(shard_of(namespace, group), &Request::Delete(group.to_owned())).await },
         )
+    }
+
+    fn plan_reset<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
+        group: &'a str,
+        only: Option<TopicName>,
+        target: ResetTarget,
+    ) -> BoxFuture<'a, Result<Result<ResetPlan, ResetRefusal>, TopicError>> {
+        let request = Request::PlanReset { group: group.to_owned(), only, target };
+        Box::pin(async move { self.call(shard_of(namespace, group), &request).await })
+    }
+
+    fn reset<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
+        group: &'a str,
+        changes: Vec<OffsetChange>,
+    ) -> BoxFuture<'a, Result<Result<(), ResetRefusal>, TopicError>> {
+        let request = Request::Reset { group: group.to_owned(), changes };
+        Box::pin(async move { self.call(shard_of(namespace, group), &request).await })
     }
 }

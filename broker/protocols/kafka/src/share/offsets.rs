@@ -1,4 +1,5 @@
-//! Reads, moves and deletes the subscriptions of a share group, on the owners of their partitions.
+//! Reads, moves and deletes the subscriptions of a share group, on the owners of their partitions. It also
+//! searches a partition by time, for the reset of any group.
 
 use crate::catalog::TopicInfo;
 use futures::StreamExt as _;
@@ -24,9 +25,11 @@ pub(crate) enum Action {
     /// Sets the start offset.
     Move(i64),
     Delete,
+    /// Finds the first message with at least this time, or else the end.
+    FindTime(u64),
 }
 
-/// Only [`Action::Describe`] has a value, if the subscription exists.
+/// [`Action::Describe`] has a value if the subscription exists, and [`Action::FindTime`] always has one.
 pub(crate) type Outcome = Result<Option<CursorProgress>, ResponseError>;
 
 #[derive(Serialize, Deserialize)]
@@ -74,6 +77,12 @@ async fn execute(core: &Arc<Core>, Call { partition, group, action }: Call) -> R
     };
     match action {
         Action::Describe => return cursor.progress().await.map(Ok),
+        Action::FindTime(time_ms) => {
+            let reader = Logs(&session).describe(&partition).await?;
+            let end = reader.bounds().await?.end;
+            let start = reader.index_at(Some(time_ms)).await?.map_or(end, |found| found.index);
+            return Ok(Ok(Some(CursorProgress { start, lag: end.saturating_sub(start) })));
+        }
         Action::Delete => cursor.delete().await?,
         Action::Move(offset) => {
             let end = Logs(&session).describe(&partition).await?.bounds().await?.end;
@@ -86,7 +95,12 @@ async fn execute(core: &Arc<Core>, Call { partition, group, action }: Call) -> R
     Ok(Ok(None))
 }
 
-async fn call(core: &Arc<Core>, topic: &TopicInfo, group: &str, (index, action): (i32, Action)) -> Outcome {
+pub(crate) async fn call(
+    core: &Arc<Core>,
+    topic: &TopicInfo,
+    group: &str,
+    (index, action): (i32, Action),
+) -> Outcome {
     let group = SubscriptionName::parse(group).map_err(|_| ResponseError::InvalidGroupId)?;
     let (partition, session) = (topic.partition(index)?, Session::internal(core, topic.topic.namespace()));
     let ask = async {

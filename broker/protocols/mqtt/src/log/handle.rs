@@ -140,7 +140,7 @@ impl Log {
         self.try_append(Some(shard), message, once).await.unwrap_or_else(Receipt::failed)
     }
 
-    /// Like [`Self::append`], for a message from AMQP.
+    /// Like [`Self::append`], for a message from AMQP or from an administrator.
     pub(super) async fn append_bridged(&self, message: &Message) -> Receipt {
         self.try_append(None, message, None).await.unwrap_or_else(Receipt::failed)
     }

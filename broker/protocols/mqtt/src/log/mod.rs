@@ -8,12 +8,14 @@
 //! | `layout` | a log's topic and partition count, and its creation |
 //! | `handle`, `rules` | the operations on one log; the rules that copy messages to other topics |
 //! | `settings`, `bridge` | the namespace's properties; messages from AMQP |
+//! | `inventory` | retained messages for administrators |
 //! | `writer`, `reader` | this broker's appends to one partition, and its other requests |
 //! | `route`, `wire` | the way to a partition's owner, and the messages between brokers |
 //! | `owner` | the partitions that this broker owns |
 
 mod bridge;
 mod handle;
+mod inventory;
 mod layout;
 mod owner;
 mod reader;

@@ -5,6 +5,7 @@ use super::layout::{Layout, TOPIC, topic_of};
 use super::owner::{Partitions, serve};
 use super::types::LogError;
 use geminga_bookie_client::entry::Kind;
+use geminga_broker_catalog::inventory::RetainedMessage;
 use geminga_broker_catalog::{Changes, Scope};
 use geminga_broker_core::Core;
 use geminga_broker_core::table::ShardId;
@@ -34,6 +35,7 @@ impl MessageLogs {
         let (logs, opening) = Default::default();
         let this = Arc::new(Self { core: core.clone(), local, logs, opening });
         core.bridge().register(Kind::Mqtt, Arc::<Self>::downgrade(&this));
+        core.inventory().register::<RetainedMessage>(Arc::<Self>::downgrade(&this));
         let (maintain, stop) = (this.clone().maintain(), core.tasks().token());
         core.tasks().spawn("MQTT logs", OnFailure::Log, async move {
             stop.run_until_cancelled(maintain).await;

@@ -216,7 +216,7 @@ impl ShardState {
         hold_ms: u64,
         now_ms: u64,
     ) -> (Vec<Plan>, Dropped) {
-        self.apply_floors(&Page { from: String::new(), limit: usize::MAX }, floors);
+        self.apply_floors(&Page { from: String::new(), limit: usize::MAX, filter: None }, floors);
         let dropped = offline::abandon(self, hold_ms, now_ms);
         // A parked message is deleted only after the rows that refer to it.
         self.checkpoint();

@@ -91,6 +91,7 @@ pub(crate) async fn serve(cx: Context<'_>, stream: Stream, deleter: &dyn TopicDe
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(BUFFER_MAX)
         .half_close(true);
+    let stream = cx.permit.connection().meter.clone().wrap(stream);
     if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
         tracing::debug!(cx.address, %error, "an NSQ HTTP connection ended with an error");
     }
@@ -174,6 +175,7 @@ impl<'a> Connection<'a> {
         }
         let credentials = self.credentials(authorization);
         let login = WatchedLogin::new(self.cx.core(), credentials, self.cx.address).await?;
+        self.cx.identify(login.session(), "HTTP");
         Ok(self.caller.insert(Caller {
             authorization: authorization.cloned(),
             login,

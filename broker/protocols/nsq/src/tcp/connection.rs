@@ -42,7 +42,7 @@ pub(crate) async fn serve(cx: Context<'_>, socket: TcpStream, tls: Option<&Accep
         window: Window::default(),
         consumer: None,
     };
-    let mut transport = Transport::new(socket);
+    let mut transport = Transport::new(socket, cx.permit.connection().meter.clone());
     let reason = loop {
         if let Err(reason) = connection.run(&mut transport).await {
             break reason;

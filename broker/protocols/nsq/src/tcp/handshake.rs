@@ -85,6 +85,8 @@ impl<'a> Handshake<'a> {
         let login = WatchedLogin::new(self.cx.core(), credentials, self.cx.address).await?;
         let client = self.cx.shared.leases.client(self.cx.address, &self.settings.user_agent);
         self.cx.permit.set_active();
+        self.cx.permit.connection().set_name(&self.settings.client_id);
+        self.cx.identify(login.session(), &self.settings.user_agent);
         let (login, client) = self.login.insert((login, client));
         Ok((login.session(), client))
     }

@@ -3,6 +3,7 @@
 use crate::error::Closed;
 use crate::wire::{Codec, Compression, Frames};
 use bytes::BytesMut;
+use geminga_common::byte_meter::Meter;
 use geminga_common::tls::{Acceptor, PeerCertificate, Stream};
 use std::future::poll_fn;
 use std::io;
@@ -24,6 +25,7 @@ pub(super) struct Transport {
     pub(super) input: BytesMut,
     pub(super) out: Frames,
     stream: Stream,
+    meter: Meter,
     codec: Option<Codec>,
     compressed_input: BytesMut,
     last_read: usize,
@@ -33,11 +35,12 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    pub(super) fn new(socket: TcpStream) -> Self {
+    pub(super) fn new(socket: TcpStream, meter: Meter) -> Self {
         Self {
             input: BytesMut::new(),
             out: Frames::default(),
             stream: Stream::Plain(socket),
+            meter,
             codec: None,
             compressed_input: BytesMut::new(),
             last_read: 0,
@@ -128,7 +131,10 @@ impl Transport {
             while self.sent < self.sending.len() {
                 match ready!(Pin::new(&mut self.stream).poll_write(task, &self.sending[self.sent..]))? {
                     0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                    count => self.sent += count,
+                    count => {
+                        self.sent += count;
+                        self.meter.sent(count);
+                    }
                 }
             }
             ready!(Pin::new(&mut self.stream).poll_flush(task))?;
@@ -146,6 +152,7 @@ impl Transport {
         let buffer = if self.codec.is_some() { &mut self.compressed_input } else { &mut self.input };
         buffer.reserve((2 * self.last_read).clamp(READ_MIN, READ_MAX));
         self.last_read = ready!(pin!(self.stream.read_buf(buffer)).poll(task))?;
+        self.meter.received(self.last_read);
         Poll::Ready(if self.last_read == 0 { Err(Closed::ByClient) } else { Ok(()) })
     }
 }

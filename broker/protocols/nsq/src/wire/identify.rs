@@ -28,6 +28,7 @@ struct Request {
     deflate: Option<bool>,
     deflate_level: Option<i64>,
     user_agent: Option<String>,
+    client_id: Option<String>,
 }
 
 #[derive(PartialEq, Eq, Debug)]
@@ -39,6 +40,7 @@ pub(crate) struct Settings {
     pub(crate) tls: bool,
     pub(crate) compression: Option<Compression>,
     pub(crate) user_agent: String,
+    pub(crate) client_id: String,
     negotiates: bool,
 }
 
@@ -51,6 +53,7 @@ impl Default for Settings {
             tls: false,
             compression: None,
             user_agent: "nsq".to_owned(),
+            client_id: String::new(),
             negotiates: false,
         }
     }
@@ -104,6 +107,7 @@ impl Settings {
                 .chars()
                 .take(USER_AGENT_MAX)
                 .collect(),
+            client_id: request.client_id.unwrap_or_default().chars().take(USER_AGENT_MAX).collect(),
             negotiates,
         })
     }

@@ -64,8 +64,9 @@ impl TestClient {
         let (ours, theirs) =
             tokio::join!(TcpStream::connect(listener.local_addr().unwrap()), listener.accept());
         let (peer, socket) = (peer.clone(), WriteHalf::Plain(ours.unwrap().into_split().1));
-        let writer =
-            tokio::spawn(async move { drop(drain(&peer, socket, &LowPriorityPool::inline()).await) });
+        let writer = tokio::spawn(async move {
+            drop(drain(&peer, socket, Default::default(), &LowPriorityPool::inline()).await)
+        });
         (Self { socket: theirs.unwrap().0, buffer: BytesMut::new() }, writer)
     }
 

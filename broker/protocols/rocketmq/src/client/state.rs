@@ -7,10 +7,12 @@ use crate::metrics::Metrics;
 use crate::names;
 use crate::timers::Timers;
 use crate::wire::{Code, Resource, Status};
+use geminga_broker_auth::{Permission, Resource as Target, TopicOperation};
 use geminga_broker_core::{Core, Session, topic};
 use geminga_broker_lease::Leases;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::{NamespaceName, TopicName};
+use geminga_common::open_connection::OpenConnection;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -62,6 +64,7 @@ pub(crate) struct Client {
     /// The producer groups for which a Remoting client takes check-backs.
     pub(crate) producer_groups: Mutex<HashSet<String>>,
     connection: Arc<dyn topic::Client>,
+    listed: Option<Arc<OpenConnection>>,
     pub(crate) default_namespace: NamespaceName,
     /// The flag says whether the topic was used since the last sweep.
     topics: Mutex<HashMap<Resource, (Arc<OpenTopic>, bool)>>,
@@ -87,9 +90,17 @@ impl Client {
             produced,
             producer_groups,
             connection,
+            listed: None,
             default_namespace,
             topics,
         }
+    }
+
+    /// Shows the client to administrators as that of a connection.
+    pub(crate) fn listed_on(self, connection: &Arc<OpenConnection>, software: &str) -> Self {
+        connection.set_software(software);
+        connection.identify("rocketmq", &self.session.principal().role());
+        Self { listed: Some(connection.clone()), ..self }
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -112,6 +123,12 @@ impl Client {
         }
         Code::TooManyRequests.unless(topics.len() < TOPICS_MAX, "a client may use 4096 topics at a time")?;
         let name = names::topic(resource, &self.default_namespace)?;
+        if let Some(listed) = &self.listed
+            && self.session.allows(Permission::Topic(TopicOperation::Lookup), &Target::Topic(name.clone()))
+            && self.deps.core.catalog().policies(name.namespace()).is_some()
+        {
+            listed.add_namespace(name.namespace());
+        }
         let handle = self.deps.leases.topic(&self.session, &name);
         let changes = self.deps.core.catalog().changes();
         let retaining = (self.kind == Kind::Remoting).then(|| self.session.clone());

@@ -108,7 +108,9 @@ impl Connection<'_> {
         budgets: [&Budget; 2],
         permit: &ConnectionPermit,
     ) -> Result<(), Malformed> {
-        let ((mut reader, mut writer), context) = (stream.into_split(), self.context);
+        let ((reader, writer), context, meter) =
+            (stream.into_split(), self.context, &permit.connection().meter);
+        let (mut reader, mut writer) = (meter.clone().wrap(reader), meter.clone().wrap(writer));
         let (mut idle, mut closed) = (
             pin!(sleep(context.peer.deps.core.config().handshake_timeout())),
             pin!(context.closed.cancelled()),

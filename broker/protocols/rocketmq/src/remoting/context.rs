@@ -136,8 +136,10 @@ impl Context {
         ResponseCode::SystemBusy
             .unless(self.callers.known.lock().len() < CALLERS_MAX, "a connection may use 64 access keys")?;
         let (session, peer) = (login.session().clone(), &self.peer);
-        let client =
-            Arc::new(Client::new(peer.deps.clone(), session, peer.client.clone(), namespace, Kind::Remoting));
+        let client = Arc::new(
+            Client::new(peer.deps.clone(), session, peer.client.clone(), namespace, Kind::Remoting)
+                .listed_on(&peer.listed, "Remoting"),
+        );
         let (watched, closed) = (client.clone(), self.closed.clone());
         core.tasks().spawn("RocketMQ login", OnFailure::Log, async move {
             tokio::select! {

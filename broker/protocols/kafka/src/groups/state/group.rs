@@ -325,6 +325,25 @@ impl Group {
         self.commit(Sender { id: "", instance_id: None, epoch: -1 }, None, offsets, step)
     }
 
+    pub(crate) fn member_count(&self) -> usize {
+        match &self.membership {
+            Membership::Classic(classic) => classic.members.len(),
+            Membership::Consumer(consumer) => consumer.members.len(),
+        }
+    }
+
+    /// Takes an administrator's offsets. A share group only records their topics, because its subscriptions hold them.
+    pub(crate) fn reset(&mut self, offsets: OffsetMap, step: &mut Step<'_>) -> GroupResult {
+        match (self.exists(), self.has_members()) {
+            (false, _) => Err(ResponseError::GroupIdNotFound),
+            (_, true) => Err(ResponseError::NonEmptyGroup),
+            _ if self.row().is_share => {
+                offsets.keys().try_for_each(|(topic, _)| self.add_shared_topic(topic, step))
+            }
+            _ => self.commit(Sender { id: "", instance_id: None, epoch: -1 }, None, offsets, step),
+        }
+    }
+
     fn check_commit(&mut self, sender: Sender<'_>, is_transactional: bool, now: Mono) -> GroupResult {
         if self.row().is_share {
             return Err(ResponseError::GroupIdNotFound);

@@ -17,7 +17,7 @@ fn offline(queued: usize, noise: usize) -> World {
 }
 
 fn pending(world: &mut World, expired_ms: u64) -> u64 {
-    let page = Page { from: String::new(), limit: 1 };
+    let page = Page { from: String::new(), limit: 1, filter: None };
     world.state.apply_floors(&page, &world.floors(expired_ms));
     world.state.sessions.list(&page)[0].pending
 }

@@ -1,0 +1,100 @@
+//! The pages of an AMQP queue and of an exchange, and their forms.
+
+use super::inventory_pages::{EXCHANGES, QUEUES};
+use super::render::Outcome;
+use super::visit::{Visit, section};
+use crate::paths;
+use crate::response::{RestError, RestResult};
+use axum::http::Method;
+use geminga_proto::admin::parse_argument;
+use serde_json::{Value, json};
+
+/// The field `arguments`, which has one `name=value` on each line.
+fn arguments(visit: &Visit<'_>) -> RestResult<Value> {
+    let lines =
+        visit.field("arguments").unwrap_or_default().lines().map(str::trim).filter(|line| !line.is_empty());
+    lines
+        .map(parse_argument)
+        .collect::<Result<serde_json::Map<_, _>, _>>()
+        .map(Value::from)
+        .map_err(RestError::invalid)
+}
+
+/// `result` is that of the purge or redrive that the request has run.
+pub(super) async fn queue(visit: &Visit<'_>, result: Option<Value>) -> RestResult<Outcome> {
+    let (queue, name) = (QUEUES.find(visit).await?, visit.required("name")?);
+    let explain = section(visit.get(&QUEUES.item(visit, "/explain", name)?).await);
+    let exchanges = visit.get(&visit.in_namespace("/amqpExchanges?limit=1000")?).await?;
+    let (mut sources, mut bindings) = (Vec::new(), Vec::new());
+    for exchange in exchanges.as_array().into_iter().flatten() {
+        sources.push(&exchange["name"]);
+        let all = exchange["bindings"].as_array().into_iter().flatten();
+        let own = all.filter(|it| it["destination"] == name && it["toExchange"] == false);
+        bindings.extend(own.map(|it| (&exchange["name"], it)));
+    }
+    // Peeking hides messages from consumers for a moment, so it happens only on request.
+    let messages = match visit.field("peek") {
+        Some(_) => Some(section(visit.get(&QUEUES.item(visit, "/messages", name)?).await)),
+        None => None,
+    };
+    Ok(Outcome::Page(
+        "queue",
+        json!({
+            "namespace": visit.namespace()?, "queue": queue, "explain": explain, "exchanges": sources,
+            "bindings": bindings, "messages": messages, "result": result,
+        }),
+    ))
+}
+
+pub(super) async fn exchange(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let exchange = EXCHANGES.find(visit).await?;
+    Ok(Outcome::Page("exchange", json!({ "namespace": visit.namespace()?, "exchange": exchange })))
+}
+
+pub(super) async fn declare_queue(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let (durable, auto_delete) = (visit.field("transient").is_none(), visit.field("autoDelete").is_some());
+    let body = json!({ "durable": durable, "autoDelete": auto_delete, "arguments": arguments(visit)? });
+    visit.call(Method::PUT, &QUEUES.item(visit, "", visit.required("name")?)?, Some(body)).await?;
+    Ok(visit.done("queue", &["name"], "declared"))
+}
+
+pub(super) async fn declare_exchange(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let body = json!({ "type": visit.required("type")?, "arguments": arguments(visit)? });
+    visit.call(Method::PUT, &EXCHANGES.item(visit, "", visit.required("name")?)?, Some(body)).await?;
+    Ok(visit.done("exchange", &["name"], "declared"))
+}
+
+/// The page from which a form about a binding was sent.
+fn origin(visit: &Visit<'_>) -> &'static str {
+    if visit.field("page") == Some("queue") { "queue" } else { "exchange" }
+}
+
+pub(super) async fn bind(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let body = json!({
+        "source": visit.required("source")?, "destination": visit.required("destination")?,
+        "toExchange": visit.field("toExchange").is_some(), "routingKey": visit.field("key").unwrap_or_default(),
+        "arguments": arguments(visit)?,
+    });
+    visit.call(Method::POST, &visit.in_namespace("/amqpBindings")?, Some(body)).await?;
+    Ok(visit.done(origin(visit), &["name"], "bound"))
+}
+
+pub(super) async fn unbind(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let query =
+        paths::query(["source", "destination", "toExchange", "id"].map(|name| (name, visit.field(name))));
+    visit.call(Method::DELETE, &visit.in_namespace(&format!("/amqpBindings{query}"))?, None).await?;
+    Ok(visit.done(origin(visit), &["name"], "unbound"))
+}
+
+pub(super) async fn purge_or_redrive(visit: &Visit<'_>) -> RestResult<Outcome> {
+    let (operation, body) = match visit.field("run") {
+        Some("purge") => ("/purge", None),
+        run => {
+            let limit = visit.number::<u64>("limit")?;
+            ("/redrive", Some(json!({ "to": visit.field("to"), "limit": limit, "dryRun": run.is_none() })))
+        }
+    };
+    let result =
+        visit.call(Method::POST, &QUEUES.item(visit, operation, visit.required("name")?)?, body).await?;
+    queue(visit, Some(result)).await
+}

@@ -1,0 +1,164 @@
+//! Why an AMQP queue or an MQTT session does not pass its messages on.
+
+use super::facts::finding;
+use crate::human::{count, duration, shell_word};
+use geminga_broker_catalog::inventory::{AmqpQueue, MqttSession};
+use geminga_common::names::NamespaceName;
+use geminga_proto::admin::Finding;
+use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
+
+pub(crate) fn queue(namespace: &NamespaceName, queue: &AmqpQueue, bindings: usize) -> Vec<Finding> {
+    let command = |verb: &str| {
+        Some(format!(
+            "geminga admin queues {verb} {} {}",
+            shell_word(namespace.as_str()),
+            shell_word(&queue.name)
+        ))
+    };
+    let say = |cause, severity, text: String, command| {
+        finding(cause, severity, format!("Queue {} {text}", queue.name), command)
+    };
+    let (Some(ready), Some(unacked), Some(consumers)) = (queue.ready, queue.unacked, queue.consumers) else {
+        let doctor = Some("geminga admin doctor".to_owned());
+        return vec![say("queue_unavailable", Critical, "does not answer.".to_owned(), doctor)];
+    };
+    let argument = |name: &str| queue.arguments.get(name).map(String::as_str);
+    let (waiting, readers) = (count(ready, "message"), count(consumers, "consumer"));
+    let mut findings = vec![match (consumers, ready) {
+        _ if argument("x-queue-type") == Some("stream") => say(
+            "queue_consuming",
+            Severity::Ok,
+            format!("is a stream that keeps {waiting} for {readers}."),
+            None,
+        ),
+        (0, 0) => {
+            say("queue_without_consumers", Info, "has no consumer, and no message is ready.".to_owned(), None)
+        }
+        (0, _) => say(
+            "queue_without_consumers",
+            Warning,
+            format!("has no consumer for its {waiting}."),
+            command("peek"),
+        ),
+        (_, 1..) if unacked > 0 => {
+            let text = format!(
+                "has {waiting} ready, and {} with {readers}. If this lasts, the consumers are at their prefetch \
+                 limit: acknowledge sooner, raise the limit or add consumers.",
+                count(unacked, "unacknowledged message")
+            );
+            say("queue_consumers_busy", Warning, text, command("show"))
+        }
+        _ => say(
+            "queue_consuming",
+            Severity::Ok,
+            format!("delivers to {readers}, with {waiting} ready."),
+            None,
+        ),
+    }];
+    if argument("x-max-length").and_then(|it| it.parse::<u64>().ok()).is_some_and(|max| ready >= max) {
+        let drops = argument("x-overflow").is_none_or(|it| it == "drop-head");
+        let effect = if drops { "Each new message replaces the oldest" } else { "New messages are refused" };
+        findings.push(say(
+            "queue_full",
+            Warning,
+            format!("is at its length limit. {effect}."),
+            command("peek"),
+        ));
+    }
+    if bindings == 0 {
+        let text = "has no binding. It gets only messages for the default exchange with its name as the routing key.";
+        findings.push(say("queue_without_bindings", Info, text.to_owned(), None));
+    }
+    findings
+}
+
+pub(crate) fn session(namespace: &NamespaceName, session: &MqttSession) -> Vec<Finding> {
+    let show = format!(
+        "geminga admin sessions show {} {}",
+        shell_word(namespace.as_str()),
+        shell_word(&session.name)
+    );
+    let say = |cause, severity, text: String| {
+        let command = (severity != Severity::Ok).then(|| show.clone());
+        finding(cause, severity, format!("Session {} {text}", session.name), command)
+    };
+    let MqttSession { pending, in_flight, .. } = *session;
+    let mut findings = vec![match &session.address {
+        None => {
+            let expiry = session.expiry_seconds.map_or("It never expires".to_owned(), |seconds| {
+                format!("It expires {} after its disconnect", duration(u64::from(seconds) * 1000))
+            });
+            let text =
+                format!("is disconnected, and keeps {}. {expiry}.", count(pending + in_flight, "message"));
+            say("session_disconnected", if pending + in_flight > 0 { Warning } else { Info }, text)
+        }
+        Some(address) if pending > 0 && in_flight > 0 => {
+            let text = format!(
+                "has {} waiting, because its client at {address} has yet to acknowledge {}.",
+                count(pending, "message"),
+                count(in_flight, "message")
+            );
+            say("session_not_acknowledging", Warning, text)
+        }
+        Some(address) => {
+            let text = format!("is connected from {address}, with {} waiting.", count(pending, "message"));
+            say("session_connected", Severity::Ok, text)
+        }
+    }];
+    if session.subscriptions.is_empty() {
+        findings.push(say(
+            "session_without_filters",
+            Info,
+            "gets nothing, because it has no subscription.".to_owned(),
+        ));
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn causes(findings: Vec<Finding>) -> String {
+        findings.into_iter().map(|it| it.cause).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn each_state_of_a_queue_has_its_cause() {
+        for ([ready, unacked, consumers], bindings, wanted) in [
+            ([0, 0, 0], 0, "queue_without_consumers queue_without_bindings"),
+            ([5, 0, 0], 1, "queue_without_consumers queue_full"),
+            ([4, 2, 1], 1, "queue_consumers_busy"),
+            ([0, 2, 1], 1, "queue_consuming"),
+        ] {
+            let arguments = [("x-max-length".to_owned(), "5".to_owned())].into();
+            let [ready, unacked, consumers] = [ready, unacked, consumers].map(Some);
+            let it = AmqpQueue { ready, unacked, consumers, arguments, ..AmqpQueue::default() };
+            assert_eq!(causes(queue(&NamespaceName::public_default(), &it, bindings)), wanted);
+        }
+        assert_eq!(
+            causes(queue(&NamespaceName::public_default(), &AmqpQueue::default(), 0)),
+            "queue_unavailable"
+        );
+    }
+
+    #[test]
+    fn each_state_of_a_session_has_its_cause() {
+        for (address, [pending, in_flight], wanted) in [
+            (None, [3, 0], "session_disconnected"),
+            (Some("a"), [3, 1], "session_not_acknowledging"),
+            (Some("a"), [0, 1], "session_connected"),
+        ] {
+            let it = MqttSession {
+                address: address.map(str::to_owned),
+                pending,
+                in_flight,
+                ..MqttSession::default()
+            };
+            assert_eq!(
+                causes(session(&NamespaceName::public_default(), &it)),
+                format!("{wanted} session_without_filters")
+            );
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! This broker's traffic during the last hour. It is kept in memory, so it starts again with the process.
+
+use geminga_common::names::TenantName;
+use parking_lot::Mutex;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+/// Samples end at multiples of this, so that those of different brokers can be added.
+pub(crate) const INTERVAL_MS: u64 = 10_000;
+const KEPT_MS: u64 = 3_600_000;
+
+/// The traffic during 10 seconds. Rates are per second.
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Sample {
+    /// The end of the interval, in milliseconds since 1970.
+    pub(crate) time: u64,
+    rate_in: f64,
+    rate_out: f64,
+    throughput_in: f64,
+    throughput_out: f64,
+    /// Client connections, including those that brokers relay to each other.
+    connections: u64,
+    /// The latest count, which is renewed every minute while there is traffic. Null before the first.
+    backlog_messages: Option<u64>,
+    /// The median publish latency of the slowest broker. Null if nothing was published.
+    latency_median_ms: Option<f64>,
+    /// The same for the 99th percentile.
+    latency_p99_ms: Option<f64>,
+}
+
+impl Sample {
+    /// Adds another broker's sample of the same time.
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.rate_in += other.rate_in;
+        self.rate_out += other.rate_out;
+        self.throughput_in += other.throughput_in;
+        self.throughput_out += other.throughput_out;
+        self.connections += other.connections;
+        self.backlog_messages =
+            self.backlog_messages.into_iter().chain(other.backlog_messages).reduce(|a, b| a + b);
+        let slowest = |a: Option<f64>, b| a.into_iter().chain(b).reduce(f64::max);
+        self.latency_median_ms = slowest(self.latency_median_ms, other.latency_median_ms);
+        self.latency_p99_ms = slowest(self.latency_p99_ms, other.latency_p99_ms);
+    }
+}
+
+/// The messages in, messages out, bytes in and bytes out.
+pub(crate) type Traffic = [u64; 4];
+
+#[derive(Default)]
+struct State {
+    samples: VecDeque<Sample>,
+    /// Each tenant's counters when they were last read.
+    totals: HashMap<TenantName, Traffic>,
+    /// The traffic and the start of the current interval.
+    current: (Traffic, u64),
+    /// The latency histogram at the start of the current interval.
+    latency: Vec<(f64, u64)>,
+    backlog: Option<u64>,
+}
+
+/// Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct History(Arc<Mutex<State>>);
+
+/// Estimates a percentile in milliseconds, by interpolation within its bucket.
+fn percentile(buckets: &[(f64, u64)], share: f64) -> Option<f64> {
+    let (mut rank, mut lower) = (share * buckets.iter().map(|it| it.1).sum::<u64>() as f64, 0.0);
+    for &(upper, count) in buckets {
+        let upper = if upper.is_finite() { upper } else { lower };
+        if count > 0 && rank <= count as f64 {
+            return Some(1000.0 * (lower + (upper - lower) * rank / count as f64));
+        }
+        (rank, lower) = (rank - count as f64, upper);
+    }
+    None
+}
+
+impl History {
+    pub(crate) fn start(&self, now_ms: u64) {
+        self.0.lock().current.1 = now_ms;
+    }
+
+    /// Takes a tenant's counters, and returns whether they have changed.
+    pub(crate) fn count(&self, tenant: TenantName, totals: Traffic) -> bool {
+        let mut state = self.0.lock();
+        let before = state.totals.insert(tenant, totals).unwrap_or_default();
+        // The counters of a deleted tenant fall.
+        (0..totals.len()).for_each(|n| state.current.0[n] += totals[n].saturating_sub(before[n]));
+        totals != before
+    }
+
+    pub(crate) fn set_backlog(&self, messages: u64) {
+        self.0.lock().backlog = Some(messages);
+    }
+
+    /// Adds a sample if an interval has ended. `latency` is the histogram since the broker's start.
+    pub(crate) fn advance(&self, now_ms: u64, connections: u64, latency: &[(f64, u64)]) {
+        let (state, time) = (&mut *self.0.lock(), now_ms - now_ms % INTERVAL_MS);
+        if now_ms / INTERVAL_MS == state.current.1 / INTERVAL_MS {
+            return;
+        }
+        let (traffic, since_ms) = std::mem::replace(&mut state.current, (Traffic::default(), now_ms));
+        let seconds = now_ms.abs_diff(since_ms).max(1000) as f64 / 1000.0;
+        let [rate_in, rate_out, throughput_in, throughput_out] = traffic.map(|it| it as f64 / seconds);
+        let mut buckets = latency.to_vec();
+        buckets.iter_mut().zip(&state.latency).for_each(|(now, before)| now.1 -= before.1);
+        state.latency = latency.to_vec();
+        // The clock may have been set back.
+        state.samples.retain(|it| it.time < time && it.time + KEPT_MS >= time);
+        state.samples.push_back(Sample {
+            time,
+            rate_in,
+            rate_out,
+            throughput_in,
+            throughput_out,
+            connections,
+            backlog_messages: state.backlog,
+            latency_median_ms: percentile(&buckets, 0.5),
+            latency_p99_ms: percentile(&buckets, 0.99),
+        });
+    }
+
+    /// Oldest first.
+    pub(crate) fn samples(&self) -> Vec<Sample> {
+        self.0.lock().samples.iter().copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_hold_the_rates_of_the_last_hour() {
+        let (history, tenant) = (History::default(), TenantName::parse("own").unwrap());
+        for step in 1..=1000 {
+            history.count(tenant.clone(), [50 * step, 0, 500 * step, 0]);
+            history.advance(5000 * step, 3, &[(0.001, 0), (0.003, step), (f64::INFINITY, 0)]);
+        }
+        let samples = history.samples();
+        assert_eq!((samples.len(), samples[0].time), (361, 1_400_000));
+        let last = samples[360];
+        assert_eq!((last.rate_in, last.throughput_in, last.connections), (10.0, 100.0, 3));
+        assert_eq!((last.latency_median_ms, last.backlog_messages), (Some(2.0), None));
+
+        history.count(tenant, [0; 4]);
+        history.advance(4_000_000, 0, &[(0.001, 0), (0.003, 1000), (f64::INFINITY, 0)]);
+        let after_setting_back = history.samples().pop().unwrap();
+        assert_eq!(after_setting_back, Sample { time: 4_000_000, ..Sample::default() });
+    }
+}

@@ -1,0 +1,187 @@
+//! Peeks at the ready messages of a queue, and redrives them.
+//!
+//! Both take the messages as `basic.get` does, so consumers miss them until the request ends. A message that stays
+//! returns to its place, and does not count as delivered.
+
+use super::messages::describe_properties;
+use super::{Management, Result, call};
+use crate::error::Exception;
+use crate::format::{Message, is_death_header, last_death};
+use crate::topology::QueueEntry;
+use bytes::Bytes;
+use geminga_broker_catalog::inventory::{Preview, QueueRedrive, QueuedMessage};
+use geminga_broker_queue::{Delivery, Outcome, QueueError, Receipt, Token};
+use serde_json::Value as Json;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// After this time, a redrive takes no further message.
+const REDRIVE_TIME: Duration = Duration::from_secs(10);
+/// The most copies that a redrive has published and not yet seen confirmed.
+const UNCONFIRMED_MAX: usize = 256;
+
+fn describe(delivery: &Delivery) -> QueuedMessage {
+    let message = Message::decode(&delivery.payload).unwrap_or_default();
+    let (death, described) = (last_death(&message), describe_properties(&message.parsed_properties()));
+    let own = described.as_object().into_iter().flatten().filter(|(name, _)| *name != "headers");
+    let headers = described["headers"].as_object().into_iter().flatten();
+    let headers = headers.filter(|(name, _)| death.is_none() || !is_death_header(name));
+    let text = |value: &Json| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let of_death = |name| Some(death?.text(name)?.to_owned());
+    QueuedMessage {
+        exchange: message.exchange.to_owned(),
+        routing_key: message.routing_key.to_owned(),
+        publish_time: message.arrival_ms,
+        redelivered: delivery.redelivered,
+        dead_lettered_from: of_death("queue"),
+        dead_letter_reason: of_death("reason"),
+        properties: headers.chain(own).map(|(name, value)| (name.clone(), text(value))).collect(),
+        preview: Preview::of(message.body),
+    }
+}
+
+/// The message with the exchange and routing key that it had before its last death. Its history stays.
+fn restored(message: &Message<'_>, now_ms: u64) -> Bytes {
+    let death = last_death(message);
+    let routing_key = death.and_then(|it| it.get("routing-keys")?.items().next()?.text());
+    let exchange = death.and_then(|it| it.text("exchange"));
+    let (exchange, routing_key) =
+        (exchange.unwrap_or(message.exchange), routing_key.unwrap_or(message.routing_key));
+    Message { nth: 0, arrival_ms: now_ms, exchange, routing_key, ..*message }.encode()
+}
+
+/// The progress of a redrive.
+#[derive(Default)]
+struct Progress {
+    result: QueueRedrive,
+    /// The messages that stay. They are held so that they are not taken again.
+    kept: Vec<Token>,
+    unconfirmed: Vec<(Token, Receipt, Arc<QueueEntry>)>,
+}
+
+impl Progress {
+    fn skip(&mut self, token: Token, reason: String) {
+        *self.result.skipped.entry(reason).or_default() += 1;
+        self.kept.push(token);
+    }
+
+    fn count(&mut self, target: &QueueEntry) {
+        *self.result.redriven.entry(target.declared.name.clone()).or_default() += 1;
+    }
+
+    /// Removes each message once its copy is stored.
+    async fn confirm(&mut self) -> Result<()> {
+        for (token, receipt, target) in std::mem::take(&mut self.unconfirmed) {
+            match call(async { Ok::<_, QueueError>(receipt.await) }).await? {
+                Ok(()) => {
+                    token.settle(Outcome::Ack);
+                    self.count(&target);
+                }
+                Err(error) => {
+                    self.skip(token, format!("queue {:?} refuses it: {error}", target.declared.name))
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The ready messages of a virtual host's queues.
+pub struct Backlog<'a>(pub &'a mut Management);
+
+impl Backlog<'_> {
+    /// The first messages, in the order in which a consumer would get them.
+    pub async fn peek(&self, queue: &str, limit: usize) -> Result<Vec<QueuedMessage>> {
+        let entry = self.0.readable(queue).await?;
+        let (handle, mut messages, mut held) = (self.0.vhost.handle(&entry), Vec::new(), Vec::new());
+        while messages.len() < limit
+            && let Some((delivery, _)) = call(handle.get()).await?
+        {
+            messages.push(describe(&delivery));
+            held.push(delivery.token);
+        }
+        drop(held);
+        // The next request may reach the queue on another link.
+        call(handle.stats()).await.map(|_| messages)
+    }
+
+    async fn writable(&mut self, name: &str) -> Result<Arc<QueueEntry>> {
+        let entry = self.0.read(|topology| topology.queue(name, None).cloned()).await?;
+        self.0.access.check_publish(&entry.declared)?;
+        Ok(entry)
+    }
+
+    /// The queue that a message returns to, or why there is none.
+    async fn origin(
+        &mut self,
+        message: &Message<'_>,
+    ) -> Result<std::result::Result<Arc<QueueEntry>, String>> {
+        let Some(name) = last_death(message).and_then(|it| it.text("queue")) else {
+            return Ok(Err("it is not a dead letter. Name a destination".to_owned()));
+        };
+        match self.writable(name).await {
+            Err(error) if error.status < 500 => Ok(Err(error.reason)),
+            found => found.map(Ok),
+        }
+    }
+
+    /// Examines up to `limit` of the messages that are ready now, and moves each to the queue `to`, or else to the one
+    /// that has dead-lettered it. No exchange is involved, so no other queue gets a copy. A failure may leave a
+    /// message in both queues.
+    pub async fn redrive(
+        &mut self,
+        queue: &str,
+        to: Option<&str>,
+        limit: u64,
+        dry_run: bool,
+    ) -> Result<QueueRedrive> {
+        let (source, clock) = (self.0.readable(queue).await?, self.0.core.clock().clone());
+        let fixed = match to {
+            Some(to) if to == queue => {
+                return Err(Exception::precondition("the destination is the queue itself").into());
+            }
+            Some(to) => Some(self.writable(to).await?),
+            None => None,
+        };
+        let (handle, deadline) = (self.0.vhost.handle(&source), clock.mono() + REDRIVE_TIME);
+        let (ready, mut examined, mut progress) = (call(handle.stats()).await?.ready, 0, Progress::default());
+        progress.result.remaining = ready;
+        while examined < ready.min(limit) && clock.mono() < deadline {
+            let Some((Delivery { payload, token, .. }, _)) = call(handle.get()).await? else {
+                progress.result.remaining = 0;
+                break;
+            };
+            examined += 1;
+            progress.result.remaining -= 1;
+            let Some(message) = Message::decode(&payload) else {
+                progress.skip(token, "it is malformed".to_owned());
+                continue;
+            };
+            let target = match &fixed {
+                Some(target) => Ok(target.clone()),
+                None => self.origin(&message).await?,
+            };
+            match target {
+                Err(reason) => progress.skip(token, reason),
+                Ok(target) if target.declared.id == source.declared.id => {
+                    progress.skip(token, "it has left this queue itself. Name a destination".to_owned());
+                }
+                Ok(target) if dry_run => {
+                    progress.count(&target);
+                    progress.kept.push(token);
+                }
+                Ok(target) => {
+                    let publish = self.0.vhost.handle(&target).publish(restored(&message, clock.wall_ms()));
+                    let receipt = call(async { Ok::<_, QueueError>(publish.await) }).await?;
+                    progress.unconfirmed.push((token, receipt, target));
+                }
+            }
+            if progress.unconfirmed.len() >= UNCONFIRMED_MAX {
+                progress.confirm().await?;
+            }
+        }
+        progress.confirm().await?;
+        progress.kept.clear();
+        call(handle.stats()).await.map(|_| progress.result)
+    }
+}
