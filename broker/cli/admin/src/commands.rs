@@ -1,8 +1,9 @@
 //! The commands of this crate. The doc comments here are the `--help` text.
 
 use crate::admin::{
-    acls, bookies, brokers, clusters, dead_letters, diagnosis, groups, inventory, mirror, namespaces,
-    offload, schemas, subscriptions, tenants, topics, transactions, users,
+    acls, bookies, brokers, clusters, connections, dead_letters, diagnosis, groups, history, inventory,
+    mirror, namespaces, offload, queues, retained, schemas, subjects, subscriptions, tenants, topics,
+    transactions, users,
 };
 use crate::output::escape;
 use crate::session::{Connection, Options};
@@ -17,7 +18,12 @@ use std::process::ExitCode;
 pub enum AdminCommand {
     /// Show the cluster's brokers, traffic and backlog.
     Status(Options),
-    /// Say why a subscription gets nothing, a producer is slow or data is not deleted.
+    /// Show the traffic, backlog and publish latency of the last hour.
+    History(Options),
+    /// List the client connections of all protocols and brokers, or close one.
+    #[command(alias = "connection")]
+    Connections(WithVerb<connections::Verb>),
+    /// Say why a subscription, group, channel, queue or session gets nothing, a producer is slow or data is not deleted.
     Explain(WithArgs<diagnosis::ExplainArgs>),
     /// Check the whole cluster. The exit status is 3 if a finding is critical.
     Doctor(Options),
@@ -43,23 +49,28 @@ pub enum AdminCommand {
     /// Manage subscriptions and their backlogs.
     #[command(alias = "subscription")]
     Subscriptions(WithVerb<subscriptions::Verb>),
-    /// Show Kafka consumer groups and their lag, or delete one.
+    /// Show Kafka consumer groups and their lag, reset their offsets, or delete one.
     #[command(alias = "group")]
     Groups(WithVerb<groups::Verb>),
     /// Show or delete MQTT sessions.
     #[command(alias = "session")]
     Sessions(WithVerb<inventory::Verb>),
-    /// Show or delete AMQP queues.
+    /// Show or delete retained MQTT messages.
+    Retained(WithVerb<retained::Verb>),
+    /// Manage AMQP queues and their messages.
     #[command(alias = "queue")]
-    Queues(WithVerb<inventory::Verb>),
-    /// Show or delete AMQP exchanges.
+    Queues(WithVerb<queues::QueueVerb>),
+    /// Manage AMQP exchanges.
     #[command(alias = "exchange")]
-    Exchanges(WithVerb<inventory::Verb>),
+    Exchanges(WithVerb<queues::ExchangeVerb>),
     /// Inspect dead letters, and send them back to their topic.
     DeadLetters(WithVerb<dead_letters::Verb>),
     /// Manage the schemas of topics.
     #[command(alias = "schema")]
     Schemas(WithVerb<schemas::Verb>),
+    /// Manage the subjects of the schema registry, which Kafka clients use.
+    #[command(alias = "subject")]
+    Subjects(WithVerb<subjects::Verb>),
     /// List open transactions, or abort one.
     #[command(alias = "transaction")]
     Transactions(WithVerb<transactions::Verb>),
@@ -118,8 +129,12 @@ impl AdminCommand {
             Self::Topics(it) => it.verb.run(&it.options.open()?).await,
             Self::Subscriptions(it) => it.verb.run(&it.options.open()?).await,
             Self::Sessions(it) => it.verb.run(&it.options.open()?, &inventory::SESSIONS).await,
-            Self::Queues(it) => it.verb.run(&it.options.open()?, &inventory::QUEUES).await,
-            Self::Exchanges(it) => it.verb.run(&it.options.open()?, &inventory::EXCHANGES).await,
+            Self::Queues(it) => it.verb.run(&it.options.open()?).await,
+            Self::Exchanges(it) => it.verb.run(&it.options.open()?).await,
+            Self::Retained(it) => it.verb.run(&it.options.open()?).await,
+            Self::Connections(it) => it.verb.run(&it.options.open()?).await,
+            Self::History(options) => history::show(&options.open()?).await,
+            Self::Subjects(it) => it.verb.run(&it.options.open()?).await,
             Self::Groups(it) => it.verb.run(&it.options.open()?).await,
             Self::DeadLetters(it) => it.verb.run(&it.options.open()?).await,
             Self::Schemas(it) => it.verb.run(&it.options.open()?).await,

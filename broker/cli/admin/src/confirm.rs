@@ -102,6 +102,11 @@ impl fmt::Display for Loss {
 }
 
 impl Consent {
+    /// Asks the user to agree to `plan`, unless this is a dry run or `--yes` was given.
+    pub(crate) fn confirm(self, session: &Session, plan: &str) -> Result<()> {
+        if self.dry_run || self.yes { Ok(()) } else { ask(plan, &session.client.url) }
+    }
+
     /// Carries out `change` if the user agrees. `action` completes "This would …", such as `delete topic T`.
     pub(crate) async fn run(
         self,
@@ -111,10 +116,8 @@ impl Consent {
         change: impl Future<Output = Result<()>>,
     ) -> Result<()> {
         let plan = format!("{action} and drop {loss}");
+        self.confirm(session, &plan)?;
         if !self.dry_run {
-            if !self.yes {
-                ask(&plan, &session.client.url)?;
-            }
             change.await?;
         }
         let messages =

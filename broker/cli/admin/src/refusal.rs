@@ -20,6 +20,9 @@ impl Refusal {
     pub(crate) fn new(url: &str, resource: &Resource, status: StatusCode, body: &[u8]) -> Self {
         let standard = status.canonical_reason().unwrap_or_default();
         let reason = serde_json::from_slice::<ErrorBody>(body).ok().map(|body| body.reason);
+        let of_registry =
+            || Some(serde_json::from_slice::<serde_json::Value>(body).ok()?["message"].as_str()?.to_owned());
+        let reason = reason.or_else(|| resource.path.starts_with("/registry/").then(of_registry)?);
         // The API answers an unknown route with the standard phrase of the status.
         let reason = reason.filter(|reason| reason != standard);
         if reason.is_none() && matches!(status.as_u16(), 300..=399 | 404 | 405) {

@@ -78,6 +78,15 @@ impl Resource {
         Self::new(path, format!("schema of {topic}"), Code::SCHEMA_NOT_FOUND)
     }
 
+    /// The schema registry of a namespace.
+    pub(crate) fn registry(namespace: &NamespaceName) -> Self {
+        Self::new(
+            format!("/registry/{namespace}"),
+            format!("registry of {namespace}"),
+            Code::SCHEMA_NOT_FOUND,
+        )
+    }
+
     pub(crate) fn subscription(topic: &TopicName, name: &SubscriptionName) -> Self {
         let path = Self::topic(topic).at("subscription").with_subscription(name).path;
         Self::new(path, format!("subscription {name} of {topic}"), Code::SUBSCRIPTION_NOT_FOUND)

@@ -36,6 +36,12 @@ pub struct Query {
     /// age such as `2h`.
     #[arg(long, value_name = "POSITION", default_value = "earliest", value_parser = Position::parse)]
     from: Position,
+    /// Start at this offset, as Kafka clients count.
+    #[arg(long, value_name = "N", conflicts_with = "from")]
+    offset: Option<u64>,
+    /// The partition of --offset. Required if the topic is partitioned.
+    #[arg(long, value_name = "N", requires = "offset")]
+    partition: Option<u32>,
     #[command(flatten)]
     selection: Selection,
     /// Show values with an Avro or Protobuf schema as JSON.
@@ -74,6 +80,8 @@ impl Pages {
 
 const COLUMNS: &[Column] = &[
     ("ID", "id", text),
+    ("PARTITION", "partition", text),
+    ("OFFSET", "offset", text),
     ("PUBLISHED", "publishTime", time),
     ("KEY", "key", text),
     ("SIZE", "size", size),
@@ -92,6 +100,13 @@ fn preview(message: &Value) -> String {
     }
 }
 
+/// Like [`preview`], for a value that the server has not shortened for a table.
+pub(super) fn short_preview(message: &Value) -> String {
+    let whole = preview(message);
+    let end = whole.floor_char_boundary(PREVIEW_BYTES as usize);
+    if end < whole.len() { format!("{}…", &whole[..end]) } else { whole }
+}
+
 impl Query {
     pub(super) async fn show(self, Session { client, out }: &Session, resource: Resource) -> Result<()> {
         let value_bytes = if *out == Output::Json { WHOLE_VALUES } else { PREVIEW_BYTES };
@@ -101,6 +116,9 @@ impl Query {
             &self.selection,
             value_bytes,
         );
+        if let Some(offset) = self.offset {
+            pages.from = format!("{}@{offset}", self.partition.map(|it| it.to_string()).unwrap_or_default());
+        }
         let (mut messages, mut scanned, mut progress) = (Vec::new(), 0, Progress::counting());
         let (has_more, timed_out) = loop {
             let page = pages.next(client, self.limit - messages.len() as u64).await?;

@@ -1,11 +1,11 @@
 //! `geminga admin explain` and `geminga admin doctor`.
 
-use super::scope::{Scope as _, Topic};
+use super::inventory::{QUEUES, SESSIONS};
 use crate::output::escape;
 use crate::resource::Resource;
 use crate::session::Session;
 use anyhow::Result;
-use geminga_common::names::SubscriptionName;
+use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
 use geminga_proto::admin::{Diagnosis, Finding, Severity};
 use std::process::ExitCode;
 
@@ -14,16 +14,35 @@ const CRITICAL: u8 = 3;
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct ExplainArgs {
-    #[command(flatten)]
-    name: Topic,
-    /// Explain only this subscription or consumer group.
-    #[arg(long, short, value_name = "NAME", value_parser = SubscriptionName::parse)]
+    /// The topic: `NAME` in public/default, `TENANT/NAMESPACE/NAME`, or a full name.
+    #[arg(value_parser = TopicName::parse, required_unless_present_any = ["subscription", "queue", "session"])]
+    #[arg(conflicts_with_all = ["queue", "session", "namespace"])]
+    topic: Option<TopicName>,
+    /// Explain only this subscription, Kafka or RocketMQ group, or NSQ channel. Without a topic, in all its topics.
+    #[arg(long, short, visible_aliases = ["group", "channel"], value_name = "NAME")]
+    #[arg(value_parser = SubscriptionName::parse, conflicts_with_all = ["queue", "session"])]
     subscription: Option<SubscriptionName>,
+    /// Explain this AMQP queue.
+    #[arg(long, value_name = "NAME", conflicts_with = "session")]
+    queue: Option<String>,
+    /// Explain the MQTT session of this client id.
+    #[arg(long, value_name = "CLIENT")]
+    session: Option<String>,
+    /// The namespace, if no topic is given.
+    #[arg(long, value_parser = NamespaceName::parse, default_value = "public/default")]
+    namespace: NamespaceName,
 }
 
 impl ExplainArgs {
     pub(crate) async fn run(self, session: &Session) -> Result<()> {
-        let resource = self.name.resource().at("explain").with_optional("subscription", self.subscription);
+        let resource = match (self.topic, self.subscription) {
+            (Some(topic), only) => Resource::topic(&topic).at("explain").with_optional("subscription", only),
+            (None, Some(name)) => Resource::group(&self.namespace, &name).at("explain"),
+            (None, None) => {
+                let of = if self.queue.is_some() { QUEUES } else { SESSIONS };
+                of.resource(&self.namespace).at("explain").with_optional("name", self.queue.or(self.session))
+            }
+        };
         show(session, &resource).await.map(drop)
     }
 }

@@ -41,9 +41,9 @@ pub enum Verb {
 pub struct Named {
     /// The namespace, as `tenant/namespace`.
     #[arg(value_parser = NamespaceName::parse)]
-    namespace: NamespaceName,
+    pub(super) namespace: NamespaceName,
     /// The name. That of a session is its client id.
-    name: String,
+    pub(super) name: String,
 }
 
 /// A REST collection, and how it is shown.
@@ -115,23 +115,24 @@ const BINDINGS: &[Column] = &[
     ("ARGUMENTS", "arguments", text),
 ];
 
+/// All items of a collection, read page by page.
+pub(super) async fn all(client: &Client, collection: &Resource) -> Result<Value> {
+    let (mut all, mut from) = (Vec::new(), String::new());
+    loop {
+        let resource = collection.clone().with("from", &from).with("limit", PAGE_ROWS + 1);
+        let mut page = client.get::<Vec<Value>>(&resource).await?.into_iter();
+        all.extend(page.by_ref().take(PAGE_ROWS));
+        let Some(next) = page.next() else { return Ok(all.into()) };
+        from = text(&next["name"]);
+    }
+}
+
 impl Collection {
-    fn resource(&self, namespace: &NamespaceName) -> Resource {
+    pub(super) fn resource(&self, namespace: &NamespaceName) -> Resource {
         Resource::namespace(namespace).at(self.route)
     }
 
-    async fn all(&self, client: &Client, namespace: &NamespaceName) -> Result<Value> {
-        let (mut all, mut from) = (Vec::new(), String::new());
-        loop {
-            let resource = self.resource(namespace).with("from", &from).with("limit", PAGE_ROWS + 1);
-            let mut page = client.get::<Vec<Value>>(&resource).await?.into_iter();
-            all.extend(page.by_ref().take(PAGE_ROWS));
-            let Some(next) = page.next() else { return Ok(all.into()) };
-            from = text(&next["name"]);
-        }
-    }
-
-    async fn find(&self, client: &Client, Named { namespace, name }: &Named) -> Result<Value> {
+    pub(super) async fn find(&self, client: &Client, Named { namespace, name }: &Named) -> Result<Value> {
         let mut page: Vec<Value> =
             client.get(&self.resource(namespace).with("from", name).with("limit", 1)).await?;
         page.pop().filter(|item| item["name"] == *name).ok_or_else(|| {
@@ -144,7 +145,7 @@ impl Verb {
     pub(crate) async fn run(self, session: &Session, of: &Collection) -> Result<()> {
         let Session { client, out } = session;
         match self {
-            Self::List { namespace } => out.list(&of.all(client, &namespace).await?, of.columns),
+            Self::List { namespace } => out.list(&all(client, &of.resource(&namespace)).await?, of.columns),
             Self::Show(named) => {
                 let item = of.find(client, &named).await?;
                 out.show(&item, || details(&item, of.fields) + &section(items(&item["bindings"]), BINDINGS))

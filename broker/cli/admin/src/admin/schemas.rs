@@ -10,6 +10,7 @@ use crate::session::Session;
 use crate::units::{text, time};
 use anyhow::{Context as _, Result};
 use geminga_common::error::Code;
+use geminga_common::names::NamespaceName;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::io::Read as _;
@@ -23,6 +24,12 @@ pub enum Verb {
     /// List the versions of a topic's schema.
     #[command(alias = "ls")]
     List(Topic),
+    /// List the topics of a namespace that have a schema.
+    Topics {
+        /// The namespace, as `tenant/namespace`.
+        #[arg(value_parser = NamespaceName::parse, default_value = "public/default")]
+        namespace: NamespaceName,
+    },
     /// Print a schema's definition, or its type if it has none.
     Get {
         #[command(flatten)]
@@ -75,6 +82,10 @@ impl Verb {
                 }
                 out.list(&all["getSchemaResponses"], COLUMNS)
             }
+            Self::Topics { namespace } => out.list(
+                &client.get(&Resource::namespace(&namespace).at("schemas")).await?,
+                &[("TOPIC", "", text)],
+            ),
             Self::Get { name, version } => {
                 let latest = Resource::schemas(&name.topic).at("schema");
                 let schema: Value = client.get(&version.map_or(latest.clone(), |it| latest.at(it))).await?;
@@ -106,18 +117,23 @@ impl Verb {
     }
 }
 
+/// Reads a definition. Without a file, it is empty.
+pub(super) fn read_definition(file: Option<&PathBuf>) -> Result<String> {
+    let mut bytes = Vec::new();
+    if let Some(path) = file {
+        let read = open(Some(path))?.0.take(DEFINITION_BYTES_MAX + 1).read_to_end(&mut bytes);
+        read.with_context(|| format!("{}: reading {}", Code::BAD_REQUEST, path.display()))?;
+    }
+    let is_small = bytes.len() as u64 <= DEFINITION_BYTES_MAX;
+    let definition = str::from_utf8(strip_bom(&bytes)).ok().filter(|_| is_small);
+    definition
+        .map(str::to_owned)
+        .ok_or_else(|| coded(Code::INVALID_SCHEMA, "the definition must be UTF-8 text of at most 4 MiB"))
+}
+
 impl Definition {
     async fn post(&self, session: &Session, operation: &str) -> Result<Value> {
-        let mut bytes = Vec::new();
-        if let Some(path) = &self.file {
-            let read = open(Some(path))?.0.take(DEFINITION_BYTES_MAX + 1).read_to_end(&mut bytes);
-            read.with_context(|| format!("{}: reading {}", Code::BAD_REQUEST, path.display()))?;
-        }
-        let is_small = bytes.len() as u64 <= DEFINITION_BYTES_MAX;
-        let definition = str::from_utf8(strip_bom(&bytes)).ok().filter(|_| is_small);
-        let definition = definition.ok_or_else(|| {
-            coded(Code::INVALID_SCHEMA, "the definition must be UTF-8 text of at most 4 MiB")
-        })?;
+        let definition = read_definition(self.file.as_ref())?;
         let schema = json!({ "type": self.kind.to_uppercase().replace('-', "_"), "schema": definition });
         session
             .client

@@ -1,0 +1,285 @@
+//! `geminga admin queues` and `exchanges`. `inventory` has the verbs that list, show and delete.
+
+use super::browse::short_preview;
+use super::inventory::{self, EXCHANGES, Named, QUEUES};
+use crate::confirm::{Consent, Loss};
+use crate::error::coded;
+use crate::output::{Column, escape, items};
+use crate::progress::Progress;
+use crate::resource::Resource;
+use crate::session::Session;
+use crate::units::{plural, size, text, time};
+use anyhow::Result;
+use geminga_common::error::Code;
+use geminga_proto::admin::parse_argument;
+use reqwest::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum QueueVerb {
+    #[command(flatten)]
+    Inventory(inventory::Verb),
+    /// Create a queue, or check that it exists with these options.
+    #[command(alias = "create")]
+    Declare(Declaration),
+    #[command(flatten)]
+    Binding(BindingVerb),
+    /// Show the first ready messages. They keep their place, and do not count as delivered.
+    Peek {
+        #[command(flatten)]
+        named: Named,
+        /// The most messages to show.
+        #[arg(long, short = 'n', value_name = "N", default_value_t = 20)]
+        #[arg(value_parser = clap::value_parser!(u64).range(1..=100))]
+        limit: u64,
+    },
+    /// Drop the ready messages. Unacknowledged ones stay.
+    Purge {
+        #[command(flatten)]
+        named: Named,
+        #[command(flatten)]
+        consent: Consent,
+    },
+    /// Move dead letters back to the queues that they came from. No other queue gets a copy.
+    ///
+    /// The exit status is not 0 if a message stays.
+    Redrive(Redrive),
+}
+
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum ExchangeVerb {
+    #[command(flatten)]
+    Inventory(inventory::Verb),
+    /// Create an exchange, or check that it exists with these options.
+    #[command(alias = "create")]
+    Declare {
+        #[command(flatten)]
+        declaration: Declaration,
+        /// The type, such as `direct`, `fanout`, `topic` or `headers`.
+        #[arg(long = "type", value_name = "TYPE", default_value = "direct")]
+        kind: String,
+    },
+    #[command(flatten)]
+    Binding(BindingVerb),
+}
+
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum BindingVerb {
+    /// Let it receive the matching messages of an exchange.
+    Bind(Binding),
+    /// Remove the binding with exactly this key and these arguments.
+    Unbind(Binding),
+}
+
+#[derive(clap::Args, Clone, Debug)]
+struct Arguments {
+    /// An argument, such as `x-message-ttl=60000`. A value that is not JSON is text. May be repeated.
+    #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = parse_argument)]
+    arguments: Vec<(String, Value)>,
+}
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct Declaration {
+    #[command(flatten)]
+    named: Named,
+    /// Do not declare it durable.
+    #[arg(long)]
+    transient: bool,
+    /// Delete it when its last consumer or binding is removed.
+    #[arg(long)]
+    auto_delete: bool,
+    #[command(flatten)]
+    arguments: Arguments,
+}
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct Binding {
+    #[command(flatten)]
+    named: Named,
+    /// The exchange that the messages come from.
+    source: String,
+    /// The routing key or pattern. Default: empty.
+    #[arg(long)]
+    key: Option<String>,
+    #[command(flatten)]
+    arguments: Arguments,
+}
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct Redrive {
+    #[command(flatten)]
+    named: Named,
+    /// Move all messages to this queue instead, even those that are not dead letters.
+    #[arg(long, value_name = "QUEUE")]
+    to: Option<String>,
+    /// The most messages to examine. Default: all that are ready now.
+    #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    limit: Option<u64>,
+    /// Count the messages for each destination, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+const MESSAGES: &[Column] = &[
+    ("PUBLISHED", "publishTime", time),
+    ("EXCHANGE", "exchange", text),
+    ("ROUTING KEY", "routingKey", text),
+    ("DEAD IN", "deadLetteredFrom", text),
+    ("REASON", "deadLetterReason", text),
+    ("SIZE", "size", size),
+    ("PROPERTIES", "properties", text),
+    ("VALUE", "", short_preview),
+];
+
+fn of_queue(named: &Named, operation: &str) -> Resource {
+    QUEUES.resource(&named.namespace).at(operation).with("name", &named.name)
+}
+
+impl Arguments {
+    fn to_json(&self) -> Value {
+        self.arguments.iter().cloned().collect()
+    }
+}
+
+impl Declaration {
+    /// Declares an exchange of this type, or else a queue.
+    async fn run(self, Session { client, out }: &Session, kind: Option<String>) -> Result<()> {
+        let (Named { namespace, name }, arguments) = (self.named, self.arguments.to_json());
+        let mut body =
+            json!({ "durable": !self.transient, "autoDelete": self.auto_delete, "arguments": arguments });
+        let (of, noun) = if kind.is_some() { (EXCHANGES, "exchange") } else { (QUEUES, "queue") };
+        kind.into_iter().for_each(|kind| body["type"] = kind.into());
+        client.write(Method::PUT, &of.resource(&namespace).with("name", &name), &body).await?;
+        out.done(format_args!("Declared {noun} {name:?} in {namespace}."))
+    }
+}
+
+impl BindingVerb {
+    async fn run(self, Session { client, out }: &Session, to_exchange: bool) -> Result<()> {
+        let (Self::Bind(binding) | Self::Unbind(binding)) = &self;
+        let Binding { named: Named { namespace, name }, source, key, arguments } = binding;
+        let (bindings, key) =
+            (Resource::namespace(namespace).at("amqpBindings"), key.as_deref().unwrap_or_default());
+        if let Self::Bind(_) = self {
+            let body = json!({
+                "source": source, "destination": name, "toExchange": to_exchange, "routingKey": key,
+                "arguments": arguments.to_json(),
+            });
+            client.write(Method::POST, &bindings, &body).await?;
+            return out.done(format_args!("Bound {name:?} to {source:?} with the key {key:?}."));
+        }
+        // The server lists arguments as text.
+        let as_text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let wanted: Value =
+            arguments.arguments.iter().map(|(name, value)| (name.clone(), as_text(value))).collect();
+        let exchange =
+            EXCHANGES.find(client, &Named { namespace: namespace.clone(), name: source.clone() }).await?;
+        let is_it = |it: &&Value| {
+            it["destination"] == *name
+                && it["toExchange"] == to_exchange
+                && it["routingKey"] == key
+                && it["arguments"] == wanted
+        };
+        let found = items(&exchange["bindings"]).iter().find(is_it).ok_or_else(|| {
+            coded(
+                Code::NOT_FOUND,
+                format_args!("{source:?} has no binding to {name:?} with this key and these arguments"),
+            )
+        })?;
+        let ends = bindings.with("source", source).with("destination", name).with("toExchange", to_exchange);
+        client.call(Method::DELETE, &ends.with("id", text(&found["id"]))).await?;
+        out.done(format_args!("Unbound {name:?} from {source:?}."))
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Redriven {
+    redriven: BTreeMap<String, u64>,
+    skipped: BTreeMap<String, u64>,
+    remaining: u64,
+}
+
+impl Redriven {
+    fn summary(&self, dry_run: bool) -> String {
+        let (moved, left) = if dry_run { ("Would redrive", "Would leave") } else { ("Redrove", "Left") };
+        let messages = |count: &u64| plural(*count, "message");
+        let moved =
+            self.redriven.iter().map(|(queue, count)| format!("{moved} {} to {queue}.", messages(count)));
+        let left =
+            self.skipped.iter().map(|(reason, count)| format!("{left} {}: {reason}.", messages(count)));
+        let rest = (self.remaining > 0).then(|| format!("Did not examine {}.", messages(&self.remaining)));
+        let lines: Vec<_> = moved.chain(left).chain(rest).map(|line| escape(&line).into_owned()).collect();
+        if lines.is_empty() { "No message is ready.".to_owned() } else { lines.join("\n") }
+    }
+}
+
+impl Redrive {
+    async fn run(self, Session { client, out }: &Session) -> Result<()> {
+        let (resource, mut total, mut progress) =
+            (of_queue(&self.named, "redrive"), Redriven::default(), Progress::counting());
+        // Fixed after the first request, so that messages which die again are not redriven in a loop.
+        let (mut limit, mut done) = (self.limit.unwrap_or(u64::MAX), 0);
+        loop {
+            let body = json!({ "to": self.to, "limit": limit - done, "dryRun": self.dry_run });
+            let step: Redriven = client.exchange(Method::POST, &resource, &body).await?;
+            let (moved, skipped) = (step.redriven.values().sum::<u64>(), step.skipped.values().sum::<u64>());
+            (limit, done) = (limit.min(done + moved + skipped + step.remaining), done + moved);
+            step.redriven
+                .into_iter()
+                .for_each(|(queue, count)| *total.redriven.entry(queue).or_default() += count);
+            // Each request meets the messages again that the earlier ones have left.
+            (total.skipped, total.remaining) = (step.skipped, step.remaining);
+            if self.dry_run || moved == 0 || done + skipped >= limit {
+                break;
+            }
+            progress.update(done, Some(limit), format!("{done} messages redriven"));
+        }
+        drop(progress);
+        let mut result = json!(total);
+        result["dryRun"] = self.dry_run.into();
+        out.show(&result, || total.summary(self.dry_run))?;
+        match total.skipped.values().sum() {
+            count @ 1.. if !self.dry_run => Err(coded(
+                Code::PRECONDITION_FAILED,
+                format_args!("{} could not be redriven", plural(count, "message")),
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl QueueVerb {
+    pub(crate) async fn run(self, session: &Session) -> Result<()> {
+        let Session { client, out } = session;
+        match self {
+            Self::Inventory(verb) => verb.run(session, &QUEUES).await,
+            Self::Declare(declaration) => declaration.run(session, None).await,
+            Self::Binding(verb) => verb.run(session, false).await,
+            Self::Peek { named, limit } => {
+                out.list(&client.get(&of_queue(&named, "messages").with("limit", limit)).await?, MESSAGES)
+            }
+            Self::Purge { named, consent } => {
+                let ready = QUEUES.find(client, &named).await?["ready"].as_u64();
+                let loss = ready
+                    .map_or_else(|| Loss::Unknown("its broker did not answer".to_owned()), Loss::Exactly);
+                let action = format!("purge AMQP queue {:?} of {}", named.name, named.namespace);
+                consent
+                    .run(session, &action, loss, client.call(Method::POST, &of_queue(&named, "purge")))
+                    .await
+            }
+            Self::Redrive(redrive) => redrive.run(session).await,
+        }
+    }
+}
+
+impl ExchangeVerb {
+    pub(crate) async fn run(self, session: &Session) -> Result<()> {
+        match self {
+            Self::Inventory(verb) => verb.run(session, &EXCHANGES).await,
+            Self::Declare { declaration, kind } => declaration.run(session, Some(kind)).await,
+            Self::Binding(verb) => verb.run(session, true).await,
+        }
+    }
+}

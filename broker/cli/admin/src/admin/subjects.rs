@@ -1,0 +1,125 @@
+//! `geminga admin subjects`: the schema registry of a namespace.
+
+use super::schemas::read_definition;
+use crate::confirm::{Consent, Loss};
+use crate::error::coded;
+use crate::output::escape;
+use crate::resource::Resource;
+use crate::session::Session;
+use crate::units::text;
+use anyhow::Result;
+use geminga_common::error::Code;
+use geminga_common::names::NamespaceName;
+use reqwest::Method;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum Verb {
+    /// List the subjects of a namespace.
+    #[command(alias = "ls")]
+    List {
+        /// The namespace, as `tenant/namespace`.
+        #[arg(value_parser = NamespaceName::parse, default_value = "public/default")]
+        namespace: NamespaceName,
+    },
+    /// List the versions of a subject.
+    Versions(Subject),
+    /// Print a schema's definition.
+    Get {
+        #[command(flatten)]
+        subject: Subject,
+        /// The version. Default: the latest.
+        #[arg(long, value_name = "N")]
+        version: Option<u32>,
+    },
+    /// Add a version, if the subject's compatibility level allows it.
+    Upload(Definition),
+    /// Test whether `upload` would accept a schema. The exit status is not 0 if it is incompatible.
+    Check(Definition),
+    /// Soft delete all versions. Consumers can still look up their ids.
+    #[command(alias = "rm")]
+    Delete {
+        #[command(flatten)]
+        subject: Subject,
+        #[command(flatten)]
+        consent: Consent,
+    },
+}
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct Subject {
+    /// The namespace, as `tenant/namespace`.
+    #[arg(value_parser = NamespaceName::parse)]
+    namespace: NamespaceName,
+    /// The subject, such as `orders-value`.
+    name: String,
+}
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct Definition {
+    #[command(flatten)]
+    subject: Subject,
+    /// The file with the definition; `-` for standard input.
+    file: PathBuf,
+    /// The format of the definition.
+    #[arg(long = "type", value_name = "TYPE", default_value = "avro", value_parser = ["avro", "protobuf", "json"])]
+    kind: String,
+}
+
+impl Subject {
+    fn below(&self, collection: &str) -> Resource {
+        Resource::registry(&self.namespace).at(collection).named(&self.name)
+    }
+}
+
+impl Definition {
+    async fn post(&self, session: &Session, resource: &Resource) -> Result<Value> {
+        let body =
+            json!({ "schemaType": self.kind.to_uppercase(), "schema": read_definition(Some(&self.file))? });
+        session.client.exchange(Method::POST, resource, &body).await
+    }
+}
+
+impl Verb {
+    pub(crate) async fn run(self, session: &Session) -> Result<()> {
+        let Session { client, out } = session;
+        let versions = |subject: &Subject| subject.below("subjects").at("versions");
+        match self {
+            Self::List { namespace } => out.list(
+                &client.get(&Resource::registry(&namespace).at("subjects")).await?,
+                &[("SUBJECT", "", text)],
+            ),
+            Self::Versions(subject) => {
+                out.list(&client.get(&versions(&subject)).await?, &[("VERSION", "", text)])
+            }
+            Self::Get { subject, version } => {
+                let version = version.map_or("latest".to_owned(), |it| it.to_string());
+                let schema: Value = client.get(&versions(&subject).at(version)).await?;
+                let shown = text(&schema["schema"]).replace('\t', "    ");
+                out.show(&schema, || shown.lines().map(escape).collect::<Vec<_>>().join("\n"))
+            }
+            Self::Upload(definition) => {
+                let stored = definition.post(session, &versions(&definition.subject)).await?;
+                out.show(&stored, || {
+                    format!("The schema is version {}, and has the id {}.", stored["version"], stored["id"])
+                })
+            }
+            Self::Check(definition) => {
+                let test =
+                    definition.subject.below("compatibility/subjects").at("versions").with("verbose", true);
+                let result = definition.post(session, &test).await?;
+                if result["is_compatible"] != true {
+                    return Err(coded(Code::INCOMPATIBLE_SCHEMA, text(&result["messages"])));
+                }
+                out.show(&result, || "The schema is compatible.".to_owned())
+            }
+            Self::Delete { subject, consent } => {
+                client.call(Method::GET, &versions(&subject)).await?;
+                let action = format!("delete subject {:?} of {}", subject.name, subject.namespace);
+                let resource = subject.below("subjects");
+                consent.run(session, &action, Loss::Exactly(0), client.call(Method::DELETE, &resource)).await
+            }
+        }
+    }
+}
