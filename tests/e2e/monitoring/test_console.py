@@ -1,24 +1,21 @@
 """Drives the web console with Chromium, on a server with authentication."""
 
-import shutil
 import urllib.parse
 from contextlib import closing
 from http.client import HTTPConnection
 
 import pulsar
 import pytest
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import expect
 
-from harness import tools
 from harness.presets import write_config
 from harness.security import SECRET, token
 from harness.server import Server
 
+from .browser import NAME, PAYLOAD, browser, click, sign_in
+
 CONFIG = '[standalone]\nauth = { token_secret_key_file = "secret.key", super_users = ["admin"] }\n'
-NAME = "<img src=x onerror=alert(1)>&\"'"
 TOPIC = f"persistent://public/default/{NAME}"
-PAYLOAD = "</pre><script>alert(2)</script>\n<b>bold</b>"
-BROWSER_FLAGS = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update"]
 
 
 def request(server, method, path, body=None, **headers):
@@ -28,17 +25,12 @@ def request(server, method, path, body=None, **headers):
     return response.status, response.read().decode(), response.headers
 
 
-def click(page, role, name):
-    page.get_by_role(role, name=name, exact=True).click()
-
-
-def sign_in(page, server):
+def open_console(page, server):
     page.goto(f"{server.http}/console/topics")
-    for text in ["wrong", token("admin")]:
-        page.get_by_label("Token").fill(text)
-        page.keyboard.press("Enter")
-        if text == "wrong":
-            expect(page.get_by_role("alert")).to_contain_text("GM-7001")
+    page.get_by_label("Token").fill("wrong")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("GM-7001")
+    sign_in(page, "admin")
     expect(page.get_by_role("heading", level=1)).to_have_text("Topics")
 
 
@@ -144,25 +136,16 @@ def guards(server):
 
 @pytest.mark.full
 def test_console(binary, tmp_path):
-    tools.require("chromium")
     (tmp_path / "secret.key").write_bytes(SECRET)
     config = write_config(tmp_path, CONFIG.replace("secret.key", f"{tmp_path}/secret.key"))
     logger = pulsar.FileLogger(pulsar.LoggerLevel.Warn, f"{tmp_path}/client.log")
     with (
         Server(binary, tmp_path / "data", config, token=token("admin")) as server,
         closing(pulsar.Client(server.url, pulsar.AuthenticationToken(token("admin")), logger=logger)) as client,
-        sync_playwright() as playwright,
+        browser(server) as page,
     ):
-        page = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=BROWSER_FLAGS).new_page()
-        expect.set_options(timeout=30_000)
-        problems = []
-        page.on("dialog", lambda dialog: (dialog.type == "confirm" or problems.append(dialog.message), dialog.accept()))
-        page.on("pageerror", problems.append)
-        page.on("console", lambda message: "Content Security Policy" in message.text and problems.append(message.text))
-        page.on("request", lambda sent: sent.url.startswith(f"{server.http}/console/") or problems.append(sent.url))
-        sign_in(page, server)
+        open_console(page, server)
         create_publish_browse_and_seek(page, server, client)
         redrive(page, server, client)
         cluster_pages(page, server)
-        assert not problems, problems
         guards(server)
