@@ -280,3 +280,8 @@ def pulsar_read(url: str, topic: str, partition: int = 0) -> list[Record]:
             timestamp = message.event_timestamp() or message.publish_timestamp()
             records.append(Record(message.partition_key().encode() or None, message.data(), headers, timestamp))
     return records
+
+
+def kafka_at(address: str) -> Kafka:
+    """With the family `v4`, librdkafka resolves no address on a host that has only a loopback interface."""
+    return Kafka(address, broker_address_family="any")

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 from typing import NamedTuple
 
 from e2e.amqp.clients import Amqp
-from e2e.kafka.clients import Kafka, Record, pulsar_read, pulsar_write
+from e2e.kafka.clients import Record, kafka_at, pulsar_read, pulsar_write
 from e2e.mqtt.clients import Mqtt
 from e2e.nsq.client import Nsq
 from e2e.rocketmq.clients import Client, timestamp
@@ -48,7 +48,7 @@ class Clients(ExitStack):
     def __init__(self, address: Callable[[str], str]) -> None:
         super().__init__()
         self.url = f"pulsar://{address('pulsar')}"
-        self.kafka = self.enter_context(Kafka(address("kafka")))
+        self.kafka = self.enter_context(kafka_at(address("kafka")))
         self.mqtt = self.enter_context(Mqtt(address("mqtt"))).client().subscribe("#").subscribe("$no-key")
         self.amqp = self.enter_context(Amqp(address("amqp"))).channel()
         self.amqp.consume(self.amqp.bound("amq.fanout", name=f"amq.{TOPIC}-partition-0"), auto_ack=True)

@@ -11,7 +11,7 @@ from confluent_kafka import OFFSET_INVALID, TopicPartition
 from pika.exceptions import ConnectionClosedByBroker
 
 from e2e.amqp.clients import Amqp
-from e2e.kafka.clients import Kafka, Record, pulsar_write, send
+from e2e.kafka.clients import Record, kafka_at, pulsar_write, send
 from e2e.mqtt.clients import Mqtt, will
 from e2e.nsq.client import Nsq
 from e2e.rocketmq.clients import Client, bodies, refused
@@ -25,11 +25,6 @@ from harness.server import Server
 from harness.waiting import TIMEOUT_S, wait_until
 
 TENANT, PATH, SCHEMA = "tenants/public", f"namespaces/{NAMESPACE}", f"schemas/{NAMESPACE}/planned/schema"
-
-
-def kafka_at(address: str) -> Kafka:
-    """With the family `v4`, librdkafka resolves no address on a host that has only a loopback interface."""
-    return Kafka(address, broker_address_family="any")
 
 
 class Broker(ExitStack):
