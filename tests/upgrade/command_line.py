@@ -57,7 +57,10 @@ def arguments(binary):
     for command, text in help_pages(binary).items():
         parts = re.split(r"^ {2,6}(?:-\w, )?(--[\w-]+|[<\[][A-Z]\S*)", text, flags=re.MULTILINE)
         positional = [name for name in parts[1::2] if not name.startswith("--")]
-        yield from (f"{command} {name} position {number}" for number, name in enumerate(positional, 1))
+        for number, name in enumerate(positional, 1):
+            # An optional argument accepts every call that a required one does.
+            spellings = dict.fromkeys([name, name.replace("[", "<").replace("]", ">")])
+            yield from (f"{command} {spelling} position {number}" for spelling in spellings)
         for name, description in zip(parts[1::2], parts[2::2], strict=True):
             yield from (f"{command} {name} {fact}" for fact in facts(description))
 
