@@ -65,7 +65,7 @@ def test_one_broker_lists_and_closes_the_connections_of_another(stable_cluster: 
     stable_cluster.place(topic, SECOND)
     with ExitStack() as stack:
         stack.enter_context(pulsar_client(stable_cluster.service_url(SECOND))).create_producer(topic)
-        kafka.producer(client_id="till").list_topics()
+        kafka.write(kafka.topic(), numbered(1), client_id="till")
         device = stack.enter_context(Mqtt(address("mqtt"))).client("sensor")
         stack.enter_context(Amqp(address("amqp"))).channel(client_properties={"connection_name": "worker"})
         nsq = stack.enter_context(Nsq(address("nsq"), client_id="mailer")).subscribe(topic)
