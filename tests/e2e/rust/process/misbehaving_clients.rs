@@ -142,7 +142,7 @@ fn invalid_rest_requests_get_a_status_and_a_reason() -> Result<()> {
     let deep = format!("{ns}/backlogQuota");
     let nested = "[".repeat(100_000);
     let table: &[(&str, &str, &str, &[u16])] = &[
-        ("GET", "/", "", &[303]),
+        ("GET", "/nothing", "", &[404]),
         ("GET", "/admin/v2", "", &[404]),
         ("GET", "/admin/v2/nothing/at/all", "", &[404]),
         ("GET", "/admin/v3/tenants", "", &[404]),
