@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 /// Clients choose their names, so only this much of one is kept.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// What is known about the client of a connection. Unknown texts are empty.
+/// Describes the client of a connection. A string is empty if its value is not known.
 #[derive(Clone, Debug, Default)]
 pub struct ClientDetails {
     /// Empty until the client has logged in.

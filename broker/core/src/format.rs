@@ -236,7 +236,7 @@ pub trait EntryFormat: Send + Sync {
     ) -> Result<Bytes, Opaque>;
 }
 
-/// What has changed for a namespace from a backup.
+/// The names and topic ids of a restored namespace, in the backup and now.
 pub struct RestoredNamespace {
     /// Its name in the backup.
     pub old: NamespaceName,
