@@ -187,6 +187,11 @@ impl Cluster {
     }
 
     pub async fn add_broker(&mut self) -> Broker {
+        self.start_broker(format!("broker-{}:1", self.last_process + 1)).await
+    }
+
+    /// Starts a new process, under a new id or that of an evicted broker.
+    pub async fn start_broker(&mut self, id: String) -> Broker {
         self.last_process += 1;
         let (process, tasks) = (self.last_process, TaskGroup::new());
         let store = Arc::new(BrokerStore {
@@ -207,7 +212,6 @@ impl Cluster {
             rng: Rng::seeded(process),
             tasks: tasks.clone(),
         });
-        let id = format!("broker-{process}:1");
         let alone = Deps::alone(store, Arc::new(ledgers), &tasks, &id).await;
         let (peer, lease) =
             (Peer::new(&alone.addresses, id.clone(), process), alone.session.held().unwrap().0);

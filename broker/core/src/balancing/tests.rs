@@ -36,6 +36,10 @@ impl World {
 
     async fn add_broker(&mut self) {
         let broker = self.cluster.add_broker().await;
+        self.join(broker).await;
+    }
+
+    async fn join(&mut self, broker: Broker) {
         let (core, id) = (&broker.server.core, broker.id.clone());
         let peers = core.peers().clone();
         let is_leader = move || peers.all().first().is_some_and(|first| first.member.id == id);
@@ -233,4 +237,16 @@ async fn only_one_broker_is_evicted_per_lease_period() {
     world.brokers[1..3].iter().for_each(|broker| world.cluster.kill(broker));
     sleep(Duration::from_secs(30)).await;
     assert_eq!(world.brokers[0].server.core.peers().all().len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_restart_of_an_evicted_broker_allows_the_next_eviction() {
+    let mut world = World::new(3).await;
+    for victim in [1, 2] {
+        world.cluster.kill(&world.brokers[victim]);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(world.brokers[0].server.core.peers().all().len(), 2);
+        let restarted = world.cluster.start_broker(world.brokers[victim].id.clone()).await;
+        world.join(restarted).await;
+    }
 }
