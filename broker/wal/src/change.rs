@@ -16,7 +16,7 @@ use geminga_common::metadata::Txn;
 
 const PARALLEL_PUTS: usize = 8;
 /// The same for a writer, whose log objects must not wait behind its segments.
-const PARALLEL_PUTS_WHILE_OPEN: usize = 2;
+const PARALLEL_PUTS_WHILE_OPEN: usize = 4;
 
 pub(crate) struct Change {
     /// The state in which the uploader may commit. A recovery's commit ends `Recovering`.
@@ -69,7 +69,11 @@ pub(crate) async fn apply(at: Objects<'_>, change: Change) -> Outcome {
         manifest.segments.push(segment);
     }
     // A manifest exists only after its segments.
-    let put = |(name, object): (Name, Vec<_>)| async move { _ = at.put(name, &object).await };
+    let put = |(name, object): (Name, Vec<_>)| async move {
+        // Log objects get a turn between the copies.
+        tokio::task::yield_now().await;
+        _ = at.put(name, &segments::coalesce(&object)).await;
+    };
     let parallel = if state == State::Open { PARALLEL_PUTS_WHILE_OPEN } else { PARALLEL_PUTS };
     stream::iter(objects).for_each_concurrent(parallel, put).await;
     let manifest_bytes = at.put(name, &manifest.to_object(at.wal, name)).await;

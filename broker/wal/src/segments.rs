@@ -9,10 +9,7 @@ use bytes::Bytes;
 /// Smaller pieces are copied together, so that a request has few chunks.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
-/// They go into buffers of up to this size, because one growing buffer would copy them several times.
-const COPY_BUFFER_BYTES: usize = 256 << 10;
-
-/// A segment and the chunks of its object.
+/// A segment and the chunks of its object, which still share the memory of the pieces.
 pub(crate) type Packed = (Segment, Vec<Bytes>);
 
 /// Returns fewer than [`CHANGE_OBJECTS_MAX`] segments, numbered from `first`. Those for the ledgers with few bytes get `generation`.
@@ -43,11 +40,17 @@ pub(crate) fn pack(
     packed
 }
 
+/// Joins the small chunks of an object. Call it just before the upload: copying a whole flush at once would delay the log,
+/// and double its memory.
+pub(crate) fn coalesce(chunks: &[Bytes]) -> Vec<Bytes> {
+    let runs = chunks.chunk_by(|a, b| a.len().max(b.len()) <= COPIED_BYTES_MAX);
+    runs.map(|run| if let [chunk] = run { chunk.clone() } else { run.concat().into() }).collect()
+}
+
 #[derive(Default)]
 struct Builder {
     runs: Vec<Run>,
     chunks: Vec<Bytes>,
-    copied: Vec<u8>,
     length: usize,
 }
 
@@ -72,27 +75,11 @@ impl Builder {
                 });
             }
         }
-        if length <= COPIED_BYTES_MAX {
-            if self.copied.len() + length > self.copied.capacity() {
-                self.end_copy();
-                self.copied.reserve_exact(COPY_BUFFER_BYTES.min(self.length).max(COPIED_BYTES_MAX));
-            }
-            self.copied.extend_from_slice(&piece.bytes);
-        } else {
-            self.end_copy();
-            self.chunks.push(piece.bytes.clone());
-        }
+        self.chunks.push(piece.bytes.clone());
         self.length += length;
     }
 
-    fn end_copy(&mut self) {
-        if !self.copied.is_empty() {
-            self.chunks.push(std::mem::take(&mut self.copied).into());
-        }
-    }
-
     fn finish(mut self, wal: WalId, name: Name, generation: u32) -> Packed {
-        self.end_copy();
         self.chunks.insert(0, format::header(Kind::Segment, wal, name.number, self.length, &[]).into());
         (Segment { name, generation, runs: self.runs }, self.chunks)
     }

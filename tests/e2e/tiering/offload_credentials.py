@@ -103,7 +103,7 @@ class Front(Proxy):
         if self.expired:
             request.rfile.read(int(request.headers.get("content-length", 0)))
             return self.answer(request, 400, {}, b"<Error><Code>ExpiredToken</Code><Message>injected</Message></Error>", None)
-        if request.command == "PUT" and "content-md5" not in request.headers:
+        if request.command == "PUT" and not any(name in request.headers for name in ("content-md5", "x-amz-checksum-crc32c")):
             request.rfile.read(int(request.headers.get("content-length", 0)))
             return self.answer(
                 request, 400, {}, b"<Error><Code>InvalidRequest</Code><Message>no checksum</Message></Error>", None

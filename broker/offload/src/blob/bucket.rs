@@ -28,8 +28,8 @@ pub(super) struct Bucket<S> {
     pub(super) prefix: String,
     /// Signed headers for requests that create an object, such as server-side encryption.
     pub(super) create_headers: Vec<(&'static str, String)>,
-    /// Whether uploads carry `Content-MD5`.
-    pub(super) checksums: bool,
+    /// `None` if uploads carry no checksum header.
+    pub(super) checksums: Option<checksummed::Checksums>,
 }
 
 #[derive(Deserialize)]
@@ -87,9 +87,9 @@ impl<S: ObjectStore + MultipartStore> BlobStore for Bucket<S> {
     }
 
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
-        if self.checksums {
+        if let Some(checksums) = &self.checksums {
             let call = Call { headers: self.create_headers.clone(), ..self.upload(key, vec![bytes]) };
-            return checksummed::create(&self.sender, call).boxed();
+            return checksums.create(&self.sender, call).boxed();
         }
         requests::create(&self.store, self.path(key), key, bytes)
     }
@@ -103,10 +103,10 @@ impl<S: ObjectStore + MultipartStore> BlobStore for Bucket<S> {
             let mut call = Call::new(Method::PUT, key, self.path(key), until_ms);
             call.headers = self.create_headers.clone();
             call.body = payload(bytes);
-            if self.checksums {
-                checksummed::add_checksum(&mut call).await;
-            }
-            self.sender.call(call).await?;
+            match &self.checksums {
+                Some(checksums) => checksums.put(&self.sender, call).await?,
+                None => self.sender.call(call).await?,
+            };
             Ok(())
         }
         .boxed()
@@ -130,7 +130,7 @@ impl<S: ObjectStore + MultipartStore> BlobStore for Bucket<S> {
         bytes: Vec<Bytes>,
     ) -> StoreFuture<'a, Part> {
         async move {
-            if self.checksums {
+            if self.checksums.is_some() {
                 return checksummed::part(&self.sender, self.upload(key, bytes), upload, number).await;
             }
             let part = self.store.put_part(&self.path(key), &upload.0, number, payload(bytes)).await;

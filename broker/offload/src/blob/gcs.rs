@@ -109,7 +109,7 @@ pub(super) fn open(
         connector,
         prefix: below(prefix),
         create_headers: Vec::new(),
-        checksums: false,
+        checksums: None,
     })
 }
 

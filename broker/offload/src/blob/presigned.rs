@@ -68,6 +68,7 @@ pub(super) struct Sender {
 }
 
 /// An HTTP request to the object store, before signing. Its signature must expire by `until_ms`.
+#[derive(Clone)]
 pub(super) struct Call<'a> {
     pub(super) key: &'a str,
     pub(super) method: Method,

@@ -5,6 +5,7 @@
 
 use super::aws_profile::{self, Profile};
 use super::bucket::Bucket;
+use super::checksummed::Checksums;
 use super::environment::{self, encryption};
 use super::presigned::{Query, Sender, client_options, retry_config};
 use super::profile_refresh::RefreshingCredentials;
@@ -150,7 +151,14 @@ pub(super) fn open(
     let store = builder.build().map_err(refused)?;
     let signer = Arc::new(store.clone());
     let sender = Sender::new(signer, (&connector, &options), clock, Query::Signed).map_err(refused)?;
-    Ok(Bucket { store, sender, connector, prefix: below(prefix), create_headers, checksums: true })
+    Ok(Bucket {
+        store,
+        sender,
+        connector,
+        prefix: below(prefix),
+        create_headers,
+        checksums: Some(Checksums::default()),
+    })
 }
 
 /// Puts the bucket name in front of the endpoint's host. In virtual-hosted style the `object_store` library
