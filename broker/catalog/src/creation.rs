@@ -61,13 +61,20 @@ pub struct Defaults {
     pub replication_name: String,
     /// Number of bundles of a new namespace.
     pub bundles: u32,
+    /// Whether this broker has an MQTT port.
+    pub serves_mqtt: bool,
 }
 
 impl Defaults {
     /// Pulsar's defaults for a cluster.
     #[must_use]
     pub fn of_cluster(cluster: &str) -> Self {
-        Self { cluster: cluster.to_owned(), replication_name: cluster.to_owned(), bundles: 4 }
+        Self {
+            cluster: cluster.to_owned(),
+            replication_name: cluster.to_owned(),
+            bundles: 4,
+            serves_mqtt: false,
+        }
     }
 }
 

@@ -393,12 +393,14 @@ fn ownership_deps(deps: &Deps, storage: &Storage) -> ownership::Deps {
 }
 
 async fn start_catalog(config: &Config, deps: &Deps) -> Result<Namespaces, NamespaceError> {
-    let namespaces = Namespaces::start(deps.metadata.clone(), catalog_defaults(config), &deps.tasks).await?;
+    let namespaces =
+        Namespaces::start(deps.metadata.clone(), catalog_defaults(config, deps), &deps.tasks).await?;
     namespaces.bootstrap().await.map(|()| namespaces)
 }
 
-fn catalog_defaults(config: &Config) -> Defaults {
+fn catalog_defaults(config: &Config, deps: &Deps) -> Defaults {
     Defaults {
+        serves_mqtt: !deps.addresses.mqtt.is_empty(),
         replication_name: config.replication_name().to_owned(),
         ..Defaults::of_cluster(&config.cluster)
     }

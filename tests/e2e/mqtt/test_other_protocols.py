@@ -1,11 +1,26 @@
 """Pulsar and Kafka clients read and feed the topic `mqtt`."""
 
-from e2e.kafka.clients import Kafka, Record, pulsar_read, pulsar_write, sasl_plain, send
+import pytest
+
+from e2e.kafka.clients import Kafka, Record, pulsar_client, pulsar_read, pulsar_write, sasl_plain, send
 from harness.cluster import BROKERS, Cluster
-from harness.names import payloads
+from harness.names import payloads, unique
+from harness.server import Server
 from harness.waiting import TIMEOUT_S
 
 from .clients import Mqtt
+
+
+@pytest.mark.parametrize("through_rest", [False, True])
+def test_a_pulsar_subscription_may_create_the_topic(server: Server, through_rest: bool) -> None:
+    namespace = f"public/{unique('plant')}"
+    server.rest("PUT", f"namespaces/{namespace}")
+    if through_rest:
+        server.rest("PUT", f"persistent/{namespace}/mqtt/subscription/s")
+    with pulsar_client(server.url) as client, Mqtt(server.address) as mqtt:
+        consumer = client.subscribe(f"{namespace}/mqtt", "s")
+        mqtt.client(login=(namespace, "none")).publish("pump/speed", b"7")
+        assert consumer.receive(TIMEOUT_S * 1000).data() == b"7"
 
 
 def test_a_copied_filter_is_read_by_kafka_and_pulsar(stable_cluster: Cluster) -> None:

@@ -163,6 +163,9 @@ async fn create(rest: &Rest, req: &Request, Subscription { topic, name }: &Subsc
     if req.flag(REPLICATED) {
         require_level(rest).await?;
     }
+    if rest.namespaces.must_be_partitioned(topic) {
+        rest.namespaces.partition_metadata(topic, rest.session.may_auto_create(topic)).await?;
+    }
     let partitioned = partitions_of(rest, topic).is_some();
     if !partitioned {
         match rest.namespaces.check_load(topic) {

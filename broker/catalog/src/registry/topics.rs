@@ -16,7 +16,7 @@ use crate::keyed_lock::KeyedGuard;
 use crate::listing::DomainMode;
 use crate::partitioned::{PARTITIONS_MAX, PartitionedTopicMetadata};
 use crate::record_cache::WriteResult;
-use crate::reserved::{COORDINATOR_TOPIC, COORDINATORS_DEFAULT};
+use crate::reserved::{COORDINATOR_TOPIC, COORDINATORS_DEFAULT, MQTT_TOPIC};
 use crate::topic_policies::TopicRecord;
 use futures::future::BoxFuture;
 use geminga_common::metadata::{Compare, MetaError, Op, Revision, Txn, list_all_keys};
@@ -87,6 +87,12 @@ impl Namespaces {
         Ok(AutoCreation::of(&policies, self.settings().get().auto_topic_creation))
     }
 
+    /// Whether MQTT needs this topic to be partitioned, whichever client creates it.
+    #[must_use]
+    pub fn must_be_partitioned(&self, topic: &TopicName) -> bool {
+        self.defaults().serves_mqtt && topic.is_persistent() && topic.local() == MQTT_TOPIC
+    }
+
     /// Whether the topic with exactly this name has a stored record.
     ///
     /// # Errors
@@ -109,6 +115,8 @@ impl Namespaces {
         let mut rule = self.auto_creation(topic.namespace())?;
         if *topic == *COORDINATOR_TOPIC {
             (rule.allowed, rule.partitions, may_create) = (true, Some(COORDINATORS_DEFAULT), true);
+        } else if self.must_be_partitioned(topic) {
+            rule.partitions.get_or_insert(1);
         }
         let count = self.partition_count(topic);
         // Ask the metadata store whether the topic exists only if the answer matters. It does not if the
