@@ -34,6 +34,9 @@ pub const AMQP_SUBSCRIPTION: &str = "__amqp";
 /// The subscription of RocketMQ's undecided half messages. It never expires.
 pub const ROCKETMQ_SUBSCRIPTION: &str = "__rocketmq";
 
+/// The name of the consumer that stands for all clients of an NSQ channel or RocketMQ group.
+pub const LEASE_CONSUMER: &str = "geminga-leases";
+
 /// The subscriptions with which protocols keep their messages. Nobody else may use, move or delete them.
 pub const PROTOCOL_SUBSCRIPTIONS: &[&str] = &[AMQP_SUBSCRIPTION, HOLD_SUBSCRIPTION, ROCKETMQ_SUBSCRIPTION];
 

@@ -2,7 +2,7 @@
 
 use super::facts::{Facts, finding};
 use crate::human::{count, duration, messages, number, shell_word, size};
-use geminga_broker_catalog::reserved::{HOLD_SUBSCRIPTION, ROCKETMQ_SUBSCRIPTION};
+use geminga_broker_catalog::reserved::{HOLD_SUBSCRIPTION, LEASE_CONSUMER, ROCKETMQ_SUBSCRIPTION};
 use geminga_broker_core::filter::{FILTER_PROPERTY, jms_selector};
 use geminga_broker_core::quota::RateScope;
 use geminga_broker_core::topic::snapshot::SubscriptionSnapshot;
@@ -242,6 +242,17 @@ impl Rules<'_> {
                     &format!("waits for {entries}. The next is due in {wait}."),
                     self.command("delayed", ""),
                 )
+            }
+            WaitReason::NoPermits
+                if !self.is_progressing()
+                    && sub.backlog > 0
+                    && receivers().all(|it| it.name == LEASE_CONSUMER) =>
+            {
+                let text = format!(
+                    "gets nothing because its clients ask for no more messages. An NSQ client needs a RDY count above its \
+                     messages in flight, and a RocketMQ client must poll. {waits}"
+                );
+                self.say("no_permits", Warning, &text, Some("geminga admin connections list".to_owned()))
             }
             WaitReason::NoPermits if !self.is_progressing() && sub.backlog > 0 => {
                 let text = format!(

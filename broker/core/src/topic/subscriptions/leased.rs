@@ -17,6 +17,7 @@ use crate::topic::state::TopicState;
 use crate::topic::{Attach, ConsumerSpec, SeekTarget, TopicHandle, is_reserved};
 use crate::transaction::buffer::Buffer;
 use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_catalog::reserved::LEASE_CONSUMER;
 use geminga_broker_dispatch::SubscriptionType;
 use geminga_broker_dispatch::work::{Queue, Stats};
 use geminga_broker_storage::cursor::{CursorImage, LOST_CURSORS};
@@ -28,7 +29,6 @@ use std::sync::Arc;
 
 /// The placeholder has this property if no entry precedes its start.
 const COMPLETE_PROPERTY: &str = "geminga.complete";
-const CONSUMER_NAME: &str = "geminga-leases";
 
 /// Where a new subscription starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ impl LeasedTopic {
         self.run(|subs, topic| {
             let counts = |sub: &Subscription| {
                 (sub.is_durable() && !is_replicator(sub.name.as_str()))
-                    || sub.consumers.values().any(|it| it.spec.name == CONSUMER_NAME)
+                    || sub.consumers.values().any(|it| it.spec.name == LEASE_CONSUMER)
             };
             if subs.iter().any(counts) || subs.creating.keys().any(|name| *name != *UNCLAIMED_SUBSCRIPTION) {
                 return reply.send(Ok(()));
@@ -127,7 +127,7 @@ impl LeasedTopic {
         protocol: P,
     ) -> Result<WorkQueue<P>, TopicError> {
         let spec = ConsumerSpec {
-            name: CONSUMER_NAME.to_owned(),
+            name: LEASE_CONSUMER.to_owned(),
             kind,
             durable: start.is_none(),
             start: start.map(|at| SeekTarget::Entry(at, Vec::new())),
