@@ -143,6 +143,11 @@ pub trait EntryFormat: Send + Sync {
         false
     }
 
+    /// Whether this format's producers cannot batch by key, so that only their partition keeps the order of a key.
+    fn mixes_keys(&self) -> bool {
+        false
+    }
+
     /// The Pulsar schema of the entry's values.
     fn schema_version(&self, _payload: &Bytes) -> Option<SchemaVersion> {
         None
@@ -294,6 +299,11 @@ impl EntryFormats {
         let mut encoder = self.of(to)?.encoder(&read.entry.header);
         self.decode(read, &mut |record| encoder.push(record))?;
         encoder.finish()
+    }
+
+    /// See [`EntryFormat::mixes_keys`]. The entry must have been converted.
+    pub(crate) fn mixes_keys(&self, read: &ReadEntry) -> bool {
+        read.converted_from.is_some_and(|kind| self.of(kind).is_ok_and(EntryFormat::mixes_keys))
     }
 
     pub(crate) fn sequence(&self, read: &ReadEntry) -> Option<BatchSequence> {

@@ -122,7 +122,7 @@ fn decode_block(block: &Bytes) -> Result<Vec<CompactedEntry>, SideError> {
         let kept = reader.take(words)?.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word)).collect();
         let entry =
             Entry { header: header.ok_or(SideError::Corrupt)?, payload: block.slice_ref(reader.bytes()?) };
-        entries.push(CompactedEntry { read: ReadEntry { position, entry }, kept });
+        entries.push(CompactedEntry { read: ReadEntry::new(position, entry), kept });
     }
     Ok(entries)
 }
@@ -262,8 +262,7 @@ mod tests {
             timestamp_ms: 8,
             bytes_before: 0,
         };
-        let read =
-            ReadEntry { position: at(7, 1), entry: Entry { header, payload: Bytes::from_static(b"ab") } };
+        let read = ReadEntry::new(at(7, 1), Entry { header, payload: Bytes::from_static(b"ab") });
         (
             Summary {
                 horizon: at(7, 4),

@@ -55,6 +55,25 @@ def test_each_protocol_reads_the_other(server: Server, kafka: Kafka) -> None:
     assert_both_read(server, kafka, topic, write_every_format(server, kafka, topic))
 
 
+def test_key_shared_gives_each_key_to_one_consumer(server: Server, kafka: Kafka) -> None:
+    topic, received = kafka.topic(partitions=32), {"a": [], "b": []}
+    with pulsar_client(server.url) as client:
+        for name, found in received.items():
+            listener = lambda _, message, found=found: found.append((message.partition_key(), int(message.data())))  # noqa: E731
+            client.subscribe(topic, "s", pulsar.ConsumerType.KeyShared, consumer_name=name, message_listener=listener)
+        producer = kafka.producer(batch_num_messages=7)
+        for number in range(1000):
+            producer.produce(topic, b"%d" % number, key=b"key-%d" % (number % 100))
+            if number % 333 == 0:
+                producer.flush(TIMEOUT_S)  # Also makes batches of one record.
+        producer.flush(TIMEOUT_S)
+        wait_until(lambda: sum(map(len, received.values())) == 1000, "all records have arrived")
+    for key in range(100):
+        shares = [[number for name, number in found if name == f"key-{key}"] for found in received.values()]
+        assert sorted(shares) == [[], list(range(key, 1000, 100))]
+    assert all(received.values()), "the partitions are spread over the consumers"
+
+
 def test_each_protocol_reads_offloaded_ledgers(server: Server, kafka: Kafka) -> None:
     topic = kafka.topic()
     path, records = f"{TOPICS}/{topic}-partition-0", write_every_format(server, kafka, topic)

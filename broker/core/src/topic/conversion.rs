@@ -171,7 +171,10 @@ fn convert_now(
                 Ok::<_, crate::format::Opaque>(payload)
             };
             match cache.and_then(|cache| cache.get(key)).map_or_else(convert, Ok) {
-                Ok(payload) => (read.entry.header.kind, read.entry.payload) = (to, payload),
+                Ok(payload) => {
+                    read.converted_from = Some(std::mem::replace(&mut read.entry.header.kind, to));
+                    read.entry.payload = payload;
+                }
                 Err(reason) => {
                     bytes +=
                         context.formats.inspect(&read, false).map_or(0, |info| info.unpacked_bytes as usize);

@@ -217,7 +217,7 @@ impl TopicLog for MemoryLog {
             };
             self.next_index += u64::from(messages);
             let entry = Entry { header, payload: (*payload).clone() };
-            self.entries.push(ReadEntry { position: self.end(), entry });
+            self.entries.push(ReadEntry::new(self.end(), entry));
         }
         self.mailbox.put(Message::LogOutput(appended));
         Ok(())

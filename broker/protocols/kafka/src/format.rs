@@ -42,6 +42,10 @@ impl EntryFormat for KafkaFormat {
         true
     }
 
+    fn mixes_keys(&self) -> bool {
+        true
+    }
+
     /// Subscriptions hash keys only after the conversion.
     fn inspect(&self, payload: &Bytes, _hash_key: bool) -> Option<EntryInfo> {
         let header = BatchHeader::parse(payload).ok()?;

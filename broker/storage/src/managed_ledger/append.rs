@@ -117,7 +117,7 @@ impl Appends {
         let mut bytes = 0;
         let done = self.sent.drain(..count).map(|(entry, _)| {
             bytes += entry.size();
-            ReadEntry { position: state.confirmed(entry.size() as u64), entry }
+            ReadEntry::new(state.confirmed(entry.size() as u64), entry)
         });
         let done = done.collect();
         self.bytes -= bytes;

@@ -43,9 +43,17 @@ pub struct ReadEntry {
     pub position: Position,
     /// The entry's header and payload.
     pub entry: Entry,
+    /// The format in which the entry is stored, if it was converted for its reader.
+    pub converted_from: Option<Kind>,
 }
 
 impl ReadEntry {
+    /// An entry as it is stored.
+    #[must_use]
+    pub fn new(position: Position, entry: Entry) -> Self {
+        Self { position, entry, converted_from: None }
+    }
+
     /// The topic-wide indexes of the entry's messages.
     #[must_use]
     pub fn indexes(&self) -> std::ops::Range<u64> {

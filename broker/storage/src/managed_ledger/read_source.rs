@@ -190,9 +190,11 @@ impl LedgerSource {
         if entries.is_empty() || !runs_on {
             return Err(ReadError::Unavailable(Position::new(self.ledger, first)));
         }
-        let entry = |e: entry::Entry| ReadEntry {
-            position: Position::new(self.ledger, e.id),
-            entry: Entry { header: e.header, payload: e.payload.into_bytes() },
+        let entry = |e: entry::Entry| {
+            ReadEntry::new(
+                Position::new(self.ledger, e.id),
+                Entry { header: e.header, payload: e.payload.into_bytes() },
+            )
         };
         Ok(entries.into_iter().map(entry).collect())
     }

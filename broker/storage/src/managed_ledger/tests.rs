@@ -210,6 +210,7 @@ async fn the_cache_of_all_topics_stays_within_its_budget_oldest_first() {
     let budget = CacheBudget::new(10_000);
     let (a, b) = (cache::TopicCache::new(&budget, 0), cache::TopicCache::new(&budget, 0));
     let entry = |ledger: u64, id: u64| ReadEntry {
+        converted_from: None,
         position: Position::new(LedgerId(ledger), EntryId(id)),
         entry: Entry {
             header: Header {

@@ -55,7 +55,7 @@ impl Index {
             let Ok(header) = Header::decode(&entry.header) else { continue };
             let position = Position::new(self.ledger, entry.id);
             self.has_own_times |= header.kind != NATIVE;
-            let read = ReadEntry { position, entry: Entry { header, payload: entry.payload.clone() } };
+            let read = ReadEntry::new(position, Entry { header, payload: entry.payload.clone() });
             let time_ms = self.formats.highest_time(&read);
             self.times
                 .add(position, time_ms..=time_ms, |from| (entry.id.0 - from.entry.0) * self.entry_bytes);
