@@ -15,6 +15,8 @@ pub struct ProtocolPorts {
     /// Also serves TLS if the protocol has one port.
     plain: Option<TcpListener>,
     tls: Option<TcpListener>,
+    /// Serves the same as `plain`, but is not advertised.
+    alias: Option<TcpListener>,
     named: Vec<(TcpListener, NamedListener)>,
     pub(crate) endpoints: Endpoints,
     pub(crate) namespace: NamespaceName,
@@ -41,12 +43,17 @@ impl ProtocolPorts {
             plain: plain.as_ref().map(endpoint).transpose()?,
             tls: tls.as_ref().map(endpoint).transpose()?,
         };
-        Ok(Self { protocol, plain, tls, named: Vec::new(), endpoints, namespace })
+        Ok(Self { protocol, plain, tls, alias: None, named: Vec::new(), endpoints, namespace })
     }
 
     /// Gives clients this address instead of the plain port's own.
     pub fn advertise(&mut self, host: &str, port: u16) {
         self.endpoints.plain = Some(Endpoint { host: host.trim_matches(['[', ']']).to_owned(), port });
+    }
+
+    /// Adds a second plain port, which is not advertised.
+    pub fn add_alias(&mut self, socket: TcpListener) {
+        self.alias = Some(socket);
     }
 
     /// Adds the port of a named Kafka listener.
@@ -66,7 +73,7 @@ impl ProtocolPorts {
     /// Takes the sockets. The one for TLS uses `acceptor`.
     pub(crate) fn take_listeners(&mut self, acceptor: Option<&Acceptor>) -> Vec<Listener> {
         let tls = self.tls.take().zip(acceptor).map(|(socket, tls)| Listener::new(socket, Some(tls.clone())));
-        self.plain.take().map(Listener::from).into_iter().chain(tls).collect()
+        self.plain.take().into_iter().chain(self.alias.take()).map(Listener::from).chain(tls).collect()
     }
 
     /// The URLs of the ports, the plain one first.

@@ -25,7 +25,7 @@ USER 65532:65532
 WORKDIR /var/lib/geminga
 # Pulsar and HTTP, each without and with TLS; a bookie and its probes.
 EXPOSE 6650 6651 8080 8443 3181 8000
-# Kafka, MQTT and AMQP, each without and with TLS; NSQ's TCP, HTTP and HTTPS; RocketMQ.
-EXPOSE 9092 9093 1883 8883 5672 5671 4150 4151 4152 8081
+# Kafka, MQTT and AMQP, each without and with TLS; NSQ's TCP, HTTP and HTTPS; RocketMQ and its name server.
+EXPOSE 9092 9093 1883 8883 5672 5671 4150 4151 4152 8081 9876
 ENTRYPOINT ["/usr/bin/geminga"]
 CMD ["--help"]

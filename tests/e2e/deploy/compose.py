@@ -11,6 +11,7 @@ from .clients import Client, offload
 from .sandbox import ROOT, Container, Sandbox, eventually, forward, run
 
 Service = dict[str, Any]
+NAME_SERVER_PORT = 9876  # The ready line does not list it.
 BOOKIE_PORTS = {3181, 8000}
 
 
@@ -73,7 +74,7 @@ def check_standalone(sandbox: Sandbox) -> None:
     eventually(lambda: ready_ports(sandbox, secure))
     process.stop()
     exposed = {int(port) for line in image.instructions("EXPOSE") for port in line.split()}
-    assert exposed == ready_ports(sandbox, secure) | BOOKIE_PORTS
+    assert exposed == ready_ports(sandbox, secure) | BOOKIE_PORTS | {NAME_SERVER_PORT}
 
 
 def check(sandbox: Sandbox) -> None:

@@ -14,6 +14,7 @@ import grpc
 import pika
 import pytest
 
+from benchmarks.remoting import ROUTE, Remoting
 from e2e.amqp.clients import Amqp
 from e2e.kafka.clients import Kafka
 from e2e.mixed.test_all_pairs import TOPIC, exchange_messages
@@ -70,6 +71,9 @@ def test_all_protocols_are_on_their_usual_ports(binary: str, tmp_path: Path) -> 
         assert urlopen("http://127.0.0.1:4151/ping").read() == b"OK"
         server.rest("PUT", f"{TOPICS}/{TOPIC}/partitions", 1)
         exchange_messages(lambda protocol: f"127.0.0.1:{USUAL_PORTS[protocol]}")
+        with Remoting("127.0.0.1:9876") as name_server:
+            route = json.loads(name_server.call(ROUTE, topic="TBW102").body)
+            assert route["brokerDatas"][0]["brokerAddrs"] == {"0": "127.0.0.1:8081"}
 
 
 def test_all_protocols_with_secure_take_tls_and_the_token(binary: str, tmp_path: Path) -> None:

@@ -29,7 +29,7 @@ stop
 
 sed -i 's/^# all_protocols/all_protocols/' /etc/geminga/standalone.toml
 start
-for port in 9092 1883 5672 4150 4151 8081; do : <"/dev/tcp/127.0.0.1/$port"; done
+for port in 9092 1883 5672 4150 4151 8081 9876; do : <"/dev/tcp/127.0.0.1/$port"; done
 [[ $(geminga consume greetings --subscription me --count 1) == hello ]]
 stop
 

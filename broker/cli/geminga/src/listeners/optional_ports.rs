@@ -8,11 +8,16 @@ use std::net::IpAddr;
 /// The value of a port that is not opened.
 pub(super) const PORT_OFF: i32 = -1;
 
+/// The key of RocketMQ's second port.
+pub(super) const NAME_SERVER_KEY: &str = "rocketmq_name_server_port";
+
 /// The configuration keys of one protocol.
 pub(super) struct OptionalPorts<'a> {
     pub(super) protocol: Protocol,
     pub(super) plain: i32,
     pub(super) tls: i32,
+    /// The value of [`NAME_SERVER_KEY`].
+    pub(super) name_server: i32,
     pub(super) namespace: &'a str,
     pub(super) named: &'a [String],
     /// Replaces the advertised host and port, unless it is empty.
@@ -60,7 +65,8 @@ impl OptionalPorts<'_> {
         let key = self.protocol.namespace_key();
         NamespaceName::parse(self.namespace).map_err(|error| format!("{key}: {error}"))?;
         let [plain_key, tls_key] = [false, true].map(|has_tls| self.protocol.port_key(has_tls));
-        for (key, port) in [(plain_key, self.plain), (tls_key, self.tls)] {
+        for (key, port) in [(plain_key, self.plain), (tls_key, self.tls), (NAME_SERVER_KEY, self.name_server)]
+        {
             if port != PORT_OFF && u16::try_from(port).is_err() {
                 return Err(format!("{key} is {port}; it must be 0 to 65535, or -1 for no port"));
             }
@@ -71,6 +77,9 @@ impl OptionalPorts<'_> {
         }
         if self.tls != PORT_OFF && !has_certificate {
             return Err(format!("{tls_key} needs a certificate. Set tls.cert_file and tls.key_file"));
+        }
+        if self.name_server != PORT_OFF && self.plain == PORT_OFF {
+            return Err(format!("{NAME_SERVER_KEY} also needs {plain_key}"));
         }
         self.address()?;
         self.validate_named(allows_plain, has_certificate)
@@ -97,6 +106,10 @@ impl OptionalPorts<'_> {
         let mut ports = ProtocolPorts::new(self.protocol, plain, tls, advertised_host, namespace)?;
         if let Some((host, port)) = self.address().map_err(anyhow::Error::msg)? {
             ports.advertise(host, port);
+        }
+        if let Ok(port) = u16::try_from(self.name_server) {
+            let named = |error| anyhow::anyhow!("{error}. The key {NAME_SERVER_KEY} sets this port");
+            ports.add_alias(process::listen(ip, port).await.map_err(named)?);
         }
         for listener in self.named().map_err(anyhow::Error::msg)? {
             ports.add_named(process::listen(ip, listener.bind_port).await?, listener);

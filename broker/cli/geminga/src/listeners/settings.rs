@@ -1,7 +1,7 @@
 //! The configuration keys for ports that `standalone` and `broker` share.
 
 use super::keys::{DEFAULT_NAMESPACE, KEYS, KeyKind};
-use super::optional_ports::{OptionalPorts, PORT_OFF};
+use super::optional_ports::{NAME_SERVER_KEY, OptionalPorts, PORT_OFF};
 use geminga_broker::Protocol;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{Error as _, MapAccess, Visitor};
@@ -14,6 +14,8 @@ use std::fmt;
 pub(super) const PULSAR_TLS_PORT: u16 = 6651;
 /// The default port of HTTPS.
 pub(super) const HTTPS_PORT: u16 = 8443;
+/// The usual port of RocketMQ's name server.
+const NAME_SERVER_PORT: i32 = 9876;
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -36,6 +38,9 @@ pub(crate) struct PortSettings {
     /// The `HOST:PORT` that RocketMQ's Remoting clients are given in routes, such as a load balancer in front of all
     /// brokers. Empty means the advertised host with `rocketmq_port`.
     rocketmq_address: String,
+    /// A second port that serves the same as `rocketmq_port`, for Remoting clients that expect a name server there,
+    /// usually 9876. -1 opens none.
+    rocketmq_name_server_port: i32,
     #[serde(flatten)]
     protocols: ProtocolSettings,
 }
@@ -50,6 +55,7 @@ impl Default for PortSettings {
             plain_ports: true,
             kafka_listeners: Vec::new(),
             rocketmq_address: String::new(),
+            rocketmq_name_server_port: PORT_OFF,
             protocols: ProtocolSettings::default(),
         }
     }
@@ -105,6 +111,10 @@ impl PortSettings {
                 self.protocols.ports.insert(name, usual);
             }
         }
+        let is_chosen = is_set(Protocol::RocketMq.port_key(false)) || is_set(NAME_SERVER_KEY);
+        if !is_chosen && taken.values().all(|port| *port != NAME_SERVER_PORT) {
+            self.rocketmq_name_server_port = NAME_SERVER_PORT;
+        }
         Ok(())
     }
 
@@ -114,6 +124,11 @@ impl PortSettings {
             protocol,
             plain: ports[protocol.port_key(false)],
             tls: if protocol.has_one_port() { PORT_OFF } else { ports[protocol.port_key(true)] },
+            name_server: if protocol == Protocol::RocketMq {
+                self.rocketmq_name_server_port
+            } else {
+                PORT_OFF
+            },
             namespace: &namespaces[&*protocol.namespace_key()],
             named: if protocol == Protocol::Kafka { &self.kafka_listeners } else { &[] },
             address: if protocol == Protocol::RocketMq { &self.rocketmq_address } else { "" },
