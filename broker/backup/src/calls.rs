@@ -164,6 +164,9 @@ pub struct RestoreNamespace {
     pub is_check: bool,
 }
 
+/// The origin of a namespace whose restore was cancelled, until it is deleted.
+pub const CANCELLED: &str = "cancelled";
+
 /// What the target has under the name of a namespace.
 #[derive(Clone, PartialEq, Message)]
 pub struct RestoreStatus {

@@ -31,6 +31,12 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// The number of its payload's format.
+    #[must_use]
+    pub fn kind(&self) -> u8 {
+        self.header[1]
+    }
+
     /// The broker's timestamp, in milliseconds since 1970.
     #[must_use]
     pub fn timestamp_ms(&self) -> u64 {

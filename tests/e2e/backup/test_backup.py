@@ -1,81 +1,21 @@
-"""Backups and restores on one standalone server, whose ledgers have ten entries."""
+"""Backups and restores on one standalone server."""
 
 import shutil
 import threading
-import time
 import urllib.error
-from contextlib import ExitStack
 
 import pulsar
 import pytest
 from confluent_kafka import TopicPartition
 
-from e2e.kafka.clients import Kafka, Record, commit, numbered, pulsar_client, sasl_plain
+from e2e.amqp.clients import Amqp
+from e2e.kafka.clients import Record, numbered, pulsar_client
+from e2e.mqtt.clients import Mqtt
+from e2e.rocketmq.clients import Client, bodies
 from harness.names import unique
-from harness.presets import standalone, variables
 from harness.waiting import TIMEOUT_S, wait_until
 
 from .commands import Backups
-
-FOREVER = {"retentionTimeInMinutes": -1, "retentionSizeInMB": -1}
-
-
-@pytest.fixture(scope="module")
-def server(binary, tmp_path_factory):
-    started = standalone(binary, tmp_path_factory.mktemp("standalone"), "kafka")
-    started.environment |= variables("standalone_offload", removal_grace_s="0", settle_s="1", sweep_interval_s="1")
-    with started:
-        yield started
-
-
-class Case(ExitStack):
-    """A new namespace, a free name beside it, and a place for its backups."""
-
-    def __init__(self, server, place):
-        super().__init__()
-        self.server, self.rest, self.backups = server, server.rest, Backups(server.binary, place, server.http)
-        self.tenant = server.create_tenant(unique("tenant")).split("/")[0]
-        self.name, self.copy = f"{self.tenant}/source", f"{self.tenant}/copy"
-        self.rest("PUT", f"namespaces/{self.name}")
-        self.client = self.enter_context(pulsar_client(server.url))
-
-    def keep_messages(self):
-        self.rest("POST", f"namespaces/{self.name}/retention", FOREVER)
-
-    def kafka(self, namespace):
-        return self.enter_context(Kafka(self.server.address_of("kafka"), **sasl_plain(namespace)))
-
-    def publish(self, numbers, namespace="", topic="t"):
-        producer = self.client.create_producer(f"{namespace or self.name}/{topic}")
-        ids = [producer.send(b"%d" % number, partition_key=f"key-{number % 3}") for number in numbers]
-        producer.close()
-        return ids
-
-    def read(self, namespace, **options):
-        reader, found = self.client.create_reader(f"{namespace}/t", pulsar.MessageId.earliest, **options), []
-        while reader.has_message_available():
-            message = reader.read_next(TIMEOUT_S * 1000)
-            found.append((int(message.data()), message.message_id().ledger_id(), message.message_id().entry_id()))
-        reader.close()
-        return found
-
-    def numbers(self, namespace, **options):
-        return [number for number, *_ in self.read(namespace, **options)]
-
-    def back_up(self, *flags):
-        return self.backups.run("create", f"--namespace={self.name}", *flags)
-
-    def restore_copy(self, *flags):
-        return self.backups.run("restore", f"--as={self.copy}", *flags)
-
-    def ledgers(self):
-        return self.rest("GET", f"persistent/{self.name}/t/internalStats")["ledgers"]
-
-
-@pytest.fixture
-def case(server, tmp_path):
-    with Case(server, tmp_path / "backups") as created:
-        yield created
 
 
 def test_a_copy_keeps_ids_acknowledgements_policies_and_schemas(case):
@@ -148,6 +88,7 @@ def test_a_damaged_backup_is_refused_with_the_name_of_the_file(case, pattern):
 def test_an_unfinished_restore_reserves_its_name_until_it_is_aborted(case):
     case.keep_messages()
     case.publish(range(15))
+    case.kafka(case.name).topic(partitions=2)
     case.back_up()
     (chunk,) = case.backups.chunks()
     chunk.unlink()
@@ -159,20 +100,75 @@ def test_an_unfinished_restore_reserves_its_name_until_it_is_aborted(case):
     assert case.rest("GET", f"persistent/{case.copy}") == []
 
 
-def test_a_restore_up_to_a_time_leaves_out_later_messages_and_skips_no_new_one(case):
+def test_a_backup_fails_if_it_needs_a_missing_file(case):
     case.keep_messages()
     case.publish(range(15))
-    until_ms = int(time.time() * 1000)
-    wait_until(lambda: time.time() * 1000 > until_ms + 2, "the clock has moved on")
-    case.publish(range(15, 35))
-    case.rest("PUT", f"persistent/{case.name}/t/subscription/late")
-    commit(case.kafka(case.name).consumer("group"), TopicPartition("t", 0, 35))
+    first = case.back_up()
+    (chunk,) = case.backups.chunks()
+    chunk.unlink()
+    case.publish([15])
+    assert f"{chunk}: missing" in case.backups.refusal("create", f"--namespace={case.name}", "--keep=1")
+    assert [it["id"] for it in case.backups.run("list")] == [first["id"]]
+
+
+def test_a_new_directory_is_private_and_a_wrong_place_is_named(case, tmp_path):
+    assert "there is no directory" in case.backups.refusal("list")
     case.back_up()
-    case.restore_copy(f"--until={until_ms}")
-    assert case.numbers(case.copy) == list(range(15))
-    case.publish([99], case.copy)
-    assert case.client.subscribe(f"{case.copy}/t", "late").receive(TIMEOUT_S * 1000).data() == b"99"
-    assert case.kafka(case.copy).member("group", "t").poll(TIMEOUT_S).value() == b"99"
+    assert case.backups.place.stat().st_mode & 0o077 == 0
+    (tmp_path / "file").touch()
+    for place, expected in ((tmp_path / "file", "cannot create the directory"), ("ftp://x/y", "the place")):
+        assert expected in Backups(case.server.binary, place, case.server.http).refusal("create")
+
+
+def test_overwrite_replaces_partitioned_topics_and_those_with_clients(case):
+    case.keep_messages()
+    kafka = case.kafka(case.name)
+    kafka.write(kafka.topic(partitions=2, name="orders"), numbered(3))
+    case.publish(range(5))
+    case.back_up()
+    kafka.write("orders", numbered(3, 3))
+    case.client.subscribe(f"{case.name}/t", "connected")
+    case.client.create_producer(f"{case.name}/t").send(b"99")
+    # The clients reconnect while the other topics are deleted.
+    for number in range(40):
+        case.publish([number], topic=f"u-{number}")
+    case.backups.run("restore", "--overwrite")
+    assert case.numbers(case.name) == list(range(5))
+    assert case.kafka(case.name).read("orders") == numbered(3)
+    assert case.rest("GET", f"namespaces/{case.name}/autoTopicCreation") is None
+
+
+def test_a_copy_shares_nothing_with_its_original(case):
+    amqp, mqtt = Amqp(case.server.address_of("amqp")), Mqtt(case.server.address_of("mqtt"))
+    amqp, mqtt = case.enter_context(amqp), case.enter_context(mqtt)
+
+    def rocketmq(namespace):
+        return case.enter_context(Client(case.server.address_of("rocketmq"), namespace=namespace))
+
+    def publish(namespace, body):
+        channel = amqp.channel(virtual_host=namespace)
+        channel.publish("durable", body)
+        channel.publish("transient", body)
+        mqtt.client(login=(namespace, "none")).publish("state", body)
+        rocketmq(namespace).send("jobs", body)
+
+    channel = amqp.channel(virtual_host=case.name)
+    channel.queue("durable")
+    channel.queue("transient", durable=False)
+    channel.queue_bind(channel.queue("private", durable=False, exclusive=True), "amq.fanout")
+    mqtt.client("device", persistent=True, login=(case.name, "none")).subscribe("state").close()
+    publish(case.name, b"before")
+    case.back_up()
+    case.restore_copy()
+    for namespace in (case.name, case.copy):
+        publish(namespace, namespace.encode())
+    for namespace in (case.copy, case.name):
+        channel, expected = amqp.channel(virtual_host=namespace), [b"before", namespace.encode()]
+        assert channel.drain("durable") == expected
+        assert channel.drain("transient") == (expected if namespace == case.name else expected[1:])
+        assert mqtt.client("device", persistent=True, login=(namespace, "none")).receive(2) == expected
+        assert sorted(bodies(rocketmq(namespace).consumer("jobs", "workers").consume(2))) == expected
+    assert not amqp.channel(virtual_host=case.copy).exists("private")
 
 
 def test_a_tenant_keeps_its_users_and_compacted_views_under_another_name(case):

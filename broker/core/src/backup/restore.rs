@@ -8,7 +8,7 @@ use crate::format::RestoredNamespace;
 use crate::topics::Topics;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use geminga_bookie_client::ledgers::Ledgers as _;
-use geminga_broker_backup::calls::{Imported, RestoreNamespace, RestoreStatus};
+use geminga_broker_backup::calls::{CANCELLED, Imported, RestoreNamespace, RestoreStatus};
 use geminga_broker_backup::image::{RecordKind, TopicImage, View};
 use geminga_broker_catalog::{Persistence, Policies, RestoreRecord, Restores, TopicRecord, decode};
 use geminga_broker_cluster::ownership::encode_epoch;
@@ -219,6 +219,10 @@ impl<'a> Restore<'a> {
             return Ok(());
         }
         let policies = self.topics.bundles.namespaces.initial_policies();
-        self.records().publish(self.name, policies, 0, None).await.map(drop).map_err(of_catalog)
+        self.records()
+            .publish(self.name, policies, 0, Some(CANCELLED.to_owned()))
+            .await
+            .map(drop)
+            .map_err(of_catalog)
     }
 }

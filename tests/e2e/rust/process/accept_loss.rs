@@ -131,12 +131,28 @@ impl Killed {
         let server = Standalone::start(&self.data(), &self.args())?;
         let again: Vec<u64> = consume(&server, "fresh")?.into_iter().map(|(number, _)| number).collect();
         ensure!(again.len() == all.len() + 100 && again.starts_with(&all), "not the same after a restart");
+        if lost > 0 {
+            self.restores_the_same(&server, &again)?;
+        }
         server.terminate()?;
         let store = self.data().join("bookie").display().to_string();
         let (good, shown, error) = run(&["bookie", "inspect", &store])?;
         ensure!(good, "{shown}{error}");
         says(&shown, &["accepted at ", &named.display().to_string()])?;
         Ok(lost)
+    }
+
+    /// Checks that a backup leaves out the lost entries, and no others.
+    fn restores_the_same(&self, server: &Standalone, expected: &[u64]) -> Result<()> {
+        let place = tempfile::tempdir_in(self.dir.path())?;
+        for verb in [&["backup", "create"][..], &["restore", "--overwrite"]] {
+            let (good, _, error) =
+                run(&[verb, &[&place.path().display().to_string(), "--http", &server.http]].concat())?;
+            ensure!(good, "{error}");
+        }
+        let restored: Vec<u64> = consume(server, "fresh")?.into_iter().map(|(number, _)| number).collect();
+        ensure!(restored == expected, "{} of {} messages after a restore", restored.len(), expected.len());
+        Ok(())
     }
 
     /// Checks the count of lost entries in the dry run's output, the log, the stats and the metrics.

@@ -2,16 +2,21 @@
 
 use super::create::Backup;
 use super::entries::Entries;
-use super::repository::Repository;
+use super::repository::{Repository, directory_of};
 use super::{prune, verify};
+use crate::error::coded;
 use crate::output::Column;
 use crate::session::Session;
 use crate::units::{plural, size, text, time};
 use anyhow::Result;
 use geminga_broker_backup::image::{Manifest, ObjectStore};
+use geminga_common::error::Code;
 use geminga_common::names::{NamespaceName, TenantName};
 use serde_json::{Value, json};
+use std::fs::DirBuilder;
 use std::num::NonZeroUsize;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
 
 /// A verb of `geminga backup`.
 #[derive(clap::Subcommand, Clone, Debug)]
@@ -53,7 +58,7 @@ pub enum Verb {
 pub struct Place {
     /// A directory, `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`. Credentials come from
     /// the environment, as for `offload.url`.
-    #[arg(value_name = "PLACE")]
+    #[arg(value_name = "PLACE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     url: String,
     /// The endpoint of the bucket's service. Default: the provider's public one.
     #[arg(long, value_name = "URL")]
@@ -67,7 +72,21 @@ pub struct Place {
 }
 
 impl Place {
+    /// Like [`Self::open`], but a missing directory is created. Only its owner can enter it, because backups hold secrets.
+    fn create(self) -> Result<Repository> {
+        if let Some(path) = directory_of(&self.url) {
+            let failed = |error| {
+                coded(Code::CONFIG_INVALID, format_args!("cannot create the directory {path}: {error}"))
+            };
+            DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
+        }
+        self.open()
+    }
+
     pub(super) fn open(self) -> Result<Repository> {
+        if let Some(path) = directory_of(&self.url).filter(|it| !Path::new(it).is_dir()) {
+            return Err(coded(Code::NOT_FOUND, format_args!("there is no directory {path}")));
+        }
         let (endpoint, region) = (self.endpoint.unwrap_or_default(), self.region.unwrap_or_default());
         Repository::open(ObjectStore { url: self.url, endpoint, region, path_style: !self.virtual_hosted })
     }
@@ -140,7 +159,7 @@ impl Verb {
     pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
         match self {
             Self::Create { place, scope, refer_to_offloaded, keep } => {
-                let repository = place.open()?;
+                let repository = place.create()?;
                 let (id, it) =
                     Backup::start(client, &repository, scope.text(), refer_to_offloaded).await?.run().await?;
                 if let Some(keep) = keep {

@@ -141,6 +141,7 @@ impl<'a> Backup<'a> {
         topics.for_each(|it| it.is_protected &= self.settings.refers_to_offloaded);
         self.protect(&images).await?;
         let copied_bytes = self.copy_all(&mut images).await?;
+        self.repository.check_chunks(images.iter().flat_map(|it| &it.topics)).await?;
         // A concurrent `prune` does not know this backup's topics yet.
         self.protect(&images).await?;
         // If the hold has lapsed, the chunks may lack entries that were trimmed since the snapshot.

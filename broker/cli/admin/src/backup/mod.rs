@@ -6,6 +6,7 @@
 //! | `commands` | the verbs of `geminga backup`, and the flags that both commands share |
 //! | `create`, `snapshot`, `copy` | a new backup: its order of work, its snapshot, and its chunks |
 //! | `restore`, `upload` | a restore: its checks and its order of work, and the entries of one topic |
+//! | `point_in_time`, `deletion` | what `--until` checks and hides; the deletion for `--overwrite` and `--abort` |
 //! | `verify`, `prune` | checking a backup; deleting old ones |
 //! | `repository` | the files in a directory or bucket |
 //! | `entries` | reads a stream of entries from chunks and offloaded objects |
@@ -16,7 +17,9 @@ mod brokers;
 mod commands;
 mod copy;
 mod create;
+mod deletion;
 mod entries;
+mod point_in_time;
 mod prune;
 mod repository;
 mod restore;

@@ -22,6 +22,7 @@ use geminga_common::low_priority::LowPriorityPool;
 use geminga_offload::blob::{BlobError, BlobStore, StoreFuture, store};
 use geminga_offload::meters::Meters;
 use prost::Message;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 const SETTINGS: &str = "repository";
@@ -29,6 +30,11 @@ const MANIFESTS: &str = "backups/";
 pub(super) const NAMESPACES: &str = "namespaces/";
 pub(super) const TOPICS: &str = "topics/";
 const PAGE: usize = 100_000;
+
+/// The directory that a place names, unless it is a bucket.
+pub(super) fn directory_of(url: &str) -> Option<&str> {
+    url.strip_prefix("file://").or(Some(url).filter(|it| !it.contains("://")))
+}
 
 /// Opens a store with the credentials in the environment. A URL without a scheme is a directory.
 pub(super) fn open_store(
@@ -80,7 +86,11 @@ pub(super) struct Repository {
 
 impl Repository {
     pub(super) fn open(store: ObjectStore) -> Result<Self> {
-        Ok(Self { url: store.url.trim_end_matches('/').to_owned(), blobs: open_store(store)? })
+        let url = store.url.trim_end_matches('/').to_owned();
+        // The messages of stores name the configuration key.
+        let blobs = open_store(store)
+            .map_err(|it| anyhow::anyhow!(it.to_string().replace("offload.url", "the place")))?;
+        Ok(Self { blobs, url })
     }
 
     pub(super) fn damaged(&self, name: &str, why: impl std::fmt::Display) -> anyhow::Error {
@@ -93,15 +103,16 @@ impl Repository {
 
     /// `None` if the file does not exist.
     async fn request<'a, T>(&self, name: &str, send: impl Fn() -> StoreFuture<'a, T>) -> Result<Option<T>> {
-        persist(|| async {
+        let attempt = || async {
             match send().await {
                 Ok(value) => Ok(Some(value)),
                 Err(BlobError::NotFound(_)) => Ok(None),
                 Err(BlobError::Truncated(_)) => Err(self.damaged(name, "wrong size")),
                 Err(error) => Err(coded(error.code(), format_args!("{}: {error}", self.url))),
             }
-        })
-        .await
+        };
+        // The errors of a directory do not pass by themselves.
+        if directory_of(&self.url).is_some() { attempt().await } else { persist(attempt).await }
     }
 
     async fn start_of(&self, name: &str, size: u64) -> Result<Bytes> {
@@ -171,9 +182,33 @@ impl Repository {
         Ok(page.into_iter().flatten().map(|it| it.key).collect())
     }
 
+    /// Fails unless all chunks of these topics exist. It reads none of them.
+    pub(super) async fn check_chunks(&self, topics: impl Iterator<Item = &TopicImage>) -> Result<()> {
+        let mut unseen: HashMap<_, _> = topics
+            .flat_map(streams)
+            .map(|(directory, it)| (directory, it.first_chunk..it.end_chunk))
+            .collect();
+        let mut names = self.list(TOPICS, None).await?;
+        while let Some(last) = names.last() {
+            for (directory, number) in names.iter().filter_map(|it| it.rsplit_once('/')) {
+                if let Some(range) = unseen.get_mut(directory).filter(|it| number.parse() == Ok(it.start)) {
+                    range.start += 1;
+                }
+            }
+            names = self.list(TOPICS, Some(last)).await?;
+        }
+        match unseen.iter().find(|(_, range)| !range.is_empty()) {
+            Some((directory, range)) => Err(self.damaged(
+                &chunk_name(directory, range.start),
+                "missing. Take the next backup in a new place",
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Removes the temporary files that an interrupted backup has left in a directory.
     pub(super) async fn remove_unfinished(&self, is_stale: impl Fn(&str) -> bool) -> Result<()> {
-        let found = if self.url.contains("://") && !self.url.starts_with("file://") {
+        let found = if directory_of(&self.url).is_none() {
             None
         } else {
             self.request(TOPICS, || self.blobs.uploads(TOPICS)).await?

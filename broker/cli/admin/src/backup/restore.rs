@@ -2,7 +2,9 @@
 
 use super::brokers::{call, exchange, resource};
 use super::commands::{Place, Scope, Source};
+use super::deletion::delete;
 use super::entries::Entries;
+use super::point_in_time::{Hidden, PointInTime};
 use super::repository::Repository;
 use super::tally::Tally;
 use super::upload::Upload;
@@ -11,17 +13,16 @@ use crate::client::Client;
 use crate::error::coded;
 use crate::output::note;
 use crate::position::Position;
-use crate::refusal::unless;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::plural;
 use anyhow::Result;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use geminga_broker_backup::calls::{RestoreCluster, RestoreNamespace, RestoreStatus};
+use geminga_broker_backup::calls::{CANCELLED, RestoreCluster, RestoreNamespace, RestoreStatus};
 use geminga_broker_backup::image::{ClusterImage, Manifest, NamespaceImage, RecordKind};
 use geminga_common::error::Code;
-use geminga_common::names::{NamespaceName, TenantName, TopicName};
-use reqwest::{Method, StatusCode};
+use geminga_common::names::{NamespaceName, TenantName};
+use reqwest::Method;
 
 /// Arguments of `geminga restore`.
 #[derive(clap::Args, Clone, Debug)]
@@ -37,9 +38,13 @@ pub struct Args {
     #[arg(long = "as", value_name = "NAME")]
     new_name: Option<String>,
     /// Leave out the messages that were published after a time like 2026-05-01T12:00:00Z, or an age like 2h. The default
-    /// backup is then the first that began after it.
+    /// backup is then the first that began after it, unless that lacks messages of the one before.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     until: Option<u64>,
+    /// With --until, accept that a transaction which was open at that time may be restored in part. This concerns Kafka's
+    /// transactions, and compacted topics.
+    #[arg(long, requires = "until")]
+    split_transactions: bool,
     /// Delete namespaces of the same names with all their messages, and replace users and quotas. The backup is
     /// verified first.
     #[arg(long)]
@@ -95,14 +100,15 @@ impl Args {
         let scopes = (old.as_str(), self.new_scope(&old)?);
         let mut targets = self.targets(client, &id, &manifest, scopes).await?;
         if self.abort {
-            targets.retain(|it| it.status.unfinished.is_some());
+            targets.retain(|it| {
+                it.status.unfinished.is_some() || it.status.finished.as_deref() == Some(CANCELLED)
+            });
             for target in &targets {
-                delete(client, target).await?;
+                delete(client, &target.name).await?;
             }
             return out
                 .done(format_args!("Deleted {}", plural(targets.len() as u64, "unfinished namespace")));
         }
-        let count = plural(targets.len() as u64, "namespace");
         targets.retain(|it| {
             let is_done = !self.overwrite && it.status.finished.as_ref() == Some(&it.origin);
             is_done
@@ -112,6 +118,15 @@ impl Args {
         let entries = self.source.entries(&repository, &manifest);
         let numbers: Vec<_> = targets.iter().map(|it| it.nth).collect();
         self.check(client, &entries, (&id, &manifest), &targets).await?;
+        let mut hidden = Hidden::default();
+        if let Some(until_ms) = self.until {
+            let point = PointInTime { entries: &entries, backup: &id, namespaces: &numbers, until_ms };
+            point.check_start().await?;
+            if self.source.backup.is_none() {
+                point.check_earlier_backup(|name| renamed(name, scopes).is_some()).await?;
+            }
+            hidden = point.open_transactions(self.split_transactions).await?;
+        }
         call::<()>(
             client,
             (Method::PUT, &Resource::cluster("restore/cluster")),
@@ -122,11 +137,12 @@ impl Args {
         let upload =
             Upload { client, entries: &entries, tally: &tally, until_ms: self.until.unwrap_or(u64::MAX) };
         for target in &targets {
-            let request = self.request(&manifest, target, repository.namespace(&id, target.nth).await?);
-            restore(&upload, target, &request).await?;
+            let mut image = repository.namespace(&id, target.nth).await?;
+            hidden.apply(&mut image);
+            restore(&upload, target, &self.request(&manifest, target, image)).await?;
         }
         drop(tally);
-        out.done(format_args!("Restored {count} from backup {id}"))
+        out.done(format_args!("Restored {} from backup {id}", plural(targets.len() as u64, "namespace")))
     }
 
     async fn choose(&self, repository: &Repository) -> Result<(String, Manifest)> {
@@ -242,7 +258,7 @@ impl Args {
 
 async fn restore(upload: &Upload<'_>, target: &Target, request: &RestoreNamespace) -> Result<()> {
     if target.is_taken() {
-        delete(upload.client, target).await?;
+        delete(upload.client, &target.name).await?;
     }
     call::<()>(upload.client, (Method::PUT, &target.resource()), request).await?;
     let topics = request.image.topics.iter().map(async |topic| {
@@ -252,27 +268,4 @@ async fn restore(upload: &Upload<'_>, target: &Target, request: &RestoreNamespac
     });
     stream::iter(topics).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
     call(upload.client, (Method::POST, &target.resource()), request).await
-}
-
-/// Deletes a namespace with its topics, whether it exists or is being restored.
-async fn delete(client: &Client, target: &Target) -> Result<()> {
-    call::<()>(client, (Method::DELETE, &target.resource()), &()).await?;
-    let RestoreStatus { partitioned, others, .. } =
-        call(client, (Method::GET, &target.resource()), &()).await?;
-    for (names, suffix) in [(partitioned, Some("partitions")), (others, None)] {
-        let deletions = names.iter().map(async |name| {
-            let topic = suffix
-                .into_iter()
-                .fold(Resource::topic(&TopicName::parse(name)?), |it, suffix| it.at(suffix));
-            unless(StatusCode::NOT_FOUND, client.call(Method::DELETE, &topic.with("force", true)).await)
-                .map(drop)
-        });
-        stream::iter(deletions).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
-    }
-    client.call(Method::DELETE, &Resource::namespace(&target.name)).await.map_err(|error| {
-        error.context(coded(
-            Code::CONFLICT,
-            format_args!("cannot replace {}; stop its clients and try again", target.name),
-        ))
-    })
 }

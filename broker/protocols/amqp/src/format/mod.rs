@@ -11,7 +11,10 @@ pub(crate) use entry::Message;
 use crate::wire::Fields;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Header, Kind};
-use geminga_broker_core::format::{EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal};
+use geminga_broker_core::format::{
+    EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal, RestoredNamespace,
+};
+use geminga_broker_core::table::{Rows, Table};
 
 /// Parses entries that AMQP clients have published.
 pub struct AmqpFormat;
@@ -48,6 +51,10 @@ impl EntryFormat for AmqpFormat {
     fn inspect(&self, payload: &Bytes, _hash_key: bool) -> Option<EntryInfo> {
         let publish_ms = Message::decode(payload)?.arrival_ms;
         Some(EntryInfo { publish_ms, unpacked_bytes: payload.len() as u32, ..EntryInfo::default() })
+    }
+
+    fn restore_rows(&self, table: Table, rows: &mut Rows, _: &RestoredNamespace) -> bool {
+        table != Table::AmqpTopology || crate::topology::adapt_restored(rows).is_some()
     }
 
     fn decode(&self, payload: &Bytes, _count: u32, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {

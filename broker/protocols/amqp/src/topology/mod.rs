@@ -2,7 +2,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `rows` | declarations and their stored form |
+//! | `rows`, `restored` | declarations and their stored form; those from a backup |
 //! | `arguments`, `policies` | the arguments of queues; those that policies add |
 //! | `state` | the indexed declarations |
 //! | `requests`, `equivalence` | checks a request and plans its changes; compares a repeated declaration |
@@ -14,6 +14,7 @@ mod hashing;
 mod matching;
 mod policies;
 mod requests;
+mod restored;
 mod routing;
 mod rows;
 mod state;
@@ -22,6 +23,7 @@ pub(crate) use arguments::{QueueArguments, QueueType, age_ms, consumer_timeout, 
 pub(crate) use equivalence::check_same_queue;
 pub(crate) use hashing::check_hash_arguments;
 pub(crate) use requests::{Request, plan};
+pub(crate) use restored::adapt_restored;
 pub(crate) use routing::{BRIDGE, DELAY, EXTRA_KEYS_MAX, Routed, Targets, delay_ms, route};
 pub(crate) use rows::{Binding, Change, Destination, Exchange, ExchangeKind, Owner, Policy, Queue, Row};
 pub(crate) use state::{QueueEntry, Topology};

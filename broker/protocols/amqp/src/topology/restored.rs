@@ -1,0 +1,29 @@
+//! Adapts the declarations from a backup, whose original may run on the same brokers.
+
+use super::rows::{Change, Destination, Row};
+use geminga_broker_core::table::Rows;
+use geminga_common::rng::Rng;
+use std::collections::BTreeSet;
+
+/// Gives the queues new ids, and leaves out the exclusive ones with their bindings. `None` if a row is corrupt.
+pub(crate) fn adapt_restored(rows: &mut Rows) -> Option<()> {
+    let all: Vec<_> = rows.values().map(|value| Row::decode(value)).collect::<Option<_>>()?;
+    let exclusive = |row: &Row| match row {
+        Row::Queue(queue) if queue.owner.is_some() => Some(Destination::Queue(queue.name.clone())),
+        _ => None,
+    };
+    let (exclusive, mut rng) =
+        (all.iter().filter_map(exclusive).collect::<BTreeSet<_>>(), Rng::from_system());
+    rows.clear();
+    for mut row in all {
+        match &mut row {
+            Row::Queue(queue) if queue.owner.is_some() => continue,
+            Row::Binding(binding) if exclusive.contains(&binding.destination) => continue,
+            Row::Queue(queue) => queue.id = rng.next_u64(),
+            _ => {}
+        }
+        let (key, value) = Change::Add(row).encode();
+        rows.insert(key, value?);
+    }
+    Some(())
+}
