@@ -17,6 +17,7 @@ use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_broker_admin::HttpServer;
 use geminga_broker_amqp::{AmqpFormat, AmqpServer};
 use geminga_broker_catalog::NamespaceError;
+use geminga_broker_catalog::reserved::MQTT_TOPIC;
 use geminga_broker_core::format::EntryFormats;
 use geminga_broker_core::quota_exchange::QuotaExchange;
 use geminga_broker_core::{Config, Core, Deps, Plugins};
@@ -62,6 +63,11 @@ impl Broker {
                     Arc::new(AmqpFormat),
                 ]),
                 replication: Some(transport),
+                partitioned_topics: if deps.addresses.mqtt.is_empty() {
+                    Vec::new()
+                } else {
+                    vec![MQTT_TOPIC]
+                },
             };
             let core = Core::start(config, deps, plugins).await?;
             let leases = Leases::start(&core);

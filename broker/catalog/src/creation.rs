@@ -61,8 +61,8 @@ pub struct Defaults {
     pub replication_name: String,
     /// Number of bundles of a new namespace.
     pub bundles: u32,
-    /// Whether this broker has an MQTT port.
-    pub serves_mqtt: bool,
+    /// The local names of the persistent topics that are always created with partitions.
+    pub partitioned_topics: Vec<&'static str>,
 }
 
 impl Defaults {
@@ -73,7 +73,7 @@ impl Defaults {
             cluster: cluster.to_owned(),
             replication_name: cluster.to_owned(),
             bundles: 4,
-            serves_mqtt: false,
+            partitioned_topics: Vec::new(),
         }
     }
 }

@@ -110,7 +110,7 @@ impl Core {
     }
 
     async fn assemble(config: Config, deps: Deps, plugins: Plugins) -> Result<Arc<Self>, NamespaceError> {
-        let namespaces = start_catalog(&config, &deps).await?;
+        let namespaces = start_catalog(&config, &deps, &plugins).await?;
         let (storage, peers, rpc) = connect(&config, &deps).await?;
         let (ownership, lost) = Ownership::start(ownership_deps(&deps, &storage), &deps.tasks);
         let _read_again_later = storage.level.refresh(Level::TOPIC_STATE).await;
@@ -392,15 +392,19 @@ fn ownership_deps(deps: &Deps, storage: &Storage) -> ownership::Deps {
     }
 }
 
-async fn start_catalog(config: &Config, deps: &Deps) -> Result<Namespaces, NamespaceError> {
+async fn start_catalog(
+    config: &Config,
+    deps: &Deps,
+    plugins: &Plugins,
+) -> Result<Namespaces, NamespaceError> {
     let namespaces =
-        Namespaces::start(deps.metadata.clone(), catalog_defaults(config, deps), &deps.tasks).await?;
+        Namespaces::start(deps.metadata.clone(), catalog_defaults(config, plugins), &deps.tasks).await?;
     namespaces.bootstrap().await.map(|()| namespaces)
 }
 
-fn catalog_defaults(config: &Config, deps: &Deps) -> Defaults {
+fn catalog_defaults(config: &Config, plugins: &Plugins) -> Defaults {
     Defaults {
-        serves_mqtt: !deps.addresses.mqtt.is_empty(),
+        partitioned_topics: plugins.partitioned_topics.clone(),
         replication_name: config.replication_name().to_owned(),
         ..Defaults::of_cluster(&config.cluster)
     }

@@ -60,13 +60,15 @@ pub type IsDiskFull = Arc<dyn Fn() -> bool + Send + Sync>;
 /// Returns the bookie with the lowest entry size limit and that limit in bytes, if any limit is known.
 pub type LowestEntryLimit = Arc<dyn Fn() -> Option<(BookieId, u64)> + Send + Sync>;
 
-/// Trait implementations that the code which starts the core supplies.
+/// The parts of the protocols that the code which starts the core supplies.
 #[derive(Default)]
 pub struct Plugins {
     /// The entry format of each protocol.
     pub formats: EntryFormats,
     /// Carries messages to other clusters. Without it, replicators only build a backlog.
     pub replication: Option<Arc<dyn Transport>>,
+    /// The local names of the topics that a running protocol needs to be partitioned, whichever client creates them.
+    pub partitioned_topics: Vec<&'static str>,
 }
 
 #[cfg(any(test, feature = "test-util"))]

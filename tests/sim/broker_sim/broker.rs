@@ -127,7 +127,7 @@ impl Broker {
         count_first(&deps.tasks, deps.session.generations(), |it| *it > 1, Seen::LeaseLost);
         let formats = EntryFormats(vec![Arc::new(PulsarFormat), Arc::new(MqttFormat)]);
         let core =
-            Core::start(plan().config.clone(), deps, Plugins { formats, replication: None }).await.ok()?;
+            Core::start(plan().config.clone(), deps, Plugins { formats, ..Plugins::default() }).await.ok()?;
         let (queues, leases, mqtt) =
             (Queues::start(&core, queue_protocol), Leases::start(&core), MqttServer::start(&core));
         core.rpc().transport.get_or_init(|| Box::new(Link(process.clone())));

@@ -16,7 +16,7 @@ use crate::keyed_lock::KeyedGuard;
 use crate::listing::DomainMode;
 use crate::partitioned::{PARTITIONS_MAX, PartitionedTopicMetadata};
 use crate::record_cache::WriteResult;
-use crate::reserved::{COORDINATOR_TOPIC, COORDINATORS_DEFAULT, MQTT_TOPIC};
+use crate::reserved::{COORDINATOR_TOPIC, COORDINATORS_DEFAULT};
 use crate::topic_policies::TopicRecord;
 use futures::future::BoxFuture;
 use geminga_common::metadata::{Compare, MetaError, Op, Revision, Txn, list_all_keys};
@@ -87,10 +87,10 @@ impl Namespaces {
         Ok(AutoCreation::of(&policies, self.settings().get().auto_topic_creation))
     }
 
-    /// Whether MQTT needs this topic to be partitioned, whichever client creates it.
+    /// Whether a protocol needs this topic to be partitioned, whichever client creates it.
     #[must_use]
     pub fn must_be_partitioned(&self, topic: &TopicName) -> bool {
-        self.defaults().serves_mqtt && topic.is_persistent() && topic.local() == MQTT_TOPIC
+        topic.is_persistent() && self.defaults().partitioned_topics.contains(&topic.local())
     }
 
     /// Whether the topic with exactly this name has a stored record.
