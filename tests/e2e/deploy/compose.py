@@ -65,7 +65,7 @@ def check_standalone(sandbox: Sandbox) -> None:
     client.round_trip("standalone")
     client.use_all_protocols()
     process.stop()
-    assert published == ready_ports(sandbox, server)
+    assert published == ready_ports(sandbox, server) | {NAME_SERVER_PORT}
 
     # With both kinds of port, the server opens every port that it has.
     secure = replace(server, name="secure", command=[*server.command, "--secure"])
