@@ -200,8 +200,8 @@ def test_a_channel_is_explained_by_its_name(stable_cluster: Cluster, admin: Tool
     stable_cluster.place(topic, SECOND)
     with Nsq(stable_cluster.address(SECOND, "nsq")) as nsq:
         nsq.subscribe(topic, channel, ready=0).publish(topic, b"1")
-        text = wait_until(lambda: "RDY count" in (it := admin.text("explain", "--channel", channel)) and it, "it is explained")
-        assert f"Topic {topic}:" in text
+        wait_until(lambda: "RDY count" in admin.text("explain", "--channel", channel), "the missing RDY is named")
+        assert f"Topic {topic}:" in admin.text("explain", "--channel", channel)
     assert "GM-" in admin.text("explain", "--channel", "missing", fails=True)
 
 
