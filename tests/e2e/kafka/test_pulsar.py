@@ -56,7 +56,8 @@ def test_each_protocol_reads_the_other(server: Server, kafka: Kafka) -> None:
 
 
 def test_key_shared_gives_each_key_to_one_consumer(server: Server, kafka: Kafka) -> None:
-    topic, received = kafka.topic(partitions=32), {"a": [], "b": []}
+    topic = kafka.topic(partitions=32)
+    received: dict[str, list[tuple[str, int]]] = {"a": [], "b": []}
     with pulsar_client(server.url) as client:
         for name, found in received.items():
             listener = lambda _, message, found=found: found.append((message.partition_key(), int(message.data())))  # noqa: E731
