@@ -15,7 +15,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::json;
 use std::collections::BTreeSet;
 
-/// How often the topics are deleted if clients create new ones meanwhile.
+/// The maximum number of deletion passes. Connected clients can create new topics during a pass.
 const ATTEMPTS: usize = 5;
 
 /// Deletes a namespace with its topics, and disconnects their clients.
