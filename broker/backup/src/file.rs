@@ -48,19 +48,46 @@ fn head_checksum(name: &str, fixed: &[u8], head: &[u8]) -> u32 {
     Crc32c::new().update(name.as_bytes()).update(&fixed[..FIXED_LEN - 4]).update(head).value()
 }
 
-/// Encodes a file. The head and the body must each be smaller than 4 GiB.
+/// A body with its checksum, which is therefore computed only once for all files that have this body.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Body {
+    bytes: Bytes,
+    checksum: u32,
+}
+
+impl Body {
+    /// Computes the checksum.
+    #[must_use]
+    pub fn new(bytes: Bytes) -> Self {
+        Self { checksum: crc32c(&bytes), bytes }
+    }
+
+    /// The contents.
+    #[must_use]
+    pub fn bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    /// Encodes a file as two pieces, so that the body is not copied. The head and the body must each be smaller than 4 GiB.
+    #[must_use]
+    pub fn seal(&self, name: &str, head: &impl Message) -> [Bytes; 2] {
+        let head = head.encode_to_vec();
+        let mut start = Vec::with_capacity(FIXED_LEN + head.len());
+        start.put_slice(MAGIC);
+        [VERSION, head.len() as u32, self.bytes.len() as u32, self.checksum]
+            .into_iter()
+            .for_each(|it| start.put_u32_le(it));
+        start.put_u32_le(head_checksum(name, &start, &head));
+        start.put_slice(&head);
+        [start.into(), self.bytes.clone()]
+    }
+}
+
+/// Encodes a file that has no name and no body.
 #[must_use]
-pub fn seal(name: &str, head: &impl Message, body: &[u8]) -> Bytes {
-    let head = head.encode_to_vec();
-    let mut file = Vec::with_capacity(FIXED_LEN + head.len() + body.len());
-    file.put_slice(MAGIC);
-    [VERSION, head.len() as u32, body.len() as u32, crc32c(body)]
-        .into_iter()
-        .for_each(|it| file.put_u32_le(it));
-    file.put_u32_le(head_checksum(name, &file, &head));
-    file.put_slice(&head);
-    file.put_slice(body);
-    file.into()
+pub fn seal(head: &impl Message) -> Bytes {
+    let [start, _] = Body::default().seal("", head);
+    start
 }
 
 /// The offsets at which the head and the body end. It needs [`FIXED_LEN`] bytes, and verifies no checksum.
@@ -86,15 +113,16 @@ pub fn open_head<T: Message + Default>(name: &str, start: &Bytes) -> Result<T, F
 }
 
 /// Decodes a whole file into its head and its body.
-pub fn open<T: Message + Default>(name: &str, file: &Bytes) -> Result<(T, Bytes), FormatError> {
+pub fn open<T: Message + Default>(name: &str, file: &Bytes) -> Result<(T, Body), FormatError> {
     let (head, (head_end, end)) = (open_head(name, file)?, ends(file)?);
     if end != file.len() {
         return Err(WRONG_SIZE);
     }
-    if crc32c(&file[head_end..]) != (&file[20..]).get_u32_le() {
+    let body = Body::new(file.slice(head_end..));
+    if body.checksum != (&file[20..]).get_u32_le() {
         return Err(FormatError::Corrupt("checksum mismatch"));
     }
-    Ok((head, file.slice(head_end..)))
+    Ok((head, body))
 }
 
 #[cfg(test)]
@@ -106,23 +134,25 @@ mod tests {
 
     #[test]
     fn a_file_matches_its_golden_bytes() {
-        let file = seal("a", &HEAD, b"123456789");
+        let body = Body::new("123456789".into());
+        let file = Bytes::from(body.seal("a", &HEAD).concat());
         assert_eq!(file[..24], *b"GMBACKUP\x01\0\0\0\x04\0\0\0\x09\0\0\0\x83\x92\x06\xe3");
         assert_eq!(file[24..28], crc32c(&[b"a", &file[..24], &file[28..32]].concat()).to_le_bytes());
         assert_eq!(file[28..], *b"\x08\x05\x10\x07123456789");
-        assert_eq!(open("a", &file), Ok((HEAD, "123456789".into())));
+        assert_eq!(open("a", &file), Ok((HEAD, body)));
+        assert_eq!(open("", &seal(&HEAD)), Ok((HEAD, Body::default())));
         assert_eq!(open_head("a", &file.slice(..32)), Ok(HEAD));
     }
 
     #[test]
     fn every_changed_bit_size_or_name_is_refused() {
-        let file = seal("a", &HEAD, b"body");
+        let file = Body::new("body".into()).seal("a", &HEAD).concat();
         let is_refused = |name, bytes: Vec<u8>| open::<StoredPosition>(name, &bytes.into()).is_err();
         for bit in 0..file.len() * 8 {
-            let mut changed = file.to_vec();
+            let mut changed = file.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
             assert!(is_refused("a", changed) && is_refused("a", file[..bit / 8].to_vec()), "bit {bit}");
         }
-        assert!(is_refused("b", file.to_vec()) && is_refused("a", [&file[..], b"x"].concat()));
+        assert!(is_refused("b", file.clone()) && is_refused("a", [&file[..], b"x"].concat()));
     }
 }

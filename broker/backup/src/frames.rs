@@ -70,6 +70,14 @@ impl Writer {
         self.frame(ENTRY, header, payload);
     }
 
+    /// Makes space for entries with payloads of these sizes.
+    pub fn reserve(&mut self, payloads: impl Iterator<Item = usize>) {
+        const FRAME_START_LEN: usize = 5;
+        const POSITION_LEN: usize = FRAME_START_LEN + 16;
+        self.body
+            .reserve(POSITION_LEN + payloads.map(|size| FRAME_START_LEN + HEADER_LEN + size).sum::<usize>());
+    }
+
     /// Appends a reference to an offloaded ledger.
     pub fn offloaded(&mut self, ledger: &Offloaded) {
         self.frame(OFFLOADED, &ledger.encode_to_vec(), &[]);

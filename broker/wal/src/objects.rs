@@ -96,7 +96,8 @@ impl Objects<'_> {
     /// Returns whether this call is known to have created the log object. `false` does not prove that it exists.
     pub(crate) async fn create(self, number: u64, object: &Bytes) -> bool {
         let key = self.log_key(number);
-        self.persist(object.len() as u64, || self.deps.blobs.create(&key, object.clone())).await == Ok(true)
+        self.persist(object.len() as u64, || self.deps.blobs.create(&key, vec![object.clone()])).await
+            == Ok(true)
     }
 
     pub(crate) async fn read_log(self, number: u64) -> Result<LogObject, WalError> {

@@ -120,9 +120,18 @@ impl Client {
         timeout: Duration,
         body: &(dyn Fn() -> reqwest::Body + Sync),
     ) -> Result<bytes::Bytes> {
-        let response = self.send(method, resource, &|request| request.timeout(timeout).body(body())).await?;
+        const RESERVED_MAX: u64 = 64 << 20;
+        let mut response =
+            self.send(method, resource, &|request| request.timeout(timeout).body(body())).await?;
         let url = response.url().clone();
-        response.bytes().await.map_err(|error| not_answered(error, &url, self.is_source))
+        // `Response::bytes` would keep all pieces until the last has arrived, and need twice the memory.
+        let mut bytes = Vec::with_capacity(response.content_length().unwrap_or(0).min(RESERVED_MAX) as usize);
+        while let Some(piece) =
+            response.chunk().await.map_err(|error| not_answered(error, &url, self.is_source))?
+        {
+            bytes.extend_from_slice(&piece);
+        }
+        Ok(bytes.into())
     }
 
     pub(crate) async fn websocket(&self, resource: &Resource) -> Result<Socket> {

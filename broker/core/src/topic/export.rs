@@ -58,6 +58,7 @@ pub(crate) async fn chunk(handle: &TopicHandle, read: Read) -> Result<(Chunk, Ve
                 if let Some((lost, first)) = lost.take().zip(entries.first()) {
                     chunk.lost.extend(fill(&mut out, lost, first));
                 }
+                out.reserve(entries.iter().map(|it| it.entry.payload.len()));
                 entries
                     .iter()
                     .for_each(|it| out.entry(it.position, &it.entry.header.encode(), &it.entry.payload));

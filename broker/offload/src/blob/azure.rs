@@ -183,7 +183,7 @@ impl BlobStore for Azure {
         self.connector.stats()
     }
 
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
+    fn create<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>) -> StoreFuture<'a, bool> {
         requests::create(&self.store, self.path(key), key, bytes)
     }
 

@@ -86,9 +86,9 @@ impl<S: ObjectStore + MultipartStore> BlobStore for Bucket<S> {
         self.connector.stats()
     }
 
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
+    fn create<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>) -> StoreFuture<'a, bool> {
         if let Some(checksums) = &self.checksums {
-            let call = Call { headers: self.create_headers.clone(), ..self.upload(key, vec![bytes]) };
+            let call = Call { headers: self.create_headers.clone(), ..self.upload(key, bytes) };
             return checksums.create(&self.sender, call).boxed();
         }
         requests::create(&self.store, self.path(key), key, bytes)

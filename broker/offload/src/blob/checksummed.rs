@@ -173,7 +173,7 @@ mod tests {
     async fn a_bucket_with_object_lock_accepts_every_upload() {
         let locked = Locked(Crc::Refuses, Arc::default());
         let (bucket, pieces) = (bucket(&locked), || vec![Bytes::from("a"), Bytes::from("bc")]);
-        assert_eq!(bucket.create("k", "abc".into()).await, Ok(true));
+        assert_eq!(bucket.create("k", vec!["abc".into()]).await, Ok(true));
         assert_eq!(bucket.put("k", pieces(), bucket.sender.now_ms() + VALID_MS).await, Ok(()));
         assert_eq!(bucket.part("k", &UploadId("u".into()), 0, pieces()).await.unwrap().0, "tag");
         assert_eq!(*locked.1.lock(), ["kAFQmDzST7DWlj99KOF/cg=="; 3]);
@@ -190,7 +190,7 @@ mod tests {
             let locked = Locked(kind, Arc::default());
             let bucket = bucket(&locked);
             for _ in 0..2 {
-                assert_eq!(bucket.create("k", vec![0; CRC_BYTES_MIN].into()).await, Ok(true));
+                assert_eq!(bucket.create("k", vec![vec![0; CRC_BYTES_MIN].into()]).await, Ok(true));
             }
             assert_eq!(*locked.1.lock(), expected);
         }

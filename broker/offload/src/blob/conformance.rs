@@ -111,15 +111,15 @@ async fn expired_writes_are_rejected(blobs: &dyn BlobStore) {
 async fn create_never_overwrites(blobs: &dyn BlobStore) {
     let key = "c/geminga.id";
     assert!(matches!(blobs.get_small(key).await, Err(BlobError::NotFound(_))));
-    assert_eq!(blobs.create(key, Bytes::from_static(b"first")).await, Ok(true));
+    assert_eq!(blobs.create(key, vec!["fir".into(), "st".into()]).await, Ok(true));
     for late in ["second", "first"] {
-        assert_eq!(blobs.create(key, Bytes::from(late)).await, Ok(false));
+        assert_eq!(blobs.create(key, vec![Bytes::from(late)]).await, Ok(false));
         assert_eq!(blobs.get_small(key).await, Ok(Bytes::from_static(b"first")));
     }
     blobs.remove(key).await.unwrap();
     // Exactly one of many concurrent creates wins, and its bytes are stored.
     let texts: Vec<String> = (0..16).map(|n| format!("of {n}")).collect();
-    let made = texts.iter().map(|text| blobs.create(key, Bytes::from(text.clone())));
+    let made = texts.iter().map(|text| blobs.create(key, vec![Bytes::from(text.clone())]));
     let made: Vec<bool> = futures::future::join_all(made).await.into_iter().map(Result::unwrap).collect();
     assert_eq!(made.iter().filter(|made| **made).count(), 1, "{made:?}");
     let first = made.iter().position(|made| *made).unwrap();
@@ -176,7 +176,7 @@ async fn a_replaced_directory_is_neither_written_nor_recreated() {
     assert!(matches!(blobs.get_small(id).await, Err(BlobError::NotFound(_))));
     assert!(blobs.put(key, bytes(), later()).await.is_err());
     assert!(!root.exists(), "only the identity object creates the directory");
-    blobs.create(id, Bytes::from_static(b"ours")).await.unwrap();
+    blobs.create(id, vec![Bytes::from_static(b"ours")]).await.unwrap();
     blobs.get_small(id).await.unwrap();
     blobs.put(key, bytes(), later()).await.unwrap();
     let upload = blobs.begin(key, later()).await.unwrap();

@@ -20,6 +20,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::io::{Read as _, Seek as _, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -129,7 +130,7 @@ impl Directory {
 
 impl BlobStore for Directory {
     #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
+    fn create<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>) -> StoreFuture<'a, bool> {
         async move {
             // Only the first claim of the store creates the directory. Later it would hide an unmounted file system.
             if self.found.lock().is_none() {
@@ -141,7 +142,7 @@ impl BlobStore for Directory {
                 (self.verified_root(key).await?, key.to_owned(), Rng::from_system().next_u64());
             Self::blocking(key, move || {
                 let staged = StagedFile::create(&root, &name, number)?;
-                staged.append(&[bytes]).and_then(|()| staged.complete_unless_present())
+                staged.append(&bytes).and_then(|()| staged.complete_unless_present())
             })
             .await
         }
@@ -209,7 +210,16 @@ impl BlobStore for Directory {
     }
 
     fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
-        async move { requests::range(&self.files(key).await?, Path::from(key), key, range).await }.boxed()
+        async move {
+            let path = self.files(key).await?.path_to_filesystem(&Path::from(key));
+            let (path, wanted) = (path.map_err(|error| blob_error(key, error))?, range.end - range.start);
+            match Self::blocking(key, move || read_range(&path, range)).await? {
+                Some(bytes) if bytes.len() as u64 == wanted => Ok(bytes.into()),
+                Some(_) => Err(BlobError::Truncated(key.to_owned())),
+                None => Err(BlobError::NotFound(key.to_owned())),
+            }
+        }
+        .boxed()
     }
 
     /// Lists incomplete multipart uploads, including this process's, by scanning for their temporary files.
@@ -274,6 +284,20 @@ impl BlobStore for Directory {
         }
         .boxed()
     }
+}
+
+/// Reads as much of a range as a file has, or returns `None` without a file. `LocalFileSystem` would first fill its buffer
+/// with zeros.
+#[allow(clippy::disallowed_methods)] // this backend is the file system boundary
+fn read_range(path: &std::path::Path, range: Range<u64>) -> std::io::Result<Option<Vec<u8>>> {
+    let mut file = match std::fs::File::open(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        other => other?,
+    };
+    let size = range.end.min(file.metadata()?.len()).saturating_sub(range.start);
+    let mut bytes = Vec::with_capacity(size as usize);
+    file.seek(SeekFrom::Start(range.start))?;
+    file.take(size).read_to_end(&mut bytes).map(|_| Some(bytes))
 }
 
 /// Collects the temporary files under `directory`. The `#n` suffix becomes the upload id.

@@ -60,7 +60,7 @@ impl BlobStore for MeasuredStore {
         self.inner.throttled()
     }
 
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
+    fn create<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>) -> StoreFuture<'a, bool> {
         self.measure(Operation::Put, key, self.inner.create(key, bytes))
     }
 
@@ -138,7 +138,7 @@ mod tests {
         let (dir, clock) = (tempfile::tempdir().unwrap(), SystemClock::shared());
         let inner = Arc::new(Directory::open(dir.path().to_str().unwrap(), clock.clone()));
         let store = MeasuredStore { inner, calls: Arc::default(), clock };
-        store.create("a", Bytes::from_static(b"abc")).await.unwrap();
+        store.create("a", vec![Bytes::from_static(b"abc")]).await.unwrap();
         store.size("missing").await.unwrap_err();
         assert!(store.stream_range("a", 0..9).any(async |chunk| chunk.is_err()).await);
         let mut page = Page::default();

@@ -147,7 +147,7 @@ pub trait BlobStore: Send + Sync + 'static {
     }
     /// Stores an object unless the key exists (`If-None-Match`). Returns whether this call is known to have
     /// created it. `false` does not prove that the key exists, because S3 also refuses concurrent requests.
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool>;
+    fn create<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>) -> StoreFuture<'a, bool>;
     /// Reads a whole object of at most [`SMALL_MAX`] bytes.
     fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes>;
     /// Stores a whole object. The store rejects a request that arrives after `until_ms` (ms since 1970, by

@@ -136,10 +136,10 @@ pub(super) fn create<'a>(
     objects: &'a dyn ObjectStore,
     path: Path,
     key: &'a str,
-    bytes: Bytes,
+    bytes: Vec<Bytes>,
 ) -> StoreFuture<'a, bool> {
     async move {
-        match objects.put_opts(&path, bytes.into(), PutMode::Create.into()).await {
+        match objects.put_opts(&path, payload(bytes), PutMode::Create.into()).await {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {
                 Ok(false)

@@ -242,11 +242,11 @@ fn joined(bytes: impl IntoIterator<Item = Bytes>) -> Bytes {
 }
 
 impl BlobStore for SimBlobs {
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
+    fn create<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>) -> StoreFuture<'a, bool> {
         let owned = key.to_owned();
         self.step(key, move |inner| {
             let absent = !inner.objects.contains_key(&owned);
-            inner.objects.entry(owned).or_insert(bytes);
+            inner.objects.entry(owned).or_insert(joined(bytes));
             Ok(absent)
         })
     }

@@ -179,7 +179,7 @@ impl GuardedStore {
                     let made_ms = recorded.made_ms;
                     let tag = IdentityObject { id, cluster: cluster.clone(), made_ms };
                     // Another broker may write its id first; the next iteration reads the one that won.
-                    self.blobs.create(&key::identity(cluster), tag.encode()).await?;
+                    self.blobs.create(&key::identity(cluster), vec![tag.encode()]).await?;
                 }
                 (Step::Confirm, Some(recorded)) => {
                     let place = here.clone();
@@ -265,7 +265,7 @@ impl BlobStore for GuardedStore {
     fn throttled(&self) -> ThrottleStats {
         self.blobs.throttled()
     }
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
+    fn create<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>) -> StoreFuture<'a, bool> {
         guarded!(self, self.blobs.create(key, bytes))
     }
     fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes> {

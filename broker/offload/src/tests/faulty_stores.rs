@@ -96,7 +96,7 @@ pub(super) struct Tampering {
 }
 
 impl BlobStore for Tampering {
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
+    fn create<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>) -> StoreFuture<'a, bool> {
         self.inner.create(key, bytes)
     }
     fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes> {

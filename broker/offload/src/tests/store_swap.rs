@@ -40,7 +40,7 @@ impl SwappableStore {
 }
 
 impl BlobStore for SwappableStore {
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
+    fn create<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>) -> StoreFuture<'a, bool> {
         self.now().create(key, bytes)
     }
     fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes> {

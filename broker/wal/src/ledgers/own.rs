@@ -85,7 +85,7 @@ pub(super) async fn probe(cx: &Context) -> Result<(), StoreFailure> {
     let deps = cx.deps()?;
     let key = key::identity(cx.host.tier.as_ref().map_or("", |tier| &tier.cluster));
     let identity = deps.blobs.get_small(&key).await.map_err(failure)?;
-    if deps.blobs.create(&key, identity).await.map_err(failure)? {
+    if deps.blobs.create(&key, vec![identity]).await.map_err(failure)? {
         let reason =
             "the object store ignores If-None-Match, which the storage class `object` needs".to_owned();
         return Err(StoreFailure { code: Code::OBJECT_STORE_UNCONDITIONAL, reason });

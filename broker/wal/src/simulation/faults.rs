@@ -120,7 +120,7 @@ impl FaultyBlobs {
 }
 
 impl BlobStore for FaultyBlobs {
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
+    fn create<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>) -> StoreFuture<'a, bool> {
         self.0.count("log PUTs", 1);
         // S3 answers 409 if another request for the key is in progress, even if that one fails.
         self.call(key, |world, key| {

@@ -7,7 +7,7 @@ use crate::response::{RestError, RestResult};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_auth::Permission::SuperUser;
-use geminga_broker_backup::file;
+use geminga_broker_backup::file::Body;
 use geminga_broker_core::backup::Backups;
 use geminga_common::names::{Bundle, BundleRange, NamespaceName, TopicName};
 
@@ -70,7 +70,7 @@ async fn catalog(rest: &Rest, req: &Request, namespace: &NamespaceName) -> RestR
 
 async fn chunk(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Sealed> {
     let (chunk, body) = backups(rest).await?.chunk(topic, head(req)?).await.map_err(failure)?;
-    Ok(Sealed(file::seal("", &chunk, &body)))
+    Ok(Sealed(Body::new(body.into()).seal("", &chunk)))
 }
 
 async fn protect(rest: &Rest, req: &Request, (): &()) -> RestResult<Sealed> {

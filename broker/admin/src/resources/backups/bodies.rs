@@ -6,16 +6,17 @@ use crate::response::{
     HttpResponse, Reply, ResponseSpec, RestError, RestResult, Retry, SchemaFn, Verbatim, with_type,
 };
 use crate::state::Rest;
-use axum::body::BodyDataStream;
-use axum::http::StatusCode;
+use axum::body::{Body, BodyDataStream};
+use axum::http::{StatusCode, header};
 use bytes::{Bytes, BytesMut};
-use futures::StreamExt as _;
+use futures::{StreamExt as _, stream};
 use geminga_broker_backup::file::{self, FIXED_LEN, FormatError};
 use geminga_broker_core::TopicError;
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::tasks::OnFailure;
 use prost::Message;
 use schemars::json_schema;
+use std::convert::Infallible;
 use std::time::Duration;
 
 const MEDIA_TYPE: &str = "application/octet-stream";
@@ -27,11 +28,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 const DISCARD_FOR: Duration = Duration::from_secs(5);
 
 /// A response in the format of a backup's files.
-pub(super) struct Sealed(pub(super) Bytes);
+pub(super) struct Sealed(pub(super) [Bytes; 2]);
 
 impl Reply for Sealed {
     fn into_response(self) -> RestResult<HttpResponse> {
-        let mut response = with_type(StatusCode::OK, MEDIA_TYPE, self.0);
+        let length: usize = self.0.iter().map(Bytes::len).sum();
+        let pieces = Body::from_stream(stream::iter(self.0.map(Ok::<_, Infallible>)));
+        let mut response = with_type(StatusCode::OK, MEDIA_TYPE, pieces);
+        response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
         response.extensions_mut().insert(Verbatim);
         Ok(response)
     }
@@ -43,7 +47,7 @@ impl Reply for Sealed {
 }
 
 pub(super) fn answer(result: Result<impl Message, TopicError>) -> RestResult<Sealed> {
-    Ok(Sealed(file::seal("", &result.map_err(failure)?, &[])))
+    Ok(Sealed(file::Body::default().seal("", &result.map_err(failure)?)))
 }
 
 /// The head of a request's body.
@@ -105,7 +109,8 @@ impl<'a> Parts<'a> {
         }
         self.buffer.reserve(size.saturating_sub(self.buffer.len()) + (1 << 20));
         self.fill(size).await?;
-        file::open("", &self.buffer.split_to(size).freeze()).map_err(malformed)
+        let (head, body) = file::open("", &self.buffer.split_to(size).freeze()).map_err(malformed)?;
+        Ok((head, body.bytes().clone()))
     }
 
     async fn fill(&mut self, size: usize) -> RestResult<()> {

@@ -6,7 +6,7 @@ use crate::error::coded;
 use crate::resource::Resource;
 use anyhow::Result;
 use bytes::Bytes;
-use geminga_broker_backup::file;
+use geminga_broker_backup::file::{self, Body};
 use geminga_common::error::Code;
 use geminga_common::names::{NamespaceName, percent_encode};
 use prost::Message;
@@ -27,8 +27,8 @@ pub(super) async fn exchange<T: Message + Default>(
     client: &Client,
     target: (Method, &Resource),
     request: &impl Message,
-) -> Result<(T, Bytes)> {
-    let body = if target.0 == Method::GET { Bytes::new() } else { file::seal("", request, &[]) };
+) -> Result<(T, Body)> {
+    let body = if target.0 == Method::GET { Bytes::new() } else { file::seal(request) };
     let answer = client.transfer(target, TIMEOUT, &|| body.clone().into()).await?;
     file::open("", &answer).map_err(|error| {
         coded(Code::UNSUPPORTED_VERSION, format_args!("unexpected response from {}: {error}", client.url))

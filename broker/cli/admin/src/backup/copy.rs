@@ -10,9 +10,9 @@ use super::tally::Share;
 use crate::client::Client;
 use crate::resource::Resource;
 use anyhow::Result;
-use bytes::Bytes;
 use futures::future::OptionFuture;
 use geminga_broker_backup::calls::Read;
+use geminga_broker_backup::file::Body;
 use geminga_broker_backup::image::{Chunk, StoredPosition, Stream};
 use reqwest::Method;
 
@@ -53,8 +53,8 @@ impl Copy<'_> {
             if is_new? {
                 (stream.end_chunk, stream.last_chunk, ahead) =
                     (stream.end_chunk + 1, chunk, next.transpose()?);
-                written += body.len() as u64;
-                share.add(body.len() as u64);
+                written += body.bytes().len() as u64;
+                share.add(body.bytes().len() as u64);
                 continue;
             }
             while let Some(found) =
@@ -70,7 +70,7 @@ impl Copy<'_> {
         Ok(written)
     }
 
-    async fn fetch(&self, start: StoredPosition, end: StoredPosition) -> Result<(Chunk, Bytes)> {
+    async fn fetch(&self, start: StoredPosition, end: StoredPosition) -> Result<(Chunk, Body)> {
         let read = Read { start, end, ..self.read };
         persist(|| exchange(self.client, (Method::POST, self.topic), &read)).await
     }

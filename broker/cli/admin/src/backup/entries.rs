@@ -5,8 +5,8 @@ use super::repository::{Repository, chunk_name, open_store};
 use super::retry::persist;
 use crate::error::coded;
 use anyhow::Result;
-use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use geminga_broker_backup::file::Body;
 use geminga_broker_backup::frames::{self, Entry, Frame};
 use geminga_broker_backup::image::{Chunk, ObjectStore, Offloaded, Stream};
 use geminga_common::error::{Code, Coded as _};
@@ -24,10 +24,17 @@ const READ_AHEAD: usize = 2;
 /// The blocks of an offloaded ledger that start in the same range of this size are read together.
 const RANGE_BYTES: u64 = 8 << 20;
 
-/// Takes the next entries. `Break` ends the stream early.
-pub(super) trait Sink: AsyncFnMut(Vec<Entry>) -> Result<ControlFlow<()>> {}
+/// Consecutive entries.
+pub(super) struct Batch {
+    pub(super) entries: Vec<Entry>,
+    /// The body of their chunk, if it holds nothing else.
+    pub(super) body: Option<Body>,
+}
 
-impl<F: AsyncFnMut(Vec<Entry>) -> Result<ControlFlow<()>>> Sink for F {}
+/// Takes the next entries. `Break` ends the stream early.
+pub(super) trait Sink: AsyncFnMut(Batch) -> Result<ControlFlow<()>> {}
+
+impl<F: AsyncFnMut(Batch) -> Result<ControlFlow<()>>> Sink for F {}
 
 pub(super) struct Entries<'a> {
     pub(super) repository: &'a Repository,
@@ -82,17 +89,19 @@ impl<'a> Entries<'a> {
     async fn read_chunk(
         &self,
         name: &str,
-        body: Bytes,
+        body: Body,
         range: &Range<Position>,
         sink: &mut impl Sink,
     ) -> Result<ControlFlow<()>> {
-        let mut entries = Vec::new();
-        for frame in frames::decode(body).map_err(|error| self.repository.unreadable(name, error))? {
+        let frames =
+            frames::decode(body.bytes().clone()).map_err(|error| self.repository.unreadable(name, error))?;
+        let (count, mut entries) = (frames.len(), Vec::new());
+        for frame in frames {
             match frame {
                 Frame::Entry(entry) => entries.extend(range.contains(&entry.position).then_some(entry)),
                 Frame::Offloaded(it) if !range.contains(&Position::new(LedgerId(it.ledger), EntryId(0))) => {}
                 Frame::Offloaded(it) => {
-                    if sink(std::mem::take(&mut entries)).await?.is_break()
+                    if sink(Batch { entries: std::mem::take(&mut entries), body: None }).await?.is_break()
                         || self.read_object(&it, range.end, sink).await?.is_break()
                     {
                         return Ok(ControlFlow::Break(()));
@@ -100,7 +109,7 @@ impl<'a> Entries<'a> {
                 }
             }
         }
-        sink(entries).await
+        sink(Batch { body: (entries.len() == count).then_some(body), entries }).await
     }
 
     async fn read_object(
@@ -146,7 +155,7 @@ impl<'a> Entries<'a> {
         let ranges = footer.rows.chunk_by(|a, b| a.offset / RANGE_BYTES == b.offset / RANGE_BYTES);
         let mut batches = stream::iter(ranges).map(read).buffered(READ_AHEAD);
         while let Some(entries) = batches.try_next().await? {
-            if sink(entries).await?.is_break() {
+            if sink(Batch { entries, body: None }).await?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }

@@ -1,6 +1,6 @@
 //! The checks of a restore up to a time, and the transactions that were open at that time.
 
-use super::entries::Entries;
+use super::entries::{Batch, Entries};
 use super::repository::{log_chunks, topic_directory};
 use crate::error::coded;
 use anyhow::Result;
@@ -83,7 +83,7 @@ impl PointInTime<'_> {
             if first_ms <= self.until_ms {
                 return Ok(());
             }
-            let first = async |entries: Vec<Entry>| {
+            let first = async |Batch { entries, .. }| {
                 let Some(entry) = entries.first() else { return Ok(ControlFlow::Continue(())) };
                 first_ms = first_ms.min(entry.timestamp_ms());
                 Ok(ControlFlow::Break(()))
@@ -145,7 +145,7 @@ impl PointInTime<'_> {
             return Ok(hidden);
         }
         self.each_topic(async |namespace, topic| {
-            let visit = async |entries: Vec<Entry>| {
+            let visit = async |Batch { entries, .. }| {
                 for entry in &entries {
                     if entry.timestamp_ms() > self.until_ms {
                         return Ok(ControlFlow::Break(()));
@@ -178,7 +178,7 @@ impl PointInTime<'_> {
             if topic.last_timestamp_ms <= self.until_ms {
                 return Ok(());
             }
-            let visit = async |entries: Vec<Entry>| {
+            let visit = async |Batch { entries, .. }| {
                 later.extend(
                     entries.iter().filter(|it| it.timestamp_ms() > self.until_ms).filter_map(writer_of),
                 );

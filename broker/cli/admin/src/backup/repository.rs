@@ -11,7 +11,7 @@ use super::retry::persist;
 use crate::error::coded;
 use anyhow::Result;
 use bytes::Bytes;
-use geminga_broker_backup::file::{self, FIXED_LEN, FormatError};
+use geminga_broker_backup::file::{self, Body, FIXED_LEN, FormatError};
 use geminga_broker_backup::image::{
     Chunk, Manifest, NamespaceImage, ObjectStore, Repository as Settings, Stream, TopicImage,
 };
@@ -121,14 +121,14 @@ impl Repository {
             .ok_or_else(|| self.damaged(name, "missing"))
     }
 
-    async fn find<T: Message + Default>(&self, name: &str) -> Result<Option<(T, Bytes)>> {
+    async fn find<T: Message + Default>(&self, name: &str) -> Result<Option<(T, Body)>> {
         let Some(size) = self.request(name, || self.blobs.size(name)).await? else { return Ok(None) };
         let bytes = self.start_of(name, size.max(FIXED_LEN as u64)).await?;
         file::open(name, &bytes).map(Some).map_err(|error| self.unreadable(name, error))
     }
 
     /// Reads and verifies a whole file.
-    pub(super) async fn read<T: Message + Default>(&self, name: &str) -> Result<(T, Bytes)> {
+    pub(super) async fn read<T: Message + Default>(&self, name: &str) -> Result<(T, Body)> {
         self.find(name).await?.ok_or_else(|| self.damaged(name, "missing"))
     }
 
@@ -159,11 +159,11 @@ impl Repository {
     }
 
     /// Writes a file. Returns false if it existed.
-    pub(super) async fn create(&self, name: &str, head: &impl Message, body: &[u8]) -> Result<bool> {
-        let bytes = file::seal(name, head, body);
+    pub(super) async fn create(&self, name: &str, head: &impl Message, body: &Body) -> Result<bool> {
+        let pieces = body.seal(name, head);
         let create = || async {
             // A refusal does not prove that the file exists.
-            let is_new = self.blobs.create(name, bytes.clone()).await?;
+            let is_new = self.blobs.create(name, pieces.to_vec()).await?;
             let unknown =
                 |_| BlobError::Failed { key: name.to_owned(), reason: "conflicting request".to_owned() };
             if is_new { Ok(true) } else { self.blobs.size(name).await.map(|_| false).map_err(unknown) }
@@ -226,7 +226,7 @@ impl Repository {
     /// Stores the settings unless there are some, and returns those that apply.
     pub(super) async fn initialize(&self, settings: &Settings) -> Result<Settings> {
         if self.find::<Settings>(SETTINGS).await?.is_none() {
-            self.create(SETTINGS, settings, &[]).await?;
+            self.create(SETTINGS, settings, &Body::default()).await?;
         }
         self.settings().await
     }
@@ -265,12 +265,12 @@ impl Repository {
     ) -> Result<()> {
         let numbered: Vec<_> = images.iter().enumerate().collect();
         for batch in numbered.chunks(super::CONCURRENCY) {
-            let writes = batch
-                .iter()
-                .map(async |(nth, image)| self.create(&namespace_name(backup, *nth), *image, &[]).await);
+            let writes = batch.iter().map(async |(nth, image)| {
+                self.create(&namespace_name(backup, *nth), *image, &Body::default()).await
+            });
             futures::future::try_join_all(writes).await?;
         }
-        self.create(&format!("{MANIFESTS}{backup}"), manifest, &[]).await.map(drop)
+        self.create(&format!("{MANIFESTS}{backup}"), manifest, &Body::default()).await.map(drop)
     }
 
     pub(super) async fn remove_manifest(&self, backup: &str) -> Result<()> {

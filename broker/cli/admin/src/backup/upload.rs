@@ -2,7 +2,7 @@
 //! ledger that is missing.
 
 use super::brokers::exchange;
-use super::entries::Entries;
+use super::entries::{Batch, Entries};
 use super::repository::{log_chunks, view_chunks};
 use super::retry::persist;
 use super::tally::Tally;
@@ -88,18 +88,15 @@ impl Upload<'_> {
         let read = async move {
             // If the request has ended, its result says why.
             _ = parts
-                .send(Ok(file::seal("", &TopicImage { view: view.cloned(), ..TopicImage::default() }, &[])))
+                .send(Ok(file::seal(&TopicImage { view: view.cloned(), ..TopicImage::default() })))
                 .await;
-            let sink = async |entries: Vec<Entry>| {
-                let (wanted, mut writer) = (
-                    entries.iter().take_while(|it| it.timestamp_ms() <= until_ms).count(),
-                    Writer::default(),
-                );
-                writer.body.reserve(entries.iter().map(|it| 64 + it.payload.len()).sum());
-                entries[..wanted].iter().for_each(|it| writer.entry(it.position, &it.header, &it.payload));
-                let is_open =
-                    parts.send(Ok(file::seal("", &Part { is_last: false }, &writer.body))).await.is_ok();
-                count(writer.body.len() as u64);
+            let sink = async |Batch { entries, body }| {
+                let wanted = entries.iter().take_while(|it| it.timestamp_ms() <= until_ms).count();
+                let body =
+                    body.filter(|_| wanted == entries.len()).unwrap_or_else(|| encode(&entries[..wanted]));
+                let [start, rest] = body.seal("", &Part { is_last: false });
+                let is_open = parts.send(Ok(start)).await.is_ok() && parts.send(Ok(rest)).await.is_ok();
+                count(body.bytes().len() as u64);
                 Ok(if is_open && wanted == entries.len() {
                     ControlFlow::Continue(())
                 } else {
@@ -107,7 +104,7 @@ impl Upload<'_> {
                 })
             };
             self.entries.read(stream, done, sink).await?;
-            _ = parts.send(Ok(file::seal("", &Part { is_last: true }, &[]))).await;
+            _ = parts.send(Ok(file::seal(&Part { is_last: true }))).await;
             anyhow::Ok(())
         };
         // Any broker serves the request, so it is never redirected.
@@ -116,4 +113,11 @@ impl Upload<'_> {
             || receiver.lock().ok().and_then(|mut it| it.take()).map(Body::wrap_stream).unwrap_or_default();
         tokio::try_join!(read, self.client.transfer((Method::POST, resource), TIMEOUT, &body)).map(drop)
     }
+}
+
+fn encode(entries: &[Entry]) -> file::Body {
+    let mut writer = Writer::default();
+    writer.reserve(entries.iter().map(|it| it.payload.len()));
+    entries.iter().for_each(|it| writer.entry(it.position, &it.header, &it.payload));
+    file::Body::new(writer.body.into())
 }

@@ -1,7 +1,7 @@
 //! Reads everything that a restore would read.
 
 use super::CONCURRENCY;
-use super::entries::Entries;
+use super::entries::{Batch, Entries};
 use super::repository::streams;
 use super::tally::Tally;
 use anyhow::Result;
@@ -38,7 +38,7 @@ pub(super) async fn run(entries: &Entries<'_>, backup: &str, namespaces: &[usize
 
 async fn check(entries: &Entries<'_>, directory: String, stream: &Stream, tally: &Tally) -> Result<u64> {
     let (share, mut count, mut next) = (tally.share(stream.bytes), 0, stream.start.get());
-    let sink = async |batch: Vec<Entry>| {
+    let sink = async |Batch { entries: batch, .. }| {
         for Entry { position, .. } in &batch {
             if *position != next && (*position < next || position.entry != EntryId(0)) {
                 return Err(entries

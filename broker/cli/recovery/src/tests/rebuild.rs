@@ -52,7 +52,7 @@ async fn left_together(story: &OffloadRig) -> SimBlobs {
 
 async fn claimed(story: &OffloadRig) -> SimBlobs {
     let tag = IdentityObject { id: STORE, cluster: "test".into(), made_ms: 5 };
-    story.blobs.create(&key::identity("test"), tag.encode()).await.unwrap();
+    story.blobs.create(&key::identity("test"), vec![tag.encode()]).await.unwrap();
     story.blobs.observer()
 }
 
