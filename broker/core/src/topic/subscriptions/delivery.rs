@@ -514,6 +514,7 @@ impl Dispatch<'_> {
         shared.assignments.clear();
         let inspects = matches!(sub.kind, SubscriptionType::Shared | SubscriptionType::KeyShared)
             || sub.consumers.values().any(|consumer| consumer.spec.has_ranges());
+        let partition_hash = partition_hash(sub, topic);
         for (index, entry) in entries.iter().enumerate() {
             if sub.acks.is_acked(entry.position) {
                 continue;
@@ -559,7 +560,9 @@ impl Dispatch<'_> {
                 position: entry.position,
                 messages: unacked,
                 acked_messages: batch_size.saturating_sub(unacked),
-                sticky_hash: partition_hash(sub, topic, entry).unwrap_or(info.key_hash),
+                sticky_hash: partition_hash
+                    .filter(|_| topic.context.formats.mixes_keys(entry))
+                    .unwrap_or(info.key_hash),
                 deliver_at_ms: info.deliver_at_ms,
                 chunk: info.chunk,
                 size_bytes: entry.entry.payload.len() as u32,
@@ -671,11 +674,10 @@ impl Dispatch<'_> {
 
 /// The hash that replaces that of an entry's key, if its producer puts any keys into one batch. All such entries of a
 /// partition then go to one consumer, which keeps each key in order.
-fn partition_hash(sub: &Subscription, topic: &TopicState, entry: &ReadEntry) -> Option<u32> {
+fn partition_hash(sub: &Subscription, topic: &TopicState) -> Option<u32> {
     let is_ordered =
         sub.mode.is_some_and(|it| it.kind == SubscriptionType::KeyShared && !it.sticky && !it.out_of_order);
-    (is_ordered && topic.context.formats.mixes_keys(entry))
-        .then(|| dispatch::hashing::sticky_hash(topic.name.local().as_bytes()))
+    is_ordered.then(|| dispatch::hashing::sticky_hash(topic.name.local().as_bytes()))
 }
 
 /// Adds an entry to the delay index if that has missed it, as after a restart.
