@@ -31,9 +31,9 @@ type ApiResult<T = ()> = Result<T, ApiError>;
 
 /// Runs `operation` on several topics at a time, and returns the results in the order of `topics`. After a
 /// failure it starts no further topic, and waits for those in progress.
-pub(crate) fn each<'a, T: Send + 'static, F: Future<Output = RestResult<T>> + Send + 'a>(
-    topics: Vec<TopicName>,
-    operation: impl Fn(TopicName) -> F + Send + 'a,
+pub(crate) fn each<'a, I, T: Send + 'static, F: Future<Output = RestResult<T>> + Send + 'a>(
+    topics: impl IntoIterator<Item = I, IntoIter: Send + 'a>,
+    operation: impl Fn(I) -> F + Send + 'a,
 ) -> BoxFuture<'a, RestResult<Vec<T>>> {
     try_buffered(CONCURRENCY, topics.into_iter().map(operation))
 }
@@ -102,7 +102,7 @@ impl<'a> RestCall<'a> {
 /// the redrive are idempotent.
 #[derive(Clone, Copy)]
 pub(crate) struct FanOut<'a> {
-    rest: &'a Rest,
+    pub(crate) rest: &'a Rest,
     /// Unset for a request about a single topic, which is redirected or forwarded as a whole.
     forwards: bool,
 }

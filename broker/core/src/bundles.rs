@@ -103,22 +103,24 @@ impl Bundles {
     }
 
     /// Returns this broker's ownership of the topic's bundle. Fails if another broker owns it or is assigned it.
-    pub(crate) async fn grant(&self, name: &TopicName) -> Result<Grant, TopicError> {
-        let is_outdated =
-            |grant: &Grant| grant.epoch.0 <= self.namespaces.incarnations().of(name.namespace());
-        let mut owner = self.owner(name).await?;
-        // This broker may learn of a new incarnation before it learns that it has lost the bundles of the old one.
-        if let BundleOwner::Local(grant) = &owner
-            && is_outdated(grant)
-        {
-            self.ownership.verify(&grant.bundle).await;
-            owner = self.owner(name).await?;
-        }
-        match owner {
-            BundleOwner::Local(grant) if is_outdated(&grant) => Err(TopicError::NotReady),
-            BundleOwner::Local(grant) => Ok(grant),
-            BundleOwner::Remote(member) => Err(TopicError::NotOwner(Box::new(member))),
-        }
+    pub(crate) fn grant<'a>(&'a self, name: &'a TopicName) -> BoxFuture<'a, Result<Grant, TopicError>> {
+        Box::pin(async move {
+            let is_outdated =
+                |grant: &Grant| grant.epoch.0 <= self.namespaces.incarnations().of(name.namespace());
+            let mut owner = self.owner(name).await?;
+            // This broker may learn of a new incarnation before it learns that it has lost the bundles of the old one.
+            if let BundleOwner::Local(grant) = &owner
+                && is_outdated(grant)
+            {
+                self.ownership.verify(&grant.bundle).await;
+                owner = self.owner(name).await?;
+            }
+            match owner {
+                BundleOwner::Local(grant) if is_outdated(&grant) => Err(TopicError::NotReady),
+                BundleOwner::Local(grant) => Ok(grant),
+                BundleOwner::Remote(member) => Err(TopicError::NotOwner(Box::new(member))),
+            }
+        })
     }
 
     /// Finds the owner of a bundle, and assigns the bundle if it has none. It waits for a hand-over or split
@@ -127,24 +129,30 @@ impl Bundles {
         if let Some(grant) = self.ownership.held(bundle) {
             return Ok(BundleOwner::Local(grant));
         }
-        let start = || {
-            let (bundles, bundle) = (self.clone(), bundle.clone());
-            let resolve = async move {
-                let result = bundles.find_or_assign(&bundle).await;
-                if result == Err(BundleError::NoSuchBundle) {
-                    // The bundle was split. If this read fails, the watch brings the new boundaries.
-                    let _reloaded = bundles.namespaces.boundaries().reload(&bundle.namespace).await;
-                }
-                bundles.resolving.lock().remove(&bundle);
-                result
-            };
-            let resolving = resolve.boxed().shared();
-            // The work takes the bundle's lock, so it must finish even if all callers are cancelled.
-            self.tasks.spawn("resolve bundle", OnFailure::Log, resolving.clone().map(drop));
-            resolving
-        };
-        let resolving = self.resolving.lock().entry(bundle.clone()).or_insert_with(start).clone();
+        let resolving = self
+            .resolving
+            .lock()
+            .entry(bundle.clone())
+            .or_insert_with(|| self.start_resolving(bundle))
+            .clone();
         resolving.await
+    }
+
+    fn start_resolving(&self, bundle: &Bundle) -> Resolving {
+        let (bundles, bundle) = (self.clone(), bundle.clone());
+        let resolve = async move {
+            let result = bundles.find_or_assign(&bundle).await;
+            if result == Err(BundleError::NoSuchBundle) {
+                // The bundle was split. If this read fails, the watch brings the new boundaries.
+                let _reloaded = bundles.namespaces.boundaries().reload(&bundle.namespace).await;
+            }
+            bundles.resolving.lock().remove(&bundle);
+            result
+        };
+        let resolving = resolve.boxed().shared();
+        // The work takes the bundle's lock, so it must finish even if all callers are cancelled.
+        self.tasks.spawn("resolve bundle", OnFailure::Log, resolving.clone().map(drop));
+        resolving
     }
 
     async fn find_or_assign(&self, bundle: &Bundle) -> Result<BundleOwner, BundleError> {

@@ -45,43 +45,45 @@ impl CursorLogs {
     }
 
     /// Returns the cursor log of a bundle that this broker owns, and opens it if necessary.
-    pub(crate) async fn get(&self, grant: &Grant) -> Result<CursorLog, TopicError> {
-        let opening = {
-            let mut logs = self.logs.lock();
-            match logs.get_mut(&grant.bundle) {
-                // `grant` is outdated: this broker has since lost the bundle and acquired it again.
-                Some(log) if log.epoch > grant.epoch.0 => return Err(TopicError::NotReady),
-                Some(log) if log.epoch == grant.epoch.0 && log.is_usable() => {
-                    log.was_used = true;
-                    log.opening.clone()
+    pub(crate) fn get<'a>(&'a self, grant: &'a Grant) -> BoxFuture<'a, Result<CursorLog, TopicError>> {
+        Box::pin(async move {
+            let opening = {
+                let mut logs = self.logs.lock();
+                match logs.get_mut(&grant.bundle) {
+                    // `grant` is outdated: this broker has since lost the bundle and acquired it again.
+                    Some(log) if log.epoch > grant.epoch.0 => return Err(TopicError::NotReady),
+                    Some(log) if log.epoch == grant.epoch.0 && log.is_usable() => {
+                        log.was_used = true;
+                        log.opening.clone()
+                    }
+                    old => {
+                        let closing = OptionFuture::from(old.and_then(|old| old.closing.clone()));
+                        let (deps, bundle) = (self.storage.cursor_deps(grant), grant.bundle.clone());
+                        let open = async move {
+                            closing.await;
+                            CursorLog::open(deps, &bundle).await
+                        };
+                        let opening =
+                            open.map(|log| log.map_err(|error| TopicError::storage(&error))).boxed().shared();
+                        logs.insert(
+                            grant.bundle.clone(),
+                            Entry {
+                                epoch: grant.epoch.0,
+                                opening: opening.clone(),
+                                was_used: true,
+                                closing: None,
+                            },
+                        );
+                        // Open the cursor log in its own task, so that the opening finishes even if the caller is
+                        // cancelled.
+                        let name = format!("open cursor log of {}", grant.bundle);
+                        self.storage.tasks.spawn(name, OnFailure::Log, opening.clone().map(drop));
+                        opening
+                    }
                 }
-                old => {
-                    let closing = OptionFuture::from(old.and_then(|old| old.closing.clone()));
-                    let (deps, bundle) = (self.storage.cursor_deps(grant), grant.bundle.clone());
-                    let open = async move {
-                        closing.await;
-                        CursorLog::open(deps, &bundle).await
-                    };
-                    let opening =
-                        open.map(|log| log.map_err(|error| TopicError::storage(&error))).boxed().shared();
-                    logs.insert(
-                        grant.bundle.clone(),
-                        Entry {
-                            epoch: grant.epoch.0,
-                            opening: opening.clone(),
-                            was_used: true,
-                            closing: None,
-                        },
-                    );
-                    // Open the cursor log in its own task, so that the opening finishes even if the caller is
-                    // cancelled.
-                    let name = format!("open cursor log of {}", grant.bundle);
-                    self.storage.tasks.spawn(name, OnFailure::Log, opening.clone().map(drop));
-                    opening
-                }
-            }
-        };
-        opening.await
+            };
+            opening.await
+        })
     }
 
     /// Whether a bundle's log is in memory.

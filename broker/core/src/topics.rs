@@ -203,7 +203,7 @@ impl Topics {
                     None if self.context.draining.is_cancelled() => return Err(TopicError::NotReady),
                     None => {
                         let id = self.context.next_id();
-                        let loading = self.clone().measured_load(name.clone(), create, id).boxed().shared();
+                        let loading = self.clone().measured_load(name.clone(), create, id).shared();
                         slots.insert(
                             name.clone(),
                             Slot::Loading { id, creates: create, result: loading.clone() },
@@ -235,17 +235,19 @@ impl Topics {
         name: TopicName,
         create: bool,
         id: u64,
-    ) -> impl Future<Output = Result<TopicHandle, TopicError>> {
+    ) -> BoxFuture<'static, Result<TopicHandle, TopicError>> {
         let (context, started) = (self.context.clone(), self.context.clock.mono());
         let (topics, key) = (self.clone(), name.clone());
-        traced(span!("topic.load", topic = %name), self.load(name, create, id)).inspect(move |result| {
-            context.metrics.topic_loads.record(result, context.clock.mono().saturating_sub(started));
-            // The callers may all be cancelled, and a later one must not get this error.
-            let mut slots = topics.slots.lock();
-            if result.is_err() && slots.get(&key).is_some_and(|slot| slot.is_load(id)) {
-                slots.remove(&key);
-            }
-        })
+        traced(span!("topic.load", topic = %name), self.load(name, create, id))
+            .inspect(move |result| {
+                context.metrics.topic_loads.record(result, context.clock.mono().saturating_sub(started));
+                // The callers may all be cancelled, and a later one must not get this error.
+                let mut slots = topics.slots.lock();
+                if result.is_err() && slots.get(&key).is_some_and(|slot| slot.is_load(id)) {
+                    slots.remove(&key);
+                }
+            })
+            .boxed()
     }
 
     async fn load(

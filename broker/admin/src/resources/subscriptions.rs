@@ -14,6 +14,7 @@ use crate::request::{Request, number};
 use crate::response::{Json, NoContent, Payload, RestError, RestResult};
 use crate::route::{ANY, DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
+use futures::future::BoxFuture;
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_catalog::{NamespaceError, lenient_json};
 use geminga_common::names::{SubscriptionName, TopicName};
@@ -113,13 +114,13 @@ struct BacklogReport {
 
 /// Runs `operation` on the topic or on its partitions, and returns the results of those that have the
 /// subscription. Fails with 404 if none has it.
-async fn where_subscribed<'a, T: Send + 'static, F: Future<Output = Result<T, ApiError>> + Send + 'a>(
+fn where_subscribed<'a, T: Send + 'static, F: Future<Output = Result<T, ApiError>> + Send + 'a>(
     rest: &'a Rest,
-    Subscription { topic, name }: &Subscription,
+    Subscription { topic, name }: &'a Subscription,
     operation: impl Fn(FanOut<'a>, TopicName) -> F + Send + 'a,
-) -> RestResult<Vec<T>> {
+) -> BoxFuture<'a, RestResult<Vec<T>>> {
     let answers = each_target(rest, topic, move |owners, target| {
-        let (may_be_unused, answer) = (is_partition(rest, &target), operation(owners, target));
+        let (may_be_unused, answer) = (is_partition(owners.rest, &target), operation(owners, target));
         async move {
             match answer.await {
                 Err(ApiError::SubscriptionNotFound { .. }) => Ok(None),
@@ -128,8 +129,10 @@ async fn where_subscribed<'a, T: Send + 'static, F: Future<Output = Result<T, Ap
             }
         }
     });
-    let found: Vec<T> = answers.await?.into_iter().flatten().collect();
-    if found.is_empty() { Err(missing(topic, name)) } else { Ok(found) }
+    Box::pin(async {
+        let found: Vec<T> = answers.await?.into_iter().flatten().collect();
+        if found.is_empty() { Err(missing(topic, name)) } else { Ok(found) }
+    })
 }
 
 fn missing(topic: &TopicName, name: &SubscriptionName) -> RestError {

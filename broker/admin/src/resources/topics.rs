@@ -195,15 +195,19 @@ pub(super) fn each_target<'a, T: Send + 'static, F: Future<Output = RestResult<T
     topic: &TopicName,
     operation: impl Fn(FanOut<'a>, TopicName) -> F + Send + 'a,
 ) -> BoxFuture<'a, RestResult<Vec<T>>> {
-    let (owners, targets) = targets(rest, topic);
-    each(targets, move |target| operation(owners, target))
+    each(targets(rest, topic), move |(owners, target)| operation(owners, target))
 }
 
-fn targets<'a>(rest: &'a Rest, topic: &TopicName) -> (FanOut<'a>, Vec<TopicName>) {
-    match partitions_of(rest, topic) {
+/// The type is erased for the compiler's sake: in a generic function, it needs ten seconds to prove that [`Rest`] is `Sync`.
+fn targets<'a>(
+    rest: &'a Rest,
+    topic: &TopicName,
+) -> Box<dyn Iterator<Item = (FanOut<'a>, TopicName)> + Send + 'a> {
+    let (owners, targets) = match partitions_of(rest, topic) {
         Some(count) => (FanOut::new(rest), partitions(topic, 0..count)),
         None => (FanOut::single(rest), vec![topic.clone()]),
-    }
+    };
+    Box::new(targets.into_iter().map(move |target| (owners, target)))
 }
 
 /// Fails with 405 if the topic is partitioned. For operations that Pulsar refuses with that status.

@@ -9,7 +9,7 @@ use crate::topic::NewOwner;
 use crate::topics::Topics;
 use bytes::Bytes;
 use futures::StreamExt as _;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use geminga_bookie_client::rpc::PING_PADDING;
 use geminga_broker_cluster::Peer;
 use geminga_broker_cluster::ownership::{BundleOwner, Member, Owner};
@@ -229,12 +229,14 @@ impl Balancing {
     }
 
     /// Answers a control request. The work continues if the caller is cancelled.
-    pub(crate) async fn handle(self: &Arc<Self>, request: Request, format: Format) -> Bytes {
-        let refuse = |error| format.encode(&Err::<(), BundleError>(error), &[]);
-        let (balancing, (done, response)) = (self.clone(), oneshot::channel());
-        let work = async move { drop(done.send(balancing.answer(request, format).await)) };
-        self.topics.context.tasks.spawn("control request", OnFailure::Log, work);
-        response.await.unwrap_or_else(|_| refuse(BundleError::unavailable("the broker is stopping")))
+    pub(crate) fn handle(self: &Arc<Self>, request: Request, format: Format) -> BoxFuture<'_, Bytes> {
+        Box::pin(async move {
+            let refuse = |error| format.encode(&Err::<(), BundleError>(error), &[]);
+            let (balancing, (done, response)) = (self.clone(), oneshot::channel());
+            let work = async move { drop(done.send(balancing.answer(request, format).await)) };
+            self.topics.context.tasks.spawn("control request", OnFailure::Log, work);
+            response.await.unwrap_or_else(|_| refuse(BundleError::unavailable("the broker is stopping")))
+        })
     }
 
     pub(super) fn assigner(&self) -> Option<&Assigner> {

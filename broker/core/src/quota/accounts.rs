@@ -10,6 +10,7 @@ use super::recent::Marker;
 use super::storage::StorageTable;
 use crate::client::Client;
 use crate::config::Config;
+use futures::future::BoxFuture;
 use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_catalog::{Namespaces, ResourceGroup, TenantLimit, TenantQuota};
 use geminga_common::clock::Clock;
@@ -189,30 +190,32 @@ impl Quotas {
 
     /// Checks the tenant's connection quota for a new producer or consumer. Its connection counts for as long
     /// as the returned handle exists.
-    pub(crate) async fn admit(
-        &self,
-        tenant: &TenantName,
-        client: &Arc<dyn Client>,
-    ) -> Result<Arc<dyn Client>, TenantLimit> {
-        // A client can name any tenant. Keep no state for one that does not exist; the topic is refused
-        // later.
-        if self.namespaces.tenant(tenant).is_none() {
-            return Ok(client.clone());
-        }
-        let (account, quota) = self.tenant(tenant);
-        let max = quota.max_connections.map_or(u64::MAX, NonZeroU64::get);
-        let is_new = || !account.connections.contains(client.id());
-        let (mut elsewhere, mut _admission) = (account.connections_elsewhere.load(Relaxed), None);
-        if let Some(peers) = self.peers.get().filter(|_| quota.max_connections.is_some() && is_new()) {
-            _admission = Some(account.admission.lock().await);
-            if is_new() {
-                elsewhere = peers.connections(tenant, elsewhere).await;
+    pub(crate) fn admit<'a>(
+        &'a self,
+        tenant: &'a TenantName,
+        client: &'a Arc<dyn Client>,
+    ) -> BoxFuture<'a, Result<Arc<dyn Client>, TenantLimit>> {
+        Box::pin(async move {
+            // A client can name any tenant. Keep no state for one that does not exist; the topic is refused
+            // later.
+            if self.namespaces.tenant(tenant).is_none() {
+                return Ok(client.clone());
             }
-        }
-        account
-            .connections
-            .admit(client, max.saturating_sub(elsewhere))
-            .ok_or_else(|| TenantLimit::Connections(tenant.clone(), max))
+            let (account, quota) = self.tenant(tenant);
+            let max = quota.max_connections.map_or(u64::MAX, NonZeroU64::get);
+            let is_new = || !account.connections.contains(client.id());
+            let (mut elsewhere, mut _admission) = (account.connections_elsewhere.load(Relaxed), None);
+            if let Some(peers) = self.peers.get().filter(|_| quota.max_connections.is_some() && is_new()) {
+                _admission = Some(account.admission.lock().await);
+                if is_new() {
+                    elsewhere = peers.connections(tenant, elsewhere).await;
+                }
+            }
+            account
+                .connections
+                .admit(client, max.saturating_sub(elsewhere))
+                .ok_or_else(|| TenantLimit::Connections(tenant.clone(), max))
+        })
     }
 
     /// The traffic and connections of a tenant on this broker.

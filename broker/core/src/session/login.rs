@@ -2,6 +2,7 @@
 
 use super::Session;
 use crate::core::Core;
+use futures::future::BoxFuture;
 use geminga_broker_auth::{AuthError, Credentials, Principal};
 use std::sync::Arc;
 
@@ -27,13 +28,16 @@ pub struct Login {
 
 impl LoginRequest {
     /// Verifies the credentials. If authentication is off, any request succeeds.
-    pub async fn authenticate(&self, core: &Arc<Core>) -> Result<Login, AuthError> {
-        let (principal, expires_ms) = match &core.gate {
-            Some(gate) => {
-                gate.authenticate(&self.credentials, self.original_principal.as_deref(), &self.client).await?
-            }
-            None => (Principal::Unauthenticated, None),
-        };
-        Ok(Login { session: Session::new(core.clone(), principal, self.client.clone()), expires_ms })
+    pub fn authenticate<'a>(&'a self, core: &'a Arc<Core>) -> BoxFuture<'a, Result<Login, AuthError>> {
+        Box::pin(async move {
+            let (principal, expires_ms) = match &core.gate {
+                Some(gate) => {
+                    gate.authenticate(&self.credentials, self.original_principal.as_deref(), &self.client)
+                        .await?
+                }
+                None => (Principal::Unauthenticated, None),
+            };
+            Ok(Login { session: Session::new(core.clone(), principal, self.client.clone()), expires_ms })
+        })
     }
 }

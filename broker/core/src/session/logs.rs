@@ -9,6 +9,7 @@ use crate::topic::{
     ProducerSink, ProducerSpec, SequenceIds, TopicHandle,
 };
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use geminga_broker_auth::TopicOperation;
 use geminga_common::ids::Position;
 use geminga_common::metadata::cluster_level::Level;
@@ -49,18 +50,20 @@ impl Logs<'_> {
         self.add_appender(name, client, true).await
     }
 
-    async fn add_appender(
-        &self,
-        name: &TopicName,
+    fn add_appender<'a>(
+        &'a self,
+        name: &'a TopicName,
         client: Arc<dyn Client>,
         is_mirror: bool,
-    ) -> Result<Appender, TopicError> {
-        self.open(TopicOperation::Produce, name).await?;
-        let (session, name) = (self.0.clone(), name.clone());
-        let add =
-            |spec| async move { session.producer(&name, ProducerSpec { is_mirror, ..spec }, None).await };
-        let appender = Appender::open(self.0.core.tasks(), client, self.role(), add).await?;
-        appender.index_batches().await.map(|()| appender)
+    ) -> BoxFuture<'a, Result<Appender, TopicError>> {
+        Box::pin(async move {
+            self.open(TopicOperation::Produce, name).await?;
+            let (session, name) = (self.0.clone(), name.clone());
+            let add =
+                |spec| async move { session.producer(&name, ProducerSpec { is_mirror, ..spec }, None).await };
+            let appender = Appender::open(self.0.core.tasks(), client, self.role(), add).await?;
+            appender.index_batches().await.map(|()| appender)
+        })
     }
 
     /// Opens a reader. The caller must check the permission to consume again after each read.
@@ -87,9 +90,15 @@ impl Logs<'_> {
 
     /// Raises the first index of a reader's topic, at most to its end. Ledgers below it are deleted whatever the
     /// retention, once no subscription needs them.
-    pub async fn truncate(&self, reader: &LogReader, index: u64) -> Result<(), TopicError> {
-        self.0.check_topic(TopicOperation::Trim, reader.topic())?;
-        reader.truncate(index).await
+    pub fn truncate<'a>(
+        &'a self,
+        reader: &'a LogReader,
+        index: u64,
+    ) -> BoxFuture<'a, Result<(), TopicError>> {
+        Box::pin(async move {
+            self.0.check_topic(TopicOperation::Trim, reader.topic())?;
+            reader.truncate(index).await
+        })
     }
 }
 

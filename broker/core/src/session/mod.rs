@@ -32,6 +32,7 @@ pub use watched_login::{LoginEnded, WatchedLogin};
 use crate::core::Core;
 use crate::error::TopicError;
 use crate::topic::{Attach, Client, ConsumerSpec, InTransaction, ProducerSpec, SeekTarget, TopicHandle};
+use futures::future::BoxFuture;
 use geminga_broker_auth::{
     AuditedChange, AuthError, Credentials, NamespaceOperation, Permission, Principal, Resource,
     TopicOperation,
@@ -95,17 +96,22 @@ impl Session {
     }
 
     /// The session of a client that a broker has authenticated. One without a role is a client without credentials.
-    pub async fn of_caller(core: &Arc<Core>, caller: Caller) -> Result<Self, AuthError> {
-        let client = caller.client.into();
-        let principal = match (caller.role, caller.proxy) {
-            (Some(role), None) => Principal::Role(role.into()),
-            (Some(role), Some(proxy)) => Principal::Proxied { proxy: proxy.into(), original: role.into() },
-            (None, _) => {
-                let login = LoginRequest { credentials: Credentials::None, original_principal: None, client };
-                return Ok(login.authenticate(core).await?.session);
-            }
-        };
-        Ok(Self::new(core.clone(), principal, client))
+    pub fn of_caller(core: &Arc<Core>, caller: Caller) -> BoxFuture<'_, Result<Self, AuthError>> {
+        Box::pin(async move {
+            let client = caller.client.into();
+            let principal = match (caller.role, caller.proxy) {
+                (Some(role), None) => Principal::Role(role.into()),
+                (Some(role), Some(proxy)) => {
+                    Principal::Proxied { proxy: proxy.into(), original: role.into() }
+                }
+                (None, _) => {
+                    let login =
+                        LoginRequest { credentials: Credentials::None, original_principal: None, client };
+                    return Ok(login.authenticate(core).await?.session);
+                }
+            };
+            Ok(Self::new(core.clone(), principal, client))
+        })
     }
 
     /// The principal and the client's address, for [`Self::of_caller`].
@@ -300,24 +306,32 @@ impl Session {
 
     /// Lists the topics of a namespace. The outer error is a refused authorization, the inner a failed
     /// listing.
-    pub async fn topics(
-        &self,
-        namespace: &NamespaceName,
+    pub fn topics<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
         mode: DomainMode,
-    ) -> Result<Result<Vec<TopicName>, NamespaceError>, TopicError> {
-        self.check_listing(namespace)?;
-        let topics = self.core.topics.bundles.namespaces.topics(namespace, mode).await;
-        Ok(topics.map(|topics| topics.into_iter().filter(is_listed).collect()))
+    ) -> BoxFuture<'a, Result<Result<Vec<TopicName>, NamespaceError>, TopicError>> {
+        Box::pin(async move {
+            self.check_listing(namespace)?;
+            let topics = self.core.topics.bundles.namespaces.topics(namespace, mode).await;
+            Ok(topics.map(|topics| topics.into_iter().filter(is_listed).collect()))
+        })
     }
 
     /// Watches the persistent topics of a namespace that match a pattern. The namespace need not exist yet.
-    pub async fn watch_topics(
-        &self,
-        namespace: &NamespaceName,
+    pub fn watch_topics<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
         pattern: Pattern,
-    ) -> Result<TopicListWatcher, TopicError> {
-        self.check_listing(namespace)?;
-        self.core.topic_lists.watch(namespace, pattern).await.map_err(|error| TopicError::metadata(&error))
+    ) -> BoxFuture<'a, Result<TopicListWatcher, TopicError>> {
+        Box::pin(async move {
+            self.check_listing(namespace)?;
+            self.core
+                .topic_lists
+                .watch(namespace, pattern)
+                .await
+                .map_err(|error| TopicError::metadata(&error))
+        })
     }
 
     /// Checks that the topics of a namespace may be listed. Call this again before each update of a watcher.
@@ -330,15 +344,17 @@ impl Session {
 
     /// Reads a version of a topic's schema, or the latest. The outer error is a refused authorization, the
     /// inner a failure of the schema registry.
-    pub async fn schema(
-        &self,
-        name: &TopicName,
+    pub fn schema<'a>(
+        &'a self,
+        name: &'a TopicName,
         version: Option<SchemaVersion>,
-    ) -> Result<Result<Option<StoredSchema>, SchemaError>, TopicError> {
-        self.check_topic(TopicOperation::Lookup, name)?;
-        Ok(match version {
-            Some(version) => self.core.schemas.get(&name.base(), version).await,
-            None => schemas::latest(&self.core, &name.base()).await,
+    ) -> BoxFuture<'a, Result<Result<Option<StoredSchema>, SchemaError>, TopicError>> {
+        Box::pin(async move {
+            self.check_topic(TopicOperation::Lookup, name)?;
+            Ok(match version {
+                Some(version) => self.core.schemas.get(&name.base(), version).await,
+                None => schemas::latest(&self.core, &name.base()).await,
+            })
         })
     }
 
@@ -350,89 +366,97 @@ impl Session {
 
     /// Registers an additional schema for producers of an existing topic and returns its version. Raw bytes
     /// have no schema and get no version.
-    pub async fn register_schema(
-        &self,
-        name: &TopicName,
-        schema: &SchemaData,
-    ) -> Result<Option<SchemaVersion>, TopicError> {
-        self.check_topic(TopicOperation::Produce, name)?;
-        self.core.topics.open(name, false).await?;
-        if schema.schema_type == SchemaType::NONE {
-            return Ok(None);
-        }
-        schemas::for_producer(&self.core, name, Some(schema)).await
+    pub fn register_schema<'a>(
+        &'a self,
+        name: &'a TopicName,
+        schema: &'a SchemaData,
+    ) -> BoxFuture<'a, Result<Option<SchemaVersion>, TopicError>> {
+        Box::pin(async move {
+            self.check_topic(TopicOperation::Produce, name)?;
+            self.core.topics.open(name, false).await?;
+            if schema.schema_type == SchemaType::NONE {
+                return Ok(None);
+            }
+            schemas::for_producer(&self.core, name, Some(schema)).await
+        })
     }
 
     /// Adds a producer to a topic, which is created if its namespace allows auto-creation.
-    pub async fn producer(
-        &self,
-        name: &TopicName,
+    pub fn producer<'a>(
+        &'a self,
+        name: &'a TopicName,
         mut spec: ProducerSpec,
-        schema: Option<&SchemaData>,
-    ) -> Result<Producer, TopicError> {
-        self.check_producer(name, &spec.name)?;
-        let is_replicator = is_replicator(&spec.name);
-        if is_replicator {
-            self.core.topics.context.level.require(Level::REPLICATION, "geo-replication").await?;
-            // Each copy is still checked if the namespace requires encryption.
-            spec.encrypted = true;
-        }
-        if let Some(subscription) = &spec.initial_subscription {
-            self.check_subscription(TopicOperation::Subscribe, name, subscription)?;
-        }
-        // Check the disk-full backoff before loading the topic: the backoff exists to prevent repeated loads.
-        let context = &self.core.topics.context;
-        let backoff =
-            context.disk_full.lock().remaining(name, context.clock.mono(), &*self.core.is_disk_full);
-        if let Some(remaining) = backoff {
-            return Err(TopicError::DiskFull(remaining));
-        }
-        spec.client = context.quotas.admit(name.namespace().tenant(), &spec.client).await?;
-        let topic = self.open_or_auto_create(name).await?;
-        let schema_version = match schema {
-            // A replicator registers the schemas of its messages one by one.
-            None if is_replicator => None,
-            schema => schemas::for_producer(&self.core, name, schema).await?,
-        };
-        let rates = topic.publish_rates();
-        let admitted = self.attach(&*spec.client, || topic.add_producer(spec.clone())).await?;
-        let budget = context.quotas.budget_of(name.namespace().tenant());
-        let admitted = admitted.ok_or(TopicError::ProducerBusy(spec.name))?;
-        Ok(Producer::new(topic, admitted, schema_version, budget, rates.await?))
+        schema: Option<&'a SchemaData>,
+    ) -> BoxFuture<'a, Result<Producer, TopicError>> {
+        Box::pin(async move {
+            self.check_producer(name, &spec.name)?;
+            let is_replicator = is_replicator(&spec.name);
+            if is_replicator {
+                self.core.topics.context.level.require(Level::REPLICATION, "geo-replication").await?;
+                // Each copy is still checked if the namespace requires encryption.
+                spec.encrypted = true;
+            }
+            if let Some(subscription) = &spec.initial_subscription {
+                self.check_subscription(TopicOperation::Subscribe, name, subscription)?;
+            }
+            // Check the disk-full backoff before loading the topic: the backoff exists to prevent repeated loads.
+            let context = &self.core.topics.context;
+            let backoff =
+                context.disk_full.lock().remaining(name, context.clock.mono(), &*self.core.is_disk_full);
+            if let Some(remaining) = backoff {
+                return Err(TopicError::DiskFull(remaining));
+            }
+            spec.client = context.quotas.admit(name.namespace().tenant(), &spec.client).await?;
+            let topic = self.open_or_auto_create(name).await?;
+            let schema_version = match schema {
+                // A replicator registers the schemas of its messages one by one.
+                None if is_replicator => None,
+                schema => schemas::for_producer(&self.core, name, schema).await?,
+            };
+            let rates = topic.publish_rates();
+            let admitted = self.attach(&*spec.client, || topic.add_producer(spec.clone())).await?;
+            let budget = context.quotas.budget_of(name.namespace().tenant());
+            let admitted = admitted.ok_or(TopicError::ProducerBusy(spec.name))?;
+            Ok(Producer::new(topic, admitted, schema_version, budget, rates.await?))
+        })
     }
 
     /// Adds a consumer to a subscription, which is created if the topic's policies allow that.
-    pub async fn subscribe(
-        &self,
-        name: &TopicName,
+    pub fn subscribe<'a>(
+        &'a self,
+        name: &'a TopicName,
         mut spec: ConsumerSpec,
-        options: &SubscribeOptions,
-    ) -> Result<Consumer, TopicError> {
-        self.check_subscription(TopicOperation::Consume, name, &spec.subscription)?;
-        let topics = &self.core.topics;
-        spec.client = topics.context.quotas.admit(name.namespace().tenant(), &spec.client).await?;
-        // Pattern consumers do not create topics, but a partition exists before its first use.
-        let topic = if options.create_topic || name.partition_index().is_some() {
-            self.open_or_auto_create(name).await?
-        } else {
-            topics.open(name, false).await?
-        };
-        if let Some(schema) = &options.schema {
-            schemas::for_consumer(&self.core, &topic, schema).await?;
-        }
-        let key = self.attach(&*spec.client, || topic.subscribe(spec.clone())).await?;
-        Ok(Consumer::new(topic, spec.subscription, key.ok_or(TopicError::EXCLUSIVE_CONSUMER)?))
+        options: &'a SubscribeOptions,
+    ) -> BoxFuture<'a, Result<Consumer, TopicError>> {
+        Box::pin(async move {
+            self.check_subscription(TopicOperation::Consume, name, &spec.subscription)?;
+            let topics = &self.core.topics;
+            spec.client = topics.context.quotas.admit(name.namespace().tenant(), &spec.client).await?;
+            // Pattern consumers do not create topics, but a partition exists before its first use.
+            let topic = if options.create_topic || name.partition_index().is_some() {
+                self.open_or_auto_create(name).await?
+            } else {
+                topics.open(name, false).await?
+            };
+            if let Some(schema) = &options.schema {
+                schemas::for_consumer(&self.core, &topic, schema).await?;
+            }
+            let key = self.attach(&*spec.client, || topic.subscribe(spec.clone())).await?;
+            Ok(Consumer::new(topic, spec.subscription, key.ok_or(TopicError::EXCLUSIVE_CONSUMER)?))
+        })
     }
 
     /// Reads an existing topic from `start` on, through a subscription that ends with its consumer.
-    pub async fn reader(
-        &self,
-        name: &TopicName,
+    pub fn reader<'a>(
+        &'a self,
+        name: &'a TopicName,
         spec: ConsumerSpec,
         start: SeekTarget,
-    ) -> Result<Consumer, TopicError> {
-        let spec = ConsumerSpec { durable: false, start: Some(start), ..spec };
-        self.subscribe(name, spec, &SubscribeOptions::default()).await
+    ) -> BoxFuture<'a, Result<Consumer, TopicError>> {
+        Box::pin(async move {
+            let spec = ConsumerSpec { durable: false, start: Some(start), ..spec };
+            self.subscribe(name, spec, &SubscribeOptions::default()).await
+        })
     }
 
     /// Adds a producer or consumer by calling `attempt`. If another client holds the producer name or

@@ -7,6 +7,7 @@ use crate::quota::Direction;
 use crate::table::Rows;
 use crate::topic::{Attach, Client, DerivedState, LeasedTopic, LogReader, QueueCursor, TopicHandle};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_common::names::{SubscriptionName, TenantName, TopicName};
@@ -175,9 +176,11 @@ impl SharedLog {
     }
 
     /// Deletes the topic, unless it has a subscription or a client.
-    pub async fn delete_if_unused(&self) -> Result<(), TopicError> {
-        self.session.check_topic(TopicOperation::Delete, self.topic.name())?;
-        QueueCursor::delete_unused_topic(&self.topic).await
+    pub fn delete_if_unused(&self) -> BoxFuture<'_, Result<(), TopicError>> {
+        Box::pin(async move {
+            self.session.check_topic(TopicOperation::Delete, self.topic.name())?;
+            QueueCursor::delete_unused_topic(&self.topic).await
+        })
     }
 
     /// Opens a reader.

@@ -100,7 +100,7 @@ impl WatchedLogin {
     pub async fn check(&mut self) -> Result<(), LoginEnded> {
         let Some(version) = self.changes.as_ref().map(|changes| *changes.borrow()) else { return Ok(()) };
         if self.keys_version != version {
-            Box::pin(self.request.authenticate(&self.session.core)).await?;
+            self.request.authenticate(&self.session.core).await?;
             self.keys_version = version;
         }
         if self.time_left().is_zero() { Err(LoginEnded::Expired) } else { Ok(()) }

@@ -5,6 +5,7 @@ use crate::reply::Reply;
 use crate::table::{ROW_BYTES_MAX, RowChange, Rows, ShardId, Slots};
 use crate::topics::Topics;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use geminga_broker_cluster::ownership::Grant;
 use geminga_broker_storage::cursor::{CursorLog, WriteError};
 use geminga_common::metadata::cluster_level::Level;
@@ -32,32 +33,35 @@ pub struct Shard {
 }
 
 impl Shard {
-    pub(super) async fn load(
+    pub(super) fn load(
         topics: Arc<Topics>,
         id: ShardId,
         grant: Grant,
-    ) -> Result<(Self, Rows), TopicError> {
-        let lifetime = topics.bundles.namespaces.incarnations().lifetime(&id.namespace);
-        let log = topics.cursor_logs.get(&grant).await?;
-        let (_, attachments) = log.topic(id.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
-        // The previous owner may have written large rows, which this one must be able to write again.
-        topics.context.level.refresh(Level::EXTENDED_STATE).await?;
-        let (slots, rows) = Slots::load(attachments, &id)?;
-        let (written, ended) = (Notify::new(), topics.context.tasks.token().child_token());
-        Ok((
-            Self {
-                id,
-                topics,
-                grant,
-                lifetime,
-                log,
-                written,
-                ended,
-                is_released: false.into(),
-                slots: Mutex::new(slots),
-            },
-            rows,
-        ))
+    ) -> BoxFuture<'static, Result<(Self, Rows), TopicError>> {
+        Box::pin(async move {
+            let lifetime = topics.bundles.namespaces.incarnations().lifetime(&id.namespace);
+            let log = topics.cursor_logs.get(&grant).await?;
+            let (_, attachments) =
+                log.topic(id.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
+            // The previous owner may have written large rows, which this one must be able to write again.
+            topics.context.level.refresh(Level::EXTENDED_STATE).await?;
+            let (slots, rows) = Slots::load(attachments, &id)?;
+            let (written, ended) = (Notify::new(), topics.context.tasks.token().child_token());
+            Ok((
+                Self {
+                    id,
+                    topics,
+                    grant,
+                    lifetime,
+                    log,
+                    written,
+                    ended,
+                    is_released: false.into(),
+                    slots: Mutex::new(slots),
+                },
+                rows,
+            ))
+        })
     }
 
     /// The shard's name.

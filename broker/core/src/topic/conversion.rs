@@ -119,9 +119,7 @@ pub(super) async fn convert_readable(
             return Ok(converted);
         }
         let history = History::of(&context.schemas, &context.namespaces, topic);
-        Box::pin(dictionary.look_up(&history, converted.unknown))
-            .await
-            .map_err(|_| ReadError::Unavailable(first))?;
+        dictionary.look_up(&history, converted.unknown).await.map_err(|_| ReadError::Unavailable(first))?;
         dictionaries.put(first.ledger, dictionary.clone(), context.clock.mono());
     }
 }

@@ -6,6 +6,7 @@ use super::{History, available};
 use crate::error::SchemaError;
 use crate::types::SchemaVersion;
 use crate::values::ValueType;
+use futures::future::BoxFuture;
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -52,35 +53,37 @@ impl Dictionary {
     }
 
     /// Looks up what is unknown, and copies each schema that the other side lacks.
-    pub async fn look_up(
-        &mut self,
-        history: &History,
+    pub fn look_up<'a>(
+        &'a mut self,
+        history: &'a History,
         unknown: BTreeSet<Unknown>,
-    ) -> Result<(), SchemaError> {
-        for unknown in unknown {
-            match unknown {
-                Unknown::Version(version) => {
-                    let header = match history.registry.get(&history.topic, version).await? {
-                        Some(stored) => history.header_of(stored.schema).await?,
-                        None => None,
-                    };
-                    self.headers.insert(version, header);
-                }
-                Unknown::Id(id) => {
-                    if self.last_id.is_none() {
-                        self.last_id = Some(available(history.subjects.last_id().await)?.unwrap_or(0));
+    ) -> BoxFuture<'a, Result<(), SchemaError>> {
+        Box::pin(async move {
+            for unknown in unknown {
+                match unknown {
+                    Unknown::Version(version) => {
+                        let header = match history.registry.get(&history.topic, version).await? {
+                            Some(stored) => history.header_of(stored.schema).await?,
+                            None => None,
+                        };
+                        self.headers.insert(version, header);
                     }
-                    if Some(id) <= self.last_id {
-                        self.schemas.insert(id, history.registered(id).await?.map(Arc::new));
+                    Unknown::Id(id) => {
+                        if self.last_id.is_none() {
+                            self.last_id = Some(available(history.subjects.last_id().await)?.unwrap_or(0));
+                        }
+                        if Some(id) <= self.last_id {
+                            self.schemas.insert(id, history.registered(id).await?.map(Arc::new));
+                        }
                     }
-                }
-                Unknown::Header(header) => {
-                    let version = self.version_for(history, &header).await?;
-                    self.versions.insert(header, version);
+                    Unknown::Header(header) => {
+                        let version = self.version_for(history, &header).await?;
+                        self.versions.insert(header, version);
+                    }
                 }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     async fn version_for(

@@ -135,15 +135,17 @@ impl History {
 
     /// With the policy, refuses a producer's schema that the subject does not take. Kafka consumers could not read its
     /// messages.
-    pub async fn require_copy(&self, version: SchemaVersion) -> Result<(), SchemaError> {
-        if !self.is_joined {
-            return Ok(());
-        }
-        let stored = self.registry.get(&self.topic, version).await?.ok_or(SchemaError::Conflict)?;
-        match Box::pin(self.copy_to_subject(stored.schema)).await {
-            Err(SubjectError::Interrupted | SubjectError::Namespace(_)) => Err(SchemaError::Interrupted),
-            copied => copied.map(drop).map_err(|error| SchemaError::NotCopied(excerpt(error))),
-        }
+    pub fn require_copy(&self, version: SchemaVersion) -> BoxFuture<'_, Result<(), SchemaError>> {
+        Box::pin(async move {
+            if !self.is_joined {
+                return Ok(());
+            }
+            let stored = self.registry.get(&self.topic, version).await?.ok_or(SchemaError::Conflict)?;
+            match Box::pin(self.copy_to_subject(stored.schema)).await {
+                Err(SubjectError::Interrupted | SubjectError::Namespace(_)) => Err(SchemaError::Interrupted),
+                copied => copied.map(drop).map_err(|error| SchemaError::NotCopied(excerpt(error))),
+            }
+        })
     }
 
     /// What a serializer would write before a value of this schema, if the subject has or takes it.

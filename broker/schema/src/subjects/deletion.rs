@@ -7,6 +7,7 @@ use super::settings::writable;
 use super::store::{
     ATTEMPTS, Change, Result, Subjects, guid_key, schema_bytes, schema_key, usage_key, version_bytes,
 };
+use futures::future::BoxFuture;
 
 /// The versions that a deletion is about. Fails unless all are in the state that it needs.
 fn selected(name: &str, subject: &Subject, only: Option<Selector>, permanent: bool) -> Result<Vec<Version>> {
@@ -23,37 +24,42 @@ fn selected(name: &str, subject: &Subject, only: Option<Selector>, permanent: bo
 }
 
 /// Deletes one version of a subject, or all. Returns their numbers.
-pub async fn delete(
-    subjects: &Subjects,
-    name: &str,
+pub fn delete<'a>(
+    subjects: &'a Subjects,
+    name: &'a str,
     only: Option<Selector>,
     permanent: bool,
-) -> Result<Vec<u32>> {
-    for _ in 0..ATTEMPTS {
-        let (mut change, mut subject) = (subjects.begin().await?, subjects.subject(name).await?);
-        let versions = selected(name, &subject, only, permanent)?;
-        writable(name, subject.settings.within(change.state.settings))?;
-        for version in &versions {
-            check_unreferenced(subjects, name, version, permanent).await?;
-        }
-        let numbers: Vec<u32> = versions.iter().map(|it| it.number).collect();
-        if permanent {
-            // One transaction could not hold the schemas of all versions.
-            for number in numbers.iter().rev() {
-                purge(subjects, name, *number).await?;
+) -> BoxFuture<'a, Result<Vec<u32>>> {
+    Box::pin(async move {
+        for _ in 0..ATTEMPTS {
+            let (mut change, mut subject) = (subjects.begin().await?, subjects.subject(name).await?);
+            let versions = selected(name, &subject, only, permanent)?;
+            writable(name, subject.settings.within(change.state.settings))?;
+            for version in &versions {
+                check_unreferenced(subjects, name, version, permanent).await?;
             }
-            return Ok(numbers);
+            let numbers: Vec<u32> = versions.iter().map(|it| it.number).collect();
+            if permanent {
+                // One transaction could not hold the schemas of all versions.
+                for number in numbers.iter().rev() {
+                    purge(subjects, name, *number).await?;
+                }
+                return Ok(numbers);
+            }
+            subject
+                .versions
+                .iter_mut()
+                .for_each(|it| it.deleted |= numbers.binary_search(&it.number).is_ok());
+            if subject.visible(false).next().is_none() {
+                subject.settings = Settings::default();
+            }
+            change.put_subject(name, &subject);
+            if subjects.commit(change).await? {
+                return Ok(numbers);
+            }
         }
-        subject.versions.iter_mut().for_each(|it| it.deleted |= numbers.binary_search(&it.number).is_ok());
-        if subject.visible(false).next().is_none() {
-            subject.settings = Settings::default();
-        }
-        change.put_subject(name, &subject);
-        if subjects.commit(change).await? {
-            return Ok(numbers);
-        }
-    }
-    Err(SubjectError::Interrupted)
+        Err(SubjectError::Interrupted)
+    })
 }
 
 /// A soft deleted schema can still be read by its id, so the versions that it refers to must stay.

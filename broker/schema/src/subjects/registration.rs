@@ -8,6 +8,7 @@ use super::settings::writable;
 use super::store::{
     ATTEMPTS, Change, Result, Subjects, guid_key, schema_bytes, schema_key, usage_key, version_bytes,
 };
+use futures::future::BoxFuture;
 use geminga_broker_catalog::encode;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,11 +31,18 @@ pub struct Imported {
 }
 
 /// The newest version of a subject that has this schema.
-pub async fn find(subjects: &Subjects, name: &str, schema: Schema, with_deleted: bool) -> Result<Version> {
-    let subject = subjects.subject(name).await?;
-    Selector::Latest.find(name, &subject, with_deleted)?;
-    let guid = parsed::submit(subjects, schema).await?.schema.guid;
-    subject.visible(with_deleted).rfind(|it| it.guid == guid).cloned().ok_or(SubjectError::SchemaNotFound)
+pub fn find<'a>(
+    subjects: &'a Subjects,
+    name: &'a str,
+    schema: Schema,
+    with_deleted: bool,
+) -> BoxFuture<'a, Result<Version>> {
+    Box::pin(async move {
+        let subject = subjects.subject(name).await?;
+        Selector::Latest.find(name, &subject, with_deleted)?;
+        let guid = parsed::submit(subjects, schema).await?.schema.guid;
+        subject.visible(with_deleted).rfind(|it| it.guid == guid).cloned().ok_or(SubjectError::SchemaNotFound)
+    })
 }
 
 /// The conflicts of a schema with one version, or with those that the compatibility level names.
@@ -66,50 +74,55 @@ async fn check(
 }
 
 /// Returns the version of a subject that has this schema, after adding one if there is none.
-pub async fn register(
-    subjects: &Subjects,
-    name: &str,
+pub fn register<'a>(
+    subjects: &'a Subjects,
+    name: &'a str,
     schema: Schema,
     imported: Imported,
-) -> Result<Version> {
-    let submitted = parsed::submit(subjects, schema).await?;
-    let is_same = |it: &&Version| {
-        it.guid == submitted.schema.guid
-            && imported.id.is_none_or(|id| id == it.id)
-            && imported.number.is_none_or(|number| number == it.number)
-    };
-    let mut passed = None;
-    for _ in 0..ATTEMPTS {
-        let (mut change, subject) = (subjects.begin().await?, subjects.subject(name).await?);
-        if let Some(version) = subject.visible(false).rfind(is_same) {
-            return Ok(version.clone());
-        }
-        let settings = subject.settings.within(change.state.settings);
-        match (writable(name, settings)?, imported.id) {
-            (Mode::Import, Some(_)) => {}
-            _ if imported.is_copy => {}
-            (Mode::Import, None) => {
-                return Err(NotPermitted(format!("Subject {name} is not in read-write mode")));
+) -> BoxFuture<'a, Result<Version>> {
+    Box::pin(async move {
+        let submitted = parsed::submit(subjects, schema).await?;
+        let is_same = |it: &&Version| {
+            it.guid == submitted.schema.guid
+                && imported.id.is_none_or(|id| id == it.id)
+                && imported.number.is_none_or(|number| number == it.number)
+        };
+        let mut passed = None;
+        for _ in 0..ATTEMPTS {
+            let (mut change, subject) = (subjects.begin().await?, subjects.subject(name).await?);
+            if let Some(version) = subject.visible(false).rfind(is_same) {
+                return Ok(version.clone());
             }
-            (_, Some(_)) => return Err(NotPermitted(format!("Subject {name} is not in import mode"))),
-            // A conflict with the change of another subject must not repeat the comparison.
-            _ if passed.as_ref().is_some_and(|it| *it == (subject.clone(), settings)) => {}
-            _ => {
-                let conflicts = check(subjects, &submitted, &subject, settings).await?;
-                if !conflicts.is_empty() {
-                    return Err(SubjectError::Incompatible(conflicts));
+            let settings = subject.settings.within(change.state.settings);
+            match (writable(name, settings)?, imported.id) {
+                (Mode::Import, Some(_)) => {}
+                _ if imported.is_copy => {}
+                (Mode::Import, None) => {
+                    return Err(NotPermitted(format!("Subject {name} is not in read-write mode")));
                 }
-                passed = Some((subject.clone(), settings));
+                (_, Some(_)) => return Err(NotPermitted(format!("Subject {name} is not in import mode"))),
+                // A conflict with the change of another subject must not repeat the comparison.
+                _ if passed.as_ref().is_some_and(|it| *it == (subject.clone(), settings)) => {}
+                _ => {
+                    let conflicts = check(subjects, &submitted, &subject, settings).await?;
+                    if !conflicts.is_empty() {
+                        return Err(SubjectError::Incompatible(conflicts));
+                    }
+                    passed = Some((subject.clone(), settings));
+                }
+            }
+            let added = add(subjects, &mut change, (name, subject), &submitted.schema, imported).await;
+            let is_final = if added.is_ok() {
+                subjects.commit(change).await?
+            } else {
+                subjects.is_current(change).await?
+            };
+            if is_final {
+                return added;
             }
         }
-        let added = add(subjects, &mut change, (name, subject), &submitted.schema, imported).await;
-        let is_final =
-            if added.is_ok() { subjects.commit(change).await? } else { subjects.is_current(change).await? };
-        if is_final {
-            return added;
-        }
-    }
-    Err(SubjectError::Interrupted)
+        Err(SubjectError::Interrupted)
+    })
 }
 
 /// Finds or stores the schema, and returns its id.

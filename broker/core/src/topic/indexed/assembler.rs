@@ -16,6 +16,7 @@ use crate::topic::message::Message;
 use crate::topic::set_aside::Unreadable;
 use crate::topic::subscriptions::Delivery;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_dispatch::ChunkRef;
 use geminga_broker_storage::managed_ledger::ReadEntry;
@@ -89,7 +90,7 @@ impl Assembler {
                 if chunk.chunk_id + 1 < chunk.total {
                     continue;
                 }
-                match Box::pin(self.join(&read, chunk)).await? {
+                match self.join(&read, chunk).await? {
                     Ok(payload) => (read.entry.payload, origin) = (payload, Origin::Joined),
                     Err(reason) => {
                         out.unreadable.push((read.position, reason.to_string()));
@@ -155,26 +156,32 @@ impl Assembler {
         Ok(start.filter(|_| missing == 0))
     }
 
-    async fn join(&self, last: &ReadEntry, chunk: ChunkRef) -> Result<Result<Bytes, Opaque>, TopicError> {
-        let _memory = self.context.joins.acquire().await;
-        let mut bytes = last.entry.payload.len();
-        let mut parts = BTreeMap::from([(chunk.chunk_id, last.entry.payload.clone())]);
-        let found = self.search_back((last, chunk), |id, payload| {
-            // A slice would keep the whole read allocated.
-            bytes += payload.len();
-            bytes -= parts.insert(id, Bytes::copy_from_slice(payload)).map_or(0, |old| old.len());
-            bytes <= MESSAGE_BYTES_MAX
-        });
-        let reason = match found.await? {
-            _ if bytes > MESSAGE_BYTES_MAX => "the chunked message exceeds 64 MiB",
-            None => "earlier chunks of the message are missing",
-            Some(_) => {
-                let context = self.context.clone();
-                let join = async move { context.formats.join(parts.into_values().collect()) };
-                return self.context.background.run(join).await.map_err(|_| TopicError::NotReady);
-            }
-        };
-        Ok(Err(Opaque::Malformed(reason.to_owned())))
+    fn join<'a>(
+        &'a self,
+        last: &'a ReadEntry,
+        chunk: ChunkRef,
+    ) -> BoxFuture<'a, Result<Result<Bytes, Opaque>, TopicError>> {
+        Box::pin(async move {
+            let _memory = self.context.joins.acquire().await;
+            let mut bytes = last.entry.payload.len();
+            let mut parts = BTreeMap::from([(chunk.chunk_id, last.entry.payload.clone())]);
+            let found = self.search_back((last, chunk), |id, payload| {
+                // A slice would keep the whole read allocated.
+                bytes += payload.len();
+                bytes -= parts.insert(id, Bytes::copy_from_slice(payload)).map_or(0, |old| old.len());
+                bytes <= MESSAGE_BYTES_MAX
+            });
+            let reason = match found.await? {
+                _ if bytes > MESSAGE_BYTES_MAX => "the chunked message exceeds 64 MiB",
+                None => "earlier chunks of the message are missing",
+                Some(_) => {
+                    let context = self.context.clone();
+                    let join = async move { context.formats.join(parts.into_values().collect()) };
+                    return self.context.background.run(join).await.map_err(|_| TopicError::NotReady);
+                }
+            };
+            Ok(Err(Opaque::Malformed(reason.to_owned())))
+        })
     }
 
     /// The first chunk of the oldest message that starts before an index and continues shortly after it.

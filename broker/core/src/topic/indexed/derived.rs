@@ -10,6 +10,7 @@ use crate::table::{RowChange, Rows, Slots};
 use crate::topic::message::Message;
 use crate::topic::subscriptions::admin::skip_to;
 use crate::topic::{AdminRequest, SeekTarget, TopicHandle};
+use futures::future::BoxFuture;
 use geminga_broker_catalog::reserved::HOLD_SUBSCRIPTION;
 use geminga_broker_storage::cursor::WriteError;
 use geminga_common::ids::Position;
@@ -24,14 +25,16 @@ pub struct DerivedState {
 }
 
 impl DerivedState {
-    pub(crate) async fn load(handle: TopicHandle) -> Result<(Self, Rows), TopicError> {
-        let (reply, found) = Reply::channel();
-        let subscriptions = handle.resume(Message::Subscriptions);
-        subscriptions.run(|subs, topic| reply.send(Ok((subs.cursor_log(), topic.log.topic_id()))));
-        let (cursors, id) = found.await?;
-        let (_, attachments) = cursors.topic(id).await.map_err(|error| TopicError::storage(&error))?;
-        let (slots, rows) = Slots::load(attachments, handle.name())?;
-        Ok((Self { handle, slots: Mutex::new(slots) }, rows))
+    pub(crate) fn load(handle: TopicHandle) -> BoxFuture<'static, Result<(Self, Rows), TopicError>> {
+        Box::pin(async move {
+            let (reply, found) = Reply::channel();
+            let subscriptions = handle.resume(Message::Subscriptions);
+            subscriptions.run(|subs, topic| reply.send(Ok((subs.cursor_log(), topic.log.topic_id()))));
+            let (cursors, id) = found.await?;
+            let (_, attachments) = cursors.topic(id).await.map_err(|error| TopicError::storage(&error))?;
+            let (slots, rows) = Slots::load(attachments, handle.name())?;
+            Ok((Self { handle, slots: Mutex::new(slots) }, rows))
+        })
     }
 
     /// Queues changes at once, in order, and completes when they are durable. A crash may keep any prefix of them.
@@ -61,10 +64,12 @@ impl DerivedState {
     }
 
     /// Keeps the messages from `index` on whatever the policies are, because the rows do not reflect them yet.
-    pub async fn replay_from(&self, index: u64) -> Result<(), TopicError> {
-        let topic = self.handle.resume(Message::Reader);
-        let at = locate(&topic, index).await?;
-        topic.ask(move |topic, reply| batch_index::pin(topic, at, reply)).await
+    pub fn replay_from(&self, index: u64) -> BoxFuture<'_, Result<(), TopicError>> {
+        Box::pin(async move {
+            let topic = self.handle.resume(Message::Reader);
+            let at = locate(&topic, index).await?;
+            topic.ask(move |topic, reply| batch_index::pin(topic, at, reply)).await
+        })
     }
 
     /// A chunked message needs its earlier chunks too. They are in danger when the hold leaves a ledger.
@@ -80,22 +85,25 @@ impl DerivedState {
     }
 
     /// Keeps the messages from `index` on, subject to TTL and backlog quotas. The hold never moves backwards.
-    pub async fn hold_from(&self, index: u64) -> Result<(), TopicError> {
-        let name = SubscriptionName::parse(HOLD_SUBSCRIPTION).expect("a valid subscription name");
-        let at = locate(&self.handle.resume(Message::Reader), index).await?;
-        let start = SeekTarget::Entry(at, Default::default());
-        let create = |reply| AdminRequest::CreateSubscription(name.clone(), start, BTreeMap::new(), reply);
-        match self.handle.admin(create).await {
-            Err(TopicError::Conflict(_)) => {}
-            created => return created,
-        }
-        let at = Box::pin(self.start_of_open_message(index, at)).await?.map_or(at, |start| start.min(at));
-        let (reply, moved) = Reply::channel();
-        self.handle.resume(Message::Subscriptions).run(move |subs, topic| {
-            if !topic.closing {
-                skip_to(subs, topic, &name, at, reply);
+    pub fn hold_from(&self, index: u64) -> BoxFuture<'_, Result<(), TopicError>> {
+        Box::pin(async move {
+            let name = SubscriptionName::parse(HOLD_SUBSCRIPTION).expect("a valid subscription name");
+            let at = locate(&self.handle.resume(Message::Reader), index).await?;
+            let start = SeekTarget::Entry(at, Default::default());
+            let create =
+                |reply| AdminRequest::CreateSubscription(name.clone(), start, BTreeMap::new(), reply);
+            match self.handle.admin(create).await {
+                Err(TopicError::Conflict(_)) => {}
+                created => return created,
             }
-        });
-        moved.await
+            let at = Box::pin(self.start_of_open_message(index, at)).await?.map_or(at, |start| start.min(at));
+            let (reply, moved) = Reply::channel();
+            self.handle.resume(Message::Subscriptions).run(move |subs, topic| {
+                if !topic.closing {
+                    skip_to(subs, topic, &name, at, reply);
+                }
+            });
+            moved.await
+        })
     }
 }

@@ -10,6 +10,7 @@ use crate::topic::conversion::Origin;
 use crate::topic::retention::Rule;
 use crate::topic::state::TopicState;
 use crate::topic::subscriptions::Delivery;
+use futures::future::BoxFuture;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit, ReadOutcome};
 use geminga_common::clock::Mono;
@@ -103,10 +104,16 @@ impl Read {
         }
     }
 
-    async fn read_view(&self, view: &ViewReader, until: Position) -> Result<Vec<ReadEntry>, TopicError> {
-        let block = view.read(self.at).await.map_err(|error| TopicError::storage(&error))?;
-        let limit = ReadLimit { entries: ENTRIES_MAX, bytes: self.query.bytes_max };
-        Ok(limit.take(block.iter().map(|entry| &entry.read).filter(|entry| entry.position < until)))
+    fn read_view<'a>(
+        &'a self,
+        view: &'a ViewReader,
+        until: Position,
+    ) -> BoxFuture<'a, Result<Vec<ReadEntry>, TopicError>> {
+        Box::pin(async move {
+            let block = view.read(self.at).await.map_err(|error| TopicError::storage(&error))?;
+            let limit = ReadLimit { entries: ENTRIES_MAX, bytes: self.query.bytes_max };
+            Ok(limit.take(block.iter().map(|entry| &entry.read).filter(|entry| entry.position < until)))
+        })
     }
 
     fn start(

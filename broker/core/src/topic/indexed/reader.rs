@@ -14,6 +14,7 @@ use crate::topic::continuation::Resume;
 use crate::topic::message::Message;
 use crate::topic::subscriptions::Delivery;
 use crate::topic::{Client, TopicHandle, conversion, set_aside};
+use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
 use geminga_common::clock::Mono;
 use geminga_common::ids::Position;
@@ -37,33 +38,36 @@ pub struct LogReader {
 }
 
 impl LogReader {
-    pub(crate) async fn open(
+    pub(crate) fn open(
         handle: TopicHandle,
         consumer: Option<Arc<dyn Client>>,
-    ) -> Result<Self, TopicError> {
-        let (topic, delivery) = (handle.resume(Message::Reader), handle.resume(Message::Delivery));
-        let opened = topic.ask(|topic, reply| match topic.log.ledgers().map(|it| it.owner_epoch()) {
-            _ if topic.closing => {}
-            Some(epoch) => reply.send(Ok((topic.context.clone(), bounds::subscribe(topic), epoch))),
-            None => reply.send(Err(TopicError::NotAllowed("the topic is not persistent".to_owned()))),
-        });
-        // A new reader waits for the debt of earlier ones, or reconnecting would escape the dispatch rates.
-        let (reply, pause) = Reply::channel();
-        delivery.run(|it, topic| reply.send(Ok(it.charge_without_subscription(topic, Amount::default()))));
-        let (context, published, owner_epoch) = opened.await?;
-        let paused_until = pause.await?;
-        let Published { bounds, end } = *published.borrow();
-        let bookmarks = [(bounds.end, end); 2];
-        Ok(Self {
-            handle,
-            topic,
-            delivery,
-            context,
-            published,
-            owner_epoch,
-            bookmarks,
-            paused_until,
-            consumer,
+    ) -> BoxFuture<'static, Result<Self, TopicError>> {
+        Box::pin(async move {
+            let (topic, delivery) = (handle.resume(Message::Reader), handle.resume(Message::Delivery));
+            let opened = topic.ask(|topic, reply| match topic.log.ledgers().map(|it| it.owner_epoch()) {
+                _ if topic.closing => {}
+                Some(epoch) => reply.send(Ok((topic.context.clone(), bounds::subscribe(topic), epoch))),
+                None => reply.send(Err(TopicError::NotAllowed("the topic is not persistent".to_owned()))),
+            });
+            // A new reader waits for the debt of earlier ones, or reconnecting would escape the dispatch rates.
+            let (reply, pause) = Reply::channel();
+            delivery
+                .run(|it, topic| reply.send(Ok(it.charge_without_subscription(topic, Amount::default()))));
+            let (context, published, owner_epoch) = opened.await?;
+            let paused_until = pause.await?;
+            let Published { bounds, end } = *published.borrow();
+            let bookmarks = [(bounds.end, end); 2];
+            Ok(Self {
+                handle,
+                topic,
+                delivery,
+                context,
+                published,
+                owner_epoch,
+                bookmarks,
+                paused_until,
+                consumer,
+            })
         })
     }
 
@@ -165,12 +169,14 @@ impl LogReader {
     }
 
     /// Reports entries that the reader cannot decode, each with the reason, and keeps them for an operator.
-    pub async fn set_aside(&self, entries: Vec<(Position, String)>) -> Result<(), TopicError> {
-        let (reply, kept) = Reply::channel();
-        self.handle
-            .resume(Message::Subscriptions)
-            .run(|subs, topic| set_aside::keep(subs, topic, entries, reply));
-        kept.await
+    pub fn set_aside(&self, entries: Vec<(Position, String)>) -> BoxFuture<'_, Result<(), TopicError>> {
+        Box::pin(async move {
+            let (reply, kept) = Reply::channel();
+            self.handle
+                .resume(Message::Subscriptions)
+                .run(|subs, topic| set_aside::keep(subs, topic, entries, reply));
+            kept.await
+        })
     }
 
     /// Finds the first message whose time is at least `time_ms`, or with `None` the first with the highest time.

@@ -12,6 +12,7 @@ use crate::topic::compaction::ViewReader;
 use crate::topic::context::TopicContext;
 use crate::topic::continuation::Resume;
 use crate::topic::scan::LogScan;
+use futures::future::BoxFuture;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::Position;
 use std::ops::Range;
@@ -66,37 +67,39 @@ struct Search<'a> {
 }
 
 /// Searches the messages from the index `first` on. Without a time, it finds the highest.
-pub(super) async fn by_time(
-    context: &TopicContext,
-    topic: &Resume<()>,
+pub(super) fn by_time<'a>(
+    context: &'a TopicContext,
+    topic: &'a Resume<()>,
     first: u64,
     time_ms: Option<u64>,
-) -> Result<Option<TimedIndex>, TopicError> {
-    let start = locate(topic, first).await?;
-    let state = topic.ask(move |topic, reply| {
-        let in_log = view_end(topic, has_timed_view(topic)).map_or(start, |end| end.max(start));
-        let since = topic.batches.as_ref().map_or(topic.log.end(), |index| index.since);
-        // The first block can have hidden messages, so only later ones show which time is reached for certain.
-        let certain_ms = match &topic.batches {
-            Some(index) if since < topic.log.end() => index.times.highest(topic.log.next(in_log)),
-            _ if in_log < since => topic.log.ledgers().map(|ledgers| ledgers.last_stamp_ms()),
-            _ => None,
-        };
-        reply.send(Ok((in_log..since, certain_ms, topic.view_reader())));
-    });
-    let (unindexed, certain_ms, view) = state.await?;
-    let lowest = TimedIndex { index: first, time_ms: time_ms.or(certain_ms).unwrap_or(0) };
-    let mut search =
-        Search { context, topic, goal: Goal { lowest, wants_highest: time_ms.is_none(), found: None } };
-    if let Some(view) = view {
-        search.view(&view, start..unindexed.start).await?;
-    }
-    if !unindexed.is_empty() && !search.goal.is_reached() {
-        let found = topic.ask(move |topic, reply| topic.find_by_time(lowest.time_ms, reply)).await?;
-        search.scan(found.max(unindexed.start)..unindexed.end, u64::MAX).await?;
-    }
-    search.blocks(unindexed.start).await?;
-    Ok(search.goal.found)
+) -> BoxFuture<'a, Result<Option<TimedIndex>, TopicError>> {
+    Box::pin(async move {
+        let start = locate(topic, first).await?;
+        let state = topic.ask(move |topic, reply| {
+            let in_log = view_end(topic, has_timed_view(topic)).map_or(start, |end| end.max(start));
+            let since = topic.batches.as_ref().map_or(topic.log.end(), |index| index.since);
+            // The first block can have hidden messages, so only later ones show which time is reached for certain.
+            let certain_ms = match &topic.batches {
+                Some(index) if since < topic.log.end() => index.times.highest(topic.log.next(in_log)),
+                _ if in_log < since => topic.log.ledgers().map(|ledgers| ledgers.last_stamp_ms()),
+                _ => None,
+            };
+            reply.send(Ok((in_log..since, certain_ms, topic.view_reader())));
+        });
+        let (unindexed, certain_ms, view) = state.await?;
+        let lowest = TimedIndex { index: first, time_ms: time_ms.or(certain_ms).unwrap_or(0) };
+        let mut search =
+            Search { context, topic, goal: Goal { lowest, wants_highest: time_ms.is_none(), found: None } };
+        if let Some(view) = view {
+            search.view(&view, start..unindexed.start).await?;
+        }
+        if !unindexed.is_empty() && !search.goal.is_reached() {
+            let found = topic.ask(move |topic, reply| topic.find_by_time(lowest.time_ms, reply)).await?;
+            search.scan(found.max(unindexed.start)..unindexed.end, u64::MAX).await?;
+        }
+        search.blocks(unindexed.start).await?;
+        Ok(search.goal.found)
+    })
 }
 
 impl Search<'_> {

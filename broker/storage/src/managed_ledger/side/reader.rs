@@ -78,19 +78,22 @@ impl SideReader {
         Ok(entries.first().ok_or(SideError::Corrupt)?.header.bytes_before)
     }
 
-    async fn read(&self, mut ids: Range<u64>) -> Result<Bytes, SideError> {
-        let mut bytes = Vec::new();
-        while !ids.is_empty() {
-            let (first, last) = (EntryId(ids.start), EntryId(ids.end - 1));
-            let read = self.bookies.read(&self.view, first, last, READ_BYTES_MAX, ReadClass::CatchUp).await;
-            for entry in read.map_err(|error| SideError::Read(self.view.id, error))? {
-                if ids.next() != Some(entry.id.0) {
-                    return Err(SideError::Corrupt);
+    fn read(&self, mut ids: Range<u64>) -> BoxFuture<'_, Result<Bytes, SideError>> {
+        Box::pin(async move {
+            let mut bytes = Vec::new();
+            while !ids.is_empty() {
+                let (first, last) = (EntryId(ids.start), EntryId(ids.end - 1));
+                let read =
+                    self.bookies.read(&self.view, first, last, READ_BYTES_MAX, ReadClass::CatchUp).await;
+                for entry in read.map_err(|error| SideError::Read(self.view.id, error))? {
+                    if ids.next() != Some(entry.id.0) {
+                        return Err(SideError::Corrupt);
+                    }
+                    bytes.extend_from_slice(&entry.payload);
                 }
-                bytes.extend_from_slice(&entry.payload);
             }
-        }
-        Ok(bytes.into())
+            Ok(bytes.into())
+        })
     }
 }
 
