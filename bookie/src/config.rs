@@ -99,8 +99,8 @@ pub struct Config {
     pub scrub_period: Duration,
     /// Maximum read rate of the scrubber, in bytes per second. Takes precedence over `scrub_period`.
     pub scrub_rate: u64,
-    /// Threads per shard for tailing reads. Catch-up and repair reads get one thread fewer (at least one), at
-    /// a lower priority.
+    /// Threads per shard for tailing reads. Catch-up and repair reads get one thread more, at a lower priority,
+    /// because they mostly wait for the disk or for an idle core.
     pub readers: usize,
     /// Refuse to open, before changing anything, if files are missing. Otherwise the store opens with the
     /// remaining data and waits for repair from other replicas. Set this for a store that holds the only

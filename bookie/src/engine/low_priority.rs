@@ -131,7 +131,9 @@ fn run(core: &Core, mut queue: Receiver<(ReadClass, BackgroundJob)>, sender: &Se
 
 fn serve(core: &Core, queue: &mut Receiver<(ReadClass, BackgroundJob)>, sender: &Sender<Completion>) {
     let (mut waiting, mut pacer) = (Waiting::default(), ReadThrottle::default());
-    let cache = core.store.blocks.sibling(core.store.config.block_cache / 4);
+    // The threads get jobs in turn, so each has an equal share of the cache and of the rate.
+    let threads = core.low_priority.queues.len();
+    let cache = core.store.blocks.sibling(core.store.config.block_cache / 4 / threads);
     while !core.low_priority.stop.load(Ordering::Relaxed) {
         if waiting.len() == 0 {
             match block_on(queue.recv()) {
@@ -150,7 +152,7 @@ fn serve(core: &Core, queue: &mut Receiver<(ReadClass, BackgroundJob)>, sender: 
         }
         let Some(job) = waiting.pop() else { continue };
         let (told, bytes) = job(core, &cache);
-        pacer.spend(bytes);
+        pacer.spend(bytes * threads as u64);
         // This send blocks while the result queue is full, which delays only low-priority work.
         let _stopping = block_on(sender.send(told));
     }

@@ -490,7 +490,7 @@ impl Bookie {
 impl Core {
     /// Starts the threads of one shard in `tasks`.
     fn start(store: Store, number: usize, node: &Arc<SharedStatus>, tasks: &TaskGroup) -> Arc<Self> {
-        let (low_priority, ends) = LowPriorityReaders::new(store.config.readers.saturating_sub(1).max(1));
+        let (low_priority, ends) = LowPriorityReaders::new(store.config.readers + 1);
         let core = Arc::new(Core {
             store,
             low_priority,
