@@ -17,7 +17,7 @@ from harness.report import SHOWN
 # A test belongs to the first group whose pattern occurs in `BINARY::PATH::OF::THE_TEST`.
 GROUPS = {
     "enumeration": (
-        r"every_call_of_the_disk_is_enumerated|no_crash_(in_a_ceremony|harms_a_ledger)|readmitting_a_ledger",
+        r"every_call_of_the_disk_is_enumerated|no_crash_(in_a_ceremony|harms_a_ledger)|readmitting_a_ledger|a_larger_world",
         [mark.long, mark.slow(20)],
     ),
     "azure": (r"::real_azure_", [mark.long, mark.feature("clouds")]),
@@ -31,7 +31,8 @@ GROUPS = {
 # With --long these tests run once more, and freeze each etcd member for 30 s.
 FROZEN_ETCD = r"^(e2e::)?cluster::.*frozen"
 # With --long these tests run once more, with further seeds.
-MORE_SEEDS = r"^(broker|network)_sim::no_schedule"
+MORE_SEEDS = r"^(broker|network|protocol)_sim::no_schedule|^crash::no_crash_loses"
+SEEDS = ["BROKER_SIM=100..700", "NETWORK_SIM=0..200", "PROTOCOL_SIM=0..2000", "CRASH_STATES=40000"]
 INJECTED_BUGS, MIN_INJECTED_BUGS = r"museum|injected_bugs", 29
 BINARIES = cargo.built_binaries()
 # pytest alone builds nothing, and so collects nothing here.
@@ -64,7 +65,7 @@ def parts() -> Iterator[Any]:
 def prepare(group: str) -> list[object]:
     """Installs the servers that a group needs, and returns the words that precede its command."""
     if group == "seeds":
-        return ["env", "GEMINGA_BROKER_SIM=100..700", "GEMINGA_NETWORK_SIM=0..200"]
+        return ["env", *(f"GEMINGA_{setting}" for setting in SEEDS)]
     if group == "s3":
         tools.install_s3_server()
         return [tools.TESTS / "s3", "with"]

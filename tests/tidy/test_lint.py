@@ -9,10 +9,9 @@ from harness.processes import run
 
 pytestmark = pytest.mark.feature("lint")
 CARGO_CHECKS = {
-    "clippy": "clippy --workspace --all-targets --locked -- -D warnings",
+    "clippy": f"clippy --all-targets {' '.join(cargo.SELECTION)} -- -D warnings",
     "without test features": "check --locked -p geminga",
     "lock file of the fuzz targets": "tree --locked --quiet --manifest-path tests/fuzz/Cargo.toml",
-    "examples in comments": f"test --doc {' '.join(cargo.SELECTION)}",
 }
 
 
@@ -28,6 +27,11 @@ def test_format() -> None:
 @pytest.mark.parametrize("check", CARGO_CHECKS)
 def test_rust(check: str) -> None:
     run("nice", "-n", 5, "cargo", *CARGO_CHECKS[check].split())
+
+
+@pytest.mark.long
+def test_examples_in_comments() -> None:
+    run("cargo", "test", "--doc", *cargo.SELECTION)
 
 
 def test_other_languages(classpath: str) -> None:

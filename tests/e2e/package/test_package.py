@@ -45,7 +45,9 @@ def check(prefix, data):
 def packages(binary, tmp_path_factory):
     tools.require("dpkg-shlibdeps")
     command = [tools.REPOSITORY / "deploy/package", tmp_path_factory.mktemp("packages"), binary]
-    return subprocess.check_output(command, text=True).splitlines()
+    # A debug build is large, and takes a minute to compress at the usual levels.
+    quick = {"GZIP": "-1", "DPKG_DEB_COMPRESSOR_LEVEL": "1"}
+    return subprocess.check_output(command, text=True, env=os.environ | quick).splitlines()
 
 
 def test_tarball_and_deb(packages, tmp_path):

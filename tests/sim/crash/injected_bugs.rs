@@ -62,14 +62,14 @@ caught! {
     unreadable_segment_is_not_found: UnreadableNotFound from 1
     fence_lost_on_restart: FenceLost from 1
     bad_record_skipped: BadRecordSkipped from 1
-    failed_sync_retried: SyncRetried from 1
+    failed_sync_retried: SyncRetried from 4
     checksum_failure_truncates: ChecksumTruncates from 1
-    duplicate_acked_early: DuplicateAckedEarly from 1
+    duplicate_acked_early: DuplicateAckedEarly from 2
     replayed_file_appended: ReplayedFileAppended from 49
     unparsed_segment_is_collected: UnparsedCollected from 1
     merge_skips_what_it_cannot_read: MergeSkipsBad from 32
     tombstone_forgotten_early: TombstoneForgotten from 1
-    mark_shared_between_shards: MarkShared from 1
+    mark_shared_between_shards: MarkShared from 2
     missing_identity_taken_back: IdentityMissingOk from 1
     lost_journal_unnoticed: JournalLossUnnoticed from 1
     incarnation_kept_after_loss: IncarnationKept from 1

@@ -113,10 +113,11 @@ fn enumerate(config: &Config, target: u64, mut seed: u64, fault: Option<Fault>) 
         });
         let config = if seed % 3 == 2 && !config.bulk_files { sharded() } else { config.clone() };
         let run = record(&config, seed, fault);
-        crashes(&run, seed, target, &mut report);
-        if fault == Fault::None && report.violations.is_empty() {
+        // These few states come first, because they detect most of the injected bugs.
+        if fault == Fault::None {
             damage(&run, seed, 48, &mut report);
         }
+        crashes(&run, seed, target, &mut report);
         seed += 1;
     }
     (report, seed)
@@ -124,7 +125,7 @@ fn enumerate(config: &Config, target: u64, mut seed: u64, fault: Option<Fault>) 
 
 #[test]
 fn no_crash_loses_what_was_acknowledged() {
-    explore(&config(), 20_000, "");
+    explore(&config(), 10_000, "");
 }
 
 #[test]
@@ -135,7 +136,7 @@ fn no_crash_loses_what_is_in_bulk_files() {
         disk.files().iter().any(|(path, _)| disk.bytes(path).is_ok_and(is_bulk_segment))
     };
     assert!((1..=20).filter(has_one).count() >= 3, "too few workloads end with a former bulk file");
-    explore(&bulk(), 6000, ".bulk");
+    explore(&bulk(), 3000, ".bulk");
 }
 
 fn explore(config: &Config, states: u64, checkpoint_suffix: &str) {

@@ -57,7 +57,9 @@ use totals::Totals;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Number of seeds to run if `GEMINGA_PROTOCOL_SIM` is not set.
-const SHORT: u64 = 600;
+const SHORT: u64 = 200;
+/// A run of at least this many seeds must reach every rare path.
+const THOROUGH: u64 = 600;
 
 /// Regression seeds, included in the default run. `docs/internals/simulation.md` lists what each one exposed.
 const REGRESSIONS: [u64; 11] = [341, 380, 673, 2183, 2443, 11319, 16358, 31051, 37797, 104_580, 1_002_305];
@@ -120,7 +122,7 @@ fn no_schedule_breaks_a_promise() {
     totals.keep();
     totals.print();
     assert!(totals.broken.is_empty(), "{}", totals.broken.join("\n"));
-    if totals.seeds >= SHORT {
+    if totals.seeds >= THOROUGH {
         totals.reached();
     }
 }
