@@ -76,7 +76,7 @@ fn journaled(data: &Path, number: u64) -> Result<(PathBuf, u64)> {
     let text = format!("{number:08} ");
     for file in std::fs::read_dir(data.join("bookie/journal"))?.flatten() {
         let bytes = std::fs::read(file.path())?;
-        if let Some(at) = bytes.windows(text.len()).position(|found| found == text.as_bytes()) {
+        if let Some(at) = memchr::memmem::find(&bytes, text.as_bytes()) {
             return Ok((file.path(), at as u64));
         }
     }

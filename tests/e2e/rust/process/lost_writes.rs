@@ -19,7 +19,7 @@ const PAGE: usize = 4096;
 fn take_back(file: &Path, message: u64) -> Result<()> {
     let mut bytes = std::fs::read(file)?;
     let text = format!("{message:08} ");
-    let at = bytes.windows(text.len()).position(|window| window == text.as_bytes());
+    let at = memchr::memmem::find(&bytes, text.as_bytes());
     let page = at.context("the message is not in the file")? / PAGE;
     let begins = |page: &usize| bytes[page * PAGE..].starts_with(b"GMBT");
     let batch = (0..=page).rev().find(begins).context("no batch begins before the message")?;
