@@ -16,8 +16,12 @@ RESTART = FIRST_RUN + 7200
 
 
 def environment(directory: Path, now: int) -> dict[str, str]:
-    """Returns the variables with which a process finds the time `now` at this moment. Its clock keeps running."""
-    library = directory / "clock.so"
+    """Returns the variables with which a process finds the time `now` at this moment. Its clock keeps running.
+
+    The library that they preload also contains `redirect.c`.
+    """
+    library = directory / "preload.so"
     if not library.exists():
-        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c")], check=True)
+        sources = [Path(__file__).with_name(name) for name in ("clock.c", "redirect.c")]
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, *sources], check=True)
     return {"LD_PRELOAD": str(library), "CLOCK_OFFSET_S": str(now - int(time.time()))}

@@ -11,7 +11,7 @@ from harness.server import TLS_PORTS, Server
 from harness.waiting import TIMEOUT_S, wait_until
 
 from . import traffic
-from .deployment import SETTINGS, endpoints
+from .deployment import SETTINGS, Endpoints
 from .state import amqp, kafka, mqtt, transactions
 
 TOPIC, PARTITIONED, ARCHIVED = "public/default/stats", "public/default/stats-partitioned", "public/default/archived"
@@ -163,7 +163,7 @@ def standalone(binary, release, directory):
 def protocols(binary, release, directory):
     """Lists the routes, fields and metrics that need a transaction or the clients of other protocols."""
     with Server(binary, directory / "data", presets.write_config(directory, SETTINGS), ports=release.ports) as started:
-        server = endpoints(started.ready_line)
+        server = Endpoints(started.ready_line)
         for name, module in {"amqp": amqp, "kafka": kafka, "mqtt": mqtt, "transactions": transactions}.items():
             module.write(server, name)
         documents = {path: call(server.http, "GET", f"/admin/{path}") for path in VIEWS}

@@ -1,8 +1,10 @@
 """The earlier releases. Each has a directory of fixtures and lists, named after its version."""
 
+import json
 import os
+import tarfile
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from harness import tools
 
@@ -25,6 +27,13 @@ class Release(NamedTuple):
 
     def lines(self, name: str) -> list[str]:
         return [line for line in (self.directory / f"{name}.txt").read_text().splitlines() if line and not line.startswith("#")]
+
+    def unpack(self, fixture: str, directory: Path) -> dict[str, Any]:
+        """Returns the description of the fixture's contents."""
+        with tarfile.open(self.directory / f"{fixture}.tar.xz") as tar:
+            tar.extraction_filter = getattr(tarfile, "data_filter", None)
+            tar.extractall(directory)
+        return dict(json.loads((directory / "expected.json").read_text()))
 
     def binary(self) -> str:
         """Builds the release from the git history, unless a variable such as `GEMINGA_BIN_0_2` names its binary."""

@@ -3,22 +3,27 @@
 import contextlib
 import itertools
 import json
-import tarfile
+import re
+import shutil
+from pathlib import Path
 
 import pytest
 
+from harness.cluster import Cluster
 from harness.rest import call, metric
 
-from . import clock, deployment, etcd_dump, traffic
+from . import clock, contents, etcd_dump, traffic
+from .deployment import FREQUENT_SWEEPS, Deployment
 from .documents import assert_contains
-from .releases import RELEASES
-from .state import FEATURES
+from .releases import RELEASES, Release
+from .state import RESTORED, call_each, having
 
 FIXTURES = [
     pytest.param(release, kind, id=f"{release}-{kind}", marks=[pytest.mark.full] if kind == "cluster" else [])
     for release in RELEASES
     for kind in release.fixtures
 ]
+since_0_3 = pytest.mark.parametrize("release", RELEASES[2:], ids=str)
 
 
 def check_messages(client, topic, state, new):
@@ -63,25 +68,68 @@ def check(server, expected, run):
 
 
 @pytest.mark.parametrize(("release", "kind"), FIXTURES)
-def test_fixture(binary, release, kind, tmp_path):
-    with tarfile.open(release.directory / f"{kind}.tar.xz") as tar:
-        tar.extraction_filter = getattr(tarfile, "data_filter", None)
-        tar.extractall(tmp_path)
-    expected = json.loads((tmp_path / "expected.json").read_text())
+def test_fixture(binary: str, release: Release, kind: str, tmp_path: Path) -> None:
+    expected = release.unpack(kind, tmp_path)
     # The fixtures of 0.1 have no state that expires, and were written with the real clock.
     states = expected.get("states", [])
-    bucket = tmp_path / "bucket" if expected["offloaded"] else None
-    with deployment.prepare(binary, tmp_path, kind, release.ports, bucket) as nodes:
-        if kind == "cluster":
-            etcd_dump.restore(nodes.etcd_url, json.loads((tmp_path / "etcd.json").read_text()))
+    # A queue lock ends a minute after the start, so its check comes first.
+    states.sort(key=lambda state: state[0] != "remoting")
+    with Deployment(binary, tmp_path, kind, release, tmp_path if expected["offloaded"] else None) as server:
+        if isinstance(server.nodes, Cluster):
+            etcd_dump.restore(server.nodes.etcd_url, json.loads((tmp_path / "etcd.json").read_text()))
+        if (tmp_path / "peer").exists():
+            server.add_peer()
 
-        server = deployment.start(nodes, clock.environment(tmp_path, clock.UPGRADE) if states else {})
+        server.start(clock.UPGRADE if states else None)
         check(server, expected, "after the upgrade")
-        for feature, name, saved in states:
-            FEATURES[feature].after_upgrade(server, name, saved)
-        deployment.stop(nodes)
+        call_each("after_upgrade", server, states)
+        server.stop()
 
-        server = deployment.start(nodes, clock.environment(tmp_path, clock.RESTART) if states else {})
+        server.settings |= FREQUENT_SWEEPS if release.level >= 7 else {}
+        server.start(clock.RESTART if states else None)
         check(server, expected, "after the restart")
-        for feature, name, saved in states:
-            FEATURES[feature].after_restart(server, name, saved)
+        call_each("after_restart", server, states)
+
+        if secured := having("with_authentication", states):
+            server.require_authentication()
+            call_each("with_authentication", server, secured)
+
+
+@since_0_3
+@pytest.mark.full
+def test_backup(binary: str, release: Release, tmp_path: Path) -> None:
+    """Restores the increment into an empty server, and one namespace of the full backup after that."""
+    expected = release.unpack("backup", tmp_path) | {"offloaded": []}
+    backups = expected["backups"]
+    states = [state for state in expected["states"] if state[0] in RESTORED and state[1].endswith("-killed")]
+    with Deployment(binary, tmp_path, "standalone", release, tmp_path) as server:
+        server.start(clock.UPGRADE)
+        assert [backup["id"] for backup in server.geminga("backup", "list", "backup")] == [backups["full"], backups["increment"]]
+        server.geminga("backup", "verify", "backup")
+        server.geminga("restore", "backup")
+        check(server, expected, "after the restore")
+        for state in states:
+            call_each("after_restore" if having("after_restore", [state]) else "after_upgrade", server, [state])
+
+        server.geminga("restore", "backup", f"--backup={backups['full']}", f"--namespace={contents.NAMESPACE}", "--overwrite")
+        check(server, backups["in_full"] | {"offloaded": []}, "after the restore of the full backup")
+
+        server.require_authentication()
+        call_each("with_authentication", server, having("with_authentication", states))
+
+
+@since_0_3
+def test_rebuild_from_the_buckets(binary: str, release: Release, tmp_path: Path) -> None:
+    """Only a rebuild reads the copies of schemas, compacted views and log starts."""
+    expected = release.unpack("standalone", tmp_path)
+    shutil.rmtree(tmp_path / "data")
+    with Deployment(binary, tmp_path, "standalone", release, tmp_path) as server:
+        with pytest.raises(RuntimeError, match="GM-6010"):
+            server.start(clock.UPGRADE)
+        rebuild = ["admin", "storage", "rebuild", "--role=standalone", f"--config={server.config}", "--data-dir=data"]
+        identities = re.findall(r"--adopt (\w+)", server.attempt(*rebuild, "--dry-run").stdout)
+        done = server.attempt(*rebuild, "--verify", *(f"--adopt={identity}" for identity in identities))
+        # The only finding is that the write-ahead logs are not restored.
+        assert re.findall(r"^! (GM-\d+)", done.stdout, re.MULTILINE) == ["GM-4017"], done.stdout + done.stderr
+        server.start(clock.UPGRADE)
+        call_each("after_rebuild", server, having("after_rebuild", expected["states"]))

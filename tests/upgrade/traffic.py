@@ -1,6 +1,7 @@
 """Publishes and reads with the official client, and describes messages as JSON."""
 
 import contextlib
+from typing import Any
 
 import _pulsar
 import pulsar
@@ -9,8 +10,11 @@ from clients import wire
 from harness.rest import call, metric
 from harness.waiting import TIMEOUT_S, wait_until
 
+from .deployment import Endpoints
+
 TIMEOUT_MS = TIMEOUT_S * 1000
 TOPICS = "persistent/public/default"
+FOREVER = {"retentionTimeInMinutes": -1, "retentionSizeInMB": -1}
 
 
 class RawJson(pulsar.schema.Schema):
@@ -113,3 +117,31 @@ def offload(http, topic):
         return closed and all(item["offloaded"] for item in closed) and not any(metric(http, "geminga_offload_releases_waiting"))
 
     wait_until(released, f"{topic} is offloaded")
+
+
+def create_namespace(server: Endpoints, tenant: str, **policies: object) -> str:
+    """Creates a tenant with one namespace, and returns the name of that."""
+    server.rest("PUT", f"tenants/{tenant}", {"allowedClusters": server.rest("GET", "clusters")})
+    server.rest("PUT", f"namespaces/{tenant}/main", policies or None)
+    return f"{tenant}/main"
+
+
+def send(server: Endpoints, topic: str, *payloads: str) -> None:
+    with connect(server.url) as client:
+        publish(client, topic, payloads)
+
+
+def payloads(server: Endpoints, topic: str, last: str, **options: Any) -> list[str]:
+    """Reads a topic from the earliest message to the one with the payload `last`. The options are those of a reader."""
+    with connect(server.url) as client:
+        reader = client.create_reader(f"persistent://{topic}", pulsar.MessageId.earliest, **options)
+        return texts(receive_through(reader.read_next, last))
+
+
+def await_status(server: Endpoints, path: str) -> None:
+    """Waits for the end of an offload or a compaction."""
+    wait_until(lambda: server.rest("GET", path)["status"] == "SUCCESS", f"{path} has succeeded")
+
+
+def cluster_name(server: Endpoints) -> str:
+    return str(server.rest("GET", "brokers/configuration/runtime")["clusterName"])

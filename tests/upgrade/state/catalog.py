@@ -1,5 +1,6 @@
 """Quotas, resource groups, dynamic settings, split bundles, and the policies and grants that `contents.py` lacks."""
 
+from ..deployment import Deployment
 from ..documents import assert_contains
 
 RATE = {"dispatchThrottlingRateInMsg": 1000, "dispatchThrottlingRateInByte": 1_000_000, "ratePeriodInSecond": 1}
@@ -60,3 +61,8 @@ def after_restart(server, name, saved):
     assert_unchanged(server, saved)
     assert server.rest("GET", f"namespaces/{name}/main/permissions") == {"new": ["produce"]}
     assert server.rest("GET", f"persistent/{name}/main/topic/maxProducers") == 9
+
+
+def after_restore(server: Deployment, name: str, saved: dict[str, object]) -> None:
+    """A backup has no broker settings."""
+    after_upgrade(server, name, {path: answer for path, answer in saved.items() if not path.startswith("brokers/")})

@@ -1,5 +1,7 @@
 """Kafka records, topic ids and configs, a log start offset, producer sequences, committed offsets and transactions."""
 
+from typing import Any
+
 from confluent_kafka import Producer, TopicCollection, TopicPartition
 from confluent_kafka.admin import ConfigResource, OffsetSpec, ResourceType
 
@@ -8,6 +10,7 @@ from e2e.kafka.clients import Kafka, commit, numbered, result, send
 from harness.waiting import TIMEOUT_S, wait_until
 
 from .. import clock
+from ..deployment import Deployment
 
 CONFIGS = {"retention.ms": "864000000", "max.message.bytes": "100000", "cleanup.policy": "compact,delete"}
 FIRST_MS = clock.FIRST_RUN * 1000
@@ -87,3 +90,12 @@ def after_restart(server, name, saved):
         assert [kafka.committed(name, name, partition) for partition in (0, 1)] == [5, 50]
         expected = records(10, 12) + records(40, 41) + records(50, 52)
         wait_until(lambda: kafka.read(name, 1) == expected, "exactly the committed records are visible")
+
+
+def after_restore(server: Deployment, name: str, saved: dict[str, Any]) -> None:
+    """A restore aborts the open transaction."""
+    with Kafka(server.addresses["kafka"]) as kafka:
+        check_topic(server, kafka, name, saved, 10)
+        expected = records(10, 12) + records(40, 41)
+        wait_until(lambda: kafka.read(name, 1) == expected, "exactly the committed records are visible")
+        assert [kafka.committed(name, name, partition) for partition in (0, 1)] == [5, 10]

@@ -3,10 +3,13 @@
 They use raw frames, because the Python client has no transactions.
 """
 
+from typing import Any
+
 from clients import wire
 from harness.waiting import wait_until
 
 from .. import traffic
+from ..deployment import Deployment
 
 NEW, ADD_PARTITION, ADD_SUBSCRIPTION, END = 50, 52, 54, 56
 COMMIT, ABORT = 0, 1
@@ -67,3 +70,12 @@ def after_restart(server, name, saved):
     assert traffic.pending(server, f"{name}-out", "app", "new") == ["committed", "commits later", "new"]
     expected = ["aborted", "aborts later", "times out", "untouched"]
     wait_until(lambda: traffic.pending(server, f"{name}-in", "app", "untouched") == expected, "the aborted inputs return")
+
+
+def after_restore(server: Deployment, name: str, saved: dict[str, Any]) -> None:
+    """A restore aborts the open transactions."""
+    end(server, begin(server, name, "new", saved["positions"]), COMMIT)
+    assert traffic.pending(server, f"{name}-out", "app", "new") == ["committed", "new"]
+    assert traffic.pending(server, f"{name}-in", "app", "untouched") == [
+        text for text in INPUTS if text not in ("committed", "new")
+    ]
