@@ -4,6 +4,8 @@ import json
 import re
 import subprocess
 
+from e2e.amqp.clients import Amqp
+from e2e.backup.commands import Backups
 from harness import presets
 from harness.cluster import Cluster
 from harness.rest import call, request
@@ -20,6 +22,7 @@ STATS = {
     PARTITIONED: ["partitioned-stats", "partitioned-internalStats"],
     ARCHIVED: ["internalStats", "offload"],
 }
+PROTOCOL_METRICS = ("geminga_group", "pulsar_txn")
 UNAVAILABLE = ("501", "503")  # not implemented, or switched off
 SECURE_PORTS = [*TLS_PORTS, "kafka-tls", "mqtt-tls", "amqp-tls", "nsq", "nsq-https", "rocketmq"]
 # The documents, below /admin/, that show the state of `protocols`.
@@ -29,6 +32,23 @@ VIEWS = [
     "v3/transactions/coordinatorStats?coordinatorId=0",
     "v3/transactions/transactionBufferStats/public/default/transactions-out",
     "v3/transactions/pendingAckStats/public/default/transactions-in/app",
+]
+
+
+# The documents that show what the requests of `routes-protocols.txt` leave, and an AMQP consumer.
+LATER_VIEWS = [
+    *(
+        f"admin/v2/{name}"
+        for name in ("tenants/public/users", "tenants/public/usage", "revokedTokens", "connections?protocol=amqp")
+    ),
+    *(f"admin/v2/namespaces/public/default/{name}" for name in ("acls", "amqpQueues/messages?name=amqp-expiring")),
+    *(
+        f"registry/public/default/{name}"
+        for name in ("subjects/s/versions/1", "schemas/ids/1", "schemas/ids/1/versions", "config")
+    ),
+    *(f"api/{name}" for name in ("overview", "nodes", "whoami", "vhosts/v", "users/bob", "permissions/v/bob", "policies/v/p")),
+    *(f"api/{name}" for name in ("exchanges/v/x", "queues/v/q", "bindings/v", "connections", "channels", "consumers")),
+    "api/definitions/v",
 ]
 
 
@@ -66,7 +86,9 @@ def field_names(value, prefix):
         for key, item in value.items():
             name = f"{prefix}.{'*' if '://' in key else key}"
             yield name
-            yield from field_names(item, name)
+            # The client chooses the fields of its properties.
+            if key != "client_properties":
+                yield from field_names(item, name)
 
 
 def metric_names(http):
@@ -118,12 +140,12 @@ def refusals(server):
 
 
 def environment(settings):
-    """Returns the variable of each setting."""
+    """Returns the variable of each setting. A list of tables can be set only in the file."""
 
     def text(value):
         return ",".join(value) if isinstance(value, list) else value if isinstance(value, str) else json.dumps(value)
 
-    pairs = (line.split(" = ", 1) for line in settings)
+    pairs = (line.split(" = ", 1) for line in settings if "[{" not in line)
     return {f"GEMINGA_{key.replace('.', '_').upper()}": text(json.loads(value)) for key, value in pairs}
 
 
@@ -167,13 +189,31 @@ def protocols(binary, release, directory):
         for name, module in {"amqp": amqp, "kafka": kafka, "mqtt": mqtt, "transactions": transactions}.items():
             module.write(server, name)
         documents = {path: call(server.http, "GET", f"/admin/{path}") for path in VIEWS}
-        return {
+        documents |= backup_reports(Backups(binary, directory / "backups", server.http))
+        seen = {
             "operations": set(operations(server.http)),
-            "fields-protocols": {name for path, value in documents.items() for name in field_names(value, path)},
-            "metrics-protocols": {name for name in metric_names(server.http) if name.startswith(("geminga_group", "pulsar_txn"))},
+            "metrics-protocols": {name for name in metric_names(server.http) if name.startswith(PROTOCOL_METRICS)},
             "routes-protocols": list(routes(server.http, release.lines("routes-protocols"), server.addresses["http"])),
             "routes-nsq": list(routes(server.addresses["nsq+http"], release.lines("routes-nsq"))),
         }
+        with Amqp(server.addresses["amqp"]) as clients:
+            channel = clients.channel(virtual_host="v")
+            channel.consume("q")
+            channel.receive(1)
+            documents |= {path: call(server.http, "GET", f"/{path}") for path in LATER_VIEWS}
+        return seen | {"fields-protocols": {name for path, value in documents.items() for name in field_names(value, path)}}
+
+
+def backup_reports(backups: Backups) -> dict[str, object]:
+    """Returns the JSON output of the commands."""
+    flags = {
+        "create": ["--namespace=public/default"],
+        "list": [],
+        "verify": [],
+        "restore": ["--as=public/copy"],
+        "prune": ["--keep=0"],
+    }
+    return {f"backup-{verb}": backups.run(verb, *flags[verb]) for verb in flags}
 
 
 def standalone_with_tls(binary, release, directory):

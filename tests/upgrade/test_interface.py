@@ -1,5 +1,10 @@
-"""A build keeps the interface of earlier releases: it may add to their lists, but not remove or change a line."""
+"""A build keeps the interface of earlier releases: it may add to their lists, but not remove or change a line.
 
+Releases with the same ports share a server, which gets the settings and the requests of the newest of them.
+"""
+
+from collections.abc import Collection, Mapping
+from itertools import groupby, pairwise
 from pathlib import Path
 
 import pytest
@@ -7,77 +12,97 @@ import pytest
 from harness.tools import REPOSITORY
 
 from . import command_line, observe
-from .releases import RELEASES
+from .releases import RELEASES, Release
 
-each_release = pytest.mark.parametrize("release", RELEASES, ids=str)
-since_0_2 = pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+GROUPS = [list(group) for _, group in groupby(RELEASES, key=lambda release: release.ports)]
 
 
-def assert_kept(release, seen):
+def name_of(releases: list[Release]) -> str:
+    return "+".join(map(str, releases))
+
+
+each_group = pytest.mark.parametrize("releases", GROUPS, ids=name_of)
+since_0_2 = pytest.mark.parametrize("releases", GROUPS[1:], ids=name_of)
+
+
+def lost_lines(release: Release, name: str, lines: Collection[str]) -> list[str]:
+    if not name.startswith("routes"):
+        return [line for line in release.lines(name) if line not in lines]
+    # A later release may insert requests, but the earlier ones keep their order.
+    remaining, lost = (line.split(" ", 1) for line in lines), []
+    for status, request in (line.split(" ", 1) for line in release.lines(name)):
+        now = next((found for found, sent in remaining if sent == request), "unknown: the request was not sent")
+        if status not in (now, *observe.UNAVAILABLE):
+            lost.append(f"{status} {request}: the status is now {now}")
+    return lost
+
+
+def assert_kept(releases: list[Release], seen: Mapping[str, Collection[str]]) -> None:
     """`seen` has the build's lines by the name of their list."""
-    lost = []
-    for name, lines in seen.items():
-        for index, line in enumerate(release.lines(name)):
-            if name.startswith("routes"):
-                if line != lines[index]:
-                    lost.append(f"{name}.txt: {line}: the status is now {lines[index].split()[0]}")
-            elif line not in lines:
-                lost.append(f"{name}.txt: {line}")
-    assert not lost, "\n  ".join([f"missing or changed since {release}:", *lost])
+    lost = [
+        f"{release}/{name}.txt: {line}" for release in releases for name in seen for line in lost_lines(release, name, seen[name])
+    ]
+    assert not lost, "\n  ".join(["missing or changed:", *lost])
 
 
-@each_release
-def test_commands_and_flags(binary, release):
+def all_lines(releases: list[Release], name: str) -> list[str]:
+    return sorted({line for release in releases for line in release.lines(name)})
+
+
+def test_commands_and_flags(binary: str) -> None:
     listed = set(command_line.listed(binary))
-    assert [line for line in release.lines("commands") if line not in listed and not command_line.accepted(binary, line)] == []
+    assert [
+        line for line in all_lines(RELEASES, "commands") if line not in listed and not command_line.accepted(binary, line)
+    ] == []
 
 
-@since_0_2
-def test_aliases(binary, release):
-    assert [line for line in release.lines("aliases") if not command_line.accepted(binary, line)] == []
+def test_aliases(binary: str) -> None:
+    assert [line for line in all_lines(RELEASES[1:], "aliases") if not command_line.accepted(binary, line)] == []
 
 
-@since_0_2
-def test_arguments_and_defaults(binary, release):
-    assert_kept(release, {"arguments": set(command_line.arguments(binary)), "defaults": set(command_line.defaults(binary))})
+def test_arguments_and_defaults(binary: str) -> None:
+    assert_kept(RELEASES[1:], {"arguments": set(command_line.arguments(binary)), "defaults": set(command_line.defaults(binary))})
 
 
-@each_release
-def test_error_codes(release):
-    assert_kept(release, {"errors": observe.error_codes(REPOSITORY)})
+def test_error_codes() -> None:
+    assert_kept(RELEASES, {"errors": observe.error_codes(REPOSITORY)})
 
 
-@each_release
-def test_rare_names(binary, release):
+def test_rare_names(binary: str) -> None:
     program = Path(binary).read_bytes()
-    assert [name for name in release.lines("rare-names") if name.removesuffix("_total").encode() not in program] == []
+    assert [name for name in all_lines(RELEASES, "rare-names") if name.removesuffix("_total").encode() not in program] == []
 
 
-@each_release
-def test_standalone(binary, release, tmp_path):
-    assert_kept(release, observe.standalone(binary, release, tmp_path))
+def test_each_release_has_the_settings_of_the_previous_one() -> None:
+    for previous, release in pairwise(RELEASES):
+        assert_kept([previous], {"settings": release.lines("settings")})
 
 
-@since_0_2
-def test_protocols(binary, release, tmp_path):
-    assert_kept(release, observe.protocols(binary, release, tmp_path))
-
-
-@since_0_2
-def test_standalone_with_tls(binary, release, tmp_path):
-    assert_kept(release, observe.standalone_with_tls(binary, release, tmp_path))
-
-
-@each_release
-def test_cluster(binary, etcd, release, tmp_path):
-    assert_kept(release, observe.cluster(binary, release, tmp_path))
+@each_group
+def test_standalone(binary: str, releases: list[Release], tmp_path: Path) -> None:
+    assert_kept(releases, observe.standalone(binary, releases[-1], tmp_path))
 
 
 @since_0_2
-def test_bookie(binary, etcd, release, tmp_path):
-    assert_kept(release, observe.bookie(binary, release, tmp_path))
+def test_protocols(binary: str, releases: list[Release], tmp_path: Path) -> None:
+    assert_kept(releases, observe.protocols(binary, releases[-1], tmp_path))
 
 
 @since_0_2
-def test_cluster_with_tls(binary, etcd, release, tmp_path):
-    assert_kept(release, observe.cluster_with_tls(binary, release, tmp_path))
+def test_standalone_with_tls(binary: str, releases: list[Release], tmp_path: Path) -> None:
+    assert_kept(releases, observe.standalone_with_tls(binary, releases[-1], tmp_path))
+
+
+@each_group
+def test_cluster(binary: str, etcd: str, releases: list[Release], tmp_path: Path) -> None:
+    assert_kept(releases, observe.cluster(binary, releases[-1], tmp_path))
+
+
+@since_0_2
+def test_bookie(binary: str, etcd: str, releases: list[Release], tmp_path: Path) -> None:
+    assert_kept(releases, observe.bookie(binary, releases[-1], tmp_path))
+
+
+@since_0_2
+def test_cluster_with_tls(binary: str, etcd: str, releases: list[Release], tmp_path: Path) -> None:
+    assert_kept(releases, observe.cluster_with_tls(binary, releases[-1], tmp_path))
