@@ -13,11 +13,13 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any
 
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import AcknowledgeType, Consumer, Producer
 
+from benchmarks import remoting
 from benchmarks.rocketmq_admin import GemingaAdmin
 from clients.sockets import Socket
 from e2e.amqp.clients import Amqp
+from e2e.kafka.clients import Kafka, Record, send
 from e2e.mqtt import wire
 from e2e.nsq.client import Nsq
 from e2e.rocketmq.clients import Client
@@ -142,7 +144,49 @@ def kafka(stack: ExitStack, nodes: Cluster, broker: str) -> Exchange:
     return exchange
 
 
-PROTOCOLS: dict[str, Callable[[ExitStack, Cluster, str], Exchange]] = {
+def kafka_share(stack: ExitStack, nodes: Cluster, broker: str) -> Exchange:
+    clients, topic = stack.enter_context(Kafka(nodes.address(broker, "kafka"))), "load-kafka-share"
+    producer = clients.producer(enable_idempotence=True)
+    member = clients.share_member(f"share-{broker}", topic, share_acknowledgement_mode="explicit")
+
+    def exchange(body: bytes) -> Iterator[bytes]:
+        send(producer, topic, [Record(None, body)])
+        for message in member.poll(0.01):
+            yield message.value()
+            member.acknowledge(message, AcknowledgeType.ACCEPT)
+
+    return exchange
+
+
+def rocketmq_remoting(stack: ExitStack, nodes: Cluster, broker: str) -> Exchange:
+    client, topic = stack.enter_context(remoting.Remoting(nodes.address(broker, "rocketmq"))), "load-remoting"
+    client.join(group := f"remoting-{broker}", topic)
+    place: dict[str, Any] = {"consumerGroup": group, "topic": topic, "queueId": 0}
+
+    def exchange(body: bytes) -> Iterator[bytes]:
+        client.publish(topic, body)
+        pulled = client.pull(group, topic, int(client.call(remoting.QUERY_OFFSET, **place).fields["offset"]))
+        if records := remoting.records(pulled.body):
+            yield from (record.body for record in records)
+            client.call(remoting.COMMIT_OFFSET, commitOffset=records[-1].offset + 1, **place)
+
+    return exchange
+
+
+def prepare_level_7(nodes: Cluster, admin: GemingaAdmin) -> None:
+    brokers = nodes.names("broker")
+    admin.topic("load-remoting")
+    with Kafka(nodes.address(brokers[0], "kafka")) as clients:
+        clients.topic(1, "load-kafka-share")
+        for broker in brokers:
+            admin.group(f"remoting-{broker}", "load-remoting")
+            # A record that the client of a stopped broker has acquired returns when its lock expires.
+            clients.configure_group(f"share-{broker}", share_auto_offset_reset="earliest", share_record_lock_duration_ms=10_000)
+
+
+Connect = Callable[[ExitStack, Cluster, str], Exchange]
+LEVEL_7_PROTOCOLS: dict[str, Connect] = {"kafka-share": kafka_share, "rocketmq-remoting": rocketmq_remoting}
+PROTOCOLS: dict[str, Connect] = {
     "amqp": amqp,
     "kafka": kafka,
     "mqtt": partial(mqtt, "", "plain"),
@@ -150,6 +194,7 @@ PROTOCOLS: dict[str, Callable[[ExitStack, Cluster, str], Exchange]] = {
     "nsq": nsq,
     "rocketmq": rocketmq,
     "websocket": websocket,
+    **LEVEL_7_PROTOCOLS,
 }
 
 
@@ -184,9 +229,9 @@ class Worker(threading.Thread):
 
 
 class ProtocolLoad(ExitStack):
-    """Runs until the `with` block ends."""
+    """Runs until the `with` block ends. `level` is the cluster level at the start."""
 
-    def __init__(self, nodes: Cluster) -> None:
+    def __init__(self, nodes: Cluster, level: int) -> None:
         super().__init__()
         brokers, stopping, shared = nodes.names("broker"), threading.Event(), set[bytes]()
         nodes.rest(brokers[0], "PUT", f"/admin/v2/{TOPICS}/load-kafka/partitions", 2)
@@ -194,9 +239,12 @@ class ProtocolLoad(ExitStack):
         topic = admin.topic("load-rocketmq", "TRANSACTION")
         for broker in brokers:
             admin.group(broker, topic)
+        if level >= 7:
+            prepare_level_7(nodes, admin)
+        protocols = [name for name in PROTOCOLS if level >= 7 or name not in LEVEL_7_PROTOCOLS]
         self.workers = [
             Worker(nodes, protocol, broker, shared if protocol == "mqtt-shared" else set(), stopping)
-            for protocol, broker in itertools.product(PROTOCOLS, brokers)
+            for protocol, broker in itertools.product(protocols, brokers)
         ]
         for worker in self.workers:
             worker.start()

@@ -98,7 +98,7 @@ class Upgrade(NodesWorkload):
         nodes, old_binary = self.nodes, self.nodes.binary
         bookies, brokers = nodes.names("bookie"), nodes.names("broker")
         self.check_idle_subscriptions("at the start")
-        with ProtocolLoad(nodes) as load:
+        with ProtocolLoad(nodes, old_level) as load:
             self.replace("try", binary, bookies + brokers, load.check)
             self.replace("roll back", old_binary, brokers[:1], load.check)
             # Each release now owns everything once, with clients on the other.
