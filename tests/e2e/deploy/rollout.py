@@ -1,4 +1,4 @@
-"""Upgrades the chart of release 0.2 under Kubernetes' own StatefulSet and disruption controllers.
+"""Upgrades the charts of releases 0.2 and 0.3 under Kubernetes' own StatefulSet and disruption controllers.
 
 The rollout pod runs with its own service account. The other pods do not run: the test reports their status as a kubelet would.
 """
@@ -16,6 +16,7 @@ from .kubernetes import ApiServer, Object
 from .sandbox import ROOT, Container, Process, Sandbox, run, tool
 
 FIRST_CHART = ROOT / "tests/upgrade/0.2/chart.tar.xz"
+PREVIOUS_CHART = ROOT / "tests/upgrade/0.3/chart.tar.xz"
 NAMESPACE = "upgrade"
 CORE = f"api/v1/namespaces/{NAMESPACE}"
 SETS = ("geminga-bookie", "geminga-etcd")
@@ -140,3 +141,11 @@ def check(sandbox: Sandbox) -> None:
 
     release.helm("rollback", 1)
     release.complete("old")
+
+    # The values of the previous release's chart work with this one.
+    run("tar", "-xf", PREVIOUS_CHART, "-C", previous := sandbox.directory("previous"))
+    release.helm("upgrade", previous, f"--values={previous}/examples/trial.yaml", labels("old"))
+    release.helm("upgrade", CHART, "--reuse-values", labels("new"))
+    rollout = release.start_rollout("containers")
+    release.complete("new")
+    rollout.stop()
