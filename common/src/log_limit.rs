@@ -4,28 +4,48 @@ use crate::clock::Mono;
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// Minimum time between two log lines for the same kind of event.
+/// The period in which the lines for one kind of event are counted.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 struct State {
-    quiet_until: Option<Mono>,
+    period_end: Mono,
+    logged: u32,
     suppressed: u64,
 }
 
-/// Allows one log line every ten seconds for one kind of event.
-#[derive(Debug, Default)]
-pub struct LogLimiter(Mutex<State>);
+/// Limits the log lines for one kind of event. The default is one line every ten seconds.
+#[derive(Debug)]
+pub struct LogLimiter {
+    burst: u32,
+    state: Mutex<State>,
+}
+
+impl Default for LogLimiter {
+    fn default() -> Self {
+        Self::with_burst(1)
+    }
+}
 
 impl LogLimiter {
+    /// Allows `burst` lines every ten seconds.
+    #[must_use]
+    pub fn with_burst(burst: u32) -> Self {
+        Self { burst, state: Mutex::default() }
+    }
+
     /// Records an event. If it should be logged, returns the number of events suppressed since the last line.
     pub fn admit(&self, now: Mono) -> Option<u64> {
-        let mut state = self.0.lock();
-        if state.quiet_until.is_some_and(|until| now < until) {
+        let mut state = self.state.lock();
+        if now >= state.period_end {
+            state.period_end = now + INTERVAL;
+            state.logged = 0;
+        }
+        if state.logged == self.burst {
             state.suppressed += 1;
             return None;
         }
-        state.quiet_until = Some(now + INTERVAL);
+        state.logged += 1;
         Some(std::mem::take(&mut state.suppressed))
     }
 }
@@ -42,5 +62,12 @@ mod tests {
         let logged: Vec<(u64, u64)> =
             (0..100).filter_map(|n| limiter.admit(at(n)).map(|suppressed| (n, suppressed))).collect();
         assert_eq!(logged, [(0, 0), (40, 39), (80, 39)]);
+    }
+
+    #[test]
+    fn a_burst_is_logged_in_full() {
+        let limiter = LogLimiter::with_burst(2);
+        let admitted = [0, 1, 2, 3, 10, 11, 12].map(|secs| limiter.admit(Duration::from_secs(secs)));
+        assert_eq!(admitted, [Some(0), Some(0), None, None, Some(2), Some(0), None]);
     }
 }

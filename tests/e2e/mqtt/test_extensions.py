@@ -56,8 +56,25 @@ def test_a_delayed_message_waits(binary: str, mqtt: Mqtt, topic: str) -> None:
     assert not any(client.next("publish")[1].is_failure for _ in range(20))
     assert client.receive(21) == [b"now", *payloads(20)] and time.time() - start >= 1
     assert client.try_publish(f"$delayed/soon/{topic}", b"x") == NAME_INVALID
-    with pytest.raises(Refused):
-        mqtt.client(will=will("$SYS/forged"))
+
+
+def test_a_client_may_publish_the_state_of_a_bridge(mqtt: Mqtt, topic: str, version: int) -> None:
+    state = f"$SYS/broker/connection/{topic}/state"
+    watcher = mqtt.client().subscribe(state)
+    bridge = mqtt.client(version=version, will=will(state))
+    bridge.publish(state, b"1")
+    assert watcher.receive(1) == [b"1"]
+    bridge.crash()
+    assert watcher.message().topic == state
+
+
+def test_a_refused_will_gets_a_connack_and_a_log_line(server: Server, version: int) -> None:
+    name = unique("device")
+    with Mqtt(server.address) as mqtt, pytest.raises(Refused) as refused:
+        mqtt.client(name, version, will=will("$SYS/forged"))
+    assert refused.value.args[0] == (NAME_INVALID if version == 5 else NOT_AUTHORIZED)
+    (line,) = (line for line in server.log.read_text().splitlines() if name in line)
+    assert "an MQTT connection was refused" in line and "$SYS/forged" in line and "InvalidTopicName" in line
 
 
 def test_a_queue_is_a_shared_subscription(binary: str, mqtt: Mqtt, topic: str) -> None:

@@ -8,11 +8,11 @@ import pytest
 from benchmarks import mosquitto
 from harness import tools
 from harness.names import payloads
-from harness.waiting import TIMEOUT_S
+from harness.waiting import TIMEOUT_S, wait_until
 
 from .clients import Mqtt
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.full
 
 
 @pytest.mark.parametrize("qos", [0, 1, 2])
@@ -37,3 +37,16 @@ def test_a_default_bridge_forwards_each_message_once(addresses: list[str], mqtt:
         for sender, payload in zip((local, remote, local, remote), payloads(4), strict=True):
             sender.publish(topic, payload)
             assert local.receive(1) == remote.receive(1) == [payload]
+
+
+@pytest.mark.parametrize("protocol", ["mqttv311", "mqttv50"])
+def test_a_bridge_reports_its_state(addresses: list[str], mqtt: Mqtt, topic: str, tmp_path: Path, protocol: str) -> None:
+    settings = f"connection {topic}\naddress {addresses[0]}\ntopic {topic} out\n"
+    settings += f"remote_clientid {topic}\nbridge_protocol_version {protocol}\n"
+    state = f"$SYS/broker/connection/{topic}/state"
+    watcher = mqtt.client().subscribe(state)
+    with mosquitto.standalone(tmp_path, more_settings=settings):
+        assert watcher.receive(1) == [b"1"]
+    # The bridge was killed, so this is its will.
+    assert watcher.receive(1) == [b"0"]
+    wait_until(lambda: mqtt.client().subscribe(state).receive(1) == [b"0"], "the will is retained")

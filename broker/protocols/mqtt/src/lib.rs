@@ -1,5 +1,6 @@
 //! The MQTT protocol: connections, sessions, retained messages and the entry format.
 
+mod attempt;
 mod connection;
 mod events;
 mod filter_rules;

@@ -3,8 +3,10 @@
 /// The most levels of a name or filter. It bounds the depth of the subscription trie.
 pub(crate) const LEVELS_MAX: usize = 201;
 
-/// Starts the names that only the broker publishes.
+/// Starts the names of statistics and events.
 pub(crate) const SYSTEM_PREFIX: &str = "$SYS/";
+/// Starts the names under which Mosquitto's bridges publish their state, also as their will.
+const BRIDGE_STATE_PREFIX: &str = "$SYS/broker/connection/";
 /// Starts a name of the form `$delayed/SECONDS/NAME`.
 pub(crate) const DELAYED_PREFIX: &str = "$delayed/";
 /// The longest delay that EMQX allows.
@@ -16,8 +18,14 @@ pub(crate) fn split_delay(rest: &str) -> Option<(u32, &str)> {
     Some((secs.parse().ok().filter(|secs| *secs <= DELAY_SECS_MAX)?, name))
 }
 
+/// Whether only the broker may publish under a name.
+pub(crate) fn is_broker_only(name: &str) -> bool {
+    name.starts_with(SYSTEM_PREFIX) && !name.starts_with(BRIDGE_STATE_PREFIX)
+}
+
+/// Whether a name is not allowed for a will or a delayed message.
 pub(crate) fn is_reserved(name: &str) -> bool {
-    name.starts_with(SYSTEM_PREFIX) || name.starts_with(DELAYED_PREFIX)
+    is_broker_only(name) || name.starts_with(DELAYED_PREFIX)
 }
 
 /// Whether text may be sent as an MQTT string. Clients may disconnect on control characters and non-characters.

@@ -52,15 +52,16 @@ impl Reason {
         }
     }
 
-    /// The CONNACK return code of MQTT 3. Without one, the connection is closed silently.
+    /// The CONNACK return code of MQTT 3. That version forbids an answer to a packet that breaks its syntax.
     pub(crate) fn return_code(self) -> Option<u8> {
         match self {
+            Self::Closed | Self::Malformed | Self::ProtocolError => None,
             Self::UnsupportedVersion => Some(1),
             Self::InvalidClientId => Some(2),
-            Self::Unavailable | Self::Busy | Self::QuotaExceeded | Self::Refused => Some(3),
             Self::BadCredentials => Some(4),
-            Self::NotAuthorized => Some(5),
-            _ => None,
+            // "Not authorized" tells the client that the same packet will be refused again.
+            Self::NotAuthorized | Self::InvalidTopicName | Self::PacketTooLarge => Some(5),
+            _ => Some(3),
         }
     }
 

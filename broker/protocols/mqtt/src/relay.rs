@@ -4,10 +4,11 @@
 //! byte, or closes the stream if it does not own the shard. The packets after CONNECT then follow unchanged. The
 //! credentials stay on the client's broker, which monitors them.
 
+use crate::attempt::Attempt;
 use crate::connection::{self, Applicant};
 use crate::packet::{Connect, encode};
 use crate::reason::Reason;
-use crate::shard::{Access, Coordinator, Shards, shard_of};
+use crate::shard::{Access, Coordinator, Deps, Shards, shard_of};
 use crate::wire::{Output, Reader, Wire};
 use futures::future::BoxFuture;
 use geminga_broker_cluster::ownership::Member;
@@ -54,11 +55,13 @@ pub(crate) async fn open(core: &Core, owner: &Member, applicant: &Applicant) -> 
 
 /// Copies in both directions until one ends, and closes both. The owner checks the packets.
 pub(crate) async fn run(
+    deps: &Deps,
     client: &mut Wire,
     owner: &mut Wire,
-    connect: &Connect,
+    applicant: &Applicant,
     login_lost: impl Future<Output = Reason>,
 ) {
+    let connect = &applicant.connect;
     owner.reader.allow(usize::MAX, None);
     let mut has_connack = false;
     let reason = tokio::select! {
@@ -68,8 +71,10 @@ pub(crate) async fn run(
         never = client.writer.run() => match never {},
         never = owner.writer.run() => match never {},
     };
-    // An owner that closes the stream has sent its own DISCONNECT, unless it crashed.
-    if reason != Reason::Unavailable && has_connack {
+    if !has_connack {
+        deps.refuse(&Attempt::new(connect, applicant.address.clone()), &client.output, reason);
+    } else if reason != Reason::Unavailable {
+        // An owner that closes the stream has sent its own DISCONNECT, unless it crashed.
         client.output.push(|out| encode::disconnect(out, connect.version, reason));
     }
     tokio::join!(client.close(), owner.close_within(DRAIN_TIMEOUT));

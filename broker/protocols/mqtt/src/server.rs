@@ -1,8 +1,9 @@
 //! Reads a client's CONNECT, authenticates it, and passes it to the owner of its session.
 
+use crate::attempt::Attempt;
 use crate::connection::{self, Applicant};
 use crate::login::Login;
-use crate::packet::{Connect, UserInfo, Version, decode_connect, encode, version_of};
+use crate::packet::{Connect, UserInfo, Version, decode_connect, version_of};
 use crate::reason::Reason;
 use crate::relay;
 use crate::shard::{Access, Coordinator, Shards, group_link, shard_of};
@@ -112,40 +113,51 @@ impl MqttServer {
         default_namespace: &'a NamespaceName,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let (deps, mut version) = (&self.shards.deps, Version::V3);
+            let deps = &self.shards.deps;
             let _open = deps.metrics.connections.enter();
             let arrival = Arrival { address, certificate, permit, default_namespace };
             let mut wire = Wire::new(stream);
-            match Box::pin(self.admit(&mut wire, &mut version, arrival)).await {
-                Ok(Admitted { mut login, applicant, route: Route::Local(shard), _quota }) => {
+            match Box::pin(self.admit_or_refuse(&mut wire, arrival)).await {
+                Some(Admitted { mut login, applicant, route: Route::Local(shard), _quota }) => {
                     Box::pin(connection::serve(&self.shards, &shard, &mut wire, applicant, login.lost()))
                         .await;
                 }
-                Ok(Admitted { mut login, applicant, route: Route::Relayed(mut owner), _quota }) => {
+                Some(Admitted { mut login, applicant, route: Route::Relayed(mut owner), _quota }) => {
                     let _relayed = deps.metrics.relayed.enter();
-                    return Box::pin(relay::run(&mut wire, &mut owner, &applicant.connect, login.lost()))
-                        .await;
+                    return Box::pin(relay::run(deps, &mut wire, &mut owner, &applicant, login.lost())).await;
                 }
-                Err(reason) => {
-                    tracing::debug!(%address, ?reason, "an MQTT connection was refused");
-                    deps.metrics.invalid_packets.add(reason.is_invalid_packet().into());
-                    wire.output.push(|out| encode::refuse(out, version, reason));
-                }
+                None => {}
             }
             wire.close().await;
         })
     }
 
-    /// Sets `version` as soon as it is known, for the refusal.
+    async fn admit_or_refuse(&self, wire: &mut Wire, arrival: Arrival<'_>) -> Option<Admitted> {
+        let deps = &self.shards.deps;
+        let mut attempt = Attempt::unknown(arrival.address.to_string());
+        match self.admit(wire, &mut attempt, arrival).await {
+            Ok(admitted) => Some(admitted),
+            Err(reason) => {
+                deps.metrics.invalid_packets.add(reason.is_invalid_packet().into());
+                deps.refuse(&attempt, &wire.output, reason);
+                None
+            }
+        }
+    }
+
+    /// Fills in `attempt` as its details become known, for the refusal.
     async fn admit(
         &self,
         wire: &mut Wire,
-        version: &mut Version,
+        attempt: &mut Attempt,
         arrival: Arrival<'_>,
     ) -> Result<Admitted, Reason> {
-        let (deps, core, address) = (&self.shards.deps, &self.shards.deps.core, arrival.address.to_string());
-        let handshake = timeout(core.config().handshake_timeout(), read_connect(wire, version));
+        let deps = &self.shards.deps;
+        let core = &deps.core;
+        let address = attempt.address.clone();
+        let handshake = timeout(core.config().handshake_timeout(), read_connect(wire, &mut attempt.version));
         let (mut connect, user) = handshake.await.map_err(|_| Reason::Closed)??;
+        *attempt = Attempt::new(&connect, address.clone());
         let login = Login::new(core, user, arrival.certificate, &address, arrival.default_namespace).await?;
         let namespace = login.namespace.as_ref().unwrap_or(arrival.default_namespace);
         if connect.is_id_assigned {

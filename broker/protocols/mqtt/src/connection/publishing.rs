@@ -8,7 +8,7 @@ use super::confirms::{self, Confirm, Confirms, Publish};
 use super::context::Context;
 use crate::log::{Once, Settings};
 use crate::message::{Ends, Message};
-use crate::names::{DELAYED_PREFIX, SYSTEM_PREFIX, split_delay};
+use crate::names::{DELAYED_PREFIX, is_broker_only, split_delay};
 use crate::reason::Reason;
 use crate::shard::{Publishing, Write};
 use crate::state::Will;
@@ -27,7 +27,7 @@ pub(super) fn check(cx: &Context, permission: &Publishing, message: &Message) ->
     let mut name = &*message.topic;
     if name.starts_with('$') {
         let settings = cx.log.settings();
-        Reason::NotAuthorized.unless(!(settings.has_extensions && name.starts_with(SYSTEM_PREFIX)))?;
+        Reason::NotAuthorized.unless(!(settings.has_extensions && is_broker_only(name)))?;
         if let Some(delay) = delay_of(settings, name) {
             name = delay?.1;
             let size_max = DELAYED_BYTES_MAX.min(cx.shard.deps.core.config().max_message());

@@ -2,14 +2,16 @@
 
 use super::context::{Applicant, Context};
 use super::{confirms, incoming, outgoing, statistics};
+use crate::attempt::Attempt;
 use crate::packet::encode;
 use crate::reason::Reason;
 use crate::shard::{Coordinator, Shards};
-use crate::wire::Wire;
+use crate::wire::{Output, Wire};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 /// How long a client waits for the log and its session's rows before it is refused.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -23,16 +25,10 @@ pub(crate) async fn serve(
     login_lost: impl Future<Output = Reason>,
 ) {
     // A child token has its own lock, so connections do not contend when they poll it.
-    let (version, core, ended) = (applicant.connect.version, &shards.deps.core, shard.ended.child_token());
-    let attach = Box::pin(Context::attach(shards, shard, *applicant, wire.output.clone()));
-    let attached = timeout(ATTACH_TIMEOUT, ended.run_until_cancelled(attach)).await;
-    let cx = match attached.ok().flatten().unwrap_or(Err(Reason::Unavailable)) {
-        Ok(cx) => cx,
-        Err(reason) => {
-            wire.output.push(|out| encode::refuse(out, version, reason));
-            return;
-        }
-    };
+    let ended = shard.ended.child_token();
+    let Some(cx) = Box::pin(attach(shards, shard, &wire.output, applicant, &ended)).await else { return };
+    let version = cx.connect.version;
+    let core = &shards.deps.core;
     let packet_max = core.size_limits().announced(core.clock().mono());
     wire.reader.allow(packet_max, Some(shards.deps.large_packets.clone()));
     wire.output.push(|out| encode::accept(out, &cx.connect, cx.is_resumed, packet_max));
@@ -53,6 +49,21 @@ pub(crate) async fn serve(
     tracing::debug!(client_id = ?cx.connect.client_id, ?reason, "an MQTT connection ended");
     shards.deps.metrics.invalid_packets.add(reason.is_invalid_packet().into());
     wire.output.push(|out| encode::disconnect(out, version, reason));
+}
+
+/// Attaches the client to its session, or refuses it.
+async fn attach(
+    shards: &Arc<Shards>,
+    shard: &Arc<Coordinator>,
+    output: &Arc<Output>,
+    applicant: Box<Applicant>,
+    ended: &CancellationToken,
+) -> Option<Box<Context>> {
+    let attempt = Attempt::new(&applicant.connect, applicant.address.clone());
+    let attach = Context::attach(shards, shard, *applicant, output.clone());
+    let attached = timeout(ATTACH_TIMEOUT, ended.run_until_cancelled(attach)).await;
+    let attached = attached.ok().flatten().unwrap_or(Err(Reason::Unavailable));
+    attached.inspect_err(|reason| shards.deps.refuse(&attempt, output, *reason)).ok()
 }
 
 /// Fails when the client may no longer connect or receive its messages. Publishes are checked as they arrive.

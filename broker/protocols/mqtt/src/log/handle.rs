@@ -11,7 +11,7 @@ use super::wire::Request;
 use super::writer::{Reserved, Writer};
 use crate::format::{EntryBuilder, Once};
 use crate::message::{Ends, Message};
-use crate::names::{SYSTEM_PREFIX, matches};
+use crate::names::{is_broker_only, matches};
 use futures::{FutureExt as _, TryFutureExt as _};
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::Policies;
@@ -208,10 +208,10 @@ impl Log {
         Ok(Batch { messages: self.without_forgeries(messages), next })
     }
 
-    /// Other protocols can write any key, but only the broker may publish below `$SYS/`.
+    /// Other protocols can write any key, but only the broker may publish statistics and events.
     fn without_forgeries(&self, mut messages: Vec<Arc<Stored>>) -> Vec<Arc<Stored>> {
         if self.settings().has_extensions {
-            messages.retain(|it| it.message.is_system || !it.message.topic.starts_with(SYSTEM_PREFIX));
+            messages.retain(|it| it.message.is_system || !is_broker_only(&it.message.topic));
         }
         messages
     }

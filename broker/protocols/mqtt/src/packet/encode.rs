@@ -75,10 +75,18 @@ pub(crate) fn accept(out: &mut Vec<u8>, connect: &Connect, is_resumed: bool, pac
 
 /// A CONNACK that refuses the client, if its version has a code for the reason.
 pub(crate) fn refuse(out: &mut Vec<u8>, version: Version, reason: Reason) {
+    let reason = match reason {
+        // These codes are not valid in CONNACK.
+        Reason::ShuttingDown
+        | Reason::TakenOver
+        | Reason::AdministrativeAction
+        | Reason::KeepAliveTimeout => Reason::Unavailable,
+        other => other,
+    };
     match (version, reason.return_code()) {
         (Version::V3, Some(code)) => out.extend([0x20, 2, 0, code]),
-        (Version::V5, _) if reason != Reason::Closed => out.extend([0x20, 3, 0, reason as u8, 0]),
-        _ => {}
+        (Version::V5, _) => out.extend([0x20, 3, 0, reason as u8, 0]),
+        (Version::V3, None) => {}
     }
 }
 

@@ -1,8 +1,11 @@
 //! The dependencies that all shards and connections of a broker share.
 
+use crate::attempt::Attempt;
 use crate::log::{LogError, MessageLogs};
 use crate::metrics::Metrics;
+use crate::packet::encode;
 use crate::reason::Reason;
+use crate::wire::Output;
 use geminga_broker_catalog::Changes;
 use geminga_broker_core::Core;
 use geminga_broker_core::table::ShardId;
@@ -15,6 +18,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 const LARGE_PACKETS_BYTES: u64 = 256 << 20;
+/// The most refused connections that are logged in ten seconds. The next line counts the others.
+const REFUSALS_LOGGED_MAX: u32 = 200;
 
 pub(crate) struct Deps {
     pub(crate) core: Arc<Core>,
@@ -29,6 +34,7 @@ pub(crate) struct Deps {
     rng: Mutex<Rng>,
     started: Mono,
     warnings: LogLimiter,
+    refusals: LogLimiter,
 }
 
 impl Deps {
@@ -43,6 +49,7 @@ impl Deps {
             rng: Mutex::new(Rng::from_system()),
             started: core.clock().mono(),
             warnings: LogLimiter::default(),
+            refusals: LogLimiter::with_burst(REFUSALS_LOGGED_MAX),
         }
     }
 
@@ -62,6 +69,25 @@ impl Deps {
     pub(crate) fn warn(&self, namespace: &NamespaceName, error: &dyn std::fmt::Display) {
         if let Some(suppressed) = self.warnings.admit(self.core.clock().mono()) {
             tracing::warn!(%namespace, error = ?error.to_string(), suppressed, "an MQTT operation failed");
+        }
+    }
+
+    /// Queues the CONNACK that refuses a client, and logs it. A client that has left by itself gets neither.
+    pub(crate) fn refuse(&self, attempt: &Attempt, output: &Output, reason: Reason) {
+        if reason == Reason::Closed {
+            return;
+        }
+        output.push(|out| encode::refuse(out, attempt.version, reason));
+        if let Some(suppressed) = self.refusals.admit(self.core.clock().mono()) {
+            let Attempt { address, client_id, will_topic, .. } = attempt;
+            tracing::warn!(
+                %address,
+                client_id,
+                will_topic = will_topic.as_deref(),
+                ?reason,
+                suppressed,
+                "an MQTT connection was refused"
+            );
         }
     }
 

@@ -27,6 +27,7 @@ mod timers;
 
 pub(crate) use access::{Access, Publishing};
 pub(crate) use coordinator::{Coordinator, Write, ends};
+pub(crate) use deps::Deps;
 pub(crate) use requests::shard_of;
 pub(crate) use service::Shards;
 pub(crate) use statistics::{STATISTICS_INTERVAL, Statistics};

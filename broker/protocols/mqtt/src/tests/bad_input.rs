@@ -16,6 +16,8 @@ const CONNECTS: &[(&[u8], &[u8])] = &[
     (b"\x10\x0f\0\x06MQIsdp\x03\x02\0\0\0\x01a", b"\x20\x02\0\x04"),
     (b"\x10\x11\0\x04MQTT\x05\x02\0\0\x04\x15\0\x01m\0\0", b"\x20\x03\0\x8C\0"),
     (b"\x10\x13\0\x04MQTT\x05\x06\0\0\0\0\0\0\0\x01#\0\0", b"\x20\x03\0\x90\0"),
+    (b"\x10\x11\0\x04MQTT\x04\x06\0\0\0\0\0\x01#\0\0", b"\x20\x02\0\x05"),
+    (b"\x10\xff\xff\x04\0\x04MQTT\x04", b"\x20\x02\0\x05"),
 ];
 
 /// Later packets, with the reason code of the answer.
