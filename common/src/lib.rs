@@ -25,10 +25,12 @@
 //! | [`trace`] | spans for distributed tracing |
 //! | [`log_limit`] | rate limiting for log lines |
 //! | [`ports`] | free ports for processes that must restart on the same port |
+//! | [`build_profile`] | whether this program is optimised |
 //! | [`copies`] | a counter of copied payload bytes, for tests |
 
 pub mod batching;
 pub mod budget;
+pub mod build_profile;
 pub mod byte_meter;
 pub mod checksum;
 pub mod clock;

@@ -99,6 +99,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
         broker.announced().await;
         let line = ready_line(&addresses, format_args!("metadata {}", config.metadata.url));
         process::print_ready(format_args!("{line}"));
+        process::print_console(&addresses.http);
         anyhow::Ok((broker, metadata, session))
     };
     let (broker, metadata, session) = tokio::select! {

@@ -163,10 +163,23 @@ pub(crate) fn connection_limits() -> ConnectionLimits {
 
 /// Prints the `ready:` line that scripts wait for to standard output. The server keeps running if that fails.
 pub(crate) fn print_ready(line: std::fmt::Arguments<'_>) {
+    if let Some(notice) = geminga_common::build_profile::unoptimised_notice() {
+        tracing::warn!("{notice}");
+    }
     let mut out = std::io::stdout().lock();
     if let Err(error) = writeln!(out, "ready: {line}").and_then(|()| out.flush()) {
         tracing::warn!(%error, "cannot write the ready line to standard output; serving anyway: {line}");
     }
+}
+
+/// The line that names the web console of the HTTP port `http`.
+pub(crate) fn console_line(http: &str) -> String {
+    format!("console: {http}/console/")
+}
+
+/// Prints [`console_line`]. It follows the `ready:` line, because scripts expect that one first.
+pub(crate) fn print_console(http: &str) {
+    let _stdout_may_be_closed = writeln!(std::io::stdout(), "{}", console_line(http));
 }
 
 /// Rejects advertising `0.0.0.0` or `::`, which would make peers connect to their own machine. `setting`

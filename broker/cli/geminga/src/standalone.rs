@@ -205,6 +205,7 @@ async fn run(config: Config, dir: &Path, generated: Option<secure::Defaults>) ->
         start_broker(&config, &bookie, metadata, clock, (&tasks, &storage_tasks)).await?;
     let line = ready_line(&addresses, format_args!("data {}", dir.display()));
     process::print_ready(format_args!("{line}"));
+    process::print_console(&addresses.http);
     if let Some((generated, urls)) = generated.zip(addresses.tls.as_ref()) {
         let text = generated.instructions.text(&urls.pulsar, &urls.http);
         let _stdout_may_be_closed = writeln!(std::io::stdout(), "{text}");

@@ -48,6 +48,8 @@ pub(super) fn up(args: &UpArgs) -> Result<()> {
         let (pulsar, http) = (cluster.pulsar_url(broker), cluster.http_url(broker.second_port));
         let doing = if failed.is_empty() { "ready" } else { "runs" };
         let others = cluster.optional_urls(broker);
+        // Scripts may take the last line for the ready line.
+        print_line(format_args!("{}", crate::process::console_line(&http)))?;
         print_line(format_args!("{doing}: {pulsar} {http} dir {}{others}", dir.display()))?;
         if let Some(security) = Security::of(&dir, &cluster)? {
             print_line(format_args!("{}", security.instructions().text(&pulsar, &http)))?;
