@@ -28,6 +28,7 @@
 //! | `revoked/{id}` | a revoked token, by the SHA-256 of its header and claims |
 //! | `usage/{broker}/{tenant}` | a tenant's traffic, connections and stored bytes on one broker; leased |
 //! | `wal/{id}`, `walopen/{id}` | a write-ahead log on object storage; empty, while that accepts new ledgers |
+//! | `waldue/{id}`, `walledger/{ledger}` | empty, while the log needs a recovery or a garbage collection; the log of an open ledger |
 //! | `walref/{id}/{ledger}`, `walgc/{id}/{order}` | empty, while the log must keep the ledger; objects of the log to delete |
 //! | `pt/{tenant}/{ns}/{topic}` | partition count |
 //! | `np/{tenant}/{ns}/{topic}` | the existence of a non-persistent topic that is not partitioned |

@@ -27,7 +27,7 @@
 //! - key: byte 1 (deduplication), or byte 2 (redelivery counts) and v cursor, or byte 3 and a key of
 //!   [`super::transactions`], or byte 4 (batch index), or byte 5 (record times) and v ledger, or byte 6 (a row of a
 //!   state table) and v slot, or byte 7 (log start), or byte 8 (attempts), v cursor and v page, or byte 9 (entries that
-//!   are set aside)
+//!   are set aside), or byte 10 (a work queue runs on a non-durable subscription)
 //! - flags: 1 = replicated
 //! - properties: v count, then (s, s) pairs
 //! - numbers: v count, then (s, v) pairs
