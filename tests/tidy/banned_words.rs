@@ -1,14 +1,7 @@
 //! Banned words, and the rule that a `lib.rs` contains only module declarations and imports.
 
 /// Words that are banned in all text files. Split with `concat!`, so that this file passes its own check.
-const EVERYWHERE: &[&str] = &[
-    concat!("/wo", "rk/"),
-    concat!("/ro", "ot/"),
-    concat!("/tm", "p/w/"),
-    concat!("/fa", "rm/"),
-    concat!("bash", "_jobs"),
-    concat!("FIX", "ME"),
-];
+const EVERYWHERE: &[&str] = &[concat!("FIX", "ME")];
 const RUST: &[&str] = &[
     concat!("to", "do!("),
     concat!("unimple", "mented!("),

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 const MAY: &[(&str, &str)] = &[
     ("geminga-proto", ""),
     ("tonic-prost-build", ""),
-    ("geminga-common", "proto buffer-pool"),
+    ("geminga-common", "buffer-pool"),
     ("geminga-bookie-client", "common proto"),
     ("geminga-bookie", "common proto bookie-client"),
     ("geminga-offload", "common proto"),
@@ -46,6 +46,7 @@ const MAY: &[(&str, &str)] = &[
         "BASE proto bookie broker-storage broker-core broker-queue broker-lease broker-pulsar broker-kafka \
          broker-mqtt",
     ),
+    ("geminga-shared-features", ""),
     ("geminga-buffer-pool", ""),
     ("geminga-allocator", "buffer-pool"),
     ("geminga-admin", "common proto offload broker-backup"),

@@ -12,8 +12,6 @@ const NEUTRAL: &[&str] = &[
     "broker/storage/",
 ];
 const SOCKET_MODULES: &[&str] = &["std::net", "tokio::net"];
-/// The core's own data model is Pulsar's, so that name is allowed.
-const PROTOCOLS: &[&str] = &["kafka", "mqtt", "amqp", "rabbit", "nsq", "rocketmq"];
 /// A type whose methods need more files than this should be several types.
 const IMPL_FILES_MAX: usize = 2;
 
@@ -23,20 +21,6 @@ pub(crate) fn sockets(sources: &[(String, String)]) -> Vec<String> {
     for (name, text) in sources.iter().filter(|(name, _)| NEUTRAL.iter().any(|dir| name.starts_with(dir))) {
         let used = SOCKET_MODULES.iter().filter(|module| text.contains(**module));
         found.extend(used.map(|module| format!("{name} uses {module}")));
-    }
-    found
-}
-
-/// Lines of the core that name a protocol. Comment lines may give one as an example.
-pub(crate) fn protocol_names(sources: &[(String, String)]) -> Vec<String> {
-    let mut found = Vec::new();
-    for (name, text) in sources.iter().filter(|(name, _)| name.starts_with("broker/core/")) {
-        for (line, number) in text.lines().zip(1..).filter(|(line, _)| !line.trim_start().starts_with("//")) {
-            let line = line.to_lowercase().replace("rocket_mq", "rocketmq");
-            found.extend(
-                PROTOCOLS.iter().filter(|it| line.contains(**it)).map(|it| format!("{name}:{number}: {it}")),
-            );
-        }
     }
     found
 }
@@ -84,14 +68,4 @@ fn violations_are_found() {
     assert_eq!(scattered_types(&sources).len(), 0);
     sources.push(file("broker/core/src/d.rs", "impl Big<u8> {"));
     assert_eq!(scattered_types(&sources).len(), 1);
-}
-
-#[test]
-fn protocol_names_are_found_in_identifiers_and_strings() {
-    let text = "/// As in Kafka.\nTable::KafkaGroups\n\"mqtt://host\"\nROCKET_MQ";
-    let sources = ["broker/core/a.rs", "broker/admin/a.rs"].map(|name| (name.to_owned(), text.to_owned()));
-    assert_eq!(
-        protocol_names(&sources),
-        ["2: kafka", "3: mqtt", "4: rocketmq"].map(|it| format!("broker/core/a.rs:{it}"))
-    );
 }

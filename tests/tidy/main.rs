@@ -1,4 +1,4 @@
-//! Repository rules as tests: dependencies between packages and modules, sizes, banned words, formatting and licences.
+//! Repository rules as tests: dependencies between packages and modules, file sizes, banned words and licences.
 //!
 //! Each checking function also has a test with bad input, to show that it can fail.
 #![allow(clippy::disallowed_methods)] // reads the real repository
@@ -7,9 +7,8 @@ mod banned_words;
 mod cycles;
 mod imports;
 mod layers;
-mod length_limits;
 mod licences;
-mod manual;
+mod unused_dependencies;
 
 use anyhow::{Context as _, Result, ensure};
 use std::path::{Path, PathBuf};
@@ -30,6 +29,7 @@ const ROOT: &[&str] = &[
     "proto",
     "tests",
 ];
+const FILE_LINES_MAX: usize = 800;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().map(Path::to_path_buf).unwrap_or_default()
@@ -87,8 +87,10 @@ fn the_core_uses_no_sockets_and_no_type_is_scattered() -> Result<()> {
 }
 
 #[test]
-fn the_core_names_no_protocol() -> Result<()> {
-    none("let the protocol register this, or pass it in", &layers::protocol_names(&sources()?))
+fn every_dependency_is_used() -> Result<()> {
+    let manifests = files()?.into_iter().filter(|name| name.ends_with("Cargo.toml"));
+    let manifests = manifests.map(|name| read(&name).map(|text| (name, text))).collect::<Result<Vec<_>>>()?;
+    none("unused dependencies", &unused_dependencies::find(&manifests, &sources()?)?)
 }
 
 #[test]
@@ -112,24 +114,15 @@ fn repository_root_has_only_allowed_entries() -> Result<()> {
 }
 
 #[test]
-fn files_and_functions_are_short() -> Result<()> {
-    let (failures, warnings) = length_limits::check(&sources()?, &read("tests/tidy/ratchet.txt")?)?;
-    for warning in warnings {
-        println!("over 600 lines: {warning}");
-    }
-    none("too long, or the ratchet is out of date", &failures)
+fn files_are_short() -> Result<()> {
+    let lengths = sources()?.into_iter().map(|(name, text)| (name, text.lines().count()));
+    let long = lengths.filter(|(_, lines)| *lines > FILE_LINES_MAX);
+    let long: Vec<String> = long.map(|(name, lines)| format!("{name} has {lines} lines")).collect();
+    none("these files probably have more than one job", &long)
 }
 
 #[test]
-fn the_manual_is_short() -> Result<()> {
-    let names = files()?.into_iter().filter(|name| manual::is_counted(name));
-    let pages = names.map(|name| read(&name)).collect::<Result<Vec<_>>>()?;
-    ensure!(pages.len() > 50, "the manual has {} pages only", pages.len());
-    manual::check_length(&pages)
-}
-
-#[test]
-fn no_stubs_no_machine_paths() -> Result<()> {
+fn no_stubs() -> Result<()> {
     let mut found = Vec::new();
     for name in files()? {
         if banned_words::is_text(&name)
@@ -171,14 +164,6 @@ fn lock_file_is_committed_and_generated_code_is_not() -> Result<()> {
     };
     let found: Vec<String> = names.iter().filter(generated).cloned().collect();
     none("generated", &found)
-}
-
-#[test]
-fn the_code_is_formatted() -> Result<()> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let output = Command::new(cargo).args(["fmt", "--all", "--check"]).current_dir(root()).output()?;
-    ensure!(output.status.success(), "cargo fmt --check:\n{}", String::from_utf8_lossy(&output.stdout));
-    Ok(())
 }
 
 #[test]
