@@ -14,6 +14,8 @@ from harness import cargo, tools
 from harness.processes import capture
 from harness.report import SHOWN
 
+INJECTED_BUGS = r"museum|injected_bugs"
+MIN_INJECTED_BUGS = 29
 # A test belongs to the first group whose pattern occurs in `BINARY::PATH::OF::THE_TEST`.
 GROUPS = {
     "enumeration": (
@@ -26,6 +28,9 @@ GROUPS = {
     "etcd": (r"^(e2e::)?cluster::|::etcd::(tests|differential)::", [mark.full, mark.slow(6)]),
     "brokers": (r"^broker_sim::", [mark.full, mark.slow(60)]),
     "simulation": (r"^(\w+::)?(crash|protocol_sim|network_sim)::", [mark.full, mark.slow(2)]),
+    "explorers": (r"^geminga_bookie_client::exploration::|^geminga_broker_wal::simulation::", [mark.full, mark.slow(2)]),
+    "injected bugs": (INJECTED_BUGS, [mark.full]),
+    "processes": (r"^process::", [mark.slow(5)]),
     "": (r"", [mark.slow(1.5)]),
 }
 # With --long these tests run once more, and freeze each etcd member for 30 s.
@@ -33,7 +38,6 @@ FROZEN_ETCD = r"^(e2e::)?cluster::.*frozen"
 # With --long these tests run once more, with further seeds.
 MORE_SEEDS = r"^(broker|network|protocol)_sim::no_schedule|^crash::no_crash_loses"
 SEEDS = ["BROKER_SIM=100..700", "NETWORK_SIM=0..200", "PROTOCOL_SIM=0..2000", "CRASH_STATES=40000"]
-INJECTED_BUGS, MIN_INJECTED_BUGS = r"museum|injected_bugs", 29
 BINARIES = cargo.built_binaries()
 # pytest alone builds nothing, and so collects nothing here.
 __test__ = bool(BINARIES)
@@ -102,6 +106,7 @@ def test_binary(program: cargo.Binary, group: str, tests: list[str], record_prop
         print(f"figure: {len(caught)} tests of injected bugs, each caught")
 
 
+@mark.full
 def test_the_patterns_find_their_tests() -> None:
     """`test_binary` fails unless every listed test runs, so the injected bugs that are listed here do run."""
     assert {group_of(binary, test) for binary in BINARIES for test in binary.tests} == set(GROUPS)

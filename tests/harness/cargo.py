@@ -11,9 +11,16 @@ from typing import Any, NamedTuple
 
 from .tools import REPOSITORY, output
 
-# One selection for all calls, so that everything is built once. Only build scripts need the code generator.
-# The feature adds injected bugs, which stay off until a test turns one on.
-SELECTION = ["--workspace", "--exclude", "tonic-prost-build", "--locked", "--features", "museum"]
+# The server is the build of `cargo run`. It has no test features.
+SERVER = ["build", "--locked"]
+RELEASE_SERVER = [*SERVER, "--release", "--package=geminga"]
+# The tests compile the workspace's crates again, with their test features, and reuse all other crates. Only build scripts need
+# the code generator. The feature `museum` adds injected bugs, which stay off until a test turns one on.
+WORKSPACE = ["--locked", "--profile=test", "--workspace", "--exclude=tonic-prost-build", "--features=museum"]
+# The commands that build each kind of tests. The last adds the simulations, and the programs of tests/examples.
+UNIT_TESTS = ["test", "--no-run", "--lib", "--bins", *WORKSPACE]
+DEFAULT_TESTS = ["build", "--tests", *WORKSPACE]
+ALL_TESTS = [*DEFAULT_TESTS, "--test=*", "--examples"]
 LIST_VARIABLE = "GEMINGA_TEST_BINARIES"
 PROGRESS_INTERVAL_S = 30
 
@@ -56,16 +63,22 @@ def build(title: str, *arguments: str) -> list[Any]:
     return artifacts
 
 
+def warnings(*arguments: str) -> list[str]:
+    """Returns the compiler's warnings. Cargo repeats them for the crates that are up to date."""
+    lines = output("nice", "-n", "5", "cargo", *arguments, "--quiet", "--message-format=json").splitlines()
+    messages = (json.loads(line) for line in lines if line.startswith("{"))
+    return [message["message"]["rendered"] for message in messages if message["reason"] == "compiler-message"]
+
+
 def describe(artifact: Any) -> Binary:
     name, executable = artifact["target"]["name"], artifact["executable"]
     tests = re.findall(r"^(.+): test$", output(executable, "--list"), re.MULTILINE)
     return Binary(name, executable, os.path.dirname(artifact["manifest_path"]), artifact["target"]["kind"] != ["test"], tests)
 
 
-def build_tests(list_file: Path, only_unit_tests: bool, only_rebuilt: bool) -> None:
+def build_tests(arguments: list[str], list_file: Path, only_rebuilt: bool) -> None:
     """Afterwards `built_binaries` finds the test binaries, also in child processes."""
-    targets = ["test", "--no-run", "--lib", "--bins"] if only_unit_tests else ["build", "--bins", "--examples", "--tests"]
-    artifacts = build("build", *targets, *SELECTION)
+    artifacts = build("build the tests", *arguments)
     binaries = sorted(describe(each) for each in artifacts if each["profile"]["test"] and each["executable"])
     list_file.write_text(json.dumps([binary for binary in binaries if not (only_rebuilt and binary.has_passed())]))
     os.environ[LIST_VARIABLE] = str(list_file)

@@ -3,11 +3,10 @@
 import os
 import random
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
-from . import disk, tools
+from . import cargo, disk, tools
 from .cluster import Cluster
 from .presets import standalone, two_brokers
 from .server import Server
@@ -44,12 +43,10 @@ def binary(is_reference: bool) -> str:
 
 
 @pytest.fixture(scope="session")
-def audit(binary: str) -> str:
+def audit() -> str:
     """The program that checks the copies of all ledgers."""
-    for directory in (Path(binary).parent, tools.TARGET / "debug"):
-        if (directory / "examples/audit").exists():
-            return str(directory / "examples/audit")
-    raise tools.MissingTool("the example `audit` is not built")
+    cargo.build("build the example audit", "build", "--example=audit", *cargo.WORKSPACE)
+    return str(tools.TARGET / "debug/examples/audit")
 
 
 @pytest.fixture(scope="session")

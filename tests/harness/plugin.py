@@ -15,14 +15,14 @@ pytest_plugins = ["harness.fixtures"]
 # A test that uses one of these, even through another fixture, belongs to the tier `full`.
 FULL_FIXTURES = {"etcd", "classpath", "scenario_consumer", "package_index", "s3", "mounts"}
 # The tiers that each value of --tier runs.
-SELECTED = {None: {"default", "full"}, "default": {"default"}, "full": {"full"}, "long": {"default", "full", "long"}}
+SELECTED = {"default": {"default"}, "full": {"full"}, "all": {"default", "full"}, "long": {"default", "full", "long"}}
 # These end a test that hangs. They include the installation of its tools.
 TIMEOUTS_S = {"default": 600, "full": 2400, "long": 4 * 3600}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     add = parser.getgroup("geminga").addoption
-    add("--tier", choices=list(TIMEOUTS_S), help="without it, `default` and `full` run; `long` runs all three")
+    add("--tier", choices=list(SELECTED), default="all", help="`all` runs `default` and `full`; `long` runs all three")
     add("--feature", action="append", default=[], help="run only the tests of this feature; may be repeated")
     add("--seed", type=int, help="the seed of the tests that draw random numbers")
     add("--reference", action="store_true", help="test a protocol's original server, such as Apache Kafka, instead")
@@ -68,7 +68,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     minutes: dict[str, float] = defaultdict(float)
     for test in wanted:
         if not test.get_closest_marker("timeout"):
-            test.add_marker(pytest.mark.timeout(TIMEOUTS_S[tier or tier_of(test)]))
+            test.add_marker(pytest.mark.timeout(TIMEOUTS_S["long" if tier == "long" else tier_of(test)]))
         if slow := test.get_closest_marker("slow"):
             minutes[unit_of(test.nodeid)] = slow.args[0]
     items[:] = sorted(wanted, key=lambda test: (-minutes[unit_of(test.nodeid)], unit_of(test.nodeid)))

@@ -2,6 +2,7 @@
 
   tests/run             the Rust tests, and every standalone feature end to end; needs Rust, a C compiler and Python
   tests/run --full      what remains: linters, simulations, clusters, Go and Java clients, S3, packages; installs its tools
+  tests/run --all       both tiers in one run, as in CI
   tests/run --long      both, in their long forms on a release build, with other projects' tools and the fuzz targets
   tests/run --quick     format, and the unit tests that were rebuilt since they last passed
   tests/run FEATURE...  only these, from the first two tiers unless an option selects others
@@ -25,6 +26,8 @@ from .tools import REPOSITORY, TARGET, TESTS
 ALIASES = {"bench": ["benchmarks"], "clients": ["pulsar", "topics", "guides"]}
 # These start no server.
 WITHOUT_SERVER = {"format", "lint", "fuzz", "unit"}
+# These end-to-end features also have tests in the Rust binaries.
+WITH_RUST_TESTS = {"cluster", "tiering", "clouds"}
 ONLY_LONG = {"fuzz", "clouds"}
 END_TO_END = [path.parent.name for path in TESTS.glob("e2e/*/__init__.py")]
 FEATURES = sorted([*END_TO_END, *ALIASES, *WITHOUT_SERVER, "rust", "harness", "upgrade"])
@@ -33,9 +36,9 @@ FEATURES = sorted([*END_TO_END, *ALIASES, *WITHOUT_SERVER, "rust", "harness", "u
 def parse(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser("tests/run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     tiers = parser.add_mutually_exclusive_group()
-    for tier in ("quick", "full", "long"):
+    for tier in ("quick", "full", "all", "long"):
         tiers.add_argument(f"--{tier}", dest="tier", action="store_const", const=tier)
-    parser.add_argument("--jobs", type=int, help="tests at a time (default 2; 3 with --full, whose tests often wait)")
+    parser.add_argument("--jobs", type=int, default=3, help="tests at a time (default 3, because tests often wait)")
     parser.add_argument("features", nargs="*", metavar="FEATURE", help=" ".join(FEATURES))
     args = parser.parse_intermixed_args(arguments)
     if unknown := set(args.features) - set(FEATURES):
@@ -56,12 +59,16 @@ def parse(arguments: list[str]) -> argparse.Namespace:
 def build(args: argparse.Namespace, needs_server: bool, work: Path) -> None:
     """Builds what the selected tests need, and passes it to them in the environment."""
     builds_server = needs_server and not os.environ.get("GEMINGA_BIN")
-    if builds_server or not args.features or args.features & {"rust", "unit"}:
-        cargo.build_tests(
-            work / "rust.json", only_unit_tests=not needs_server, only_rebuilt=args.quick and "rust" not in args.features
-        )
-    if builds_server and args.tier == "long":
-        cargo.build("release build", "build", "--release", "--locked", "-p", "geminga")
+    if builds_server:
+        cargo.build("build the server", *(cargo.RELEASE_SERVER if args.tier == "long" else cargo.SERVER))
+    if not args.features or args.features & {"rust", "unit"} or (builds_server and args.features & WITH_RUST_TESTS):
+        if not needs_server:
+            tests = cargo.UNIT_TESTS
+        elif args.tier == "default":
+            tests = cargo.DEFAULT_TESTS
+        else:
+            tests = cargo.ALL_TESTS
+        cargo.build_tests(tests, work / "rust.json", only_rebuilt=args.quick and "rust" not in args.features)
     built = TARGET / ("release" if args.tier == "long" else "debug") / "geminga"
     os.environ["GEMINGA_BIN"] = os.path.abspath(os.environ.get("GEMINGA_BIN") or built)
 
@@ -82,7 +89,7 @@ def main() -> int:
     print(f"data and logs, kept after a failure: {work}", flush=True)
     command = [sys.executable, "-m", "pytest", "-qq", f"--basetemp={work}/data", "--disable-warnings"]
     command += ["tests"] if needs_server else ["tests/test_rust.py", "tests/tidy", "tests/fuzz"]
-    command += [f"--numprocesses={args.jobs or (3 if args.tier == 'full' else 2)}"]
+    command += [f"--numprocesses={args.jobs}"]
     command += [f"--feature={name}" for name in args.features] + ([f"--tier={args.tier}"] if args.tier else [])
     with subprocess.Popen([*command, *sys.argv[end + 1 :]], cwd=REPOSITORY, start_new_session=True) as pytest:
         # On SIGINT, pytest and its workers stop their servers.

@@ -1,5 +1,6 @@
 """The linters. They only compute, so they run one at a time and at low priority, beside tests that mostly wait."""
 
+import os
 import sys
 
 import pytest
@@ -8,11 +9,6 @@ from harness import cargo, tools
 from harness.processes import run
 
 pytestmark = pytest.mark.feature("lint")
-CARGO_CHECKS = {
-    "clippy": f"clippy --all-targets {' '.join(cargo.SELECTION)} -- -D warnings",
-    "without test features": "check --locked -p geminga",
-    "lock file of the fuzz targets": "tree --locked --quiet --manifest-path tests/fuzz/Cargo.toml",
-}
 
 
 @pytest.mark.feature("format")
@@ -24,14 +20,24 @@ def test_format() -> None:
 
 @pytest.mark.full
 @pytest.mark.slow(10)
-@pytest.mark.parametrize("check", CARGO_CHECKS)
-def test_rust(check: str) -> None:
-    run("nice", "-n", 5, "cargo", *CARGO_CHECKS[check].split())
+def test_rust() -> None:
+    """`.ci/run` builds with clippy as the compiler, so there this test only reads the warnings of that build."""
+    is_linted = os.environ.get("RUSTC_WORKSPACE_WRAPPER") == "clippy-driver"
+    _, *targets = cargo.ALL_TESTS
+    found = cargo.warnings("build" if is_linted else "clippy", *targets)
+    # Without the test features, other code may be unused.
+    found += cargo.warnings(*cargo.SERVER)
+    assert not found, "".join(dict.fromkeys(found))
+
+
+@pytest.mark.full
+def test_the_lock_file_of_the_fuzz_targets() -> None:
+    run("cargo", "tree", "--locked", "--quiet", "--manifest-path", "tests/fuzz/Cargo.toml")
 
 
 @pytest.mark.long
 def test_examples_in_comments() -> None:
-    run("cargo", "test", "--doc", *cargo.SELECTION)
+    run("cargo", "test", "--doc", *cargo.WORKSPACE)
 
 
 def test_other_languages(classpath: str) -> None:

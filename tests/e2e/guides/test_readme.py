@@ -45,7 +45,7 @@ def other_ports(server: Server) -> dict[str, int]:
 
 def test_the_quick_start(binary: str, tmp_path: Path) -> None:
     section = (tools.REPOSITORY / "README.md").read_text().split("## Quick start")[1]
-    (flags,) = re.findall(r"^cargo run --release -- standalone (.*)", section, re.MULTILINE)
+    (flags,) = re.findall(r"^cargo run -- standalone (.*)", section, re.MULTILINE)
     ((_, code),) = readme.BLOCK.findall(section)
     with Server(binary, tmp_path / "data", flags=flags.split(), ports=()):
         # A reader may run it more than once.

@@ -2,12 +2,11 @@
 //!
 //! | Target | Covers |
 //! |---|---|
-//! | `tidy` | repository rules: imports, sizes, banned words, formatting and licences |
+//! | `tidy` | repository rules: imports, file sizes, banned words and licences |
 //! | `cluster` | etcd, bookies and brokers as processes that are killed and paused |
 //! | `process` | the real binary: start, stop, refused starts and restart |
 //! | `copies` | how often a payload is copied between the sockets |
 //! | `fuzz/` | coverage-guided fuzzing, in a separate package |
-//! | `python/`, `java/`, `go/` | tests with the official clients, run by `tests/run` |
 //!
 //! - [`audit`]: compares metadata with the entries that bookies hold; `examples/audit` is its command
 //! - [`client`]: a Pulsar client that never retries

@@ -35,7 +35,8 @@ pub fn binary() -> Result<PathBuf> {
 
 fn build() -> Result<PathBuf> {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.args(["build", "--quiet", "--locked", "-p", "geminga"]).current_dir(env!("CARGO_MANIFEST_DIR"));
+    // In the root, this is the build that `cargo run` makes, without the features of this test.
+    command.args(["build", "--quiet", "--locked"]).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     // Test executables are in `deps`, below the binaries of the same profile.
     let mut dir = std::env::current_exe()?;
     dir.pop();
