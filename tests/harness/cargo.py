@@ -17,10 +17,11 @@ RELEASE_SERVER = [*SERVER, "--release", "--package=geminga"]
 # The tests compile the workspace's crates again, with their test features, and reuse all other crates. Only build scripts need
 # the code generator. The feature `museum` adds injected bugs, which stay off until a test turns one on.
 WORKSPACE = ["--locked", "--profile=test", "--workspace", "--exclude=tonic-prost-build", "--features=museum"]
-# The commands that build each kind of tests. The last adds the simulations, and the programs of tests/examples.
+# The commands that build each kind of tests.
 UNIT_TESTS = ["test", "--no-run", "--lib", "--bins", *WORKSPACE]
 DEFAULT_TESTS = ["build", "--tests", *WORKSPACE]
-ALL_TESTS = [*DEFAULT_TESTS, "--test=*", "--examples"]
+# `--tests` leaves the simulations out, even beside `--test`. The examples are programs that tests and benchmarks start.
+SIMULATIONS = ["build", "--test=*", "--examples", *WORKSPACE]
 LIST_VARIABLE = "GEMINGA_TEST_BINARIES"
 PROGRESS_INTERVAL_S = 30
 
@@ -76,10 +77,11 @@ def describe(artifact: Any) -> Binary:
     return Binary(name, executable, os.path.dirname(artifact["manifest_path"]), artifact["target"]["kind"] != ["test"], tests)
 
 
-def build_tests(arguments: list[str], list_file: Path, only_rebuilt: bool) -> None:
+def build_tests(commands: list[list[str]], list_file: Path, only_rebuilt: bool) -> None:
     """Afterwards `built_binaries` finds the test binaries, also in child processes."""
-    artifacts = build("build the tests", *arguments)
-    binaries = sorted(describe(each) for each in artifacts if each["profile"]["test"] and each["executable"])
+    artifacts = [artifact for command in commands for artifact in build("build the tests", *command)]
+    tests = {artifact["executable"]: artifact for artifact in artifacts if artifact["profile"]["test"] and artifact["executable"]}
+    binaries = sorted(map(describe, tests.values()))
     list_file.write_text(json.dumps([binary for binary in binaries if not (only_rebuilt and binary.has_passed())]))
     os.environ[LIST_VARIABLE] = str(list_file)
 

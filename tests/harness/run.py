@@ -63,12 +63,12 @@ def build(args: argparse.Namespace, needs_server: bool, work: Path) -> None:
         cargo.build("build the server", *(cargo.RELEASE_SERVER if args.tier == "long" else cargo.SERVER))
     if not args.features or args.features & {"rust", "unit"} or (builds_server and args.features & WITH_RUST_TESTS):
         if not needs_server:
-            tests = cargo.UNIT_TESTS
+            commands = [cargo.UNIT_TESTS]
         elif args.tier == "default":
-            tests = cargo.DEFAULT_TESTS
+            commands = [cargo.DEFAULT_TESTS]
         else:
-            tests = cargo.ALL_TESTS
-        cargo.build_tests(tests, work / "rust.json", only_rebuilt=args.quick and "rust" not in args.features)
+            commands = [cargo.DEFAULT_TESTS, cargo.SIMULATIONS]
+        cargo.build_tests(commands, work / "rust.json", only_rebuilt=args.quick and "rust" not in args.features)
     built = TARGET / ("release" if args.tier == "long" else "debug") / "geminga"
     os.environ["GEMINGA_BIN"] = os.path.abspath(os.environ.get("GEMINGA_BIN") or built)
 

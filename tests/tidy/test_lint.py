@@ -23,10 +23,10 @@ def test_format() -> None:
 def test_rust() -> None:
     """`.ci/run` builds with clippy as the compiler, so there this test only reads the warnings of that build."""
     is_linted = os.environ.get("RUSTC_WORKSPACE_WRAPPER") == "clippy-driver"
-    _, *targets = cargo.ALL_TESTS
-    found = cargo.warnings("build" if is_linted else "clippy", *targets)
     # Without the test features, other code may be unused.
-    found += cargo.warnings(*cargo.SERVER)
+    found = cargo.warnings(*cargo.SERVER)
+    for _, *targets in (cargo.DEFAULT_TESTS, cargo.SIMULATIONS):
+        found += cargo.warnings("build" if is_linted else "clippy", *targets)
     assert not found, "".join(dict.fromkeys(found))
 
 
