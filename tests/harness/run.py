@@ -3,7 +3,7 @@
   tests/run             the Rust tests, and every standalone feature end to end; needs Rust, a C compiler and Python
   tests/run --full      what remains: linters, simulations, clusters, Go and Java clients, S3, packages; installs its tools
   tests/run --all       both tiers in one run, as in CI
-  tests/run --long      both, in their long forms on a release build, with other projects' tools and the fuzz targets
+  tests/run --long      both, in their long forms on a release build, with other projects' suites and the fuzz targets
   tests/run --quick     format, and the unit tests that were rebuilt since they last passed
   tests/run FEATURE...  only these, from the first two tiers unless an option selects others
 

@@ -19,7 +19,7 @@ from harness.waiting import TIMEOUT_S, wait_until
 
 from .management import Api
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.full, pytest.mark.slow(1)]
 HERE, SPRING = Path(__file__).parent, tools.CLIENTS / "java-spring-amqp"
 
 

@@ -58,7 +58,7 @@ def routed(api: Api, seed: int) -> dict[str, list[bytes]]:
         return {queue: channel.drain(queue) for queue in QUEUES}
 
 
-@pytest.mark.long
+@pytest.mark.full
 def test_the_guide(rabbit: Api, administrator: Api, seed: int, tmp_path: Path) -> None:
     declare_at_random(rabbit, random.Random(seed))
     (program,) = tools.rabbitmq().glob("lib/rabbitmq/plugins/rabbitmq_management-*/priv/www/cli/rabbitmqadmin")

@@ -9,7 +9,7 @@ from benchmarks.apache_kafka import SHORT_RUN_OPTIONS
 from harness import tools
 from harness.waiting import TIMEOUT_S
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.full, pytest.mark.slow(1)]
 RUNS = {
     "defaults": "",
     "quorum": "--quorum-queue --queue perf-quorum --confirm 100 --qos 100 --multi-ack-every 10",

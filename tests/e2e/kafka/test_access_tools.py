@@ -12,7 +12,7 @@ from benchmarks.apache_kafka import java
 from .clients import TIMEOUT_S, numbered, unique
 from .managed import Managed, acl, acl_filter
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.full, pytest.mark.slow(1)]
 # Takes the class and the arguments. Returns the output, with one space between all words.
 Tool = Callable[[str, str], str]
 

@@ -18,7 +18,7 @@ from harness.ports import free_port
 
 from .clients import Kafka, Record, record_of, send, wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.full, pytest.mark.slow(1)]
 SOURCES = tools.REPOSITORY / "tests/clients/java-kafka"
 JVM_TIMEOUT_S = 180
 WORKER = """
@@ -63,6 +63,7 @@ def running(classes: str, *arguments: str) -> Iterator[Callable[[Callable[[], ob
             process.kill()
 
 
+@pytest.mark.long
 def test_streams_counts_exactly_once(cluster: Cluster, package_index: None, classes: str, tmp_path: Path) -> None:
     """Each broker is killed under the job. Then the job is killed, and restores its counts from the changelog."""
     records = [Record(None, section.encode()) for section, _, _ in package_records(12_000)[0]]

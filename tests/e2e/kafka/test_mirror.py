@@ -68,7 +68,7 @@ def here(mirror: Mirror) -> Iterator[Kafka]:
         yield kafka
 
 
-@pytest.fixture(scope="module", params=["geminga", pytest.param("apache", marks=pytest.mark.long)])
+@pytest.fixture(scope="module", params=["geminga", pytest.param("apache", marks=pytest.mark.full)])
 def source(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kafka]:
     if request.param == "geminga":
         with Kafka(request.getfixturevalue("server").address) as kafka:

@@ -10,7 +10,7 @@ from harness.tools import require
 
 from .clients import TIMEOUT_S, Kafka, numbered, receive, send, unique
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.full, pytest.mark.slow(1)]
 
 
 def run(*command: str, stdin: str = "") -> str:

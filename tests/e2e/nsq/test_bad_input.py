@@ -89,7 +89,6 @@ def test_internal_subscriptions_are_not_channels(server: Server, topic: str, cha
         Http(server.address_of("nsq-http")).post("/channel/create", topic=topic, channel=channel)
 
 
-@pytest.mark.long
 def test_more_topics_than_a_connection_keeps_open(server: Server, topic: str) -> None:
     topics = [f"{topic}-{number}" for number in range(1030)]
     with Nsq(server.address) as client:

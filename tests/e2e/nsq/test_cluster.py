@@ -55,7 +55,7 @@ def test_a_channel_is_a_subscription_with_metrics(stable_cluster: Cluster, conne
         assert sum(stable_cluster.metric(f"geminga_nsq_{name}")) > 0
 
 
-@pytest.mark.long
+@pytest.mark.full
 @pytest.mark.usefixtures("stable_cluster")
 @pytest.mark.parametrize("lookup", [False, True], ids=["direct", "lookup"])
 def test_nsq_tools(addresses: list[str], topic: str, lookup: bool) -> None:

@@ -90,8 +90,8 @@ def test_oversized(cluster, clients):
         assert stats(cluster, f"oversized-{name}")["msgInCounter"] == 1, name
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("version", ["0.12.1", "0.18.0"])
+@pytest.mark.full
+@pytest.mark.parametrize("version", [pytest.param("0.12.1", marks=pytest.mark.long), "0.18.0"])
 def test_refused(server, tmp_path, version):
     tools.require("go")
     module, topic = shutil.copytree(tools.CLIENTS / "go", tmp_path / "go"), f"refused-{version}"

@@ -151,7 +151,6 @@ def test_a_check_back_reaches_a_producer_at_any_broker(admin: Admin, client: Cli
         assert bodies(client.consumer(topic, group).consume(1)) == [b"x"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["TRANSACTION"])
 def test_a_half_message_is_rolled_back_after_the_last_check(stable_cluster: Cluster, client: Client, topic: str) -> None:
     cluster_admin(stable_cluster).configure(topic, max_checks=2)
@@ -165,7 +164,6 @@ def test_a_half_message_is_rolled_back_after_the_last_check(stable_cluster: Clus
     assert not client.consumer(topic, "group").poll(wait_s=1)
 
 
-@pytest.mark.long
 def test_cluster_up(binary: str, etcd: str, tmp_path: Path) -> None:
     with cluster_up(binary, tmp_path, "rocketmq") as address, Client(address) as client:
         client.send("orders", b"x")

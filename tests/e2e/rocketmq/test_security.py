@@ -55,7 +55,7 @@ def test_tls(secure: Server, topic: str, certificate: bool) -> None:
         assert bodies(client.consumer(topic, "group").consume(1)) == [bytes(500_000)]
 
 
-@pytest.mark.long
+@pytest.mark.full
 def test_the_java_client_passes_a_token_and_a_namespace(secure: Server, tmp_path: Path) -> None:
     with program(tmp_path, SHORT_RUN_OPTIONS, "Login", secure.address, secure.create_tenant("java"), token("java-admin")) as java:
         assert "received secret" in java.communicate()[0]
