@@ -3,7 +3,7 @@
 use crate::packet::{Connect, Version};
 use bytestring::ByteString;
 
-/// What is known about a client that has not received its CONNACK yet.
+/// The details of a connection attempt, for the CONNACK and the log line of a refusal.
 pub(crate) struct Attempt {
     pub(crate) version: Version,
     pub(crate) address: String,
