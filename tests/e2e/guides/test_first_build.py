@@ -4,10 +4,11 @@ import subprocess
 from pathlib import Path
 from urllib.request import urlopen
 
+from e2e.amqp.management import Api
 from harness import tools
 from harness.server import Server
 
-NOTICE = "this build is unoptimised; for a fast one, use `cargo run --release`"
+NOTICE = "this build is unoptimised; for a fast one, use `cargo run --release -p geminga`"
 
 
 def is_unoptimised(binary: str) -> bool:
@@ -27,6 +28,15 @@ def test_only_an_unoptimised_build_says_so(binary: str, server: Server) -> None:
     command = [binary, "perf", "produce", "--url", server.url, "--messages", "1"]
     perf = subprocess.run(command, capture_output=True, text=True, check=True)
     assert perf.stderr.count(NOTICE) == expected and NOTICE not in perf.stdout
+
+
+def test_a_deeply_nested_pattern_fits_the_stack_of_a_worker_thread(binary: str, tmp_path: Path) -> None:
+    threads = {"GEMINGA_STANDALONE_THREADS": "2"}
+    with Server(binary, tmp_path / "data", ports=("pulsar", "http", "amqp"), environment=threads) as server:
+        api = Api(server.http, server.address_of("amqp"))
+        policy = api.policy("(a|b" * 62 + "a" + ")+" * 62, {"max-length": 1})
+        api("PUT", "queues/%2F/a", {"durable": True})
+        assert api("GET", "queues/%2F/a")["policy"] == policy
 
 
 def features(*selection: str) -> dict[str, set[str]]:

@@ -35,7 +35,9 @@ SECURE = {"kafka+ssl": 9093, "mqtts": 8883, "amqps": 5671, "nsq": 4150, "nsq+htt
 
 
 def all_protocols(binary: str, directory: Path, *flags: str) -> Server:
-    return Server(binary, directory / "data", flags=["--all-protocols", *flags], ports=())
+    """It has several threads, which a server on two cores does not have by default."""
+    threads = {"GEMINGA_STANDALONE_THREADS": "4"}
+    return Server(binary, directory / "data", flags=["--all-protocols", *flags], ports=(), environment=threads)
 
 
 def other_ports(server: Server) -> dict[str, int]:

@@ -203,6 +203,9 @@ pub(crate) fn check_advertised(bind: IpAddr, advertised: &str, setting: &str) ->
 
 /// Maximum number of worker threads.
 const THREADS_MAX: usize = 256;
+/// The usual stack of a main thread, on which a runtime with one thread runs. With Tokio's 2 MiB, an unoptimised build
+/// overflows on deeply nested input that is within the limits.
+const WORKER_STACK_BYTES: usize = 8 << 20;
 
 /// Builds a runtime with `threads` workers. 0 uses half of the cores, or of the cgroup's CPU limit.
 ///
@@ -219,9 +222,12 @@ pub(crate) fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime>
     let threads = if threads == 0 { cores.div_ceil(2) } else { threads };
     // One thread needs no work stealing: cheaper wake-ups and less memory.
     let mut builder = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
-    let runtime =
-        builder.worker_threads(threads).on_thread_park(geminga_broker::coalesce_wakeups).enable_all().build();
-    runtime.context("starting the runtime")
+    builder.worker_threads(threads).thread_stack_size(WORKER_STACK_BYTES);
+    builder
+        .on_thread_park(geminga_broker::coalesce_wakeups)
+        .enable_all()
+        .build()
+        .context("starting the runtime")
 }
 
 /// Like [`runtime`], and starts the thread that returns freed memory. That thread ends with the process.
