@@ -92,6 +92,14 @@ def test_from_amqp_to_an_offline_session(channel: Channel, mqtt: Mqtt) -> None:
     )
 
 
+def test_of_the_system_topics_only_the_state_of_a_bridge_passes(binary: str, channel: Channel, mqtt: Mqtt) -> None:
+    name = unique("bridge")
+    watcher = mqtt.client().subscribe(f"$SYS/broker/+/{name}/state")
+    for kind in ("forged", "connection"):
+        channel.publish(f"$SYS.broker.{kind}.{name}.state", kind.encode(), exchange="amq.topic")
+    assert watcher.receive(1) == [b"connection"]
+
+
 def test_it_is_off_by_default_and_closed_to_restricted_devices(secure: Server) -> None:
     secure.rest("POST", "namespaces/public/default/permissions/device", ["produce", "consume"])
     acl = {"resource": "mqtt-topic", "name": "%c/#", "role": "device", "operation": "all"}

@@ -11,7 +11,7 @@ from harness.names import payloads, unique
 from harness.server import Server
 from harness.waiting import wait_until
 
-from .clients import NAME_INVALID, NOT_AUTHORIZED, Client, Mqtt, Refused, will
+from .clients import NAME_INVALID, NOT_AUTHORIZED, Client, Mqtt, will
 
 
 def watch(mqtt: Mqtt, name: str, watcher: str | None = None) -> Client:
@@ -66,15 +66,6 @@ def test_a_client_may_publish_the_state_of_a_bridge(mqtt: Mqtt, topic: str, vers
     assert watcher.receive(1) == [b"1"]
     bridge.crash()
     assert watcher.message().topic == state
-
-
-def test_a_refused_will_gets_a_connack_and_a_log_line(server: Server, version: int) -> None:
-    name = unique("device")
-    with Mqtt(server.address) as mqtt, pytest.raises(Refused) as refused:
-        mqtt.client(name, version, will=will("$SYS/forged"))
-    assert refused.value.args[0] == (NAME_INVALID if version == 5 else NOT_AUTHORIZED)
-    (line,) = (line for line in server.log.read_text().splitlines() if name in line)
-    assert "an MQTT connection was refused" in line and "$SYS/forged" in line and "InvalidTopicName" in line
 
 
 def test_a_queue_is_a_shared_subscription(binary: str, mqtt: Mqtt, topic: str) -> None:

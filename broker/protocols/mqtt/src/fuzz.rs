@@ -1,6 +1,6 @@
 //! The entry point for the fuzz target.
 
-use crate::packet::{Decoder, Version, decode_connect, packet_size};
+use crate::packet::{Decoder, UncheckedConnect, Version, packet_size};
 use crate::wire::Deframer;
 use bytes::BytesMut;
 
@@ -12,7 +12,7 @@ pub fn run(mut bytes: &[u8]) {
     while let Ok(Some(size)) = packet_size(bytes)
         && let Some(packet) = bytes.split_off(..size)
     {
-        let _may_fail = decode_connect(packet.into());
+        let _may_fail = UncheckedConnect::decode(packet.into()).and_then(UncheckedConnect::check);
         for decoder in &mut decoders {
             let _may_fail = decoder.decode(packet.into(), 0);
         }

@@ -72,7 +72,8 @@ pub(crate) async fn run(
         never = owner.writer.run() => match never {},
     };
     if !has_connack {
-        deps.refuse(&Attempt::new(connect, applicant.address.clone()), &client.output, reason);
+        let attempt = Attempt::new(connect, &applicant.access.namespace, &applicant.address);
+        deps.refuse(&attempt, &client.output, reason);
     } else if reason != Reason::Unavailable {
         // An owner that closes the stream has sent its own DISCONNECT, unless it crashed.
         client.output.push(|out| encode::disconnect(out, connect.version, reason));

@@ -3,7 +3,7 @@
 use crate::attempt::Attempt;
 use crate::connection::{self, Applicant};
 use crate::login::Login;
-use crate::packet::{Connect, UserInfo, Version, decode_connect, version_of};
+use crate::packet::{Connect, UncheckedConnect, UserInfo, Version, version_of};
 use crate::reason::Reason;
 use crate::relay;
 use crate::shard::{Access, Coordinator, Shards, group_link, shard_of};
@@ -155,11 +155,11 @@ impl MqttServer {
         let deps = &self.shards.deps;
         let core = &deps.core;
         let address = attempt.address.clone();
-        let handshake = timeout(core.config().handshake_timeout(), read_connect(wire, &mut attempt.version));
+        let handshake = timeout(core.config().handshake_timeout(), read_connect(wire, attempt));
         let (mut connect, user) = handshake.await.map_err(|_| Reason::Closed)??;
-        *attempt = Attempt::new(&connect, address.clone());
         let login = Login::new(core, user, arrival.certificate, &address, arrival.default_namespace).await?;
         let namespace = login.namespace.as_ref().unwrap_or(arrival.default_namespace);
+        attempt.namespace = Some(namespace.clone());
         if connect.is_id_assigned {
             connect.client_id = self.shards.assign_client_id(namespace);
         }
@@ -209,10 +209,12 @@ impl MqttServer {
     }
 }
 
-async fn read_connect(wire: &mut Wire, version: &mut Version) -> Result<(Connect, UserInfo), Reason> {
+async fn read_connect(wire: &mut Wire, attempt: &mut Attempt) -> Result<(Connect, UserInfo), Reason> {
     const CONNECT: u8 = 0x10;
     Reason::ProtocolError.unless(wire.negotiate().await? == CONNECT)?;
     let packet = wire.reader.next(None).await;
-    *version = version_of(packet.as_deref().unwrap_or(wire.reader.unread()));
-    decode_connect(packet?)
+    attempt.version = version_of(packet.as_deref().unwrap_or(wire.reader.unread()));
+    let connect = UncheckedConnect::decode(packet?)?;
+    attempt.set_names(connect.client_id(), connect.will_topic());
+    connect.check()
 }

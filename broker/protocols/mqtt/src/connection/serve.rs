@@ -59,7 +59,7 @@ async fn attach(
     applicant: Box<Applicant>,
     ended: &CancellationToken,
 ) -> Option<Box<Context>> {
-    let attempt = Attempt::new(&applicant.connect, applicant.address.clone());
+    let attempt = Attempt::new(&applicant.connect, &applicant.access.namespace, &applicant.address);
     let attach = Context::attach(shards, shard, *applicant, output.clone());
     let attached = timeout(ATTACH_TIMEOUT, ended.run_until_cancelled(attach)).await;
     let attached = attached.ok().flatten().unwrap_or(Err(Reason::Unavailable));

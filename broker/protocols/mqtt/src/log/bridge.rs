@@ -3,7 +3,7 @@
 use super::registry::MessageLogs;
 use super::types::LogError;
 use crate::message::Message;
-use crate::names::{SYSTEM_PREFIX, is_valid_name, is_valid_text};
+use crate::names::{is_broker_only, is_valid_name, is_valid_text};
 use bytestring::ByteString;
 use futures::future::BoxFuture;
 use geminga_broker_core::TopicError;
@@ -14,7 +14,7 @@ use geminga_common::names::NamespaceName;
 fn from_bridged(it: Bridged, time_ms: u64) -> Option<Message> {
     let headers = it.headers.into_iter().filter(|(name, value)| is_valid_text(name) && is_valid_text(value));
     Some(Message {
-        topic: Some(it.name).filter(|name| is_valid_name(name) && !name.starts_with(SYSTEM_PREFIX))?.into(),
+        topic: Some(it.name).filter(|name| is_valid_name(name) && !is_broker_only(name))?.into(),
         payload: it.payload,
         qos: 1,
         time_ms,

@@ -94,29 +94,51 @@ fn upgrade_connect(connect: v3::Connect) -> v5::Connect {
     }
 }
 
-/// Decodes the first packet of a connection.
-pub(crate) fn decode_connect(packet: BytesMut) -> Result<(Connect, UserInfo), Reason> {
-    let version = version_of(&packet);
-    let is_bridge = version == Version::V3 && level_of(&packet).is_some_and(|level| level & BRIDGE != 0);
-    let v5::Packet::Connect(packet) = decode(packet, version)? else { return Err(Reason::ProtocolError) };
-    Reason::BadAuthenticationMethod.unless(packet.auth_method.is_none())?;
-    Reason::ProtocolError.unless(packet.auth_data.is_none())?;
-    Reason::InvalidClientId.unless(packet.client_id.len() <= CLIENT_ID_BYTES_MAX)?;
-    let connect = Connect {
-        version,
-        is_bridge,
-        client_id: packet.client_id.to_string(),
-        is_id_assigned: packet.client_id.is_empty(),
-        clean_start: packet.clean_start,
-        keep_alive_secs: packet.keep_alive,
-        expiry_secs: packet.session_expiry_interval_secs,
-        receive_max: packet.receive_max.map_or(u16::MAX, NonZeroU16::get),
-        aliases_max: packet.topic_alias_max.min(ALIASES_MAX),
-        packet_max: packet.max_packet_size.map_or(u32::MAX, NonZeroU32::get),
-        will_delay_secs: packet.last_will.as_ref().and_then(|will| will.will_delay_interval_sec).unwrap_or(0),
-        will: packet.last_will.map(will_entry).transpose()?,
-    };
-    Ok((connect, UserInfo { name: packet.username, password: packet.password }))
+/// The first packet of a connection, before its fields are checked.
+pub(crate) struct UncheckedConnect {
+    version: Version,
+    is_bridge: bool,
+    packet: Box<v5::Connect>,
+}
+
+impl UncheckedConnect {
+    pub(crate) fn decode(packet: BytesMut) -> Result<Self, Reason> {
+        let version = version_of(&packet);
+        let is_bridge = version == Version::V3 && level_of(&packet).is_some_and(|level| level & BRIDGE != 0);
+        let v5::Packet::Connect(packet) = decode(packet, version)? else { return Err(Reason::ProtocolError) };
+        Ok(Self { version, is_bridge, packet })
+    }
+
+    pub(crate) fn client_id(&self) -> &str {
+        &self.packet.client_id
+    }
+
+    pub(crate) fn will_topic(&self) -> Option<&str> {
+        self.packet.last_will.as_ref().map(|will| &*will.topic)
+    }
+
+    pub(crate) fn check(self) -> Result<(Connect, UserInfo), Reason> {
+        let Self { version, is_bridge, packet } = self;
+        Reason::BadAuthenticationMethod.unless(packet.auth_method.is_none())?;
+        Reason::ProtocolError.unless(packet.auth_data.is_none())?;
+        Reason::InvalidClientId.unless(packet.client_id.len() <= CLIENT_ID_BYTES_MAX)?;
+        let will_delay_secs = packet.last_will.as_ref().and_then(|will| will.will_delay_interval_sec);
+        let connect = Connect {
+            version,
+            is_bridge,
+            client_id: packet.client_id.to_string(),
+            is_id_assigned: packet.client_id.is_empty(),
+            clean_start: packet.clean_start,
+            keep_alive_secs: packet.keep_alive,
+            expiry_secs: packet.session_expiry_interval_secs,
+            receive_max: packet.receive_max.map_or(u16::MAX, NonZeroU16::get),
+            aliases_max: packet.topic_alias_max.min(ALIASES_MAX),
+            packet_max: packet.max_packet_size.map_or(u32::MAX, NonZeroU32::get),
+            will_delay_secs: will_delay_secs.unwrap_or(0),
+            will: packet.last_will.map(will_entry).transpose()?,
+        };
+        Ok((connect, UserInfo { name: packet.username, password: packet.password }))
+    }
 }
 
 fn will_entry(will: v5::LastWill) -> Result<Vec<u8>, Reason> {

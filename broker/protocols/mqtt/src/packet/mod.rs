@@ -5,7 +5,7 @@ pub(crate) mod encode;
 mod layout;
 mod types;
 
-pub(crate) use decode::{Decoder, decode_connect, version_of};
+pub(crate) use decode::{Decoder, UncheckedConnect, version_of};
 pub(crate) use layout::packet_size;
 pub(crate) use types::{
     Ack, Connect, Filter, Flow, Packet, RECEIVE_MAX, Request, UserInfo, Version, split_shared,

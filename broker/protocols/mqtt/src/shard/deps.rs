@@ -35,6 +35,8 @@ pub(crate) struct Deps {
     started: Mono,
     warnings: LogLimiter,
     refusals: LogLimiter,
+    /// These are limited apart, so that a stranger cannot hide the refusals of clients that have logged in.
+    refusals_before_login: LogLimiter,
 }
 
 impl Deps {
@@ -50,6 +52,7 @@ impl Deps {
             started: core.clock().mono(),
             warnings: LogLimiter::default(),
             refusals: LogLimiter::with_burst(REFUSALS_LOGGED_MAX),
+            refusals_before_login: LogLimiter::with_burst(REFUSALS_LOGGED_MAX),
         }
     }
 
@@ -78,12 +81,14 @@ impl Deps {
             return;
         }
         output.push(|out| encode::refuse(out, attempt.version, reason));
-        if let Some(suppressed) = self.refusals.admit(self.core.clock().mono()) {
-            let Attempt { address, client_id, will_topic, .. } = attempt;
+        let Attempt { address, client_id, will_topic, namespace, .. } = attempt;
+        let limiter = if namespace.is_some() { &self.refusals } else { &self.refusals_before_login };
+        if let Some(suppressed) = limiter.admit(self.core.clock().mono()) {
             tracing::warn!(
                 %address,
+                namespace = namespace.as_ref().map(tracing::field::display),
                 client_id,
-                will_topic = will_topic.as_deref(),
+                will_topic,
                 ?reason,
                 suppressed,
                 "an MQTT connection was refused"
