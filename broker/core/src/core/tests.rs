@@ -309,6 +309,7 @@ async fn a_topic_sleeps_while_a_new_consumer_waits_for_an_earlier_read() {
     subscribe().await.flow(1);
     *polls.0.lock() = 0;
     for _ in 0..50 {
+        #[allow(clippy::disallowed_methods)] // only tests may advance the clock
         tokio::time::advance(Duration::from_millis(1)).await;
     }
     assert!(*polls.0.lock() < 10);

@@ -76,6 +76,7 @@ impl Client {
     }
 
     /// Skips time until the broker closes the connection.
+    #[allow(clippy::disallowed_methods)] // only tests may pause the clock
     async fn time_until_closed(mut self) -> Duration {
         tokio::time::pause();
         let started = tokio::time::Instant::now();
