@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from xdist.scheduler import LoadScopeScheduling
 
+from .object_class import OBJECT_STORE
 from .report import NOT_POSSIBLE, Report, unit_of
 from .tools import TESTS, MissingTool, NotPossible
 
@@ -64,6 +65,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     wanted = [test for test in items if tier_of(test) in SELECTED[tier] and (not features or features & features_of(test))]
     if config.getoption("pulsar"):
         wanted = [test for test in wanted if not test.get_closest_marker("only_geminga")]
+    if OBJECT_STORE:
+        wanted = [test for test in wanted if not test.get_closest_marker("needs_bookies")]
     config.hook.pytest_deselected(items=list(set(items) - set(wanted)))
     minutes: dict[str, float] = defaultdict(float)
     for test in wanted:

@@ -7,7 +7,6 @@ from pika import spec
 
 from harness.cluster import BROKERS, Cluster
 from harness.names import payloads
-from harness.object_class import OBJECT_STORE
 from harness.server import Server
 from harness.waiting import wait_until
 
@@ -80,7 +79,7 @@ def test_an_exclusive_queue_can_be_declared_again_once_its_broker_has_stopped(cl
         assert staying.channel().queue_declare(queue, exclusive=True).method.queue == queue
 
 
-@pytest.mark.skipif(bool(OBJECT_STORE), reason="needs bookies")
+@pytest.mark.needs_bookies
 def test_a_publisher_is_blocked_while_the_bookies_stall(cluster: Cluster) -> None:
     with Amqp(*cluster.addresses) as amqp, ThreadPoolExecutor() as pool, wire.Connection(cluster.addresses[0]) as publisher:
         channel, count = amqp.channel(), 3000

@@ -152,6 +152,7 @@ class Consumer:
 
     def __init__(self, binary, url, topic, log, credentials=None):
         self.command = [binary, "-url", url, "-topic", topic, "-log", log, *(credentials.go_flags() if credentials else [])]
+        self.log = log
         self.errors = log + ".errors"
         with open(self.errors, "w") as errors:
             self.process = subprocess.Popen(self.command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, text=True)
@@ -172,8 +173,12 @@ class Consumer:
 
     def expect(self, word):
         # One line for each question: nothing of the next lies in the reader's buffer.
-        if not select.select([self.process.stdout], [], [], ANSWER_S)[0]:
-            raise self.stuck()
+        logged = os.path.getsize(self.log) if os.path.exists(self.log) else 0
+        while not select.select([self.process.stdout], [], [], ANSWER_S)[0]:
+            # A consumer closes only after its waiting acknowledgements, which can take minutes on a busy machine.
+            if os.path.getsize(self.log) == logged:
+                raise self.stuck()
+            logged = os.path.getsize(self.log)
         line = self.process.stdout.readline().strip()
         if not line.startswith(word):
             with open(self.errors) as errors:

@@ -18,7 +18,6 @@ from e2e.rocketmq.clients import Client, bodies, refused
 from harness import footprint
 from harness.cluster import BROKERS, Cluster
 from harness.names import NAMESPACE, TOPICS, unique
-from harness.object_class import OBJECT_STORE
 from harness.presets import standalone, two_brokers
 from harness.rest import call, metric, request
 from harness.server import Server
@@ -130,7 +129,7 @@ def test_a_tenant_leaves_no_key_in_a_cluster(own_cluster: Cluster) -> None:
     wait_until(assert_freed, "no key is left", ignoring=(AssertionError,))
 
 
-@pytest.mark.skipif(bool(OBJECT_STORE), reason="needs bookies")
+@pytest.mark.needs_bookies
 def test_a_crash_during_the_sweep_brings_nothing_back(own_cluster: Cluster) -> None:
     address, bookies = partial(own_cluster.address, BROKERS[0]), own_cluster.names("bookie")
     with Broker(address) as broker:

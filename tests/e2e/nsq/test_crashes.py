@@ -5,7 +5,6 @@ import pytest
 from e2e.disruptions import Disruptions, Publisher, Worker
 from harness.cluster import BROKERS, Cluster
 from harness.names import TOPICS, payloads, unique
-from harness.object_class import OBJECT_STORE
 from harness.server import Server
 
 from .client import Connections, Http, Nsq, batch, command
@@ -54,7 +53,7 @@ def test_clients_stay_connected_when_bundles_move(cluster: Cluster, topic: str) 
             cluster.swap_bundles()
 
 
-@pytest.mark.skipif(bool(OBJECT_STORE), reason="needs bookies")
+@pytest.mark.needs_bookies
 def test_nothing_is_answered_while_the_bookies_stall(cluster: Cluster, topic: str) -> None:
     with Nsq(cluster.addresses[0]) as producer:
         producer.publish(topic, b"x")

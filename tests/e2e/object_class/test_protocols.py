@@ -30,7 +30,6 @@ def test_a_sample(store, tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("tier", ["default", "full"])
 @pytest.mark.parametrize("feature", FEATURES)
-def test_all(store, tmp_path, feature, tier):
-    run(store, tmp_path, [feature], tier)
+def test_all(store, tmp_path, feature):
+    run(store, tmp_path, [feature], "all")

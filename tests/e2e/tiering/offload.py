@@ -146,7 +146,7 @@ def costs_are_those_of_the_bucket(context, proxy, s3):
     check(proxy.hit == 3, f"{sum(seen.values())} requests are counted, 3 of them refused and repeated: {dict(seen)}")
     told, sent = costs(context), costs(context, "geminga_offload_sent_bytes_total")
     received = costs(context, "geminga_offload_received_bytes_total")[("public", None)]
-    objects = s3.objects()
+    objects = s3.ledger_objects()
     stored = s3.size()
     check(told[("public", "multipart")] >= 3 * len(objects), "uploads are charged to the topic's tenant")
     check(told[("unknown", "get")] > 0 and told[("unknown", "multipart")] == 0, "the store's identity is charged to nobody")
@@ -186,7 +186,7 @@ def by_hand(context, client, s3, topic, count):
     check(answer["firstUnoffloadedMessage"]["ledgerId"] == last, "the open ledger is the first that is not offloaded")
     offloaded = [ledger["offloaded"] for ledger in ledgers(context, topic)]
     check(offloaded == [True] * (len(closed) - 1) + [False], "every closed ledger is offloaded")
-    check(len(s3.objects()) == len(closed) - 1, f"{len(closed) - 1} objects in the bucket")
+    check(len(s3.ledger_objects()) == len(closed) - 1, f"{len(closed) - 1} objects in the bucket")
     metrics_of_uploads(context, topic, len(closed) - 1)
     stats = context.rest("GET", context.path(topic) + "/stats")[1]
     check(stats["offloadedStorageSize"] == sum(l["size"] for l in closed[:-1]), "stats tell the offloaded bytes")

@@ -121,12 +121,16 @@ class S3:
         """Bytes of ledgers' objects."""
         if IS_MINIO:
             listed = self.listed()
-            return sum(listed[name] for name in listed if not name.endswith("/geminga.id"))
-        return sum((self.root / "objects" / name).stat().st_size for name in self.objects())
+            return sum(listed[name] for name in self.ledger_objects())
+        return sum((self.root / "objects" / name).stat().st_size for name in self.ledger_objects())
 
     def objects(self):
-        """Ledgers' objects."""
+        """Topics' objects."""
         return [name for name in self.files() if not name.endswith("/geminga.id")]
+
+    def ledger_objects(self) -> list[str]:
+        """Leaves out the archive, which lists the older ledgers of a long topic."""
+        return [name for name in self.objects() if f"/{2**64 - 1}-" not in name]
 
     def identities(self):
         """What says whose bucket it is."""

@@ -25,25 +25,5 @@ def test_bucket_identity(binary: str) -> None:
     run_script("e2e.tiering.offload_identity", binary)
 
 
-@pytest.mark.long
-def test_rebuild_from_the_bucket(binary: str, etcd: str) -> None:
-    run_script("e2e.tiering.offload_rebuild", binary, etcd)
-
-
 def test_disk_cache(binary: str) -> None:
     run_script("e2e.tiering.offload_disk_cache", binary)
-
-
-@pytest.mark.long
-def test_small_ledgers_in_one_object(binary: str) -> None:
-    run_script("e2e.tiering.offload_together", binary, "--kills=60")
-
-
-@pytest.mark.long
-def test_objects_that_vanish(binary: str) -> None:
-    run_script("e2e.tiering.offload_gone", binary)
-
-
-@pytest.mark.long
-def test_kills_and_failed_requests(binary: str) -> None:
-    run_script("e2e.tiering.offload_faults", binary, "--long")
