@@ -136,9 +136,12 @@ def test_failover_benchmark(binary: str) -> None:
     assert re.search(r"all of 20 topics serve again \|.*server CPU: broker-1 .* bookie-2 .* etcd-0 .*client CPU", output), output
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
-    "protocol", [pytest.param(name, marks=pytest.mark.feature(name)) for name in ("kafka", "mqtt", "amqp", "nsq", "rocketmq")]
+    "protocol",
+    [
+        *(pytest.param(name, marks=[pytest.mark.full, pytest.mark.feature(name)]) for name in ("mqtt", "amqp", "nsq")),
+        *(pytest.param(name, marks=[pytest.mark.long, pytest.mark.feature(name)]) for name in ("kafka", "rocketmq")),
+    ],
 )
 def test_protocol_benchmark(binary: str, protocol: str) -> None:
     run(REPOSITORY / "tests/bench", protocol, binary, "--smoke")

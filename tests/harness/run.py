@@ -38,7 +38,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     tiers = parser.add_mutually_exclusive_group()
     for tier in ("quick", "full", "all", "long"):
         tiers.add_argument(f"--{tier}", dest="tier", action="store_const", const=tier)
-    parser.add_argument("--jobs", type=int, default=3, help="tests at a time (default 3, because tests often wait)")
+    parser.add_argument("--jobs", type=int, default=4, help="tests at a time (default 4, because tests often wait)")
     parser.add_argument("features", nargs="*", metavar="FEATURE", help=" ".join(FEATURES))
     args = parser.parse_intermixed_args(arguments)
     if unknown := set(args.features) - set(FEATURES):

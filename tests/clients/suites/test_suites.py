@@ -7,18 +7,24 @@ from harness.processes import run_script
 
 from .protocol_suites import SUITES, GoSuite
 
-pytestmark = [pytest.mark.long, pytest.mark.slow(10)]
+pytestmark = [pytest.mark.full, pytest.mark.slow(1)]
+# These take under 20 s.
+SHORT = {"amqp091-go", "go-nsq", "py-amqp"}
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=pytest.mark.feature(suite.protocol)) for name, suite in SUITES.items()]
-)
+def suite_parameter(name: str):
+    tier = pytest.mark.full if name in SHORT else pytest.mark.long
+    return pytest.param(name, marks=[tier, pytest.mark.feature(SUITES[name].protocol)])
+
+
+@pytest.mark.parametrize("name", [suite_parameter(name) for name in SUITES])
 def test_protocol_suite(binary: str, name: str) -> None:
     if issubclass(SUITES[name], GoSuite):
         tools.require("go")
     run_script("clients.suites.protocol_suites", binary, name)
 
 
+@pytest.mark.long
 @pytest.mark.feature("pulsar")
 @pytest.mark.parametrize("options", [[], ["--admin"]], ids=["client", "admin"])
 def test_go_client(binary: str, options: list[str]) -> None:
@@ -26,12 +32,14 @@ def test_go_client(binary: str, options: list[str]) -> None:
     run_script("clients.suites.go_client", binary, *options)
 
 
+@pytest.mark.long
 @pytest.mark.feature("transactions")
 def test_go_transactions(binary: str) -> None:
     tools.require("go")
     run_script("clients.suites.go_client", binary, "--transactions")
 
 
+@pytest.mark.long
 @pytest.mark.feature("pulsar")
 def test_pulsar_rs(binary: str) -> None:
     tools.require("protoc", "pkg-config")

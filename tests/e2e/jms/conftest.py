@@ -17,7 +17,8 @@ def classpath() -> Iterator[str]:
         yield compile_into(Path(directory))
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def program(classpath: str) -> Iterator[JavaProgram]:
+    """It ends with the file's servers, because its clients would keep reconnecting to them."""
     with JavaProgram(classpath, "Main") as started:
         yield started

@@ -83,7 +83,6 @@ def test_a_producer_that_was_idle_while_the_coordinator_left(cluster: Cluster) -
         committer.finish()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kill", range(10))
 def test_a_busy_producer(cluster: Cluster, kill: int) -> None:
     cluster.spread_bundles()
