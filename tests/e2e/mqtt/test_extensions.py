@@ -5,7 +5,6 @@ import time
 from contextlib import closing
 
 import pulsar
-import pytest
 
 from harness.names import payloads, unique
 from harness.server import Server
