@@ -38,7 +38,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     tiers = parser.add_mutually_exclusive_group()
     for tier in ("quick", "full", "all", "long"):
         tiers.add_argument(f"--{tier}", dest="tier", action="store_const", const=tier)
-    parser.add_argument("--jobs", type=int, default=4, help="tests at a time (default 4, because tests often wait)")
+    parser.add_argument("--jobs", type=int, help="tests at a time (default 3, and 4 in the default tier, whose tests mostly wait)")
     parser.add_argument("features", nargs="*", metavar="FEATURE", help=" ".join(FEATURES))
     args = parser.parse_intermixed_args(arguments)
     if unknown := set(args.features) - set(FEATURES):
@@ -51,6 +51,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         args.tier = "default"
     elif not args.tier and args.features <= ONLY_LONG:
         args.tier = "long"
+    args.jobs = args.jobs or (4 if args.tier == "default" else 3)
     if args.tier != "long" and args.features & ONLY_LONG:
         parser.error("fuzz and clouds have only long tests: run them alone, or with --long")
     return args

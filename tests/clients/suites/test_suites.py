@@ -1,5 +1,7 @@
 """Runs other projects' suites. README.md describes those of Pulsar."""
 
+from typing import Any
+
 import pytest
 
 from harness import tools
@@ -12,7 +14,7 @@ pytestmark = [pytest.mark.full, pytest.mark.slow(1)]
 SHORT = {"amqp091-go", "go-nsq", "py-amqp"}
 
 
-def suite_parameter(name: str):
+def suite_parameter(name: str) -> Any:
     tier = pytest.mark.full if name in SHORT else pytest.mark.long
     return pytest.param(name, marks=[tier, pytest.mark.feature(SUITES[name].protocol)])
 

@@ -1,5 +1,7 @@
 """The CONNACK and the log line of a refused CONNECT."""
 
+from typing import Any
+
 import pytest
 
 from harness.names import unique
@@ -9,10 +11,10 @@ from . import wire
 from .clients import NAME_INVALID, NOT_AUTHORIZED, Mqtt, Refused, will
 
 
-def refuse(server: Server, client_id: str, version: int = 5, **options) -> int:
+def refuse(server: Server, client_id: str, version: int = 5, **options: Any) -> int:
     with Mqtt(server.address) as mqtt, pytest.raises(Refused) as refused:
         mqtt.client(client_id, version, **options)
-    return refused.value.args[0]
+    return int(refused.value.args[0])
 
 
 def logged(server: Server, client_id: str) -> str:
