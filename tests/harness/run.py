@@ -38,7 +38,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     tiers = parser.add_mutually_exclusive_group()
     for tier in ("quick", "full", "all", "long"):
         tiers.add_argument(f"--{tier}", dest="tier", action="store_const", const=tier)
-    parser.add_argument("--jobs", type=int, help="tests at a time (default 3, and 4 in the default tier, whose tests mostly wait)")
+    parser.add_argument("--jobs", type=int, help="tests at a time (default 3; 4 in the default tier, whose tests often wait)")
     parser.add_argument("features", nargs="*", metavar="FEATURE", help=" ".join(FEATURES))
     args = parser.parse_intermixed_args(arguments)
     if unknown := set(args.features) - set(FEATURES):
