@@ -35,7 +35,7 @@ pub(crate) struct Deps {
     started: Mono,
     warnings: LogLimiter,
     refusals: LogLimiter,
-    /// These are limited apart, so that a stranger cannot hide the refusals of clients that have logged in.
+    /// A separate limit, so that unauthenticated clients cannot use up the log lines of authenticated ones.
     refusals_before_login: LogLimiter,
 }
 
