@@ -12,7 +12,7 @@
 //!   still holds its bytes.
 //!
 //! The deadline detects a bookie that has stopped, not one that has a long queue. It is therefore extended
-//! whenever the bookie answers its oldest add.
+//! whenever the bookie answers its oldest add, and while that add is so large that it may still be on its way.
 
 use super::BACKLOG_BYTES;
 use super::batch_encoding::wire_size;
@@ -25,6 +25,8 @@ use tokio::time::Instant;
 
 /// Extensions end at this multiple of the deadline.
 const DEADLINES_MAX: u32 = 10;
+/// The time that each full MiB of an add may take in addition to the deadline.
+const TIME_PER_MIB: Duration = Duration::from_millis(250);
 /// A deadline check that is this late shows that this process was stalled.
 const STALL: Duration = Duration::from_millis(100);
 /// The latency of an add that waited behind more bytes than this is scaled down to this amount. Under
@@ -221,6 +223,7 @@ impl<D> Window<D> {
             // The responses may be waiting in the socket.
             (self.extended_to, self.stall_excused) = (Some(now + self.limits.deadline / 3), true);
         }
+        self.extend_for_large_add(now);
         let extended = self.extension();
         let late = || Err(AddError::Unknown("timed out"));
         for in_flight in self.flight.iter_mut().take_while(|it| it.done.is_none() || extended(it.due) <= now)
@@ -232,6 +235,16 @@ impl<D> Window<D> {
         {
             self.queued_bytes -= queued.bytes;
             completions.push((queued.done, late()));
+        }
+    }
+
+    /// Extends by at most one deadline at a time, because the stream cannot move its timer forward.
+    fn extend_for_large_add(&mut self, now: Instant) {
+        let Some(oldest) = self.flight.front() else { return };
+        let transfer = TIME_PER_MIB * (oldest.bytes >> 20) as u32;
+        if !transfer.is_zero() {
+            let until = now.min(oldest.sent + transfer) + self.limits.deadline;
+            self.extended_to = self.extended_to.max(Some(until));
         }
     }
 

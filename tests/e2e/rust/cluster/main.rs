@@ -185,12 +185,8 @@ fn payload(who: &str, n: u64) -> Vec<u8> {
 }
 
 /// Retries `call` for up to 60 s, for example while topics reopen after a crash.
-fn again<T>(call: impl FnMut() -> Result<T>) -> Result<T> {
-    again_for(Duration::from_secs(60), call)
-}
-
-fn again_for<T>(limit: Duration, mut call: impl FnMut() -> Result<T>) -> Result<T> {
-    let until = Instant::now() + limit;
+fn again<T>(mut call: impl FnMut() -> Result<T>) -> Result<T> {
+    let until = Instant::now() + Duration::from_secs(60);
     loop {
         match call() {
             Err(error) if Instant::now() > until => return Err(error),

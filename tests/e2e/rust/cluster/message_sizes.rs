@@ -1,6 +1,6 @@
 //! Messages of exactly `max_message_size`, and a bookie whose limit is lower than the broker's.
 
-use super::{Cluster, PATIENCE, TOPIC, again, again_for, keep, read};
+use super::{Cluster, PATIENCE, TOPIC, again, keep, read};
 use anyhow::{Context as _, Result, ensure};
 use geminga_tests::client::Client;
 
@@ -27,7 +27,7 @@ fn largest_message_round_trips_and_a_lower_bookie_limit_applies() -> Result<()> 
     let large: Vec<u8> = (0..=250).collect::<Vec<u8>>().repeat(LARGEST / 251 + 1)[..LARGEST].to_vec();
     keep(&cluster.pulsar)?;
     // A busy machine may miss the add deadline, so retry. An unacknowledged attempt may also be stored.
-    again_for(5 * PATIENCE, || {
+    again(|| {
         let (mut client, id) = producer(&cluster, "large")?;
         client.write(id, "large", 0, &large)?;
         client.receipt()?.context("no receipt in time")

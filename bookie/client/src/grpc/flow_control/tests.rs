@@ -17,6 +17,18 @@ fn add(n: u64) -> Add {
     Add { ledger: LedgerId(n), term: Term(1), lac: None, lafr: None, attributes: None, entries: vec![] }
 }
 
+fn add_of_size(bytes: usize) -> Add {
+    let header = Header {
+        kind: Kind::Messages,
+        messages: 1,
+        first_index: MessageIndex(0),
+        timestamp_ms: 0,
+        bytes_before: 0,
+    };
+    let payload = bytes::Bytes::from(vec![0; bytes]);
+    Add { entries: vec![Entry::new(LedgerId(1), EntryId(0), header, payload)], ..add(1) }
+}
+
 fn sent(batch: Option<(Incarnation, Vec<Add>)>) -> Vec<u64> {
     batch.map_or(vec![], |(_, adds)| adds.iter().map(|add| add.ledger.0).collect())
 }
@@ -30,12 +42,7 @@ fn filled(limits: Limits, count: u64, now: Instant) -> Window<u64> {
 #[test]
 fn a_small_add_overtakes_queued_large_ones_and_these_still_time_out() {
     let (start, mut window) = (Instant::now(), Window::new(limits(512 << 10, 1 << 30)));
-    let (kind, first_index, payload) = (Kind::Messages, MessageIndex(0), vec![0; 100_000]);
-    let header = Header { kind, messages: 1, first_index, timestamp_ms: 0, bytes_before: 0 };
-    let entries = vec![Entry::new(LedgerId(1), EntryId(0), header, bytes::Bytes::from(payload))];
-    (0..3).for_each(|n| {
-        window.offer(Incarnation(1), Add { entries: entries.clone(), ..add(1) }, n, start).unwrap()
-    });
+    (0..3).for_each(|n| window.offer(Incarnation(1), add_of_size(100_000), n, start).unwrap());
     window.opened(1 << 30);
     let later = start + Duration::from_secs(1);
     assert_eq!(sent(window.next_batch(start)), [1]);
@@ -120,6 +127,23 @@ fn answers_to_later_adds_do_not_extend_the_deadline() {
     window.next_batch(start);
     window.answered((1, 1), &Ok(()), start + Duration::from_secs(2), &mut vec![]).unwrap();
     assert_eq!(window.due(), Some(start + Duration::from_secs(3)));
+}
+
+#[test]
+fn a_large_add_and_those_behind_it_get_time_for_its_size() {
+    let start = Instant::now();
+    let mut window = Window::new(limits(512 << 10, 1 << 30));
+    window.opened(1 << 20);
+    window.offer(Incarnation(1), add_of_size(16 << 20), 0, start).unwrap();
+    assert_eq!(sent(window.next_batch(start)), [1]);
+    window.offer(Incarnation(1), add(2), 1, start).unwrap();
+    let mut checks = vec![];
+    while let Some(due) = window.due() {
+        let mut completions = vec![];
+        window.expire(due, &mut completions);
+        checks.push(((due - start).as_secs(), completions.len()));
+    }
+    assert_eq!(checks, [(3, 0), (6, 0), (7, 2)]);
 }
 
 #[test]
