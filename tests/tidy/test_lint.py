@@ -22,7 +22,7 @@ def test_format() -> None:
 @pytest.mark.slow(10)
 def test_rust() -> None:
     """`.ci/run` builds with clippy as the compiler, so there this test only reads the warnings of that build."""
-    is_linted = os.environ.get("RUSTC_WORKSPACE_WRAPPER") == "clippy-driver"
+    is_linted = os.environ.get("RUSTC_WORKSPACE_WRAPPER", "").endswith("/compile-and-lint")
     # Without the test features, other code may be unused.
     found = cargo.warnings(*cargo.SERVER)
     for _, *targets in (cargo.DEFAULT_TESTS, cargo.SIMULATIONS):
