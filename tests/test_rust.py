@@ -41,7 +41,6 @@ SEEDS = ["BROKER_SIM=100..700", "NETWORK_SIM=0..200", "PROTOCOL_SIM=0..2000", "C
 BINARIES = cargo.built_binaries()
 # pytest alone builds nothing, and so collects nothing here.
 __test__ = bool(BINARIES)
-pytestmark = mark.feature("rust")
 
 
 def matching(binary: cargo.Binary, pattern: str) -> list[str]:
@@ -58,12 +57,14 @@ def parts() -> Iterator[Any]:
         for test in binary.tests:
             groups[group_of(binary, test)].append(test)
         for group, tests in groups.items():
-            marks = GROUPS[group][1] + ([mark.feature("unit")] if binary.has_unit_tests else [])
+            marks = [*GROUPS[group][1], mark.feature("rust", "unit") if binary.has_unit_tests else mark.feature("rust")]
             yield pytest.param(binary, group, tests, marks=marks, id=f"{binary.name}/{group}".rstrip("/"))
         if tests := matching(binary, FROZEN_ETCD):
-            yield pytest.param(binary, "frozen", tests, marks=[mark.long, mark.feature("cluster")], id=f"{binary.name}/frozen")
+            marks = [mark.long, mark.feature("rust", "cluster")]
+            yield pytest.param(binary, "frozen", tests, marks=marks, id=f"{binary.name}/frozen")
         if tests := matching(binary, MORE_SEEDS):
-            yield pytest.param(binary, "seeds", tests, marks=[mark.long, mark.slow(600)], id=f"{binary.name}/seeds")
+            marks = [mark.long, mark.slow(600), mark.feature("seeds")]
+            yield pytest.param(binary, "seeds", tests, marks=marks, id=f"{binary.name}/seeds")
 
 
 def prepare(group: str) -> list[object]:
@@ -107,6 +108,7 @@ def test_binary(program: cargo.Binary, group: str, tests: list[str], record_prop
 
 
 @mark.full
+@mark.feature("rust")
 def test_the_patterns_find_their_tests() -> None:
     """`test_binary` fails unless every listed test runs, so the injected bugs that are listed here do run."""
     assert {group_of(binary, test) for binary in BINARIES for test in binary.tests} == set(GROUPS)

@@ -25,10 +25,10 @@ from .tools import REPOSITORY, TARGET, TESTS
 
 ALIASES = {"bench": ["benchmarks"], "clients": ["pulsar", "topics", "guides"]}
 # These start no server.
-WITHOUT_SERVER = {"format", "lint", "fuzz", "unit"}
+WITHOUT_SERVER = {"format", "lint", "fuzz", "unit", "seeds"}
 # These end-to-end features also have tests in the Rust binaries.
 WITH_RUST_TESTS = {"cluster", "tiering", "clouds"}
-ONLY_LONG = {"fuzz", "clouds"}
+ONLY_LONG = {"fuzz", "clouds", "seeds"}
 END_TO_END = [path.parent.name for path in TESTS.glob("e2e/*/__init__.py")]
 FEATURES = sorted([*END_TO_END, *ALIASES, *WITHOUT_SERVER, "rust", "harness", "upgrade"])
 
@@ -53,7 +53,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         args.tier = "long"
     args.jobs = args.jobs or (4 if args.tier == "default" else 3)
     if args.tier != "long" and args.features & ONLY_LONG:
-        parser.error("fuzz and clouds have only long tests: run them alone, or with --long")
+        parser.error("fuzz, clouds and seeds have only long tests: run them alone, or with --long")
     return args
 
 
@@ -62,8 +62,8 @@ def build(args: argparse.Namespace, needs_server: bool, work: Path) -> None:
     builds_server = needs_server and not os.environ.get("GEMINGA_BIN")
     if builds_server:
         cargo.build("build the server", *(cargo.RELEASE_SERVER if args.tier == "long" else cargo.SERVER))
-    if not args.features or args.features & {"rust", "unit"} or (builds_server and args.features & WITH_RUST_TESTS):
-        if not needs_server:
+    if not args.features or args.features & {"rust", "unit", "seeds"} or (builds_server and args.features & WITH_RUST_TESTS):
+        if not needs_server and "seeds" not in args.features:
             commands = [cargo.UNIT_TESTS]
         elif args.tier == "default":
             commands = [cargo.DEFAULT_TESTS]
