@@ -92,6 +92,8 @@ def main() -> int:
     command += ["tests"] if needs_server else ["tests/test_rust.py", "tests/tidy", "tests/fuzz"]
     command += [f"--numprocesses={args.jobs}"]
     command += [f"--feature={name}" for name in args.features] + ([f"--tier={args.tier}"] if args.tier else [])
+    # A script's background job starts with SIGINT ignored, and pytest would inherit that.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     with subprocess.Popen([*command, *sys.argv[end + 1 :]], cwd=REPOSITORY, start_new_session=True) as pytest:
         # On SIGINT, pytest and its workers stop their servers.
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
