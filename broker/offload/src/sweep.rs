@@ -56,7 +56,11 @@ pub async fn sweep(
         for stored in &page {
             match Garbage::decode(&stored.value) {
                 Ok((garbage, ..)) if garbage.not_before_ms > now_ms => swept.waiting += 1,
-                Ok((_, topic, ledger)) if protections.cover((meta, keys), topic, ledger).await? => {
+                // Backups copy the ledgers of other stores.
+                Ok((garbage, topic, ledger))
+                    if garbage.store == StoreName::DEFAULT
+                        && protections.cover((meta, keys), topic, ledger).await? =>
+                {
                     swept.waiting += 1
                 }
                 Ok((garbage, topic, ledger)) => {
