@@ -162,6 +162,40 @@ pub struct RestoreNamespace {
     /// Only check that the cluster can enforce the policies.
     #[prost(bool, tag = "6")]
     pub is_check: bool,
+    /// Whether to lift the policies that remove messages by their age.
+    #[prost(bool, tag = "7")]
+    pub keeps_expired: bool,
+}
+
+/// The answer to a check.
+#[derive(Clone, PartialEq, Message)]
+pub struct Checked {
+    /// The topics whose messages will expire.
+    #[prost(message, repeated, tag = "1")]
+    pub topics: Vec<AgeLimits>,
+    /// False if the broker is of release 0.3, which reports no limits and cannot lift them.
+    #[prost(bool, tag = "2")]
+    pub knows_age_limits: bool,
+}
+
+/// The ages at which the messages of a restored topic will expire.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct AgeLimits {
+    /// The topic's id in the backup.
+    #[prost(uint64, tag = "1")]
+    pub topic: u64,
+    /// The first entry that a subscription has not acknowledged.
+    #[prost(message, required, tag = "2")]
+    pub backlog_start: StoredPosition,
+    /// The limit before that entry.
+    #[prost(uint64, optional, tag = "3")]
+    pub retention_ms: Option<u64>,
+    /// The limit from that entry on.
+    #[prost(uint64, optional, tag = "4")]
+    pub ttl_ms: Option<u64>,
+    /// The entries of its compacted view, if the retention applies to them.
+    #[prost(uint64, tag = "5")]
+    pub view_entries: u64,
 }
 
 /// The origin of a namespace whose restore was cancelled, until it is deleted.

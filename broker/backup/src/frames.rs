@@ -8,10 +8,12 @@
 //! | 3 | an [`Offloaded`] ledger, in Protocol Buffers |
 
 use crate::file::FormatError;
-use crate::image::Offloaded;
+use crate::image::{Fingerprint, Offloaded};
 use bytes::{Buf as _, BufMut as _, Bytes};
+use geminga_common::checksum::{Crc32c, crc32c};
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use prost::Message as _;
+use std::ops::Range;
 
 /// The size of an entry's header, whose contents the ledger protocol defines.
 pub const HEADER_LEN: usize = 32;
@@ -37,6 +39,13 @@ impl Entry {
         self.header[1]
     }
 
+    /// The indexes of its messages. It is empty in a compacted view.
+    #[must_use]
+    pub fn indexes(&self) -> Range<u64> {
+        let first = (&self.header[8..]).get_u64_le();
+        first..first.saturating_add((&self.header[4..]).get_u32_le().into())
+    }
+
     /// The broker's timestamp, in milliseconds since 1970.
     #[must_use]
     pub fn timestamp_ms(&self) -> u64 {
@@ -51,6 +60,28 @@ pub enum Frame {
     Entry(Entry),
     /// A whole ledger that stays in the cluster's object store.
     Offloaded(Offloaded),
+}
+
+impl Frame {
+    /// The position of its first entry.
+    #[must_use]
+    pub fn position(&self) -> Position {
+        match self {
+            Self::Entry(entry) => entry.position,
+            Self::Offloaded(offloaded) => Position::new(LedgerId(offloaded.ledger), EntryId(0)),
+        }
+    }
+
+    /// Identifies its contents.
+    #[must_use]
+    pub fn fingerprint(&self) -> Fingerprint {
+        let checksum = match self {
+            Self::Entry(entry) => Crc32c::new().update(&entry.header).update(&entry.payload).value(),
+            Self::Offloaded(offloaded) => crc32c(offloaded.key.as_bytes()),
+        };
+        let is_offloaded = matches!(self, Self::Offloaded(_));
+        Fingerprint { position: self.position().into(), checksum, is_offloaded }
+    }
 }
 
 /// Builds a body.
@@ -97,13 +128,39 @@ pub fn after(position: Position) -> Position {
     Position::new(position.ledger, EntryId(position.entry.0.saturating_add(1)))
 }
 
-/// Decodes a body. The payloads share its memory.
-pub fn decode(mut body: Bytes) -> Result<Vec<Frame>, FormatError> {
-    let (mut frames, mut next) = (Vec::new(), None);
-    while !body.is_empty() {
-        frames.extend(decode_one(&mut body, &mut next).ok_or(FormatError::Corrupt("invalid frame"))?);
+/// Encodes entries as a body.
+#[must_use]
+pub fn encode(entries: &[Entry]) -> Vec<u8> {
+    let mut writer = Writer::default();
+    writer.reserve(entries.iter().map(|entry| entry.payload.len()));
+    for entry in entries {
+        writer.entry(entry.position, &entry.header, &entry.payload);
     }
+    writer.body
+}
+
+/// Decodes a body. The payloads share its memory.
+pub fn decode(body: Bytes) -> Result<Vec<Frame>, FormatError> {
+    let mut frames = Vec::new();
+    visit(body, |frame| frames.push(frame))?;
     Ok(frames)
+}
+
+/// Returns the last frame of a body.
+pub fn last(body: Bytes) -> Result<Option<Frame>, FormatError> {
+    let mut last = None;
+    visit(body, |frame| last = Some(frame))?;
+    Ok(last)
+}
+
+fn visit(mut body: Bytes, mut take: impl FnMut(Frame)) -> Result<(), FormatError> {
+    let mut next = None;
+    while !body.is_empty() {
+        if let Some(frame) = decode_one(&mut body, &mut next).ok_or(FormatError::Corrupt("invalid frame"))? {
+            take(frame);
+        }
+    }
+    Ok(())
 }
 
 fn decode_one(body: &mut Bytes, next: &mut Option<Position>) -> Option<Option<Frame>> {
@@ -135,10 +192,14 @@ mod tests {
         Entry { position, header: [9; HEADER_LEN], payload: vec![7; size].into() }
     }
 
-    fn encode(entries: &[Entry]) -> Vec<u8> {
-        let mut writer = Writer::default();
-        entries.iter().for_each(|it| writer.entry(it.position, &it.header, &it.payload));
-        writer.body
+    #[test]
+    fn a_fingerprint_covers_the_header_and_the_payload_of_the_last_frame() {
+        let of = |entries: &[Entry]| last(encode(entries).into()).unwrap().map(|frame| frame.fingerprint());
+        let checksum = crc32c(&[&[9; HEADER_LEN][..], &[7, 7]].concat());
+        let position = entry(3, 5, 2).position.into();
+        let expected = Fingerprint { position, checksum, is_offloaded: false };
+        assert_eq!(of(&[entry(3, 4, 1), entry(3, 5, 2)]), Some(expected));
+        assert_eq!(of(&[]), None);
     }
 
     #[test]

@@ -279,6 +279,24 @@ pub struct Chunk {
     /// The lost entries in this chunk and in earlier ones.
     #[prost(message, repeated, tag = "3")]
     pub lost: Vec<Lost>,
+    /// The last frame in this chunk or in an earlier one. Release 0.3 neither writes nor needs it.
+    #[prost(message, optional, tag = "4")]
+    pub last_frame: Option<Fingerprint>,
+}
+
+/// Identifies a frame. If a topic has the same frame at the same position, it has the same history up to there, because
+/// an entry's header has its time, its message index and its offset in the ledger.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Fingerprint {
+    /// The position of the entry, or the start of the offloaded ledger.
+    #[prost(message, required, tag = "1")]
+    pub position: StoredPosition,
+    /// The CRC-32C of the entry's header and payload, or of the object's key.
+    #[prost(fixed32, tag = "2")]
+    pub checksum: u32,
+    /// Whether the frame refers to an offloaded ledger.
+    #[prost(bool, tag = "3")]
+    pub is_offloaded: bool,
 }
 
 /// Entries whose loss an operator has accepted. Empty entries take their place, and a restore hides those.

@@ -13,8 +13,10 @@ from e2e.kafka.clients import Record, numbered, pulsar_client
 from e2e.mqtt.clients import Mqtt
 from e2e.rocketmq.clients import Client, bodies
 from harness.names import unique
+from harness.presets import standalone, variables
 from harness.waiting import TIMEOUT_S, wait_until
 
+from .case import Case
 from .commands import Backups
 
 
@@ -98,17 +100,6 @@ def test_an_unfinished_restore_reserves_its_name_until_it_is_aborted(case):
     case.restore_copy("--abort")
     case.rest("PUT", f"namespaces/{case.copy}")
     assert case.rest("GET", f"persistent/{case.copy}") == []
-
-
-def test_a_backup_fails_if_it_needs_a_missing_file(case):
-    case.keep_messages()
-    case.publish(range(15))
-    first = case.back_up()
-    (chunk,) = case.backups.chunks()
-    chunk.unlink()
-    case.publish([15])
-    assert f"{chunk}: missing" in case.backups.refusal("create", f"--namespace={case.name}", "--keep=1")
-    assert [it["id"] for it in case.backups.run("list")] == [first["id"]]
 
 
 def test_a_new_directory_is_private_and_a_wrong_place_is_named(case, tmp_path):
@@ -263,3 +254,22 @@ def test_a_backup_protects_the_offloaded_objects_that_it_refers_to(case):
     shutil.move(moved, min(ledgers))
     case.backups.run("prune", "--keep=0")
     wait_until(lambda: not any(path.exists() for path in ledgers), "released objects are deleted")
+
+
+def test_a_backup_protects_no_objects_in_the_store_of_a_tenant(binary, tmp_path):
+    server = standalone(binary, tmp_path)
+    store = f'{{ name = "own", tenants = ["tenant*"], url = "file://{tmp_path}/own" }}'
+    server.config.write_text(server.config.read_text().replace("offload = {", f"offload = {{ stores = [{store}],"))
+    server.environment |= variables("standalone_offload", removal_grace_s="0", settle_s="1", sweep_interval_s="1")
+    with server, Case(server, tmp_path / "backups") as case:
+        case.keep_messages()
+        last = case.publish(range(35))[-1]
+        case.rest("PUT", f"persistent/{case.name}/t/offload", {"ledgerId": last.ledger_id(), "entryId": 0})
+        wait_until(lambda: case.rest("GET", f"persistent/{case.name}/t/offload")["status"] == "SUCCESS", "offloading")
+        objects = list(tmp_path.glob("own/*/*/*/*/*"))
+        assert objects
+        case.back_up("--refer-to-offloaded")
+        case.rest("DELETE", f"persistent/{case.name}/t?force=true")
+        wait_until(lambda: not any(path.exists() for path in objects), "the objects are deleted")
+        case.restore_copy()
+        assert case.numbers(case.copy) == list(range(35))

@@ -2,6 +2,7 @@
 
 use crate::credentials::{Credentials, Login, read_token};
 use crate::error::coded;
+use crate::liveness::Liveness;
 use crate::refusal::Refusal;
 use crate::resource::Resource;
 use anyhow::{Result, ensure};
@@ -29,9 +30,19 @@ const FRAME_BYTES_MAX: usize = 96 << 20;
 /// An open WebSocket.
 pub(crate) type Socket = WebSocketStream<reqwest::Upgraded>;
 
+/// What ends a request that gets no answer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Patience {
+    /// Its timeout.
+    Timeout,
+    /// Also a broker that fails a probe. Later requests then avoid that broker.
+    WhileAlive,
+}
+
 /// A client for the REST API of a cluster, starting at one broker.
 pub struct Client {
     http: reqwest::Client,
+    liveness: Liveness,
     credentials: Credentials,
     /// Whether this is the source of an import, which has its own flags.
     is_source: bool,
@@ -61,7 +72,9 @@ impl Client {
             builder.tls_certs_only([])
         };
         let url = url.trim_end_matches('/').to_owned();
-        Ok(Self { http: builder.build()?, credentials: credentials.clone(), is_source: false, url })
+        let http = builder.build()?;
+        let liveness = Liveness::new(http.clone(), url.clone());
+        Ok(Self { http, liveness, credentials: credentials.clone(), is_source: false, url })
     }
 
     /// A client for the source of an import. It never sends the token in the environment, which is the target's.
@@ -89,7 +102,7 @@ impl Client {
 
     /// Sends a request without a body, and ignores the body of the answer.
     pub(crate) async fn call(&self, method: Method, resource: &Resource) -> Result<()> {
-        self.send(method, resource, &|request| request).await.map(drop)
+        self.send(method, resource, Patience::Timeout, &|request| request).await.map(drop)
     }
 
     /// Sends a JSON body, and ignores the body of the answer.
@@ -113,7 +126,17 @@ impl Client {
         self.parse(resource, &self.fetch(method, resource, Some(body)).await?)
     }
 
-    /// Sends a binary body, which `body` makes again after a redirect, and returns that of the answer.
+    /// Lets [`Self::transfer`] continue with another broker if the first one fails.
+    pub(crate) async fn learn_brokers(&self) {
+        let scheme = self.url.split("://").next().unwrap_or_default();
+        let addresses: Vec<String> = self.get(&Resource::cluster("brokers")).await.unwrap_or_default();
+        for url in addresses.iter().filter_map(|address| Url::parse(&format!("{scheme}://{address}")).ok()) {
+            self.liveness.add_broker(&url);
+        }
+    }
+
+    /// Sends a binary body, which `body` makes again after a redirect, and returns that of the answer. It fails within
+    /// seconds if the broker freezes, however long the timeout is.
     pub(crate) async fn transfer(
         &self,
         (method, resource): (Method, &Resource),
@@ -121,14 +144,13 @@ impl Client {
         body: &(dyn Fn() -> reqwest::Body + Sync),
     ) -> Result<bytes::Bytes> {
         const RESERVED_MAX: u64 = 64 << 20;
-        let mut response =
-            self.send(method, resource, &|request| request.timeout(timeout).body(body())).await?;
+        let mut response = self
+            .send(method, resource, Patience::WhileAlive, &|request| request.timeout(timeout).body(body()))
+            .await?;
         let url = response.url().clone();
         // `Response::bytes` would keep all pieces until the last has arrived, and need twice the memory.
         let mut bytes = Vec::with_capacity(response.content_length().unwrap_or(0).min(RESERVED_MAX) as usize);
-        while let Some(piece) =
-            response.chunk().await.map_err(|error| not_answered(error, &url, self.is_source))?
-        {
+        while let Some(piece) = self.wait(&url, Patience::WhileAlive, response.chunk()).await? {
             bytes.extend_from_slice(&piece);
         }
         Ok(bytes.into())
@@ -141,7 +163,7 @@ impl Client {
                 .header(header::SEC_WEBSOCKET_VERSION, "13")
                 .header(header::SEC_WEBSOCKET_KEY, generate_key())
         };
-        let response = self.send(Method::GET, resource, &handshake).await?;
+        let response = self.send(Method::GET, resource, Patience::Timeout, &handshake).await?;
         let stream = response.upgrade().await.map_err(|_| self.unexpected(resource))?;
         let config = WebSocketConfig::default()
             .max_message_size(Some(FRAME_BYTES_MAX))
@@ -155,9 +177,10 @@ impl Client {
         &self,
         method: Method,
         resource: &Resource,
+        patience: Patience,
         complete: &(dyn Fn(RequestBuilder) -> RequestBuilder + Sync),
     ) -> Result<Response> {
-        let mut url = Url::parse(&format!("{}{}", self.url, resource.target()?))?;
+        let mut url = Url::parse(&format!("{}{}", self.liveness.entry(), resource.target()?))?;
         for _ in 0..=REDIRECTS_MAX {
             let request = complete(self.http.request(method.clone(), url.clone()));
             let request = match self.login()? {
@@ -165,7 +188,7 @@ impl Client {
                 Some(Login::Basic { user, password }) => request.basic_auth(user, Some(password)),
                 None => request,
             };
-            let response = request.send().await.map_err(|error| not_answered(error, &url, self.is_source))?;
+            let response = self.wait(&url, patience, request.send()).await?;
             let location =
                 response.headers().get(header::LOCATION).and_then(|to| url.join(to.to_str().ok()?).ok());
             match (response.status(), location) {
@@ -176,6 +199,7 @@ impl Client {
                          on all brokers",
                         Code::TLS_HANDSHAKE
                     );
+                    self.liveness.add_broker(&to);
                     url = to;
                 }
                 (status, _) if status.is_success() || status.is_informational() => return Ok(response),
@@ -190,6 +214,28 @@ impl Client {
         Err(coded(Code::NOT_OWNER, text))
     }
 
+    /// Waits for one step of a request to `url`.
+    async fn wait<T>(
+        &self,
+        url: &Url,
+        patience: Patience,
+        step: impl Future<Output = reqwest::Result<T>>,
+    ) -> Result<T> {
+        let is_probed = patience == Patience::WhileAlive;
+        let result = tokio::select! {
+            biased;
+            result = step => result.map_err(|error| not_answered(error, url, self.is_source)),
+            () = self.liveness.until_silent(url), if is_probed => {
+                let origin = url.origin().ascii_serialization();
+                Err(coded(Code::TIMED_OUT, format_args!("{origin} has stopped answering")))
+            }
+        };
+        if is_probed && result.is_err() {
+            self.liveness.avoid(url).await;
+        }
+        result
+    }
+
     /// Sends a request, and reads the body of the answer. An empty one becomes `null`, because that is how the API
     /// reports an unset policy.
     async fn fetch(&self, method: Method, resource: &Resource, json: Option<Vec<u8>>) -> Result<Vec<u8>> {
@@ -197,7 +243,7 @@ impl Client {
             Some(json) => request.header(header::CONTENT_TYPE, "application/json").body(json.clone()),
             None => request,
         };
-        let response = self.send(method, resource, &complete).await?;
+        let response = self.send(method, resource, Patience::Timeout, &complete).await?;
         let url = response.url().clone();
         let body = response.bytes().await.map_err(|error| not_answered(error, &url, self.is_source))?;
         Ok(if body.is_empty() { b"null".into() } else { body.into() })

@@ -11,6 +11,7 @@
 //! | `consume`, `sink` | consuming, and the lines that it writes |
 //! | `context`, `credentials`, `session` | where to connect, and as whom |
 //! | `client`, `resource`, `socket`, `refusal`, `error` | HTTP, REST paths, WebSockets and their errors |
+//! | `liveness` | whether a broker still answers during a long request |
 //! | `partitions` | requests on all partitions of a topic |
 //! | `confirm` | dry runs and confirmations, with the number of messages at stake |
 //! | `output`, `progress`, `units`, `position` | tables, progress bars, and values as people write them |
@@ -26,6 +27,7 @@ mod credentials;
 mod error;
 mod import;
 mod input;
+mod liveness;
 mod output;
 mod partitions;
 mod policy;

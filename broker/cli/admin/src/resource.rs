@@ -10,7 +10,7 @@ use std::fmt::Display;
 #[derive(Clone, Debug)]
 pub struct Resource {
     pub(crate) path: String,
-    query: String,
+    pub(crate) query: String,
     /// For example `topic persistent://public/default/orders`.
     pub(crate) label: String,
     /// The code of a 404 response.

@@ -6,10 +6,12 @@
 //! | `snapshot` | the three rounds in which a bundle's owner takes its snapshot |
 //! | `records` | the metadata records of namespaces and tenants, in both directions |
 //! | `restore` | [`Restore`]: the steps that create a namespace |
+//! | `age_limits` | the retention times and TTLs of a restored namespace |
 //! | `upload` | [`Upload`]: turns frames into ledgers |
 //! | `cursors` | the cursor logs of a restored namespace |
 //! | `errors` | conversions to [`crate::TopicError`] |
 
+mod age_limits;
 mod cursors;
 mod errors;
 mod records;

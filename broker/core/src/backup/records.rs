@@ -1,5 +1,6 @@
 //! Reads the metadata records for a backup, and adapts them to another cluster and name.
 
+use super::age_limits;
 use super::errors::{invalid, of_metadata, unreadable};
 use crate::error::TopicError;
 use crate::storage::Storage;
@@ -120,6 +121,11 @@ pub(super) async fn restore_cluster(topics: &Topics, request: &RestoreCluster) -
     Ok(())
 }
 
+fn stored_policies(request: &RestoreNamespace) -> Result<Policies, TopicError> {
+    let record = request.image.records.iter().find(|it| it.kind == i32::from(RecordKind::Namespace));
+    decode(&record.ok_or_else(|| invalid("no policies"))?.value).map_err(invalid)
+}
+
 /// The policies of a restored namespace. It is not replicated to other clusters.
 pub(super) fn policies(
     request: &RestoreNamespace,
@@ -129,8 +135,7 @@ pub(super) fn policies(
     fn rename<V>(rates: &mut BTreeMap<String, V>, (old, new): (&str, &str)) {
         *rates = rates.remove(old).map(|rate| (new.to_owned(), rate)).into_iter().collect();
     }
-    let record = request.image.records.iter().find(|it| it.kind == i32::from(RecordKind::Namespace));
-    let mut it: Policies = decode(&record.ok_or_else(|| invalid("no policies"))?.value).map_err(invalid)?;
+    let mut it = stored_policies(request)?;
     let clusters = (request.cluster.as_str(), cluster);
     rename(&mut it.cluster_dispatch_rate, clusters);
     rename(&mut it.topic_dispatch_rate, clusters);
@@ -158,6 +163,9 @@ pub(super) fn topic_settings(request: &RestoreNamespace, stored: &[u8]) -> Resul
     (it.mirror, it.policies.replication_clusters) = (None, None);
     if request.uses_default_storage {
         (it.policies.persistence, it.policies.offload) = (None, None);
+    }
+    if request.keeps_expired {
+        age_limits::lift_in_topic(&mut it, stored_policies(request)?.retention_policies);
     }
     Ok(it)
 }

@@ -2,13 +2,13 @@
 
 use super::errors::{invalid, of_catalog, of_metadata, unreadable};
 use super::upload::Upload;
-use super::{cursors, records};
+use super::{age_limits, cursors, records};
 use crate::error::TopicError;
 use crate::format::RestoredNamespace;
 use crate::topics::Topics;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use geminga_bookie_client::ledgers::Ledgers as _;
-use geminga_broker_backup::calls::{CANCELLED, Imported, RestoreNamespace, RestoreStatus};
+use geminga_broker_backup::calls::{CANCELLED, Checked, Imported, RestoreNamespace, RestoreStatus};
 use geminga_broker_backup::image::{RecordKind, TopicImage, View};
 use geminga_broker_catalog::{Persistence, Policies, RestoreRecord, Restores, TopicRecord, decode};
 use geminga_broker_cluster::ownership::encode_epoch;
@@ -80,7 +80,18 @@ impl<'a> Restore<'a> {
     }
 
     fn policies(self, request: &RestoreNamespace) -> Result<Policies, TopicError> {
-        records::policies(request, self.name, &self.topics.context.config.cluster)
+        let context = &self.topics.context;
+        let mut policies = records::policies(request, self.name, &context.config.cluster)?;
+        if request.keeps_expired {
+            age_limits::lift_in_namespace(&mut policies, &context.namespaces.settings().get().topic_defaults);
+        }
+        Ok(policies)
+    }
+
+    /// Says at which ages the restored messages will expire.
+    pub fn check(self, request: &RestoreNamespace) -> Result<Checked, TopicError> {
+        let topics = age_limits::of_topics(self.topics, request, self.name, self.policies(request)?)?;
+        Ok(Checked { topics, knows_age_limits: true })
     }
 
     /// Reserves the name, and writes the records of topics and schemas. It replaces an unused namespace.

@@ -57,7 +57,21 @@ impl PolicyResolver {
     }
 
     pub(crate) fn resolve(&self, name: &TopicName) -> TopicPolicies {
-        let records = Records::of(&self.namespaces, name);
+        self.resolve_records(name, &Records::of(&self.namespaces, name))
+    }
+
+    /// The policies that a topic would have with these records.
+    pub(crate) fn preview(
+        &self,
+        name: &TopicName,
+        topic: Option<Arc<catalog::TopicRecord>>,
+        namespace: Arc<Policies>,
+    ) -> TopicPolicies {
+        let broker = self.namespaces.settings().get();
+        self.resolve_records(name, &Records { topic, namespace: Some(namespace), broker })
+    }
+
+    fn resolve_records(&self, name: &TopicName, records: &Records) -> TopicPolicies {
         let levels = records.levels();
         let auto_create = levels.first(
             |t| t.auto_subscription_creation,

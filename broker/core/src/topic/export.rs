@@ -38,7 +38,7 @@ pub(crate) async fn state(handle: &TopicHandle, id: u64) -> Result<(State, u64),
 /// Reads the head and the body of one chunk.
 pub(crate) async fn chunk(handle: &TopicHandle, read: Read) -> Result<(Chunk, Vec<u8>), TopicError> {
     let (topic, mut out) = (handle.resume(Message::Reader), Writer::default());
-    let mut chunk = Chunk { start: read.start, end: read.start, lost: Vec::new() };
+    let mut chunk = Chunk { start: read.start, end: read.start, ..Chunk::default() };
     if read.is_view {
         chunk.end = view(&topic, read, &mut out).await?.into();
         return Ok((chunk, out.body));
@@ -92,7 +92,10 @@ fn step(topic: &mut TopicState, read: Read, (from, bytes): (Position, usize), re
         Err(error) => return reply.send(Err(error)),
     };
     let Some(cluster) = cluster else {
-        let outcome = ledgers.read(from, ReadLimit { entries: usize::MAX, bytes }, ReadClass::CatchUp);
+        let end = read.end.get();
+        let entries =
+            if from.ledger == end.ledger { (end.entry.0 - from.entry.0) as usize } else { usize::MAX };
+        let outcome = ledgers.read(from, ReadLimit { entries, bytes }, ReadClass::CatchUp);
         return topic.after_read(outcome, |result| reply.send(Ok(Step::Read(result))));
     };
     let (state, from) = (ledgers.state(), ledgers.clamp(from));

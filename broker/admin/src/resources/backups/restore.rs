@@ -65,7 +65,7 @@ async fn begin(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult<S
             RestError { reason: format!("{}. {advice}", error.reason.trim_end_matches('.')), ..error }
         })?;
     }
-    answer(if request.is_check { Ok(()) } else { restore.begin(&request).await })
+    if request.is_check { answer(restore.check(&request)) } else { answer(restore.begin(&request).await) }
 }
 
 async fn finish(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult<Sealed> {

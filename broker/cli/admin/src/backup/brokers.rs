@@ -8,7 +8,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use geminga_broker_backup::file::{self, Body};
 use geminga_common::error::Code;
-use geminga_common::names::{NamespaceName, percent_encode};
+use geminga_common::names::NamespaceName;
 use prost::Message;
 use reqwest::Method;
 use std::time::Duration;
@@ -19,7 +19,10 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// A namespace, or one of its topics, below `backup` or `restore`.
 pub(super) fn resource(root: &str, namespace: &NamespaceName, topic: Option<&str>) -> Resource {
     let resource = Resource::of_namespace(&format!("{root}/namespaces"), namespace);
-    topic.into_iter().fold(resource, |it, topic| it.at(percent_encode(topic)))
+    match topic {
+        Some(topic) => Resource { label: format!("topic {namespace}/{topic}"), ..resource.named(topic) },
+        None => resource,
+    }
 }
 
 /// Sends a request once, and returns the head and the body of the answer.

@@ -2,8 +2,9 @@
 
 use super::create::Backup;
 use super::entries::Entries;
+use super::prune;
 use super::repository::{Repository, directory_of};
-use super::{prune, verify};
+use super::verify::Verification;
 use crate::error::coded;
 use crate::output::Column;
 use crate::session::Session;
@@ -30,7 +31,7 @@ pub enum Verb {
         /// Refer to offloaded ledgers instead of copying them, and protect their objects from deletion.
         #[arg(long)]
         refer_to_offloaded: bool,
-        /// Afterwards, delete all but this many backups.
+        /// Afterwards, delete all but this many backups. The new one is verified first.
         #[arg(long, value_name = "COUNT")]
         keep: Option<NonZeroUsize>,
     },
@@ -43,7 +44,8 @@ pub enum Verb {
         #[command(flatten)]
         source: Source,
     },
-    /// Delete the oldest backups, and release the offloaded objects that only they refer to.
+    /// Delete the oldest backups, and release the offloaded objects that only they refer to. The newest backup is verified
+    /// first.
     Prune {
         #[command(flatten)]
         place: Place,
@@ -130,7 +132,7 @@ impl Source {
         let mut store = manifest.cluster.store.clone().unwrap_or_default();
         store.url = self.offload_url.clone().unwrap_or(store.url);
         store.endpoint = self.offload_endpoint.clone().unwrap_or(store.endpoint);
-        Entries::new(repository, store)
+        Entries::new(repository, Some(store))
     }
 }
 
@@ -160,11 +162,8 @@ impl Verb {
         match self {
             Self::Create { place, scope, refer_to_offloaded, keep } => {
                 let repository = place.create()?;
-                let (id, it) =
-                    Backup::start(client, &repository, scope.text(), refer_to_offloaded).await?.run().await?;
-                if let Some(keep) = keep {
-                    prune::run(client, &repository, keep.get()).await?;
-                }
+                let backup = Backup::start(client, &repository, scope.text(), refer_to_offloaded).await?;
+                let (id, it) = backup.run(keep).await?;
                 out.show(&describe(&id, &it), || {
                     let (all, copied) = (size(&it.bytes.into()), size(&it.copied_bytes.into()));
                     format!("Created backup {id}: {} with {all}; copied {copied}", plural(it.topics, "topic"))
@@ -182,14 +181,21 @@ impl Verb {
                 let id = repository.select(source.backup.as_ref()).await?.pop().unwrap_or_default();
                 let (manifest, _) = (repository.manifest(&id).await?, repository.settings().await?);
                 let all: Vec<_> = (0..manifest.cluster.namespaces.len()).collect();
-                let entries = verify::run(&source.entries(&repository, &manifest), &id, &all).await?;
+                let entries = Verification::of(&source.entries(&repository, &manifest), &id, &all)
+                    .await?
+                    .into_result()?;
                 out.done(format_args!(
                     "Backup {id} is intact: {}, {entries} entries",
                     plural(manifest.topics, "topic")
                 ))
             }
             Self::Prune { place, keep } => {
-                let deleted = prune::run(client, &place.open()?, keep).await?;
+                let repository = place.open()?;
+                let backups = repository.backups().await?;
+                if let Some(newest) = backups.last().filter(|_| (1..backups.len()).contains(&keep)) {
+                    Verification::of_files(&repository, newest).await?.into_result()?;
+                }
+                let deleted = prune::run(client, &repository, keep).await?;
                 out.done(format_args!("Deleted {}", plural(deleted as u64, "backup")))
             }
         }

@@ -1,10 +1,11 @@
 //! Takes a backup: holds its scope, takes a snapshot, copies the entries, and writes the manifest last.
 
 use super::brokers::{call, exchange, resource};
-use super::copy::Copy;
-use super::repository::{Repository, log_chunks, streams, view_chunks};
+use super::copy::{Copy, Earlier};
+use super::repository::{Repository, log_chunks, streams, topic_directory, view_chunks};
 use super::tally::Tally;
-use super::{CONCURRENCY, snapshot};
+use super::verify::Verification;
+use super::{CONCURRENCY, prune, snapshot};
 use crate::client::Client;
 use crate::error::coded;
 use crate::output::note;
@@ -22,7 +23,8 @@ use geminga_common::names::NamespaceName;
 use geminga_common::rng::Rng;
 use reqwest::{Method, StatusCode};
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::num::NonZeroUsize;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// A hold expires after two minutes.
@@ -39,6 +41,39 @@ pub(super) struct Backup<'a> {
     hold: Resource,
     /// The last namespace whose entries are copied.
     copied: RefCell<String>,
+}
+
+/// What a backup can reuse.
+struct Existing {
+    /// The topics of the latest backup by their directories, without their cursors.
+    topics: HashMap<String, TopicImage>,
+    /// The names of the chunks that are corrupt or missing.
+    damaged: BTreeSet<String>,
+}
+
+impl Existing {
+    async fn in_place(repository: &Repository) -> Result<Self> {
+        let mut topics = HashMap::new();
+        if let Some(latest) = repository.backups().await?.pop() {
+            let take = |image: NamespaceImage| {
+                for topic in image.topics {
+                    let outline = TopicImage { cursors: Vec::new(), transactions: Vec::new(), ..topic };
+                    topics.insert(topic_directory(&outline), outline);
+                }
+            };
+            repository.intact_namespaces(&latest, take).await?;
+        }
+        let mut damaged = repository.missing_chunks(topics.values()).await?;
+        damaged.extend(repository.marked_chunks().await?);
+        Ok(Self { topics, damaged })
+    }
+}
+
+/// Whether both logs end with the same entry. After a rollback, an entry in the same position has a later time.
+fn has_same_end(old: &TopicImage, new: &TopicImage) -> bool {
+    old.log.end == new.log.end
+        && old.next_index == new.next_index
+        && old.last_timestamp_ms == new.last_timestamp_ms
 }
 
 fn flags(settings: &Settings) -> String {
@@ -78,6 +113,7 @@ impl<'a> Backup<'a> {
     ) -> Result<Self> {
         // A wrong address or name must not fix the settings of a new place.
         cluster(client, &scope).await?;
+        client.learn_brokers().await;
         let mut rng = Rng::from_system();
         let wanted = Settings { id: rng.next_u64() >> 1, scope, refers_to_offloaded };
         let settings = repository.initialize(&wanted).await?;
@@ -92,8 +128,29 @@ impl<'a> Backup<'a> {
         Ok(Self { client, repository, settings, hold, copied: RefCell::default() })
     }
 
-    /// Returns the id and the manifest of the new backup.
-    pub(super) async fn run(&self) -> Result<(String, Manifest)> {
+    /// Takes a backup, and then deletes all but `keep` backups. Returns the id and the manifest of the new one.
+    pub(super) async fn run(&self, keep: Option<NonZeroUsize>) -> Result<(String, Manifest)> {
+        let repository = self.repository;
+        let count = repository.backups().await?.len();
+        let (mut id, mut manifest) = self.take().await?;
+        if keep.is_some_and(|keep| count >= keep.get())
+            && !Verification::of_files(repository, &id).await?.is_intact()
+        {
+            note("The new backup has damaged files. Taking it again");
+            let (damaged, copied_bytes) = (id, manifest.copied_bytes);
+            (id, manifest) = self.take().await?;
+            manifest.copied_bytes += copied_bytes;
+            repository.remove_manifest(&damaged).await?;
+            Verification::of_files(repository, &id).await?.into_result()?;
+        }
+        if let Some(keep) = keep {
+            prune::run(self.client, repository, keep.get()).await?;
+        }
+        Ok((id, manifest))
+    }
+
+    async fn take(&self) -> Result<(String, Manifest)> {
+        let marked = self.repository.marked_chunks().await?;
         let mut attempts = 1..ATTEMPTS;
         let result = loop {
             self.copied.take();
@@ -113,7 +170,11 @@ impl<'a> Backup<'a> {
             }
         };
         let _expires_anyway = exchange::<()>(self.client, (Method::DELETE, &self.hold), &()).await;
-        result
+        let backup = result?;
+        for name in &marked {
+            self.repository.unmark(name).await?;
+        }
+        Ok(backup)
     }
 
     async fn put_hold(&self, is_renewal: bool) -> Result<()> {
@@ -141,7 +202,11 @@ impl<'a> Backup<'a> {
         topics.for_each(|it| it.is_protected &= self.settings.refers_to_offloaded);
         self.protect(&images).await?;
         let copied_bytes = self.copy_all(&mut images).await?;
-        self.repository.check_chunks(images.iter().flat_map(|it| &it.topics)).await?;
+        if let Some(name) =
+            self.repository.missing_chunks(images.iter().flat_map(|it| &it.topics)).await?.first()
+        {
+            return Err(self.repository.damaged(name, "deleted during the backup. Repeat the command"));
+        }
         // A concurrent `prune` does not know this backup's topics yet.
         self.protect(&images).await?;
         // If the hold has lapsed, the chunks may lack entries that were trimmed since the snapshot.
@@ -179,30 +244,18 @@ impl<'a> Backup<'a> {
         Ok(())
     }
 
-    /// The streams of the latest backup, by their directories.
-    async fn earlier_streams(&self) -> Result<HashMap<String, Stream>> {
-        let Some(id) = self.repository.backups().await?.pop() else { return Ok(HashMap::new()) };
-        let (count, mut found) =
-            (self.repository.manifest(&id).await?.cluster.namespaces.len(), HashMap::new());
-        let mut images =
-            stream::iter(0..count).map(|nth| self.repository.namespace(&id, nth)).buffered(CONCURRENCY);
-        while let Some(image) = images.try_next().await? {
-            found
-                .extend(image.topics.iter().flat_map(streams).map(|(directory, it)| (directory, it.clone())));
-        }
-        Ok(found)
-    }
-
     /// Returns the bytes that it has written.
     async fn copy_all(&self, images: &mut [NamespaceImage]) -> Result<u64> {
         let all = images.iter().flat_map(|it| &it.topics).flat_map(streams);
         let (tally, mut written) = (Tally::new("Backed up", all.map(|it| it.1.bytes).sum()), 0);
-        let earlier = self.earlier_streams().await?;
+        let existing = Existing::in_place(self.repository).await?;
         for image in images {
             let namespace = NamespaceName::parse(&image.name)?;
             let copy = async |mut topic: TopicImage| {
-                let copied =
-                    unless(StatusCode::NOT_FOUND, self.copy(&namespace, &mut topic, &earlier, &tally).await)?;
+                let copied = unless(
+                    StatusCode::NOT_FOUND,
+                    self.copy(&namespace, &mut topic, &existing, &tally).await,
+                )?;
                 if copied.is_none() {
                     note(format_args!(
                         "Leaving out {namespace}/{}, which was deleted during the backup",
@@ -226,22 +279,38 @@ impl<'a> Backup<'a> {
         &self,
         namespace: &NamespaceName,
         topic: &mut TopicImage,
-        earlier: &HashMap<String, Stream>,
+        existing: &Existing,
         tally: &Tally,
     ) -> Result<u64> {
+        let resource = resource("backup", namespace, Some(&topic.name));
         let read = Read { topic: topic.id, refers_to_offloaded: topic.is_protected, ..Read::default() };
-        let (resource, directory) = (resource("backup", namespace, Some(&topic.name)), log_chunks(topic));
-        let log =
-            Copy { client: self.client, topic: &resource, read, repository: self.repository, directory };
-        let (mut written, view_directory) = (0, topic.view.as_ref().map(|it| view_chunks(topic, &it.stream)));
+        let copy = |stream: &Stream, directory, read| Copy {
+            client: self.client,
+            topic: &resource,
+            read: Read { start: stream.start, end: stream.end, ..read },
+            repository: self.repository,
+            directory,
+            damaged: &existing.damaged,
+            share: tally.share(stream.bytes),
+            written: 0,
+        };
+        let old = existing.topics.get(&topic_directory(topic));
+        let is_unchanged = old.is_some_and(|old| has_same_end(old, topic));
+        let mut written = 0;
+        let view_directory = topic.view.as_ref().map(|view| view_chunks(topic, &view.stream));
         if let Some((view, directory)) = topic.view.as_mut().zip(view_directory) {
-            let (copy, share) = (
-                Copy { read: Read { is_view: true, ..read }, directory, ..log },
-                tally.share(view.stream.bytes),
-            );
-            written += copy.run(&mut view.stream, earlier.get(&copy.directory), share).await?;
+            let old_view =
+                old.and_then(|old| old.view.as_ref()).filter(|old| old.stream.start == view.stream.start);
+            let earlier = old_view.map(|old| Earlier {
+                stream: &old.stream,
+                is_unchanged: is_unchanged
+                    && old.summary == view.summary
+                    && old.stream.bytes == view.stream.bytes,
+            });
+            let read = Read { is_view: true, refers_to_offloaded: false, ..read };
+            written += copy(&view.stream, directory, read).run(&mut view.stream, earlier).await?;
         }
-        let share = tally.share(topic.log.bytes);
-        Ok(written + log.run(&mut topic.log, earlier.get(&log.directory), share).await?)
+        let earlier = old.map(|old| Earlier { stream: &old.log, is_unchanged });
+        Ok(written + copy(&topic.log, log_chunks(topic), read).run(&mut topic.log, earlier).await?)
     }
 }

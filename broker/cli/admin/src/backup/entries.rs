@@ -38,13 +38,14 @@ impl<F: AsyncFnMut(Batch) -> Result<ControlFlow<()>>> Sink for F {}
 
 pub(super) struct Entries<'a> {
     pub(super) repository: &'a Repository,
-    address: ObjectStore,
+    /// The store of the offloaded ledgers. Without one, they are left out.
+    address: Option<ObjectStore>,
     /// Opened on first use, because it needs credentials.
     offloaded: OnceCell<Arc<dyn BlobStore>>,
 }
 
 impl<'a> Entries<'a> {
-    pub(super) fn new(repository: &'a Repository, address: ObjectStore) -> Self {
+    pub(super) fn new(repository: &'a Repository, address: Option<ObjectStore>) -> Self {
         Self { repository, address, offloaded: OnceCell::new() }
     }
 
@@ -61,7 +62,9 @@ impl<'a> Entries<'a> {
             return Ok(());
         }
         let first = match resumed {
-            Some(start) => self.repository.chunk_after(directory, stream, start).await?,
+            Some(start) => {
+                self.repository.chunk_after(directory, stream.first_chunk..stream.end_chunk, start).await?
+            }
             None => stream.first_chunk,
         };
         let read = async |number| {
@@ -118,8 +121,9 @@ impl<'a> Entries<'a> {
         end: Position,
         sink: &mut impl Sink,
     ) -> Result<ControlFlow<()>> {
+        let Some(address) = &self.address else { return Ok(ControlFlow::Continue(())) };
         if self.offloaded.get().is_none() {
-            _ = self.offloaded.set(open_store(self.address.clone())?);
+            _ = self.offloaded.set(open_store(address.clone())?);
         }
         let (key, ledger, state) =
             (&it.key, LedgerId(it.ledger), OffloadState::decode(&it.state).unwrap_or_default());
@@ -127,8 +131,7 @@ impl<'a> Entries<'a> {
         let (blobs, object) = found.ok_or_else(|| self.repository.damaged(key, "invalid reference"))?;
         let failed = |error: ObjectError| {
             let is_damage = matches!(error.code(), Code::OBJECT_MISSING | Code::OBJECT_DAMAGED);
-            let text =
-                format_args!("cannot read {}/{key}, to which the backup refers: {error}", self.address.url);
+            let text = format_args!("cannot read {}/{key}, to which the backup refers: {error}", address.url);
             coded(if is_damage { Code::BACKUP_DAMAGED } else { error.code() }, text)
         };
         let footer =

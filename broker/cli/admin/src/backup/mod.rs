@@ -7,8 +7,9 @@
 //! | `create`, `snapshot`, `copy` | a new backup: its order of work, its snapshot, and its chunks |
 //! | `restore`, `upload` | a restore: its checks and its order of work, and the entries of one topic |
 //! | `point_in_time`, `deletion` | what `--until` checks and hides; the deletion for `--overwrite` and `--abort` |
+//! | `expiry` | the messages that have expired since their backup |
 //! | `verify`, `prune` | checking a backup; deleting old ones |
-//! | `repository` | the files in a directory or bucket |
+//! | `repository`, `damage` | the files in a directory or bucket, and the error for a damaged one |
 //! | `entries` | reads a stream of entries from chunks and offloaded objects |
 //! | `brokers`, `retry` | requests to the cluster, and their repetition |
 //! | `tally` | progress |
@@ -17,8 +18,10 @@ mod brokers;
 mod commands;
 mod copy;
 mod create;
+mod damage;
 mod deletion;
 mod entries;
+mod expiry;
 mod point_in_time;
 mod prune;
 mod repository;

@@ -2,12 +2,14 @@
 
 use super::CONCURRENCY;
 use super::brokers::call;
+use super::damage::skip_damaged;
 use super::repository::{NAMESPACES, Repository, TOPICS, streams, topic_directory};
 use crate::client::Client;
 use crate::resource::Resource;
 use anyhow::Result;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use geminga_broker_backup::calls::{Protection, Protections};
+use geminga_broker_backup::image::TopicImage;
 use reqwest::Method;
 use std::collections::HashMap;
 
@@ -29,21 +31,27 @@ impl Needed {
     async fn of(repository: &Repository, backups: Vec<String>) -> Result<Self> {
         let mut this = Self { newest_ms: u64::MAX, ..Self::default() };
         for id in &backups {
-            let manifest = repository.manifest(id).await?;
+            let Some(manifest) = skip_damaged(repository.manifest(id).await)? else { continue };
             this.newest_ms = manifest.began_ms;
-            for nth in 0..manifest.cluster.namespaces.len() {
-                for topic in repository.namespace(id, nth).await?.topics {
-                    for (directory, it) in streams(&topic) {
-                        this.chunks.entry(directory).or_insert((it.first_chunk, 0)).1 = it.end_chunk;
-                    }
-                    this.views.entry(topic_directory(&topic)).or_default();
-                    if topic.is_protected {
-                        this.objects.entry(topic.id).or_insert(topic.first_object);
-                    }
-                }
-            }
+            repository
+                .intact_namespaces(id, |image| image.topics.iter().for_each(|topic| this.add(topic)))
+                .await?;
         }
         Ok(Self { backups, ..this })
+    }
+
+    /// After a rollback, a later backup may start earlier.
+    fn add(&mut self, topic: &TopicImage) {
+        for (directory, stream) in streams(topic) {
+            let (first, end) = self.chunks.entry(directory).or_insert((u64::MAX, 0));
+            *first = stream.first_chunk.min(*first);
+            *end = stream.end_chunk.max(*end);
+        }
+        self.views.entry(topic_directory(topic)).or_default();
+        if topic.is_protected {
+            let first = self.objects.entry(topic.id).or_insert(u64::MAX);
+            *first = topic.first_object.min(*first);
+        }
     }
 
     fn includes(&self, name: &str) -> bool {
@@ -82,7 +90,7 @@ async fn views_of(repository: &Repository, backup: &str) -> Result<Vec<(String, 
     Ok(views)
 }
 
-/// Returns the number of backups that it has deleted.
+/// Returns the number of backups that it has deleted. The caller must have verified the newest one.
 pub(super) async fn run(client: &Client, repository: &Repository, keep: usize) -> Result<usize> {
     let (settings, mut old) = (repository.settings().await?, repository.backups().await?);
     let mut needed = Needed::of(repository, old.split_off(old.len().saturating_sub(keep))).await?;

@@ -1,4 +1,5 @@
-//! The files of all backups in one directory or bucket. None is changed after it is written.
+//! The files of all backups in one directory or bucket. None is changed after it is written, except that a corrupt
+//! chunk is replaced.
 //!
 //! | Name | Head |
 //! |---|---|
@@ -6,11 +7,14 @@
 //! | `backups/ID` | [`Manifest`]; written last |
 //! | `namespaces/ID/NUMBER` | [`NamespaceImage`], in the order of the manifest |
 //! | `topics/CREATED-TOPIC/log/NUMBER`, `topics/CREATED-TOPIC/view-LEDGER/NUMBER` | [`Chunk`]; shared by backups |
+//! | `damaged/NAME` | none; says that the next backup must replace the chunk `NAME` |
 
+use super::damage::{Damage, skip_damaged};
 use super::retry::persist;
 use crate::error::coded;
 use anyhow::Result;
 use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use geminga_broker_backup::file::{self, Body, FIXED_LEN, FormatError};
 use geminga_broker_backup::image::{
     Chunk, Manifest, NamespaceImage, ObjectStore, Repository as Settings, Stream, TopicImage,
@@ -22,13 +26,15 @@ use geminga_common::low_priority::LowPriorityPool;
 use geminga_offload::blob::{BlobError, BlobStore, StoreFuture, store};
 use geminga_offload::meters::Meters;
 use prost::Message;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
 use std::sync::Arc;
 
 const SETTINGS: &str = "repository";
 const MANIFESTS: &str = "backups/";
 pub(super) const NAMESPACES: &str = "namespaces/";
 pub(super) const TOPICS: &str = "topics/";
+const MARKS: &str = "damaged/";
 const PAGE: usize = 100_000;
 
 /// The directory that a place names, unless it is a bucket.
@@ -74,6 +80,12 @@ pub(super) fn chunk_name(directory: &str, number: u64) -> String {
     format!("{directory}/{number:012}")
 }
 
+/// The directory and the number of a chunk.
+pub(super) fn parse_chunk_name(name: &str) -> Option<(&str, u64)> {
+    let (directory, number) = name.rsplit_once('/').filter(|_| name.starts_with(TOPICS))?;
+    Some((directory, number.parse().ok()?))
+}
+
 fn namespace_name(backup: &str, nth: usize) -> String {
     format!("{NAMESPACES}{backup}/{nth:06}")
 }
@@ -94,10 +106,14 @@ impl Repository {
     }
 
     pub(super) fn damaged(&self, name: &str, why: impl std::fmt::Display) -> anyhow::Error {
-        coded(Code::BACKUP_DAMAGED, format_args!("the backup is damaged: {}/{name}: {why}", self.url))
+        Damage { name: name.to_owned(), text: format!("{}/{name}: {why}", self.url) }.into()
     }
 
     pub(super) fn unreadable(&self, name: &str, error: FormatError) -> anyhow::Error {
+        // A later release would also change the version of the files that lead to a chunk.
+        if matches!(error, FormatError::Corrupt(_)) || name.starts_with(TOPICS) {
+            return self.damaged(name, error);
+        }
         coded(error.code(), format_args!("cannot read the backup: {}/{name}: {error}", self.url))
     }
 
@@ -142,20 +158,28 @@ impl Repository {
         file::open_head(name, &start).map(Some).map_err(|error| self.unreadable(name, error))
     }
 
-    /// The number of a stream's first chunk that ends after a position.
+    /// Like [`Self::find_chunk`], for a chunk that must exist.
+    pub(super) async fn chunk_head(&self, directory: &str, number: u64) -> Result<Chunk> {
+        let name = chunk_name(directory, number);
+        self.find_chunk(&name).await?.ok_or_else(|| self.damaged(&name, "missing"))
+    }
+
+    /// The number of the first of these chunks that ends after a position.
     pub(super) async fn chunk_after(
         &self,
         directory: &str,
-        stream: &Stream,
+        mut chunks: Range<u64>,
         position: Position,
     ) -> Result<u64> {
-        let (mut low, mut high) = (stream.first_chunk, stream.end_chunk);
-        while low < high {
-            let name = chunk_name(directory, low.midpoint(high));
-            let chunk = self.find_chunk(&name).await?.ok_or_else(|| self.damaged(&name, "missing"))?;
-            if chunk.end.get() > position { high = low.midpoint(high) } else { low = low.midpoint(high) + 1 }
+        while !chunks.is_empty() {
+            let middle = chunks.start.midpoint(chunks.end);
+            if self.chunk_head(directory, middle).await?.end.get() > position {
+                chunks.end = middle;
+            } else {
+                chunks.start = middle + 1;
+            }
         }
-        Ok(low)
+        Ok(chunks.start)
     }
 
     /// Writes a file. Returns false if it existed.
@@ -182,28 +206,44 @@ impl Repository {
         Ok(page.into_iter().flatten().map(|it| it.key).collect())
     }
 
-    /// Fails unless all chunks of these topics exist. It reads none of them.
-    pub(super) async fn check_chunks(&self, topics: impl Iterator<Item = &TopicImage>) -> Result<()> {
+    /// The names of the chunks of these topics that do not exist. It reads no chunk.
+    pub(super) async fn missing_chunks(
+        &self,
+        topics: impl Iterator<Item = &TopicImage>,
+    ) -> Result<BTreeSet<String>> {
         let mut unseen: HashMap<_, _> = topics
             .flat_map(streams)
-            .map(|(directory, it)| (directory, it.first_chunk..it.end_chunk))
+            .map(|(directory, stream)| (directory, stream.first_chunk..stream.end_chunk))
             .collect();
+        let mut missing = BTreeSet::new();
         let mut names = self.list(TOPICS, None).await?;
         while let Some(last) = names.last() {
-            for (directory, number) in names.iter().filter_map(|it| it.rsplit_once('/')) {
-                if let Some(range) = unseen.get_mut(directory).filter(|it| number.parse() == Ok(it.start)) {
-                    range.start += 1;
+            for (directory, number) in names.iter().filter_map(|name| parse_chunk_name(name)) {
+                if let Some(range) = unseen.get_mut(directory).filter(|range| range.contains(&number)) {
+                    missing.extend((range.start..number).map(|skipped| chunk_name(directory, skipped)));
+                    range.start = number + 1;
                 }
             }
             names = self.list(TOPICS, Some(last)).await?;
         }
-        match unseen.iter().find(|(_, range)| !range.is_empty()) {
-            Some((directory, range)) => Err(self.damaged(
-                &chunk_name(directory, range.start),
-                "missing. Take the next backup in a new place",
-            )),
-            None => Ok(()),
+        for (directory, range) in unseen {
+            missing.extend(range.map(|number| chunk_name(&directory, number)));
         }
+        Ok(missing)
+    }
+
+    /// Tells the next backup to replace a chunk.
+    pub(super) async fn mark_damaged(&self, chunk: &str) -> Result<()> {
+        self.create(&format!("{MARKS}{chunk}"), &(), &Body::default()).await.map(drop)
+    }
+
+    /// The chunks that are marked as damaged. If there are more than a page, the others follow once these are unmarked.
+    pub(super) async fn marked_chunks(&self) -> Result<BTreeSet<String>> {
+        Ok(self.list(MARKS, None).await?.iter().map(|name| name[MARKS.len()..].to_owned()).collect())
+    }
+
+    pub(super) async fn unmark(&self, chunk: &str) -> Result<()> {
+        self.remove(&format!("{MARKS}{chunk}")).await
     }
 
     /// Removes the temporary files that an interrupted backup has left in a directory.
@@ -254,6 +294,23 @@ impl Repository {
 
     pub(super) async fn namespace(&self, backup: &str, nth: usize) -> Result<NamespaceImage> {
         Ok(self.read(&namespace_name(backup, nth)).await?.0)
+    }
+
+    /// Passes on the namespaces of a backup whose files are intact.
+    pub(super) async fn intact_namespaces(
+        &self,
+        backup: &str,
+        mut take: impl FnMut(NamespaceImage),
+    ) -> Result<()> {
+        let Some(manifest) = skip_damaged(self.manifest(backup).await)? else { return Ok(()) };
+        let reads = (0..manifest.cluster.namespaces.len()).map(|nth| self.namespace(backup, nth));
+        let mut images = stream::iter(reads).buffered(super::CONCURRENCY);
+        while let Some(result) = images.next().await {
+            if let Some(image) = skip_damaged(result)? {
+                take(image);
+            }
+        }
+        Ok(())
     }
 
     /// Stores a backup whose chunks are stored.

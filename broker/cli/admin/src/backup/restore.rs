@@ -1,24 +1,26 @@
 //! `geminga restore`: checks all target namespaces first, and then restores one after the other.
 
+use super::CONCURRENCY;
 use super::brokers::{call, exchange, resource};
 use super::commands::{Place, Scope, Source};
 use super::deletion::delete;
 use super::entries::Entries;
+use super::expiry::Expiry;
 use super::point_in_time::{Hidden, PointInTime};
 use super::repository::Repository;
 use super::tally::Tally;
 use super::upload::Upload;
-use super::{CONCURRENCY, verify};
+use super::verify::{self, Verification};
 use crate::client::Client;
 use crate::error::coded;
 use crate::output::note;
 use crate::position::Position;
 use crate::resource::Resource;
 use crate::session::Session;
-use crate::units::plural;
+use crate::units::{now_ms, plural};
 use anyhow::Result;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use geminga_broker_backup::calls::{CANCELLED, RestoreCluster, RestoreNamespace, RestoreStatus};
+use geminga_broker_backup::calls::{CANCELLED, Checked, RestoreCluster, RestoreNamespace, RestoreStatus};
 use geminga_broker_backup::image::{ClusterImage, Manifest, NamespaceImage, RecordKind};
 use geminga_common::error::Code;
 use geminga_common::names::{NamespaceName, TenantName};
@@ -52,8 +54,15 @@ pub struct Args {
     /// Leave out the policies for persistence and offloading, for a target with other storage.
     #[arg(long)]
     default_storage: bool,
+    /// Remove the retention times, TTLs and evicting age quotas from the restored policies, so that the messages stay which
+    /// have expired since the backup.
+    #[arg(long)]
+    keep_expired: bool,
+    /// Restore even if most messages have expired since the backup, and will be removed at once.
+    #[arg(long, conflicts_with = "keep_expired")]
+    drop_expired: bool,
     /// Delete what an unfinished restore has written, instead of continuing it.
-    #[arg(long, conflicts_with_all = ["overwrite", "until", "default_storage"])]
+    #[arg(long, conflicts_with_all = ["overwrite", "until", "default_storage", "keep_expired", "drop_expired"])]
     abort: bool,
 }
 
@@ -99,6 +108,7 @@ impl Args {
             Some(self.scope.text()).filter(|it| !it.is_empty()).unwrap_or(repository.settings().await?.scope);
         let scopes = (old.as_str(), self.new_scope(&old)?);
         let mut targets = self.targets(client, &id, &manifest, scopes).await?;
+        client.learn_brokers().await;
         if self.abort {
             targets.retain(|it| {
                 it.status.unfinished.is_some() || it.status.finished.as_deref() == Some(CANCELLED)
@@ -117,7 +127,7 @@ impl Args {
         });
         let entries = self.source.entries(&repository, &manifest);
         let numbers: Vec<_> = targets.iter().map(|it| it.nth).collect();
-        self.check(client, &entries, (&id, &manifest), &targets).await?;
+        let expired = self.check(client, &entries, (&id, &manifest), &targets).await?;
         let mut hidden = Hidden::default();
         if let Some(until_ms) = self.until {
             let point = PointInTime { entries: &entries, backup: &id, namespaces: &numbers, until_ms };
@@ -142,7 +152,15 @@ impl Args {
             restore(&upload, target, &self.request(&manifest, target, image)).await?;
         }
         drop(tally);
-        out.done(format_args!("Restored {} from backup {id}", plural(targets.len() as u64, "namespace")))
+        let remark = match expired {
+            _ if self.keep_expired => ", without retention times and TTLs. Set those again".to_owned(),
+            0 => String::new(),
+            count => format!(", except for {}", plural(count, "expired message")),
+        };
+        out.done(format_args!(
+            "Restored {} from backup {id}{remark}",
+            plural(targets.len() as u64, "namespace")
+        ))
     }
 
     async fn choose(&self, repository: &Repository) -> Result<(String, Manifest)> {
@@ -195,14 +213,14 @@ impl Args {
         Ok(targets)
     }
 
-    /// Refuses the restore before it has changed anything.
+    /// Refuses the restore before it has changed anything. Returns the number of messages that will expire at once.
     async fn check(
         &self,
         client: &Client,
         entries: &Entries<'_>,
         (id, manifest): (&str, &Manifest),
         targets: &[Target],
-    ) -> Result<()> {
+    ) -> Result<u64> {
         let taken: Vec<_> = targets.iter().filter(|it| it.is_taken()).collect();
         if let Some(Target { name, status, .. }) = taken.first().filter(|_| !self.overwrite) {
             let state = match &status.unfinished {
@@ -214,21 +232,41 @@ impl Args {
                 format_args!("namespace {name} {state}, or --overwrite to replace it"),
             ));
         }
+        let mut total = Expiry::default();
         for target in targets {
             let image = entries.repository.namespace(id, target.nth).await?;
-            let request = self.request(
-                manifest,
-                target,
-                NamespaceImage { records: image.records, ..Default::default() },
-            );
-            call::<()>(
-                client,
-                (Method::PUT, &target.resource()),
-                &RestoreNamespace { is_check: true, ..request },
-            )
-            .await?;
+            let image = NamespaceImage { shards: Vec::new(), ..image };
+            let request = RestoreNamespace { is_check: true, ..self.request(manifest, target, image) };
+            let checked: Checked = call(client, (Method::PUT, &target.resource()), &request).await?;
+            if self.keep_expired && !checked.knows_age_limits {
+                return Err(coded(
+                    Code::UNSUPPORTED_VERSION,
+                    "--keep-expired needs brokers of release 0.4 or later",
+                ));
+            }
+            let expiry =
+                Expiry::of(entries, &request.image, &checked.topics, manifest.began_ms..now_ms()).await?;
+            if expiry.expired > 0 {
+                note(format_args!(
+                    "Namespace {}: {} of {} reached the retention time or TTL after the backup, and will be removed. \
+                     --keep-expired would keep them",
+                    target.name,
+                    expiry.expired,
+                    plural(expiry.messages, "message")
+                ));
+            }
+            total = total.plus(expiry);
         }
-        verify::run(entries, id, &taken.iter().map(|it| it.nth).collect::<Vec<_>>()).await.map(drop)
+        if total.expired > total.messages / 2 && !self.drop_expired {
+            let text = format_args!(
+                "most messages of backup {id} have expired, so nothing was restored. Pass --keep-expired to restore them \
+                 without retention times and TTLs, or --drop-expired to lose them"
+            );
+            return Err(coded(Code::PRECONDITION_FAILED, text));
+        }
+        let replaced: Vec<_> = taken.iter().map(|target| target.nth).collect();
+        Verification::of(entries, id, &replaced).await?.into_result()?;
+        Ok(total.expired)
     }
 
     /// A single namespace needs only its tenant.
@@ -252,6 +290,7 @@ impl Args {
             uses_default_storage: self.default_storage,
             overwrites: self.overwrite,
             is_check: false,
+            keeps_expired: self.keep_expired,
         }
     }
 }

@@ -15,7 +15,7 @@ use futures::SinkExt as _;
 use futures::channel::mpsc;
 use geminga_broker_backup::calls::{Imported, Part};
 use geminga_broker_backup::file;
-use geminga_broker_backup::frames::{Entry, Writer, after};
+use geminga_broker_backup::frames::{after, encode};
 use geminga_broker_backup::image::{Stream, TopicImage, View};
 use geminga_common::error::Code;
 use geminga_common::ids::LedgerId;
@@ -92,8 +92,8 @@ impl Upload<'_> {
                 .await;
             let sink = async |Batch { entries, body }| {
                 let wanted = entries.iter().take_while(|it| it.timestamp_ms() <= until_ms).count();
-                let body =
-                    body.filter(|_| wanted == entries.len()).unwrap_or_else(|| encode(&entries[..wanted]));
+                let whole = body.filter(|_| wanted == entries.len());
+                let body = whole.unwrap_or_else(|| file::Body::new(encode(&entries[..wanted]).into()));
                 let [start, rest] = body.seal("", &Part { is_last: false });
                 let is_open = parts.send(Ok(start)).await.is_ok() && parts.send(Ok(rest)).await.is_ok();
                 count(body.bytes().len() as u64);
@@ -113,11 +113,4 @@ impl Upload<'_> {
             || receiver.lock().ok().and_then(|mut it| it.take()).map(Body::wrap_stream).unwrap_or_default();
         tokio::try_join!(read, self.client.transfer((Method::POST, resource), TIMEOUT, &body)).map(drop)
     }
-}
-
-fn encode(entries: &[Entry]) -> file::Body {
-    let mut writer = Writer::default();
-    writer.reserve(entries.iter().map(|it| it.payload.len()));
-    entries.iter().for_each(|it| writer.entry(it.position, &it.header, &it.payload));
-    file::Body::new(writer.body.into())
 }
