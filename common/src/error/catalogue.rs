@@ -304,9 +304,9 @@ codes! {
         retry false, advice "The storage class `object` needs a store that honours `If-None-Match`. See \
         [Storage classes](../operations/storage-classes.md).";
     6017 BACKUP_DAMAGED: "a file of a backup is missing or corrupt", pulsar 0, http 400, grpc 15,
-        retry false, advice "Replace the file that the message names with a good copy, or use another backup. Later \
-        backups in the same place may need that file too, so start the next one in a new place. See \
-        [Backup and restore](../operations/backup.md).";
+        retry false, advice "If the source still runs, take a new backup, which \
+        [replaces the damaged parts](../operations/backup.md#damage-and-rollbacks). Otherwise replace the file \
+        that the message names with a good copy, or use another backup.";
     7001 AUTHENTICATION: "authentication failed", pulsar 3, http 401, grpc 16,
         retry false, advice "The message says what is wrong with the credentials. See \
         [Security](../operations/security.md).";
