@@ -176,7 +176,7 @@ impl Copy<'_> {
         while head.end.get() < range.end {
             let (part, found) =
                 self.fetch_frames(Read { start: head.end, end: range.end.into(), ..self.read }).await?;
-            // The earlier backups would not hide the entries that stand in for lost ones.
+            // Lost entries are stored as empty placeholders, and a restore of an earlier backup would deliver those.
             if !part.lost.is_empty() {
                 return Ok(false);
             }

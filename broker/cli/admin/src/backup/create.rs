@@ -137,7 +137,8 @@ impl<'a> Backup<'a> {
             && !Verification::of_files(repository, &id).await?.is_intact()
         {
             note("The new backup has damaged files. Taking it again");
-            let (damaged, copied_bytes) = (id, manifest.copied_bytes);
+            let damaged = id;
+            let copied_bytes = manifest.copied_bytes;
             (id, manifest) = self.take().await?;
             manifest.copied_bytes += copied_bytes;
             repository.remove_manifest(&damaged).await?;

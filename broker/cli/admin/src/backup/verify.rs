@@ -115,7 +115,7 @@ async fn count_entries(
             if position != next && (position < next || position.entry != EntryId(0)) {
                 return damaged(format!("entry {position} is out of order"));
             }
-            // The entries that stand in for lost ones have estimated indexes.
+            // An empty entry is a placeholder for a lost entry, and its index is only an estimate.
             if !entry.payload.is_empty() && !entry.indexes().is_empty() {
                 if entry.indexes().start < next_index {
                     return damaged(format!("the entries before {position} were rolled back in the source"));
