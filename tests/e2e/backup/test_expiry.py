@@ -9,7 +9,7 @@ import time
 import pytest
 
 from clients import wire
-from e2e.kafka.clients import numbered
+from e2e.kafka.clients import Record, numbered
 
 LONG_TTL_S = 987654
 
@@ -55,14 +55,16 @@ def test_records_that_are_older_than_their_retention(case):
     kafka = case.kafka(case.name)
     kafka.topic(name="orders", retention_ms=59876)
     start = time.time()
-    kafka.write("orders", numbered(3))
+    # The broker goes by a record's own time if that is recent.
+    records = [Record(record.key, record.value, record.headers, int(start * 1000)) for record in numbered(3)]
+    kafka.write("orders", records)
     case.back_up()
     retention_s = time.time() - start
     edit_backup(case, b"59876", b"%05d" % (retention_s * 1000))
     time.sleep(retention_s)
     assert_is_refused(case, 3)
     case.restore_copy("--keep-expired")
-    assert case.kafka(case.copy).read("orders") == numbered(3)
+    assert case.kafka(case.copy).read("orders") == records
 
 
 def test_a_restore_that_loses_a_few_messages_counts_them(case):
