@@ -12,7 +12,8 @@ use geminga_common::metadata::{Record, list_all};
 use geminga_common::tasks::TaskGroup;
 use geminga_tests::client::Client;
 use geminga_tests::process::binary;
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -148,6 +149,16 @@ async fn leaders(etcd: &[LocalEtcd]) -> Vec<bool> {
     futures::future::join_all(etcd.iter().map(is_leader)).await
 }
 
+/// Whether this etcd member has revoked a lease because it took the lease to be expired.
+fn has_expired_a_lease(member: &LocalEtcd) -> Result<bool> {
+    let mut connection = TcpStream::connect(member.url().trim_start_matches("http://"))?;
+    connection.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+    let mut page = String::new();
+    connection.read_to_string(&mut page)?;
+    let count = page.lines().find_map(|line| line.strip_prefix("etcd_debugging_server_lease_expired_total "));
+    Ok(count.context("etcd does not count expired leases")? != "0")
+}
+
 /// Keeps creating topics for `time`, and creates at least five. Returns their number and the longest time
 /// that one took.
 fn create_topics(broker: &Node, prefix: &str, time: Duration) -> Result<(usize, Duration)> {
@@ -170,7 +181,7 @@ fn frozen_etcd_member_expires_no_lease_and_blocks_no_topic() -> Result<()> {
     let bookie = Node::start("bookie", CLUSTER, &etcd, &[])?;
     let broker = Node::start("broker", CLUSTER, &etcd, &[])?;
     broker.create_topic("before")?;
-    let live = runtime.block_on(liveness_keys(&etcd[0]))?;
+    let mut live = runtime.block_on(liveness_keys(&etcd[0]))?;
     ensure!(live.len() == 2, "{live:?}");
     // Pause every etcd member, the leader last, so that the one that the nodes use is paused at some point.
     let mut members: Vec<_> = runtime.block_on(leaders(&etcd)).into_iter().zip(0..).collect();
@@ -179,14 +190,28 @@ fn frozen_etcd_member_expires_no_lease_and_blocks_no_topic() -> Result<()> {
         let role = if runtime.block_on(leaders(&etcd))[member] { "leader" } else { "follower" };
         etcd[member].signal("-STOP");
         let (count, frozen) = create_topics(&broker, &format!("frozen-{member}"), freeze)?;
+        let logs = || format!("{}\n{}", broker.log(), bookie.log());
+        let running = &etcd[(member + 1) % etcd.len()];
+        ensure!(runtime.block_on(liveness_keys(running))? == live, "a lease was not renewed: {}", logs());
+        ensure!(acceptance.is_none() || frozen <= Duration::from_secs(3), "too slow: {}", logs());
         etcd[member].signal("-CONT");
         let (_, thawed) = create_topics(&broker, &format!("thawed-{member}"), freeze / 6)?;
         println!(
             "{role} frozen: {count} topics, longest {frozen:.2?}; after it resumed: longest {thawed:.2?}"
         );
-        let logs = format!("{}\n{}", broker.log(), bookie.log());
-        ensure!(runtime.block_on(liveness_keys(&etcd[member]))? == live, "a lease was lost: {logs}");
-        ensure!(acceptance.is_none() || frozen.max(thawed) <= Duration::from_secs(3), "too slow: {logs}");
+        // A leader that resumes may revoke the leases whose renewals it has missed, before it learns of its
+        // successor. No client can prevent that (etcd's issue 15247), so the nodes must register again.
+        if role == "leader" && has_expired_a_lease(&etcd[member])? {
+            live = again(|| {
+                let keys = runtime.block_on(liveness_keys(running))?;
+                ensure!(keys.len() == live.len(), "a node has no new lease: {}", logs());
+                Ok(keys)
+            })?;
+            broker.create_topic(&format!("revoked-{member}"))?;
+            continue;
+        }
+        ensure!(runtime.block_on(liveness_keys(&etcd[member]))? == live, "a lease was lost: {}", logs());
+        ensure!(acceptance.is_none() || thawed <= Duration::from_secs(3), "too slow: {}", logs());
     }
     broker.logs(&["WARN", "etcd member is slow or unreachable"])
 }
