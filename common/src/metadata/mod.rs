@@ -79,6 +79,8 @@ pub struct StoreSize {
     pub file: u64,
     /// The file size at which the store refuses writes.
     pub quota: u64,
+    /// Whether the store's release can skip watch events at a compaction.
+    pub may_skip_events: bool,
 }
 
 /// A condition of a transaction.

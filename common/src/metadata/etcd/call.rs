@@ -5,7 +5,7 @@ use super::failover::Members;
 use super::failure::Failure;
 use super::member::read_header;
 use crate::retry::Backoff;
-use etcd_client::{Client, Error};
+use etcd_client::{Client, Error, StatusResponse};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -82,6 +82,19 @@ impl Calls {
         call: impl Fn(&Client) -> F,
     ) -> Result<T, MetaError> {
         self.idempotent(call).await.map_err(Failure::of_read)
+    }
+
+    /// Fetches the status of the etcd member in use; `None` if the etcd user may not read it.
+    pub(super) async fn status(&self) -> Result<Option<StatusResponse>, MetaError> {
+        let call = |client: &Client| {
+            let mut maintenance = client.maintenance_client();
+            async move { maintenance.status().await }
+        };
+        match self.idempotent(call).await {
+            Ok(status) => Ok(Some(status)),
+            Err(Failure::Denied(_)) => Ok(None),
+            Err(failure) => Err(failure.of_read()),
+        }
     }
 
     /// Fetches etcd's newest revision with a linearizable read.

@@ -56,6 +56,8 @@ pub(super) struct Members {
     failures: Mutex<Vec<Option<Failure>>>,
     state: watch::Sender<State>,
     probe_now: Notify,
+    /// Signals that all watches may have missed events.
+    pub(super) resync: watch::Sender<()>,
     /// The cluster's key prefix, which health probes read as a key.
     pub(super) prefix: String,
     pub(super) call_timeout: Duration,
@@ -74,6 +76,7 @@ impl Members {
             members,
             state: watch::Sender::default(),
             probe_now: Notify::new(),
+            resync: watch::Sender::new(()),
             prefix: config.prefix.clone(),
             call_timeout: config.call_timeout,
         };

@@ -13,6 +13,7 @@
 //! | `txn` | translation of transactions |
 //! | `read_batch`, `txn_batch` | combining concurrent calls into one request |
 //! | `watch` | watches that survive reconnects and compactions |
+//! | `skipped_events` | guarding watches against faults of older etcd releases |
 //! | `local` | a real etcd for tests |
 //! | `differential` | tests that compare the in-memory store with etcd |
 //!
@@ -41,6 +42,7 @@ mod member;
 mod pacing;
 mod quota;
 mod read_batch;
+mod skipped_events;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -148,7 +150,8 @@ impl EtcdStore {
                 let connected = Members::connect(&config).await.map(Arc::new);
                 let members = connected.as_ref().ok().cloned();
                 if let (Ok(()), Some(members)) = (send.send(connected), members) {
-                    until.run_until_cancelled(members.monitor()).await;
+                    let watches = skipped_events::monitor(Calls { members: members.clone() });
+                    until.run_until_cancelled(futures::future::join(members.monitor(), watches)).await;
                 }
             });
         });

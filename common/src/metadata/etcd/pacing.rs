@@ -5,8 +5,7 @@
 
 use super::super::{MetaError, StoreSize, Txn};
 use super::call::Calls;
-use super::failure::Failure;
-use etcd_client::Client;
+use super::skipped_events;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -89,23 +88,16 @@ impl Pacer {
     }
 
     pub(super) async fn size(&self) -> Result<Option<StoreSize>, MetaError> {
-        let call = |client: &Client| {
-            let mut maintenance = client.maintenance_client();
-            async move { maintenance.status().await }
-        };
-        match self.calls.idempotent(call).await {
-            Ok(status) => Ok(Some(StoreSize {
-                used: status.raft_used_db_size() as u64,
-                file: status.db_size() as u64,
-                quota: match status.db_size_quota() {
-                    0 => self.configured_quota,
-                    // A negative quota means none.
-                    reported => u64::try_from(reported).unwrap_or(u64::MAX),
-                },
-            })),
-            Err(Failure::Denied(_)) => Ok(None),
-            Err(failure) => Err(failure.of_read()),
-        }
+        Ok(self.calls.status().await?.map(|status| StoreSize {
+            used: status.raft_used_db_size() as u64,
+            file: status.db_size() as u64,
+            quota: match status.db_size_quota() {
+                0 => self.configured_quota,
+                // A negative quota means none.
+                reported => u64::try_from(reported).unwrap_or(u64::MAX),
+            },
+            may_skip_events: skipped_events::is_affected(status.version()),
+        }))
     }
 
     pub(super) async fn pace(&self, bytes: usize) {

@@ -183,6 +183,30 @@ async fn a_deletion_at_the_compacted_revision_is_not_skipped() {
 }
 
 #[tokio::test]
+async fn watches_resync_after_a_compaction_only_on_a_release_that_can_skip_events() {
+    for version in ["3.4", "3.6"] {
+        let Some(binary) = find("skipped watch events", Some(version)) else { return };
+        let etcd = LocalEtcd::start(&binary);
+        let tasks = TaskGroup::new();
+        let store = connect(&etcd, &tasks).await;
+        let put = |key| store.txn(Txn { compares: vec![], ops: vec![Op::put(key, "a")] });
+        let mut stream = store.watch("w/").await.unwrap();
+        let listed = store.revision().await.unwrap();
+        put("w/1").await.unwrap();
+        assert!(matches!(next(&mut stream).await, WatchEvent::Put(_)));
+        assert_eq!(skipped_events::check(&store.calls, listed).await, Ok(listed));
+        store.compact().await.unwrap();
+        assert!(skipped_events::check(&store.calls, listed).await.unwrap() > listed);
+        if store.size().await.unwrap().unwrap().may_skip_events {
+            assert_eq!((version, next(&mut stream).await), ("3.4", WatchEvent::Resync));
+        }
+        put("w/2").await.unwrap();
+        assert!(matches!(next(&mut stream).await, WatchEvent::Put(record) if record.key == "w/2"));
+        tasks.stop();
+    }
+}
+
+#[tokio::test]
 async fn reads_and_writes_fail_while_etcd_is_down() {
     let Some(mut w) = world("an etcd outage").await else { return };
     w.put("k", "1").await.unwrap();

@@ -37,6 +37,7 @@ enum End {
 pub(super) async fn run(calls: Calls, sender: Watch, from: Revision, stop: CancellationToken) {
     let mut last = from;
     let mut retries = BACKOFF.start();
+    let mut resync = calls.members.resync.subscribe();
     loop {
         let (before, route) = (last, calls.members.route());
         let end = tokio::select! {
@@ -45,6 +46,7 @@ pub(super) async fn run(calls: Calls, sender: Watch, from: Revision, stop: Cance
             // Reopen the watch after a failover, because a frozen member keeps the stream open and sends
             // nothing.
             () = calls.members.moved_from(route) => continue,
+            Ok(()) = resync.changed() => End::Gap,
             end = follow(&calls.members.member(route).client, &sender, &mut last) => end,
         };
         match end {
@@ -62,7 +64,10 @@ pub(super) async fn run(calls: Calls, sender: Watch, from: Revision, stop: Cance
                         return;
                     }
                 }
-                Err(error) => tracing::debug!(prefix = sender.prefix(), %error, "watch cannot resync yet"),
+                Err(error) => {
+                    tracing::debug!(prefix = sender.prefix(), %error, "watch cannot resync yet");
+                    resync.mark_changed();
+                }
             },
         }
         if last > before {
