@@ -27,6 +27,8 @@
 //! | `uncommitted` | unlisted segments from this id on are unfinished output (0: same as `segment`) |
 //! | `wm` | dead-id watermark + 1 |
 //! | `scrub` | segment at which the scrubber resumes |
+//! | `scrub_end` | first segment that the current scrub pass leaves to the next |
+//! | `scrub_begun`, `scrub_ended` | when the latest scrub pass began, and when one last ended, in ms since 1970 (0: never) |
 //! | `losses` | number of accepted losses that `LOSSES` must hold |
 //! | `commits` | transaction count; shows whether a transaction that reported an error was committed |
 //!
@@ -83,6 +85,19 @@ pub(crate) struct SegmentNumbers {
     pub(crate) uncommitted: u64,
 }
 
+/// How far the scrubber is. Times are in ms since 1970, and 0 means never.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct ScrubProgress {
+    /// The segment that is verified next.
+    pub(crate) segment: u64,
+    /// The first segment id that the current pass leaves to the next one; 0 between passes.
+    pub(crate) end: u64,
+    /// When the latest pass began.
+    pub(crate) begun_ms: u64,
+    /// When a pass last ended.
+    pub(crate) ended_ms: u64,
+}
+
 #[derive(Default)]
 pub(crate) struct Content {
     pub(crate) mark: u64,
@@ -94,7 +109,7 @@ pub(crate) struct Content {
     pub(crate) segment_ids: SegmentNumbers,
     pub(crate) boot: u64,
     pub(crate) dead_below: Option<LedgerId>,
-    pub(crate) scrub: u64,
+    pub(crate) scrub: ScrubProgress,
     pub(crate) segments: Vec<SegmentRow>,
     pub(crate) forgotten: Vec<u64>,
     pub(crate) bad: Vec<BadBlock>,
@@ -147,7 +162,7 @@ pub(crate) struct Change {
     /// Corrupt blocks whose loss is accepted. They move out of the `bad` table.
     pub(crate) dropped: Vec<BadBlock>,
     pub(crate) segment_ids: SegmentNumbers,
-    pub(crate) scrub: Option<u64>,
+    pub(crate) scrub: Option<ScrubProgress>,
     /// Journal files to add to the manifest's list, before they are first written.
     pub(crate) journal: Vec<JournalRow>,
     /// Bulk files to list, before they are first written.
@@ -254,7 +269,12 @@ impl Manifest {
             segment_ids: SegmentNumbers { next: word("segment")?, uncommitted: word("uncommitted")? },
             boot: word("boot")?,
             dead_below: word("wm")?.checked_sub(1).map(LedgerId),
-            scrub: word("scrub")?,
+            scrub: ScrubProgress {
+                segment: word("scrub")?,
+                end: word("scrub_end")?,
+                begun_ms: word("scrub_begun")?,
+                ended_ms: word("scrub_ended")?,
+            },
             files_of: word("files")?,
             losses: word("losses")?,
             commits: word("commits")?,
@@ -313,7 +333,7 @@ impl Manifest {
         plan: &FlushPlan,
         rows: &[SegmentRow],
         segment_ids: SegmentNumbers,
-        (boot, scrub): (u64, u64),
+        boot: u64,
     ) -> io::Result<()> {
         self.write(|txn| {
             let mut store = txn.open_table(STORE)?;
@@ -343,7 +363,7 @@ impl Manifest {
                 txn.open_table(BULK)?.remove(file.id)?;
             }
             let (put, forget) = (rows.to_vec(), plan.spent_bulk_files(rows));
-            apply(txn, &Change { put, forget, segment_ids, scrub: Some(scrub), ..Change::default() })
+            apply(txn, &Change { put, forget, segment_ids, ..Change::default() })
         })
     }
 
@@ -396,7 +416,10 @@ fn apply(txn: &WriteTransaction, change: &Change) -> Result<(), redb::Error> {
         store.insert(key, known.max(number))?;
     }
     if let Some(scrub) = change.scrub {
-        store.insert("scrub", scrub)?;
+        store.insert("scrub", scrub.segment)?;
+        store.insert("scrub_end", scrub.end)?;
+        store.insert("scrub_begun", scrub.begun_ms)?;
+        store.insert("scrub_ended", scrub.ended_ms)?;
     }
     if let Some(losses) = change.losses {
         store.insert("losses", losses)?;

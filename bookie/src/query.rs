@@ -8,8 +8,8 @@ use crate::shard::{Op, Status, Stored};
 use crate::store::Store;
 use geminga_bookie_client::ownership::is_recovery;
 use geminga_bookie_client::rpc::{
-    AbsenceProof, Add, AddError, ControlError, IdRange, LastEntry, LedgerEnd, LedgerStat, Presence, Read,
-    ReadAnswer, ReadClass, Tail, UnknownReason,
+    AbsenceProof, Add, AddError, ControlError, IdRange, LastEntry, LedgerEnd, LedgerStat, ListedLedger,
+    Presence, Read, ReadAnswer, ReadClass, Tail, UnknownReason,
 };
 use geminga_common::ids::{EntryId, LedgerId};
 use std::collections::BTreeMap;
@@ -164,6 +164,17 @@ impl Store {
 
     pub(crate) fn stat(&self, id: LedgerId) -> Result<LedgerStat, ControlError> {
         Ok(self.present(id, EntryId(0))?.0)
+    }
+
+    /// Returns the undeleted ledgers above `after` whose owner is known, in any order.
+    pub(crate) fn ledgers_after(&self, after: LedgerId) -> Vec<ListedLedger> {
+        let shard = self.shard.lock();
+        let live = shard.ledgers.iter().filter(|(id, ledger)| **id > after && !ledger.row.tombstone);
+        live.filter_map(|(id, ledger)| {
+            let attributes = ledger.row.attributes.as_ref()?;
+            Some(ListedLedger { id: *id, kind: attributes.kind, owner: attributes.topic })
+        })
+        .collect()
     }
 
     /// Returns which of these entries are stored here, durable or not. The caller must first wait until

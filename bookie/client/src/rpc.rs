@@ -9,9 +9,9 @@
 use crate::entry::{Entry, Header};
 use crate::grpc::health::Health;
 use crate::quorum::QuorumSpec;
-use crate::record::LedgerAttributes;
+use crate::record::{LedgerAttributes, LedgerKind};
 use futures::future::BoxFuture;
-use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term};
+use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term, TopicId};
 use std::fmt;
 use std::sync::Arc;
 
@@ -288,6 +288,20 @@ pub struct LedgerStat {
     pub attributes: Option<Arc<LedgerAttributes>>,
 }
 
+/// The most ledgers in one answer of [`BookieRpc::list_ledgers`].
+pub const LISTED_MAX: usize = 50_000;
+
+/// A ledger that a bookie holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ListedLedger {
+    /// The ledger's id.
+    pub id: LedgerId,
+    /// What it stores.
+    pub kind: LedgerKind,
+    /// The id of its topic or cursor log.
+    pub owner: TopicId,
+}
+
 /// Asks a bookie to copy entries of a closed ledger from the other bookies of an ensemble, for repair. It
 /// copies the entries that belong at the ensemble position `slot`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -381,6 +395,15 @@ pub trait BookieRpc: Send + Sync + 'static {
     /// Returns the bookie's state for a ledger. The listed entries are durable, so repair may count them as
     /// copies.
     fn stat(&self, to: &BookieRef, ledger: LedgerId) -> BoxFuture<'static, Result<LedgerStat, ControlError>>;
+    /// Lists the bookie's next [`LISTED_MAX`] undeleted ledgers above `after`, in ascending order. It omits those
+    /// that it has only received from repair.
+    fn list_ledgers(
+        &self,
+        _to: &BookieRef,
+        _after: LedgerId,
+    ) -> BoxFuture<'static, Result<Vec<ListedLedger>, ControlError>> {
+        Box::pin(async { Err(ControlError::Unknown("this transport cannot list ledgers")) })
+    }
     /// Returns whether the bookie's process answers. A transport should not let this wait for the bookie's disk
     /// or for other calls, so that load does not look like a broken link.
     fn ping(&self, to: &BookieRef) -> BoxFuture<'static, bool> {

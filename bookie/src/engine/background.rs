@@ -22,8 +22,8 @@ const FULL_RETRY: Duration = Duration::from_secs(5);
 /// to a tenth of the `punch_rate` setting (holes per second).
 const PUNCH_PAUSE: Duration = Duration::from_millis(100);
 
-/// Delay before the scrubber tries again if its previous set of blocks is still being verified.
-const SCRUB_BUSY: Duration = Duration::from_millis(100);
+/// The shortest time between two scrub steps.
+const SCRUB_PAUSE: Duration = Duration::from_millis(100);
 
 /// Flags that ask a shard's background threads to flush, prepare a journal file, run maintenance or stop.
 #[derive(Default)]
@@ -246,14 +246,22 @@ impl Core {
         }
     }
 
-    /// Hands the next segment blocks to a low-priority thread for verification. Returns the delay until the
-    /// next step.
-    fn scrub(&self) -> Option<Duration> {
-        if self.scrubbing.swap(true, Ordering::Relaxed) {
-            return Some(SCRUB_BUSY);
+    /// Stores the result of the previous scrub step, and starts the next one if it is due. Returns the delay until the
+    /// next call.
+    fn scrub(&self) -> io::Result<Duration> {
+        if self.scrubbing.load(Ordering::Acquire) {
+            return Ok(SCRUB_PAUSE);
         }
+        self.store.verify_suspects()?;
+        self.store.scrubbed()?;
+        self.node.scrubbed.send_replace(());
+        let pause = self.store.scrub_pause();
+        if !pause.is_zero() {
+            return Ok(pause);
+        }
+        self.scrubbing.store(true, Ordering::Release);
         let mut look = self.store.scrub_next(STEP);
-        let pause = self.store.scrub_pause(look.bytes);
+        let pause = Duration::from_secs_f64(look.bytes as f64 / self.store.config.scrub_rate as f64);
         let job = move |_: &Core, _: &BlockCache| -> (Completion, u64) {
             look.check();
             let bytes = look.bytes;
@@ -261,17 +269,15 @@ impl Core {
                 if look.suspect() {
                     core.background.lock().maintain = true;
                     core.maintainer.notify_one();
-                } else {
-                    core.store.scrubbed();
                 }
-                core.scrubbing.store(false, Ordering::Relaxed);
+                core.scrubbing.store(false, Ordering::Release);
             };
             (Box::new(told), bytes)
         };
         if let Err(job) = self.low_priority.send(ReadClass::Repair, Box::new(job)) {
             job(self, &BlockCache::new(0)).0(self);
         }
-        pause
+        Ok(pause.max(SCRUB_PAUSE))
     }
 
     fn maintain(&self, asked: bool, due: &mut Due) -> io::Result<()> {
@@ -294,9 +300,7 @@ impl Core {
                 self.store.collect()?;
             }
             self.store.forget_covered()?;
-            if due.scrub.is_none() {
-                due.scrub = self.store.scrub_pause(0).map(|pause| now + pause);
-            }
+            due.scrub.get_or_insert(now);
         }
         if take_due(&mut due.punch, now)
             && self.store.punch_some(self.store.config.punch_rate.div_ceil(10), &|| self.punch_pause())?
@@ -304,7 +308,9 @@ impl Core {
             due.punch = Some(now + PUNCH_PAUSE);
         }
         if take_due(&mut due.scrub, now) {
-            due.scrub = self.scrub().map(|pause| now + pause);
+            // This deadline stays if the step fails.
+            due.scrub = Some(now + FULL_RETRY);
+            due.scrub = Some(now + self.scrub()?);
         }
         self.background.lock().maintain |= more;
         Ok(())

@@ -26,9 +26,10 @@ use crate::store::{Accepted, LossFindings, LossView, OpenError, Progress, Store,
 use crate::{DiskSpace, StoreStats};
 use background::Background;
 use geminga_bookie_client::entry::Entry;
+use geminga_bookie_client::registry::settings::ScrubReport;
 use geminga_bookie_client::rpc::{
-    Add, AddDone, AddError, ControlError, IdRange, LedgerEnd, LedgerStat, Presence, Read, ReadAnswer,
-    ReadClass, Tail,
+    Add, AddDone, AddError, ControlError, IdRange, LISTED_MAX, LedgerEnd, LedgerStat, ListedLedger, Presence,
+    Read, ReadAnswer, ReadClass, Tail,
 };
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::disk::Disk;
@@ -64,6 +65,8 @@ struct SharedStatus {
     /// The number of corrupt segment blocks and footers in each shard.
     damages: Mutex<Vec<u64>>,
     damage: watch::Sender<u64>,
+    /// Signals that a shard's scrubber has stored its progress.
+    scrubbed: watch::Sender<()>,
     histograms: Histograms,
 }
 
@@ -151,6 +154,7 @@ impl Bookie {
         let node = Arc::new(SharedStatus {
             damage: watch::Sender::new(damages.iter().sum()),
             damages: Mutex::new(damages),
+            scrubbed: watch::Sender::new(()),
             health: watch::Sender::new(health),
             rooms: Mutex::new(rooms),
             room: watch::Sender::new(fullest),
@@ -418,6 +422,39 @@ impl Bookie {
     #[must_use]
     pub fn damage(&self) -> watch::Receiver<u64> {
         self.node.damage.subscribe()
+    }
+
+    /// What the scrubber has verified, by the shard that is furthest behind. `None` before its first step.
+    #[must_use]
+    pub fn scrub_report(&self) -> Option<ScrubReport> {
+        let of_shards = self.shards.iter().map(|core| core.store.scrub_progress());
+        let oldest = of_shards.min_by_key(|progress| (progress.ended_ms, progress.begun_ms))?;
+        (oldest.begun_ms > 0).then(|| ScrubReport {
+            begun_ms: oldest.begun_ms,
+            ended_ms: oldest.ended_ms,
+            period_ms: self.shards[0].store.config.scrub_period.as_millis() as u64,
+            corrupt: *self.node.damage.borrow(),
+        })
+    }
+
+    /// Signals when [`Self::scrub_report`] may have changed.
+    pub(crate) fn scrub_steps(&self) -> watch::Receiver<()> {
+        self.node.scrubbed.subscribe()
+    }
+
+    /// See [`geminga_bookie_client::rpc::BookieRpc::list_ledgers`].
+    ///
+    /// # Errors
+    /// The store is shutting down.
+    pub async fn list_ledgers(&self, after: LedgerId) -> Result<Vec<ListedLedger>, ControlError> {
+        let mut all = Vec::new();
+        for core in self.shards.iter() {
+            let listed = core.on_reader_thread(move |core| core.store.ledgers_after(after)).await;
+            all.extend(listed.ok_or(ControlError::Unknown("shut down"))?);
+        }
+        all.sort_unstable_by_key(|ledger| ledger.id);
+        all.truncate(LISTED_MAX);
+        Ok(all)
     }
 
     /// Returns the store's statistics. Visits every ledger; not for hot paths.

@@ -19,6 +19,7 @@
 //! | `registration` | reconciles the store with its record `b/{id}` at startup |
 //! | `status_report` | publishes corruption and disk usage in that record |
 //! | `free_space` | publishes the free disk space |
+//! | `scrub_report` | publishes what the scrubber has verified |
 //! | `liveness` | the leased key `live/b/{id}` |
 
 mod clone_detection;
@@ -31,12 +32,14 @@ mod liveness;
 mod membership;
 pub mod registration;
 pub mod rollback_detection;
+mod scrub_report;
 mod status_report;
 
 pub use cluster_level::follow_level;
 pub use dead_ids::follow_watermark;
 pub use error::NodeError;
 pub use http::HttpServer;
+pub use scrub_report::report_scrubs;
 
 use crate::service::{self, Service};
 use crate::{Bookie, Health, OpenError, StoreIdentity};
@@ -275,6 +278,7 @@ impl Node {
         let counting = detector.keep_counting(seen);
         status_report::spawn_reporter(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         free_space::spawn_reporter(&config.store, &parts, &bookie, &service_tasks);
+        report_scrubs(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         follow_watermark(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         follow_level(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         let (metadata, key) = (parts.metadata, keys.live_bookie(bookie.id()));

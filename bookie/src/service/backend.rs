@@ -4,7 +4,7 @@
 use crate::Bookie;
 use geminga_bookie_client::repair::pull::Sink;
 use geminga_bookie_client::rpc::{
-    Add, AddDone, ControlError, LedgerEnd, LedgerEnds, LedgerStat, Read, ReadAnswer, Tail,
+    Add, AddDone, ControlError, LedgerEnd, LedgerEnds, LedgerStat, ListedLedger, Read, ReadAnswer, Tail,
 };
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::future::Future;
@@ -44,6 +44,13 @@ pub trait Backend: Sink + 'static {
     fn delete(&self, ledger: LedgerId) -> impl Future<Output = Result<(), ControlError>> + Send;
     /// See [`geminga_bookie_client::rpc::BookieRpc::stat`].
     fn stat(&self, ledger: LedgerId) -> impl Future<Output = Result<LedgerStat, ControlError>> + Send;
+    /// See [`geminga_bookie_client::rpc::BookieRpc::list_ledgers`].
+    fn list_ledgers(
+        &self,
+        _after: LedgerId,
+    ) -> impl Future<Output = Result<Vec<ListedLedger>, ControlError>> + Send {
+        async { Err(ControlError::Unknown("this store cannot list ledgers")) }
+    }
     /// See [`Bookie::readmit`]. A store without background threads keeps its tombstones.
     fn readmit(&self, _ledger: LedgerId) -> impl Future<Output = ()> + Send {
         async {}
@@ -51,6 +58,13 @@ pub trait Backend: Sink + 'static {
 }
 
 impl Backend for Bookie {
+    fn list_ledgers(
+        &self,
+        after: LedgerId,
+    ) -> impl Future<Output = Result<Vec<ListedLedger>, ControlError>> + Send {
+        Bookie::list_ledgers(self, after)
+    }
+
     fn readmit(&self, ledger: LedgerId) -> impl Future<Output = ()> + Send {
         Bookie::readmit(self, ledger)
     }

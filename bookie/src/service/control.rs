@@ -7,9 +7,9 @@ use geminga_bookie_client::grpc::batch_encoding::pack_entries;
 use geminga_bookie_client::grpc::convert::{
     add_refusal, control_refusal, end_out, minus_one, plus_one, range_in, ranges_out, replicate_in,
 };
-use geminga_bookie_client::record::LedgerAttributes;
+use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};
 use geminga_bookie_client::repair::pull::pull;
-use geminga_bookie_client::rpc::{ControlError, FENCES_MAX, LedgerStat, ReplicateError, Tail};
+use geminga_bookie_client::rpc::{ControlError, FENCES_MAX, LedgerStat, ListedLedger, ReplicateError, Tail};
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use geminga_common::{span, trace::traced};
@@ -125,6 +125,26 @@ pub(super) async fn stat<S: Backend>(
         Err(error) => stat_answer::Kind::Refusal(control_refusal(&error)),
     };
     Ok(Response::new(wire::StatAnswer { kind: Some(kind), padding: request.padding }))
+}
+
+/// Handles the RPC that lists this bookie's ledgers. See [`Backend::list_ledgers`].
+pub(super) async fn list_ledgers<S: Backend>(
+    shared: Arc<Shared<S>>,
+    request: wire::ListLedgersRequest,
+) -> Answered<wire::ListLedgersAnswer> {
+    let result = match admit(&shared, request.target.as_ref())? {
+        Ok(call) => shared.bookie.list_ledgers(call.ledger).await,
+        Err(error) => Err(error),
+    };
+    let convert = |listed: &ListedLedger| wire::ListedLedger {
+        ledger: listed.id.0,
+        is_cursor_log: listed.kind == LedgerKind::CursorLog,
+        owner: listed.owner.0,
+    };
+    Ok(Response::new(wire::ListLedgersAnswer {
+        refusal: result.as_ref().err().map(control_refusal),
+        ledgers: result.iter().flatten().map(convert).collect(),
+    }))
 }
 
 /// Handles the repair RPC that makes this bookie copy entries from other bookies. See

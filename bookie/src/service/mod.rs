@@ -208,6 +208,13 @@ impl<S: Backend> bookie_server::Bookie for Service<S> {
         control::stat(self.shared.clone(), request.into_inner()).await
     }
 
+    async fn list_ledgers(
+        &self,
+        request: Request<wire::ListLedgersRequest>,
+    ) -> Answered<wire::ListLedgersAnswer> {
+        control::list_ledgers(self.shared.clone(), request.into_inner()).await
+    }
+
     async fn replicate(&self, request: Request<wire::ReplicateRequest>) -> Answered<wire::ReplicateAnswer> {
         control::replicate(self.shared.clone(), request.into_inner()).await
     }

@@ -249,8 +249,7 @@ impl Store {
             segments::flush(&*self.disk, &self.segment_dir, id, (plan, &footers), &self.config, pause);
         rows.extend(copied.inspect_err(|error| self.discard_after(error, id))?);
         let ids = self.segment_ids.with(id);
-        let progress = (self.boot, self.scrub_position());
-        let commit = |manifest: &Manifest| manifest.commit(plan, &rows, ids, progress);
+        let commit = |manifest: &Manifest| manifest.commit(plan, &rows, ids, self.boot);
         self.transact(commit).inspect_err(|error| {
             if is_full(error) {
                 self.discard(id);
@@ -342,7 +341,7 @@ impl Store {
         let plan = FlushPlan { mark, durable, dead_below, ..FlushPlan::default() };
         let ids = self.segment_ids.at_rest();
         if let Some(manifest) = self.manifest.lock().as_ref() {
-            let _defect = manifest.commit(&plan, &[], ids, (self.boot, 0));
+            let _defect = manifest.commit(&plan, &[], ids, self.boot);
         }
     }
 }

@@ -90,7 +90,7 @@ impl Store {
             (put, FlushPlan { mark: 1, dead_below, ledgers, ..FlushPlan::default() })
         };
         let ids = self.segment_ids.at_rest();
-        manifest.commit(&plan, &put, ids, (self.boot, 0))?;
+        manifest.commit(&plan, &put, ids, self.boot)?;
         let bulk_files: Vec<u64> = self.shard.lock().bulk.ended.iter().map(|file| file.id).collect();
         if !bulk_files.is_empty() {
             manifest.change(&Change { bulk_files, ..Change::default() })?;

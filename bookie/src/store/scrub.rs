@@ -8,11 +8,14 @@
 //! Scrubbing has three steps, so that a low-priority thread can do the reading: choose blocks, verify them
 //! without locks, and verify failed blocks again. Blocks that fail in a normal read go straight to the third
 //! step.
+//!
+//! A pass covers the segments that exist when it begins, and is paced by the wall clock. The manifest holds its
+//! progress, so restarts neither repeat nor postpone it.
 
 use super::Store;
 use crate::format::segment::Block;
 use crate::gc;
-use crate::manifest::{BadBlock, Change};
+use crate::manifest::{BadBlock, Change, ScrubProgress};
 use crate::segments::{Corrupt, Segment, SegmentSet, Transient};
 use geminga_common::error::Code;
 use std::io;
@@ -22,19 +25,40 @@ use std::time::Duration;
 
 /// The scrubber's position.
 pub(super) struct Scrub {
-    segment: u64,
+    progress: ScrubProgress,
+    /// The next block of the current segment, and the bytes before it.
     block: usize,
-    /// The id of the segment at which the blocks now being verified begin, or `None` between scrub steps.
-    checking: Option<u64>,
+    offset: u64,
+    /// What the manifest holds.
+    stored: ScrubProgress,
 }
 
 impl Scrub {
-    pub(super) fn at(segment: u64) -> Self {
-        Self { segment, block: 0, checking: None }
+    pub(super) fn at(progress: ScrubProgress) -> Self {
+        Self { progress, block: 0, offset: 0, stored: progress }
     }
 
     fn go_to(&mut self, segment: u64) {
-        (self.segment, self.block) = (segment, 0);
+        self.progress.segment = segment;
+        self.block = 0;
+        self.offset = 0;
+    }
+
+    /// The segment to verify next. `set.all` is in commit order, not in id order.
+    fn next<'a>(&self, set: &'a SegmentSet) -> Option<&'a Arc<Segment>> {
+        let remaining = self.progress.segment..self.progress.end;
+        set.all.iter().filter(|segment| remaining.contains(&segment.row.id)).min_by_key(|it| it.row.id)
+    }
+
+    /// The verified share of the current pass; 1 between passes.
+    fn share(&self, set: &SegmentSet) -> f64 {
+        let bytes_below = |id| -> u64 {
+            set.all.iter().filter(|segment| segment.row.id < id).map(|segment| segment.row.len).sum()
+        };
+        match bytes_below(self.progress.end) {
+            0 => 1.0,
+            total => ((bytes_below(self.progress.segment) + self.offset) as f64 / total as f64).min(1.0),
+        }
     }
 }
 
@@ -74,36 +98,48 @@ impl Store {
         if step.suspect() {
             self.verify_suspects()?;
         }
-        self.scrubbed();
+        self.scrubbed()
+    }
+
+    /// Stores that all blocks chosen so far are verified, and ends the pass if those were its last.
+    pub(crate) fn scrubbed(&self) -> io::Result<()> {
+        let _maintenance = self.maintenance.lock();
+        let set = self.shard.lock().segments.clone();
+        let mut scrub = self.scrub.lock();
+        if scrub.progress.end > 0 && scrub.next(&set).is_none() {
+            scrub.go_to(0);
+            scrub.progress.end = 0;
+            scrub.progress.ended_ms = self.clock.wall_ms();
+            self.counts.scrub_passes.fetch_add(1, Ordering::Relaxed);
+        }
+        let progress = scrub.progress;
+        if progress != scrub.stored {
+            drop(scrub);
+            self.change(&Change { scrub: Some(progress), ..Change::default() })?;
+            self.scrub.lock().stored = progress;
+        }
         Ok(())
     }
 
-    /// Records that the blocks last chosen for scrubbing are verified, so that a restart may resume after
-    /// them.
-    pub(crate) fn scrubbed(&self) {
-        self.scrub.lock().checking = None;
-    }
-
-    /// Chooses the next segment blocks to scrub, up to `bytes_max` bytes or the end of the last segment.
+    /// Chooses the next segment blocks to scrub, up to `bytes_max` bytes or the end of the pass. Begins a pass if
+    /// none is in progress.
     pub(crate) fn scrub_next(&self, bytes_max: u64) -> ScrubStep {
         let _maintenance = self.maintenance.lock();
         let mut scrub = self.scrub.lock();
         let set = self.shard.lock().segments.clone();
-        scrub.checking = Some(scrub.segment);
+        if scrub.progress.end == 0 {
+            scrub.go_to(0);
+            scrub.progress.end = set.all.iter().map(|segment| segment.row.id).max().unwrap_or(0) + 1;
+            scrub.progress.begun_ms = self.clock.wall_ms();
+        }
         let mut step = ScrubStep::default();
-        while step.bytes < bytes_max {
-            // Search for the lowest segment id still to scrub, because `set.all` is in commit order, not in
-            // id order.
-            let next = set.all.iter().filter(|s| s.row.id >= scrub.segment).min_by_key(|s| s.row.id);
-            let Some(segment) = next else {
-                scrub.go_to(0);
-                self.counts.scrub_passes.fetch_add(1, Ordering::Relaxed);
-                break;
-            };
-            if segment.row.id > scrub.segment {
+        while step.bytes < bytes_max
+            && let Some(segment) = scrub.next(&set)
+        {
+            if segment.row.id > scrub.progress.segment {
                 scrub.go_to(segment.row.id);
             }
-            if self.choose(segment, &mut scrub.block, bytes_max, &mut step) {
+            if self.choose(segment, &mut scrub, bytes_max, &mut step) {
                 scrub.go_to(segment.row.id + 1);
             }
         }
@@ -111,21 +147,27 @@ impl Store {
         step
     }
 
-    /// Adds blocks of `segment`, from index `at` on, to the scrub `step`. Returns whether it reached the
-    /// segment's end.
-    fn choose(&self, segment: &Arc<Segment>, at: &mut usize, bytes_max: u64, step: &mut ScrubStep) -> bool {
+    /// Adds the next blocks of `segment` to the scrub `step`. Returns whether it reached the segment's end.
+    fn choose(
+        &self,
+        segment: &Arc<Segment>,
+        scrub: &mut Scrub,
+        bytes_max: u64,
+        step: &mut ScrubStep,
+    ) -> bool {
         let Ok(footer) = segment.footer() else { return true };
         let gone = self.gone(&footer.runs.iter().map(|run| run.ledger).collect());
         let dead = gc::dead_blocks(&footer, |ledger| gone.contains(&ledger));
-        while *at < footer.blocks.len() && step.bytes < bytes_max {
-            let block = footer.blocks[*at];
-            if !dead[*at] && segment.counts(block.offset) {
+        while scrub.block < footer.blocks.len() && step.bytes < bytes_max {
+            let block = footer.blocks[scrub.block];
+            if !dead[scrub.block] && segment.counts(block.offset) {
                 step.bytes += block.len;
                 step.blocks.push((segment.clone(), block, false));
             }
-            *at += 1;
+            scrub.block += 1;
+            scrub.offset += block.len;
         }
-        *at >= footer.blocks.len()
+        scrub.block >= footer.blocks.len()
     }
 
     /// Verifies again the blocks that failed a read or a scrub, and records those that are corrupt.
@@ -196,33 +238,27 @@ impl Store {
         segments.all.iter().any(|segment| segment.has_suspects())
     }
 
-    /// The segment at which scrubbing should resume after a restart.
-    pub(super) fn scrub_position(&self) -> u64 {
-        let scrub = self.scrub.lock();
-        scrub.checking.unwrap_or(scrub.segment)
+    /// The scrubber's progress, as far as it is stored.
+    pub(crate) fn scrub_progress(&self) -> ScrubProgress {
+        self.scrub.lock().stored
     }
 
-    /// How long the scrubber waits after reading `read` bytes, so that a full pass takes `scrub_period` and
-    /// stays within `scrub_rate`.
-    pub(crate) fn scrub_pause(&self, read: u64) -> Option<Duration> {
+    /// How long the next scrub step must wait, so that passes begin `scrub_period` apart and their steps are spread
+    /// over that time.
+    pub(crate) fn scrub_pause(&self) -> Duration {
         let set = self.shard.lock().segments.clone();
-        let total: u64 = set.all.iter().map(|s| s.live.load(Ordering::Relaxed)).sum();
-        pause(read, total, self.config.scrub_period, self.config.scrub_rate)
+        let scrub = self.scrub.lock();
+        pause(scrub.progress.begun_ms, self.clock.wall_ms(), scrub.share(&set), self.config.scrub_period)
     }
 }
 
-/// Computes the scrubber's delay after reading `read` of `total` bytes, so that a full pass takes `period`
-/// and stays within `rate` bytes per second. Returns `None` if there is nothing to scrub.
-fn pause(read: u64, total: u64, period: Duration, rate: u64) -> Option<Duration> {
-    if total == 0 {
-        return None;
+/// The time until `share` of the period has passed since `begun_ms`.
+fn pause(begun_ms: u64, now_ms: u64, share: f64, period: Duration) -> Duration {
+    match now_ms.checked_sub(begun_ms).filter(|_| begun_ms > 0) {
+        Some(elapsed_ms) => period.mul_f64(share).saturating_sub(Duration::from_millis(elapsed_ms)),
+        // No pass has begun yet, or the clock was set back.
+        None => Duration::ZERO,
     }
-    // Count a short read as a full scrub step, so that the scrubber does not speed up when it finds little to
-    // read.
-    let share = read.clamp(STEP.min(total), total.max(read)) as f64 / total as f64;
-    let by_period = period.mul_f64(share.min(1.0));
-    let by_rate = Duration::from_secs_f64(read as f64 / rate as f64);
-    Some(by_period.max(by_rate))
 }
 
 #[cfg(test)]
@@ -230,13 +266,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pass_takes_its_period_and_no_more_than_its_rate() {
-        let day = Duration::from_secs(86_400);
-        assert_eq!(pause(0, 0, day, 1 << 20), None);
-        assert_eq!(pause(1000, 1000, day, 1 << 20), Some(day), "a small store is read once a period");
-        let step = pause(STEP, 100 * STEP, day, 1 << 30).unwrap();
-        assert_eq!(step.as_secs(), 864);
-        let late = pause(STEP, 1_000_000 * STEP, day, 1 << 20).unwrap();
-        assert_eq!(late, Duration::from_secs(4), "the rate outweighs the period");
+    fn steps_are_spread_over_the_period_and_a_late_pass_catches_up() {
+        let seconds =
+            |begun_ms, now_ms, share| pause(begun_ms, now_ms, share, Duration::from_secs(100)).as_secs();
+        assert_eq!(seconds(5_000, 15_000, 0.25), 15);
+        assert_eq!(seconds(5_000, 15_000, 1.0), 90, "the next pass begins a period after this one");
+        assert_eq!(seconds(5_000, 95_000, 0.25), 0, "the bookie was down");
+        assert_eq!(seconds(0, 15_000, 1.0), 0, "the first pass");
+        assert_eq!(seconds(500_000, 15_000, 1.0), 0, "the clock was set back");
     }
 }

@@ -6,7 +6,7 @@ use geminga_bookie::{Bookie, Config, InProcess};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::{Add, AddError, BookieRef, BookieRpc, IdRange, Read, ReadAnswer, ReadClass};
 use geminga_bookie_client::watermark;
-use geminga_common::clock::{ManualClock, SystemClock};
+use geminga_common::clock::{Clock, ManualClock, Mono, SystemClock};
 use geminga_common::disk::sim::SimDisk;
 use geminga_common::disk::{Disk as _, OpenMode, RealDisk};
 use geminga_common::ids::{BookieId, EntryId, LedgerId, Term};
@@ -523,4 +523,52 @@ async fn a_readmitted_ledger_takes_copies_durably_but_no_writer() {
     }
     assert!(matches!(node.send(1, 9, vec![entry(1, 30, 9)]).await.unwrap(), Err(AddError::StaleTerm(_))));
     node.stop().await;
+}
+
+/// The system's clock with a later date.
+#[derive(Debug)]
+struct LaterClock(Arc<dyn Clock>, Duration);
+
+impl Clock for LaterClock {
+    fn mono(&self) -> Mono {
+        self.0.mono()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.0.wall_ms() + self.1.as_millis() as u64
+    }
+}
+
+#[tokio::test]
+async fn restarts_do_not_postpone_the_scrub() {
+    let disk = SimDisk::new();
+    let mut first_report = None;
+    let config = config(Path::new("/sim"));
+    for boot in 0..3 {
+        // No start lasts as long as a period.
+        let clock = Arc::new(LaterClock(SystemClock::shared(), config.scrub_period * 2 / 3 * boot));
+        let tasks = TaskGroup::new();
+        let bookie = Bookie::open(config.clone(), Arc::new(disk.clone()), clock, &tasks).unwrap();
+        if boot == 0 {
+            shows(&bookie, |_| bookie.scrub_report().is_some()).await;
+            first_report = bookie.scrub_report();
+            let (tell, told) = oneshot::channel();
+            let entries = vec![entry(1, 0, 900)];
+            let add =
+                Add { ledger: LedgerId(1), term: Term(1), lac: None, lafr: None, attributes: None, entries };
+            bookie.add(add, Box::new(move |result| tell.send(result).unwrap()));
+            told.await.unwrap().unwrap();
+            bookie.flush_soon();
+            shows(&bookie, |figures| figures.segments == 1).await;
+        }
+        if boot == 1 {
+            assert_eq!(bookie.scrub_report(), first_report);
+        }
+        if boot == 2 {
+            shows(&bookie, |figures| figures.scrubbed_bytes > 0 && bookie.scrub_report() != first_report)
+                .await;
+        }
+        tasks.stop();
+        assert!(tasks.join(Duration::from_secs(10)).await.is_empty());
+    }
 }

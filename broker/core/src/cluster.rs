@@ -6,6 +6,7 @@ use crate::storage::Storage;
 use geminga_bookie_client::placement::PlacementStats;
 use geminga_bookie_client::record::{Fragment, LedgerRecord};
 use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
+use geminga_bookie_client::registry::settings::ScrubReport;
 use geminga_bookie_client::rpc::{BookieRef, ControlError};
 use geminga_broker_catalog::NamespaceError;
 use geminga_broker_cluster::bookies::BookieAdmin;
@@ -141,6 +142,11 @@ impl Cluster {
         } else {
             ids.map(|id| id.to_string()).collect()
         })
+    }
+
+    /// What each bookie's scrubber has verified.
+    pub async fn scrub_reports(&self) -> Result<std::collections::BTreeMap<String, ScrubReport>, MetaError> {
+        ScrubReport::list(&*self.storage.metadata, &self.storage.keys).await
     }
 
     /// The fragments of a ledger that is open, or that its topic has not yet recorded as closed.

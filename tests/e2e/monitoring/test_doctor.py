@@ -31,6 +31,7 @@ def test_cluster_state(context, cluster):
     producer.send(b"first")
     overview = context.call("GET", "overview")
     expect(sorted((it["leader"], "error" in it) for it in overview["brokers"]), [(False, False), (True, False)], "brokers")
+    assert "scrub" in causes(context)
     assert not causes(context) & {"broker_unhealthy", "bookie_down", "broker_unreachable"}
     context.unload(topic)
     producer.send(b"in a second ledger")

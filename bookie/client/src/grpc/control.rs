@@ -5,13 +5,13 @@ use super::convert::{
     add_error, control_error, end_in, minus_one, plus_one, ranges_in, ranges_out, replicate_out,
 };
 use super::{BookieConnections, PROTOCOL, Shared};
-use crate::record::LedgerAttributes;
+use crate::record::{LedgerAttributes, LedgerKind};
 use crate::rpc::{
-    ControlError, IdRange, LedgerEnds, LedgerStat, PING_PADDING, Presence, Replicate, ReplicateError,
-    Replicated, Tail,
+    ControlError, IdRange, LedgerEnds, LedgerStat, ListedLedger, PING_PADDING, Presence, Replicate,
+    ReplicateError, Replicated, Tail,
 };
 use bytes::Bytes;
-use geminga_common::ids::{EntryId, Incarnation, LedgerId, Term};
+use geminga_common::ids::{EntryId, Incarnation, LedgerId, Term, TopicId};
 use geminga_common::retry::Backoff;
 use geminga_proto::bookie as wire;
 use geminga_proto::bookie::bookie_client::BookieClient;
@@ -54,6 +54,7 @@ fn failed(status: &Status) -> ControlError {
     tracing::debug!(code = ?status.code(), message = status.message(), "control call to bookie failed");
     match status.code() {
         Code::FailedPrecondition => ControlError::Unknown("the bookie rejected this client"),
+        Code::Unimplemented => ControlError::Unknown("the bookie's release is too old for this call"),
         _ => ControlError::Unknown("bookie cannot be reached"),
     }
 }
@@ -187,6 +188,29 @@ impl Control {
                 Some(stat_answer::Kind::Stat(answer)) => stat(&answer),
                 Some(stat_answer::Kind::Refusal(refusal)) => Err(control_error(&refusal)),
                 None => Err(ControlError::Unknown("the bookie sent an empty response")),
+            }
+        }
+    }
+
+    pub(super) fn list_ledgers(
+        &self,
+        to: Incarnation,
+        after: LedgerId,
+    ) -> impl Future<Output = Outcome<Vec<ListedLedger>>> + Send + use<> {
+        let request = wire::ListLedgersRequest { target: self.target(to, after) };
+        let answer = self.call(self.deadline, request, |mut client, request| async move {
+            client.list_ledgers(request).await
+        });
+        let convert = |listed: &wire::ListedLedger| ListedLedger {
+            id: LedgerId(listed.ledger),
+            kind: if listed.is_cursor_log { LedgerKind::CursorLog } else { LedgerKind::TopicData },
+            owner: TopicId(listed.owner),
+        };
+        async move {
+            let answer = answer.await?;
+            match answer.refusal {
+                Some(refusal) => Err(control_error(&refusal)),
+                None => Ok(answer.ledgers.iter().map(convert).collect()),
             }
         }
     }

@@ -30,8 +30,8 @@ mod reads;
 mod stream;
 
 use crate::rpc::{
-    Add, AddDone, BookieRef, BookieRpc, ControlError, IdRange, LedgerEnds, LedgerStat, Presence, Read,
-    ReadAnswer, ReadClass, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
+    Add, AddDone, BookieRef, BookieRpc, ControlError, IdRange, LedgerEnds, LedgerStat, ListedLedger,
+    Presence, Read, ReadAnswer, ReadClass, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
 };
 use adds::Adds;
 use connect::Connector;
@@ -362,6 +362,15 @@ impl BookieRpc for GrpcBookies {
     fn stat(&self, to: &BookieRef, ledger: LedgerId) -> BoxFuture<'static, Result<LedgerStat, ControlError>> {
         let incarnation = to.incarnation;
         self.control(to, move |control| control.stat(incarnation, ledger))
+    }
+
+    fn list_ledgers(
+        &self,
+        to: &BookieRef,
+        after: LedgerId,
+    ) -> BoxFuture<'static, Result<Vec<ListedLedger>, ControlError>> {
+        let incarnation = to.incarnation;
+        self.control(to, move |control| control.list_ledgers(incarnation, after))
     }
 
     fn ping(&self, to: &BookieRef) -> BoxFuture<'static, bool> {

@@ -1,4 +1,4 @@
-//! The inputs of placement that are not in a bookie's record. Each is a key of its own, because earlier
+//! The settings and reports that are not in a bookie's record. Each is a key of its own, because earlier
 //! releases rewrite that record. A value is one version byte followed by protobuf.
 //!
 //! | Key | Value | Written by |
@@ -6,15 +6,18 @@
 //! | `cfg/bookies.rack.{id}` | [`Rack`] | an operator |
 //! | `cfg/bookies.affinity.{tenant}/{namespace}` | [`Affinity`] | an operator |
 //! | `cfg/bookies.space.{id}` | [`FreeSpace`] | the bookie |
+//! | `cfg/scrub.{id}` | [`ScrubReport`] | the bookie |
 
 use super::record::{DecodeError, Labels, framed, unframed};
 use geminga_common::ids::BookieId;
-use geminga_common::metadata::Op;
 use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::{MetaError, MetadataStore, Op, list_all};
 use prost::Message;
 use std::collections::BTreeMap;
 
 const PREFIX: &str = "bookies.";
+/// Not below [`PREFIX`], which every node watches.
+const SCRUB_PREFIX: &str = "scrub.";
 
 /// A bookie's group and location, as an operator has set them.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -106,6 +109,50 @@ impl FreeSpace {
     #[must_use]
     pub fn put(&self, keys: &Keys, id: &BookieId) -> Op {
         Op::put(Self::key(keys, id), framed(self))
+    }
+}
+
+/// What a bookie's scrubber has verified. Times are in ms since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct ScrubReport {
+    /// When the latest pass began.
+    #[prost(uint64, tag = "1")]
+    pub begun_ms: u64,
+    /// When a pass last ended; 0 during the first one.
+    #[prost(uint64, tag = "2")]
+    pub ended_ms: u64,
+    /// The configured time between passes.
+    #[prost(uint64, tag = "3")]
+    pub period_ms: u64,
+    /// The known corrupt blocks and footers.
+    #[prost(uint64, tag = "4")]
+    pub corrupt: u64,
+}
+
+impl ScrubReport {
+    /// The key of a bookie's report.
+    #[must_use]
+    pub fn key(keys: &Keys, id: &BookieId) -> String {
+        keys.cfg(&format!("{SCRUB_PREFIX}{id}"))
+    }
+
+    /// The operation that stores this report.
+    #[must_use]
+    pub fn put(&self, keys: &Keys, id: &BookieId) -> Op {
+        Op::put(Self::key(keys, id), framed(self))
+    }
+
+    /// Reads the reports of all bookies, by name. A bookie of an earlier release has none.
+    ///
+    /// # Errors
+    /// The metadata store failed.
+    pub async fn list(meta: &dyn MetadataStore, keys: &Keys) -> Result<BTreeMap<String, Self>, MetaError> {
+        let stored = list_all(meta, &keys.cfg(SCRUB_PREFIX)).await?;
+        let reports = stored.iter().filter_map(|record| {
+            let name = keys.cfg_of_key(&record.key)?.strip_prefix(SCRUB_PREFIX)?.to_owned();
+            Some((name, unframed(&record.value).ok()?))
+        });
+        Ok(reports.collect())
     }
 }
 

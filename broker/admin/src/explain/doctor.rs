@@ -165,7 +165,7 @@ fn rebalance(bookie: &BookieStatus) -> Option<Finding> {
 }
 
 /// etcd's quota applies to its file, but the file grows only once its free pages are used.
-fn metadata_size(StoreSize { used, file, quota }: StoreSize) -> Option<Finding> {
+fn metadata_size(StoreSize { used, file, quota, .. }: StoreSize) -> Option<Finding> {
     let reaches = |bytes, percent| bytes >= quota / 100 * percent;
     let advice = match (reaches(used, 50), reaches(file, 80)) {
         (true, _) => "Check that it is compacted, and then offload old ledgers or raise the quota",
@@ -202,6 +202,11 @@ pub(crate) fn cluster(
     };
     findings.extend(bookies.iter().filter_map(bookie));
     findings.extend(bookies.iter().filter_map(rebalance));
+    if matches!(store, Ok(Some(StoreSize { may_skip_events: true, .. }))) {
+        let text = "This release of etcd can skip watch events at a compaction, so nodes may use outdated metadata for some \
+                    seconds. Upgrade it to 3.4.36, 3.5.18 or later.";
+        findings.push(finding("metadata_release_faulty", Warning, text.to_owned(), None));
+    }
     findings.extend(match store {
         Ok(None) if bookies.is_empty() => None,
         Ok(None) => {

@@ -18,6 +18,7 @@ pub(crate) mod inventory;
 pub(crate) mod links;
 mod producers;
 mod replication;
+pub(crate) mod scrub;
 mod storage;
 mod subscription;
 mod topic_checks;

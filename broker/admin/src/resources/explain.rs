@@ -92,11 +92,16 @@ async fn check_cluster(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<Di
         let Some(admin) = rest.backend.0.cluster().bookie_admin() else { return Ok(None) };
         Ok(admin.metadata.size().await.map_err(|error| ApiError::Unavailable(error.to_string()))?)
     };
-    let (brokers, bookies, leader, size) =
-        tokio::join!(in_time(brokers), in_time(bookies), in_time(leader), in_time(size));
+    let scrubs = async { Ok(rest.backend.0.cluster().scrub_reports().await.unwrap_or_default()) };
+    let (brokers, bookies, leader, size, scrubs) =
+        tokio::join!(in_time(brokers), in_time(bookies), in_time(leader), in_time(size), in_time(scrubs));
     let members = rest.forwarder.core.peers().all().iter().map(|peer| peer.as_ref().into()).collect();
-    let links = explain::links::explain(&rest.balancing.link_reports(), &members);
-    Ok(Json(doctor::cluster(brokers, bookies, leader, size, links)))
+    let mut findings = explain::links::explain(&rest.balancing.link_reports(), &members);
+    // The other reads report a failure of the metadata store.
+    let scrubs = scrubs.unwrap_or_default();
+    let is_replicated = rest.backend.0.cluster().bookie_admin().is_some();
+    findings.extend(explain::scrub::findings(&scrubs, is_replicated, rest.backend.0.clock().wall_ms()));
+    Ok(Json(doctor::cluster(brokers, bookies, leader, size, findings)))
 }
 
 async fn in_time<T>(read: impl Future<Output = RestResult<T>>) -> RestResult<T> {
