@@ -165,6 +165,9 @@ pub struct RestoreNamespace {
     /// Whether to lift the policies that remove messages by their age.
     #[prost(bool, tag = "7")]
     pub keeps_expired: bool,
+    /// The origin of the staged restore that this one continues, if there is one.
+    #[prost(string, tag = "8")]
+    pub continues: String,
 }
 
 /// The answer to a check.
@@ -201,6 +204,9 @@ pub struct AgeLimits {
 /// The origin of a namespace whose restore was cancelled, until it is deleted.
 pub const CANCELLED: &str = "cancelled";
 
+/// The start of the origin of a staged restore, which any later backup from the same place may continue.
+pub const STAGED: &str = "staged ";
+
 /// What the target has under the name of a namespace.
 #[derive(Clone, PartialEq, Message)]
 pub struct RestoreStatus {
@@ -230,6 +236,9 @@ pub struct Imported {
     /// Whether the compacted view is complete.
     #[prost(bool, tag = "2")]
     pub has_view: bool,
+    /// False if the broker is of release 0.3, which can neither stage a restore nor continue one.
+    #[prost(bool, tag = "3")]
+    pub knows_staging: bool,
 }
 
 /// The head of each part of an upload. Its body is in [`crate::frames`].

@@ -225,6 +225,9 @@ pub struct TopicImage {
     /// The highest ledger id that its cursors may name.
     #[prost(uint64, tag = "18")]
     pub highest_ledger: u64,
+    /// The source had offloaded the ledgers below this id. Release 0.3 neither writes nor needs it.
+    #[prost(uint64, tag = "19")]
+    pub offloaded_before: u64,
 }
 
 /// A compacted view.

@@ -32,18 +32,39 @@ pub trait TopicRecord: Send + Sync {
 
 /// Reads the entries of a closed ledger. Implementations verify the entry checksums.
 pub trait Source: Send + Sync {
-    /// Returns consecutive entries from `first`: at least one, and about `bytes_max` bytes at most.
+    /// Returns consecutive entries from `first`, and about `bytes_max` bytes at most. It returns none only at the end
+    /// of a ledger whose size was not known.
     fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>>;
 
     /// The index of record times for the footer. Called after all entries have been read, in order.
     fn record_times(&self) -> Bytes {
         Bytes::new()
     }
+
+    /// For a ledger whose size was not known: its description, once all entries have been read.
+    fn completed(&self) -> Option<Completed> {
+        None
+    }
+}
+
+/// What is known about a ledger only at its end. It replaces the values in the [`Job`].
+#[derive(Clone, Debug)]
+pub struct Completed {
+    /// Entry count and length.
+    pub closed: LedgerTotals,
+    /// See [`Attributes::closed_ms`].
+    pub closed_ms: u64,
+    /// See [`Attributes::record`].
+    pub record: Bytes,
 }
 
 impl<S: Source + ?Sized> Source for &S {
     fn record_times(&self) -> Bytes {
         (**self).record_times()
+    }
+
+    fn completed(&self) -> Option<Completed> {
+        (**self).completed()
     }
 
     fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>> {
@@ -95,6 +116,6 @@ pub struct Job {
     /// The description of the ledger and its topic that is stored in the object's footer. The offloader fills
     /// in the id of the upload attempt.
     pub attributes: Attributes,
-    /// Entry count and length from the ledger metadata.
+    /// Entry count and length from the ledger metadata. If they are not known, upper bounds; see [`Source::completed`].
     pub closed: LedgerTotals,
 }

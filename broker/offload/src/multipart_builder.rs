@@ -82,11 +82,15 @@ impl<'a, S: Source> MultipartBuilder<'a, S> {
             }
             let ledger = job.attributes.ledger;
             if self.next.0 == job.closed.entries {
-                self.finish(ledger, source.record_times()).await?;
+                self.finish(ledger, source).await?;
                 continue;
             }
             let unreadable = |why| OffloadError::Source(ledger, why);
             let run = source.read(self.next, SOURCE_BYTES).await.map_err(unreadable)?;
+            if run.is_empty() && source.completed().is_some() {
+                self.finish(ledger, source).await?;
+                continue;
+            }
             if run.is_empty() {
                 return Err(unreadable("the read returned no entries".to_owned()));
             }
@@ -109,9 +113,12 @@ impl<'a, S: Source> MultipartBuilder<'a, S> {
     }
 
     /// Writes the current ledger's last block, footer and trailer.
-    async fn finish(&mut self, ledger: LedgerId, record_times: Bytes) -> Result<(), OffloadError> {
+    async fn finish(&mut self, ledger: LedgerId, source: &S) -> Result<(), OffloadError> {
         let mut writer = self.writer.take().expect("a ledger is finished once");
-        writer.set_record_times(record_times);
+        writer.set_record_times(source.record_times());
+        if let Some(completed) = source.completed() {
+            writer.complete(completed);
+        }
         let finished = self.pool.run(async move { writer.finish() });
         let finished = finished.await.map_err(ObjectError::from)?;
         let (last, shape) = finished.map_err(|error| OffloadError::Write(ledger, error))?;

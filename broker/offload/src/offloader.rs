@@ -9,7 +9,7 @@
 use crate::blob::{self, BlobError, BlobStore, Part, UploadId};
 use crate::config::Config;
 use crate::injected_bugs::{InjectedBug, active};
-pub use crate::job::{ChangeError, Job, OffloadError, Source, TopicRecord};
+pub use crate::job::{ChangeError, Completed, Job, OffloadError, Source, TopicRecord};
 use crate::key::{self, AttemptId};
 use crate::meters::Meters;
 use crate::multipart_builder::{LedgerLocation, MultipartBuilder};
@@ -256,14 +256,15 @@ impl Offloader {
         }
     }
 
-    async fn verified<S>(
+    async fn verified<S: Source>(
         &self,
         ledgers: &[(Job, S)],
         key: &str,
         objects: &[ObjectRef],
     ) -> Result<(), ObjectError> {
-        let written =
-            |((job, _), object): (&(Job, S), &ObjectRef)| (job.attributes.ledger, job.closed, *object);
+        let written = |((job, source), object): (&(Job, S), &ObjectRef)| {
+            (job.attributes.ledger, source.completed().map_or(job.closed, |it| it.closed), *object)
+        };
         let written: Vec<_> = ledgers.iter().zip(objects).map(written).collect();
         let (blobs, key) = (self.blobs.clone(), key.to_owned());
         let verified = self.pool.run(async move {
@@ -327,6 +328,10 @@ struct TimedSource<'a, S> {
 impl<S: Source> Source for TimedSource<'_, S> {
     fn record_times(&self) -> Bytes {
         self.source.record_times()
+    }
+
+    fn completed(&self) -> Option<Completed> {
+        self.source.completed()
     }
 
     fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>> {

@@ -6,6 +6,7 @@ use crate::format::block::{Body, Compression, Entry};
 pub use crate::format::footer::ObjectLayout;
 use crate::format::footer::{Footer, Row};
 use crate::format::{HEADER_LEN, header};
+use crate::job::Completed;
 use bytes::{Bytes, BytesMut};
 use geminga_common::ids::{EntryId, MessageIndex};
 
@@ -108,6 +109,12 @@ impl ObjectWriter {
 
     pub(crate) fn set_record_times(&mut self, times: Bytes) {
         self.footer.attributes.derived.record_times = times;
+    }
+
+    pub(crate) fn complete(&mut self, completed: Completed) {
+        self.closed = completed.closed;
+        self.footer.attributes.closed_ms = completed.closed_ms;
+        self.footer.attributes.record = completed.record;
     }
 
     fn seal(&mut self) -> Option<BytesMut> {

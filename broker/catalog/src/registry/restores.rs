@@ -26,6 +26,9 @@ pub struct RestoreRecord {
     pub origin: String,
     /// The namespace's future persistence policy.
     pub persistence: Option<Persistence>,
+    /// Its future policies for offloading, and no others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offload: Option<Box<Policies>>,
 }
 
 pub(super) const UNFINISHED: &str =
@@ -71,6 +74,19 @@ impl Restores<'_> {
         let compares =
             [keys.namespace(name), keys.deleted_namespace(name), key.clone()].map(Compare::Absent).into();
         let txn = Txn { compares, ops: vec![Op::put(&key, value.clone())] };
+        cas::commit(self.0.store(), &key, txn, Some(value)).await?.map(drop).ok_or(NamespaceError::Conflict)
+    }
+
+    /// Replaces a reservation that still meets its condition. The requests of its restore then fail.
+    pub async fn take_over(
+        self,
+        name: &NamespaceName,
+        reserved: Compare,
+        record: &RestoreRecord,
+    ) -> Result<(), NamespaceError> {
+        let key = self.0.keys().restore(name);
+        let value = encode(record);
+        let txn = Txn { compares: vec![reserved], ops: vec![Op::put(&key, value.clone())] };
         cas::commit(self.0.store(), &key, txn, Some(value)).await?.map(drop).ok_or(NamespaceError::Conflict)
     }
 

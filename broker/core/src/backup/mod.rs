@@ -7,19 +7,26 @@
 //! | `records` | the metadata records of namespaces and tenants, in both directions |
 //! | `restore` | [`Restore`]: the steps that create a namespace |
 //! | `age_limits` | the retention times and TTLs of a restored namespace |
+//! | `staging` | continuing a staged restore with a later backup |
 //! | `upload` | [`Upload`]: turns frames into ledgers |
+//! | `incoming` | the entries of an upload |
+//! | `history` | the ledgers of an upload that go straight to the object store |
 //! | `cursors` | the cursor logs of a restored namespace |
 //! | `errors` | conversions to [`crate::TopicError`] |
 
 mod age_limits;
 mod cursors;
 mod errors;
+mod history;
+mod incoming;
 mod records;
 mod restore;
 mod snapshot;
+mod staging;
 mod steps;
 mod upload;
 
+pub use incoming::UploadPart;
 pub use restore::Restore;
 pub use steps::Backups;
 pub use upload::Upload;

@@ -11,7 +11,7 @@ use geminga_broker_backup::image::{Record, RecordKind};
 use geminga_broker_catalog::{PartitionedTopicMetadata, Policies, Tenant, TopicRecord, decode, encode};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{
-    Compare, MetaError, Op, TXN_BYTES_MAX, TXN_OPS_MAX, Txn, TxnOutcome, list_all,
+    Compare, MetaError, Op, TXN_BYTES_MAX, TXN_OPS_MAX, Txn, TxnOutcome, list_all, list_all_keys,
 };
 use geminga_common::names::{Bundles, NamespaceName, TopicName};
 use std::collections::BTreeMap;
@@ -157,6 +157,16 @@ pub(super) fn policies(
     Ok(it)
 }
 
+/// Only the policies that say when ledgers are offloaded.
+pub(super) fn offload_policies(policies: &Policies) -> Policies {
+    Policies {
+        offload_policies: policies.offload_policies.clone(),
+        offload_threshold: policies.offload_threshold,
+        offload_threshold_in_seconds: policies.offload_threshold_in_seconds,
+        ..Policies::default()
+    }
+}
+
 /// The settings of a restored topic. It is not replicated, and is no longer a mirror.
 pub(super) fn topic_settings(request: &RestoreNamespace, stored: &[u8]) -> Result<TopicRecord, TopicError> {
     let mut it: TopicRecord = decode(stored).map_err(invalid)?;
@@ -180,19 +190,30 @@ fn adapted(request: &RestoreNamespace, kind: RecordKind, value: &Bytes) -> Resul
     })
 }
 
-/// Writes all records of a namespace except its own.
+/// Writes all records of a namespace except its own, and deletes those that only an earlier backup has.
 pub(super) async fn restore_namespace(
     storage: &Storage,
     request: &RestoreNamespace,
     name: &NamespaceName,
     reserved: &Compare,
 ) -> Result<(), TopicError> {
-    let mut batches = Vec::<(Txn, usize)>::new();
+    let mut writes = BTreeMap::new();
+    for prefix in NAMESPACE_KINDS.into_iter().filter_map(|kind| namespace_prefix(&storage.keys, kind, name)) {
+        let staged = list_all_keys(&*storage.metadata, &prefix).await.map_err(of_metadata)?;
+        writes.extend(staged.into_iter().map(|it| (it.key, None)));
+    }
     for record in &request.image.records {
         let kind = RecordKind::try_from(record.kind).map_err(invalid)?;
         let Some(prefix) = namespace_prefix(&storage.keys, kind, name) else { continue };
-        let (key, value) = (prefix + &record.name, adapted(request, kind, &record.value)?);
-        let (size, op) = (key.len() + value.len(), Op::put(key, value));
+        writes.insert(prefix + &record.name, Some(adapted(request, kind, &record.value)?));
+    }
+    let mut batches = Vec::<(Txn, usize)>::new();
+    for (key, value) in writes {
+        let size = key.len() + value.as_ref().map_or(0, Bytes::len);
+        let op = match value {
+            Some(value) => Op::put(key, value),
+            None => Op::delete(key),
+        };
         match batches
             .last_mut()
             .filter(|(txn, bytes)| txn.ops.len() < TXN_OPS_MAX && bytes + size < TXN_BYTES_MAX / 2)

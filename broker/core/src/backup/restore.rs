@@ -1,22 +1,24 @@
 //! The steps that create a namespace from a backup. Any broker serves them, and each may be repeated.
 
 use super::errors::{invalid, of_catalog, of_metadata, unreadable};
-use super::upload::Upload;
-use super::{age_limits, cursors, records};
+use super::history::History;
+use super::upload::{Upload, of_import};
+use super::{age_limits, cursors, records, staging};
 use crate::error::TopicError;
 use crate::format::RestoredNamespace;
 use crate::topics::Topics;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use geminga_bookie_client::ledgers::Ledgers as _;
+use geminga_bookie_client::ledgers::{Ledgers as _, StorageClass};
 use geminga_broker_backup::calls::{CANCELLED, Checked, Imported, RestoreNamespace, RestoreStatus};
-use geminga_broker_backup::image::{RecordKind, TopicImage, View};
+use geminga_broker_backup::image::{RecordKind, TopicImage};
 use geminga_broker_catalog::{Persistence, Policies, RestoreRecord, Restores, TopicRecord, decode};
 use geminga_broker_cluster::ownership::encode_epoch;
 use geminga_broker_storage::cursor::log::rewrite;
 use geminga_broker_storage::managed_ledger::import::Import;
+use geminga_broker_storage::managed_ledger::offload::Rules as OffloadRules;
 use geminga_broker_storage::managed_ledger::record;
 use geminga_broker_storage::managed_ledger::state::State;
-use geminga_common::ids::{LedgerId, MessageIndex, OwnerEpoch, Position, TopicId};
+use geminga_common::ids::{LedgerId, OwnerEpoch, Position, TopicId};
 use geminga_common::metadata::{Compare, Op, Pages, Txn, list_all_keys};
 use geminga_common::names::{Bundle, NamespaceName, TopicName};
 use std::collections::BTreeMap;
@@ -94,26 +96,40 @@ impl<'a> Restore<'a> {
         Ok(Checked { topics, knows_age_limits: true })
     }
 
-    /// Reserves the name, and writes the records of topics and schemas. It replaces an unused namespace.
+    /// Reserves the name, and writes the records of topics and schemas. It replaces an unused namespace, or continues a
+    /// staged restore.
     pub async fn begin(self, request: &RestoreNamespace) -> Result<(), TopicError> {
-        if self.records().get(self.name).await.map_err(of_catalog)?.is_none() {
-            match self.records().existing(self.name).await.map_err(of_catalog)? {
-                Some((_, true)) if !request.overwrites => {
-                    return Err(TopicError::Conflict(format!("namespace {} already exists", self.name)));
-                }
-                Some(_) => {
-                    self.topics.bundles.namespaces.delete_namespace(self.name).await.map_err(of_catalog)?
-                }
-                None => {}
+        let policies = self.policies(request)?;
+        let record = RestoreRecord {
+            origin: request.origin.clone(),
+            offload: Some(Box::new(records::offload_policies(&policies))),
+            persistence: policies.persistence,
+        };
+        match self.records().get(self.name).await.map_err(of_catalog)? {
+            None => self.reserve(request, &record).await?,
+            Some((staged, reserved)) if staged.origin == request.continues => {
+                self.records().take_over(self.name, reserved, &record).await.map_err(of_catalog)?;
             }
-            let record = RestoreRecord {
-                origin: request.origin.clone(),
-                persistence: self.policies(request)?.persistence,
-            };
-            self.records().reserve(self.name, &record).await.map_err(of_catalog)?;
+            Some(_) => {}
         }
         let (_, reserved) = self.reservation(&request.origin).await?;
+        for topic in staging::deleted_topics(&self.topics.storage, self.name, &request.image).await? {
+            self.import(&request.origin, &topic).await?.0.delete().await.map_err(of_import)?;
+        }
         records::restore_namespace(&self.topics.storage, request, self.name, &reserved).await
+    }
+
+    async fn reserve(self, request: &RestoreNamespace, record: &RestoreRecord) -> Result<(), TopicError> {
+        match self.records().existing(self.name).await.map_err(of_catalog)? {
+            Some((_, true)) if !request.overwrites => {
+                return Err(TopicError::Conflict(format!("namespace {} already exists", self.name)));
+            }
+            Some(_) => {
+                self.topics.bundles.namespaces.delete_namespace(self.name).await.map_err(of_catalog)?
+            }
+            None => {}
+        }
+        self.records().reserve(self.name, record).await.map_err(of_catalog)
     }
 
     async fn reservation(self, origin: &str) -> Result<(RestoreRecord, Compare), TopicError> {
@@ -124,46 +140,60 @@ impl<'a> Restore<'a> {
         })
     }
 
-    async fn import(self, origin: &str, topic: &TopicName) -> Result<Import, TopicError> {
-        let ((record, reserved), storage) = (self.reservation(origin).await?, &self.topics.storage);
+    /// A topic's import, and its future rules for offloading.
+    async fn import(self, origin: &str, topic: &TopicName) -> Result<(Import, OffloadRules), TopicError> {
+        let storage = &self.topics.storage;
+        let (record, reserved) = self.reservation(origin).await?;
         let own =
             storage.metadata.get(&storage.keys.topic_settings(&topic.base())).await.map_err(of_metadata)?;
         let own = own.map(|it| decode::<TopicRecord>(&it.value)).transpose().map_err(unreadable)?;
-        let (policy, default) =
-            (own.and_then(|it| it.policies.persistence), storage.ledgers.default_target());
-        let target =
-            policy.or(record.persistence).and_then(|it| it.target(default.class())).unwrap_or(default);
-        Ok(Import { deps: storage.ledger_deps(OwnerEpoch(0), vec![reserved]), topic: topic.clone(), target })
+        let policy = own.as_ref().and_then(|it| it.policies.persistence.clone()).or(record.persistence);
+        let default = storage.ledgers.default_target();
+        let target = policy.and_then(|it| it.target(default.class())).unwrap_or(default);
+        let of_namespace = record.offload.unwrap_or_default().into();
+        let rules = self.topics.context.policies.preview(topic, own.map(Arc::new), of_namespace).offload;
+        let deps = storage.ledger_deps(OwnerEpoch(0), vec![reserved]);
+        Ok((Import { deps, topic: topic.clone(), target }, rules))
     }
 
-    /// Creates a topic without entries unless it exists, and says what it has.
+    /// Creates a topic without entries, or prepares a staged one for the rest of `image`. Says what it has.
     pub async fn topic(
         self,
         origin: &str,
         topic: &TopicName,
         image: TopicImage,
     ) -> Result<Imported, TopicError> {
-        let import = self.import(origin, topic).await?;
-        let mut state = State::new(TopicId(0), image.properties, self.topics.context.clock.wall_ms());
-        (state.next_index, state.last_stamp_ms) = (MessageIndex(image.next_index), image.last_timestamp_ms);
-        (state.topic_epoch, state.terminated) = (image.epoch, image.is_terminated);
-        (state.last, state.restored_through) =
-            (image.last.map(|it| it.get()), Some(LedgerId(image.highest_ledger)));
-        state.batch = state.last.zip(image.last_batch);
-        let state = async { import.create(state).await.and(import.state().await) }.await;
-        let state = state.map_err(|error| TopicError::storage(&error))?;
+        let (import, _) = self.import(origin, topic).await?;
+        let mut state = State::new(TopicId(0), BTreeMap::new(), self.topics.context.clock.wall_ms());
+        staging::describe(&mut state, origin, &image);
+        import.create(state).await.map_err(of_import)?;
+        let mut state = import.state().await.map_err(of_import)?;
+        if staging::advance(&import, &state, origin, &image).await? {
+            state = import.state().await.map_err(of_import)?;
+        }
         let last = state.segments().last().map(|it| Position::new(it.id(), it.last()).into());
-        Ok(Imported { last, has_view: !state.side.is_empty() })
+        Ok(Imported { last, has_view: !state.side.is_empty(), knows_staging: true })
     }
 
-    /// Starts to receive more ledgers of a topic's log, or its compacted view.
+    /// Starts to receive more ledgers of a topic's log, or the compacted view if `outline` has one.
     pub async fn upload(
         self,
         origin: &str,
         topic: &TopicName,
-        view: Option<View>,
+        outline: TopicImage,
     ) -> Result<Upload, TopicError> {
-        Ok(Upload::new(self.import(origin, topic).await?, view))
+        let context = &self.topics.context;
+        let (import, rules) = self.import(origin, topic).await?;
+        let is_object_class = import.target.class() == StorageClass::Object;
+        let history = context.tier.clone().map(|tier| History {
+            tier,
+            formats: context.formats.clone(),
+            before: LedgerId(if is_object_class { u64::MAX } else { outline.offloaded_before }),
+            until_ms: rules.age_max_ms.map(|age_ms| context.clock.wall_ms().saturating_sub(age_ms)),
+            bytes_max: rules.bytes_max,
+            log_bytes: outline.log.bytes,
+        });
+        Ok(Upload { import, view: outline.view, history })
     }
 
     /// Writes the cursor logs, and makes the namespace visible.

@@ -26,7 +26,7 @@ use geminga_broker_storage::cursor::{AttachmentKey, TopicCursors};
 use geminga_broker_storage::managed_ledger::record;
 use geminga_broker_storage::managed_ledger::side::{Purpose, SideLedger};
 use geminga_broker_storage::managed_ledger::state::State;
-use geminga_common::ids::{TopicId, TransactionId};
+use geminga_common::ids::{LedgerId, TopicId, TransactionId};
 use geminga_common::metadata::Record;
 use geminga_common::names::{Bundle, TopicName};
 use geminga_offload::key::RESTORED;
@@ -90,6 +90,25 @@ impl<'a> Snapshot<'a> {
         let (shards, topics) =
             cursors.topics().into_iter().map(state).partition(|it| shards.contains(&it.id));
         Ok(Positions { epoch: epoch.0, topics, shards })
+    }
+
+    /// Closes the open ledgers of the bundle's topics.
+    pub(super) async fn close_ledgers(&self) -> Result<(), TopicError> {
+        let storage = &self.topics.storage;
+        let is_open =
+            |stored: &Record| record::decode(&stored.value).is_ok_and(|(state, _)| state.open().is_some());
+        let pick = |stored: &Record| storage.keys.topic_of_key(&stored.key).filter(|_| is_open(stored));
+        let open = orphans::topics_of(&*storage.metadata, &storage.keys, &self.grant.bundle, pick).await;
+        let open = open.map_err(of_metadata)?;
+        let closes: Vec<_> = open.iter().map(|name| self.close_ledger(name)).collect();
+        stream::iter(closes).buffer_unordered(CONCURRENCY).try_collect().await
+    }
+
+    async fn close_ledger(&self, name: &TopicName) -> Result<(), TopicError> {
+        match async { export::close_ledger(&self.topics.visit(name, false).await?).await }.await {
+            Err(TopicError::NotFound(_) | TopicError::Deleting(_)) => Ok(()),
+            result => result,
+        }
     }
 
     pub(super) async fn commits(&self) -> Result<Committed, TopicError> {
@@ -240,8 +259,16 @@ fn image(name: &TopicName, state: &State, next_index: u64) -> Result<TopicImage,
         first_object: first.map_or(0, |it| it.offload.key_ledger(it.id()).0),
         is_protected: state.offloaded_bytes() > 0,
         highest_ledger: state.highest_ledger().map_or(0, |it| it.0),
+        offloaded_before: offloaded_before(state).0,
         ..TopicImage::default()
     })
+}
+
+fn offloaded_before(state: &State) -> LedgerId {
+    let Some(last) = state.segments().last().filter(|_| state.offloaded_bytes() > 0) else {
+        return LedgerId(0);
+    };
+    state.segments().iter().find(|it| it.offload.object().is_none()).map_or(last.id().next(), |it| it.id())
 }
 
 fn view(side: &SideLedger) -> Result<View, TopicError> {

@@ -68,6 +68,11 @@ impl Backups<'_> {
         records::of_namespace(&self.0.storage, name, has_records).await
     }
 
+    /// Closes a bundle's open ledgers before the snapshot.
+    pub async fn close_ledgers(self, backup: u64, bundle: &Bundle) -> Result<(), TopicError> {
+        Snapshot::of(self.0, backup, bundle).await?.close_ledgers().await
+    }
+
     /// The first round of the snapshot.
     pub async fn positions(self, backup: u64, bundle: &Bundle) -> Result<Positions, TopicError> {
         Snapshot::of(self.0, backup, bundle).await?.positions().await

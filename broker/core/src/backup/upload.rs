@@ -1,61 +1,63 @@
 //! Turns the frames of a restore into ledgers.
 
-use super::errors::invalid;
+use super::history::History;
+use super::incoming::{Incoming, IncomingEntry, UploadPart};
 use crate::error::TopicError;
-use bytes::Bytes;
-use geminga_bookie_client::entry::Header;
 use geminga_bookie_client::ledgers::NewEntry;
-use geminga_broker_backup::frames::{self, Frame};
 use geminga_broker_backup::image::View;
 use geminga_broker_storage::managed_ledger::import::{Import, ImportError, ImportedLedger};
-use geminga_common::ids::{EntryId, Position};
+use geminga_common::ids::{EntryId, LedgerId};
+use tokio::sync::mpsc::Receiver;
 
-/// Consecutive ledgers of one topic. If it is dropped, only the complete ones remain.
+/// Consecutive ledgers of one topic, or its compacted view.
 pub struct Upload {
-    import: Import,
-    view: Option<View>,
-    ledger: Option<ImportedLedger>,
+    pub(super) import: Import,
+    pub(super) view: Option<View>,
+    /// `None` without an object store.
+    pub(super) history: Option<History>,
+}
+
+pub(super) fn of_import(error: ImportError) -> TopicError {
+    TopicError::storage(&error)
 }
 
 impl Upload {
-    pub(super) fn new(import: Import, view: Option<View>) -> Self {
-        Self { import, view, ledger: None }
-    }
-
-    /// Appends the entries in a body. The first entry of a ledger completes the previous one.
-    pub async fn write(&mut self, body: Bytes) -> Result<(), TopicError> {
-        for frame in frames::decode(body).map_err(invalid)? {
-            let Frame::Entry(entry) = frame else { return Err(invalid("an upload must have only entries")) };
-            let header = Header { bytes_before: 0, ..Header::decode(&entry.header).map_err(invalid)? };
-            let appended =
-                self.append(entry.position, NewEntry { header, payload: entry.payload.into() }).await;
-            appended.map_err(|error| TopicError::storage(&error))?;
+    /// Stores the entries in `parts`. If it fails or is dropped, only complete ledgers remain.
+    pub async fn run(self, parts: Receiver<UploadPart>) -> Result<(), TopicError> {
+        let mut incoming = Incoming::new(parts);
+        if let Some(view) = &self.view {
+            let Some(ledger) = self.write(&mut incoming, None).await? else { return Ok(()) };
+            return self
+                .import
+                .add_view(ledger, EntryId(view.footer), view.summary.clone())
+                .await
+                .map_err(of_import);
         }
-        Ok(())
-    }
-
-    async fn append(&mut self, position: Position, entry: NewEntry) -> Result<(), ImportError> {
-        if let Some(ledger) =
-            self.ledger.as_mut().filter(|it| it.id() == position.ledger || self.view.is_some())
-        {
-            return ledger.append(position, entry).await;
-        }
-        if let Some(complete) = self.ledger.take() {
-            self.import.add(complete).await?;
-        }
-        self.ledger = Some(self.import.begin(position, entry).await?);
-        Ok(())
-    }
-
-    /// Completes the last ledger.
-    pub async fn finish(self) -> Result<(), TopicError> {
-        let added = match (self.ledger, self.view) {
-            (Some(ledger), Some(view)) => {
-                self.import.add_view(ledger, EntryId(view.footer), view.summary).await
+        while let Some(id) = incoming.peek(0).await?.map(|entry| entry.position.ledger) {
+            if let Some(history) = &self.history
+                && history.store_next(&self.import, &mut incoming).await?
+            {
+                continue;
             }
-            (Some(ledger), None) => self.import.add(ledger).await,
-            (None, _) => Ok(()),
-        };
-        added.map_err(|error| TopicError::storage(&error))
+            if let Some(ledger) = self.write(&mut incoming, Some(id)).await? {
+                self.import.add(ledger).await.map_err(of_import)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the entries of one ledger, or all entries, to the topic's storage class.
+    async fn write(
+        &self,
+        incoming: &mut Incoming,
+        id: Option<LedgerId>,
+    ) -> Result<Option<ImportedLedger>, TopicError> {
+        let convert = |entry: IncomingEntry| NewEntry { header: entry.header, payload: entry.payload.into() };
+        let Some(first) = incoming.next(id).await? else { return Ok(None) };
+        let mut ledger = self.import.begin(first.position, convert(first)).await.map_err(of_import)?;
+        while let Some(entry) = incoming.next(id).await? {
+            ledger.append(entry.position, convert(entry)).await.map_err(of_import)?;
+        }
+        Ok(Some(ledger))
     }
 }

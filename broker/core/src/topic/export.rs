@@ -35,6 +35,17 @@ pub(crate) async fn state(handle: &TopicHandle, id: u64) -> Result<(State, u64),
     handle.resume(Message::Reader).ask(move |topic, reply| reply.send(ledgers_of(topic, id).map(copy))).await
 }
 
+/// Starts to close the open ledger. Later messages go to a new one.
+pub(crate) async fn close_ledger(handle: &TopicHandle) -> Result<(), TopicError> {
+    let topic = handle.resume(Message::Reader);
+    topic
+        .ask(|topic, reply| {
+            topic.log.roll_now();
+            reply.send(Ok(()));
+        })
+        .await
+}
+
 /// Reads the head and the body of one chunk.
 pub(crate) async fn chunk(handle: &TopicHandle, read: Read) -> Result<(Chunk, Vec<u8>), TopicError> {
     let (topic, mut out) = (handle.resume(Message::Reader), Writer::default());

@@ -73,6 +73,7 @@ pub use indexed::{
     Appended, BatchRefusal, BatchSequence, Bounds, CopiedAt, DerivedState, LogEntries, LogQuery, LogReader,
     NewBatch, ProducerProgress, TimedIndex,
 };
+pub(crate) use offloader::footers::IndexingReader;
 pub(crate) use offloader::restore;
 pub use request::*;
 pub use sink::*;

@@ -1,27 +1,35 @@
 //! Writes a topic from a backup, before any broker can load it.
 //!
-//! Each ledger is written like a side ledger and then listed in one transaction, so an interruption leaves only whole
-//! ledgers. It is stored under a new id, and keeps its old one in positions.
+//! Each ledger is written like a side ledger, or as an object, and then listed in one transaction. So an interruption
+//! leaves only whole ledgers. A ledger is stored under a new id, and keeps its old one in positions.
+//!
+//! A later backup can continue the import. It removes the ledgers that have been trimmed since, and replaces the last
+//! one if that has grown.
 
+mod ledger;
+
+pub use ledger::ImportedLedger;
+
+use super::committed_record::removal_grace_ms;
 use super::deps::Deps;
-use super::list_writes;
+use super::history::ListError;
 use super::record::{self, RecordError};
-use super::side::{FinishedSide, Purpose, SideError, SideFactory, SideWriter};
+use super::side::{SideError, SideFactory};
 use super::state::{Change, Segment, State};
 use super::topic_ids::RaiseError;
+use super::{delete_ledgers, list_writes};
 use bytes::Bytes;
-use geminga_bookie_client::entry::Header;
-use geminga_bookie_client::ledgers::{NewEntry, StorageClass, Target};
-use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};
+use geminga_bookie_client::ledgers::{NewEntry, Target};
+use geminga_bookie_client::record::{ClosedLedger, LedgerAttributes, LedgerKind};
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::metadata::{Compare, MetaError, Op, Revision, Txn, TxnOutcome};
 use geminga_common::names::TopicName;
 use geminga_common::rng::Rng;
-use std::collections::VecDeque;
+use geminga_offload::state::across_ledgers::unreferenced;
 
-/// Entries are sent in batches of this size.
-const BATCH_BYTES: usize = 1 << 20;
+/// The most ledgers that one transaction removes.
+const TRIM_MAX: usize = 32;
 /// How often a transaction is built again because repair has changed the record.
 const ATTEMPTS: usize = 8;
 
@@ -37,6 +45,9 @@ pub enum ImportError {
     /// The topic record is corrupt.
     #[error(transparent)]
     Record(#[from] RecordError),
+    /// A page of the topic's list cannot be read.
+    #[error(transparent)]
+    List(#[from] ListError),
     /// The guard no longer holds, or another import has listed the ledger.
     #[error("the restore was cancelled, or another one writes the same topic")]
     Conflict,
@@ -51,6 +62,7 @@ impl Coded for ImportError {
             Self::Ledger(error) => error.code(),
             Self::Metadata(error) => error.code(),
             Self::Record(_) => Code::RECORD_UNREADABLE,
+            Self::List(error) => error.code(),
             Self::Conflict => Code::CONFLICT,
             Self::Order(_) => Code::BACKUP_DAMAGED,
         }
@@ -105,17 +117,8 @@ impl Import {
         };
         let above = attributes.predecessor;
         let factory = SideFactory { deps: self.deps.clone(), attributes, target: self.target };
-        let mut ledger = ImportedLedger {
-            writer: factory.create_above(above).await?,
-            next: Position::new(position.ledger, EntryId(0)),
-            first: entry.header,
-            last_ms: 0,
-            batch: Vec::new(),
-            batch_bytes: 0,
-            in_flight: VecDeque::new(),
-            // An acknowledgement from object storage takes far longer.
-            in_flight_max: if self.target.class() == StorageClass::Object { 32 } else { 2 },
-        };
+        let writer = factory.create_above(above).await?;
+        let mut ledger = ImportedLedger::new(writer, self.target.class(), position.ledger, entry.header);
         ledger.append(position, entry).await.map(|()| ledger)
     }
 
@@ -124,19 +127,36 @@ impl Import {
         let (id, first, last_ms) = (ledger.id(), ledger.first, ledger.last_ms);
         // Only the closed ledger is used, not its description as a side ledger.
         let done = ledger.close(EntryId(0), Bytes::new()).await?;
-        let closed = &done.side.ledger;
-        let segment = Segment::new(closed.clone(), first.first_index, first.timestamp_ms, last_ms);
+        let segment = Segment::new(done.side.ledger.clone(), first.first_index, first.timestamp_ms, last_ms);
         let mut segment = segment.ok_or(ImportError::Conflict)?;
         segment.restored_id = Some(id);
-        self.commit(&done, |state| {
-            if state.segments().last().is_some_and(|last| last.id() >= id || last.ledger().id >= closed.id) {
-                return None;
+        self.add_stored(&[segment], &done.close).await
+    }
+
+    /// Adds ledgers that have been stored to the end of the log, in one transaction with `with`. The first may replace a
+    /// shorter version of itself.
+    pub async fn add_stored(&self, segments: &[Segment], with: &Txn) -> Result<(), ImportError> {
+        self.commit(with, |state| {
+            let first = segments.first()?;
+            let is_shorter = |last: &Segment| last.id() == first.id() && last.entries() < first.entries();
+            let mut plan = Plan::default();
+            if state.segments().last().is_some_and(is_shorter) {
+                plan.removed.extend(state.list.pop());
             }
-            state.last = Some(Position::new(id, segment.last()));
-            state.restored_through = state.restored_through.max(Some(closed.id));
-            state.next_ordinal += 1;
-            state.list.push(segment.clone());
-            Some(Change { layout: state.list.plan_pages(), ..Change::default() })
+            for segment in segments {
+                let last = state.segments().last();
+                if last
+                    .is_some_and(|last| last.id() >= segment.id() || last.ledger().id >= segment.ledger().id)
+                {
+                    return None;
+                }
+                state.last = Some(Position::new(segment.id(), segment.last()));
+                state.restored_through = state.restored_through.max(Some(segment.ledger().id));
+                state.next_ordinal += 1;
+                state.list.push(segment.clone());
+            }
+            plan.change.layout = state.list.plan_pages();
+            Some(plan)
         })
         .await
     }
@@ -151,77 +171,131 @@ impl Import {
         super::side::summary::Summary::decode(&summary)?;
         let done = ledger.close(footer, summary).await?;
         let change = Change { side_added: Some(done.side.clone()), ..Change::default() };
-        self.commit(&done, |state| state.side.is_empty().then(|| change.clone())).await
+        self.commit(&done.close, |state| {
+            state.side.is_empty().then(|| Plan { change: change.clone(), ..Plan::default() })
+        })
+        .await
     }
 
-    async fn commit(
-        &self,
-        done: &FinishedSide,
-        plan: impl Fn(&mut State) -> Option<Change>,
-    ) -> Result<(), ImportError> {
-        let (deps, key) = (&self.deps, self.deps.keys.topic(&self.topic));
+    /// Changes the topic's record. Side ledgers that `change` removes are deleted.
+    pub async fn update(&self, change: impl Fn(&mut State)) -> Result<(), ImportError> {
+        self.commit(&Txn::default(), |state| {
+            let side = state.side.clone();
+            change(state);
+            let removed_side =
+                side.into_iter().filter(|it| !state.side.contains(it)).map(|it| it.ledger).collect();
+            Some(Plan { removed_side, ..Plan::default() })
+        })
+        .await
+    }
+
+    /// Deletes the ledgers before this one.
+    pub async fn trim_before(&self, ledger: LedgerId) -> Result<(), ImportError> {
+        let mut attempts = 1..ATTEMPTS;
+        loop {
+            let (mut state, revision) = self.read().await?;
+            let count = loop {
+                match state.list.plan_trim(|segment| segment.id() < ledger, TRIM_MAX) {
+                    Ok(count) => break count,
+                    Err(lookup) => {
+                        state.list.insert(self.deps.list_source(state.list_id()).find(&lookup).await?)
+                    }
+                }
+            };
+            if count == 0 {
+                return Ok(());
+            }
+            let removed = state.segments()[..count].to_vec();
+            let plan =
+                Plan { change: Change { trim: count, ..Change::default() }, removed, ..Plan::default() };
+            if self.try_commit(state, revision, plan, Txn::default()).await? {
+                attempts = 1..ATTEMPTS;
+            } else if attempts.next().is_none() {
+                return Err(ImportError::Conflict);
+            }
+        }
+    }
+
+    /// Deletes the topic with all that has been imported.
+    pub async fn delete(&self) -> Result<(), ImportError> {
+        self.trim_before(LedgerId(u64::MAX)).await?;
+        self.update(|state| state.side.clear()).await?;
+        let txn = Txn {
+            compares: self.deps.guard.clone(),
+            ops: vec![Op::delete(self.deps.keys.topic(&self.topic))],
+        };
+        match self.deps.meta.txn(txn).await? {
+            TxnOutcome::Committed(_) => Ok(()),
+            TxnOutcome::CompareFailed => Err(ImportError::Conflict),
+        }
+    }
+
+    /// `plan` may also change the state directly. It returns `None` after a conflict.
+    async fn commit(&self, with: &Txn, plan: impl Fn(&mut State) -> Option<Plan>) -> Result<(), ImportError> {
         for _ in 0..ATTEMPTS {
             let (mut state, revision) = self.read().await?;
-            let change = plan(&mut state).ok_or(ImportError::Conflict)?;
-            let (mut next, mut txn) = (state.clone(), done.close.clone());
-            next.apply(&change);
-            txn.compares.extend(deps.guard.iter().cloned());
-            txn.compares.push(Compare::ModRevision(key.clone(), revision));
-            txn.ops.extend(list_writes::ops(&deps.keys, (&state, &next), &change, 0));
-            txn.ops.push(Op::put(&key, record::encode(&next, Rng::from_system().next_u64())));
-            let bytes = txn.bytes();
-            if deps.meta.txn(txn).await? != TxnOutcome::CompareFailed {
-                deps.meta.pace(bytes).await;
+            let plan = plan(&mut state).ok_or(ImportError::Conflict)?;
+            if self.try_commit(state, revision, plan, with.clone()).await? {
                 return Ok(());
             }
         }
         Err(ImportError::Conflict)
     }
+
+    /// Returns false if a condition has failed.
+    async fn try_commit(
+        &self,
+        state: State,
+        revision: Revision,
+        plan: Plan,
+        mut txn: Txn,
+    ) -> Result<bool, ImportError> {
+        let deps = &self.deps;
+        let key = deps.keys.topic(&self.topic);
+        let now_ms = deps.clock.wall_ms();
+        let mut next = state.clone();
+        next.apply(&plan.change);
+        txn.compares.extend(deps.guard.iter().cloned());
+        txn.compares.push(Compare::ModRevision(key.clone(), revision));
+        txn.ops.extend(list_writes::ops(&deps.keys, (&state, &next), &plan.change, 0));
+        txn.ops.push(Op::put(key, record::encode(&next, Rng::from_system().next_u64())));
+        let mut ledgers = plan.removed_side;
+        let mut objects = Vec::new();
+        for segment in &plan.removed {
+            let (garbage, is_on_bookies) = segment.offload.remove(now_ms, removal_grace_ms(deps));
+            objects.extend(garbage.map(|garbage| (segment.offload.key_ledger(segment.id()), garbage)));
+            ledgers.extend(is_on_bookies.then(|| segment.ledger().clone()));
+        }
+        for (ledger, garbage) in unreferenced(objects, next.segments().iter().map(|segment| &segment.offload))
+        {
+            txn.ops.push(Op::put(
+                deps.keys.object_garbage(garbage.attempt.0),
+                garbage.encode(state.topic_id, ledger),
+            ));
+        }
+        for ledger in &ledgers {
+            txn.ops.push(Op::put(
+                deps.keys.tombstone(ledger.id),
+                record::encode_tombstone(ledger, state.topic_id, now_ms),
+            ));
+        }
+        let bytes = txn.bytes();
+        if deps.meta.txn(txn).await? == TxnOutcome::CompareFailed {
+            return Ok(false);
+        }
+        if !ledgers.is_empty() {
+            delete_ledgers(deps, ledgers);
+        }
+        deps.meta.pace(bytes).await;
+        Ok(true)
+    }
 }
 
-/// A ledger that is being imported. If it is dropped, it is deleted.
-pub struct ImportedLedger {
-    writer: SideWriter,
-    next: Position,
-    first: Header,
-    last_ms: u64,
-    batch: Vec<NewEntry>,
-    batch_bytes: usize,
-    /// The number of entries in each batch that may not be durable yet.
-    in_flight: VecDeque<u64>,
-    in_flight_max: usize,
-}
-
-impl ImportedLedger {
-    /// The ledger's id in the backup.
-    #[must_use]
-    pub fn id(&self) -> LedgerId {
-        self.next.ledger
-    }
-
-    /// Appends the next entry.
-    pub async fn append(&mut self, position: Position, entry: NewEntry) -> Result<(), ImportError> {
-        if position != self.next {
-            return Err(ImportError::Order(position));
-        }
-        (self.next.entry, self.last_ms) = (position.entry.next(), entry.header.timestamp_ms);
-        self.batch_bytes += geminga_bookie_client::entry::HEADER_LEN + entry.payload.len();
-        self.batch.push(entry);
-        if self.batch_bytes >= BATCH_BYTES { self.send().await } else { Ok(()) }
-    }
-
-    async fn send(&mut self) -> Result<(), ImportError> {
-        let batch = std::mem::take(&mut self.batch);
-        self.batch_bytes = 0;
-        self.in_flight.truncate(self.in_flight_max - 1);
-        self.in_flight.push_front(batch.len() as u64);
-        Ok(self.writer.append_entries(batch, self.in_flight.iter().sum()).await?)
-    }
-
-    async fn close(mut self, footer: EntryId, summary: Bytes) -> Result<FinishedSide, ImportError> {
-        if !self.batch.is_empty() {
-            self.send().await?;
-        }
-        Ok(self.writer.close(Purpose::Compacted, footer, summary).await?)
-    }
+/// One change of an imported topic.
+#[derive(Default)]
+struct Plan {
+    change: Change,
+    /// The ledgers that leave the log.
+    removed: Vec<Segment>,
+    removed_side: Vec<ClosedLedger>,
 }

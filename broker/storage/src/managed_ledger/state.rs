@@ -232,6 +232,11 @@ impl State {
         self.open.as_ref()
     }
 
+    /// Removes the open ledger without adding it to the list.
+    pub fn forget_open(&mut self) {
+        self.open = None;
+    }
+
     /// The highest ledger id that the topic has used. A new ledger needs a higher one.
     #[must_use]
     pub fn highest_ledger(&self) -> Option<LedgerId> {

@@ -24,6 +24,8 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("End a backup's hold (Geminga extension)"),
         Route::new(POST, at("holds/{id}/*/{bundle}/{round:positions|commits|ends}"), SuperUser, round)
             .doc("Take one round of a backup's snapshot of a bundle (Geminga extension)"),
+        Route::new(POST, at("holds/{id}/*/{bundle}/close"), SuperUser, close_ledgers)
+            .doc("Close the open ledgers of a bundle before a backup (Geminga extension)"),
         Route::new(GET, at("cluster"), SuperUser, cluster)
             .query(&[SCOPE])
             .doc("Get the namespaces, tenants and users for a backup (Geminga extension)"),
@@ -49,10 +51,19 @@ async fn release(rest: &Rest, req: &Request, (): &()) -> RestResult<Sealed> {
     answer(backups(rest).await?.release(number(req.param("id"))?).await)
 }
 
-async fn round(rest: &Rest, req: &Request, namespace: &NamespaceName) -> RestResult<Sealed> {
+fn bundle_of(req: &Request, namespace: &NamespaceName) -> RestResult<Bundle> {
     let range = BundleRange::parse(req.param("bundle"))
         .map_err(|error| RestError::precondition(error.to_string()))?;
-    let (id, bundle) = (number(req.param("id"))?, Bundle { namespace: namespace.clone(), range });
+    Ok(Bundle { namespace: namespace.clone(), range })
+}
+
+async fn close_ledgers(rest: &Rest, req: &Request, namespace: &NamespaceName) -> RestResult<Sealed> {
+    answer(backups(rest).await?.close_ledgers(number(req.param("id"))?, &bundle_of(req, namespace)?).await)
+}
+
+async fn round(rest: &Rest, req: &Request, namespace: &NamespaceName) -> RestResult<Sealed> {
+    let bundle = bundle_of(req, namespace)?;
+    let id = number(req.param("id"))?;
     match req.param("round") {
         "positions" => answer(backups(rest).await?.positions(id, &bundle).await),
         "commits" => answer(backups(rest).await?.commits(id, &bundle).await),

@@ -11,7 +11,7 @@ use crate::state::Rest;
 use geminga_broker_auth::Permission::SuperUser;
 use geminga_broker_backup::calls::{Part, RestoreNamespace};
 use geminga_broker_backup::image::TopicImage;
-use geminga_broker_core::backup::Restore;
+use geminga_broker_core::backup::{Restore, UploadPart};
 use geminga_common::names::{NamespaceName, TopicName};
 
 const ORIGIN: Query = Query::new("origin", QueryKind::Text, "Names the backup that is restored.");
@@ -84,15 +84,21 @@ async fn topic(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Seal
 
 /// The first part has a view if the others hold the entries of that.
 async fn upload(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Sealed> {
-    let (mut parts, origin) = (Parts::of(rest, req), req.query(ORIGIN).unwrap_or_default());
-    let (TopicImage { view, .. }, _) = parts.next().await?;
-    let mut upload =
-        restore(rest, topic.namespace()).await?.upload(origin, topic, view).await.map_err(failure)?;
-    loop {
-        let (Part { is_last }, body) = parts.next().await?;
-        upload.write(body).await.map_err(failure)?;
-        if is_last {
-            return answer(upload.finish().await);
+    let origin = req.query(ORIGIN).unwrap_or_default();
+    let mut parts = Parts::of(rest, req);
+    let (outline, _) = parts.next::<TopicImage>().await?;
+    let upload =
+        restore(rest, topic.namespace()).await?.upload(origin, topic, outline).await.map_err(failure)?;
+    let (sender, receiver) = tokio::sync::mpsc::channel(1);
+    let receive = async {
+        loop {
+            let (Part { is_last }, body) = parts.next().await?;
+            // If the upload has ended, its result says why.
+            if sender.send(UploadPart { body, is_last }).await.is_err() || is_last {
+                return Ok(());
+            }
         }
-    }
+    };
+    let store = async { answer(upload.run(receiver).await) };
+    tokio::try_join!(receive, store).map(|((), stored)| stored)
 }

@@ -31,6 +31,10 @@ pub enum Verb {
         /// Refer to offloaded ledgers instead of copying them, and protect their objects from deletion.
         #[arg(long)]
         refer_to_offloaded: bool,
+        /// Close the topics' open ledgers first. After `restore --stage` of this backup, the next restore then need not
+        /// write them again.
+        #[arg(long)]
+        close_ledgers: bool,
         /// Afterwards, delete all but this many backups. The new one is verified first.
         #[arg(long, value_name = "COUNT")]
         keep: Option<NonZeroUsize>,
@@ -160,10 +164,10 @@ fn describe(id: &str, it: &Manifest) -> Value {
 impl Verb {
     pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
         match self {
-            Self::Create { place, scope, refer_to_offloaded, keep } => {
+            Self::Create { place, scope, refer_to_offloaded, close_ledgers, keep } => {
                 let repository = place.create()?;
                 let backup = Backup::start(client, &repository, scope.text(), refer_to_offloaded).await?;
-                let (id, it) = backup.run(keep).await?;
+                let (id, it) = backup.closing_ledgers(close_ledgers).run(keep).await?;
                 out.show(&describe(&id, &it), || {
                     let (all, copied) = (size(&it.bytes.into()), size(&it.copied_bytes.into()));
                     format!("Created backup {id}: {} with {all}; copied {copied}", plural(it.topics, "topic"))

@@ -39,6 +39,7 @@ pub(super) struct Backup<'a> {
     repository: &'a Repository,
     settings: Settings,
     hold: Resource,
+    closes_ledgers: bool,
     /// The last namespace whose entries are copied.
     copied: RefCell<String>,
 }
@@ -125,7 +126,11 @@ impl<'a> Backup<'a> {
             return Err(coded(Code::PRECONDITION_FAILED, text));
         }
         let hold = Resource::cluster("backup/holds").at(rng.next_u64() >> 1);
-        Ok(Self { client, repository, settings, hold, copied: RefCell::default() })
+        Ok(Self { client, repository, settings, hold, copied: RefCell::default(), closes_ledgers: false })
+    }
+
+    pub(super) fn closing_ledgers(self, closes_ledgers: bool) -> Self {
+        Self { closes_ledgers, ..self }
     }
 
     /// Takes a backup, and then deletes all but `keep` backups. Returns the id and the manifest of the new one.
@@ -198,7 +203,7 @@ impl<'a> Backup<'a> {
         let cluster = super::retry::persist(|| cluster(self.client, scope)).await?;
         let names: Vec<_> =
             cluster.namespaces.iter().map(|it| NamespaceName::parse(it)).collect::<Result<_, _>>()?;
-        let mut images = snapshot::take(self.client, &self.hold, &names).await?;
+        let mut images = snapshot::take(self.client, &self.hold, &names, self.closes_ledgers).await?;
         let topics = images.iter_mut().flat_map(|it| &mut it.topics);
         topics.for_each(|it| it.is_protected &= self.settings.refers_to_offloaded);
         self.protect(&images).await?;

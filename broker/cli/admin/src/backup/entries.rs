@@ -49,14 +49,24 @@ impl<'a> Entries<'a> {
         Self { repository, address, offloaded: OnceCell::new() }
     }
 
-    /// Passes on the entries of a stream, from the ledger after `done` on.
+    /// Whether the stream has an entry at this position.
+    pub(super) async fn has(&self, stream: (&str, &Stream), position: Position) -> Result<bool> {
+        let mut first = None;
+        let sink = async |batch: Batch| {
+            first = batch.entries.first().map(|entry| entry.position);
+            Ok(if first.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        };
+        self.read(stream, Some(position), sink).await?;
+        Ok(first == Some(position))
+    }
+
+    /// Passes on the entries of a stream, from `resumed` on or from its start.
     pub(super) async fn read(
         &self,
         (directory, stream): (&str, &Stream),
-        done: Option<LedgerId>,
+        resumed: Option<Position>,
         mut sink: impl Sink,
     ) -> Result<()> {
-        let resumed = done.map(|ledger| Position::new(ledger.next(), EntryId(0)));
         let range = resumed.unwrap_or(stream.start.get())..stream.end.get();
         if range.is_empty() {
             return Ok(());
@@ -102,10 +112,12 @@ impl<'a> Entries<'a> {
         for frame in frames {
             match frame {
                 Frame::Entry(entry) => entries.extend(range.contains(&entry.position).then_some(entry)),
-                Frame::Offloaded(it) if !range.contains(&Position::new(LedgerId(it.ledger), EntryId(0))) => {}
+                Frame::Offloaded(it)
+                    if it.ledger < range.start.ledger.0
+                        || Position::new(LedgerId(it.ledger), EntryId(0)) >= range.end => {}
                 Frame::Offloaded(it) => {
                     if sink(Batch { entries: std::mem::take(&mut entries), body: None }).await?.is_break()
-                        || self.read_object(&it, range.end, sink).await?.is_break()
+                        || self.read_object(&it, range, sink).await?.is_break()
                     {
                         return Ok(ControlFlow::Break(()));
                     }
@@ -118,7 +130,7 @@ impl<'a> Entries<'a> {
     async fn read_object(
         &self,
         it: &Offloaded,
-        end: Position,
+        wanted: &Range<Position>,
         sink: &mut impl Sink,
     ) -> Result<ControlFlow<()>> {
         let Some(address) = &self.address else { return Ok(ControlFlow::Continue(())) };
@@ -151,11 +163,15 @@ impl<'a> Entries<'a> {
                     header: it.header,
                     payload: it.payload,
                 };
-                entries.extend(block.into_iter().map(entry).filter(|it| it.position < end));
+                entries.extend(block.into_iter().map(entry).filter(|it| wanted.contains(&it.position)));
             }
             anyhow::Ok(entries)
         };
-        let ranges = footer.rows.chunk_by(|a, b| a.offset / RANGE_BYTES == b.offset / RANGE_BYTES);
+        let skipped = footer
+            .rows
+            .partition_point(|row| Position::new(ledger, row.first) <= wanted.start)
+            .saturating_sub(1);
+        let ranges = footer.rows[skipped..].chunk_by(|a, b| a.offset / RANGE_BYTES == b.offset / RANGE_BYTES);
         let mut batches = stream::iter(ranges).map(read).buffered(READ_AHEAD);
         while let Some(entries) = batches.try_next().await? {
             if sink(Batch { entries, body: None }).await?.is_break() {

@@ -20,7 +20,9 @@ use crate::session::Session;
 use crate::units::{now_ms, plural};
 use anyhow::Result;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use geminga_broker_backup::calls::{CANCELLED, Checked, RestoreCluster, RestoreNamespace, RestoreStatus};
+use geminga_broker_backup::calls::{
+    CANCELLED, Checked, RestoreCluster, RestoreNamespace, RestoreStatus, STAGED,
+};
 use geminga_broker_backup::image::{ClusterImage, Manifest, NamespaceImage, RecordKind};
 use geminga_common::error::Code;
 use geminga_common::names::{NamespaceName, TenantName};
@@ -61,6 +63,10 @@ pub struct Args {
     /// Restore even if most messages have expired since the backup, and will be removed at once.
     #[arg(long, conflicts_with = "keep_expired")]
     drop_expired: bool,
+    /// Copy the messages, but do not create the namespaces yet. A later restore from the same place, with or without
+    /// this flag, then copies only the ledgers that are new or have grown.
+    #[arg(long, conflicts_with_all = ["until", "abort"])]
+    stage: bool,
     /// Delete what an unfinished restore has written, instead of continuing it.
     #[arg(long, conflicts_with_all = ["overwrite", "until", "default_storage", "keep_expired", "drop_expired"])]
     abort: bool,
@@ -79,6 +85,8 @@ struct Target {
     nth: usize,
     name: NamespaceName,
     origin: String,
+    /// The origin of a staged restore that this one would continue.
+    continues: String,
     status: RestoreStatus,
 }
 
@@ -87,9 +95,16 @@ impl Target {
         resource("restore", &self.name, None)
     }
 
-    /// Whether the name is taken by anything but an unfinished run of this restore.
+    fn is_staged(&self) -> bool {
+        self.status.unfinished.as_ref() == Some(&self.continues)
+    }
+
+    /// Whether the name is taken by anything but an unfinished or staged run of this restore.
     fn is_taken(&self) -> bool {
-        self.status.is_used || self.status.unfinished.as_ref().is_some_and(|it| *it != self.origin)
+        match &self.status.unfinished {
+            Some(origin) => *origin != self.origin && !self.is_staged(),
+            None => self.status.is_used,
+        }
     }
 }
 
@@ -104,15 +119,25 @@ impl Args {
     pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
         let repository = self.place.clone().open()?;
         let (id, manifest) = self.choose(&repository).await?;
-        let old =
-            Some(self.scope.text()).filter(|it| !it.is_empty()).unwrap_or(repository.settings().await?.scope);
+        let settings = repository.settings().await?;
+        let old = Some(self.scope.text()).filter(|it| !it.is_empty()).unwrap_or(settings.scope);
         let scopes = (old.as_str(), self.new_scope(&old)?);
-        let mut targets = self.targets(client, &id, &manifest, scopes).await?;
+        let mut targets = self.targets(client, (settings.id, &id), &manifest, scopes).await?;
         client.learn_brokers().await;
         if self.abort {
             targets.retain(|it| {
                 it.status.unfinished.is_some() || it.status.finished.as_deref() == Some(CANCELLED)
             });
+            // A namespace is deleted under its tenant, which a staged restore has not created.
+            if targets
+                .iter()
+                .any(|it| it.status.unfinished.as_ref().is_some_and(|origin| origin.starts_with(STAGED)))
+            {
+                let mut tenants =
+                    RestoreCluster { only_creates_tenants: true, ..self.cluster(&manifest, scopes) };
+                tenants.image.records.retain(|record| record.kind() == RecordKind::Tenant);
+                call::<()>(client, (Method::PUT, &Resource::cluster("restore/cluster")), &tenants).await?;
+            }
             for target in &targets {
                 delete(client, &target.name).await?;
             }
@@ -137,21 +162,34 @@ impl Args {
             }
             hidden = point.open_transactions(self.split_transactions).await?;
         }
-        call::<()>(
-            client,
-            (Method::PUT, &Resource::cluster("restore/cluster")),
-            &self.cluster(&manifest, scopes),
-        )
-        .await?;
+        if !self.stage {
+            let cluster = self.cluster(&manifest, scopes);
+            call::<()>(client, (Method::PUT, &Resource::cluster("restore/cluster")), &cluster).await?;
+        }
         let tally = Tally::new("Restored", verify::total_bytes(&entries, &id, &numbers).await?);
-        let upload =
-            Upload { client, entries: &entries, tally: &tally, until_ms: self.until.unwrap_or(u64::MAX) };
+        let upload = Upload {
+            client,
+            entries: &entries,
+            tally: &tally,
+            until_ms: self.until.unwrap_or(u64::MAX),
+            uses_staging: self.stage || targets.iter().any(Target::is_staged),
+        };
         for target in &targets {
             let mut image = repository.namespace(&id, target.nth).await?;
             hidden.apply(&mut image);
-            restore(&upload, target, &self.request(&manifest, target, image)).await?;
+            let request = self.request(&manifest, target, image);
+            copy_messages(&upload, target, &request).await?;
+            if !self.stage {
+                call::<()>(client, (Method::POST, &target.resource()), &request).await?;
+            }
         }
         drop(tally);
+        if self.stage {
+            let count = plural(targets.len() as u64, "namespace");
+            return out.done(format_args!(
+                "Staged {count} from backup {id}. Restore without --stage to make them usable"
+            ));
+        }
         let remark = match expired {
             _ if self.keep_expired => ", without retention times and TTLs. Set those again".to_owned(),
             0 => String::new(),
@@ -193,7 +231,7 @@ impl Args {
     async fn targets(
         &self,
         client: &Client,
-        id: &str,
+        (place, id): (u64, &str),
         manifest: &Manifest,
         scopes: (&str, &str),
     ) -> Result<Vec<Target>> {
@@ -203,7 +241,10 @@ impl Args {
             let Some(name) = renamed(old, scopes) else { continue };
             let name = NamespaceName::parse(&name).map_err(|error| coded(Code::INVALID_NAME, error))?;
             let (status, _) = exchange(client, (Method::GET, &resource("restore", &name, None)), &()).await?;
-            targets.push(Target { nth, name, origin: format!("{id} {old}{until}"), status });
+            // Staged ledgers may be later than the time of --until.
+            let continues = format!("{STAGED}{place:x} {old}{until}");
+            let origin = if self.stage { continues.clone() } else { format!("{id} {old}{until}") };
+            targets.push(Target { nth, name, origin, continues, status });
         }
         let is_tenant =
             manifest.cluster.records.iter().any(|it| it.kind() == RecordKind::Tenant && it.name == scopes.0);
@@ -291,11 +332,12 @@ impl Args {
             overwrites: self.overwrite,
             is_check: false,
             keeps_expired: self.keep_expired,
+            continues: target.continues.clone(),
         }
     }
 }
 
-async fn restore(upload: &Upload<'_>, target: &Target, request: &RestoreNamespace) -> Result<()> {
+async fn copy_messages(upload: &Upload<'_>, target: &Target, request: &RestoreNamespace) -> Result<()> {
     if target.is_taken() {
         delete(upload.client, &target.name).await?;
     }
@@ -305,6 +347,5 @@ async fn restore(upload: &Upload<'_>, target: &Target, request: &RestoreNamespac
             .run(&resource("restore", &target.name, Some(&topic.name)).with("origin", &target.origin), topic)
             .await
     });
-    stream::iter(topics).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
-    call(upload.client, (Method::POST, &target.resource()), request).await
+    stream::iter(topics).buffer_unordered(CONCURRENCY).try_collect().await
 }

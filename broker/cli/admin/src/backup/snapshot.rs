@@ -20,10 +20,14 @@ pub(super) async fn take(
     client: &Client,
     hold: &Resource,
     names: &[NamespaceName],
+    closes_ledgers: bool,
 ) -> Result<Vec<NamespaceImage>> {
     let mut bundles = Vec::new();
     for (nth, catalog) in catalogs(client, names, false).await?.into_iter().enumerate() {
         bundles.extend(catalog.bundles.iter().map(|range| (nth, hold.at(&names[nth]).at(range))));
+    }
+    if closes_ledgers {
+        round::<()>(client, &bundles, "close", &()).await?;
     }
     let positions: Vec<Positions> = round(client, &bundles, "positions", &()).await?;
     let commits: Vec<Committed> = round(client, &bundles, "commits", &()).await?;

@@ -1,5 +1,5 @@
 //! Sends the entries of one topic to a broker, which stores whole ledgers. After a failure it continues with the first
-//! ledger that is missing.
+//! ledger that is missing. After a staged restore, the last stored ledger may have grown, and is then sent again.
 
 use super::brokers::exchange;
 use super::entries::{Batch, Entries};
@@ -13,12 +13,13 @@ use anyhow::Result;
 use bytes::Bytes;
 use futures::SinkExt as _;
 use futures::channel::mpsc;
+use futures::future::OptionFuture;
 use geminga_broker_backup::calls::{Imported, Part};
 use geminga_broker_backup::file;
 use geminga_broker_backup::frames::{after, encode};
-use geminga_broker_backup::image::{Stream, TopicImage, View};
+use geminga_broker_backup::image::{Stream, TopicImage};
 use geminga_common::error::Code;
-use geminga_common::ids::LedgerId;
+use geminga_common::ids::{EntryId, Position};
 use reqwest::{Body, Method};
 use std::ops::ControlFlow;
 use std::sync::Mutex;
@@ -33,6 +34,8 @@ pub(super) struct Upload<'a> {
     pub(super) tally: &'a Tally,
     /// Later entries are left out.
     pub(super) until_ms: u64,
+    /// Whether the restore is staged, or may continue one that was.
+    pub(super) uses_staging: bool,
 }
 
 impl Upload<'_> {
@@ -43,20 +46,29 @@ impl Upload<'_> {
         );
         let outline = TopicImage { cursors: Vec::new(), transactions: Vec::new(), ..topic.clone() };
         let status = async || {
-            anyhow::Ok(exchange::<Imported>(self.client, (Method::PUT, resource), &outline).await?.0)
+            let imported = exchange::<Imported>(self.client, (Method::PUT, resource), &outline).await?.0;
+            if self.uses_staging && !imported.knows_staging {
+                return Err(coded(
+                    Code::UNSUPPORTED_VERSION,
+                    "a staged restore needs brokers of release 0.4 or later",
+                ));
+            }
+            Ok(imported)
         };
         let count = |bytes| share.add(bytes);
         persist(|| async {
             let done = status().await?.last.map(|it| it.get());
             if done.map_or(log.start.get(), after) < log.end.get() {
-                self.send(resource, (&log_chunks(topic), log), None, done.map(|it| it.ledger), &count).await?;
+                let head = TopicImage { view: None, ..outline.clone() };
+                let start = OptionFuture::from(done.map(|last| self.start_after(topic, last))).await.transpose()?;
+                self.send(resource, (&log_chunks(topic), log), &head, start, &count).await?;
             }
             let Some(view) = &topic.view else { return Ok(()) };
-            let Imported { last, has_view } = status().await?;
+            let Imported { last, has_view, .. } = status().await?;
             let is_too_new = topic.last_timestamp_ms > self.until_ms && last.is_none_or(|it| after(it.get()) < view.horizon.get());
             match is_too_new {
                 false if !has_view => {
-                    self.send(resource, (&view_chunks(topic, &view.stream), &view.stream), Some(view), None, &count).await
+                    self.send(resource, (&view_chunks(topic, &view.stream), &view.stream), &outline, None, &count).await
                 }
                 // If the log is complete, compaction makes the view again.
                 true if topic.first_index > 0 => {
@@ -75,21 +87,27 @@ impl Upload<'_> {
         Ok(())
     }
 
+    /// Where to continue a log that the target has up to `last`.
+    async fn start_after(&self, topic: &TopicImage, last: Position) -> Result<Position> {
+        let has_grown = self.until_ms == u64::MAX
+            && self.entries.has((&log_chunks(topic), &topic.log), after(last)).await?;
+        Ok(Position::new(if has_grown { last.ledger } else { last.ledger.next() }, EntryId(0)))
+    }
+
+    /// `head` has a view if the stream is that of the view.
     async fn send(
         &self,
         resource: &Resource,
         stream: (&str, &Stream),
-        view: Option<&View>,
-        done: Option<LedgerId>,
+        head: &TopicImage,
+        start: Option<Position>,
         count: &dyn Fn(u64),
     ) -> Result<()> {
         let (mut parts, receiver) = mpsc::channel::<std::io::Result<Bytes>>(0);
-        let until_ms = if view.is_some() { u64::MAX } else { self.until_ms };
+        let until_ms = if head.view.is_some() { u64::MAX } else { self.until_ms };
         let read = async move {
             // If the request has ended, its result says why.
-            _ = parts
-                .send(Ok(file::seal(&TopicImage { view: view.cloned(), ..TopicImage::default() })))
-                .await;
+            _ = parts.send(Ok(file::seal(head))).await;
             let sink = async |Batch { entries, body }| {
                 let wanted = entries.iter().take_while(|it| it.timestamp_ms() <= until_ms).count();
                 let whole = body.filter(|_| wanted == entries.len());
@@ -103,7 +121,7 @@ impl Upload<'_> {
                     ControlFlow::Break(())
                 })
             };
-            self.entries.read(stream, done, sink).await?;
+            self.entries.read(stream, start, sink).await?;
             _ = parts.send(Ok(file::seal(&Part { is_last: true }))).await;
             anyhow::Ok(())
         };

@@ -11,7 +11,7 @@ use geminga_broker_storage::managed_ledger::offload::LedgerReader;
 use geminga_broker_storage::managed_ledger::{Entry, ReadEntry};
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::low_priority::LowPriorityPool;
-use geminga_offload::offloader::{Job, Source};
+use geminga_offload::offloader::{Completed, Job, Source};
 use geminga_offload::writer::IndexedEntry;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -23,26 +23,29 @@ pub(super) fn aborted_in(topic: &TopicState, ledger: LedgerId) -> Bytes {
 }
 
 /// The upload of a closed ledger in which no transaction is open.
-pub(super) fn job(topic: &mut TopicState, ledger: LedgerId) -> Option<(Job, IndexingReader)> {
+pub(super) fn job(topic: &mut TopicState, ledger: LedgerId) -> Option<(Job, IndexingReader<LedgerReader>)> {
     let (mut job, reader) = topic.log.ledgers()?.offload_job(ledger)?;
     job.attributes.derived.aborted = aborted_in(topic, ledger);
-    let (formats, pool) = (topic.context.formats.clone(), topic.context.tier.as_ref()?.pool.clone());
-    let entry_bytes = job.closed.length / job.closed.entries;
-    let index = Index { ledger, entry_bytes, formats, times: RecordTimes::default(), has_own_times: false };
-    Some((job, IndexingReader { reader, pool, index: Arc::new(Mutex::new(index)) }))
+    let pool = topic.context.tier.as_ref()?.pool.clone();
+    Some((job, IndexingReader::new(reader, ledger, topic.context.formats.clone(), pool)))
 }
 
 /// Indexes record times as it reads, because the topic's own index may have merged the ledger with others.
-pub(super) struct IndexingReader {
-    reader: LedgerReader,
+pub(crate) struct IndexingReader<S> {
+    reader: S,
     pool: LowPriorityPool,
     index: Arc<Mutex<Index>>,
 }
 
+impl<S> IndexingReader<S> {
+    pub(crate) fn new(reader: S, ledger: LedgerId, formats: EntryFormats, pool: LowPriorityPool) -> Self {
+        let index = Index { ledger, formats, times: RecordTimes::default(), has_own_times: false };
+        Self { reader, pool, index: Arc::new(Mutex::new(index)) }
+    }
+}
+
 struct Index {
     ledger: LedgerId,
-    /// The mean size of an entry.
-    entry_bytes: u64,
     formats: EntryFormats,
     times: RecordTimes,
     /// Some entry's time may differ from its timestamp.
@@ -57,13 +60,17 @@ impl Index {
             self.has_own_times |= header.kind != NATIVE;
             let read = ReadEntry::new(position, Entry { header, payload: entry.payload.clone() });
             let time_ms = self.formats.highest_time(&read);
-            self.times
-                .add(position, time_ms..=time_ms, |from| (entry.id.0 - from.entry.0) * self.entry_bytes);
+            let mean_bytes = (header.bytes_before + entry.size() as u64) / (entry.id.0 + 1);
+            self.times.add(position, time_ms..=time_ms, |from| (entry.id.0 - from.entry.0) * mean_bytes);
         }
     }
 }
 
-impl Source for IndexingReader {
+impl<S: Source> Source for IndexingReader<S> {
+    fn completed(&self) -> Option<Completed> {
+        self.reader.completed()
+    }
+
     fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>> {
         Box::pin(async move {
             let (entries, index) = (self.reader.read(first, bytes_max).await?, self.index.clone());

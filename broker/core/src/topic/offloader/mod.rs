@@ -9,7 +9,7 @@
 //! store or nothing has changed.
 
 mod abandoned_uploads;
-mod footers;
+pub(super) mod footers;
 mod release;
 pub(crate) mod restore;
 mod side_objects;

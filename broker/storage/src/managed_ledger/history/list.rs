@@ -43,6 +43,19 @@ impl LedgerList {
         list
     }
 
+    /// A list that replaces this one. None of its pages has the number of one of this list's.
+    #[must_use]
+    pub fn replacement(&self, segments: Vec<Segment>) -> Self {
+        let first = if self.is_paged() { self.end.ledgers.next_multiple_of(PAGE_LEDGERS) } else { 0 };
+        let mut list = Self {
+            end: Totals { ledgers: first, ..Totals::default() },
+            layout: Layout { archived: first, paged: first, ..Layout::default() },
+            ..Self::default()
+        };
+        segments.into_iter().for_each(|segment| list.push(segment));
+        list
+    }
+
     /// A stored list. `None` if it is inconsistent.
     pub(super) fn with_gaps(segments: Vec<Segment>, layout: Layout) -> Option<Self> {
         let end =
@@ -297,6 +310,15 @@ impl LedgerList {
             self.layout.offloaded_bytes += segment.offloaded_bytes();
         }
         self.segments.push(segment);
+    }
+
+    /// Removes the last ledger, for one that takes its place. It is never in a page.
+    pub fn pop(&mut self) -> Option<Segment> {
+        let last = self.segments.pop()?;
+        self.end = last.before;
+        self.layout.offloaded_bytes = self.layout.offloaded_bytes.saturating_sub(last.offloaded_bytes());
+        self.layout.offload_end = self.layout.offload_end.min(self.end.ledgers);
+        Some(last)
     }
 
     /// Changes the offload state of a ledger that is in memory.

@@ -12,6 +12,7 @@ use geminga_common::ids::{LedgerId, TopicId};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore, Pages};
 use geminga_offload::Tier;
+use geminga_offload::blob::BlobError;
 use geminga_offload::key::{ARCHIVE_NODE, AttemptId};
 use geminga_offload::state::ObjectRef;
 use geminga_offload::verify::ObjectError;
@@ -94,6 +95,13 @@ impl Cached {
     }
 }
 
+/// What a walk through the archive does at a node that does not exist.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MissingNode {
+    Fail,
+    Skip,
+}
+
 /// The stores that hold one topic's list.
 #[derive(Clone, Copy)]
 pub struct Source<'a> {
@@ -166,16 +174,19 @@ impl Source<'_> {
     /// # Errors
     /// See [`ListError`]. It also fails if the owner has removed a page since.
     pub async fn all(&self, list: &LedgerList) -> Result<(Vec<Segment>, Vec<Link>), ListError> {
-        let (mut list, first) = (list.clone(), list.unarchived());
-        while let Some(lookup) = list.lookup(Wanted::Number(first + list.run_from(first).len() as u64)) {
-            list.insert(self.find(&lookup).await?);
-        }
-        let (mut ledgers, nodes) = self.archived(&list.layout().roots, list.start().ledgers..first).await?;
-        ledgers.extend_from_slice(list.run_from(first));
-        Ok((ledgers, nodes))
+        self.walk_all(list, MissingNode::Fail).await
     }
 
-    /// The archived ledgers that have these numbers, and the nodes that lead to them.
+    /// As [`Self::all`], without the nodes that no longer exist and their ledgers. Rolled-back metadata can refer to such.
+    ///
+    /// # Errors
+    /// See [`ListError`].
+    pub async fn all_remaining(&self, list: &LedgerList) -> Result<(Vec<Segment>, Vec<Link>), ListError> {
+        self.walk_all(list, MissingNode::Skip).await
+    }
+
+    /// The archived ledgers that have these numbers, and the nodes that lead to them. For a trimmed range, in which
+    /// nodes may have been deleted already.
     ///
     /// # Errors
     /// See [`ListError`].
@@ -184,17 +195,49 @@ impl Source<'_> {
         roots: &[Link],
         numbers: Range<u64>,
     ) -> Result<(Vec<Segment>, Vec<Link>), ListError> {
-        let (mut ledgers, mut nodes) = (Vec::new(), Vec::new());
+        self.walk(roots, numbers, MissingNode::Skip).await
+    }
+
+    async fn walk_all(
+        &self,
+        list: &LedgerList,
+        missing: MissingNode,
+    ) -> Result<(Vec<Segment>, Vec<Link>), ListError> {
+        let mut list = list.clone();
+        let first = list.unarchived();
+        while let Some(lookup) = list.lookup(Wanted::Number(first + list.run_from(first).len() as u64)) {
+            list.insert(self.find(&lookup).await?);
+        }
+        let (mut ledgers, nodes) =
+            self.walk(&list.layout().roots, list.start().ledgers..first, missing).await?;
+        ledgers.extend_from_slice(list.run_from(first));
+        Ok((ledgers, nodes))
+    }
+
+    async fn walk(
+        &self,
+        roots: &[Link],
+        numbers: Range<u64>,
+        missing: MissingNode,
+    ) -> Result<(Vec<Segment>, Vec<Link>), ListError> {
+        let mut ledgers = Vec::new();
+        let mut nodes = Vec::new();
         let mut pending: Vec<Link> = roots.iter().rev().cloned().collect();
         while let Some(link) = pending.pop() {
             if link.end <= numbers.start || link.numbers().start >= numbers.end {
                 continue;
             }
-            match self.node(&link).await? {
-                Node::Leaf(all) => {
+            match self.node(&link).await {
+                Ok(Node::Leaf(all)) => {
                     ledgers.extend(all.into_iter().filter(|it| numbers.contains(&it.number())))
                 }
-                Node::Inner(links) => pending.extend(links.into_iter().rev()),
+                Ok(Node::Inner(links)) => pending.extend(links.into_iter().rev()),
+                Err(ListError::Node(ObjectError::Blob(BlobError::NotFound(_))))
+                    if missing == MissingNode::Skip =>
+                {
+                    continue;
+                }
+                Err(error) => return Err(error),
             }
             nodes.push(link);
         }

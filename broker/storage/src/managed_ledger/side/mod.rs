@@ -26,6 +26,7 @@ mod writer;
 pub use abandoned::{SideWriters, delete_abandoned};
 pub use objects::{ObjectChange, SideObject};
 pub use reader::{Footer, SideReader};
+pub(crate) use writer::ENTRY_BYTES_MAX;
 pub use writer::{FinishedSide, SideFactory, SideWriter};
 
 use crate::codec::DecodeError;

@@ -28,6 +28,25 @@ impl Footer {
     pub fn blocks(&self) -> usize {
         self.ends.len()
     }
+
+    /// Decodes the footer that starts at the entry `first`, and returns it with its trailer.
+    pub(crate) fn decode(bytes: &Bytes, first: u64) -> Result<(Self, Bytes), SideError> {
+        let mut reader = Reader(bytes);
+        if reader.byte()? != FOOTER_VERSION {
+            return Err(SideError::Corrupt);
+        }
+        let ends = (0..reader.varint()?).map(|_| reader.varint()).collect::<Result<Vec<_>, _>>()?;
+        if !ends.is_sorted() || ends.last().copied().unwrap_or(0) != first {
+            return Err(SideError::Corrupt);
+        }
+        Ok((Self { ends }, bytes.slice_ref(reader.0)))
+    }
+
+    /// The entry ids of a block.
+    pub(crate) fn ids(&self, index: usize) -> Option<Range<u64>> {
+        let end = *self.ends.get(index)?;
+        Some(index.checked_sub(1).map_or(0, |before| self.ends[before])..end)
+    }
 }
 
 /// Reads one side ledger. It keeps the ledger's ensembles, so take a new one for each piece of work.
@@ -49,16 +68,7 @@ impl SideReader {
     /// # Errors
     /// The ledger cannot be read or is corrupt.
     pub async fn footer(&self) -> Result<(Footer, Bytes), SideError> {
-        let bytes = self.read(self.footer.clone()).await?;
-        let mut reader = Reader(&bytes);
-        if reader.byte()? != FOOTER_VERSION {
-            return Err(SideError::Corrupt);
-        }
-        let ends = (0..reader.varint()?).map(|_| reader.varint()).collect::<Result<Vec<_>, _>>()?;
-        if !ends.is_sorted() || ends.last().copied().unwrap_or(0) != self.footer.start {
-            return Err(SideError::Corrupt);
-        }
-        Ok((Footer { ends }, bytes.slice_ref(reader.0)))
+        Footer::decode(&self.read(self.footer.clone()).await?, self.footer.start)
     }
 
     /// Reads the block with this index.
@@ -66,8 +76,7 @@ impl SideReader {
     /// # Errors
     /// The ledger cannot be read or has no such block.
     pub async fn block(&self, footer: &Footer, index: usize) -> Result<Bytes, SideError> {
-        let end = *footer.ends.get(index).ok_or(SideError::Corrupt)?;
-        self.read(index.checked_sub(1).map_or(0, |before| footer.ends[before])..end).await
+        self.read(footer.ids(index).ok_or(SideError::Corrupt)?).await
     }
 
     /// The size of the ledger before a block.

@@ -39,6 +39,18 @@ pub struct ViewTimes {
 }
 
 impl Summary {
+    pub(crate) fn empty(horizon: Position, times: ViewTimes) -> Self {
+        Self { horizon, entries: 0, last_batch_index: None, spans: Vec::new(), is_abridged: false, times }
+    }
+
+    /// Counts an entry, which must follow all earlier ones.
+    pub(crate) fn push(&mut self, position: Position, last_batch_index: Option<u32>) {
+        self.spans.pop_if(|span| span.ledger == position.ledger);
+        self.spans.push(Span { ledger: position.ledger, entries: position.entry.0 + 1 });
+        self.entries += 1;
+        self.last_batch_index = last_batch_index;
+    }
+
     /// The position of the view's last entry.
     #[must_use]
     pub fn last(&self) -> Option<Position> {

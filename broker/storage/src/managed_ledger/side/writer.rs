@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// The largest entry of a side ledger.
-const ENTRY_BYTES_MAX: usize = 60 << 10;
+pub(crate) const ENTRY_BYTES_MAX: usize = 60 << 10;
 /// The most unacknowledged entries. This limits both memory and the delay for the bookies' other writes.
 const WINDOW: u64 = 16;
 /// The same on object storage, where an acknowledgement takes far longer.
